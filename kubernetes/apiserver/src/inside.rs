@@ -2,14 +2,8 @@
 
 use std::sync::{Arc, LazyLock};
 
-use futures::{
-    StreamExt,
-    future::BoxFuture,
-    stream::{BoxStream, unfold},
-};
+use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 use schema::{Object, ObjectExt};
-use std::collections::VecDeque;
-use tracing::debug;
 
 use crate::{
     Change, Served, Status, User, View,
@@ -18,8 +12,8 @@ use crate::{
     flow,
     http::query::WriteOptions,
     registry::{Item, Registry},
-    storage::At,
-    watch::Follower,
+    storage::{At, Projection},
+    watch,
     write::{self, Call, Notes},
 };
 
@@ -141,11 +135,15 @@ impl View for Inside {
     }
 
     fn watch(&self, group: &str, resource: &str) -> BoxStream<'static, Change> {
+        self.watch_fields(group, resource, &[])
+    }
+
+    fn watch_fields(&self, group: &str, resource: &str, pointers: &[&str]) -> BoxStream<'static, Change> {
         let Ok(resource) = self.resource(group, resource) else {
             return futures::stream::iter([Change::Reset, Change::Synced]).chain(futures::stream::pending()).boxed();
         };
-        let state = Told { registry: self.0.clone(), resource, follower: None, ready: VecDeque::new() };
-        unfold(state, |mut state| async move { Some((state.next().await?, state)) }).boxed()
+        let fields = (!pointers.is_empty()).then(|| Projection::of(pointers.iter().copied()));
+        watch::changes(self.0.clone(), resource, fields)
     }
 
     fn create<'a>(
@@ -199,68 +197,5 @@ impl View for Inside {
             }
             Ok(object)
         })
-    }
-}
-
-/// Who follows a resource inside of the server.
-struct Told {
-    registry: Arc<Registry>,
-    resource: Arc<Resource>,
-    /// None until the first state was read.
-    follower: Option<Follower>,
-    ready: VecDeque<Change>,
-}
-
-const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
-
-impl Told {
-    async fn next(&mut self) -> Option<Change> {
-        loop {
-            if let Some(change) = self.ready.pop_front() {
-                return Some(change);
-            }
-            let step = tokio::select! {
-                () = self.registry.stopping.cancelled() => return None,
-                step = Self::step(&self.registry, &self.resource, &mut self.follower) => step,
-            };
-            match step {
-                Ok(changes) => self.ready.extend(changes),
-                Err(status) => {
-                    debug!(%status, resource = %self.resource.plural, "reads the whole state again");
-                    self.follower = None;
-                    if status.code != 410 {
-                        // The store tells nobody when it answers again.
-                        tokio::time::sleep(PAUSE).await;
-                    }
-                }
-            }
-        }
-    }
-
-    async fn step(
-        registry: &Registry,
-        resource: &Resource,
-        follower: &mut Option<Follower>,
-    ) -> Result<Vec<Change>, Status> {
-        let prefix = resource.prefix("");
-        let Some(following) = follower else {
-            let page = registry.storage.of(resource).list(&prefix, &[], 0, At::Newest).await?;
-            let objects = page.items.iter().filter_map(|item| resource.decode(&item.value, item.revision).ok());
-            let changes = std::iter::once(Change::Reset)
-                .chain(objects.map(|object| Change::Applied(Arc::new(object))))
-                .chain([Change::Synced])
-                .collect();
-            *follower = Some(registry.follow(resource, prefix, page.revision));
-            return Ok(changes);
-        };
-        let events = following.next().await?;
-        let changes = events.iter().filter_map(|event| match (&event.new, &event.old) {
-            (Some(new), _) => resource.decode(new, event.revision).ok().map(|object| Change::Applied(Arc::new(object))),
-            (None, Some(old)) => {
-                resource.decode(old, event.revision).ok().map(|object| Change::Deleted(Arc::new(object)))
-            }
-            (None, None) => None,
-        });
-        Ok(changes.collect())
     }
 }

@@ -14,6 +14,9 @@ use crate::{Change, View};
 
 /// What a mirror keeps of the objects it is told.
 pub trait Keep: Default + Send + Sync + 'static {
+    /// Pointers to all that is read of an object; none: anything.
+    const FIELDS: &[&str] = &[];
+
     /// The object is new or has changed.
     fn insert(&mut self, object: &Arc<Object>);
     fn remove(&mut self, namespace: &str, name: &str);
@@ -33,7 +36,7 @@ impl<K: Keep> Mirror<K> {
         let kept: Arc<RwLock<K>> = Arc::default();
         let (sender, synced) = watch::channel(false);
         let (told, seen) = watch::channel(());
-        let mut changes = view.watch(group, resource);
+        let mut changes = view.watch_fields(group, resource, K::FIELDS);
         let current = kept.clone();
         let task = tokio::spawn(async move {
             // After a gap in the history the old state serves until the new one is complete.

@@ -6,17 +6,61 @@ use serde_json::{Value, json};
 use crate::{
     Status,
     catalog::Resource,
-    http::{
-        encode::ListMeta,
-        query::{EXACT, ListOptions},
-    },
+    http::query::{EXACT, ListOptions},
     registry::Registry,
     selection::Selection,
-    storage::{At, Page, Stored, next_key},
+    storage::{At, Cursor, Stored, next_key, too_new},
 };
 
-/// Objects that are read at once where a selector may leave most of them out.
-const PAGE: usize = 1000;
+/// A list with a limit ends early with so many bytes, and says where it goes on.
+const LIMITED_BYTES_MAX: usize = 64 << 20;
+
+/// What a list says of itself.
+#[derive(Debug, Default, Clone)]
+pub struct ListMeta {
+    pub revision: i64,
+    pub continue_token: String,
+    pub remaining: Option<i64>,
+}
+
+impl ListMeta {
+    pub fn to_object(&self) -> Value {
+        let mut meta = json!({"resourceVersion": self.revision.to_string()});
+        if !self.continue_token.is_empty() {
+            meta["continue"] = self.continue_token.as_str().into();
+        }
+        if let Some(remaining) = self.remaining {
+            meta["remainingItemCount"] = remaining.into();
+        }
+        meta
+    }
+}
+
+/// The answer to a list. Without a limit most of it is still in the store.
+pub struct Listing {
+    pub meta: ListMeta,
+    read: Option<Vec<Stored>>,
+    rest: Option<(Cursor, Selection)>,
+}
+
+impl Listing {
+    pub fn of(items: Vec<Stored>, meta: ListMeta) -> Listing {
+        Listing { meta, read: Some(items), rest: None }
+    }
+
+    /// The next objects, perhaps none of a page that had only others.
+    pub async fn next(&mut self) -> Result<Option<Vec<Stored>>, Status> {
+        if self.read.is_some() {
+            return Ok(self.read.take());
+        }
+        let Some((cursor, selection)) = self.rest.as_mut().filter(|(cursor, _)| !cursor.is_over()) else {
+            return Ok(None);
+        };
+        let mut items = cursor.next().await?;
+        items.retain(|item| selection.selects_stored(item));
+        Ok(Some(items))
+    }
+}
 
 /// Where a list goes on. Clients give it back as they got it.
 #[derive(Debug, PartialEq)]
@@ -61,20 +105,14 @@ pub fn revision(text: &str) -> Result<i64, Status> {
     })
 }
 
-/// A state that does not exist yet.
-pub fn too_new(asked: i64, newest: i64) -> Status {
-    let why = format!("Too large resource version: {asked}, current: {newest}");
-    Status::timeout(&why, 1).cause("ResourceVersionTooLarge", "", "Too large resource version")
-}
-
 /// The objects below `prefix` that are asked for.
 pub async fn list(
     registry: &Registry,
     resource: &Resource,
     prefix: &str,
-    selection: &Selection,
+    selection: Selection,
     options: &ListOptions,
-) -> Result<(Vec<Stored>, ListMeta), Status> {
+) -> Result<Listing, Status> {
     let asked = revision(&options.resource_version)?;
     let is_any = options.resource_version == "0";
     let mut limit = options.limit;
@@ -97,71 +135,48 @@ pub async fn list(
         }
     }
 
-    let mut items: Vec<Stored> = Vec::new();
-    let mut meta = ListMeta::default();
-    loop {
-        let wanted = if limit == 0 {
-            0
-        } else if selection.is_everything() {
-            limit
-        } else {
-            limit.max(PAGE)
-        };
-        let page = match read(registry, resource, prefix, selection, &start, wanted, at).await {
-            Err(status) if status.code == 410 && !options.continue_token.is_empty() => {
-                let place = Place { revision: -1, start: Place::decode(&options.continue_token)?.start };
-                return Err(too_old(&place));
-            }
-            page => page?,
-        };
-        if meta.revision == 0 {
-            meta.revision = page.revision;
-            if asked > page.revision {
-                return Err(too_new(asked, page.revision));
-            }
+    let cursor = selection.cursor(&registry.storage, resource, prefix, at).starting_at(start.into());
+    let listing = match limit {
+        0 => whole(cursor, selection).await,
+        _ => limited(cursor, &selection, prefix, limit).await,
+    };
+    match listing {
+        Err(status) if status.code == 410 && !options.continue_token.is_empty() => {
+            Err(too_old(&Place { revision: -1, ..Place::decode(&options.continue_token)? }))
         }
-        at = At::Exactly(page.revision);
-        let mut remaining = page.remaining;
-        let mut read_items = page.items.into_iter();
-        for item in read_items.by_ref() {
-            start = next_key(&item.key).to_vec();
-            if selection.selects_stored(&item.value, item.revision) {
-                items.push(item);
-                if items.len() == limit {
-                    break;
-                }
-            }
-        }
-        remaining += read_items.len() as i64;
-        if remaining == 0 {
-            return Ok((items, meta));
-        }
-        if limit > 0 && items.len() == limit {
-            let start = String::from_utf8_lossy(&start[prefix.len()..]).into_owned();
-            meta.continue_token = Place { revision: meta.revision, start }.encode();
-            meta.remaining = selection.is_everything().then_some(remaining);
-            return Ok((items, meta));
-        }
+        Ok(listing) if asked > listing.meta.revision => Err(too_new(asked, listing.meta.revision)),
+        listing => listing,
     }
 }
 
-/// A page of the store; only one object where only one can be meant.
-async fn read(
-    registry: &Registry,
-    resource: &Resource,
-    prefix: &str,
-    selection: &Selection,
-    start: &[u8],
-    limit: usize,
-    at: At,
-) -> Result<Page, Status> {
-    let storage = registry.storage.of(resource);
-    let is_one_place = !resource.namespaced || prefix != resource.prefix("");
-    if let Some(name) = selection.exact("metadata.name").filter(|name| is_one_place && !name.contains('/')) {
-        let (found, revision) = storage.get(&format!("{prefix}{name}"), at).await?;
-        return Ok(Page { items: found.into_iter().collect(), revision, remaining: 0 });
+async fn whole(mut cursor: Cursor, selection: Selection) -> Result<Listing, Status> {
+    let mut first = cursor.next().await?;
+    first.retain(|item| selection.selects_stored(item));
+    let meta = ListMeta { revision: cursor.revision(), ..ListMeta::default() };
+    Ok(Listing { meta, read: Some(first), rest: Some((cursor, selection)) })
+}
+
+async fn limited(mut cursor: Cursor, selection: &Selection, prefix: &str, limit: usize) -> Result<Listing, Status> {
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut meta = ListMeta::default();
+    while !cursor.is_over() {
+        let wanted = if selection.is_everything() { limit - items.len() } else { usize::MAX };
+        let mut page = cursor.at_most(wanted).await?.into_iter();
+        meta.revision = cursor.revision();
+        while let Some(item) = page.find(|item| selection.selects_stored(item)) {
+            let remaining = cursor.remaining() + page.len() as i64;
+            bytes += item.value.len();
+            if remaining > 0 && (items.len() + 1 == limit || bytes >= LIMITED_BYTES_MAX) {
+                let start = String::from_utf8_lossy(&next_key(&item.key[prefix.len()..])).into_owned();
+                meta.continue_token = Place { revision: meta.revision, start }.encode();
+                meta.remaining = selection.is_everything().then_some(remaining);
+                items.push(item);
+                return Ok(Listing::of(items, meta));
+            }
+            items.push(if selection.is_everything() { item } else { item.detached() });
+        }
     }
-    storage.list(prefix, start, limit, at).await
+    Ok(Listing::of(items, meta))
 }
 
 fn too_old(place: &Place) -> Status {
@@ -182,5 +197,17 @@ mod tests {
             assert!(Place::decode(&Place { revision: 7, start: start.to_owned() }.encode()).is_err());
         }
         assert_eq!(Place::decode("!").unwrap_err().code, 400);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_token_leads_out_of_its_list(garbage: String, revision: i64, start in "[a./\\x00]{0,8}") {
+            for token in [URL_SAFE_NO_PAD.encode(&garbage), garbage, Place { revision, start }.encode()] {
+                match Place::decode(&token) {
+                    Ok(place) => assert!(!format!("/{}/", place.start).contains("/../") && !place.start.starts_with('/')),
+                    Err(status) => assert_eq!(status.code, 400),
+                }
+            }
+        }
     }
 }

@@ -2,13 +2,19 @@
 
 use schema::{FieldSelector, LabelSelector, Object};
 
-use crate::{Status, catalog::Resource, storage::value};
+use crate::{
+    Status,
+    catalog::Resource,
+    storage::{At, Cursor, Projection, Storage, Stored},
+};
 
 /// Labels and fields that objects must have. The default selects everything.
 #[derive(Debug, Clone, Default)]
 pub struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
+    /// What the two look at.
+    looked_at: Projection,
 }
 
 impl Selection {
@@ -31,7 +37,9 @@ impl Selection {
                 return Err(Status::bad_request("fieldSelector metadata.name doesn't match requested name"));
             }
         }
-        Ok(Selection { labels, fields })
+        let of_labels = (!labels.is_everything()).then_some("/metadata/labels");
+        let looked_at = Projection::of(fields.pointers().chain(of_labels));
+        Ok(Selection { labels, fields, looked_at })
     }
 
     pub fn is_everything(&self) -> bool {
@@ -42,8 +50,17 @@ impl Selection {
         self.labels.matches(object) && self.fields.matches(object)
     }
 
-    pub fn selects_stored(&self, value: &[u8], revision: i64) -> bool {
-        self.is_everything() || value::decode(value, revision).is_some_and(|object| self.selects(&object))
+    pub fn selects_stored(&self, stored: &Stored) -> bool {
+        self.is_everything() || self.looked_at.read(&stored.value).is_some_and(|part| self.selects(&part))
+    }
+
+    /// Where what is selected may stand: below `prefix`, or under one key.
+    pub fn cursor(&self, storage: &Storage, resource: &Resource, prefix: &str, at: At) -> Cursor {
+        let is_one_place = !resource.namespaced || prefix != resource.prefix("");
+        match self.exact("metadata.name").filter(|name| is_one_place && !name.contains('/')) {
+            Some(name) => Cursor::single(storage.of(resource), format!("{prefix}{name}"), at),
+            None => Cursor::below(storage.of(resource), prefix.to_owned(), at),
+        }
     }
 
     /// The only name that is selected, and the only namespace.

@@ -52,6 +52,11 @@ pub trait View: Send + Sync + 'static {
     /// Everything of a resource that is there, then its changes, for as long as the stream is read.
     fn watch(&self, group: &str, resource: &str) -> BoxStream<'static, Change>;
 
+    /// The same for who reads only the fields at these pointers: objects may lack all others.
+    fn watch_fields(&self, group: &str, resource: &str, _pointers: &[&str]) -> BoxStream<'static, Change> {
+        self.watch(group, resource)
+    }
+
     /// Creates an object as a client's request would: defaults, uid, checks.
     fn create<'a>(
         &'a self,

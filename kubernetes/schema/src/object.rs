@@ -78,7 +78,7 @@ impl ObjectExt for Value {
 }
 
 /// [`Value::pointer`] without its two allocations a segment, unless there is something to unescape.
-fn at<'v>(value: &'v Value, pointer: &str) -> Option<&'v Value> {
+pub(crate) fn at<'v>(value: &'v Value, pointer: &str) -> Option<&'v Value> {
     if pointer.contains('~') {
         return value.pointer(pointer);
     }

@@ -48,8 +48,12 @@ fn untyped() -> schema::Type {
 
 /// JSON for people: two spaces a level, as Go's encoder does it.
 pub fn indent(json: &[u8]) -> Vec<u8> {
+    indent_from(&mut 0, json)
+}
+
+/// The same for a piece that begins and ends between two values.
+pub fn indent_from(depth: &mut usize, json: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(json.len() * 2);
-    let mut depth = 0;
     let mut in_text = false;
     let mut at = 0;
     let line = |out: &mut Vec<u8>, depth: usize| {
@@ -78,18 +82,18 @@ pub fn indent(json: &[u8]) -> Vec<u8> {
                     out.push(*end);
                     at += 1;
                 } else {
-                    depth += 1;
-                    line(&mut out, depth);
+                    *depth += 1;
+                    line(&mut out, *depth);
                 }
             }
             b'}' | b']' => {
-                depth -= 1;
-                line(&mut out, depth);
+                *depth -= 1;
+                line(&mut out, *depth);
                 out.push(byte);
             }
             b',' => {
                 out.push(byte);
-                line(&mut out, depth);
+                line(&mut out, *depth);
             }
             b':' => out.extend_from_slice(b": "),
             _ => {

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::{BufMut, Bytes, BytesMut};
 use schema::{
-    Object, ObjectExt, codec,
+    Object, ObjectExt, TypeRef, codec,
     table::{Include, Table},
     time,
 };
@@ -25,6 +25,7 @@ use crate::{
     Status,
     catalog::Resource,
     flow,
+    read::ListMeta,
     registry::Item,
     storage::{
         Stored,
@@ -32,27 +33,6 @@ use crate::{
     },
     watch::{Event, Kind},
 };
-
-/// What a list says of itself.
-#[derive(Debug, Default, Clone)]
-pub struct ListMeta {
-    pub revision: i64,
-    pub continue_token: String,
-    pub remaining: Option<i64>,
-}
-
-impl ListMeta {
-    fn to_object(&self) -> Value {
-        let mut meta = json!({"resourceVersion": self.revision.to_string()});
-        if !self.continue_token.is_empty() {
-            meta["continue"] = self.continue_token.as_str().into();
-        }
-        if let Some(remaining) = self.remaining {
-            meta["remainingItemCount"] = remaining.into();
-        }
-        meta
-    }
-}
 
 /// Writes objects of one resource in one form.
 #[derive(Debug, Clone)]
@@ -93,10 +73,6 @@ impl Encoder {
     /// A table of these objects.
     fn rows(&self, objects: &[Object], metadata: Value, with_columns: bool) -> Object {
         let (table, now) = (self.table(), time::now());
-        let mut objects: Vec<&Object> = objects.iter().collect();
-        if self.resource.is(flow::GROUP, "flowschemas") {
-            objects.sort_by_key(|schema| (schema.int("/spec/matchingPrecedence"), schema.name()));
-        }
         let rows: Vec<Value> = objects.iter().map(|object| table.row(object, now, self.include)).collect();
         let columns = if with_columns { table.definitions() } else { Value::Null };
         let version = format!("meta.k8s.io/{}", self.accepted.form_version);
@@ -129,7 +105,7 @@ impl Encoder {
     pub fn object(&self, object: Object) -> Result<Bytes, Status> {
         let object = match self.accepted.form {
             Form::Whole => object,
-            Form::Metadata => self.metadata(object, true),
+            Form::Metadata => self.metadata(object),
             Form::Table => {
                 let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
                 self.rows(&[object], metadata, true)
@@ -138,59 +114,57 @@ impl Encoder {
         document(&self.accepted, &object)
     }
 
-    fn metadata(&self, object: Object, with_kind: bool) -> Object {
-        let mut shown = json!({"metadata": object["metadata"]});
-        if with_kind {
-            shown["kind"] = "PartialObjectMetadata".into();
-            shown["apiVersion"] = format!("meta.k8s.io/{}", self.accepted.form_version).into();
-        }
+    fn metadata(&self, mut object: Object) -> Object {
+        let version = format!("meta.k8s.io/{}", self.accepted.form_version);
+        let mut shown = json!({"kind": "PartialObjectMetadata", "apiVersion": version});
+        shown["metadata"] = object["metadata"].take();
         shown
     }
 
-    pub fn list(&self, items: &[Stored], meta: &ListMeta) -> Result<Bytes, Status> {
-        if self.accepted == Accepted::json() && items.iter().all(|item| self.copies(&item.value)) {
-            let bytes: usize = items.iter().map(|item| item.value.len() + 32).sum();
-            let mut out = Vec::with_capacity(bytes + 256);
-            let (kind, version) = (&self.resource.list_kind, self.resource.api_version());
-            let head = format!(
-                "{{\"kind\":\"{kind}\",\"apiVersion\":\"{version}\",\"metadata\":{},\"items\":[",
-                meta.to_object()
-            );
-            out.extend_from_slice(head.as_bytes());
-            for (index, item) in items.iter().enumerate() {
-                if index > 0 {
-                    out.push(b',');
-                }
-                let form = if self.resource.custom.is_some() { Copied::Whole } else { Copied::Item };
-                value::copy_out(&mut out, &item.value, item.revision, form);
-            }
-            out.extend_from_slice(b"]}");
-            return Ok(out.into());
-        }
-        let mut shown = Vec::with_capacity(items.len());
-        for item in items {
-            let mut object = self.resource.decode(&item.value, item.revision)?;
-            match self.accepted.form {
-                Form::Whole => {
-                    if let Some(fields) = object.as_object_mut().filter(|_| self.resource.custom.is_none()) {
-                        fields.remove("kind");
-                        fields.remove("apiVersion");
-                    }
-                }
-                Form::Metadata => object = self.metadata(object, false),
-                Form::Table => {}
-            }
-            shown.push(object);
-        }
-        if self.accepted.form == Form::Table {
-            return document(&self.accepted, &self.rows(&shown, meta.to_object(), true));
-        }
+    /// A list without items, and the name of the field that has them.
+    pub fn empty_list(&self, meta: &ListMeta) -> (Object, &'static str) {
         let (kind, version) = match self.accepted.form {
+            Form::Table => return (self.rows(&[], meta.to_object(), true), "rows"),
             Form::Metadata => ("PartialObjectMetadataList", format!("meta.k8s.io/{}", self.accepted.form_version)),
-            _ => (self.resource.list_kind.as_ref(), self.resource.api_version()),
+            Form::Whole => (self.resource.list_kind.as_ref(), self.resource.api_version()),
         };
-        let list = json!({"kind": kind, "apiVersion": version, "metadata": meta.to_object(), "items": shown});
-        document(&self.accepted, &list)
+        (json!({"kind": kind, "apiVersion": version, "metadata": meta.to_object(), "items": []}), "items")
+    }
+
+    /// Items of a list, which have the type `of`: in protobuf, or in JSON with a comma before each.
+    pub fn items(&self, mut items: Vec<Stored>, of: Option<&TypeRef>) -> Result<Bytes, Status> {
+        let decode = |item: &Stored| self.resource.decode(&item.value, item.revision);
+        if self.accepted.form == Form::Table && self.resource.is(flow::GROUP, "flowschemas") {
+            items.sort_by_cached_key(|item| decode(item).ok()?.int("/spec/matchingPrecedence"));
+        }
+        let copied = if self.resource.custom.is_some() { Copied::Whole } else { Copied::Item };
+        let mut out = Vec::with_capacity(items.iter().map(|item| item.value.len() + 32).sum());
+        let (is_protobuf, now) = (self.accepted.media == Media::Protobuf, time::now());
+        for item in &items {
+            if !is_protobuf {
+                out.push(b',');
+            }
+            if self.copies(&item.value) {
+                value::copy_out(&mut out, &item.value, item.revision, copied);
+                continue;
+            }
+            let mut object = decode(item)?;
+            match (self.accepted.form, object.as_object_mut()) {
+                (Form::Whole, Some(fields)) if copied == Copied::Item => {
+                    fields.retain(|name, _| name != "kind" && name != "apiVersion");
+                }
+                (Form::Whole, _) => {}
+                (Form::Metadata, _) => object = self.metadata(object),
+                (Form::Table, _) => object = self.table().row(&object, now, self.include),
+            }
+            match of {
+                Some(of) if is_protobuf => out.extend(codec::encode_protobuf_item(&object, of)),
+                Some(of) => codec::write_json(&object, of, &mut out),
+                None => codec::write_value(&object, &mut out),
+            }
+        }
+        out.shrink_to_fit();
+        Ok(out.into())
     }
 
     /// An event's frame. It is made once for all who watch in this form.
@@ -217,7 +191,7 @@ impl Encoder {
     /// The frame for an object that is at hand: a bookmark.
     pub fn told(&self, kind: &str, object: Object) -> Option<Bytes> {
         let object = match self.accepted.form {
-            Form::Metadata => self.metadata(object, true),
+            Form::Metadata => self.metadata(object),
             Form::Table => {
                 let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
                 self.rows(&[object], metadata, !self.told_columns.swap(true, Ordering::Relaxed))

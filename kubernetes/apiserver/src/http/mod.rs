@@ -5,6 +5,7 @@ pub mod decode;
 mod discovery;
 pub mod document;
 pub mod encode;
+mod list;
 pub mod negotiate;
 pub mod openapi;
 pub mod path;

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use http::{Response, header};
 use rand::Rng;
 use schema::ObjectExt;
@@ -14,6 +15,7 @@ use super::{
     decode,
     document::document,
     encode::Encoder,
+    list,
     negotiate::{Offer, unsupported},
     path::method_not_allowed,
     query::{ListOptions, WriteOptions},
@@ -22,10 +24,10 @@ use super::{
 use crate::{
     Status, Verb,
     catalog::Resource,
-    read,
+    read::{self, Listing},
     selection::Selection,
     server::Server,
-    storage::At,
+    storage::{At, Stored, too_new},
     subresources,
     watch::{self, Start},
     write::{
@@ -83,6 +85,9 @@ pub struct Request<'a> {
 /// A watch that does not say when it ends gets so many seconds, or up to twice as many.
 const WATCH_SECONDS: u64 = 1800;
 
+/// Objects of a collection that are deleted at the same time, and so share the store's syncs.
+const DELETED_AT_ONCE: usize = 16;
+
 impl<'a> Request<'a> {
     pub fn encoder(&self, stream: bool) -> Result<Encoder, Status> {
         // What is only asked, as whether one may do something, has no columns.
@@ -124,7 +129,7 @@ impl<'a> Request<'a> {
         let key = self.resource.key(self.namespace(), &self.asked.target.info.name);
         let (found, revision) = self.server.registry.storage.of(self.resource).get(&key, at).await?;
         if asked > revision {
-            return Err(read::too_new(asked, revision));
+            return Err(too_new(asked, revision));
         }
         let (group, plural) = (&self.resource.group, &self.resource.plural);
         let found = found.ok_or_else(|| Status::not_found(group, plural, &self.asked.target.info.name))?;
@@ -155,8 +160,13 @@ impl<'a> Request<'a> {
         let encoder = self.encoder(false)?;
         let options = ListOptions::read(&self.asked.query, false)?;
         let (selection, prefix) = self.selection(&options)?;
-        let (items, meta) = read::list(&self.server.registry, self.resource, &prefix, &selection, &options).await?;
-        self.answer(200, &encoder, encoder.list(&items, &meta)?)
+        self.listed(encoder, read::list(&self.server.registry, self.resource, &prefix, selection, &options).await?)
+            .await
+    }
+
+    pub async fn listed(&self, encoder: Encoder, listing: Listing) -> Result<Response<Body>, Status> {
+        let content_type = encoder.accepted.content_type(false);
+        body::streamed(&self.asked.parts.headers, &content_type, list::pieces(encoder, listing).await?).await
     }
 
     async fn watch(&self) -> Result<Response<Body>, Status> {
@@ -167,7 +177,7 @@ impl<'a> Request<'a> {
         let start = if options.initial_events == Some(true) || asked == 0 {
             let newest = self.server.registry.storage.revision().await?;
             if asked > newest {
-                return Err(read::too_new(asked, newest));
+                return Err(too_new(asked, newest));
             }
             if options.initial_events == Some(true) { Start::Everything(newest) } else { Start::After(newest) }
         } else {
@@ -282,16 +292,20 @@ impl<'a> Request<'a> {
         let (options, write_options) = self.delete_options(body).await?;
         let (selection, prefix) = self.selection(&list_options)?;
         let registry = &self.server.registry;
-        let (items, meta) = read::list(registry, self.resource, &prefix, &selection, &list_options).await?;
-        for item in &items {
-            let object = self.resource.decode(&item.value, item.revision)?;
-            let mut call = self.call(&write_options);
-            (call.namespace, call.name) = (object.namespace(), object.name());
-            match write::delete(&call, &options).await {
-                Err(status) if !status.is_not_found() => return Err(status),
-                _ => {}
-            }
+        let mut listing = read::list(registry, self.resource, &prefix, selection, &list_options).await?;
+        let (call, mut deleted) = (self.call(&write_options), Vec::new());
+        while let Some(items) = listing.next().await? {
+            let deletes = stream::iter(items).map(|item| delete_listed(call, &options, item));
+            deleted.extend(deletes.buffered(DELETED_AT_ONCE).try_collect::<Vec<Stored>>().await?);
         }
-        self.answer(200, &encoder, encoder.list(&items, &meta)?)
+        self.listed(encoder, Listing::of(deleted, listing.meta)).await
+    }
+}
+
+async fn delete_listed(call: Call<'_>, options: &DeleteOptions, item: Stored) -> Result<Stored, Status> {
+    let object = call.resource.decode(&item.value, item.revision)?;
+    match write::delete(&Call { namespace: object.namespace(), name: object.name(), ..call }, options).await {
+        Err(status) if !status.is_not_found() => Err(status),
+        _ => Ok(item.detached()),
     }
 }

@@ -11,9 +11,11 @@
 //!
 //! Values are encrypted on the way there ([`encryption`]), and come back as JSON in the version that is asked for.
 
+mod cursor;
 pub mod encryption;
 mod lease;
 mod place;
+mod projection;
 pub mod value;
 mod watcher;
 
@@ -25,7 +27,7 @@ use client::{
 };
 
 use self::encryption::Encryption;
-pub use self::watcher::Watcher;
+pub use self::{cursor::Cursor, projection::Projection, watcher::Watcher};
 use crate::{Status, catalog::Resource, custom::Conversion};
 
 /// How many values are asked for at once. A list of more is put together from several answers at one revision.
@@ -40,6 +42,13 @@ pub struct Stored {
     pub revision: i64,
     /// It stands there in another way than it would be written now.
     pub is_stale: bool,
+}
+
+impl Stored {
+    /// A copy that does not keep the whole answer of the store in memory.
+    pub fn detached(&self) -> Stored {
+        Stored { key: Bytes::copy_from_slice(&self.key), value: Bytes::copy_from_slice(&self.value), ..*self }
+    }
 }
 
 /// What became of a write that only holds for a certain state.
@@ -115,7 +124,7 @@ impl Storage {
 
     /// What is there, and the revision it was read at.
     pub async fn get(&self, key: &str, at: At) -> Result<(Option<Stored>, i64), Status> {
-        let answer = self.client.get(read(Get::key(key.to_owned()), at)).await.map_err(failure)?;
+        let answer = self.range(Get::key(key.to_owned()), at).await?;
         let revision = revision(answer.header);
         Ok((self.opened_one(answer.kvs.into_iter().next()).await?, revision))
     }
@@ -128,8 +137,8 @@ impl Storage {
         loop {
             let left = if limit == 0 { i64::MAX } else { (limit - page.items.len()) as i64 };
             let at = if page.revision == 0 { at } else { At::Exactly(page.revision) };
-            let get = read(Get::new(Keys::range(start, end.clone())).limit(left.min(PAGE)), at);
-            let answer = self.client.get(get).await.map_err(failure)?;
+            let get = Get::new(Keys::range(start, end.clone())).limit(left.min(PAGE));
+            let answer = self.range(get, at).await?;
             if page.revision == 0 {
                 page.revision = match at {
                     At::Exactly(exact) => exact,
@@ -142,6 +151,15 @@ impl Storage {
                 Some(last) if answer.more && (limit == 0 || page.items.len() < limit) => start = next_key(&last.key),
                 _ => return Ok(page),
             }
+        }
+    }
+
+    async fn range(&self, get: Get, at: At) -> Result<pb::RangeResponse, Status> {
+        match (self.client.get(read(get, at)).await, at) {
+            (Err(client::Error::Etcd(EtcdError::FutureRev)), At::Exactly(asked)) => {
+                Err(too_new(asked, self.revision().await?))
+            }
+            (answer, _) => answer.map_err(failure),
         }
     }
 
@@ -299,4 +317,10 @@ fn too_large(error: &client::Error) -> Status {
 
 pub fn expired() -> Status {
     Status::new(410, "Expired", "The resourceVersion for the provided list is too old.")
+}
+
+/// A state that does not exist yet.
+pub fn too_new(asked: i64, newest: i64) -> Status {
+    let why = format!("Too large resource version: {asked}, current: {newest}");
+    Status::timeout(&why, 1).cause("ResourceVersionTooLarge", "", "Too large resource version")
 }

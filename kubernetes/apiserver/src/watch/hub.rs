@@ -80,7 +80,7 @@ impl Hub {
     /// Follows everything below `prefix` after `revision`.
     pub fn start(storage: Storage, prefix: String, revision: i64) -> Hub {
         let recent = Arc::new(RwLock::new(Recent { floor: revision, ..Recent::default() }));
-        let (sender, reached) = watch::channel(revision);
+        let (sender, reached) = watch::channel(0);
         let task = tokio::spawn(follow(storage, prefix, revision, recent.clone(), sender));
         Hub { recent, reached, task: task.abort_handle() }
     }
@@ -128,6 +128,9 @@ async fn follow(
     recent: Arc<RwLock<Recent>>,
     reached: watch::Sender<i64>,
 ) {
+    // The first watcher may have named a revision of the future, which must not be the floor for all others.
+    revision = storage.revision().await.map_or(revision, |newest| newest.min(revision));
+    recent.write().floor = revision;
     let mut ticks = tokio::time::interval(PROGRESS);
     let mut pause = Duration::from_millis(20);
     loop {

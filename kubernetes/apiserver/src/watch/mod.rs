@@ -1,10 +1,12 @@
 //! How changes get from the store to those who watch.
 
+mod changes;
 pub mod event;
 mod follow;
 mod hub;
 mod stream;
 
+pub use changes::changes;
 pub use event::{Event, Kind};
 pub use follow::Follower;
 pub use hub::Hub;

@@ -2,13 +2,14 @@
 //!
 //! It is made while the client reads it. Who reads slowly gets events later, and costs no memory meanwhile.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
+use futures::{FutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use rand::Rng;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use super::{Event, Follower, Kind};
 use crate::{
@@ -19,15 +20,15 @@ use crate::{
     },
     registry::Registry,
     selection::Selection,
-    storage::{At, Storage, next_key},
+    storage::{At, Cursor},
 };
 
 /// How often bookmarks come.
 const BOOKMARKS: Duration = Duration::from_secs(60);
 /// The last bookmark comes this long before the end.
 const LAST: Duration = Duration::from_secs(2);
-/// Objects of the first state that are read at once.
-const PAGE: usize = 500;
+/// Events are copied together up to this size; what waits beyond it is shared with other watchers.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// What a watch begins with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,18 +40,18 @@ pub enum Start {
 }
 
 struct Stream {
-    registry: Arc<Registry>,
-    storage: Storage,
+    /// Its time is over, or the server stops.
+    end: BoxFuture<'static, ()>,
     encoder: Encoder,
     selection: Selection,
     prefix: String,
     follower: Follower,
     bookmarks: bool,
-    /// Where the first state goes on, and its revision.
-    initial: Option<(Bytes, i64)>,
+    /// Where the first state goes on.
+    initial: Option<Cursor>,
     ready: VecDeque<Bytes>,
     ends: Instant,
-    bookmark_at: Instant,
+    bookmark: Pin<Box<Sleep>>,
     told: i64,
     is_over: bool,
 }
@@ -65,14 +66,15 @@ pub fn stream(
     resource: &crate::catalog::Resource,
 ) -> Body {
     let (revision, initial) = match start {
-        Start::Everything(revision) => (revision, Some((Bytes::new(), revision))),
+        Start::Everything(revision) => {
+            (revision, Some(selection.cursor(&registry.storage, resource, &prefix, At::Exactly(revision))))
+        }
         Start::After(revision) => (revision, None),
     };
     let now = Instant::now();
     let follower = registry.follow(resource, prefix.clone(), revision);
     let mut state = Stream {
-        storage: registry.storage.of(resource),
-        registry,
+        end: timeout(within, registry.stopping.child_token().cancelled_owned()).map(drop).boxed(),
         encoder,
         selection,
         prefix,
@@ -81,7 +83,7 @@ pub fn stream(
         initial,
         ready: VecDeque::new(),
         ends: now + within,
-        bookmark_at: now,
+        bookmark: Box::pin(sleep_until(now)),
         told: revision,
         is_over: false,
     };
@@ -108,16 +110,14 @@ impl Stream {
                 }
                 continue;
             }
-            let (ends, bookmark_at) = (self.ends, self.bookmark_at);
             tokio::select! {
                 biased;
-                () = self.registry.stopping.cancelled() => return None,
-                () = sleep_until(ends) => return None,
+                () = &mut self.end => return None,
                 events = self.follower.next() => match events {
                     Ok(events) => self.tell(&events),
                     Err(status) => self.fail(&status),
                 },
-                () = sleep_until(bookmark_at), if self.bookmarks => {
+                () = &mut self.bookmark, if self.bookmarks => {
                     self.plan_bookmark();
                     let revision = self.follower.revision();
                     if revision > self.told {
@@ -129,28 +129,31 @@ impl Stream {
         }
     }
 
-    /// All that is ready, as one piece.
+    /// The first of what is ready, as one piece.
     fn take(&mut self) -> Option<Bytes> {
-        if self.ready.len() < 2 {
+        let (mut count, mut bytes) = (0, 0);
+        while let Some(next) = self.ready.get(count).filter(|next| bytes + next.len() <= PIECE_BYTES) {
+            (count, bytes) = (count + 1, bytes + next.len());
+        }
+        if count < 2 {
             return self.ready.pop_front();
         }
-        let mut all = BytesMut::with_capacity(self.ready.iter().map(Bytes::len).sum());
-        self.ready.drain(..).for_each(|bytes| all.extend_from_slice(&bytes));
-        Some(all.freeze())
+        let mut piece = BytesMut::with_capacity(bytes);
+        self.ready.drain(..count).for_each(|bytes| piece.extend_from_slice(&bytes));
+        Some(piece.freeze())
     }
 
     async fn read_initial(&mut self) -> Result<(), Status> {
-        let Some((start, revision)) = self.initial.take() else { return Ok(()) };
-        let page = self.storage.list(&self.prefix, &start, PAGE, At::Exactly(revision)).await?;
-        for item in &page.items {
-            if self.selection.selects_stored(&item.value, item.revision) {
+        let Some(mut cursor) = self.initial.take() else { return Ok(()) };
+        for item in cursor.next().await? {
+            if self.selection.selects_stored(&item) {
                 self.ready.extend(self.encoder.frame(Kind::Added, &item.value, item.revision));
             }
         }
-        match page.items.last() {
-            Some(last) if page.remaining > 0 => self.initial = Some((next_key(&last.key), revision)),
-            _ if self.bookmarks => self.ready.extend(self.encoder.bookmark(revision, true)),
-            _ => {}
+        if !cursor.is_over() {
+            self.initial = Some(cursor);
+        } else if self.bookmarks {
+            self.ready.extend(self.encoder.bookmark(cursor.revision(), true));
         }
         Ok(())
     }
@@ -183,6 +186,6 @@ impl Stream {
         let now = Instant::now();
         let next = now + BOOKMARKS.mul_f64(rand::rng().random_range(0.9..1.0));
         let last = self.ends.checked_sub(LAST).filter(|last| *last > now);
-        self.bookmark_at = last.map_or(next, |last| next.min(last));
+        self.bookmark.as_mut().reset(last.map_or(next, |last| next.min(last)));
     }
 }

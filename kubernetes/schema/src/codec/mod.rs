@@ -18,7 +18,9 @@ use crate::types::Type;
 
 pub use empty::{is_empty, normalize};
 pub use error::DecodeError;
-pub use protobuf::{PREFIX, encode_protobuf, encode_protobuf_unknown, encode_watch_event};
+pub use protobuf::{
+    PREFIX, around_protobuf_items, encode_protobuf, encode_protobuf_item, encode_protobuf_unknown, encode_watch_event,
+};
 pub use write::{encode_json, write_json, write_value};
 pub use yaml::encode_yaml;
 

@@ -35,7 +35,25 @@ pub fn encode_protobuf(object: &Value, of: &Type) -> Vec<u8> {
     out.finish()
 }
 
-/// A body around a message that is there already: a list, put together of its items' messages.
+/// An object as it stands in the message of its list.
+pub fn encode_protobuf_item(object: &Value, of: &Type) -> Vec<u8> {
+    let mut out = Backwards::with_capacity(2048);
+    out.field(2, |out| message_to(out, object.as_object().unwrap_or(&Map::new()), of));
+    out.finish()
+}
+
+/// What stands before and after so many bytes of items in a body. `list` is that list without items.
+pub fn around_protobuf_items(list: &Value, of: &Type, bytes: usize) -> (Vec<u8>, Vec<u8>) {
+    let (mut before, mut after) = (Backwards::with_capacity(256), Backwards::with_capacity(4));
+    message_to(&mut before, list.as_object().unwrap_or(&Map::new()), of);
+    before.varint((before.bytes.len() - before.start + bytes) as u64);
+    before.tag(2, BYTES);
+    head_to(&mut before, list.text("/apiVersion"), list.text("/kind"));
+    tail_to(&mut after);
+    (before.finish(), after.finish())
+}
+
+/// A body around a message that is there already.
 pub fn encode_protobuf_unknown(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
     let mut out = Backwards::with_capacity(message.len() + 64);
     envelope_to(&mut out, api_version, kind, |out| out.put(message));
@@ -51,9 +69,17 @@ pub fn encode_watch_event(kind: &str, object: &[u8]) -> Vec<u8> {
 }
 
 fn envelope_to(out: &mut Backwards, api_version: &str, kind: &str, write: impl FnOnce(&mut Backwards)) {
+    tail_to(out);
+    out.field(2, write);
+    head_to(out, api_version, kind);
+}
+
+fn tail_to(out: &mut Backwards) {
     out.text(4, "");
     out.text(3, "");
-    out.field(2, write);
+}
+
+fn head_to(out: &mut Backwards, api_version: &str, kind: &str) {
     out.field(1, |out| {
         out.text(2, kind);
         out.text(1, api_version);

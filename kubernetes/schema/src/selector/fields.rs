@@ -127,6 +127,12 @@ impl FieldSelector {
         &self.terms
     }
 
+    /// The places in an object that [`matches`](Self::matches) looks at.
+    pub fn pointers(&self) -> impl Iterator<Item = &str> {
+        let has_source = self.terms.iter().any(|term| term.field == "source");
+        self.terms.iter().map(|term| term.pointer.as_str()).chain(has_source.then_some("/reportingComponent"))
+    }
+
     /// The only value that this field may have, for those who keep an index.
     pub fn exact(&self, field: &str) -> Option<&str> {
         self.terms.iter().find(|term| term.is_equal && term.field == field).map(|term| term.value.as_str())
@@ -136,7 +142,7 @@ impl FieldSelector {
 impl Term {
     /// The field of an object, as text.
     fn of<'a>(&self, object: &'a Object) -> Cow<'a, str> {
-        match object.pointer(&self.pointer) {
+        match crate::object::at(object, &self.pointer) {
             Some(Value::String(text)) if !text.is_empty() => text.into(),
             Some(Value::Number(number)) => number.to_string().into(),
             Some(Value::Bool(flag)) => flag.to_string().into(),

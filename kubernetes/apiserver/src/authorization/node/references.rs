@@ -67,6 +67,25 @@ fn names(pod: &Object) -> Vec<(Kind, String)> {
 }
 
 impl Keep for References {
+    const FIELDS: &[&str] = &[
+        "/metadata/name",
+        "/metadata/namespace",
+        "/metadata/annotations",
+        "/spec/nodeName",
+        "/spec/serviceAccountName",
+        "/spec/imagePullSecrets",
+        "/spec/volumes",
+        "/spec/resourceClaims",
+        "/spec/initContainers/env/valueFrom",
+        "/spec/initContainers/envFrom",
+        "/spec/containers/env/valueFrom",
+        "/spec/containers/envFrom",
+        "/spec/ephemeralContainers/env/valueFrom",
+        "/spec/ephemeralContainers/envFrom",
+        "/status/resourceClaimStatuses",
+        "/status/extendedResourceClaimStatus",
+    ];
+
     fn insert(&mut self, object: &Arc<Object>) {
         let (namespace, name, node) = (object.namespace(), object.name(), object.text("/spec/nodeName"));
         if node.is_empty() {

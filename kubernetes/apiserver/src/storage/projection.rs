@@ -1,0 +1,87 @@
+//! Reading a few fields of a stored value. Skipping the others takes a small part of what building them does.
+
+use std::{fmt, marker::PhantomData};
+
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Value};
+
+/// Fields with what is wanted below each; nothing below means all of it. Lists stand for their items.
+#[derive(Debug, Clone, Default)]
+pub struct Projection(Vec<(String, Projection)>);
+
+impl Projection {
+    /// `/spec/containers/env`
+    pub fn of<'a>(pointers: impl IntoIterator<Item = &'a str>) -> Projection {
+        let mut root = Projection::default();
+        for pointer in pointers {
+            root.add(pointer.trim_start_matches('/'));
+        }
+        root
+    }
+
+    fn add(&mut self, path: &str) {
+        let (name, rest) = path.split_once('/').unwrap_or((path, ""));
+        match self.0.iter_mut().find(|(known, _)| known == name) {
+            Some((_, below)) if below.0.is_empty() || rest.is_empty() => below.0.clear(),
+            Some((_, below)) => below.add(rest),
+            None => self.0.push((name.to_owned(), Projection::of(Some(rest).filter(|rest| !rest.is_empty())))),
+        }
+    }
+
+    /// An object with these fields at least. None if the value is no JSON.
+    pub fn read(&self, value: &[u8]) -> Option<Value> {
+        let part = self.deserialize(&mut serde_json::Deserializer::from_slice(value));
+        // A custom resource may have a text or a number where fields are looked for.
+        part.or_else(|_| serde_json::from_slice(value)).ok()
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for &Projection {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
+        if self.0.is_empty() { PhantomData.deserialize(from) } else { from.deserialize_any(self) }
+    }
+}
+
+impl<'de> Visitor<'de> for &Projection {
+    type Value = Value;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("an object or a list")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
+        let mut fields = Map::new();
+        while let Some(name) = from.next_key::<&str>()? {
+            if let Some((name, below)) = self.0.iter().find(|(wanted, _)| wanted == name) {
+                fields.insert(name.clone(), from.next_value_seed(below)?);
+            } else {
+                from.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(fields.into())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
+        std::iter::from_fn(|| from.next_element_seed(self).transpose()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_what_is_wanted_is_read() {
+        let value = br#"{"a":{"b":1,"c":2},"list":[{"x":1,"y":2},{"y":3}],"text":"t"}"#;
+        let read = |pointers: &[&str]| Projection::of(pointers.iter().copied()).read(value).unwrap();
+        assert_eq!(read(&["/a/b", "/list/x", "/none"]), json!({"a": {"b": 1}, "list": [{"x": 1}, {}]}));
+        assert_eq!(read(&["/a/b", "/a"]), json!({"a": {"b": 1, "c": 2}}));
+        assert_eq!(read(&["/a", "/a/b"]), json!({"a": {"b": 1, "c": 2}}));
+        assert_eq!(read(&["/a/b", "/text/below"])["a"]["b"], 1);
+        assert_eq!(Projection::of(["/a"]).read(b"k8s\0"), None);
+    }
+}
