@@ -86,10 +86,13 @@ impl Call<'_> {
         Status::conflict(&self.resource.group, &self.resource.plural, self.name, why)
     }
 
+    pub fn modified(&self) -> Status {
+        self.conflict("the object has been modified; please apply your changes to the latest version and try again")
+    }
+
     fn attributes(&self, operation: Operation, object: Object, old: Option<Arc<Object>>) -> Attributes {
         let kind = match operation {
             Operation::Create => "CreateOptions",
-            Operation::Update if self.options.force.is_some() => "PatchOptions",
             Operation::Update => "UpdateOptions",
             Operation::Delete => "DeleteOptions",
             Operation::Connect => "",
@@ -129,6 +132,12 @@ impl Call<'_> {
     pub async fn admit_create(&self, object: Object) -> Result<Object, Status> {
         let object = self.mutate(Operation::Create, object, None).await?;
         self.validate(Operation::Create, object, None).await
+    }
+
+    /// The same for what only stands for a part of an object: a scale.
+    pub async fn admit_update(&self, object: Object, old: &Arc<Object>) -> Result<Object, Status> {
+        let object = self.mutate(Operation::Update, object, Some(old)).await?;
+        self.validate(Operation::Update, object, Some(old)).await
     }
 
     /// Lets admission complete the object.

@@ -22,8 +22,6 @@ pub enum Change<'a> {
     Edit(&'a (dyn Fn(&Object) -> Result<Object, Status> + Send + Sync)),
 }
 
-const MODIFIED: &str = "the object has been modified; please apply your changes to the latest version and try again";
-
 /// Changes the object that `call` names.
 pub async fn update(call: &Call<'_>, change: &Change<'_>, may_create: bool) -> Result<Written, Status> {
     if let Change::Replace(object) = change {
@@ -133,7 +131,7 @@ async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: 
             return Err(Status::invalid(&resource.group, &resource.plural, call.name, &[cause]));
         }
     } else if given != old.resource_version() {
-        return Err(call.conflict(MODIFIED));
+        return Err(call.modified());
     }
     keep(call, &old, &mut new);
     let taken = rules::update(call, &old, &mut new).await?;

@@ -1,0 +1,123 @@
+//! The number of replicas, for all kinds that have one. Admission sees a `Scale`, not the object that it changes.
+
+use std::sync::Arc;
+
+use http::Response;
+use schema::{Object, ObjectExt};
+use serde_json::{Value, json};
+
+use crate::{
+    Cause, Status, Verb,
+    catalog::Resource,
+    custom::Scale,
+    http::{
+        body::{self, Body},
+        decode,
+        document::document,
+        encode::Encoder,
+        resources::Request,
+    },
+    registry::Item,
+    storage::At,
+    write::{self, Call, Change, Patch, metadata},
+};
+
+fn paths(resource: &Resource) -> Scale {
+    let built_in =
+        || Scale { spec: "spec.replicas".to_owned(), status: "status.replicas".to_owned(), selector: String::new() };
+    resource.custom.as_ref().and_then(|custom| custom.scale.clone()).unwrap_or_else(built_in)
+}
+
+/// An object's replicas, in a form that all scalable kinds share.
+fn scale_of(resource: &Resource, object: &Object) -> Value {
+    let own = &object["metadata"];
+    let paths = paths(resource);
+    let mut shown = json!({
+        "kind": "Scale", "apiVersion": "autoscaling/v1",
+        "metadata": {
+            "name": own["name"], "namespace": own["namespace"], "uid": own["uid"],
+            "resourceVersion": own["resourceVersion"], "creationTimestamp": own["creationTimestamp"],
+        },
+        "spec": {}, "status": {"replicas": metadata::at(object, &paths.status).and_then(Value::as_i64).unwrap_or(0)},
+    });
+    let wanted = metadata::at(object, &paths.spec).and_then(Value::as_i64);
+    if let Some(replicas) = wanted.filter(|replicas| *replicas != 0) {
+        shown["spec"]["replicas"] = replicas.into();
+    }
+    if resource.custom.is_some() {
+        if let Some(selector) = metadata::at(object, &paths.selector) {
+            shown["status"]["selector"] = selector.clone();
+        }
+        return shown;
+    }
+    let selector = if resource.is("", "replicationcontrollers") {
+        object.map("/spec/selector").map(schema::LabelSelector::from_labels)
+    } else {
+        schema::LabelSelector::from_object(&object["spec"]["selector"]).ok()
+    };
+    if let Some(selector) = selector.map(|selector| selector.to_string()).filter(|text| !text.is_empty()) {
+        shown["status"]["selector"] = selector.into();
+    }
+    shown
+}
+
+pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, Status> {
+    let resource = request.resource;
+    let info = &request.asked.target.info;
+    let encoder: Encoder = request.encoder(false)?;
+    let shown = |item: &Item| {
+        let object = resource.decode(&item.value, item.revision)?;
+        document(&encoder.accepted, &scale_of(resource, &object))
+    };
+    if info.verb == Verb::Get {
+        let registry = &request.server.registry;
+        let item = registry.get(resource, request.namespace(), &info.name, At::Newest).await?;
+        return request.answer(200, &encoder, shown(&item)?);
+    }
+    let is_patch = info.verb == Verb::Patch;
+    let (options, kind) =
+        if is_patch { request.patch_options()? } else { (request.options("UpdateOptions", false)?, "") };
+    let bytes = body::read(body).await?;
+    let call = request.call(&options);
+    let (given, patch) = if is_patch {
+        (Value::Null, Some(Patch::read(&call, kind, &bytes)?))
+    } else {
+        (decode::named(request.asked, &bytes, "autoscaling/v1.Scale")?, None)
+    };
+    let of = schema::builtin("autoscaling/v1.Scale").ok_or_else(|| Status::internal("Scale is unknown"))?;
+    loop {
+        let stored = call.registry.get(resource, request.namespace(), &info.name, At::Newest).await?;
+        let old = Arc::new(scale_of(resource, &resource.decode(&stored.value, stored.revision)?));
+        let mut scale = given.clone();
+        if let Some(patch) = &patch {
+            scale = Object::clone(&old);
+            patch.apply(&mut scale, &of)?;
+        }
+        if !["", old.resource_version()].contains(&scale.resource_version()) {
+            return Err(call.modified());
+        }
+        let scale = call.admit_update(scale, &old).await?;
+        match resize(call, old.resource_version(), scale.int("/spec/replicas").unwrap_or(0)).await {
+            // The object has changed since admission was asked.
+            Err(status) if status.is_conflict() => {}
+            item => return request.answer(200, &encoder, shown(&item?)?),
+        }
+    }
+}
+
+async fn resize(call: Call<'_>, version: &str, replicas: i64) -> Result<Item, Status> {
+    if replicas < 0 {
+        let cause = Cause::invalid("spec.replicas", replicas, "must be greater than or equal to 0");
+        return Err(Status::invalid("autoscaling", "Scale", call.name, &[cause]));
+    }
+    let edit = |old: &Object| {
+        let mut new = old.clone();
+        metadata::put(&mut new, &paths(call.resource).spec, replicas.into());
+        metadata::put(&mut new, "metadata.resourceVersion", version.into());
+        call.record(Some(old), &mut new);
+        Ok(new)
+    };
+    // As a write to the object itself: its generation grows.
+    let whole = Call { subresource: "", guard: None, ..call };
+    Ok(write::update(&whole, &Change::Edit(&edit), false).await?.item)
+}
