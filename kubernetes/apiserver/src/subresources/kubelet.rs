@@ -7,7 +7,7 @@ use serde_json::json;
 use streams::{Streams, forward};
 
 use crate::{
-    Cause, Status, View,
+    Action, Cause, Status, Verb, View,
     connect::{Connection, connect},
     http::{
         body::{self, Body},
@@ -183,6 +183,15 @@ fn stream_query(query: &Query, kind: &str, streams: Streams) -> (String, Object)
 
 /// `exec`, `attach` and `portforward`.
 pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Response<Body>, Status> {
+    // A WebSocket begins with GET, which who may only read can send too.
+    let (user, info) = (&request.asked.user, &request.asked.target.info);
+    if info.verb != Verb::Create {
+        let action = Action { verb: "create", ..Action::from(info) };
+        let decision = request.server.guard.authorizer.authorize(user, &action).await;
+        if !decision.allowed {
+            return Err(action.forbidden(user, &decision.reason));
+        }
+    }
     let query = &request.asked.query;
     let flag = |name: &str| query.flag(name).unwrap_or(false);
     let streams = Streams { stdin: flag("stdin"), stdout: flag("stdout"), stderr: flag("stderr"), tty: flag("tty") };
