@@ -18,6 +18,7 @@ mod place;
 mod projection;
 pub mod value;
 mod watcher;
+mod written;
 
 use std::sync::Arc;
 
@@ -26,8 +27,8 @@ use client::{
     Client, Compare, Delete, EtcdError, Get, Keys, Op, Put, Txn, Watch, mvccpb, pb, pb::response_op::Response,
 };
 
-use self::encryption::Encryption;
 pub use self::{cursor::Cursor, projection::Projection, watcher::Watcher};
+use self::{encryption::Encryption, written::LastWritten};
 use crate::{Status, catalog::Resource, custom::Conversion};
 
 /// How many values are asked for at once. A list of more is put together from several answers at one revision.
@@ -86,6 +87,7 @@ pub struct Storage {
     client: Client,
     prefix: Arc<str>,
     leases: Arc<lease::Shared>,
+    last_written: Arc<parking_lot::Mutex<LastWritten>>,
     encryption: Arc<Encryption>,
     /// For resources whose versions differ by more than their name.
     conversion: Option<Arc<Conversion>>,
@@ -95,7 +97,14 @@ impl Storage {
     /// `prefix` is what stock keys begin with, `/registry`.
     pub fn new(client: Client, prefix: &str) -> Storage {
         let prefix = format!("/{}", prefix.trim_matches('/')).into();
-        Storage { client, prefix, leases: Arc::default(), encryption: Arc::default(), conversion: None }
+        Storage {
+            client,
+            prefix,
+            leases: Arc::default(),
+            last_written: Arc::default(),
+            encryption: Arc::default(),
+            conversion: None,
+        }
     }
 
     pub fn with_encryption(self, encryption: Arc<Encryption>) -> Storage {
@@ -179,6 +188,18 @@ impl Storage {
         self.put(&current.key, current.revision, value, ttl_seconds).await
     }
 
+    /// Keeps a value for [`guess`](Self::guess), unless it depends on who reads it.
+    pub fn remember(&self, stored: &Stored) {
+        if self.conversion.is_none() {
+            self.last_written.lock().insert(stored.detached());
+        }
+    }
+
+    /// What is probably under a key. It is told once.
+    pub fn guess(&self, key: &str) -> Option<Stored> {
+        self.last_written.lock().take(key.as_bytes()).filter(|_| self.conversion.is_none())
+    }
+
     async fn put(&self, key: &Bytes, at: i64, value: Bytes, ttl_seconds: i64) -> Result<Outcome, Status> {
         let value = match &self.conversion {
             Some(conversion) => conversion.stored(value).await?,
@@ -199,6 +220,7 @@ impl Storage {
     }
 
     async fn guarded(&self, key: &Bytes, at: i64, write: Op) -> Result<Outcome, Status> {
+        self.last_written.lock().take(key);
         let txn = Txn::new()
             .when(Compare::mod_revision(key.clone()).equals(at))
             .then(write)

@@ -30,7 +30,9 @@ pub async fn update(call: &Call<'_>, change: &Change<'_>, may_create: bool) -> R
     let storage = call.registry.storage.of(call.resource);
     let namespace = if call.resource.namespaced { call.namespace } else { "" };
     let key = call.resource.key(namespace, call.name);
-    let (mut current, _) = storage.get(&key, At::Newest).await?;
+    let guess = storage.guess(&key);
+    let mut is_guess = guess.is_some();
+    let mut current = if is_guess { guess } else { storage.get(&key, At::Newest).await?.0 };
     loop {
         let Some(stored) = current else {
             if !may_create && !call.resource.creates_on_update || !call.subresource.is_empty() {
@@ -48,10 +50,27 @@ pub async fn update(call: &Call<'_>, change: &Change<'_>, may_create: bool) -> R
                 made => return made,
             }
         };
-        match replace(call, change, namespace, &stored).await? {
+        let step = replace(call, change, namespace, &stored).await;
+        if std::mem::take(&mut is_guess) && has_written_nothing(&step, &stored) {
+            // No transaction has confirmed the guess.
+            current = storage.get(&key, At::Newest).await?.0;
+            if current.as_ref().is_none_or(|current| current.revision != stored.revision || current.is_stale) {
+                continue;
+            }
+        }
+        match step? {
             Step::Done(item) => return Ok(Written { item, created: false }),
             Step::Again(found) => current = found,
         }
+    }
+}
+
+/// Where the store has failed, the write may have happened.
+fn has_written_nothing(step: &Result<Step, Status>, stored: &Stored) -> bool {
+    match step {
+        Ok(Step::Done(item)) => item.revision == stored.revision,
+        Ok(Step::Again(_)) => false,
+        Err(status) => status.code < 500,
     }
 }
 
@@ -169,7 +188,13 @@ async fn store(call: &Call<'_>, stored: &Stored, old: &Arc<Object>, mut new: Obj
         return Ok(Step::Done(Item { value, revision: stored.revision }));
     }
     match storage.replace(stored, value.clone(), call.ttl_seconds()).await? {
-        Outcome::Done(revision) => Ok(Step::Done(Item { value, revision })),
+        Outcome::Done(revision) => {
+            // The next update of a dying object may remove it, which has no revision of its own to tell it by.
+            if !new.is_deleted() {
+                storage.remember(&Stored { key: stored.key.clone(), value: value.clone(), revision, is_stale: false });
+            }
+            Ok(Step::Done(Item { value, revision }))
+        }
         Outcome::Lost(None) => Err(call.not_found()),
         Outcome::Lost(found) => Ok(Step::Again(found)),
     }
