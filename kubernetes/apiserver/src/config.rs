@@ -1,6 +1,7 @@
 //! What an API server is told at its start.
 
 pub(crate) mod file;
+mod limits;
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -8,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+pub use self::limits::Limits;
 use crate::Peer;
 
 /// All certificates and keys are PEM texts, not files: who starts the server reads them from wherever they are.
@@ -26,6 +28,11 @@ pub struct Config {
     pub listen: Option<SocketAddr>,
     /// The certificate that is shown there. Needed when `listen` is given.
     pub serving: Option<Identity>,
+    /// Whether TLS 1.2 is refused there.
+    pub needs_tls13: bool,
+    /// The cipher suites of TLS 1.2 that are allowed, by their names at IANA. Empty: all that rustls has.
+    pub cipher_suites: Vec<String>,
+    pub limits: Limits,
     /// The address that the other members of the cluster and pods reach this server at: the endpoint of the service
     /// `kubernetes`. None: no such endpoint is written.
     pub advertise: Option<IpAddr>,
@@ -60,6 +67,12 @@ pub struct Config {
     pub node_restriction: bool,
     /// `--enable-admission-plugins`, `--disable-admission-plugins`: `("AlwaysPullImages", true)`.
     pub plugins: Vec<(String, bool)>,
+    /// An `AdmissionConfiguration`.
+    pub admission_file: Option<PathBuf>,
+    /// How long pods stay on a node that is not ready, and on one that is unreachable, unless they say it.
+    pub toleration_seconds: [i64; 2],
+    /// Whether containers may be privileged.
+    pub allow_privileged: bool,
 
     /// Where services get their addresses: one range for each family, the first is preferred. `10.96.0.0/12`
     pub service_ranges: Vec<String>,
@@ -70,6 +83,8 @@ pub struct Config {
     pub kubelet_client: Option<Identity>,
     /// Whom to trust there. None: any certificate, as a stock server without `--kubelet-certificate-authority`.
     pub kubelet_ca: Option<Vec<u8>>,
+    /// The types of a node's addresses, in the order in which they are tried.
+    pub kubelet_addresses: Vec<String>,
     /// Shown to aggregated API servers.
     pub proxy_client: Option<Identity>,
 
@@ -177,6 +192,9 @@ impl Default for Config {
             encryption: None,
             listen: None,
             serving: None,
+            needs_tls13: false,
+            cipher_suites: Vec::new(),
+            limits: Limits::default(),
             advertise: None,
             client_ca: None,
             front_proxy: None,
@@ -192,10 +210,16 @@ impl Default for Config {
             authorization_file: None,
             node_restriction: true,
             plugins: Vec::new(),
+            admission_file: None,
+            toleration_seconds: [300; 2],
+            allow_privileged: true,
             service_ranges: vec!["10.96.0.0/12".to_owned()],
             node_ports: (30000, 32767),
             kubelet_client: None,
             kubelet_ca: None,
+            kubelet_addresses: ["InternalIP", "ExternalIP", "Hostname", "InternalDNS", "ExternalDNS"]
+                .map(str::to_owned)
+                .into(),
             proxy_client: None,
             versions: Vec::new(),
             features: Vec::new(),

@@ -39,12 +39,13 @@ mod view;
 mod watch;
 mod write;
 
+pub use self::http::root::VERSION;
 pub use admission::{Admission, Attributes};
 pub use audit::{Audit, Rotation};
 pub use authentication::Authenticator;
 pub use authorization::{Action, Authorizer};
 pub use config::{
-    AuthorizationMode, AuthorizationWebhook, Config, FrontProxy, Identity, ServiceAccounts, TokenWebhook,
+    AuthorizationMode, AuthorizationWebhook, Config, FrontProxy, Identity, Limits, ServiceAccounts, TokenWebhook,
 };
 pub use remote::Peer;
 pub use request::{PeerAddress, PeerCertificates, RequestInfo, User, Verb};

@@ -14,6 +14,7 @@ use rustls::{
     crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
     server::danger::{ClientCertVerified, ClientCertVerifier},
+    version::TLS13,
 };
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -21,21 +22,19 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use crate::{
-    Identity, PeerAddress, PeerCertificates,
+    Config, Identity, PeerAddress, PeerCertificates,
     http::{answer, incoming},
     server::{Error, Server},
 };
 
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// A client's watches share one connection.
-const STREAMS_MAX: u32 = 1000;
 
 /// Listens, and serves in the background until the server stops. Returns the address, whose port may have been 0.
 pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTracker) -> Result<SocketAddr, Error> {
     let Some(identity) = &server.registry.config.serving else {
         return Err(Error::Tls("there is none to show to clients".to_owned()));
     };
-    let acceptor = TlsAcceptor::from(Arc::new(tls(identity)?));
+    let acceptor = TlsAcceptor::from(Arc::new(tls(identity, &server.registry.config)?));
     let listener = TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
     let bound = listener.local_addr().map_err(|source| Error::Listen { address, source })?;
     let (server, all) = (server.clone(), tasks.clone());
@@ -68,9 +67,13 @@ async fn serve(stream: TcpStream, acceptor: TlsAcceptor, server: Arc<Server>) {
     let address = stream.get_ref().0.peer_addr().ok().map(|address| PeerAddress(address.ip()));
     let shown = stream.get_ref().1.peer_certificates();
     let shown = shown.map(|chain| PeerCertificates(chain.iter().map(|one| one.clone().into_owned()).collect()));
-    let stopping = server.registry.stopping.clone();
+    let closing = server.registry.stopping.child_token();
+    let (limits, close) = (server.registry.config.limits.clone(), closing.clone());
     let service = service_fn(move |mut request: Request<Incoming>| {
         let server = server.clone();
+        if request.version() == http::Version::HTTP_2 && rand::random::<f64>() < limits.goaway_chance {
+            close.cancel();
+        }
         if let Some(shown) = &shown {
             request.extensions_mut().insert(shown.clone());
         }
@@ -84,7 +87,7 @@ async fn serve(stream: TcpStream, acceptor: TlsAcceptor, server: Arc<Server>) {
     builder
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(limits.streams)
         .keep_alive_interval(Duration::from_secs(30))
         .initial_stream_window_size(256 * 1024)
         .initial_connection_window_size(4 * 1024 * 1024);
@@ -92,7 +95,7 @@ async fn serve(stream: TcpStream, acceptor: TlsAcceptor, server: Arc<Server>) {
     tokio::pin!(connection);
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
-        () = stopping.cancelled() => {
+        () = closing.cancelled() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
@@ -102,21 +105,37 @@ async fn serve(stream: TcpStream, acceptor: TlsAcceptor, server: Arc<Server>) {
     }
 }
 
-fn tls(identity: &Identity) -> Result<ServerConfig, Error> {
+fn tls(identity: &Identity, config: &Config) -> Result<ServerConfig, Error> {
     let wrong = |error: &dyn std::fmt::Display| Error::Tls(error.to_string());
     let chain = CertificateDer::pem_slice_iter(&identity.certificates)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| wrong(&error))?;
     let key = PrivateKeyDer::from_pem_slice(&identity.key).map_err(|error| wrong(&error))?;
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(provider(&config.cipher_suites)?);
+    let versions: &[_] = if config.needs_tls13 { &[&TLS13] } else { rustls::DEFAULT_VERSIONS };
     let mut config = ServerConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(versions)
         .map_err(|error| wrong(&error))?
         .with_client_cert_verifier(Arc::new(Anyone(provider)))
         .with_single_cert(chain, key)
         .map_err(|error| wrong(&error))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
+}
+
+/// With those of the `allowed` suites that rustls has. As in Go, the suites of TLS 1.3 are always there.
+fn provider(allowed: &[String]) -> Result<CryptoProvider, Error> {
+    if let Some(name) = allowed.iter().find(|name| !name.starts_with("TLS_")) {
+        return Err(Error::Tls(format!("Cipher suite {name} not supported or doesn't exist")));
+    }
+    let mut provider = ring::default_provider();
+    provider.cipher_suites.retain(|suite| {
+        let name = suite.suite().as_str().unwrap_or("");
+        // Go knows those of ChaCha20 without their hash, too.
+        let is_meant = |wanted: &String| name == wanted || name.strip_suffix("_SHA256") == Some(wanted);
+        allowed.is_empty() || suite.tls13().is_some() || allowed.iter().any(is_meant)
+    });
+    Ok(provider)
 }
 
 /// Takes any client certificate whose key the client has. Whether it means something is for authentication to say: a bad

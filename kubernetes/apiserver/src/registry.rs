@@ -26,6 +26,8 @@ pub struct Registry {
     remotes: RwLock<Arc<[Arc<Remote>]>>,
     /// By what the keys begin with.
     hubs: Mutex<HashMap<Arc<str>, Arc<Hub>>>,
+    /// Set when the server is about to stop: clients are to go elsewhere.
+    pub leaving: CancellationToken,
     /// Set when the server stops: what would go on for ever ends then.
     pub stopping: CancellationToken,
 }
@@ -54,6 +56,7 @@ impl Registry {
             changed: watch::Sender::new(()),
             remotes: RwLock::new(Arc::new([])),
             hubs: Mutex::default(),
+            leaving: CancellationToken::new(),
             stopping: CancellationToken::new(),
         }
     }

@@ -137,7 +137,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
             any_tls: connect::tls(None, None).map_err(Error::Tls)?,
             registry: registry.clone(),
             audit,
-            flow: Arc::default(),
+            flow: Arc::new(Flow::new(config.limits.seats)),
             metrics: Metrics::default(),
             documents: Documents::default(),
             bootstrapped: AtomicBool::new(false),
@@ -196,8 +196,11 @@ impl Handle {
         self.address
     }
 
-    /// Ends watches, waits for requests that have begun, and closes.
+    /// Is no longer ready; then ends watches, waits for requests that have begun, and closes.
     pub async fn stop(self) {
+        self.server.registry.leaving.cancel();
+        // A delay: load balancers do not tell when they have seen it.
+        tokio::time::sleep(self.server.registry.config.limits.shutdown_delay).await;
         self.server.registry.stopping.cancel();
         self.tasks.close();
         if tokio::time::timeout(LAST_REQUESTS, self.tasks.wait()).await.is_err() {

@@ -155,7 +155,10 @@ fn await_status(runtime: &Runtime, server: &Server, case: &Case) {
 #[test]
 fn requests_are_answered_as_by_kube_apiserver() {
     let runtime = Runtime::new().unwrap();
-    let server = runtime.block_on(Server::start(|config| config.plugins.clear()));
+    let server = runtime.block_on(Server::start(|config| {
+        config.plugins.clear();
+        config.allow_privileged = false;
+    }));
     for (path, object) in [
         ("/api/v1/namespaces", json!({"metadata": {"name": "rec"}})),
         ("/api/v1/namespaces/rec/serviceaccounts", json!({"metadata": {"name": "default"}})),

@@ -76,6 +76,9 @@ impl Flags {
         let mut flags = Self::default();
         let mut arguments = arguments.into_iter();
         while let Some(argument) = arguments.next() {
+            // The one short form: `-v 2`, `-v=2`.
+            let argument =
+                if argument == "-v" || argument.starts_with("-v=") { format!("-{argument}") } else { argument };
             let Some(text) = argument.strip_prefix("--").filter(|text| !text.is_empty()) else {
                 return Err(match argument.strip_prefix('-').and_then(|rest| rest.chars().next()) {
                     Some('h') => Error::Help,

@@ -64,6 +64,10 @@ fn main() -> ExitCode {
         let log = options.log.clone();
         return run(&log, |stop| cluster::run(options, stop));
     };
+    if arguments[words..] == ["--version"] {
+        println!("Kubernetes {}", apiserver::VERSION);
+        return ExitCode::SUCCESS;
+    }
     match program.read(arguments.into_iter().skip(words)) {
         Ok(flags) => run("info", |stop| program.run(flags, stop)),
         Err(flags::Error::Help) => {

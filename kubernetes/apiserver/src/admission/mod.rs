@@ -5,6 +5,7 @@
 mod attributes;
 mod certificates;
 mod cluster;
+mod configuration;
 mod ingress_class;
 mod limit_ranger;
 mod matching;
@@ -29,6 +30,7 @@ mod webhooks;
 use std::sync::Arc;
 
 pub use attributes::{Attributes, Operation};
+pub(crate) use pod_security::template;
 
 use self::{
     cluster::Cluster,
@@ -42,6 +44,8 @@ use crate::{Authorizer, Config, Status, View, authorization::rbac};
 /// The chain of admission plugins.
 pub struct Admission {
     on: Plugins,
+    toleration_seconds: [i64; 2],
+    pod_security: pod_security::Settings,
     cluster: Cluster,
     authorizer: Arc<Authorizer>,
     deleted: namespace_lifecycle::Deleted,
@@ -59,6 +63,8 @@ impl Admission {
         }
         Ok(Self {
             on,
+            toleration_seconds: config.toleration_seconds,
+            pod_security: config.admission_file.as_deref().map(configuration::read).transpose()?.unwrap_or_default(),
             policies: Engine::new(&*view),
             webhooks: Webhooks::new(&*view),
             cluster: Cluster::new(view, authorizer.clone()),
@@ -118,7 +124,7 @@ impl Admission {
             priority::mutate(cluster, attributes).await?;
         }
         if on.has(Plugin::DefaultTolerationSeconds) {
-            taints::tolerate(attributes);
+            taints::tolerate(attributes, self.toleration_seconds);
         }
         if on.has(Plugin::DefaultStorageClass) {
             storage::set_class(cluster, attributes).await;
@@ -148,7 +154,7 @@ impl Admission {
             service_account::validate(cluster, attributes).await?;
         }
         if on.has(Plugin::PodSecurity) {
-            pod_security::validate(cluster, attributes).await?;
+            pod_security::validate(&self.pod_security, cluster, attributes).await?;
         }
         if on.has(Plugin::Priority) {
             priority::validate(cluster, attributes).await?;

@@ -1,4 +1,4 @@
-//! New nodes get no pods before they are ready; pods stay for five minutes on nodes that no longer are.
+//! New nodes get no pods before they are ready; pods stay for a while on nodes that no longer are.
 
 use schema::{Taint, taints::NO_SCHEDULE};
 use serde_json::{Value, json};
@@ -17,11 +17,11 @@ pub fn mutate(attributes: &mut Attributes) {
     }
 }
 
-pub fn tolerate(attributes: &mut Attributes) {
+pub fn tolerate(attributes: &mut Attributes, seconds: [i64; 2]) {
     if !attributes.is_pod() || !attributes.is_create() && !attributes.is_update() {
         return;
     }
-    for key in [NOT_READY, UNREACHABLE] {
+    for (key, seconds) in [NOT_READY, UNREACHABLE].into_iter().zip(seconds) {
         let spec = &mut attributes.object["spec"];
         let is = |toleration: &Value, field: &str, wanted: &str| {
             let value = toleration[field].as_str().unwrap_or("");
@@ -29,7 +29,8 @@ pub fn tolerate(attributes: &mut Attributes) {
         };
         let mut known = spec["tolerations"].as_array().into_iter().flatten();
         if !known.any(|toleration| is(toleration, "key", key) && is(toleration, "effect", "NoExecute")) {
-            let toleration = json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
+            let toleration =
+                json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
             push(spec, "tolerations", toleration);
         }
     }

@@ -38,7 +38,7 @@ struct State {
 }
 
 /// Decides who is next.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Flow {
     state: RwLock<Arc<State>>,
     seats: Arc<Seats>,
@@ -52,6 +52,10 @@ pub struct Seat {
 }
 
 impl Flow {
+    pub fn new(seats: usize) -> Flow {
+        Flow { state: RwLock::default(), seats: Arc::new(Seats::new(seats)) }
+    }
+
     /// Waits for a seat. `None` where no schema is known yet.
     pub async fn enter(&self, user: &User, info: &RequestInfo) -> Result<Option<Seat>, TooMany> {
         let state = self.state.read().clone();
@@ -157,7 +161,7 @@ mod tests {
             (group.to_owned(), Arc::new(json!({"metadata": {"name": group}, "spec": spec})))
         };
         let schemas = [schema("few", "system:nodes", 2), schema("all", "system:masters", 1)];
-        let flow = Flow::default();
+        let flow = Flow::new(600);
         flow.replace(&schemas.into(), &levels.into());
         flow
     }

@@ -14,8 +14,6 @@ use parking_lot::Mutex;
 use schema::{Object, ObjectExt};
 use tokio::sync::oneshot;
 
-/// Requests that are answered at the same time, all levels together.
-const SEATS: f64 = 600.0;
 /// How long somebody waits for a seat: a quarter of what a request may take.
 const WAIT: Duration = Duration::from_secs(15);
 
@@ -46,9 +44,9 @@ struct Level {
 }
 
 impl Level {
-    fn configure(&mut self, spec: &Object, shares: f64) {
+    fn configure(&mut self, spec: &Object, shares: f64, seats: usize) {
         let limited = &spec["limited"];
-        let own = SEATS * limited.int("/nominalConcurrencyShares").unwrap_or(0) as f64 / shares;
+        let own = seats as f64 * limited.int("/nominalConcurrencyShares").unwrap_or(0) as f64 / shares;
         let part = |field: &str| limited[field].as_f64().map(|percent| own * percent / 100.0);
         self.is_exempt = spec["type"] == "Exempt";
         self.kept = (own - part("lendablePercent").unwrap_or(0.0)).ceil() as usize;
@@ -102,6 +100,8 @@ impl Level {
 #[derive(Debug, Default)]
 struct Levels {
     by_name: HashMap<String, Level>,
+    /// Of all levels together.
+    seats: usize,
     ids: u64,
 }
 
@@ -114,7 +114,7 @@ impl Levels {
         }
         let limited = self.by_name.iter().filter(|(other, level)| !level.is_exempt && *other != name);
         let others: usize = limited.map(|(_, level)| level.taken.max(level.kept)).sum();
-        level.taken < level.most && others + level.taken < SEATS as usize
+        level.taken < level.most && others + level.taken < self.seats
     }
 
     /// Seats those who wait, as far as there is room.
@@ -134,7 +134,7 @@ impl Levels {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Seats(Mutex<Levels>);
 
 /// A place among those who are answered; it ends when it is dropped.
@@ -182,14 +182,19 @@ impl Drop for Place {
 }
 
 impl Seats {
+    pub fn new(seats: usize) -> Seats {
+        Seats(Mutex::new(Levels { seats, ..Levels::default() }))
+    }
+
     /// These are the levels from now on. Who sits keeps the seat, and who waits the place.
     pub fn configure(&self, wanted: &HashMap<String, Arc<Object>>) {
         let shares = |level: &Object| level.int("/spec/limited/nominalConcurrencyShares").unwrap_or(0) as f64;
         let all: f64 = wanted.values().map(|level| shares(level)).sum::<f64>().max(1.0);
         let mut levels = self.0.lock();
         levels.by_name.retain(|name, _| wanted.contains_key(name));
+        let seats = levels.seats;
         for (name, level) in wanted {
-            levels.by_name.entry(name.clone()).or_default().configure(&level["spec"], all);
+            levels.by_name.entry(name.clone()).or_default().configure(&level["spec"], all, seats);
         }
         levels.fill();
     }
@@ -232,7 +237,7 @@ mod tests {
 
     #[tokio::test]
     async fn idle_seats_are_lent_and_kept_ones_are_not() {
-        let seats = Arc::new(Seats::default());
+        let seats = Arc::new(Seats::new(600));
         seats.configure(&[("a".to_owned(), level(1, 0, 0)), ("b".to_owned(), level(1, 50, 0))].into());
         let mut taken = Vec::new();
         while let Ok(seat) = seats.take("a", 0).await {
@@ -252,7 +257,7 @@ mod tests {
 
     #[tokio::test]
     async fn queues_are_served_in_turn() {
-        let seats = Arc::new(Seats::default());
+        let seats = Arc::new(Seats::new(600));
         seats.configure(&[("a".to_owned(), level(1, 0, 2))].into());
         let mut taken: Vec<Seat> = Vec::new();
         for _ in 0..600 {

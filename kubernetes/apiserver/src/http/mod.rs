@@ -5,13 +5,14 @@ pub mod decode;
 mod discovery;
 pub mod document;
 pub mod encode;
+mod health;
 mod list;
 pub mod negotiate;
 pub mod openapi;
 pub mod path;
 pub mod query;
 pub mod resources;
-mod root;
+pub mod root;
 mod warnings;
 
 use std::{sync::Arc, time::Duration};
@@ -37,9 +38,6 @@ use crate::{
     server::Server,
     write::{Notes, metadata::new_uid, patch::APPLY},
 };
-
-/// After this time a request that has an end is given up.
-const ANSWER: Duration = Duration::from_secs(60);
 
 /// A request, with what is known of it.
 pub struct Asked {
@@ -174,7 +172,7 @@ pub async fn serve(
         })
     } else {
         let _running = server.metrics.begin(is_write);
-        match tokio::time::timeout(ANSWER, answering).await {
+        match tokio::time::timeout(patience(server, &asked.query)?, answering).await {
             Ok(response) => response,
             Err(_) => {
                 let status = Status::timeout("request did not complete within the allotted timeout", 0);
@@ -193,6 +191,19 @@ pub async fn serve(
         }
     }
     Ok(response)
+}
+
+/// How long an answer may take: a client can ask for less than the server's limit.
+fn patience(server: &Server, query: &Query) -> Result<Duration, Status> {
+    let most = server.registry.config.limits.request;
+    let text = query.text("timeout");
+    match flags::duration(text) {
+        Some(asked) if !asked.is_zero() => Ok(asked.min(most)),
+        None if !text.is_empty() => Err(Status::bad_request(format!(
+            "invalid timeout specified in the request URL - time: invalid duration {text:?}"
+        ))),
+        _ => Ok(most),
+    }
 }
 
 const FLOW_SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");

@@ -82,9 +82,6 @@ pub struct Request<'a> {
     pub resource: &'a Arc<Resource>,
 }
 
-/// A watch that does not say when it ends gets so many seconds, or up to twice as many.
-const WATCH_SECONDS: u64 = 1800;
-
 /// Objects of a collection that are deleted at the same time, and so share the store's syncs.
 const DELETED_AT_ONCE: usize = 16;
 
@@ -184,8 +181,8 @@ impl<'a> Request<'a> {
             Start::After(asked)
         };
         let seconds = options.timeout_seconds.filter(|seconds| *seconds > 0);
-        let seconds = seconds.unwrap_or_else(|| rand::rng().random_range(WATCH_SECONDS..2 * WATCH_SECONDS));
-        let within = Duration::from_secs(seconds);
+        let usual = self.server.registry.config.limits.watch.mul_f64(rand::rng().random_range(1.0..2.0));
+        let within = seconds.map_or(usual, |seconds| Duration::from_secs(seconds.min(u32::MAX.into())));
         let content_type = encoder.accepted.content_type(true);
         let terms = (start, options.bookmarks, within);
         let registry = self.server.registry.clone();

@@ -10,6 +10,7 @@ use super::{
     body::{self, Body},
     discovery,
     document::document,
+    health,
     negotiate::Accepted,
     openapi,
 };
@@ -19,7 +20,11 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<R
     let path = asked.target.info.path.as_str();
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
     match parts.as_slice() {
-        ["healthz" | "livez" | "readyz", ..] => Ok(health(server, asked, &parts).await),
+        ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(server, asked, &parts).await),
+        [""] => {
+            let pretty = Accepted { pretty: true, ..Accepted::json() };
+            Ok(body::response(200, "application/json", document(&pretty, &json!({"paths": paths(server)}))?))
+        }
         ["metrics"] => Ok(figures(server).await),
         ["version"] => {
             let pretty = Accepted { pretty: true, ..Accepted::json() };
@@ -37,6 +42,19 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<R
             None => Ok(nothing()),
         },
     }
+}
+
+/// Where there is something to find.
+fn paths(server: &Server) -> Vec<String> {
+    let fixed = ["/apis", "/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz", "/version"];
+    let mut paths = Vec::from(fixed.map(str::to_owned));
+    for (group, versions) in server.registry.catalog().groups() {
+        let path = if group.is_empty() { "/api".to_owned() } else { format!("/apis/{group}") };
+        paths.extend(versions.iter().map(|version| format!("{path}/{version}")));
+        paths.push(path);
+    }
+    paths.sort();
+    paths
 }
 
 /// All figures; how many objects there are is counted now.
@@ -74,58 +92,4 @@ fn version() -> serde_json::Value {
         "gitVersion": VERSION, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "", "compiler": "rustc", "platform": format!("{}/{architecture}", std::env::consts::OS),
     })
-}
-
-/// Checks by name, and whether each is well.
-async fn checks(server: &Server, is_ready: bool) -> Vec<(&'static str, bool)> {
-    let store = server.registry.storage.revision().await.is_ok();
-    let mut checks = vec![("ping", true), ("log", true), ("etcd", store)];
-    if is_ready {
-        checks.push(("etcd-readiness", store));
-        checks.push(("informer-sync", true));
-    }
-    if server.registry.config.encryption.is_some() {
-        checks.push(("kms-providers", server.registry.storage.encryption().health().is_ok()));
-    }
-    checks.push(("poststarthook/start-apiserver-admission-initializer", true));
-    checks.push(("poststarthook/rbac/bootstrap-roles", server.is_bootstrapped()));
-    checks.push(("poststarthook/scheduling/bootstrap-system-priority-classes", server.is_bootstrapped()));
-    if is_ready {
-        checks.push(("shutdown", !server.registry.stopping.is_cancelled()));
-    }
-    checks
-}
-
-async fn health(server: &Server, asked: &Asked, parts: &[&str]) -> Response<Body> {
-    let name = parts[0];
-    let checks = checks(server, name == "readyz").await;
-    let text = "text/plain; charset=utf-8";
-    if parts.len() > 1 {
-        let wanted = parts[1..].join("/");
-        return match checks.iter().find(|(name, _)| *name == wanted) {
-            Some((_, true)) => body::response(200, text, "ok"),
-            Some((_, false)) => body::response(500, text, "internal server error: not ready\n"),
-            None => nothing(),
-        };
-    }
-    let excluded: Vec<&str> = asked.query.all("exclude").collect();
-    let mut lines = String::new();
-    let mut is_well = true;
-    for (check, is_ok) in &checks {
-        if excluded.contains(check) {
-            lines.push_str(&format!("[+]{check} excluded: ok\n"));
-        } else if *is_ok {
-            lines.push_str(&format!("[+]{check} ok\n"));
-        } else {
-            is_well = false;
-            lines.push_str(&format!("[-]{check} failed: reason withheld\n"));
-        }
-    }
-    if !is_well {
-        return body::response(500, text, format!("{lines}{name} check failed\n"));
-    }
-    if asked.query.find("verbose").is_none() {
-        return body::response(200, text, "ok");
-    }
-    body::response(200, text, format!("{lines}{name} check passed\n"))
 }

@@ -11,6 +11,7 @@ use schema::{
 use super::{key_pair, selectors};
 use crate::{
     Cause, Status,
+    admission::template,
     custom::Custom,
     write::{Call, sent},
 };
@@ -39,12 +40,34 @@ pub fn validate(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<(
     if subresource.is_empty() {
         faults.extend(selectors::unreadable(info, change.new, change.old));
     }
+    if !call.registry.config.allow_privileged && subresource != "status" {
+        faults.splice(0..0, privileged(info, change.new));
+    }
     refuse(call, faults)?;
     change.warnings().into_iter().for_each(|warning| call.notes.warn(warning));
     if resource.is("", "secrets") {
         key_pair::fault(change.new).into_iter().for_each(|warning| call.notes.warn(warning));
     }
     Ok(())
+}
+
+/// Containers that ask for all rights on their node.
+fn privileged(info: &ResourceInfo, object: &Object) -> Vec<schema::Cause> {
+    let place = if (info.group, info.plural) == ("", "pods") { Some("") } else { template(info.group, info.plural) };
+    let Some(place) = place else { return Vec::new() };
+    let mut faults = Vec::new();
+    for list in ["containers", "initContainers", "ephemeralContainers"] {
+        let list = format!("{place}/spec/{list}");
+        let containers = object.items(&list).iter().enumerate();
+        faults.extend(containers.filter(|(_, one)| one.flag("/securityContext/privileged")).map(|(at, _)| {
+            schema::Cause {
+                reason: "FieldValueForbidden",
+                field: format!("{}[{at}].securityContext.privileged", list[1..].replace('/', ".")),
+                message: "Forbidden: disallowed by cluster policy".to_owned(),
+            }
+        }));
+    }
+    faults
 }
 
 /// The same faults with lists and maps that the client has sent as empty shown so, and not as absent.

@@ -18,8 +18,6 @@ use crate::{
     inside::Inside,
 };
 
-/// A node's addresses are tried in this order.
-const ADDRESSES: [&str; 5] = ["InternalIP", "ExternalIP", "Hostname", "InternalDNS", "ExternalDNS"];
 const PORT: u16 = 10250;
 
 /// A connection to the kubelet of a node, and the node's address.
@@ -27,7 +25,8 @@ pub async fn reach(request: &Request<'_>, node: &str, port: Option<u16>) -> Resu
     let view = Inside(request.server.registry.clone());
     let node = view.get("", "nodes", "", node).await?;
     let all = node.items("/status/addresses");
-    let found = ADDRESSES.iter().find_map(|kind| all.iter().find(|address| address["type"] == *kind));
+    let preferred = &request.server.registry.config.kubelet_addresses;
+    let found = preferred.iter().find_map(|kind| all.iter().find(|address| address["type"] == *kind));
     let Some(address) = found.map(|address| address.text("/address").to_owned()) else {
         return Err(Status::internal(&format!("no preferred addresses found; known addresses: {}", json!(all))));
     };

@@ -1,22 +1,22 @@
 //! Forgets the history that nobody can ask for any more. Several servers share the work by the version of one key, as a
 //! stock kube-apiserver does (`storage/etcd3/compact.go`).
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use client::{Compare, Get, Op, Put, Txn, pb::response_op::Response};
 use tracing::warn;
 
 use crate::registry::Registry;
 
-const PAUSE: Duration = Duration::from_secs(300);
 const KEY: &str = "compact_rev_key";
 
 pub async fn run(registry: Arc<Registry>) {
     let mut seen = Seen::default();
-    loop {
+    let pause = registry.config.limits.compaction;
+    while !pause.is_zero() {
         tokio::select! {
             () = registry.stopping.cancelled() => return,
-            () = tokio::time::sleep(PAUSE) => {}
+            () = tokio::time::sleep(pause) => {}
         }
         if let Err(error) = seen.compact(registry.storage.client()).await {
             warn!(%error, "the history was not compacted");

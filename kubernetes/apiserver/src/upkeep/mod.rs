@@ -55,9 +55,9 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
             let inside = publishing.clone();
             async move { place.publish(&inside).await }
         });
-        let (registry, stopping) = (registry.clone(), registry.stopping.clone());
+        let registry = registry.clone();
         tasks.spawn(async move {
-            stopping.cancelled().await;
+            registry.leaving.cancelled().await;
             if let Err(status) = place.withdraw(&Inside(registry)).await {
                 warn!(%status, "the endpoint of the service kubernetes stays until it expires");
             }
@@ -83,14 +83,14 @@ where
     F: Future<Output = Result<(), Status>> + Send + 'static,
     A: Fn() -> F + Send + 'static,
 {
-    let stopping = registry.stopping.clone();
+    let leaving = registry.leaving.clone();
     tasks.spawn(async move {
         // What takes long does not put off the next time.
         let mut times = interval_at(Instant::now() + pause, pause);
         times.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             tokio::select! {
-                () = stopping.cancelled() => return,
+                () = leaving.cancelled() => return,
                 _ = times.tick() => {}
             }
             if let Err(status) = act().await {

@@ -1,4 +1,6 @@
 mod access;
+mod idle;
+mod limits;
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -17,11 +19,13 @@ use crate::{
 };
 
 pub fn flags() -> Vec<Flag> {
-    [FLAGS, access::FLAGS].concat()
+    [FLAGS, access::FLAGS, limits::FLAGS, idle::FLAGS].concat()
 }
 
 const FLAGS: &[Flag] = &[
+    Flag::value("admission-control-config-file"),
     Flag::value("advertise-address"),
+    Flag::switch("allow-privileged"),
     Flag::value("audit-log-maxage"),
     Flag::value("audit-log-maxbackup"),
     Flag::value("audit-log-maxsize"),
@@ -32,6 +36,8 @@ const FLAGS: &[Flag] = &[
     Flag::value("bind-address"),
     Flag::value("cert-dir"),
     Flag::value("client-ca-file"),
+    Flag::value("default-not-ready-toleration-seconds"),
+    Flag::value("default-unreachable-toleration-seconds"),
     Flag::list("disable-admission-plugins"),
     Flag::list("enable-admission-plugins"),
     Flag::value("etcd-cafile"),
@@ -44,6 +50,7 @@ const FLAGS: &[Flag] = &[
     Flag::value("kubelet-certificate-authority"),
     Flag::value("kubelet-client-certificate"),
     Flag::value("kubelet-client-key"),
+    Flag::list("kubelet-preferred-address-types"),
     Flag::value("proxy-client-cert-file"),
     Flag::value("proxy-client-key-file"),
     Flag::list("requestheader-allowed-names"),
@@ -59,30 +66,9 @@ const FLAGS: &[Flag] = &[
     Flag::list("service-cluster-ip-range"),
     Flag::value("service-node-port-range"),
     Flag::value("tls-cert-file"),
+    Flag::list("tls-cipher-suites"),
+    Flag::value("tls-min-version"),
     Flag::value("tls-private-key-file"),
-    // Events are written as JSON by a task of its own, and sent as many at once as there are. Privileged pods are a matter of admission; the headers have their stock names; there is no cache to size; service
-    // accounts are always looked up.
-    Flag::switch("allow-privileged").without_effect(),
-    Flag::value("audit-log-format").without_effect(),
-    Flag::value("audit-log-mode").without_effect(),
-    Flag::value("audit-log-version").without_effect(),
-    Flag::value("audit-webhook-batch-max-size").without_effect(),
-    Flag::value("audit-webhook-batch-max-wait").without_effect(),
-    Flag::value("audit-webhook-initial-backoff").without_effect(),
-    Flag::value("audit-webhook-mode").without_effect(),
-    Flag::value("audit-webhook-version").without_effect(),
-    Flag::value("default-watch-cache-size").without_effect(),
-    Flag::value("endpoint-reconciler-type").without_effect(),
-    Flag::list("kubelet-preferred-address-types").without_effect(),
-    Flag::list("requestheader-extra-headers-prefix").without_effect(),
-    Flag::list("requestheader-group-headers").without_effect(),
-    Flag::list("requestheader-username-headers").without_effect(),
-    Flag::list("requestheader-uid-headers").without_effect(),
-    Flag::switch("service-account-lookup").without_effect(),
-    Flag::value("storage-backend").without_effect(),
-    Flag::value("storage-media-type").without_effect(),
-    Flag::switch("watch-cache").without_effect(),
-    Flag::list("watch-cache-sizes").without_effect(),
 ];
 
 pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
@@ -117,6 +103,13 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         store_prefix: flags.text("etcd-prefix").map_or(stock.store_prefix, str::to_owned),
         listen: Some(SocketAddr::new(bind, port)),
         serving: Some(serving),
+        needs_tls13: match flags.text("tls-min-version") {
+            Some("VersionTLS13") => true,
+            None | Some("VersionTLS10" | "VersionTLS11" | "VersionTLS12") => false,
+            Some(other) => bail!("--tls-min-version: unknown tls version {other:?}"),
+        },
+        cipher_suites: flags.list("tls-cipher-suites").to_vec(),
+        limits: limits::read(flags)?,
         advertise: Some(advertise),
         client_ca: file(flags, "client-ca-file")?,
         front_proxy: file(flags, "requestheader-client-ca-file")?
@@ -124,6 +117,12 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         service_accounts: service_accounts(flags)?,
         node_restriction: false,
         plugins: plugins.collect(),
+        admission_file: flags.text("admission-control-config-file").map(Into::into),
+        toleration_seconds: [
+            flags.parsed("default-not-ready-toleration-seconds")?.unwrap_or(stock.toleration_seconds[0]),
+            flags.parsed("default-unreachable-toleration-seconds")?.unwrap_or(stock.toleration_seconds[1]),
+        ],
+        allow_privileged: flags.switch("allow-privileged").unwrap_or(false),
         service_ranges: match flags.list("service-cluster-ip-range") {
             [] => stock.service_ranges,
             ranges => ranges.to_vec(),
@@ -131,6 +130,10 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         node_ports: node_ports(flags)?.unwrap_or(stock.node_ports),
         kubelet_client: identity(flags, "kubelet-client-certificate", "kubelet-client-key")?,
         kubelet_ca: file(flags, "kubelet-certificate-authority")?,
+        kubelet_addresses: match flags.list("kubelet-preferred-address-types") {
+            [] => stock.kubelet_addresses,
+            types => types.to_vec(),
+        },
         proxy_client: identity(flags, "proxy-client-cert-file", "proxy-client-key-file")?,
         versions: switches(flags, "runtime-config")?,
         features: switches(flags, "feature-gates")?,

@@ -102,7 +102,7 @@ impl Program {
 
     pub async fn run(&self, flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
         for name in &flags.without_effect {
-            tracing::debug!("--{name} has no effect here");
+            tracing::info!("--{name} has no effect here");
         }
         (self.run)(flags, stop).await
     }

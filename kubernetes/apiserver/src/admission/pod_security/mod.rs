@@ -2,6 +2,7 @@
 
 mod checks;
 mod policy;
+mod settings;
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -11,6 +12,7 @@ use std::{
 use schema::{Object, ObjectExt};
 use serde_json::Value;
 
+pub use self::settings::Settings;
 use self::{
     checks::{Pod, Violation, violations},
     policy::{Level, Mode, PREFIX, Policy},
@@ -22,7 +24,7 @@ use crate::{Status, authentication::aggregate};
 const CHECKED_MAX: usize = 3000;
 
 /// Where a kind that makes pods has their template.
-fn template(group: &str, resource: &str) -> Option<&'static str> {
+pub fn template(group: &str, resource: &str) -> Option<&'static str> {
     Some(match (group, resource) {
         ("", "replicationcontrollers")
         | ("apps", "replicasets" | "deployments" | "statefulsets" | "daemonsets")
@@ -41,12 +43,12 @@ fn detail(violations: &[Violation]) -> String {
     texts.collect::<Vec<String>>().join(", ")
 }
 
-pub async fn validate(cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
+pub async fn validate(settings: &Settings, cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
     if !attributes.is_create() && !attributes.is_update() {
         return Ok(());
     }
     if attributes.is("", "namespaces") {
-        return check_namespace(cluster, attributes).await;
+        return check_namespace(settings, cluster, attributes).await;
     }
     let place = template(&attributes.group, &attributes.resource);
     let is_pod = attributes.group.is_empty()
@@ -55,10 +57,16 @@ pub async fn validate(cluster: &Cluster, attributes: &mut Attributes) -> Result<
     if !is_pod && (place.is_none() || !attributes.subresource.is_empty()) {
         return Ok(());
     }
+    let pod = attributes.object.pointer(place.unwrap_or("")).unwrap_or(&Value::Null);
+    let runtime_class = pod.text("/spec/runtimeClassName");
+    if let Some(reason) = settings.exemptions.reason(&attributes.namespace, &attributes.user.name, runtime_class) {
+        note(attributes, "exempt", reason);
+        return Ok(());
+    }
     let Some(namespace) = cluster.namespace(&attributes.namespace).await? else {
         return Err(Status::internal(&format!("failed to lookup namespace {:?}", attributes.namespace)));
     };
-    let (policy, causes) = Policy::of(&namespace);
+    let (policy, causes) = Policy::of(&namespace, settings.defaults);
     if is_pod {
         if causes.is_empty() && policy.is_free() {
             note(attributes, "enforce-policy", "privileged:latest");
@@ -133,9 +141,9 @@ fn is_significant(pod: &Object, old: &Object) -> bool {
 }
 
 /// Refuses labels that mean nothing, and tells which pods would not be let into a namespace that becomes stricter.
-async fn check_namespace(cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
-    let (policy, causes) = Policy::of(&attributes.object);
-    let (old, old_causes) = Policy::of(attributes.old());
+async fn check_namespace(settings: &Settings, cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
+    let (policy, causes) = Policy::of(&attributes.object, settings.defaults);
+    let (old, old_causes) = Policy::of(attributes.old(), settings.defaults);
     if !causes.is_empty() && (attributes.is_create() || causes != old_causes) {
         return Err(Status::invalid("", "Namespace", attributes.object.name(), &causes));
     }
@@ -148,7 +156,10 @@ async fn check_namespace(cluster: &Cluster, attributes: &mut Attributes) -> Resu
     }
     let name = attributes.object.name().to_owned();
     let warnings = match cluster.view.list("", "pods", &name).await {
-        Ok(pods) => warnings(&name, enforce, &pods),
+        Ok(mut pods) => {
+            pods.retain(|pod| settings.exemptions.reason(&name, "", pod.text("/spec/runtimeClassName")).is_none());
+            warnings(&name, enforce, &pods)
+        }
         Err(_) => vec!["failed to list pods while checking new PodSecurity enforce level".to_owned()],
     };
     attributes.warnings.extend(warnings);
@@ -205,7 +216,7 @@ mod tests {
 
     fn judged(level: &str, pod: &Object) -> Vec<String> {
         let namespace = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}});
-        let found = violations(Policy::of(&namespace).0.enforce, &Pod { object: pod });
+        let found = violations(Policy::of(&namespace, Policy::default()).0.enforce, &Pod { object: pod });
         found.iter().map(|violation| detail(std::slice::from_ref(violation))).collect()
     }
 
@@ -256,7 +267,7 @@ mod tests {
 
     #[test]
     fn labels_say_level_and_version() {
-        let labels = |labels: Value| Policy::of(&json!({"metadata": {"labels": labels}}));
+        let labels = |labels: Value| Policy::of(&json!({"metadata": {"labels": labels}}), Policy::default());
         let (policy, causes) = labels(json!({"pod-security.kubernetes.io/enforce": "baseline",
             "pod-security.kubernetes.io/enforce-version": "v1.24"}));
         assert_eq!(

@@ -50,7 +50,7 @@ impl fmt::Display for Mode {
     }
 }
 
-fn level(text: &str) -> Result<Level, &'static str> {
+pub fn level(text: &str) -> Result<Level, &'static str> {
     match text {
         "privileged" => Ok(Level::Privileged),
         "baseline" => Ok(Level::Baseline),
@@ -59,12 +59,18 @@ fn level(text: &str) -> Result<Level, &'static str> {
     }
 }
 
-fn version(text: &str) -> Result<Version, &'static str> {
+pub fn version(text: &str) -> Result<Version, &'static str> {
     if text == "latest" {
         return Ok(Version::Latest);
     }
     let minor = text.strip_prefix("v1.").filter(|minor| *minor == "0" || !minor.starts_with(['0', '+']));
     minor.and_then(|minor| minor.parse().ok()).map(Version::Minor).ok_or("must be \"latest\" or \"v1.x\"")
+}
+
+impl Default for Policy {
+    fn default() -> Policy {
+        Policy { enforce: FREE, audit: FREE, warn: FREE }
+    }
 }
 
 impl Policy {
@@ -74,8 +80,8 @@ impl Policy {
 
     /// What a namespace asks for, and what is wrong with its labels. A level for refusing that is wrong counts as the
     /// strictest one, others as none.
-    pub fn of(namespace: &Object) -> (Policy, Vec<Cause>) {
-        let mut policy = Policy { enforce: FREE, audit: FREE, warn: FREE };
+    pub fn of(namespace: &Object, defaults: Policy) -> (Policy, Vec<Cause>) {
+        let mut policy = defaults;
         let mut causes: Vec<Cause> = Vec::new();
         let labels = namespace.map("/metadata/labels");
         if !labels.is_some_and(|labels| labels.keys().any(|key| key.starts_with(PREFIX))) {

@@ -1,0 +1,66 @@
+//! A `PodSecurityConfiguration`: what holds in namespaces without labels, and for whom nothing does.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::policy::{Policy, level, version};
+use crate::config::file;
+
+#[derive(Default)]
+pub struct Settings {
+    pub defaults: Policy,
+    pub exemptions: Exemptions,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct Exemptions {
+    usernames: Option<Vec<String>>,
+    namespaces: Option<Vec<String>>,
+    runtime_classes: Option<Vec<String>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Written {
+    defaults: BTreeMap<String, String>,
+    exemptions: Exemptions,
+}
+
+impl Settings {
+    pub fn read(text: &[u8]) -> Result<Settings, String> {
+        let versions = ["pod-security.admission.config.k8s.io/v1", "pod-security.admission.config.k8s.io/v1beta1"];
+        let written: Written = file::parse(text, "PodSecurityConfiguration", &versions)?;
+        let mut defaults = Policy::default();
+        for (key, value) in written.defaults.iter().filter(|(_, value)| !value.is_empty()) {
+            let invalid = |why: &str| format!("defaults.{key}: Invalid value: {value:?}: {why}");
+            let of_version = key.strip_suffix("-version");
+            let mode = match of_version.unwrap_or(key) {
+                "enforce" => &mut defaults.enforce,
+                "audit" => &mut defaults.audit,
+                "warn" => &mut defaults.warn,
+                _ => return Err(format!("strict decoding error: unknown field \"defaults.{key}\"")),
+            };
+            match of_version {
+                Some(_) => mode.version = version(value).map_err(invalid)?,
+                None => mode.level = level(value).map_err(invalid)?,
+            }
+        }
+        Ok(Settings { defaults, exemptions: written.exemptions })
+    }
+}
+
+impl Exemptions {
+    /// Why something is not looked at, in the audit log's word. What is empty exempts nothing.
+    pub fn reason(&self, namespace: &str, user: &str, runtime_class: &str) -> Option<&'static str> {
+        let all = [
+            ("namespace", &self.namespaces, namespace),
+            ("user", &self.usernames, user),
+            ("runtimeClass", &self.runtime_classes, runtime_class),
+        ];
+        let found =
+            all.iter().find(|(_, names, name)| !name.is_empty() && names.iter().flatten().any(|one| one == name));
+        found.map(|(reason, ..)| *reason)
+    }
+}

@@ -1,0 +1,87 @@
+//! `/healthz`, `/livez` and `/readyz`. Only the checks that are asked for are made: `/livez?exclude=etcd` answers at once
+//! while the store is away.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use http::Response;
+
+use super::{
+    Asked,
+    body::{self, Body},
+    root::nothing,
+};
+use crate::server::Server;
+
+#[derive(Clone, Copy)]
+enum Check {
+    Known(bool),
+    /// The store answers within this time.
+    Store(Duration),
+}
+
+impl Check {
+    async fn passes(self, server: &Server) -> bool {
+        match self {
+            Check::Known(is_well) => is_well,
+            Check::Store(time) => {
+                matches!(tokio::time::timeout(time, server.registry.storage.revision()).await, Ok(Ok(_)))
+            }
+        }
+    }
+}
+
+fn checks(server: &Server, path: &str) -> Vec<(&'static str, Check)> {
+    let (registry, started) = (&server.registry, Check::Known(server.is_bootstrapped()));
+    let limits = &registry.config.limits;
+    let mut checks =
+        vec![("ping", Check::Known(true)), ("log", Check::Known(true)), ("etcd", Check::Store(limits.health_check))];
+    if path == "readyz" {
+        checks.extend([("etcd-readiness", Check::Store(limits.ready_check)), ("informer-sync", started)]);
+    }
+    // Starting the server again does not bring back a key service.
+    if registry.config.encryption.is_some() && path != "livez" {
+        checks.push(("kms-providers", Check::Known(registry.storage.encryption().health().is_ok())));
+    }
+    checks.push(("poststarthook/start-apiserver-admission-initializer", Check::Known(true)));
+    checks.push(("poststarthook/rbac/bootstrap-roles", started));
+    checks.push(("poststarthook/scheduling/bootstrap-system-priority-classes", started));
+    if path == "readyz" {
+        checks.push(("shutdown", Check::Known(!registry.leaving.is_cancelled())));
+    }
+    checks
+}
+
+pub async fn serve(server: &Server, asked: &Asked, parts: &[&str]) -> Response<Body> {
+    let (path, text) = (parts[0], "text/plain; charset=utf-8");
+    let checks = checks(server, path);
+    if parts.len() > 1 {
+        let wanted = parts[1..].join("/");
+        let Some((_, check)) = checks.iter().find(|(name, _)| *name == wanted) else { return nothing() };
+        return match check.passes(server).await {
+            true => body::response(200, text, "ok"),
+            false => body::response(500, text, "internal server error: not ready\n"),
+        };
+    }
+    let mut lines = Vec::new();
+    for (name, check) in checks {
+        let is_excluded = asked.query.all("exclude").any(|excluded| excluded == name);
+        lines.push(async move {
+            if is_excluded {
+                format!("[+]{name} excluded: ok\n")
+            } else if check.passes(server).await {
+                format!("[+]{name} ok\n")
+            } else {
+                format!("[-]{name} failed: reason withheld\n")
+            }
+        });
+    }
+    let lines = join_all(lines).await.concat();
+    if lines.contains("[-]") {
+        return body::response(500, text, format!("{lines}{path} check failed\n"));
+    }
+    match asked.query.find("verbose") {
+        Some(_) => body::response(200, text, format!("{lines}{path} check passed\n")),
+        None => body::response(200, text, "ok"),
+    }
+}
