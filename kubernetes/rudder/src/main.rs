@@ -7,6 +7,7 @@ mod join;
 mod kubeconfig;
 mod memory;
 mod node;
+mod open_files;
 mod options;
 mod pause_image;
 mod reset;
@@ -18,7 +19,7 @@ mod usage;
 
 use std::{
     future::Future,
-    io::Write as _,
+    io::{IsTerminal as _, Write as _},
     os::unix::process::CommandExt as _,
     process::{Command, ExitCode},
     time::Duration,
@@ -40,6 +41,7 @@ const CLOSE_MAX: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
     memory::use_huge_pages(false);
+    open_files::raise_limit();
     let arguments: Vec<String> = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let without_command = || arguments.iter().enumerate().filter(|(at, _)| *at != 1).map(|(_, word)| word);
     match arguments.get(1).map(String::as_str) {
@@ -83,7 +85,11 @@ fn main() -> ExitCode {
 
 fn run<F: Future<Output = anyhow::Result<()>>>(log: &str, work: impl FnOnce(CancellationToken) -> F) -> ExitCode {
     match EnvFilter::try_new(levels(log)) {
-        Ok(filter) => tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init(),
+        Ok(filter) => tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_ansi(std::io::stderr().is_terminal())
+            .with_writer(std::io::stderr)
+            .init(),
         Err(error) => {
             eprintln!("rudder: --log {log:?}: {error}");
             return ExitCode::from(2);
