@@ -10,6 +10,7 @@ use std::{
     collections::HashMap,
     hash::{DefaultHasher, Hash, Hasher},
     sync::Arc,
+    time::Instant,
 };
 
 use futures::StreamExt;
@@ -21,7 +22,12 @@ use serde_json::{Value, json};
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
-use crate::{Change, RequestInfo, User, View, inside::Inside, registry::Registry};
+use crate::{
+    Change, RequestInfo, User, View,
+    inside::Inside,
+    metrics::{Counted, steps},
+    registry::Registry,
+};
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 /// Who makes the stock schemas and levels.
@@ -48,7 +54,7 @@ pub struct Flow {
 pub struct Seat {
     pub schema_uid: String,
     pub level_uid: String,
-    _seat: seats::Seat,
+    _seat: (seats::Seat, Counted),
 }
 
 impl Flow {
@@ -71,7 +77,12 @@ impl Flow {
             _ => "",
         };
         (schema.name(), distinguisher).hash(&mut flow);
-        let seat = self.seats.take(level, flow.finish()).await?;
+        let (began, _waiting) = (Instant::now(), steps::waiting(schema.name(), level));
+        let seat = self.seats.take(level, flow.finish()).await.inspect_err(|why| {
+            let reason = if *why == TooMany::TimeOut { "time-out" } else { "queue-full" };
+            steps::sent_away(schema.name(), level, began, reason);
+        })?;
+        let seat = (seat, steps::seated(schema.name(), level, began));
         Ok(Some(Seat { schema_uid: schema.uid().to_owned(), level_uid: level_uid.clone(), _seat: seat }))
     }
 

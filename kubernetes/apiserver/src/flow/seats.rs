@@ -17,9 +17,12 @@ use tokio::sync::oneshot;
 /// How long somebody waits for a seat: a quarter of what a request may take.
 const WAIT: Duration = Duration::from_secs(15);
 
-/// Everybody who would wait is too much.
+/// Why somebody gets no seat.
 #[derive(Debug, PartialEq, Eq)]
-pub struct TooMany;
+pub enum TooMany {
+    QueueFull,
+    TimeOut,
+}
 
 #[derive(Debug)]
 struct Waiter {
@@ -213,12 +216,12 @@ impl Seats {
                 return Ok(seat());
             }
             let (sender, seated) = oneshot::channel();
-            found.queue(flow).ok_or(TooMany)?.push_back(Waiter { id, seated: sender });
+            found.queue(flow).ok_or(TooMany::QueueFull)?.push_back(Waiter { id, seated: sender });
             Place { seats: self.clone(), level: level.to_owned(), id, seated }
         };
         match tokio::time::timeout(WAIT, &mut place.seated).await {
             Ok(Ok(())) => Ok(place.seat()),
-            _ => Err(TooMany),
+            _ => Err(TooMany::TimeOut),
         }
     }
 }
@@ -250,7 +253,7 @@ mod tests {
             .filter_map(Result::ok)
             .collect();
         assert_eq!(others.len(), 150);
-        assert_eq!(seats.take("b", 0).await.err(), Some(TooMany));
+        assert_eq!(seats.take("b", 0).await.err(), Some(TooMany::QueueFull));
         taken.pop();
         assert!(seats.take("b", 0).await.is_ok());
     }

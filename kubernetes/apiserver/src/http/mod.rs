@@ -32,7 +32,6 @@ use self::{
 use crate::{
     Action, Status, User, Verb, aggregation,
     audit::{Remarks, audited, unauthorized},
-    flow::TooMany,
     inside::Inside,
     metrics::Labels,
     server::Server,
@@ -120,7 +119,7 @@ pub async fn serve(
         let entering: BoxFuture<'_, _> = Box::pin(server.flow.enter(&user, &target.info));
         match entering.await {
             Ok(seat) => seat,
-            Err(TooMany) => return Ok(too_many()),
+            Err(_) => return Ok(too_many()),
         }
     };
     let action = Action {
@@ -158,7 +157,7 @@ pub async fn serve(
     };
     let began = Instant::now();
     let is_apply = asked.header(header::CONTENT_TYPE).starts_with(APPLY);
-    let labels = Labels::new(&asked.target, is_apply);
+    let labels = Labels::new(&server.registry.catalog(), &asked.target, is_apply);
     let is_write = !matches!(asked.parts.method, http::Method::GET | http::Method::HEAD);
     let mut response = if is_endless {
         let watching = server.metrics.watching(&labels);

@@ -20,7 +20,7 @@ pub mod value;
 mod watcher;
 mod written;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use client::{
@@ -29,7 +29,7 @@ use client::{
 
 pub use self::{cursor::Cursor, projection::Projection, watcher::Watcher};
 use self::{encryption::Encryption, written::LastWritten};
-use crate::{Status, catalog::Resource, custom::Conversion};
+use crate::{Status, catalog::Resource, custom::Conversion, metrics::steps};
 
 /// How many values are asked for at once. A list of more is put together from several answers at one revision.
 const PAGE: i64 = 1000;
@@ -133,7 +133,7 @@ impl Storage {
 
     /// What is there, and the revision it was read at.
     pub async fn get(&self, key: &str, at: At) -> Result<(Option<Stored>, i64), Status> {
-        let answer = self.range(Get::key(key.to_owned()), at).await?;
+        let answer = self.range("get", key, Get::key(key.to_owned()), at).await?;
         let revision = revision(answer.header);
         Ok((self.opened_one(answer.kvs.into_iter().next()).await?, revision))
     }
@@ -147,7 +147,7 @@ impl Storage {
             let left = if limit == 0 { i64::MAX } else { (limit - page.items.len()) as i64 };
             let at = if page.revision == 0 { at } else { At::Exactly(page.revision) };
             let get = Get::new(Keys::range(start, end.clone())).limit(left.min(PAGE));
-            let answer = self.range(get, at).await?;
+            let answer = self.range("list", prefix, get, at).await?;
             if page.revision == 0 {
                 page.revision = match at {
                     At::Exactly(exact) => exact,
@@ -163,8 +163,11 @@ impl Storage {
         }
     }
 
-    async fn range(&self, get: Get, at: At) -> Result<pb::RangeResponse, Status> {
-        match (self.client.get(read(get, at)).await, at) {
+    async fn range(&self, operation: &str, key: &str, get: Get, at: At) -> Result<pb::RangeResponse, Status> {
+        let began = Instant::now();
+        let answer = self.client.get(read(get, at)).await;
+        steps::store(operation, place::resource(self.path(key.as_bytes())), began, answer.is_err());
+        match (answer, at) {
             (Err(client::Error::Etcd(EtcdError::FutureRev)), At::Exactly(asked)) => {
                 Err(too_new(asked, self.revision().await?))
             }
@@ -211,21 +214,24 @@ impl Storage {
         if ttl_seconds > 0 {
             put = put.lease(self.leases.of(&self.client, ttl_seconds).await.map_err(failure)?);
         }
-        self.guarded(key, at, Op::put(put)).await
+        self.guarded(if at == 0 { "create" } else { "update" }, key, at, Op::put(put)).await
     }
 
     /// Deletes what was read before, unless it changed since.
     pub async fn remove(&self, current: &Stored) -> Result<Outcome, Status> {
-        self.guarded(&current.key, current.revision, Op::delete(Delete::key(current.key.clone()))).await
+        self.guarded("delete", &current.key, current.revision, Op::delete(Delete::key(current.key.clone()))).await
     }
 
-    async fn guarded(&self, key: &Bytes, at: i64, write: Op) -> Result<Outcome, Status> {
+    async fn guarded(&self, operation: &str, key: &Bytes, at: i64, write: Op) -> Result<Outcome, Status> {
         self.last_written.lock().take(key);
         let txn = Txn::new()
             .when(Compare::mod_revision(key.clone()).equals(at))
             .then(write)
             .otherwise(Op::get(Get::key(key.clone())));
-        let answer = self.client.txn(txn).await.map_err(failure)?;
+        let began = Instant::now();
+        let answer = self.client.txn(txn).await;
+        steps::store(operation, place::resource(self.path(key)), began, answer.is_err());
+        let answer = answer.map_err(failure)?;
         if answer.succeeded {
             return Ok(Outcome::Done(revision(answer.header)));
         }

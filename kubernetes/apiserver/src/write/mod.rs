@@ -13,7 +13,7 @@ pub mod patch;
 pub mod sent;
 mod update;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 pub use create::create;
 pub use delete::{DeleteOptions, Deleted, delete};
@@ -27,6 +27,7 @@ use crate::{
     admission::{Attributes, Operation},
     catalog::Resource,
     http::query::WriteOptions,
+    metrics::steps,
     registry::{Item, Registry},
 };
 
@@ -144,7 +145,9 @@ impl Call<'_> {
     async fn mutate(&self, operation: Operation, object: Object, old: Option<&Arc<Object>>) -> Result<Object, Status> {
         let Some(guard) = self.guard else { return Ok(object) };
         let mut attributes = self.attributes(operation, object, old.cloned());
+        let began = Instant::now();
         let judged = guard.admission.mutate(&mut attributes).await;
+        steps::admission(true, &attributes, began, judged.is_err());
         self.keep_notes(&mut attributes);
         judged.map(|()| attributes.object)
     }
@@ -161,7 +164,9 @@ impl Call<'_> {
         if attributes.name.is_empty() {
             attributes.name = schema::ObjectExt::name(&attributes.object).to_owned();
         }
+        let began = Instant::now();
         let judged = guard.admission.validate(&mut attributes).await;
+        steps::admission(false, &attributes, began, judged.is_err());
         self.keep_notes(&mut attributes);
         judged.map(|()| attributes.object)
     }

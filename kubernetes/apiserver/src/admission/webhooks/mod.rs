@@ -3,7 +3,7 @@
 mod hook;
 mod review;
 
-use std::{collections::HashSet, sync::Arc};
+use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use schema::{Object, patch::apply_json_patch};
 use serde_json::json;
@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     Status, View,
+    metrics::steps,
     mirror::{Mirror, Objects},
 };
 
@@ -157,6 +158,24 @@ async fn wants(hook: &Hook, cluster: &Cluster, attributes: &Attributes) -> Resul
 }
 
 async fn ask(
+    hook: &Hook,
+    form: &Form,
+    cluster: &Cluster,
+    attributes: &Attributes,
+    is_mutating: bool,
+) -> Result<Answer, Failure> {
+    let began = Instant::now();
+    let answer = call(hook, form, cluster, attributes, is_mutating).await;
+    let rejection = match &answer {
+        Ok(answer) => (!answer.allowed).then(|| ("no_error", review::refusal(hook, &answer.status).code)),
+        Err(Failure::Call(_)) => (!hook.is_optional).then_some(("calling_webhook_error", 500)),
+        Err(Failure::Status(status)) => Some(("apiserver_internal_error", status.code)),
+    };
+    steps::webhook(&hook.name, is_mutating, attributes, began, rejection);
+    answer
+}
+
+async fn call(
     hook: &Hook,
     form: &Form,
     cluster: &Cluster,

@@ -1,10 +1,14 @@
 //! Figures for dashboards, under the names of a stock kube-apiserver.
 
+pub mod steps;
+
 use std::time::Duration;
 
-use prometheus::{Encoder, HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder};
+use prometheus::{
+    Encoder, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
+};
 
-use crate::{Verb, http::path::Target};
+use crate::{VERSION, Verb, catalog::Catalog, http::path::Target};
 
 const WHAT: [&str; 7] = ["component", "group", "resource", "scope", "subresource", "verb", "version"];
 const SECONDS: [f64; 20] =
@@ -24,12 +28,14 @@ pub struct Metrics {
 /// What a request is counted as.
 pub struct Labels<'a> {
     target: &'a Target,
+    /// What is not served counts without its name, or clients could make up series without end.
+    is_served: bool,
     verb: &'static str,
     scope: &'static str,
 }
 
 impl<'a> Labels<'a> {
-    pub fn new(target: &'a Target, is_apply: bool) -> Labels<'a> {
+    pub fn new(catalog: &Catalog, target: &'a Target, is_apply: bool) -> Labels<'a> {
         let info = &target.info;
         let verb = match info.verb {
             _ if matches!(info.subresource.as_str(), "exec" | "attach" | "portforward" | "proxy") => "CONNECT",
@@ -47,14 +53,21 @@ impl<'a> Labels<'a> {
         let scope = match (info.is_resource, info.name.is_empty(), info.namespace.is_empty()) {
             (false, ..) => "",
             (true, false, _) => "resource",
+            _ if info.verb == Verb::Create => "resource",
             (true, true, false) => "namespace",
             (true, true, true) => "cluster",
         };
-        Labels { target, verb, scope }
+        let resource = catalog.find(&info.group, &info.version, &info.resource);
+        let is_served = resource
+            .is_some_and(|resource| info.subresource.is_empty() || resource.subresource(&info.subresource).is_some());
+        Labels { target, is_served, verb, scope }
     }
 
     fn values(&self) -> [&str; 7] {
         let info = &self.target.info;
+        if !self.is_served {
+            return ["", "", "", "", "", self.verb, ""];
+        }
         ["apiserver", &info.group, &info.resource, self.scope, &info.subresource, self.verb, &info.version]
     }
 }
@@ -78,6 +91,8 @@ impl Default for Metrics {
             IntCounterVec::new(Opts::new("apiserver_request_total", "Requests that were answered."), &labels);
         let requests = requests.expect("the name is valid");
         all.register(Box::new(requests.clone())).expect("the name is new");
+        let build = gauge("kubernetes_build_info", "The version that is served.", &["major", "minor", "git_version"]);
+        build.with_label_values(&["1", "36", VERSION]).set(1);
         Metrics {
             requests,
             seconds: histogram("apiserver_request_duration_seconds", "How long an answer took."),
@@ -98,20 +113,25 @@ impl Default for Metrics {
     }
 }
 
-/// Counts a request while it is answered.
-pub struct Running<'a>(&'a Metrics, &'static str);
+/// Is one of a gauge until it is dropped.
+pub struct Counted(IntGauge);
 
-impl Drop for Running<'_> {
+impl Counted {
+    fn new(gauge: IntGauge) -> Counted {
+        gauge.inc();
+        Counted(gauge)
+    }
+}
+
+impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.running.with_label_values(&[self.1]).dec();
+        self.0.dec();
     }
 }
 
 impl Metrics {
-    pub fn begin(&self, is_write: bool) -> Running<'_> {
-        let kind = if is_write { "mutating" } else { "readOnly" };
-        self.running.with_label_values(&[kind]).inc();
-        Running(self, kind)
+    pub fn begin(&self, is_write: bool) -> Counted {
+        Counted::new(self.running.with_label_values(&[if is_write { "mutating" } else { "readOnly" }]))
     }
 
     pub fn answered(&self, labels: &Labels<'_>, code: u16, took: Duration, is_dry_run: bool) {
@@ -127,10 +147,8 @@ impl Metrics {
     }
 
     /// Counts a watch until what is returned is dropped.
-    pub fn watching(&self, labels: &Labels<'_>) -> Watching {
-        let gauge = self.long_running.with_label_values(&labels.values());
-        gauge.inc();
-        Watching(gauge)
+    pub fn watching(&self, labels: &Labels<'_>) -> Counted {
+        Counted::new(self.long_running.with_label_values(&labels.values()))
     }
 
     pub fn count(&self, group: &str, resource: &str, objects: i64) {
@@ -142,15 +160,9 @@ impl Metrics {
     pub fn text(&self) -> Vec<u8> {
         let mut text = Vec::new();
         let encoder = TextEncoder::new();
-        encoder.encode(&self.all.gather(), &mut text).expect("memory takes every write");
+        encoder
+            .encode(&[self.all.gather(), prometheus::gather()].concat(), &mut text)
+            .expect("memory takes every write");
         text
-    }
-}
-
-pub struct Watching(prometheus::IntGauge);
-
-impl Drop for Watching {
-    fn drop(&mut self) {
-        self.0.dec();
     }
 }

@@ -1,0 +1,110 @@
+//! Where a request spends its time: waiting for a seat, in admission, at the store. Counted for the whole process.
+
+use std::{sync::LazyLock, time::Instant};
+
+use prometheus::{
+    HistogramVec, IntCounterVec, IntGaugeVec, register_histogram_vec, register_int_counter_vec, register_int_gauge_vec,
+};
+
+use super::{Counted, SECONDS};
+use crate::Attributes;
+
+struct Steps {
+    store_seconds: HistogramVec,
+    store_requests: IntCounterVec,
+    store_errors: IntCounterVec,
+    admission_seconds: HistogramVec,
+    webhook_seconds: HistogramVec,
+    webhook_rejections: IntCounterVec,
+    waiting: IntGaugeVec,
+    waited_seconds: HistogramVec,
+    executing: IntGaugeVec,
+    dispatched: IntCounterVec,
+    rejected: IntCounterVec,
+}
+
+static STEPS: LazyLock<Steps> = LazyLock::new(|| {
+    let new = "the name is valid and new";
+    let counter = |name: &str, help: &str, labels: &[&str]| register_int_counter_vec!(name, help, labels).expect(new);
+    let gauge = |name: &str, help: &str, labels: &[&str]| register_int_gauge_vec!(name, help, labels).expect(new);
+    let seconds = |name: &str, help: &str, labels: &[&str]| {
+        register_histogram_vec!(name, help, labels, SECONDS.to_vec()).expect(new)
+    };
+    let (store, flow) = (["operation", "group", "resource"], ["flow_schema", "priority_level"]);
+    Steps {
+        store_seconds: seconds("etcd_request_duration_seconds", "How long the store took.", &store),
+        store_requests: counter("etcd_requests_total", "Requests to the store.", &store),
+        store_errors: counter("etcd_request_errors_total", "Requests to the store that failed.", &store),
+        admission_seconds: seconds(
+            "apiserver_admission_step_admission_duration_seconds",
+            "How long all plugins took.",
+            &["type", "operation", "rejected"],
+        ),
+        webhook_seconds: seconds(
+            "apiserver_admission_webhook_admission_duration_seconds",
+            "How long a webhook took.",
+            &["name", "type", "operation", "rejected"],
+        ),
+        webhook_rejections: counter(
+            "apiserver_admission_webhook_rejection_count",
+            "Writes that ended at a webhook.",
+            &["name", "type", "operation", "error_type", "rejection_code"],
+        ),
+        waiting: gauge("apiserver_flowcontrol_current_inqueue_requests", "Requests that wait for a seat.", &flow),
+        waited_seconds: seconds(
+            "apiserver_flowcontrol_request_wait_duration_seconds",
+            "How long a request waited for a seat.",
+            &["flow_schema", "priority_level", "execute"],
+        ),
+        executing: gauge("apiserver_flowcontrol_current_executing_requests", "Requests that have a seat.", &flow),
+        dispatched: counter("apiserver_flowcontrol_dispatched_requests_total", "Requests that got a seat.", &flow),
+        rejected: counter(
+            "apiserver_flowcontrol_rejected_requests_total",
+            "Requests that got no seat.",
+            &["flow_schema", "priority_level", "reason"],
+        ),
+    }
+});
+
+fn word(is_so: bool) -> &'static str {
+    if is_so { "true" } else { "false" }
+}
+
+pub fn store(operation: &str, (group, resource): (&str, &str), began: Instant, has_failed: bool) {
+    let labels = [operation, group, resource];
+    STEPS.store_seconds.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
+    STEPS.store_requests.with_label_values(&labels).inc();
+    if has_failed {
+        STEPS.store_errors.with_label_values(&labels).inc();
+    }
+}
+
+pub fn admission(is_mutating: bool, write: &Attributes, began: Instant, is_rejected: bool) {
+    let labels = [if is_mutating { "admit" } else { "validate" }, write.operation.as_str(), word(is_rejected)];
+    STEPS.admission_seconds.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
+}
+
+/// `rejection`: the type of error, and the code that the client gets.
+pub fn webhook(name: &str, is_mutating: bool, write: &Attributes, began: Instant, rejection: Option<(&str, u16)>) {
+    let (step, operation) = (if is_mutating { "admit" } else { "validating" }, write.operation.as_str());
+    let labels = [name, step, operation, word(rejection.is_some())];
+    STEPS.webhook_seconds.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
+    if let Some((error, code)) = rejection {
+        STEPS.webhook_rejections.with_label_values(&[name, step, operation, error, &code.min(600).to_string()]).inc();
+    }
+}
+
+pub fn waiting(schema: &str, level: &str) -> Counted {
+    Counted::new(STEPS.waiting.with_label_values(&[schema, level]))
+}
+
+pub fn seated(schema: &str, level: &str, began: Instant) -> Counted {
+    STEPS.waited_seconds.with_label_values(&[schema, level, "true"]).observe(began.elapsed().as_secs_f64());
+    STEPS.dispatched.with_label_values(&[schema, level]).inc();
+    Counted::new(STEPS.executing.with_label_values(&[schema, level]))
+}
+
+pub fn sent_away(schema: &str, level: &str, began: Instant, reason: &str) {
+    STEPS.waited_seconds.with_label_values(&[schema, level, "false"]).observe(began.elapsed().as_secs_f64());
+    STEPS.rejected.with_label_values(&[schema, level, reason]).inc();
+}
