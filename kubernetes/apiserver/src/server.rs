@@ -13,7 +13,7 @@ use std::{
 use client::{Client, Options};
 use http::{Request, Response};
 use rustls::ClientConfig;
-use tokio_util::task::TaskTracker;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::util::BoxCloneSyncService;
 use tracing::{info, warn};
 
@@ -90,6 +90,8 @@ pub struct Handle {
     server: Arc<Server>,
     address: Option<SocketAddr>,
     tasks: TaskTracker,
+    /// They end after the last request.
+    audit_writers: (TaskTracker, CancellationToken),
 }
 
 /// How long requests may take to end when the server stops.
@@ -119,9 +121,10 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
         };
         let authorizer = Arc::new(authorizer.map_err(Error::Authorization)?);
         let tasks = TaskTracker::new();
+        let audit_writers = (TaskTracker::new(), CancellationToken::new());
         let audit = match &config.audit {
             Some(audit) => {
-                let started = Auditor::start(audit, view.clone(), &tasks, registry.stopping.clone()).await;
+                let started = Auditor::start(audit, view.clone(), &audit_writers.0, audit_writers.1.clone()).await;
                 Some(started.map_err(Error::Audit)?)
             }
             None => None,
@@ -156,7 +159,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
         if let Some(address) = address {
             info!(%address, "the API server is ready");
         }
-        Ok(Handle { server, address, tasks })
+        Ok(Handle { server, address, tasks, audit_writers })
     })
 }
 
@@ -205,6 +208,12 @@ impl Handle {
         self.tasks.close();
         if tokio::time::timeout(LAST_REQUESTS, self.tasks.wait()).await.is_err() {
             warn!("some requests did not end in time");
+        }
+        let (writers, end) = self.audit_writers;
+        end.cancel();
+        writers.close();
+        if tokio::time::timeout(LAST_REQUESTS, writers.wait()).await.is_err() {
+            warn!("the last audit events were not written in time");
         }
     }
 }

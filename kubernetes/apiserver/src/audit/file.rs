@@ -32,7 +32,7 @@ pub struct Log {
 }
 
 async fn open(path: &Path) -> io::Result<(File, u64)> {
-    let file = OpenOptions::new().create(true).append(true).open(path).await?;
+    let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path).await?;
     let size = file.metadata().await?.len();
     Ok((file, size))
 }

@@ -8,11 +8,11 @@ mod serving;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use file::Log;
 pub use file::Rotation;
+use http::{HeaderMap, header};
 pub use policy::{Decision, Level};
-use schema::{Object, time};
+use schema::{Encoding, Object, Strictness, codec, time};
 use serde_json::{Value, json};
 pub use serving::{Remarks, audited, unauthorized};
 use tokio::{
@@ -24,7 +24,9 @@ use tracing::warn;
 
 use crate::{
     RequestInfo, User, View,
+    http::document::type_of,
     remote::{Peer, Remote},
+    write::metadata,
 };
 
 /// What is written, and where.
@@ -145,11 +147,19 @@ fn user_info(user: &User) -> Value {
     info
 }
 
-/// A body as an event shows it; nothing if it is no JSON.
-pub fn shown(body: &Bytes, omits_managed_fields: bool) -> Value {
-    let mut object: Value = serde_json::from_slice(body).unwrap_or_default();
-    if omits_managed_fields && let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.remove("managedFields");
+/// A body as an event shows it, whatever its encoding; nothing if it is no document.
+pub fn shown(headers: &HeaderMap, body: &[u8], omits_managed_fields: bool) -> Value {
+    let is_yaml = headers.get(header::CONTENT_TYPE).is_some_and(|name| name.as_bytes().ends_with(b"yaml"));
+    let read = if let Some(kind) = codec::protobuf_kind(body) {
+        type_of(&kind).and_then(|of| codec::decode(body, &of, Encoding::Protobuf, Strictness::Ignore).ok())
+    } else {
+        is_yaml.then(|| codec::decode_untyped(body, Encoding::Yaml, Strictness::Ignore).ok()).flatten()
+    };
+    let mut object = read.map_or_else(|| serde_json::from_slice(body).unwrap_or_default(), |read| read.object);
+    if omits_managed_fields {
+        let omit = |object: &mut Value| metadata::remove(object, "metadata.managedFields");
+        object.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(omit);
+        omit(&mut object);
     }
     object
 }

@@ -93,8 +93,7 @@ impl Drop for Ending {
 }
 
 /// What an event shows of an answer: a failure as it was told.
-fn status(code: u16, body: Option<&Bytes>) -> Value {
-    let told: Value = body.and_then(|body| serde_json::from_slice(body).ok()).unwrap_or_default();
+fn status(code: u16, told: &Value) -> Value {
     let mut status = json!({"metadata": {}, "code": code});
     if told["kind"] == "Status" {
         for field in ["status", "message", "reason", "details"] {
@@ -106,10 +105,12 @@ fn status(code: u16, body: Option<&Bytes>) -> Value {
     status
 }
 
-async fn taken(response: Response<Body>) -> (Response<Body>, Bytes) {
+async fn taken(response: Response<Body>, accepted: &Accepted) -> (Response<Body>, Bytes) {
     let (head, body) = response.into_parts();
-    let bytes = body.collect().await.map(http_body_util::Collected::to_bytes).unwrap_or_default();
-    (Response::from_parts(head, body::full(bytes.clone())), bytes)
+    match body.collect().await.map(http_body_util::Collected::to_bytes) {
+        Ok(bytes) => (Response::from_parts(head, body::full(bytes.clone())), bytes),
+        Err(error) => (refusal(&Status::internal(&error.to_string()), accepted), Bytes::new()),
+    }
 }
 
 /// Answers a request, and writes down what the audit policy wants to know of it.
@@ -117,7 +118,7 @@ pub async fn audited(
     server: &Arc<Server>,
     id: &HeaderValue,
     accepted: &Accepted,
-    known: Known,
+    mut known: Known,
     mut body: Body,
 ) -> Response<Body> {
     let (parts, target, _, user) = &known;
@@ -135,19 +136,23 @@ pub async fn audited(
         match body::read(body).await {
             Ok(bytes) => {
                 if !bytes.is_empty() {
-                    event["requestObject"] = shown(&bytes, decision.omits_managed_fields);
+                    event["requestObject"] = shown(&parts.headers, &bytes, decision.omits_managed_fields);
                 }
                 body = body::full(bytes);
             }
             Err(status) => return refusal(&status, accepted),
         }
     }
+    if decision.level == Level::RequestResponse {
+        // The answer is to be read here, too.
+        known.0.headers.remove(header::ACCEPT_ENCODING);
+    }
     let served = Box::pin(serve(server, known, body, &remarks));
     let mut response = served.await.unwrap_or_else(|status| refusal(&status, accepted));
     let code = response.status().as_u16();
     remarks.put_into(&mut event);
     if is_endless && code < 400 {
-        event["responseStatus"] = status(code, None);
+        event["responseStatus"] = status(code, &Value::Null);
         audit.tell(&decision, event.clone(), "ResponseStarted");
         let ending = Ending { server: server.clone(), decision, event };
         return response.map(|body| {
@@ -160,14 +165,15 @@ pub async fn audited(
         });
     }
     if code >= 400 || decision.level == Level::RequestResponse {
-        let (whole, bytes) = taken(response).await;
+        let (whole, bytes) = taken(response, accepted).await;
         response = whole;
-        event["responseStatus"] = status(code, (code >= 400).then_some(&bytes));
+        let told = shown(response.headers(), &bytes, decision.omits_managed_fields);
+        event["responseStatus"] = status(code, &told);
         if decision.level == Level::RequestResponse {
-            event["responseObject"] = shown(&bytes, decision.omits_managed_fields);
+            event["responseObject"] = told;
         }
     } else {
-        event["responseStatus"] = status(code, None);
+        event["responseStatus"] = status(code, &Value::Null);
     }
     audit.tell(&decision, event, "ResponseComplete");
     response

@@ -20,6 +20,7 @@ pub use empty::{is_empty, normalize};
 pub use error::DecodeError;
 pub use protobuf::{
     PREFIX, around_protobuf_items, encode_protobuf, encode_protobuf_item, encode_protobuf_unknown, encode_watch_event,
+    protobuf_kind,
 };
 pub use write::{encode_json, write_json, write_value};
 pub use yaml::encode_yaml;

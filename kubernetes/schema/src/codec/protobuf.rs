@@ -278,6 +278,48 @@ const ENDED: Refusal = Cow::Borrowed("unexpected EOF");
 
 /// Reads a body.
 pub(super) fn read(bytes: &[u8], of: &Type) -> Result<Value, DecodeError> {
+    let Envelope { api_version, kind, message, content } = envelope(bytes)?;
+    let mut map = if content == "application/json" {
+        match json::read(message, of, false)?.0 {
+            Value::Object(map) => map,
+            _ => Map::new(),
+        }
+    } else {
+        // The message is of the type that the body names.
+        if of.is_kind {
+            super::error::check_kind(&serde_json::json!({"kind": kind, "apiVersion": api_version}), of)?;
+        }
+        let mut map = Map::new();
+        read_message(message, of, &mut map, 0).map_err(|text| DecodeError::Unfit {
+            kind: kind.to_owned(),
+            version: api_version.rsplit('/').next().unwrap_or("").to_owned(),
+            text: text.into_owned(),
+        })?;
+        tidy(&mut map, of);
+        map
+    };
+    for (name, text) in [("kind", kind), ("apiVersion", api_version)] {
+        if !text.is_empty() && of.field(name).is_some() {
+            map.insert(name.to_owned(), Value::from(text));
+        }
+    }
+    Ok(Value::Object(map))
+}
+
+/// `kind` and `apiVersion` of a body, if it is in protobuf.
+pub fn protobuf_kind(bytes: &[u8]) -> Option<Value> {
+    let Envelope { api_version, kind, .. } = envelope(bytes).ok()?;
+    Some(serde_json::json!({"kind": kind, "apiVersion": api_version}))
+}
+
+struct Envelope<'a> {
+    api_version: &'a str,
+    kind: &'a str,
+    message: &'a [u8],
+    content: &'a str,
+}
+
+fn envelope(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
     let unreadable = |text: Refusal| DecodeError::Unreadable(text.into_owned());
     if bytes.is_empty() {
         return Err(unreadable(Cow::Borrowed("empty data")));
@@ -306,31 +348,7 @@ pub(super) fn read(bytes: &[u8], of: &Type) -> Result<Value, DecodeError> {
             _ => {}
         }
     }
-    let mut map = if content == "application/json" {
-        match json::read(message, of, false)?.0 {
-            Value::Object(map) => map,
-            _ => Map::new(),
-        }
-    } else {
-        // The message is of the type that the body names.
-        if of.is_kind {
-            super::error::check_kind(&serde_json::json!({"kind": kind, "apiVersion": api_version}), of)?;
-        }
-        let mut map = Map::new();
-        read_message(message, of, &mut map, 0).map_err(|text| DecodeError::Unfit {
-            kind: kind.to_owned(),
-            version: api_version.rsplit('/').next().unwrap_or("").to_owned(),
-            text: text.into_owned(),
-        })?;
-        tidy(&mut map, of);
-        map
-    };
-    for (name, text) in [("kind", kind), ("apiVersion", api_version)] {
-        if !text.is_empty() && of.field(name).is_some() {
-            map.insert(name.to_owned(), Value::from(text));
-        }
-    }
-    Ok(Value::Object(map))
+    Ok(Envelope { api_version, kind, message, content })
 }
 
 enum Part<'a> {
