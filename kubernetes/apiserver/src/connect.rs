@@ -5,11 +5,12 @@ use std::{sync::Arc, time::Duration};
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::{
-        WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
+    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    server::ParsedCertificate,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -44,48 +45,77 @@ pub async fn connect(host: &str, port: u16, tls: Option<&Arc<ClientConfig>>, nam
     tokio::time::timeout(CONNECT, connecting).await.unwrap_or_else(|_| Err(failed(&"i/o timeout")))
 }
 
+/// Whose certificate is taken.
+#[derive(Clone, Copy)]
+pub enum Trust<'a> {
+    /// As Kubernetes does for pods, and for kubelets where no authority is given.
+    Anyone,
+    System,
+    /// PEM.
+    Authorities(&'a [u8]),
+}
+
 /// How to speak TLS: whom to be, and whom to trust (`None`: anybody).
 pub fn tls(identity: Option<&Identity>, ca: Option<&[u8]>) -> Result<Arc<ClientConfig>, String> {
-    let text = |error: &dyn std::fmt::Display| error.to_string();
+    trusting(ca.map_or(Trust::Anyone, Trust::Authorities), identity).map(Arc::new)
+}
+
+pub fn trusting(trust: Trust<'_>, identity: Option<&Identity>) -> Result<ClientConfig, String> {
+    let text = |error: &dyn std::fmt::Display| format!("the client certificate cannot be used: {error}");
     let provider = Arc::new(ring::default_provider());
-    let verifier: Arc<dyn ServerCertVerifier> = match ca {
-        None => Arc::new(Anyone(provider.clone())),
-        Some(pem) => {
-            let mut roots = RootCertStore::empty();
-            for certificate in CertificateDer::pem_slice_iter(pem) {
-                roots.add(certificate.map_err(|error| text(&error))?).map_err(|error| text(&error))?;
-            }
-            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-                .build()
-                .map_err(|error| text(&error))?
+    let trusted: Option<Vec<CertificateDer<'static>>> = match trust {
+        Trust::Anyone => None,
+        Trust::System => Some(rustls_native_certs::load_native_certs().certs),
+        Trust::Authorities(pem) => {
+            let read = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
+            Some(
+                read.filter(|read| !read.is_empty())
+                    .ok_or("unable to load root certificates: unable to parse bytes as PEM block")?,
+            )
         }
     };
+    let trusted = trusted.map(|trusted| {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        (roots, trusted.into_iter().collect())
+    });
+    let verifier = Verifier { trusted, algorithms: provider.signature_verification_algorithms };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| text(&error))?
+        .expect("the provider has the default versions")
         .dangerous()
-        .with_custom_certificate_verifier(verifier);
-    let Some(identity) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
     let chain = CertificateDer::pem_slice_iter(&identity.certificates)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| text(&error))?;
     let key = PrivateKeyDer::from_pem_slice(&identity.key).map_err(|error| text(&error))?;
-    builder.with_client_auth_cert(chain, key).map(Arc::new).map_err(|error| text(&error))
+    builder.with_client_auth_cert(chain, key).map_err(|error| text(&error))
 }
 
-/// Takes any certificate, as Kubernetes does where no authority is given.
+/// By Go's rules: many a webhook shows what `openssl req -x509` has made, which is marked as an authority's.
 #[derive(Debug)]
-struct Anyone(Arc<CryptoProvider>);
+struct Verifier {
+    trusted: Option<(RootCertStore, trust::Authorities)>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
         _: &[u8],
-        _: UnixTime,
+        now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if let Some((roots, authorities)) = &self.trusted {
+            let parsed = ParsedCertificate::try_from(certificate)?;
+            let shown = trust::Shown { certificate, intermediates, wanted: trust::Use::Server, now };
+            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)
+                .or_else(|refused| authorities.reconsider(refused, shown, &self.algorithms))?;
+            verify_server_name(&parsed, name)?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 
@@ -95,7 +125,7 @@ impl ServerCertVerifier for Anyone {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -104,10 +134,36 @@ impl ServerCertVerifier for Anyone {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_server_may_show_its_own_authority_for_its_own_name() {
+        let [(own, key), (other, _)] = [(); 2].map(|()| {
+            let (mut params, key) =
+                (CertificateParams::new(["hook".to_owned()]).unwrap(), KeyPair::generate().unwrap());
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            (params.self_signed(&key).unwrap(), key)
+        });
+        let server = rustls::ServerConfig::builder().with_no_client_auth();
+        let server = server.with_single_cert(vec![own.der().clone()], key.serialize_der().try_into().unwrap());
+        let server = tokio_rustls::TlsAcceptor::from(Arc::new(server.unwrap()));
+        for (trusted, name, is_taken) in [(&own, "hook", true), (&own, "elsewhere", false), (&other, "hook", false)] {
+            let (here, there) = tokio::io::duplex(1 << 16);
+            let client = TlsConnector::from(tls(None, Some(trusted.pem().as_bytes())).unwrap());
+            let (connected, _) = tokio::join!(client.connect(name.try_into().unwrap(), here), server.accept(there));
+            assert_eq!(connected.is_ok(), is_taken, "{name}");
+        }
     }
 }

@@ -21,14 +21,13 @@ use hyper_util::{
     },
     rt::{TokioExecutor, TokioTimer},
 };
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-};
 use schema::ObjectExt;
 use serde_json::Value;
 
-use crate::{Identity, View};
+use crate::{
+    Identity, View,
+    connect::{Trust, trusting},
+};
 
 /// The largest answer that is read, in bytes.
 const ANSWER_MAX: usize = 16 << 20;
@@ -110,32 +109,6 @@ impl tower::Service<Name> for Resolver {
     }
 }
 
-fn tls(peer: &Peer) -> Result<ClientConfig, String> {
-    let mut roots = RootCertStore::empty();
-    match &peer.ca {
-        Some(pem) => {
-            for authority in CertificateDer::pem_slice_iter(pem) {
-                let authority =
-                    authority.map_err(|error| format!("a certificate authority cannot be read: {error}"))?;
-                roots.add(authority).map_err(|error| format!("a certificate authority cannot be used: {error}"))?;
-            }
-        }
-        None => {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-    }
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("the provider has the default versions")
-        .with_root_certificates(roots);
-    let Some(identity) = &peer.identity else { return Ok(builder.with_no_client_auth()) };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&identity.certificates).collect();
-    let chain = chain.map_err(|error| format!("the client certificate cannot be read: {error}"))?;
-    let key = PrivateKeyDer::from_pem_slice(&identity.key);
-    let key = key.map_err(|error| format!("the client key cannot be read: {error}"))?;
-    builder.with_client_auth_cert(chain, key).map_err(|error| format!("the client certificate cannot be used: {error}"))
-}
-
 impl Remote {
     /// `view` must live elsewhere for as long as this one is used.
     pub fn new(peer: &Peer, view: &Arc<dyn View>) -> Result<Self, String> {
@@ -144,7 +117,10 @@ impl Remote {
         http.enforce_http(false);
         http.set_connect_timeout(Some(Duration::from_secs(30)));
         let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls(peer)?)
+            .with_tls_config(trusting(
+                peer.ca.as_deref().map_or(Trust::System, Trust::Authorities),
+                peer.identity.as_ref(),
+            )?)
             .https_or_http()
             .enable_all_versions()
             .wrap_connector(http);

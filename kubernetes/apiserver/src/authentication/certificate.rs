@@ -25,29 +25,38 @@ const KNOWN_SECONDS: u64 = 60;
 const UID: &str = "1.3.6.1.4.1.57683.2";
 
 /// Whether certificates are of known authorities.
-pub struct Authorities(Arc<dyn ClientCertVerifier>);
+pub struct Authorities(Arc<dyn ClientCertVerifier>, trust::Authorities);
 
 impl Authorities {
     /// `pem` holds the authorities' certificates.
     pub fn new(pem: &[u8]) -> Result<Self, String> {
-        let mut roots = RootCertStore::empty();
+        let (mut roots, mut all) = (RootCertStore::empty(), Vec::new());
         for block in Pem::iter_from_buffer(pem) {
             let block = block.map_err(|error| format!("a certificate authority cannot be read: {error}"))?;
             if block.label == "CERTIFICATE" {
+                all.push(CertificateDer::from(block.contents.clone()));
                 let added = roots.add(CertificateDer::from(block.contents));
                 added.map_err(|error| format!("a certificate authority cannot be used: {error}"))?;
             }
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-        verifier.map(Self).map_err(|error| format!("no certificate authority can be used: {error}"))
+        let verifier = verifier.map_err(|error| format!("no certificate authority can be used: {error}"))?;
+        Ok(Self(verifier, all.into_iter().collect()))
     }
 
     /// Whether one of the authorities vouches for the first certificate now, perhaps through the others.
     pub fn verify(&self, chain: &[CertificateDer<'static>], now: UnixTime) -> Result<(), String> {
         let (first, others) = chain.split_first().ok_or("there is no certificate")?;
-        let verified = self.0.verify_client_cert(first, others, now);
-        verified.map(drop).map_err(|error| format!("verifying certificate failed: {error}"))
+        let verified = self.0.verify_client_cert(first, others, now).map(drop).or_else(|refused| {
+            let shown = trust::Shown { certificate: first, intermediates: others, wanted: trust::Use::Client, now };
+            self.1.reconsider(
+                refused,
+                shown,
+                &rustls::crypto::ring::default_provider().signature_verification_algorithms,
+            )
+        });
+        verified.map_err(|error| format!("verifying certificate failed: {error}"))
     }
 }
 
