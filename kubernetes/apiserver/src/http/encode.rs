@@ -71,7 +71,7 @@ impl Encoder {
     }
 
     /// A table of these objects.
-    fn rows(&self, objects: &[Object], metadata: Value, with_columns: bool) -> Object {
+    pub fn rows(&self, objects: &[Object], metadata: Value, with_columns: bool) -> Object {
         let (table, now) = (self.table(), time::now());
         let rows: Vec<Value> = objects.iter().map(|object| table.row(object, now, self.include)).collect();
         let columns = if with_columns { table.definitions() } else { Value::Null };

@@ -1,6 +1,7 @@
 //! The way of a request: who asks, whether they may, what answers.
 
 pub mod body;
+mod components;
 pub mod decode;
 mod discovery;
 pub mod document;

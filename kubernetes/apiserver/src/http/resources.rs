@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{
     Asked,
     body::{self, Body},
-    decode,
+    components, decode,
     document::document,
     encode::Encoder,
     list,
@@ -62,6 +62,7 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, body: Body) -> Result<Re
         return Err(method_not_allowed(&asked.parts.method));
     }
     match info.verb {
+        _ if resource.is("", "componentstatuses") => components::serve(&request).await,
         Verb::Get => request.get().await,
         Verb::List => request.list().await,
         Verb::Watch => request.watch().await,
@@ -161,7 +162,7 @@ impl<'a> Request<'a> {
             .await
     }
 
-    pub async fn listed(&self, encoder: Encoder, listing: Listing) -> Result<Response<Body>, Status> {
+    async fn listed(&self, encoder: Encoder, listing: Listing) -> Result<Response<Body>, Status> {
         let content_type = encoder.accepted.content_type(false);
         body::streamed(&self.asked.parts.headers, &content_type, list::pieces(encoder, listing).await?).await
     }

@@ -1,0 +1,43 @@
+//! `componentstatuses`, which are not stored: `kubectl get cs`.
+//!
+//! The original asks ports of its own machine for the scheduler and the controllers. Here they are well while they renew
+//! their leases, wherever they run; where nobody has ever taken a lease, nothing is said of them.
+
+use http::Response;
+use schema::{Object, ObjectExt, time};
+use serde_json::json;
+
+use super::{body::Body, document::document, negotiate::Form, resources::Request};
+use crate::{Status, Verb, View, inside::Inside};
+
+pub async fn serve(request: &Request<'_>) -> Result<Response<Body>, Status> {
+    let (registry, info) = (&request.server.registry, &request.asked.target.info);
+    let mut all = Vec::new();
+    for name in ["scheduler", "controller-manager"] {
+        let (inside, lease) = (Inside(registry.clone()), format!("kube-{name}"));
+        if let Ok(lease) = inside.get("coordination.k8s.io", "leases", "kube-system", &lease).await {
+            let age = time::parse(lease.text("/spec/renewTime")).map(|renewed| (time::now() - renewed).whole_seconds());
+            let is_held = age.is_some() && age <= lease.int("/spec/leaseDurationSeconds");
+            all.push(component(name, (!is_held).then(|| "its lease has run out".to_owned())));
+        }
+    }
+    all.push(component("etcd-0", registry.storage.revision().await.err().map(|status| status.message)));
+    all.retain(|one| info.name.is_empty() || one.name() == info.name);
+    let encoder = request.encoder(false)?;
+    let bytes = match (info.verb, encoder.accepted.form) {
+        (Verb::Get, _) => {
+            encoder.object(all.pop().ok_or_else(|| Status::not_found("", "componentstatus", &info.name))?)?
+        }
+        (_, Form::Table) => document(&encoder.accepted, &encoder.rows(&all, json!({}), true))?,
+        _ => document(&encoder.accepted, &json!({"kind": "ComponentStatusList", "apiVersion": "v1", "items": all}))?,
+    };
+    request.answer(200, &encoder, bytes)
+}
+
+fn component(name: &str, failure: Option<String>) -> Object {
+    let status = if failure.is_some() { "False" } else { "True" };
+    json!({
+        "kind": "ComponentStatus", "apiVersion": "v1", "metadata": {"name": name},
+        "conditions": [{"type": "Healthy", "status": status, "message": failure.as_deref().unwrap_or("ok")}],
+    })
+}
