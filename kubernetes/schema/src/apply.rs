@@ -20,6 +20,8 @@ mod prune;
 mod set;
 mod verify;
 
+use std::sync::LazyLock;
+
 use serde_json::{Map, Value, json};
 
 use crate::types::TypeRef;
@@ -110,7 +112,7 @@ impl Write<'_> {
 /// Nobody is recorded while a list has items without the fields that tell them apart.
 pub fn record(write: &Write<'_>, live: Option<&Object>, new: &mut Object) {
     let sent = new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|fields| fields.remove("managedFields"));
-    let stored = live.and_then(|live| live.pointer("/metadata/managedFields"));
+    let stored = live.and_then(|live| live["metadata"].get("managedFields"));
     let sent = sent.filter(|_| write.subresource.is_empty());
     let is_reset = |sent: &Value| sent == &json!([]) || sent == &json!([{}]);
     let managers = match sent {
@@ -151,19 +153,19 @@ fn update(write: &Write<'_>, live: &Object, new: &Object, mut managers: Managers
         }
         !entry.fields.is_empty()
     });
-    let Comparison { mut modified, added, .. } = changes;
-    set::unite(&mut modified, &added);
-    strip(&mut modified);
-    if !modified.is_empty() {
-        managers.own(who, modified, write.now);
+    let Comparison { added: mut taken, modified, .. } = changes;
+    set::unite(&mut taken, &modified);
+    strip(&mut taken);
+    if !taken.is_empty() {
+        managers.own(who, taken, write.now);
     }
     managers
 }
 
 /// Takes away what is never owned.
 fn strip(fields: &mut Set) {
-    let never = NEVER_OWNED.iter().fold(Set::new(), |set, path| set::with_path(set, path));
-    set::subtract(fields, &never);
+    static NEVER: LazyLock<Set> = LazyLock::new(|| NEVER_OWNED.into_iter().fold(Set::new(), set::with_path));
+    set::subtract(fields, &NEVER);
 }
 
 /// The same change as seen in other versions of the API, each compared once.

@@ -79,17 +79,15 @@ impl ObjectExt for Value {
 
 /// [`Value::pointer`] without its two allocations a segment, unless there is something to unescape.
 pub(crate) fn at<'v>(value: &'v Value, pointer: &str) -> Option<&'v Value> {
-    if pointer.contains('~') {
-        return value.pointer(pointer);
+    if pointer.is_empty() {
+        return Some(value);
     }
-    let mut segments = pointer.split('/');
-    // A pointer is empty, or begins with a slash.
-    if !segments.next()?.is_empty() {
-        return None;
-    }
-    segments.try_fold(value, |value, segment| match value {
-        Value::Object(map) => map.get(segment),
-        Value::Array(_) => value.pointer(&format!("/{segment}")),
+    let rest = pointer.strip_prefix('/')?;
+    let (segment, rest) =
+        rest.split_at(rest.bytes().position(|byte| byte == b'/' || byte == b'~').unwrap_or(rest.len()));
+    match value {
+        Value::Object(map) if !rest.starts_with('~') => at(map.get(segment)?, rest),
+        Value::Object(_) | Value::Array(_) => value.pointer(pointer),
         _ => None,
-    })
+    }
 }

@@ -15,6 +15,9 @@ pub use table::{builtin, types};
 /// Text of a table: borrowed for built-in types, owned for custom ones.
 pub type Text = Cow<'static, str>;
 
+/// A slot of [`Type::by_name`] without a field.
+const FREE: u16 = u16::MAX;
+
 /// An object with known fields.
 #[derive(Debug, Default)]
 pub struct Type {
@@ -34,7 +37,7 @@ pub struct Type {
     pub keeps_unknown: bool,
     /// `discriminator:member,member`, as in the table.
     pub unions: Vec<Text>,
-    /// Positions in `fields`, by name.
+    /// Positions in `fields`, as a hash table by name: every step of a write looks up every field.
     pub(crate) by_name: Vec<u16>,
     /// Positions in `fields` of those that are written even when they are empty.
     pub(crate) shown: Vec<u16>,
@@ -184,10 +187,11 @@ impl Type {
     /// Makes the index of the fields; to be called once they are all there.
     #[must_use]
     pub fn indexed(mut self) -> Type {
-        let mut order: Vec<u16> =
-            (0..u16::try_from(self.fields.len()).expect("a type has fewer than 65536 fields")).collect();
-        order.sort_by(|a, b| self.fields[usize::from(*a)].name.cmp(&self.fields[usize::from(*b)].name));
-        self.by_name = order;
+        self.by_name = vec![FREE; (4 * self.fields.len()).next_power_of_two()];
+        for (position, field) in self.fields.iter().enumerate() {
+            let slot = self.slots(&field.name).find(|slot| self.by_name[*slot] == FREE).expect("most are free");
+            self.by_name[slot] = u16::try_from(position).expect("a type has fewer than 65535 fields");
+        }
         self.shown = (0..).zip(&self.fields).filter(|(_, field)| field.is_shown).map(|(at, _)| at).collect();
         let fields = (0..).zip(&self.fields).map(|(at, field)| (field.number, Member::Field(at)));
         let embedded = (0..).zip(&self.embedded).map(|(at, (number, _))| (*number, Member::Embedded(at)));
@@ -196,9 +200,11 @@ impl Type {
         self
     }
 
-    /// Positions in `fields`, in the order of their names.
-    pub fn by_name(&self) -> &[u16] {
-        &self.by_name
+    /// Where in `by_name` a name is looked for, in this order.
+    fn slots(&self, name: &str) -> impl Iterator<Item = usize> + use<> {
+        let hash = name.bytes().fold(0, |hash: usize, byte| hash.wrapping_mul(33) ^ usize::from(byte));
+        let size = self.by_name.len();
+        (0..size).map(move |step| hash.wrapping_add(step) & (size - 1))
     }
 
     /// The fields that are written even when they are empty.
@@ -224,11 +230,8 @@ impl Type {
 
     /// The place in `fields` of the field with this name in JSON.
     pub fn position(&self, name: &str) -> Option<usize> {
-        let found = self
-            .by_name
-            .binary_search_by(|&position| self.fields[usize::from(position)].name.as_ref().cmp(name))
-            .ok()?;
-        Some(usize::from(self.by_name[found]))
+        let taken = self.slots(name).map(|slot| self.by_name[slot]).take_while(|position| *position != FREE);
+        taken.map(usize::from).find(|position| self.fields[*position].name == name)
     }
 
     /// The group and version of a built-in type, as `apiVersion` has it: `apps/v1`, or `v1`.

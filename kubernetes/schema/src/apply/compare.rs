@@ -109,7 +109,7 @@ fn compare_fields(form: Form<'_>, old: Side<'_>, new: Side<'_>, found: &mut Comp
         if let Some(form) = form.field(name)
             && let Some(change) = compare_value(form, old, new)
         {
-            found.attach(|| format!("f:{name}"), change);
+            found.attach(|| ["f:", name].concat(), change);
         }
     };
     // What is always written is there even if a document lacks it, where the object around it is.
@@ -131,7 +131,7 @@ fn compare_fields(form: Form<'_>, old: Side<'_>, new: Side<'_>, found: &mut Comp
         && old.is_some() != new.is_some()
     {
         let fields = old.or(new);
-        for field in of.fields.iter().filter(|field| fields.is_some_and(|fields| !fields.contains_key(&*field.name))) {
+        for field in of.shown().filter(|field| fields.is_some_and(|fields| !fields.contains_key(&*field.name))) {
             let value = absent(field);
             if value.is_some() {
                 let (old, new) = if old.is_some() { (value, None) } else { (None, value) };

@@ -104,7 +104,9 @@ impl Managers {
     /// Gives somebody these fields besides those that it has.
     pub fn own(&mut self, who: Who, mut fields: Set, now: &str) {
         if let Some(before) = self.take(&who) {
-            set::unite(&mut fields, &before.fields);
+            // What is united is copied, and what has changed is less.
+            let changed = std::mem::replace(&mut fields, before.fields);
+            set::unite(&mut fields, &changed);
         }
         self.put(who, fields, now.to_owned());
     }

@@ -33,7 +33,7 @@ pub fn verify(write: &Write<'_>, object: &Object) -> Result<(), ApplyError> {
 
 /// Whether all items of lists can be told apart by their keys.
 pub fn has_keys(of: &Type, value: &Value) -> bool {
-    let mut fields = value.as_object().into_iter().flatten();
+    let mut fields = value.as_object().into_iter().flatten().filter(|(_, value)| value.is_object() || value.is_array());
     fields.all(|(name, value)| of.field(name).is_none_or(|field| has_keys_within(&field.shape, value)))
 }
 
@@ -44,7 +44,12 @@ fn has_keys_within(shape: &Shape, value: &Value) -> bool {
             values.values().all(|value| has_keys_within(&map.values, value))
         }
         (Shape::List(list), Value::Array(items)) => items.iter().all(|item| {
-            let has_key = !matches!(list.kind, ListKind::Map(_)) || element_of(list, item).is_ok();
+            let has_key = match &list.kind {
+                ListKind::Map(keys) => {
+                    keys.iter().any(|key| item.get(&**key).is_some()) || element_of(list, item).is_ok()
+                }
+                ListKind::Atomic | ListKind::Set => true,
+            };
             has_key && has_keys_within(&list.items, item)
         }),
         _ => true,

@@ -9,7 +9,7 @@ use crate::types::{Shape, Type, TypeRef, builtin};
 
 /// The object as JSON, without a line end.
 pub fn encode_json(object: &Value, of: &Type) -> Vec<u8> {
-    let mut out = Vec::with_capacity(1024);
+    let mut out = Vec::with_capacity(4096);
     write_json(object, of, &mut out);
     out
 }
@@ -28,16 +28,11 @@ const SLOTS: usize = 64;
 fn object_to(map: &Map<String, Value>, of: &Type, out: &mut Vec<u8>) {
     out.push(b'{');
     let begin = out.len();
-    // Both are in the order of names, so one walk over them finds all.
     let mut slots = [None; SLOTS];
     let is_small = of.fields.len() <= SLOTS;
-    let mut names = of.by_name().iter().copied().map(usize::from).peekable();
     if is_small {
         for (name, value) in map {
-            while let Some(position) = names.next_if(|&position| *of.fields[position].name < **name) {
-                debug_assert!(position < SLOTS);
-            }
-            if let Some(position) = names.next_if(|&position| *of.fields[position].name == **name) {
+            if let Some(position) = of.position(name) {
                 slots[position] = Some(value);
             }
         }
@@ -163,6 +158,10 @@ const ESCAPES: [u8; 256] = {
 fn string_to(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     let bytes = text.as_bytes();
+    if bytes.iter().all(|byte| ESCAPES[usize::from(*byte)] == 0 && byte.is_ascii()) {
+        out.extend_from_slice(bytes);
+        return out.push(b'"');
+    }
     let mut from = 0;
     for (at, &byte) in bytes.iter().enumerate() {
         let escape = ESCAPES[usize::from(byte)];
