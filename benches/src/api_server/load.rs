@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc,
+        Arc, LazyLock,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -37,6 +37,7 @@ const CREATED: &str = "default";
 pub enum Work {
     Create,
     Update,
+    Patch,
     Get,
     List,
     Watch,
@@ -47,6 +48,7 @@ impl fmt::Display for Work {
         f.write_str(match self {
             Work::Create => "create",
             Work::Update => "update",
+            Work::Patch => "patch",
             Work::Get => "get",
             Work::List => "list",
             Work::Watch => "watch",
@@ -123,12 +125,13 @@ struct Connection {
 
 impl Connection {
     async fn ask(&mut self, method: Method, path: &str, body: Bytes) -> anyhow::Result<Response<Incoming>> {
+        let media = if method == Method::PATCH { "application/strategic-merge-patch+json" } else { "application/json" };
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::HOST, "localhost")
             .header(header::AUTHORIZATION, &self.authorization)
-            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::CONTENT_TYPE, media)
             .body(Full::new(body))?;
         self.sender.ready().await?;
         Ok(self.sender.send_request(request).await?)
@@ -151,12 +154,18 @@ impl Connection {
 
 /// A pod as a Deployment makes it, about 1 KiB.
 fn pod(name: &str, turn: u64) -> Bytes {
+    // Written once: the load shares the machine with what is measured.
+    static POD: LazyLock<String> = LazyLock::new(template);
+    POD.replacen("@name", name, 1).replacen("@turn", &turn.to_string(), 1).into()
+}
+
+fn template() -> String {
     let pod = json!({
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
-            "name": name,
-            "labels": {"app": "web", "tier": "frontend", "pod-template-hash": "7887448d46", "turn": turn.to_string()},
+            "name": "@name",
+            "labels": {"app": "web", "tier": "frontend", "pod-template-hash": "7887448d46", "turn": "@turn"},
             "annotations": {"prometheus.io/scrape": "true", "prometheus.io/port": "8080"},
         },
         "spec": {"containers": [{
@@ -172,7 +181,7 @@ fn pod(name: &str, turn: u64) -> Bytes {
             "volumeMounts": [{"name": "config", "mountPath": "/etc/web"}],
         }], "volumes": [{"name": "config", "configMap": {"name": "web"}}]},
     });
-    pod.to_string().into()
+    pod.to_string()
 }
 
 fn pods(namespace: &str) -> String {
@@ -207,7 +216,9 @@ pub async fn run(work: Work, target: &Target, clients: u16, watchers: u16, time:
     if work == Work::Watch {
         for _ in 0..watchers {
             let mut connection = target.connect().await?;
-            let path = format!("{}?watch=true", pods(CREATED));
+            // Without the pods that are there, of which a faster server has made more.
+            let path =
+                format!("{}?watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan", pods(CREATED));
             let mut answer = connection.ask(Method::GET, &path, Bytes::new()).await?;
             anyhow::ensure!(answer.status().is_success(), "watch: {}", answer.status());
             let events = events.clone();
@@ -215,7 +226,7 @@ pub async fn run(work: Work, target: &Target, clients: u16, watchers: u16, time:
                 // Its connection lives as long as it does.
                 let _connection = connection;
                 while let Some(Ok(frame)) = answer.frame().await {
-                    let lines = frame.data_ref().map_or(0, |data| data.iter().filter(|byte| **byte == b'\n').count());
+                    let lines = frame.data_ref().map_or(0, |data| memchr::memchr_iter(b'\n', data).count());
                     events.fetch_add(lines as u64, Ordering::Relaxed);
                 }
             });
@@ -225,7 +236,7 @@ pub async fn run(work: Work, target: &Target, clients: u16, watchers: u16, time:
     for client in 0..clients {
         let mut connection = target.connect().await?;
         let own = format!("run-{run}-{client}");
-        if matches!(work, Work::Update | Work::Get | Work::Watch) {
+        if matches!(work, Work::Update | Work::Patch | Work::Get | Work::Watch) {
             connection.done(Method::POST, &pods(CREATED), pod(&own, 0)).await?;
         }
         tasks.spawn(async move { keep_asking(work, connection, own, time).await });
@@ -254,6 +265,10 @@ async fn keep_asking(work: Work, mut connection: Connection, own: String, time: 
         let asked = match work {
             Work::Create => connection.done(Method::POST, &pods(CREATED), pod(&format!("{own}-{turn}"), turn)).await,
             Work::Update | Work::Watch => connection.done(Method::PUT, &path, pod(&own, turn)).await,
+            Work::Patch => {
+                let patch = format!(r#"{{"metadata":{{"labels":{{"turn":"{turn}"}}}}}}"#);
+                connection.done(Method::PATCH, &path, patch.into()).await
+            }
             Work::Get => connection.done(Method::GET, &path, Bytes::new()).await,
             Work::List => connection.done(Method::GET, &pods(FILLED), Bytes::new()).await,
         };

@@ -28,7 +28,7 @@ pub struct Options {
     pintle: Option<PathBuf>,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    #[arg(long, value_delimiter = ',', default_value = "create,update,get,list,watch")]
+    #[arg(long, value_delimiter = ',', default_value = "create,update,patch,get,list,watch")]
     workloads: Vec<Work>,
     /// Connections, each with one request at a time. Lists have four.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
@@ -74,14 +74,15 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         let mut running = Vec::new();
         for (index, (name, binary, store, first)) in (0..).zip(&systems) {
             let port = options.base_port + 3 * index;
-            let server = ApiServer::start(binary, first, store, port, &options.dir, &credentials).await?;
+            let mut server = ApiServer::start(binary, first, store, port, &options.dir, &credentials).await?;
             load::fill(&server.target(&credentials)?, options.objects).await?;
+            server.restart(&credentials).await?;
             running.push((*name, server));
         }
         for (name, server) in &running {
             let idle = server.idle(options.times.duration).await?;
             let rows = vec![
-                ("start ms", server.started_in.as_secs_f64() * 1e3),
+                ("restart ms", server.started_in.as_secs_f64() * 1e3),
                 ("idle CPU %", idle.as_secs_f64() / options.times.duration.as_secs_f64() * 100.0),
                 ("RSS MiB", mib(server.memory()?.rss_bytes)),
             ];

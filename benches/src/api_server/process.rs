@@ -18,6 +18,7 @@ use crate::node::{self, Cluster, Memory};
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const STOP_WITHIN: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(5);
+const LOG: &str = "api-server.log";
 const TOKEN: &str = "bench";
 
 /// What all servers show, and what their clients say.
@@ -48,6 +49,7 @@ impl Credentials {
 }
 
 pub struct ApiServer {
+    command: Command,
     child: Child,
     store: Cluster,
     port: u16,
@@ -65,8 +67,7 @@ impl ApiServer {
         credentials: &Credentials,
     ) -> anyhow::Result<ApiServer> {
         let store = Cluster::start(store, 1, port + 1, parent).await?;
-        let log = store.dir().join("api-server.log");
-        let output = File::create(&log)?;
+        let output = File::create(store.dir().join(LOG))?;
         let flags = [
             ("etcd-servers", store.endpoints().join(",")),
             ("bind-address", "127.0.0.1".into()),
@@ -76,7 +77,7 @@ impl ApiServer {
             ("tls-cert-file", credentials.file("server.crt")),
             ("tls-private-key-file", credentials.file("server.key")),
             ("token-auth-file", credentials.file("tokens.csv")),
-            ("authorization-mode", "RBAC".into()),
+            ("authorization-mode", "Node,RBAC".into()),
             ("service-cluster-ip-range", "10.96.0.0/16".into()),
             ("service-account-issuer", "https://kubernetes.default.svc".into()),
             ("service-account-key-file", credentials.file("accounts.pub")),
@@ -84,28 +85,37 @@ impl ApiServer {
             // Without controllers nobody makes the accounts.
             ("disable-admission-plugins", "ServiceAccount".into()),
         ];
-        let begin = Instant::now();
-        let child = Command::new(binary)
-            .args(first)
-            .args(flags.iter().map(|(flag, value)| format!("--{flag}={value}")))
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output)
-            .spawn()
-            .with_context(|| format!("start {}", binary.display()))?;
-        let mut server = ApiServer { child, store, port, started_in: Duration::ZERO };
-        let target = server.target(credentials)?;
+        let mut command = Command::new(binary);
+        command.args(first).args(flags.iter().map(|(flag, value)| format!("--{flag}={value}")));
+        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        let child = command.spawn().with_context(|| format!("start {}", binary.display()))?;
+        let mut server = ApiServer { command, child, store, port, started_in: Duration::ZERO };
+        server.ready(credentials).await?;
+        Ok(server)
+    }
+
+    /// Kills it, and starts it on what the store has by now.
+    pub async fn restart(&mut self, credentials: &Credentials) -> anyhow::Result<()> {
+        self.child.kill()?;
+        self.child.wait()?;
+        self.child = self.command.spawn()?;
+        self.ready(credentials).await
+    }
+
+    async fn ready(&mut self, credentials: &Credentials) -> anyhow::Result<()> {
+        let (begin, target) = (Instant::now(), self.target(credentials)?);
+        let (binary, log) = (self.command.get_program().display(), self.store.dir().join(LOG));
         while !target.is_ready().await {
-            if let Some(status) = server.child.try_wait()? {
-                bail!("{} ended ({status}):\n{}", binary.display(), fs::read_to_string(&log)?);
+            if let Some(status) = self.child.try_wait()? {
+                bail!("{binary} ended ({status}):\n{}", fs::read_to_string(&log)?);
             }
             if begin.elapsed() > READY_WITHIN {
-                bail!("{} is not ready after {READY_WITHIN:?}:\n{}", binary.display(), fs::read_to_string(&log)?);
+                bail!("{binary} is not ready after {READY_WITHIN:?}:\n{}", fs::read_to_string(&log)?);
             }
             sleep(POLL).await;
         }
-        server.started_in = begin.elapsed();
-        Ok(server)
+        self.started_in = begin.elapsed();
+        Ok(())
     }
 
     pub fn target(&self, credentials: &Credentials) -> anyhow::Result<Target> {
