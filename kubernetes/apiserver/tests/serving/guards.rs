@@ -1,0 +1,78 @@
+//! What authorization and admission see of subresources, and their settings.
+
+use schema::ObjectExt;
+use serde_json::json;
+
+use crate::{PODS, Server, pod, soon};
+
+#[tokio::test]
+async fn who_may_only_read_gets_no_stream_into_a_container() {
+    let server = Server::start(|_| {}).await;
+    server.create(PODS, &pod("a")).await;
+    let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "reader"}));
+    let rules = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["get"]}]);
+    server.create(&format!("{rbac}/clusterroles"), &json!({"metadata": metadata, "rules": rules})).await;
+    let binding = json!({
+        "metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": "reader"},
+        "subjects": [{"kind": "User", "name": "reader"}],
+    });
+    server.create(&format!("{rbac}/clusterrolebindings"), &binding).await;
+    let code = async |path: &str| server.open(&format!("{PODS}/{path}"), ("impersonate-user", "reader")).await.status();
+    soon(async || code("a").await == 200).await;
+    for stream in ["a/exec", "a/attach", "a/portforward"] {
+        assert_eq!(code(stream).await, 403, "{stream}");
+    }
+}
+
+#[tokio::test]
+async fn a_binding_brings_the_nodes_zone() {
+    let server = Server::start(|_| {}).await;
+    let labels = json!({"topology.kubernetes.io/zone": "north"});
+    server.create("/api/v1/nodes", &json!({"metadata": {"name": "n", "labels": labels}})).await;
+    for (name, path) in [("a", "pods/a/binding"), ("b", "bindings")] {
+        server.create(PODS, &pod(name)).await;
+        let binding = json!({"metadata": {"name": name}, "target": {"name": "n"}});
+        server.create(&format!("/api/v1/namespaces/default/{path}"), &binding).await;
+        let bound = server.get(&format!("{PODS}/{name}")).await.1;
+        assert_eq!((bound.text("/spec/nodeName"), &bound["metadata"]["labels"]), ("n", &labels));
+    }
+}
+
+#[tokio::test]
+async fn a_policy_for_scales_holds() {
+    let server = Server::start(|_| {}).await;
+    let all = "/api/v1/namespaces/default/replicationcontrollers";
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod("")["spec"]});
+    server.create(all, &json!({"metadata": {"name": "a"}, "spec": {"template": template}})).await;
+    let (group, metadata) = ("/apis/admissionregistration.k8s.io/v1", json!({"name": "few"}));
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["*/scale"]});
+    let spec = json!({
+        "matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "object.kind == 'Scale' && object.spec.replicas < 5"}],
+    });
+    server.create(&format!("{group}/validatingadmissionpolicies"), &json!({"metadata": metadata, "spec": spec})).await;
+    let binding = json!({"metadata": metadata, "spec": {"policyName": "few", "validationActions": ["Deny"]}});
+    server.create(&format!("{group}/validatingadmissionpolicybindings"), &binding).await;
+    let scale = async |query: &str, replicas: i64| {
+        server.merge(&format!("{all}/a/scale?{query}"), &json!({"spec": {"replicas": replicas}})).await.0
+    };
+    soon(async || scale("dryRun=All", 9).await == 422).await;
+    assert_eq!(scale("", 4).await, 200);
+    let scaled = server.get(&format!("{all}/a")).await.1;
+    assert_eq!((scaled.int("/spec/replicas"), scaled.int("/metadata/generation")), (Some(4), Some(2)));
+    assert!(scaled.items("/metadata/managedFields").iter().any(|owner| owner["subresource"] == "scale"));
+}
+
+#[tokio::test]
+async fn pod_security_has_defaults_and_exemptions() {
+    let folder = tempfile::tempdir().unwrap();
+    let all = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins: [{name: PodSecurity, path: own}]";
+    let own = "apiVersion: pod-security.admission.config.k8s.io/v1\r\nkind: PodSecurityConfiguration\r\n\
+               defaults: {enforce: restricted, enforce-version: v1.30}\r\nexemptions: {namespaces: [kube-system]}";
+    std::fs::write(folder.path().join("all"), all).unwrap();
+    std::fs::write(folder.path().join("own"), own).unwrap();
+    let server = Server::start(|config| config.admission_file = Some(folder.path().join("all"))).await;
+    let (code, refusal) = server.post(PODS, &pod("a")).await;
+    assert!(code == 403 && refusal.text("/message").contains("restricted:v1.30"), "{refusal}");
+    server.create("/api/v1/namespaces/kube-system/pods", &pod("a")).await;
+}

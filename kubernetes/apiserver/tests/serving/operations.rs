@@ -1,0 +1,75 @@
+//! What those who run a server rely on: health, metrics, the audit log.
+
+use std::{os::unix::fs::PermissionsExt, time::Duration};
+
+use apiserver::{Audit, Rotation};
+use http::Request;
+use schema::{ObjectExt, codec};
+use serde_json::{Value, json};
+use tower::ServiceExt;
+
+use crate::{MAPS, PROTOBUF, Server, common::Store, named};
+
+#[tokio::test]
+async fn without_its_store_a_server_is_alive_and_not_ready() {
+    let store = Store::start().await;
+    let server = Server::start(|config| config.store = vec![store.url()]).await;
+    assert_eq!(server.get("/api/v1/componentstatuses/etcd-0").await.1.text("/conditions/0/status"), "True");
+    drop(store);
+    assert_eq!(server.get("/livez?exclude=etcd&timeout=10s").await.0, 200);
+    let (code, text) = server.get("/readyz?timeout=10s").await;
+    assert!(code == 500 && text.text("").contains("[-]etcd failed"), "{text}");
+    assert_eq!(server.get(&format!("{MAPS}?timeout=10ms")).await.0, 504);
+    assert_eq!(server.get(&format!("{MAPS}?timeout=soon")).await.0, 400);
+}
+
+#[tokio::test]
+async fn a_server_that_is_about_to_stop_says_so_and_serves() {
+    let server = Server::start(|config| config.limits.shutdown_delay = Duration::from_secs(3600)).await;
+    let mut stopping = Box::pin(server.handle.stop());
+    assert!(futures::poll!(&mut stopping).is_pending());
+    for (path, code) in [("/readyz/shutdown", 500), ("/livez/ping", 200), (MAPS, 200)] {
+        let request = Request::get(path).extension(server.admin.clone()).body(api_client::body("")).unwrap();
+        assert_eq!(server.service.clone().oneshot(request).await.unwrap().status(), code, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn metrics_have_the_stock_names_and_none_that_a_client_made_up() {
+    let server = Server::start(|_| {}).await;
+    let has_seat =
+        async || server.open(MAPS, ("accept", "*/*")).await.headers().contains_key("x-kubernetes-pf-flowschema-uid");
+    crate::soon(has_seat).await;
+    server.create(MAPS, &named("a")).await;
+    server.get("/apis/made-up/v1/things").await;
+    server.get(&format!("{MAPS}/a/made-up")).await;
+    let metrics = server.get("/metrics").await.1;
+    for series in [
+        r#"etcd_request_duration_seconds_count{group="",operation="create",resource="configmaps"}"#,
+        r#"apiserver_flowcontrol_dispatched_requests_total{flow_schema="exempt",priority_level="exempt"}"#,
+        r#"apiserver_admission_step_admission_duration_seconds_count{operation="CREATE",rejected="false",type="admit"}"#,
+        r#"apiserver_storage_objects{resource="namespaces"} 4"#,
+        "process_resident_memory_bytes",
+    ] {
+        assert!(metrics.text("").contains(series), "{series}");
+    }
+    assert!(!metrics.text("").contains("made-up"));
+}
+
+#[tokio::test]
+async fn the_audit_log_shows_protobuf_as_objects_one_event_a_line() {
+    let folder = tempfile::tempdir().unwrap();
+    let log = folder.path().join("audit.log");
+    let policy = json!({"omitStages": ["RequestReceived"], "rules": [{"level": "RequestResponse"}]});
+    let audit = Audit { policy, log: Some(log.clone()), rotation: Rotation::default(), webhook: None };
+    let server = Server::start(|config| config.audit = Some(audit)).await;
+    let object = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"a": "\"}\n{"}});
+    let body = codec::encode_protobuf(&object, &schema::builtin("core/v1.ConfigMap").unwrap());
+    let request = Request::post(MAPS).header("content-type", PROTOBUF).header("accept", PROTOBUF);
+    assert_eq!(server.send(request.body(api_client::body(body)).unwrap()).await.status(), 201);
+    server.handle.stop().await;
+    let text = std::fs::read_to_string(&log).unwrap();
+    let event: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
+    assert_eq!([&event["requestObject"]["data"], &event["responseObject"]["data"]], [&object["data"]; 2]);
+    assert_eq!(log.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+}

@@ -1,0 +1,47 @@
+//! Two servers on one store.
+
+use http::Method;
+use serde_json::json;
+
+use crate::{MAPS, Server, first_event, named};
+
+async fn two() -> (Server, Server) {
+    let mut urls = Vec::new();
+    let one = Server::start(|config| urls.clone_from(&config.store)).await;
+    (one, Server::start(|config| config.store = urls).await)
+}
+
+#[tokio::test]
+async fn what_a_server_has_written_last_never_hides_the_others_write() {
+    let (one, other) = two().await;
+    let path = format!("{MAPS}/a");
+    let data = |key: &str, value: &str| json!({"data": {key: value}});
+    one.create(MAPS, &named("a")).await;
+    one.merge(&path, &data("one", "1")).await;
+    other.merge(&path, &data("other", "1")).await;
+    assert_eq!(one.merge(&path, &data("one", "2")).await.1["data"], json!({"one": "2", "other": "1"}));
+
+    // It would change nothing of what the server remembers.
+    other.merge(&path, &data("one", "3")).await;
+    one.merge(&path, &data("one", "2")).await;
+    assert_eq!(other.get(&path).await.1["data"]["one"], "2");
+
+    // It would be in conflict with it.
+    let mut newest = other.merge(&path, &data("other", "2")).await.1;
+    newest["data"]["one"] = "4".into();
+    assert_eq!(one.ask(Method::PUT, &path, "", &newest.to_string()).await.0, 200);
+    assert_eq!(other.ask(Method::PUT, &path, "", &newest.to_string()).await.0, 409);
+
+    other.ask(Method::DELETE, &path, "", "").await;
+    assert_eq!(one.merge(&path, &data("one", "4")).await.0, 404);
+}
+
+#[tokio::test]
+async fn a_watch_goes_on_at_the_other_server() {
+    let (one, other) = two().await;
+    let seen = other.create(MAPS, &named("a")).await;
+    other.create(MAPS, &named("b")).await;
+    other.handle.stop().await;
+    let path = format!("{MAPS}?watch=1&resourceVersion={}", schema::ObjectExt::resource_version(&seen));
+    assert_eq!(first_event(one.open(&path, ("accept", "*/*")).await).await["object"]["metadata"]["name"], "b");
+}
