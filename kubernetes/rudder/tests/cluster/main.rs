@@ -3,21 +3,19 @@
 mod program;
 #[cfg(not(feature = "embedded-store"))]
 mod store;
+mod workloads;
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use api_client::{
-    Client, DeleteOptions, Selection, WatchEvent,
-    resource::{DEPLOYMENTS, JOBS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, Resource, SERVICES},
+    Client, DeleteOptions, Selection,
+    resource::{DEPLOYMENTS, JOBS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, SERVICES},
 };
-use http::{Method, Request};
-use http_body_util::BodyExt as _;
 use program::Rudder;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use test_machine::image;
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use workloads::{deployment, gone, job, logs, service, until};
 
 fn main() {
     test_machine::run(|| {
@@ -85,24 +83,6 @@ async fn scenes() {
     rudder.stop();
 }
 
-fn deployment(name: &str, page: &str) -> Object {
-    let script = format!("mkdir -p /www; echo {page} >/www/index.html; exec httpd -f -p 80 -h /www");
-    json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name, "namespace": "default"},
-        "spec": {
-            "replicas": 2,
-            "selector": {"matchLabels": {"app": name}},
-            "template": {
-                "metadata": {"labels": {"app": name}},
-                "spec": {"terminationGracePeriodSeconds": 1, "containers": [{
-                    "name": "web", "image": image::NAME, "command": ["busybox", "sh", "-c", script],
-                    "readinessProbe": {"httpGet": {"port": 80}, "periodSeconds": 1},
-                }]},
-            },
-        },
-    })
-}
-
 async fn changed(client: &Client, name: &str, page: &str) -> Object {
     let mut object = client.get(&DEPLOYMENTS, "default", name).await.unwrap();
     object["spec"]["template"]["spec"]["containers"][0]["command"] =
@@ -110,61 +90,11 @@ async fn changed(client: &Client, name: &str, page: &str) -> Object {
     object
 }
 
-fn service(name: &str) -> Object {
-    json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": "default"},
-        "spec": {"selector": {"app": name}, "ports": [{"port": 80}]},
-    })
-}
-
-fn job(name: &str, script: &str) -> Object {
-    json!({
-        "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name, "namespace": "default"},
-        "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{
-            "name": "job", "image": image::NAME, "command": ["sh", "-c", script],
-        }]}}},
-    })
-}
-
 fn claim(name: &str) -> Object {
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": "default"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}},
     })
-}
-
-/// Waits until an object is as it should be.
-async fn until(client: &Client, resource: &Resource, name: &str, is_so: impl Fn(&Object) -> bool) {
-    let selection = Selection::all().namespace("default").fields(format!("metadata.name={name}"));
-    let mut last = Object::Null;
-    let seen = async {
-        let mut changes = client.watch(resource, &selection, "").await.unwrap();
-        while let Some(change) = changes.next().await {
-            if let WatchEvent::Added(object) | WatchEvent::Modified(object) = change.unwrap() {
-                last = object;
-                if is_so(&last) {
-                    return;
-                }
-            }
-        }
-    };
-    if tokio::time::timeout(PATIENCE, seen).await.is_err() {
-        let pods = client.list(&PODS, &Selection::all().namespace("default")).await.unwrap().items;
-        panic!("{} {name} is not as it should be: {last:#}\nPods: {pods:#?}", resource.kind);
-    }
-}
-
-async fn gone(client: &Client, resource: &Resource, selection: &Selection) {
-    let seen = async {
-        let mut left = client.list(resource, selection).await.unwrap().items.len();
-        let mut changes = client.watch(resource, selection, "").await.unwrap();
-        while left > 0 {
-            if let Some(Ok(WatchEvent::Deleted(_))) = changes.next().await {
-                left = client.list(resource, selection).await.unwrap().items.len();
-            }
-        }
-    };
-    tokio::time::timeout(PATIENCE, seen).await.expect("they are gone in time");
 }
 
 /// Which containers serve, and go on doing so.
@@ -175,12 +105,4 @@ async fn containers(client: &Client) -> Vec<String> {
         staying.map(|pod| pod.text("/status/containerStatuses/0/containerID").to_owned()).collect();
     ids.sort();
     ids
-}
-
-async fn logs(client: &Client, labels: &str) -> String {
-    let pods = client.list(&PODS, &Selection::all().namespace("default").labels(labels)).await.unwrap().items;
-    let path = format!("{}/log", PODS.path("default", pods[0].name()));
-    let request = Request::builder().method(Method::GET).uri(path).body(api_client::body("")).unwrap();
-    let answer = client.send(request).await.unwrap();
-    String::from_utf8(answer.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
 }

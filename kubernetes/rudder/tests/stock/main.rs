@@ -4,13 +4,19 @@
 
 #[path = "../cluster/program.rs"]
 mod cluster;
+mod data;
+mod node;
 mod parts;
 mod programs;
 mod specs;
 #[path = "../cluster/store.rs"]
 mod store;
+#[path = "../cluster/workloads.rs"]
+mod workloads;
 
 const SCENES: &str = "\
+data                  our API server on the data of the stock one, and the stock one on ours
+node                  stock controllers, scheduler, kubelet and proxy on our API server
 parts [FLAGS…]        stock controllers and scheduler on our API server: specs that need no pods
 conformance [FLAGS…]  specs on a whole cluster of ours
 FLAGS are those of ginkgo, such as --focus='ResourceQuota'.";
@@ -18,7 +24,7 @@ FLAGS are those of ginkgo, such as --focus='ResourceQuota'.";
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let (scene, flags) = arguments.split_first().map_or(("", [].as_slice()), |(scene, flags)| (scene, flags));
-    if !["parts", "conformance"].contains(&scene) {
+    if !["data", "node", "parts", "conformance"].contains(&scene) {
         eprintln!("{SCENES}");
         std::process::exit(2);
     }
@@ -26,7 +32,12 @@ fn main() {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
         runtime.block_on(async {
             let _store = store::Store::start();
-            if scene == "parts" { parts::run(flags).await } else { specs::on_ours(flags) }
+            match scene {
+                "data" => data::run().await,
+                "node" => node::run().await,
+                "parts" => parts::run(flags).await,
+                _ => specs::on_ours(flags),
+            }
         });
     });
     println!("{scene}: ok");

@@ -15,9 +15,9 @@ const PODS: &str = concat!(
 
 pub async fn run(flags: &[String]) {
     programs::prepare();
-    let server = Program::start("kube-apiserver", Path::new(OURS));
+    let server = Program::start("kube-apiserver", Path::new(OURS), &[]);
     programs::ready().await;
-    let parts = ["kube-controller-manager", "kube-scheduler"].map(|name| Program::start(name, &stock(name)));
+    let parts = ["kube-controller-manager", "kube-scheduler"].map(|name| Program::start(name, &stock(name), &[]));
     let flags = [&["--skip".to_owned(), PODS.to_owned()], flags].concat();
     specs::run(ADMIN, &flags, &["--allowed-not-ready-nodes=-1", "--num-nodes=0"]);
     parts.into_iter().for_each(Program::stop);

@@ -49,10 +49,14 @@ pub struct Program(Child);
 
 impl Program {
     /// `name` is the original's, whatever the program.
-    pub fn start(name: &str, program: &Path) -> Self {
+    pub fn start(name: &str, program: &Path, more: &[&str]) -> Self {
         let manifest = fs::read_to_string(format!("{FOLDER}/manifests/{name}.yaml")).expect("kubeadm has written it");
         let manifest: Value = serde_saphyr::from_str(&manifest).expect("YAML");
         let flags = manifest.items("/spec/containers/0/command").iter().skip(1).filter_map(Value::as_str);
+        Self::with_flags(name, program, &flags.chain(more.iter().copied()).collect::<Vec<&str>>())
+    }
+
+    pub fn with_flags(name: &str, program: &Path, flags: &[&str]) -> Self {
         let log = File::options().create(true).append(true).open(results().join(format!("{name}.log")));
         let mut command = Command::new(program);
         command.arg0(name).args(flags).stdout(Stdio::null()).stderr(log.expect("a log"));
@@ -69,7 +73,7 @@ impl Program {
 }
 
 /// Waits for the API server.
-pub async fn ready() {
+pub async fn ready() -> Client {
     let client = Client::from_kubeconfig(Path::new(ADMIN)).expect("kubeadm has written it");
     let ready = async {
         loop {
@@ -82,4 +86,5 @@ pub async fn ready() {
         }
     };
     tokio::time::timeout(PATIENCE, ready).await.expect("the API server is ready in time");
+    client
 }

@@ -1,0 +1,93 @@
+//! What runs in a test's cluster, and waiting for it.
+
+use std::time::Duration;
+
+use api_client::{
+    Client, Selection, WatchEvent,
+    resource::{PODS, Resource},
+};
+use http::{Method, Request};
+use http_body_util::BodyExt as _;
+use schema::{Object, ObjectExt as _};
+use serde_json::json;
+use test_machine::image;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+pub fn deployment(name: &str, page: &str) -> Object {
+    let script = format!("mkdir -p /www; echo {page} >/www/index.html; exec httpd -f -p 80 -h /www");
+    json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name, "namespace": "default"},
+        "spec": {
+            "replicas": 2,
+            "selector": {"matchLabels": {"app": name}},
+            "template": {
+                "metadata": {"labels": {"app": name}},
+                "spec": {"terminationGracePeriodSeconds": 1, "containers": [{
+                    "name": "web", "image": image::NAME, "command": ["busybox", "sh", "-c", script],
+                    "readinessProbe": {"httpGet": {"port": 80}, "periodSeconds": 1},
+                }]},
+            },
+        },
+    })
+}
+
+pub fn service(name: &str) -> Object {
+    json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": "default"},
+        "spec": {"selector": {"app": name}, "ports": [{"port": 80}]},
+    })
+}
+
+pub fn job(name: &str, script: &str) -> Object {
+    json!({
+        "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name, "namespace": "default"},
+        "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{
+            "name": "job", "image": image::NAME, "command": ["sh", "-c", script],
+        }]}}},
+    })
+}
+
+/// Waits until an object is as it should be.
+pub async fn until(client: &Client, resource: &Resource, name: &str, is_so: impl Fn(&Object) -> bool) {
+    let selection = Selection::all().namespace("default").fields(format!("metadata.name={name}"));
+    let mut last = Object::Null;
+    let seen = async {
+        let mut changes = client.watch(resource, &selection, "").await.unwrap();
+        while let Some(change) = changes.next().await {
+            if let WatchEvent::Added(object) | WatchEvent::Modified(object) = change.unwrap() {
+                last = object;
+                if is_so(&last) {
+                    return;
+                }
+            }
+        }
+    };
+    if tokio::time::timeout(PATIENCE, seen).await.is_err() {
+        let pods = client.list(&PODS, &Selection::all().namespace("default")).await.unwrap().items;
+        panic!("{} {name} is not as it should be: {last:#}\nPods: {pods:#?}", resource.kind);
+    }
+}
+
+pub async fn gone(client: &Client, resource: &Resource, selection: &Selection) {
+    let seen = async {
+        // First, so that nothing goes unseen between the two.
+        let mut changes = client.watch(resource, selection, "").await.unwrap();
+        let mut left = client.list(resource, selection).await.unwrap().items.len();
+        while left > 0 {
+            if let Some(Ok(WatchEvent::Deleted(_))) = changes.next().await {
+                left = client.list(resource, selection).await.unwrap().items.len();
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, seen).await.expect("they are gone in time");
+}
+
+pub async fn logs(client: &Client, labels: &str) -> String {
+    let pods = client.list(&PODS, &Selection::all().namespace("default").labels(labels)).await.unwrap().items;
+    let done = pods.iter().find(|pod| pod.text("/status/phase") == "Succeeded").expect("the job is complete");
+    let path = format!("{}/log", PODS.path("default", done.name()));
+    let request = Request::builder().method(Method::GET).uri(path).body(api_client::body("")).unwrap();
+    let answer = client.send(request).await.unwrap();
+    String::from_utf8(answer.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
+}

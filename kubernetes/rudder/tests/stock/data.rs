@@ -1,0 +1,132 @@
+//! The two API servers in turn on one store: each finds every object that the other has written, and writes it again.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{BufRead as _, BufReader},
+    path::Path,
+};
+
+use api_client::Client;
+use flate2::read::GzDecoder;
+use http::Method;
+use schema::{Object, ObjectExt as _};
+use serde_json::json;
+
+use crate::programs::{self, OURS, Program, stock};
+
+/// Among them those that make one full object of each kind.
+const REQUESTS: &[u8] = include_bytes!("../../../apiserver/tests/answers/recorded.jsonl.gz");
+/// Without the plugins by which these objects would refuse each other.
+const FLAGS: [&str; 2] = [
+    "--disable-admission-plugins=MutatingAdmissionWebhook,ValidatingAdmissionWebhook,ValidatingAdmissionPolicy,ResourceQuota",
+    "--encryption-provider-config=/run/encryption.json",
+];
+
+pub async fn run() {
+    programs::prepare();
+    fs::write("/run/encryption.json", encryption().to_string()).expect("a disk in memory");
+    let original = stock("kube-apiserver");
+    let server = Program::start("kube-apiserver", &original, &FLAGS);
+    let client = programs::ready().await;
+    let lists = fill(&client).await;
+    let mut before = objects(&client, &lists).await;
+    server.stop();
+    for (turn, program) in [Path::new(OURS), &original, Path::new(OURS)].into_iter().enumerate() {
+        let server = Program::start("kube-apiserver", program, &FLAGS);
+        let client = programs::ready().await;
+        let found = objects(&client, &lists).await;
+        let mut faults = Vec::new();
+        for (path, old) in &before {
+            // Each server keeps its own objects as its version has them.
+            let is_made_here = old.annotation("turn").is_some();
+            match found.get(path) {
+                None => faults.push(format!("{path} is gone")),
+                Some(new)
+                    if (is_made_here || new.resource_version() == old.resource_version()) && !is_same(old, new) =>
+                {
+                    faults.push(format!("{path} was\n  {old}\nand is\n  {new}"));
+                }
+                Some(_) => faults.extend(
+                    rewrite(&client, path, is_made_here, turn).await.err().map(|error| format!("{path}: {error}")),
+                ),
+            }
+        }
+        assert!(faults.is_empty(), "{}:\n{}", program.display(), faults.join("\n"));
+        println!("{}: {} objects of {} resources read and written", program.display(), before.len(), lists.len());
+        before = objects(&client, &lists).await;
+        server.stop();
+    }
+}
+
+/// A server may have told a status since.
+fn is_same(old: &Object, new: &Object) -> bool {
+    old == new
+        || old.resource_version() != new.resource_version()
+            && old["spec"] == new["spec"]
+            && old["status"] != new["status"]
+}
+
+async fn rewrite(client: &Client, path: &str, is_made_here: bool, turn: usize) -> Result<Object, api_client::Error> {
+    let mut object = client.ask(Method::GET, path, None).await?;
+    object["metadata"]["annotations"][if is_made_here { "turn" } else { "seen" }] = turn.to_string().into();
+    client.ask(Method::PUT, path, Some(&object)).await
+}
+
+fn encryption() -> Object {
+    let keys = json!({"keys": [{"name": "first", "secret": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}]});
+    let resources = [("secrets", "secretbox"), ("configmaps", "aesgcm"), ("widgets.example.com", "aescbc")]
+        .map(|(resource, provider)| json!({"resources": [resource], "providers": [{provider: keys}]}));
+    json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources})
+}
+
+/// Returns the paths of the lists that have the objects.
+async fn fill(client: &Client) -> Vec<String> {
+    let size = json!({"type": "integer", "default": 3, "x-kubernetes-validations": [{"rule": "self > 0"}]});
+    let definition = json!({"metadata": {"name": "widgets.example.com"}, "spec": {
+        "group": "example.com", "scope": "Cluster", "names": {"plural": "widgets", "kind": "Widget"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "subresources": {"status": {}},
+            "additionalPrinterColumns": [{"name": "Size", "type": "integer", "jsonPath": ".size"}],
+            "schema": {"openAPIV3Schema": {"type": "object", "properties": {"size": size}}}}],
+    }});
+    let mut all = vec![
+        json!({"path": "/api/v1/namespaces", "body": {"metadata": {"name": "rec"}}}),
+        json!({"path": "/api/v1/namespaces/rec/serviceaccounts", "body": {"metadata": {"name": "default"}}}),
+        json!({"path": "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "body": definition}),
+    ];
+    let lines =
+        BufReader::new(GzDecoder::new(REQUESTS)).lines().map(Result::unwrap).filter(|line| line.contains(":make\""));
+    all.extend(
+        lines.map(|line| serde_json::from_str::<Object>(&line).unwrap()).filter(|request| request["code"] != 422),
+    );
+    let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}});
+    all.push(json!({"path": "/apis/example.com/v1/widgets", "body": widget}));
+    let mut lists = Vec::new();
+    for mut request in all {
+        request["body"]["metadata"]["annotations"]["turn"] = "first".into();
+        let path = request.text("/path").to_owned();
+        match client.ask(Method::POST, &path, Some(&request["body"])).await {
+            Ok(_) if lists.contains(&path) => {}
+            Ok(_) => lists.push(path),
+            // An older release lacks some kinds.
+            Err(error) => println!("left out, as the stock server refuses it: {path}: {error}"),
+        }
+    }
+    assert!(lists.len() >= 50, "{lists:?}");
+    lists
+}
+
+/// By their paths.
+async fn objects(client: &Client, lists: &[String]) -> BTreeMap<String, Object> {
+    let mut all = BTreeMap::new();
+    for path in lists {
+        let list = client.ask(Method::GET, path, None).await.unwrap_or_else(|error| panic!("{path}: {error}"));
+        // Those that stand for a server's own groups come and go with it.
+        let kept = list
+            .items("/items")
+            .iter()
+            .filter(|object| object.label("kube-aggregator.kubernetes.io/automanaged").is_none());
+        all.extend(kept.map(|object| (format!("{path}/{}", object.name()), object.clone())));
+    }
+    all
+}
