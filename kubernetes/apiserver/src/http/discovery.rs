@@ -12,7 +12,7 @@ use super::{
     body::{self, Body},
     document::document,
     negotiate::Offer,
-    root::nothing,
+    route,
 };
 use crate::{
     Status,
@@ -58,7 +58,7 @@ pub fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Result<Resp
             .or_else(|| server.registry.remote(group, version).and_then(|remote| remote.resources.clone())),
         _ => None,
     };
-    let Some(found) = found else { return Ok(nothing()) };
+    let Some(found) = found else { return route::unknown(&catalog, if parts[0] == "api" { "" } else { parts[1] }) };
     let accepted = asked.accepted(Offer { protobuf: false, ..Offer::PLAIN })?;
     Ok(body::packed(&asked.parts.headers, 200, &accepted.content_type(false), document(&accepted, &found)?))
 }

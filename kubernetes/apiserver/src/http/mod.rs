@@ -14,6 +14,7 @@ pub mod path;
 pub mod query;
 pub mod resources;
 pub mod root;
+mod route;
 mod warnings;
 
 use std::{sync::Arc, time::Duration};

@@ -3,7 +3,7 @@
 use http::Method;
 use percent_encoding::percent_decode_str;
 
-use super::query::Query;
+use super::{query::Query, route::method_not_allowed};
 use crate::{RequestInfo, Status, Verb};
 
 /// A request's address, taken apart.
@@ -12,8 +12,8 @@ pub struct Target {
     pub info: RequestInfo,
     /// What follows a subresource, with its slash: the path that a proxy asks for.
     pub rest: String,
-    /// Asked as `/watch/…`, an old way of saying `?watch=1`.
-    pub is_watch_path: bool,
+    /// The resource stands below a namespace, which a namespace itself does not.
+    pub is_in_namespace: bool,
 }
 
 /// Subresources of a namespace, which would otherwise be taken for resources in it.
@@ -45,12 +45,13 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
             parts = &parts[2..];
             group
         }
-        _ => return Ok(Target { info, rest: String::new(), is_watch_path: false }),
+        _ => return Ok(Target { info, rest: String::new(), is_in_namespace: false }),
     };
     info.is_resource = true;
     group.clone_into(&mut info.group);
     info.version.clone_from(&parts[0]);
     parts = &parts[1..];
+    // An old way of saying `?watch=1`.
     let is_watch_path = parts[0] == "watch";
     if is_watch_path {
         parts = &parts[1..];
@@ -59,12 +60,14 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
             return Err(Status::bad_request(why));
         }
     }
-    info.verb = resource_verb(method).ok_or_else(|| method_not_allowed(method))?;
+    info.verb = resource_verb(method).ok_or_else(method_not_allowed)?;
+    let mut is_in_namespace = false;
     if let [namespaces, namespace, ..] = parts
         && namespaces == "namespaces"
     {
         info.namespace.clone_from(namespace);
         if parts.get(2).is_some_and(|next| !OF_NAMESPACES.contains(&next.as_str())) {
+            is_in_namespace = !namespace.is_empty();
             parts = &parts[2..];
         }
     }
@@ -87,7 +90,7 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
         Verb::Delete if info.name.is_empty() => info.verb = Verb::DeleteCollection,
         _ => {}
     }
-    Ok(Target { info, rest, is_watch_path })
+    Ok(Target { info, rest, is_in_namespace })
 }
 
 /// The name that a field selector asks for, if it asks for exactly one.
@@ -119,10 +122,6 @@ fn plain_verb(method: &Method) -> Verb {
         Method::OPTIONS => Verb::Options,
         _ => Verb::Get,
     }
-}
-
-pub fn method_not_allowed(method: &Method) -> Status {
-    Status::new(405, "MethodNotAllowed", format!("{method} is not supported here"))
 }
 
 #[cfg(test)]

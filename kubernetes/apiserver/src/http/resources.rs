@@ -17,9 +17,8 @@ use super::{
     encode::Encoder,
     list,
     negotiate::{Offer, unsupported},
-    path::method_not_allowed,
     query::{ListOptions, WriteOptions},
-    root::nothing,
+    route,
 };
 use crate::{
     Status, Verb,
@@ -39,27 +38,20 @@ use crate::{
 pub async fn serve(server: &Arc<Server>, asked: &Asked, body: Body) -> Result<Response<Body>, Status> {
     let info = &asked.target.info;
     let catalog = server.registry.catalog();
-    let Some(resource) = catalog.find(&info.group, &info.version, &info.resource) else { return Ok(nothing()) };
-    if resource.namespaced && info.namespace.is_empty() && !matches!(info.verb, Verb::List | Verb::Watch) {
-        return Ok(nothing());
-    }
+    let Some(resource) = catalog.find(&info.group, &info.version, &info.resource) else {
+        return route::unknown(&catalog, &info.group);
+    };
+    route::check(&asked.target, resource)?;
     if !resource.deprecation.is_empty() {
         asked.notes.warn(resource.deprecation.as_ref());
     }
     let request = Request { server, asked, resource };
-    if !info.subresource.is_empty() {
-        let Some(subresource) = resource.subresource(&info.subresource) else { return Ok(nothing()) };
-        if !subresource.verbs.iter().any(|verb| verb == info.verb.as_str()) {
-            return Err(method_not_allowed(&asked.parts.method));
-        }
+    if let Some(subresource) = resource.subresource(&info.subresource) {
         return subresources::serve(&request, subresource, body).await;
     }
     if info.verb == Verb::Create && resource.custom.as_ref().is_some_and(|custom| custom.is_ending) {
         let why = "create not allowed while custom resource definition is terminating";
         return Err(Status::new(405, "MethodNotAllowed", why));
-    }
-    if !resource.has_verb(info.verb.as_str()) {
-        return Err(method_not_allowed(&asked.parts.method));
     }
     match info.verb {
         _ if resource.is("", "componentstatuses") => components::serve(&request).await,
@@ -72,7 +64,7 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, body: Body) -> Result<Re
         Verb::Patch => request.patch(body).await,
         Verb::Delete => request.delete(body).await,
         Verb::DeleteCollection => request.delete_collection(body).await,
-        Verb::Post | Verb::Put | Verb::Head | Verb::Options => Err(method_not_allowed(&asked.parts.method)),
+        Verb::Post | Verb::Put | Verb::Head | Verb::Options => Err(route::method_not_allowed()),
     }
 }
 
@@ -89,7 +81,7 @@ const DELETED_AT_ONCE: usize = 16;
 impl<'a> Request<'a> {
     pub fn encoder(&self, stream: bool) -> Result<Encoder, Status> {
         // What is only asked, as whether one may do something, has no columns.
-        let tables = self.resource.verbs.iter().any(|verb| verb == "list");
+        let tables = self.resource.has_verb("list");
         let offer = Offer { protobuf: self.resource.built_in.is_some(), stream, tables, ..Offer::OBJECT };
         Encoder::new(self.resource.clone(), self.asked.accepted(offer)?, &self.asked.query)
     }

@@ -25,6 +25,29 @@ async fn who_may_only_read_gets_no_stream_into_a_container() {
 }
 
 #[tokio::test]
+async fn rights_in_a_namespace_do_not_reach_the_clusters_own_objects() {
+    let server = Server::start(|_| {}).await;
+    let binding = json!({
+        "metadata": {"name": "tenant"}, "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "User", "name": "tenant"}],
+    });
+    server.create("/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", &binding).await;
+    let code = async |path: &str| server.open(path, ("impersonate-user", "tenant")).await.status();
+    soon(async || code(PODS).await == 200).await;
+    for (path, expected) in [
+        ("/api/v1/nodes", 403),
+        ("/api/v1/namespaces/default", 200),
+        ("/api/v1/namespaces/default/nodes", 404),
+        ("/api/v1/namespaces/default/namespaces/kube-system", 404),
+        ("/apis/rbac.authorization.k8s.io/v1/namespaces/default/clusterrolebindings/cluster-admin", 404),
+    ] {
+        assert_eq!(code(path).await, expected, "{path}");
+    }
+    // Who may create only what has this name would create anything.
+    assert_eq!(server.post(&format!("{PODS}/a"), &pod("b")).await.0, 405);
+}
+
+#[tokio::test]
 async fn a_binding_brings_the_nodes_zone() {
     let server = Server::start(|_| {}).await;
     let labels = json!({"topology.kubernetes.io/zone": "north"});
