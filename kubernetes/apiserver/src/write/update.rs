@@ -128,7 +128,11 @@ async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: 
         Change::Replace(object) => {
             if !object.uid().is_empty() && object.uid() != old.uid() {
                 let (given, found) = (object.uid(), old.uid());
-                let why = format!("Precondition failed: UID in precondition: {given}, UID in object meta: {found}");
+                let key = String::from_utf8_lossy(&stored.key);
+                let why = format!(
+                    "StorageError: invalid object, Code: 4, Key: {key}, ResourceVersion: 0, AdditionalErrorMsg: \
+                     Precondition failed: UID in precondition: {given}, UID in object meta: {found}"
+                );
                 return Err(call.conflict(&why));
             }
             let mut object = completed(call, object.clone());
@@ -221,15 +225,15 @@ fn check_name(call: &Call<'_>, object: &Object) -> Result<(), Status> {
 /// Restores what this write may not change.
 fn keep(call: &Call<'_>, old: &Object, new: &mut Object) {
     let resource = call.resource;
-    for field in [
-        "kind",
-        "apiVersion",
-        "metadata.uid",
-        "metadata.creationTimestamp",
-        "metadata.resourceVersion",
-        "metadata.deletionTimestamp",
-    ] {
+    for field in ["kind", "apiVersion", "metadata.creationTimestamp", "metadata.resourceVersion"] {
         metadata::copy(old, new, field);
+    }
+    // Other values stay, to be refused: a uid in a patch says which object of this name is meant.
+    if new.uid().is_empty() {
+        metadata::copy(old, new, "metadata.uid");
+    }
+    if old.is_deleted() {
+        metadata::copy(old, new, "metadata.deletionTimestamp");
     }
     metadata::remove(new, "metadata.selfLink");
     if !old.is_deleted() || new.int("/metadata/deletionGracePeriodSeconds").is_none() {
