@@ -1,6 +1,7 @@
 //! What stands behind the `?` of a request.
 
 use schema::Strictness;
+use serde_json::{Map, Value};
 
 use crate::{Cause, Status};
 
@@ -143,6 +144,8 @@ pub struct WriteOptions {
     pub field_validation: Strictness,
     /// Server-side apply takes over what others own.
     pub force: Option<bool>,
+    /// What the client has said itself, for admission.
+    pub given: Map<String, Value>,
 }
 
 impl WriteOptions {
@@ -181,7 +184,11 @@ impl WriteOptions {
             return Err(Status::invalid("meta.k8s.io", kind, "", &causes));
         }
         let field_manager = if manager.is_empty() { manager_of(agent) } else { manager.to_owned() };
-        Ok(WriteOptions { dry_run: !dry_run.is_empty(), field_manager, field_validation, force })
+        let given = ["fieldManager", "fieldValidation"]
+            .into_iter()
+            .filter_map(|name| Some((name.to_owned(), query.find(name)?.into())))
+            .collect();
+        Ok(WriteOptions { dry_run: !dry_run.is_empty(), field_manager, field_validation, force, given })
     }
 }
 

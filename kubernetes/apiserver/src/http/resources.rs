@@ -250,6 +250,8 @@ impl<'a> Request<'a> {
             decode::named(self.asked, &bytes, "meta/v1.DeleteOptions")?
         };
         write.dry_run |= !object.items("/dryRun").is_empty();
+        write.given = object.as_object().cloned().unwrap_or_default();
+        write.given.remove("apiVersion");
         Ok((DeleteOptions::read(&object)?, write))
     }
 

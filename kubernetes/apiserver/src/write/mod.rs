@@ -102,8 +102,8 @@ impl Call<'_> {
         if self.options.dry_run {
             options["dryRun"] = serde_json::json!(["All"]);
         }
-        if operation != Operation::Delete {
-            options["fieldManager"] = self.options.field_manager.as_str().into();
+        for (name, value) in &self.options.given {
+            options[name] = value.clone();
         }
         Attributes {
             user: self.user.clone(),
@@ -116,7 +116,7 @@ impl Call<'_> {
             name: self.name.to_owned(),
             object,
             old_object: old,
-            options,
+            options: if operation == Operation::Connect { Object::Null } else { options },
             dry_run: self.options.dry_run,
             warnings: Vec::new(),
             annotations: BTreeMap::new(),
@@ -149,7 +149,12 @@ impl Call<'_> {
         let judged = guard.admission.mutate(&mut attributes).await;
         steps::admission(true, &attributes, began, judged.is_err());
         self.keep_notes(&mut attributes);
-        judged.map(|()| attributes.object)
+        judged?;
+        if self.resource.custom.is_some() && attributes.object["kind"] == *self.resource.kind {
+            // A webhook may have added what the definition does not have.
+            schema::custom::prune(&mut attributes.object, &self.resource.schema);
+        }
+        Ok(attributes.object)
     }
 
     /// Lets admission judge the object.

@@ -5,7 +5,7 @@ mod review;
 
 use std::{collections::HashSet, sync::Arc, time::Instant};
 
-use schema::{Object, patch::apply_json_patch};
+use schema::{Encoding, Object, Strictness, patch::apply_json_patch};
 use serde_json::json;
 
 pub use self::review::request as admission_review;
@@ -247,7 +247,12 @@ async fn change(
     apply_json_patch(&mut object, patch).map_err(|error| Status::internal(&error.to_string()))?;
     match cluster.type_of(&object).await? {
         Some(of) if of.openapi.is_empty() => schema::custom::default(&mut object, &of),
-        Some(of) => schema::defaults::apply(&mut object, &of, schema::time::now()),
+        Some(of) => {
+            // As any body: a patch may hold anything.
+            let read = schema::decode(object.to_string().as_bytes(), &of, Encoding::Json, Strictness::Ignore);
+            object = read.map_err(|error| Status::internal(&error.to_string()))?.object;
+            schema::defaults::apply(&mut object, &of, schema::time::now());
+        }
         None => {}
     }
     let object = form.back(cluster, attributes, object).await?;
