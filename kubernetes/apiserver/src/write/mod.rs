@@ -12,6 +12,7 @@ pub mod metadata;
 pub mod patch;
 pub mod sent;
 mod update;
+mod versions;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -20,7 +21,7 @@ pub use delete::{DeleteOptions, Deleted, delete};
 use parking_lot::Mutex;
 pub use patch::Patch;
 use schema::Object;
-pub use update::{Change, update};
+pub use update::{Change, check_name, update};
 
 use crate::{
     Admission, Authorizer, Status, User,
@@ -44,6 +45,7 @@ pub struct Notes {
     pub annotations: Mutex<BTreeMap<String, String>>,
     /// The object that the client has sent, or that its patch has made.
     pub body: Mutex<bytes::Bytes>,
+    conversions: Mutex<versions::Conversions>,
 }
 
 impl Notes {

@@ -72,7 +72,7 @@ impl Patch {
 
 impl Call<'_> {
     /// The object after the patch, with its owners recorded. `old` is `None` where nothing is there.
-    pub(super) fn patched(&self, patch: &Patch, old: Option<&Object>) -> Result<Object, Status> {
+    pub fn patched(&self, patch: &Patch, old: Option<&Object>) -> Result<Object, Status> {
         let of = &self.resource.schema;
         if let Patch::Apply(wanted) = patch {
             let mut object = self.owning(|write| {
@@ -147,7 +147,7 @@ impl Call<'_> {
         let resets: Vec<&str> = kept.iter().map(AsRef::as_ref).collect();
         let catalog = self.registry.catalog();
         let convert = |object: &Object, wanted: &str| {
-            if wanted == api_version {
+            if wanted == api_version && object.get("apiVersion").is_none_or(|own| own == wanted) {
                 return Some((object.clone(), resource.schema.clone()));
             }
             let (group, version) = wanted.split_once('/').unwrap_or(("", wanted));
@@ -155,8 +155,9 @@ impl Call<'_> {
             let mut object = object.clone();
             match &other.custom {
                 None => schema::convert(&mut object, wanted),
-                // A webhook would have to be asked: who owns fields of that version owns none any more.
-                Some(custom) if custom.conversion.is_some() => return None,
+                Some(custom) if custom.conversion.is_some() && object.get("kind").is_some() => {
+                    object = self.notes.conversions.lock().get(&object, wanted)?;
+                }
                 Some(_) => object["apiVersion"] = wanted.into(),
             }
             Some((object, other.schema.clone()))

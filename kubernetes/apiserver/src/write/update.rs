@@ -124,7 +124,7 @@ enum Step {
 async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: &Stored) -> Result<Step, Status> {
     let resource = call.resource;
     let old = Arc::new(resource.decode(&stored.value, stored.revision)?);
-    let mut new = match change {
+    let changed = || match change {
         Change::Replace(object) => {
             if !object.uid().is_empty() && object.uid() != old.uid() {
                 let (given, found) = (object.uid(), old.uid());
@@ -137,11 +137,12 @@ async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: 
             }
             let mut object = completed(call, object.clone());
             call.record(Some(&old), &mut object);
-            object
+            Ok(object)
         }
-        Change::Patch(patch) => call.patched(patch, Some(&old))?,
-        Change::Edit(edit) => edit(&old)?,
+        Change::Patch(patch) => call.patched(patch, Some(&old)),
+        Change::Edit(edit) => edit(&old),
     };
+    let mut new = call.converting(changed).await?;
     metadata::place(&mut new, namespace)?;
     check_name(call, &new)?;
     let mut new = call.mutate(Operation::Update, new, Some(&old)).await?;
@@ -210,7 +211,7 @@ fn completed(call: &Call<'_>, mut object: Object) -> Object {
     object
 }
 
-fn check_name(call: &Call<'_>, object: &Object) -> Result<(), Status> {
+pub fn check_name(call: &Call<'_>, object: &Object) -> Result<(), Status> {
     let (given, name) = (object.name(), call.name);
     if given == name {
         return Ok(());
