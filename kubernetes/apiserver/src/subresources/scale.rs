@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::Response;
-use schema::{Object, ObjectExt};
+use schema::{Encoding, Object, ObjectExt};
 use serde_json::{Value, json};
 
 use crate::{
@@ -92,28 +92,47 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
         if let Some(patch) = &patch {
             scale = Object::clone(&old);
             patch.apply(&mut scale, &of)?;
+            let text = scale.to_string();
+            let read = schema::decode(text.as_bytes(), &of, Encoding::Json, options.field_validation);
+            scale = read
+                .map_err(|error| {
+                    Status::invalid("", "", "", &[Cause::invalid("patch", text.as_str(), &error.to_string())])
+                })?
+                .object;
         }
+        write::check_name(&call, &scale)?;
         if !["", old.resource_version()].contains(&scale.resource_version()) {
             return Err(call.modified());
         }
         let scale = call.admit_update(scale, &old).await?;
-        match resize(call, old.resource_version(), scale.int("/spec/replicas").unwrap_or(0)).await {
+        match resize(
+            call,
+            kind == write::patch::APPLY,
+            old.resource_version(),
+            scale.int("/spec/replicas").unwrap_or(0),
+        )
+        .await
+        {
             // The object has changed since admission was asked.
-            Err(status) if status.is_conflict() => {}
+            Err(status) if status.message == call.modified().message => {}
             item => return request.answer(200, &encoder, shown(&item?)?),
         }
     }
 }
 
-async fn resize(call: Call<'_>, version: &str, replicas: i64) -> Result<Item, Status> {
+async fn resize(call: Call<'_>, is_applied: bool, version: &str, replicas: i64) -> Result<Item, Status> {
     if replicas < 0 {
         let cause = Cause::invalid("spec.replicas", replicas, "must be greater than or equal to 0");
         return Err(Status::invalid("autoscaling", "Scale", call.name, &[cause]));
     }
     let edit = |old: &Object| {
-        let mut new = old.clone();
+        let bare = || json!({"apiVersion": old["apiVersion"], "kind": old["kind"]});
+        let mut new = if is_applied { bare() } else { old.clone() };
         metadata::put(&mut new, &paths(call.resource).spec, replicas.into());
         metadata::put(&mut new, "metadata.resourceVersion", version.into());
+        if is_applied {
+            return call.patched(&Patch::Apply(new), Some(old));
+        }
         call.record(Some(old), &mut new);
         Ok(new)
     };

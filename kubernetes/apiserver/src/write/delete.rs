@@ -205,6 +205,11 @@ fn plan(resource: &Resource, old: &Object, options: &DeleteOptions, now: time::T
     Plan::Mark(object)
 }
 
+/// No longer than a time can hold, whatever a client asks for.
+fn span(seconds: i64) -> std::time::Duration {
+    std::time::Duration::from_secs(seconds.unsigned_abs().min(u32::MAX.into()))
+}
+
 struct Grace {
     seconds: i64,
     ends: time::Time,
@@ -219,7 +224,7 @@ fn graceful(pod: &Object, options: &DeleteOptions, now: time::Time) -> Option<Gr
             return Some(Grace { seconds: 0, ends });
         }
         let asked = asked.filter(|asked| *asked < had)?;
-        let ends = ends - std::time::Duration::from_secs((had - asked).unsigned_abs());
+        let ends = ends - span(had) + span(asked);
         // Too late for that: whoever stops it still gets a moment.
         let is_past = ends < now;
         let seconds = if is_past { asked.min(1) } else { asked };
@@ -233,7 +238,7 @@ fn graceful(pod: &Object, options: &DeleteOptions, now: time::Time) -> Option<Gr
         (true, ..0) => 1,
         (true, seconds) => seconds,
     };
-    Some(Grace { seconds, ends: now + std::time::Duration::from_secs(seconds.unsigned_abs()) })
+    Some(Grace { seconds, ends: now + span(seconds) })
 }
 
 fn grow(object: &mut Object) {

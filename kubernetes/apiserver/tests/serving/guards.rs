@@ -81,6 +81,11 @@ async fn a_policy_for_scales_holds() {
     };
     soon(async || scale("dryRun=All", 9).await == 422).await;
     assert_eq!(scale("", 4).await, 200);
+    assert_eq!(server.merge(&format!("{all}/a/scale"), &json!({"spec": {"replicas": "1"}})).await.0, 422);
+    assert_eq!(
+        server.merge(&format!("{all}/a"), &json!({"metadata": {"uid": "other"}, "spec": {"replicas": 1}})).await.0,
+        422
+    );
     let scaled = server.get(&format!("{all}/a")).await.1;
     assert_eq!((scaled.int("/spec/replicas"), scaled.int("/metadata/generation")), (Some(4), Some(2)));
     assert!(scaled.items("/metadata/managedFields").iter().any(|owner| owner["subresource"] == "scale"));
