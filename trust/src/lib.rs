@@ -5,16 +5,21 @@
 //! these, it is looked at here by the rules of Go: it is trusted when it stands among the authorities itself, or one of
 //! them has signed it, directly or through others.
 //!
+//! The same holds for those of X.509's version 1, which `openssl x509 -req` makes where no extension is asked for.
+//!
 //! Constraints of names are not evaluated: an authority that has some cannot vouch for these certificates.
 
 use std::{cell::Cell, collections::HashSet};
 
 use rustls::{
-    CertificateError, Error,
-    crypto::WebPkiSupportedAlgorithms,
+    CertificateError, DigitallySignedStruct, Error, PeerMisbehaved,
+    client::danger::HandshakeSignatureValid,
+    crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
     pki_types::{CertificateDer, UnixTime},
 };
-use x509_parser::{certificate::X509Certificate, extensions::ParsedExtension, prelude::FromDer as _};
+use x509_parser::{
+    certificate::X509Certificate, extensions::ParsedExtension, prelude::FromDer as _, x509::X509Version,
+};
 
 /// Signatures that are looked at for one certificate, at most. (Go: `crypto/x509`, maxChainSignatureChecks.)
 const SIGNATURES_MAX: usize = 100;
@@ -60,7 +65,7 @@ impl Authorities {
     ) -> Result<(), Error> {
         let certificate = parse(shown.certificate)?;
         let is_authority = self.0.contains(shown.certificate);
-        if !is_authority && !certificate.is_ca() {
+        if !is_authority && !certificate.is_ca() && certificate.version() != X509Version::V1 {
             return Err(refused);
         }
         let now = i64::try_from(shown.now.as_secs()).unwrap_or(i64::MAX);
@@ -82,6 +87,38 @@ impl Authorities {
         let search = Search { issuers, algorithms, signatures_left: Cell::new(SIGNATURES_MAX) };
         if search.leads_to_authority(&certificate, 0) { Ok(()) } else { Err(CertificateError::UnknownIssuer.into()) }
     }
+}
+
+/// As rustls's function of this name, which reads no certificates of version 1.
+///
+/// # Errors
+/// Where the certificate's key has not signed the message.
+pub fn verify_tls12_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let key = parse(certificate)?.public_key().raw.to_vec().into();
+    let key = webpki::RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+    let of_scheme = algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
+    let (_, possible) = of_scheme.ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+    let is_signed =
+        possible.iter().any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
+    if is_signed { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
+}
+
+/// See [`verify_tls12_signature`].
+///
+/// # Errors
+/// Where the certificate's key has not signed the message.
+pub fn verify_tls13_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    verify_tls13_signature_with_raw_key(message, &parse(certificate)?.public_key().raw.into(), signed, algorithms)
 }
 
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
