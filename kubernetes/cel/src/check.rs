@@ -6,7 +6,7 @@ use crate::eval::Budget;
 use crate::functions;
 use crate::signatures::{self, FREE_MAX};
 use crate::types::{Known, Type, shown};
-use crate::value::Val;
+use crate::value::{Val, unescape};
 
 /// Names of types, and those that functions have before their dot.
 const NAMES: [&str; 21] = [
@@ -180,7 +180,7 @@ impl<'a> Walk<'a> {
     fn field(&mut self, part: u64, operand: &Type, name: &str) -> Type {
         match self.known.resolve(operand) {
             Type::Dyn | Type::Free(_) => Type::Dyn,
-            Type::Object(object) => match object.fields.get(name) {
+            Type::Object(object) => match object.fields.get(name).or_else(|| object.fields.get(&unescape(name)?)) {
                 Some(field) => field.clone(),
                 None => self.mistyped(part, format!("undefined field '{name}'")),
             },

@@ -105,29 +105,6 @@ impl CustomRules {
         (!is_empty).then_some(made)
     }
 
-    /// Rules that cannot be read: where they are in the schema, what they are, and why.
-    pub fn unreadable(&self) -> Vec<(String, &Rule, String)> {
-        let mut found = Vec::new();
-        self.find_unreadable("", &mut found);
-        found
-    }
-
-    fn find_unreadable<'a>(&'a self, path: &str, found: &mut Vec<(String, &'a Rule, String)>) {
-        for (at, compiled) in self.own.iter().enumerate() {
-            if let Err(why) = &compiled.program {
-                found.push((format!("{path}.x-kubernetes-validations[{at}].rule"), &compiled.rule, why.clone()));
-            }
-        }
-        for (name, rules) in &self.properties {
-            rules.find_unreadable(&format!("{path}.properties[{name}]"), found);
-        }
-        for (rules, name) in [(&self.additional, "additionalProperties"), (&self.items, "items")] {
-            if let Some(rules) = rules {
-                rules.find_unreadable(&format!("{path}.{name}"), found);
-            }
-        }
-    }
-
     /// `schema` is what these rules were made from.
     pub fn judge(&self, schema: &Rules, new: &Value, old: Option<&Value>) -> Judgement {
         let budget = Budget::default();
@@ -351,14 +328,5 @@ mod tests {
         assert_eq!(judge(&schema(), &new, Some(&old)), ["spec.replicas: Invalid value: 2: is fixed"]);
         let broken = json!({"spec": {"replicas": 3, "max": 2}});
         assert_eq!(judge(&schema(), &broken, Some(&broken)), ["warning: spec.replicas: Invalid value: at most 2"]);
-    }
-
-    #[test]
-    fn what_cannot_be_read_is_told() {
-        let schema = json!({"type": "object", "x-kubernetes-validations": [{"rule": "selfs.a == 1"}]});
-        let rules = CustomRules::new(&Rules::new(&schema)).unwrap();
-        let why = "ERROR: <input>:1:1: undeclared reference to 'selfs' (in container '')\n | selfs.a == 1\n | ^";
-        let found = rules.unreadable();
-        assert_eq!((&*found[0].0, &*found[0].2), (".x-kubernetes-validations[0].rule", why));
     }
 }

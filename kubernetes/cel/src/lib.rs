@@ -12,6 +12,7 @@
 
 mod check;
 mod custom;
+mod definition;
 mod eval;
 mod functions;
 mod policy;
@@ -22,6 +23,7 @@ mod types;
 mod value;
 
 pub use custom::{CustomRules, Judgement};
+pub use definition::rule_faults;
 pub use eval::{Budget, Failure, Host, Variables};
 pub use policy::{Conditions, Denial, Input, Mutation, Policy, Verdict, unreadable};
 pub use program::Program;

@@ -302,7 +302,7 @@ const RESERVED: [&str; 20] = [
 ];
 
 /// The name of a field that expressions write with escapes: `a__dash__b` is `a-b`.
-fn unescape(name: &str) -> Option<String> {
+pub fn unescape(name: &str) -> Option<String> {
     if let Some(word) = name.strip_prefix("__").and_then(|name| name.strip_suffix("__"))
         && (RESERVED.contains(&word) || word == "while")
     {

@@ -2,10 +2,9 @@
 
 use std::borrow::Cow;
 
-use cel_rules::CustomRules;
 use schema::{
     Object, ObjectExt, ResourceInfo,
-    validate::{Change, Rule, Rules, blocks_expressions, finalizer_warnings, go_json, schema_place},
+    validate::{Change, Rules, blocks_expressions, finalizer_warnings, schema_place},
 };
 
 use super::{key_pair, selectors};
@@ -124,30 +123,10 @@ fn unreadable(new: &Object, old: Option<&Object>) -> Vec<schema::Cause> {
         if before.is_some_and(|before| before["schema"] == version["schema"]) {
             continue;
         }
-        let Some(rules) = CustomRules::new(&Rules::new(&version["schema"]["openAPIV3Schema"])) else { continue };
         let Some(place) = schema_place(new, at) else { continue };
-        faults.extend(rules.unreadable().into_iter().map(|(path, rule, why)| schema::Cause {
-            reason: "FieldValueInvalid",
-            field: format!("{place}{path}"),
-            message: format!("Invalid value: {}: compilation failed: {why}", shown(rule)),
-        }));
+        faults.extend(cel_rules::rule_faults(&Rules::new(&version["schema"]["openAPIV3Schema"]), &place));
     }
     faults
-}
-
-/// A rule as the server's own struct.
-fn shown(rule: &Rule) -> String {
-    let text = |text: &str| go_json(&text.into());
-    let set = |text: String, is_set: bool| if is_set { text } else { "null".to_owned() };
-    format!(
-        "{{\"Rule\":{},\"Message\":{},\"MessageExpression\":{},\"Reason\":{},\"FieldPath\":{},\"OptionalOldSelf\":{}}}",
-        text(&rule.rule),
-        text(&rule.message),
-        text(&rule.message_expression),
-        set(text(&rule.reason), !rule.reason.is_empty()),
-        text(&rule.field_path),
-        set("true".to_owned(), rule.optional_old_self),
-    )
 }
 
 /// The subresource whose rules count. `None` if what it stands for was judged before it became a change of the object: a
