@@ -294,4 +294,22 @@ mod tests {
         ordinary.is_ca = IsCa::NoCa;
         assert_eq!(found(&[&root], &signed(ordinary, &by_root).0, &[]), Err(Error::General("by webpki".into())));
     }
+
+    #[test]
+    fn a_certificate_of_version_1_is_trusted_as_its_issuer_is() {
+        use rustls::pki_types::pem::PemObject as _;
+
+        let chain: Vec<_> =
+            CertificateDer::pem_slice_iter(include_bytes!("version-1.pem")).map(Result::unwrap).collect();
+        let mut forged = chain[1].to_vec();
+        *forged.last_mut().unwrap() ^= 1;
+        let authorities = Authorities::from_iter([chain[0].clone()]);
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
+        for (certificate, is_trusted) in [(&chain[1], true), (&forged.into(), false)] {
+            let shown = Shown { certificate, intermediates: &[], wanted: Use::Client, now };
+            let algorithms = default_provider().signature_verification_algorithms;
+            let judged = authorities.reconsider(CertificateError::BadEncoding.into(), shown, &algorithms);
+            assert_eq!(judged.is_ok(), is_trusted);
+        }
+    }
 }
