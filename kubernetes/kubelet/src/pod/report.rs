@@ -95,7 +95,7 @@ async fn write(client: Client, pod: Object, mut newest: watch::Receiver<Value>, 
                 match client.patch_status(&PODS, namespace, name, &patch).await {
                     Ok(mut written) => known = written["status"].take(),
                     // Another pod has the name now, or none.
-                    Err(error) if error.is_not_found() || error.is_conflict() => {
+                    Err(error) if error.is_not_found() || error.is_conflict() || is_of_other_uid(&error) => {
                         told.send_replace(Written::Gone);
                         return;
                     }
@@ -110,6 +110,10 @@ async fn write(client: Client, pod: Object, mut newest: watch::Receiver<Value>, 
             break;
         }
     }
+}
+
+fn is_of_other_uid(error: &api_client::Error) -> bool {
+    error.is_invalid() && error.to_string().contains("metadata.uid")
 }
 
 /// A strategic merge patch that leads from one to the other. What others have put into keyed lists stays.
