@@ -5,7 +5,7 @@
 
 pub mod priorities;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::StreamExt;
 use http::{HeaderName, HeaderValue, Request, Response, header};
@@ -21,7 +21,8 @@ use tracing::warn;
 
 use crate::{
     Change, Status, User, View,
-    connect::{Connection, connect, tls},
+    catalog::priority,
+    connect::{Connection, Trust, connect, trusting},
     custom::set_condition,
     http::{
         Asked,
@@ -38,6 +39,8 @@ const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// How often other servers are asked whether they are there, and how long they may take.
 const CHECK: Duration = Duration::from_secs(30);
 const ANSWER: Duration = Duration::from_secs(5);
+/// While one is not there: its pods mostly start together with its `APIService`.
+const CHECK_AGAIN: Duration = Duration::from_secs(2);
 
 /// A server that has a version of a group.
 pub struct Remote {
@@ -53,11 +56,15 @@ impl Remote {
     fn new(registry: &Registry, object: Arc<Object>, resources: Option<Value>) -> Remote {
         let bundle = object.text("/spec/caBundle");
         let decoded = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, bundle).unwrap_or_default();
-        let ca = (!object.flag("/spec/insecureSkipTLSVerify") && !decoded.is_empty()).then_some(decoded);
+        let trust = match decoded.as_slice() {
+            _ if object.flag("/spec/insecureSkipTLSVerify") => Trust::Anyone,
+            [] => Trust::System,
+            pem => Trust::Authorities(pem),
+        };
         Remote {
             group: object.text("/spec/group").to_owned(),
             version: object.text("/spec/version").to_owned(),
-            tls: tls(registry.config.proxy_client.as_ref(), ca.as_deref()),
+            tls: trusting(trust, registry.config.proxy_client.as_ref()).map(Arc::new),
             object,
             resources,
         }
@@ -255,6 +262,9 @@ async fn follow(inside: Inside) {
         };
         if has_changed {
             check_all(&inside, &known).await;
+            if inside.0.remotes().iter().any(|remote| remote.resources.is_none()) {
+                checks.reset_after(CHECK_AGAIN);
+            }
         }
     }
 }
@@ -282,6 +292,7 @@ async fn check_all(inside: &Inside, known: &BTreeMap<String, Arc<Object>>) {
         remote.resources = found.ok();
         Arc::new(remote)
     });
-    let remotes = futures::future::join_all(checks).await;
+    let mut remotes = futures::future::join_all(checks).await;
+    remotes.sort_by_key(|remote| Reverse((remote.object.int("/spec/versionPriority"), priority(&remote.version))));
     inside.0.serve_remote(remotes);
 }

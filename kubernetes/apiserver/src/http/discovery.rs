@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, Response, header};
-use schema::ObjectExt;
+use schema::{ObjectExt, types::Text};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha512};
 
@@ -24,29 +24,22 @@ use crate::{
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 pub fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Result<Response<Body>, Status> {
-    let catalog = server.registry.catalog();
+    let (catalog, remotes) = (server.registry.catalog(), server.registry.remotes());
     let is_root = parts.len() == 1;
     if is_root && wants_aggregated(asked) {
-        return Ok(aggregated(asked, &catalog, &server.registry.remotes(), parts[0] == "api"));
+        return Ok(aggregated(asked, &catalog, &remotes, parts[0] == "api"));
     }
     let found = match parts {
         ["api"] => Some(versions(asked)),
         ["apis"] => {
-            let groups = catalog.groups();
-            let groups = groups.iter().filter(|(group, _)| !group.is_empty());
-            let mut groups: Vec<Value> = groups.map(|(group, versions)| describe(group, versions)).collect();
-            let remotes = server.registry.remotes();
-            let there = remotes.iter().filter(|remote| remote.resources.is_some());
-            groups.extend(there.map(|remote| describe(&remote.group, &[remote.version.clone().into()])));
+            let groups: Vec<Value> =
+                groups(&catalog, &remotes).iter().map(|(group, versions)| describe(group, versions)).collect();
             Some(json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}))
         }
         ["apis", group] => {
-            let groups = catalog.groups();
-            let local =
+            let groups = groups(&catalog, &remotes);
+            let found =
                 groups.iter().find(|(name, _)| name == group).map(|(group, versions)| describe(group, versions));
-            let remotes = server.registry.remotes();
-            let remote = || remotes.iter().find(|remote| remote.group == *group && remote.resources.is_some());
-            let found = local.or_else(|| remote().map(|remote| describe(group, &[remote.version.clone().into()])));
             found.map(|mut object| {
                 object["kind"] = "APIGroup".into();
                 object["apiVersion"] = "v1".into();
@@ -87,7 +80,21 @@ fn versions(asked: &Asked) -> Value {
     })
 }
 
-fn describe(group: &str, versions: &[schema::types::Text]) -> Value {
+/// Named groups with their versions, each once, whichever servers have them.
+fn groups(catalog: &Catalog, remotes: &[Arc<Remote>]) -> Vec<(Text, Vec<Text>)> {
+    let mut groups = catalog.groups();
+    groups.retain(|(group, _)| !group.is_empty());
+    for remote in remotes.iter().filter(|remote| remote.resources.is_some()) {
+        let version = Text::from(remote.version.clone());
+        match groups.iter_mut().find(|(group, _)| *group == remote.group) {
+            Some((_, versions)) => versions.push(version),
+            None => groups.push((remote.group.clone().into(), vec![version])),
+        }
+    }
+    groups
+}
+
+fn describe(group: &str, versions: &[Text]) -> Value {
     let versions: Vec<Value> = versions
         .iter()
         .map(|version| json!({"groupVersion": api_version(group, version), "version": version}))
@@ -135,7 +142,7 @@ fn resources(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
 fn aggregated(asked: &Asked, catalog: &Catalog, remotes: &[Arc<Remote>], is_core: bool) -> Response<Body> {
     let groups = catalog.groups();
     let groups = groups.iter().filter(|(group, _)| group.is_empty() == is_core);
-    let items: Vec<Value> = groups
+    let mut items: Vec<Value> = groups
         .map(|(group, versions)| {
             let versions: Vec<Value> = versions
                 .iter()
@@ -152,8 +159,12 @@ fn aggregated(asked: &Asked, catalog: &Catalog, remotes: &[Arc<Remote>], is_core
             json!({"metadata": metadata, "versions": versions})
         })
         .collect();
-    let items: Vec<Value> =
-        items.into_iter().chain(remotes.iter().filter(|_| !is_core).filter_map(|remote| elsewhere(remote))).collect();
+    for item in remotes.iter().filter(|_| !is_core).filter_map(|remote| elsewhere(remote)) {
+        match items.iter_mut().find(|known| known.name() == item.name()) {
+            Some(known) => known["versions"] = [known.items("/versions"), item.items("/versions")].concat().into(),
+            None => items.push(item),
+        }
+    }
     let list = json!({
         "kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items,
     });
