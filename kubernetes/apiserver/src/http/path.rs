@@ -10,7 +10,7 @@ use crate::{RequestInfo, Status, Verb};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub info: RequestInfo,
-    /// What follows a subresource, with its slash: the path that a proxy asks for.
+    /// What follows a subresource, as it was sent: the path that a proxy asks for.
     pub rest: String,
     /// The resource stands below a namespace, which a namespace itself does not.
     pub is_in_namespace: bool,
@@ -34,7 +34,8 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
     };
     // Split before decoding: a name may have an escaped slash in it.
     let decode = |part: &str| percent_decode_str(part).decode_utf8_lossy().into_owned();
-    let parts: Vec<String> = raw_path.trim_matches('/').split('/').map(decode).collect();
+    let raw: Vec<&str> = raw_path.trim_matches('/').split('/').collect();
+    let parts: Vec<String> = raw.iter().copied().map(decode).collect();
     let mut parts = parts.as_slice();
     let group = match parts {
         [api, _, _, ..] if api == "api" => {
@@ -74,7 +75,7 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
     info.resource.clone_from(&parts[0]);
     info.name = parts.get(1).cloned().unwrap_or_default();
     info.subresource = parts.get(2).cloned().unwrap_or_default();
-    let mut rest: String = parts.iter().skip(3).map(|part| format!("/{part}")).collect();
+    let mut rest: String = raw[raw.len() - parts.len()..].iter().skip(3).map(|part| format!("/{part}")).collect();
     if raw_path.ends_with('/') && !rest.ends_with('/') {
         rest.push('/');
     }
@@ -153,7 +154,7 @@ mod tests {
         ] {
             assert_eq!(read_get(path, query).0, expected, "{path}?{query}");
         }
-        assert_eq!(read_get("/api/v1/namespaces/a/services/b/proxy/x/y/", "").1.rest, "/x/y/");
+        assert_eq!(read_get("/api/v1/namespaces/a/services/b/proxy/x/a%20b/", "").1.rest, "/x/a%20b/");
         assert!(!read_get("/apis/apps/v1", "").1.info.is_resource);
     }
 }
