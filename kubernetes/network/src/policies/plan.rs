@@ -157,9 +157,8 @@ fn add_policy(
             rules.push(format!("{condition}accept"));
             continue;
         }
-        let numbered = numbered_ports(ports);
-        if !numbered.is_empty() {
-            rules.push(format!("{condition}meta l4proto . th dport {{ {} }} accept", numbered.join(", ")));
+        for (protocol, ranges) in numbered_ports(ports) {
+            rules.push(format!("{condition}{protocol} dport {{ {} }} accept", ranges.join(", ")));
         }
         // A port's name means what the pod that is asked says.
         let asked: Vec<&Pod<'_>> =
@@ -241,7 +240,8 @@ fn protocol(port: &Value) -> String {
     port["protocol"].as_str().unwrap_or("TCP").to_lowercase()
 }
 
-fn numbered_ports(ports: &[Value]) -> Vec<String> {
+/// By protocol, which not every kernel takes as a part of a key with ranges.
+fn numbered_ports(ports: &[Value]) -> BTreeMap<String, Vec<String>> {
     let mut numbered: BTreeSet<(String, i64, i64)> = BTreeSet::new();
     for port in ports {
         let (first, last) = match &port["port"] {
@@ -262,10 +262,15 @@ fn numbered_ports(ports: &[Value]) -> Vec<String> {
             _ => joined.push((protocol, first, last)),
         }
     }
-    let text = |(protocol, first, last): (String, i64, i64)| {
-        if first == last { format!("{protocol} . {first}") } else { format!("{protocol} . {first}-{last}") }
-    };
-    joined.into_iter().map(text).collect()
+    let mut ranges: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (protocol, first, last) in joined {
+        ranges.entry(protocol).or_default().push(if first == last {
+            first.to_string()
+        } else {
+            format!("{first}-{last}")
+        });
+    }
+    ranges
 }
 
 fn named_ports(ports: &[Value], pods: &[&Pod<'_>]) -> BTreeSet<String> {
@@ -363,7 +368,8 @@ mod tests {
         assert_eq!(
             ruleset.chains["policy/a/p/ingress"],
             [
-                "meta l4proto . th dport { tcp . 80-90, udp . 0-65535 } accept",
+                "tcp dport { 80-90 } accept",
+                "udp dport { 0-65535 } accept",
                 "ip daddr . meta l4proto . th dport @policy/a/p/ingress/0/ports accept",
             ]
         );

@@ -29,13 +29,14 @@ pub enum Set {
     External,
     Hairpins,
     Guarded,
-    Allowed,
+    /// One for each protocol: with `meta l4proto` in a key of ranges, nft 1.0.6 makes a rule that Linux 7.3 refuses.
+    Allowed(Protocol),
     /// Frontend -> the chain that remembers which endpoint a client got.
     Remembered,
 }
 
 impl Set {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 17] = [
         Self::Endpoints(Protocol::Tcp),
         Self::Endpoints(Protocol::Udp),
         Self::Endpoints(Protocol::Sctp),
@@ -49,7 +50,9 @@ impl Set {
         Self::External,
         Self::Hairpins,
         Self::Guarded,
-        Self::Allowed,
+        Self::Allowed(Protocol::Tcp),
+        Self::Allowed(Protocol::Udp),
+        Self::Allowed(Protocol::Sctp),
         Self::Remembered,
     ];
 
@@ -68,7 +71,9 @@ impl Set {
             Self::External => "external",
             Self::Hairpins => "hairpins",
             Self::Guarded => "guarded",
-            Self::Allowed => "allowed",
+            Self::Allowed(Protocol::Tcp) => "tcp-allowed",
+            Self::Allowed(Protocol::Udp) => "udp-allowed",
+            Self::Allowed(Protocol::Sctp) => "sctp-allowed",
             Self::Remembered => "remembered",
         }
     }
@@ -120,7 +125,11 @@ fn of_port(port: &ServicePort, elements: &mut Elements) {
     for frontend in &port.guarded {
         put(Set::Guarded, frontend.to_string(), Value::Member);
         for range in &port.sources {
-            put(Set::Allowed, format!("{frontend} . {range}"), Value::Member);
+            put(
+                Set::Allowed(frontend.protocol),
+                format!("{} . {} . {range}", frontend.address, frontend.port),
+                Value::Member,
+            );
         }
     }
 

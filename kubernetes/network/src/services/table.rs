@@ -118,7 +118,7 @@ flush set {ip} {TABLE} service-ranges
             Set::ClusterIps => ("set", format!("type {address}")),
             Set::Hairpins => ("set", format!("type {address} . {address}")),
             Set::Guarded => ("set", format!("type {frontend}")),
-            Set::Allowed => ("set", format!("type {frontend} . {address}; flags interval")),
+            Set::Allowed(_) => ("set", format!("type {address} . inet_service . {address}; flags interval")),
         };
         let name = set.name();
         let _ = writeln!(text, "add {what} {ip} {TABLE} {name} {{ {kind}; }}\nflush {what} {ip} {TABLE} {name}");
@@ -147,7 +147,10 @@ flush set {ip} {TABLE} service-ranges
     let dispatch = format!("{to} vmap @services");
     // Clients outside get what the service's policy says; everyone else all endpoints.
     let dispatch_outside = format!("{ip} saddr != @pods {to} vmap @local-services");
-    let guard = format!("ct state new {to} @guarded {to} . {ip} saddr != @allowed drop");
+    let guard = Protocol::ALL.map(|protocol| {
+        let (allowed, protocol) = (Set::Allowed(protocol).name(), protocol.name());
+        format!("ct state new {to} @guarded {ip} daddr . {protocol} dport . {ip} saddr != @{allowed} drop")
+    });
     let unserved = format!("ct state new {to} vmap @unserved");
     let wrong_port = format!("ct state new {ip} daddr @cluster-ips reject");
     let unassigned = format!("ct state new {ip} daddr @service-ranges fib daddr type != local drop");
@@ -168,8 +171,8 @@ flush set {ip} {TABLE} service-ranges
 
     let refusals = vec![unserved.clone(), wrong_port, unassigned];
     let hooks: [(&str, &str, &str, i32, Vec<String>); 10] = [
-        ("guard-prerouting", "filter", "prerouting", -110, vec![guard.clone()]),
-        ("guard-output", "filter", "output", -110, vec![guard]),
+        ("guard-prerouting", "filter", "prerouting", -110, guard.to_vec()),
+        ("guard-output", "filter", "output", -110, guard.to_vec()),
         ("nat-prerouting", "nat", "prerouting", -100, vec![dispatch_outside, dispatch.clone()]),
         ("nat-output", "nat", "output", -100, vec![dispatch]),
         ("remember-prerouting", "filter", "prerouting", -90, remember.clone()),

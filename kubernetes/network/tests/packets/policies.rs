@@ -40,7 +40,8 @@ fn pods_meet_only_whom_policies_let_them_meet() {
     assert!(ask(&world.first, "10.1.0.3:8080").starts_with("second"), "egress is another direction");
 
     let from = json!([{"podSelector": {"matchLabels": {"app": "second"}}}]);
-    let rule = json!({"from": from, "ports": [{"port": "http"}]});
+    let rule =
+        json!({"from": from, "ports": [{"port": "http"}, {"port": 7000, "endPort": 7009}, {"protocol": "SCTP"}]});
     policy(&world, "some", json!({"podSelector": {}, "ingress": [rule]}));
     expect(&world.second, "10.96.0.1:80", "first 10.1.0.3");
     expect(&world.second, "[fd00:1::2]:8080", "first fd00:1::3");
