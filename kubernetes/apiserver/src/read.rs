@@ -86,7 +86,7 @@ impl Place {
             (token["v"] == "meta.k8s.io/v1" && revision != 0 && is_inside)
                 .then(|| Place { revision, start: start.to_owned() })
         };
-        read().ok_or_else(|| Status::bad_request("continue key is not valid"))
+        read().ok_or_else(|| Status::bad_request("invalid continue token: continue key is not valid"))
     }
 }
 
@@ -96,12 +96,9 @@ pub fn revision(text: &str) -> Result<i64, Status> {
         return Ok(0);
     }
     text.parse().ok().filter(|revision| *revision >= 0).ok_or_else(|| {
-        let cause = crate::Cause::invalid(
-            "resourceVersion",
-            text,
-            &format!("strconv.ParseUint: parsing {text:?}: invalid syntax"),
-        );
-        Status::invalid("", "", "", &[cause])
+        let why =
+            format!("resourceVersion: Invalid value: {text:?}: strconv.ParseUint: parsing {text:?}: invalid syntax");
+        Status::new(500, "", why)
     })
 }
 
@@ -113,7 +110,8 @@ pub async fn list(
     selection: Selection,
     options: &ListOptions,
 ) -> Result<Listing, Status> {
-    let asked = revision(&options.resource_version)?;
+    let asked = revision(&options.resource_version)
+        .map_err(|why| Status::bad_request(format!("invalid resource version: {why}")))?;
     let is_any = options.resource_version == "0";
     let mut limit = options.limit;
     let mut start = Vec::new();

@@ -30,7 +30,7 @@ impl Seen {
                 fields.remove("managedFields");
                 for (key, value) in fields.iter_mut() {
                     let is_version = key == "resourceVersion" && value.as_str().is_some_and(|text| !text.is_empty());
-                    if is_version || key == "continue" {
+                    if is_version || key == "continue" && value != "" {
                         let next = self.0.len() + 1;
                         let known = *self.0.entry(value.to_string()).or_insert(next);
                         *value = format!("@{known}").into();

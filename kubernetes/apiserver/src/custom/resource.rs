@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use cel_rules::CustomRules;
 use schema::{Deletion, Generation, Object, ObjectExt, table::Table, types::Text, validate::CustomType};
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use super::Conversion;
 use crate::{
@@ -127,7 +129,7 @@ fn resource(
         propagation: Text::Borrowed("Background"),
         field_selectors: selectable.collect(),
         resets: if has_status { vec![Text::Borrowed("status")] } else { Vec::new() },
-        storage_hash: Text::Borrowed(""),
+        storage_hash: BASE64_STANDARD.encode(&Sha256::digest(format!("{group}/{written}/{kind}"))[..8]).into(),
         deprecation: deprecation(definition, version).into(),
         built_in: None,
         custom: Some(Custom {

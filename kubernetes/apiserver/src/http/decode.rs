@@ -1,6 +1,6 @@
 //! Objects in a request's body.
 
-use schema::{DecodeError, Decoded, Encoding, Object, Strictness, TypeRef, builtin, codec::decode_untyped};
+use schema::{DecodeError, Decoded, Encoding, Object, ObjectExt, Strictness, TypeRef, builtin, codec::decode_untyped};
 
 use super::{Asked, negotiate::Media};
 use crate::{Status, catalog::Resource, custom};
@@ -26,6 +26,15 @@ pub fn object(asked: &Asked, body: &[u8], resource: &Resource, checks: Strictnes
     let is_strict = checks == Strictness::Strict;
     let first = if is_strict { Strictness::Warn } else { checks };
     let mut decoded = decode_untyped(body, encoding, first).map_err(refused)?;
+    if decoded.object.text("/kind").is_empty() {
+        let why = format!("Object 'Kind' is missing in '{}'", String::from_utf8_lossy(body));
+        return Err(refused(DecodeError::Unreadable(why)));
+    }
+    let (given, expected) = (decoded.object.text("/apiVersion"), resource.api_version());
+    if given != expected {
+        let why = format!("the API version in the data ({given}) does not match the expected API version ({expected})");
+        return Err(Status::bad_request(why));
+    }
     let unknown = custom::fit(&mut decoded.object, resource).map_err(Status::bad_request)?;
     decoded.warnings.extend(unknown.into_iter().filter(|_| checks != Strictness::Ignore));
     if is_strict && !decoded.warnings.is_empty() {

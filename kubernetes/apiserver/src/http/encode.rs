@@ -128,7 +128,10 @@ impl Encoder {
             Form::Metadata => ("PartialObjectMetadataList", format!("meta.k8s.io/{}", self.accepted.form_version)),
             Form::Whole => (self.resource.list_kind.as_ref(), self.resource.api_version()),
         };
-        (json!({"kind": kind, "apiVersion": version, "metadata": meta.to_object(), "items": []}), "items")
+        let mut metadata = meta.to_object();
+        // Lists of custom resources show it when it is empty, too.
+        metadata["continue"] = meta.continue_token.as_str().into();
+        (json!({"kind": kind, "apiVersion": version, "metadata": metadata, "items": []}), "items")
     }
 
     /// Items of a list, which have the type `of`: in protobuf, or in JSON with a comma before each.
@@ -224,7 +227,7 @@ impl Encoder {
 
     /// Says how far a watch has come.
     pub fn bookmark(&self, revision: i64, ends_initial: bool) -> Option<Bytes> {
-        let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
+        let mut metadata = json!({"resourceVersion": revision.to_string()});
         if ends_initial {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }

@@ -26,7 +26,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     let encoder = request.encoder(false)?;
     let mut options = request.options("CreateOptions", false)?;
     let bytes = body::read(body).await?;
-    let eviction = decode::named(request.asked, &bytes, "policy/v1.Eviction")
+    let mut eviction = decode::named(request.asked, &bytes, "policy/v1.Eviction")
         .or_else(|_| decode::named(request.asked, &bytes, "policy/v1beta1.Eviction"))?;
     let name = &request.asked.target.info.name;
     if eviction.name() != name {
@@ -38,6 +38,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
         options => DeleteOptions::read(options)?,
     };
     let call = request.call(&options);
+    write::metadata::place(&mut eviction, call.namespace)?;
     call.admit_create(eviction).await?;
     evict(&call, &wanted).await?;
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});

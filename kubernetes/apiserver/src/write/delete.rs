@@ -52,6 +52,10 @@ impl DeleteOptions {
                 causes.push(Cause::unsupported("propagationPolicy", &options.propagation, &supported));
             }
         }
+        if object.items("/dryRun").iter().any(|value| value != "All") {
+            let why = format!("Unsupported value: {}: supported values: \"All\"", object["dryRun"]);
+            causes.push(Cause::new("FieldValueNotSupported", "dryRun", why));
+        }
         if causes.is_empty() { Ok(options) } else { Err(Status::invalid("meta.k8s.io", "DeleteOptions", "", &causes)) }
     }
 }

@@ -52,9 +52,10 @@ async fn a_binding_brings_the_nodes_zone() {
     let server = Server::start(|_| {}).await;
     let labels = json!({"topology.kubernetes.io/zone": "north"});
     server.create("/api/v1/nodes", &json!({"metadata": {"name": "n", "labels": labels}})).await;
-    for (name, path) in [("a", "pods/a/binding"), ("b", "bindings")] {
+    // By the older path the original brings none either.
+    for (name, path, labels) in [("a", "pods/a/binding", labels), ("b", "bindings", json!(null))] {
         server.create(PODS, &pod(name)).await;
-        let binding = json!({"metadata": {"name": name}, "target": {"name": "n"}});
+        let binding = json!({"metadata": {"name": name}, "target": {"kind": "Node", "name": "n"}});
         server.create(&format!("/api/v1/namespaces/default/{path}"), &binding).await;
         let bound = server.get(&format!("{PODS}/{name}")).await.1;
         assert_eq!((bound.text("/spec/nodeName"), &bound["metadata"]["labels"]), ("n", &labels));
