@@ -153,7 +153,7 @@ impl Resource {
 }
 
 /// The type that objects are written as.
-pub fn stored_type(info: &ResourceInfo, stored: &schema::Stored) -> TypeRef {
+fn stored_type(info: &ResourceInfo, stored: &schema::Stored) -> TypeRef {
     let group = if stored.group.is_empty() { "core" } else { stored.group };
     let name = format!("{group}/{}.{}", stored.version, info.kind);
     schema::builtin(&name).unwrap_or_else(|| info.schema.clone())

@@ -170,6 +170,16 @@ mod tests {
     }
 
     #[test]
+    fn columns_keep_their_paths() {
+        let mut stored = json!({
+            "kind": "CustomResourceDefinition", "apiVersion": "apiextensions.k8s.io/v1beta1",
+            "spec": {"version": "v1", "additionalPrinterColumns": [{"name": "A", "type": "string", "JSONPath": ".a"}]},
+        });
+        convert(&mut stored, "apiextensions.k8s.io/v1");
+        assert_eq!(stored.text("/spec/versions/0/additionalPrinterColumns/0/jsonPath"), ".a");
+    }
+
+    #[test]
     fn device_requests_were_flat_once() {
         let claim = json!({
             "kind": "ResourceClaim", "apiVersion": "resource.k8s.io/v1", "metadata": {"name": "c"}, "status": {},

@@ -273,7 +273,7 @@ impl Storage {
             Ok(opened) => opened,
             Err(why) => return Err((kv.key, why)),
         };
-        let value = place::as_json(path, value);
+        let value = place::as_json(value);
         Ok(Stored { key: kv.key, value, revision: kv.mod_revision, is_stale })
     }
 

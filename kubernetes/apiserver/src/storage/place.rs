@@ -3,28 +3,28 @@
 use std::{collections::BTreeMap, ops::Bound, sync::LazyLock};
 
 use bytes::Bytes;
-use schema::{Encoding, Strictness, types::TypeRef};
+use schema::{Encoding, Strictness, codec};
+
+use crate::http::document::type_of;
 
 /// A built-in resource, or one of the few things that are none.
 struct Kept {
     /// As it is stored: events are those of the group without a name.
     group: &'static str,
     plural: &'static str,
-    schema: Option<TypeRef>,
 }
 
 /// By what their keys begin with, below the store's own prefix.
 static KEPT: LazyLock<BTreeMap<&'static str, Kept>> = LazyLock::new(|| {
-    let kept = |plural, schema| Kept { group: "", plural, schema: schema::builtin(schema) };
+    let kept = |plural| Kept { group: "", plural };
     let mut all = BTreeMap::from([
-        ("masterleases/", kept("apiserveripinfo", "core/v1.Endpoints")),
-        ("ranges/serviceips", kept("serviceipallocations", "core/v1.RangeAllocation")),
-        ("ranges/servicenodeports", kept("servicenodeportallocations", "core/v1.RangeAllocation")),
+        ("masterleases/", kept("apiserveripinfo")),
+        ("ranges/serviceips", kept("serviceipallocations")),
+        ("ranges/servicenodeports", kept("servicenodeportallocations")),
     ]);
     for info in schema::resources() {
         let Some(stored) = &info.stored else { continue };
-        let schema = Some(crate::catalog::stored_type(info, stored));
-        all.insert(stored.prefix, Kept { group: stored.group, plural: info.plural, schema });
+        all.insert(stored.prefix, Kept { group: stored.group, plural: info.plural });
     }
     all
 });
@@ -43,12 +43,14 @@ pub fn resource(path: &str) -> (&str, &str) {
     (parts.next().unwrap_or(""), parts.next().unwrap_or(""))
 }
 
-/// A value as it is written here. Stock servers write most of them in protobuf.
-pub fn as_json(path: &str, value: Bytes) -> Bytes {
+/// A value as it is written here. Stock servers write most of them in protobuf; one that nobody has changed since an
+/// older release is in that release's version, and lacks the defaults that came later.
+pub fn as_json(value: Bytes) -> Bytes {
     let read = || {
-        let of = built_in(path)?.schema.as_ref()?;
-        let decoded = schema::decode(&value, of, Encoding::Protobuf, Strictness::Ignore).ok()?;
-        Some(Bytes::from(schema::encode_json(&decoded.object, of)))
+        let of = type_of(&codec::protobuf_kind(&value)?)?;
+        let mut object = schema::decode(&value, &of, Encoding::Protobuf, Strictness::Ignore).ok()?.object;
+        schema::defaults::apply(&mut object, &of, schema::time::now());
+        Some(Bytes::from(schema::encode_json(&object, &of)))
     };
     if super::value::is_json(&value) { value } else { read().unwrap_or(value) }
 }
@@ -56,6 +58,15 @@ pub fn as_json(path: &str, value: Bytes) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_value_is_read_in_the_version_that_it_names() {
+        let old = serde_json::json!({
+            "kind": "VolumeAttributesClass", "apiVersion": "storage.k8s.io/v1beta1", "metadata": {}, "driverName": "d",
+        });
+        let value = as_json(codec::encode_protobuf(&old, &type_of(&old).unwrap()).into());
+        assert_eq!(serde_json::from_slice::<schema::Object>(&value).unwrap(), old);
+    }
 
     #[test]
     fn keys_tell_the_resource() {

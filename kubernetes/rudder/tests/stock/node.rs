@@ -26,7 +26,11 @@ pub async fn run() {
     // The size of the kernel's table of connections is the real machine's, too.
     let proxy = ["--kubeconfig", ADMIN, "--proxy-mode=nftables", "--conntrack-max-per-core=0"];
     let parts = [
-        Program::start("kube-controller-manager", &stock("kube-controller-manager"), &[]),
+        Program::start(
+            "kube-controller-manager",
+            &stock("kube-controller-manager"),
+            &["--flex-volume-plugin-dir=/run/volumes"],
+        ),
         Program::start("kube-scheduler", &stock("kube-scheduler"), &[]),
         Program::with_flags("kubelet", &stock("kubelet"), &kubelet),
         Program::with_flags("kube-proxy", &stock("kube-proxy"), &proxy),

@@ -16,6 +16,12 @@ fn spec(definition: &mut Map<String, Value>) -> Option<&mut Map<String, Value>> 
     definition.get_mut("spec")?.as_object_mut()
 }
 
+fn rename_in_columns(spec: &mut Map<String, Value>, from: &str, to: &str) {
+    for version in items(spec, "versions") {
+        items(version, "additionalPrinterColumns").for_each(|column| rename(column, from, to));
+    }
+}
+
 pub(super) fn from_v1beta1(definition: &mut Map<String, Value>) {
     let Some(spec) = spec(definition) else { return };
     let version = spec.remove("version").unwrap_or_default();
@@ -29,6 +35,7 @@ pub(super) fn from_v1beta1(definition: &mut Map<String, Value>) {
             version.insert(own.to_owned(), value.clone());
         }
     }
+    rename_in_columns(spec, "JSONPath", "jsonPath");
     if let Some(Value::Object(conversion)) = spec.get_mut("conversion") {
         let mut webhook = Map::new();
         carry(conversion, &mut webhook, "conversionReviewVersions");
@@ -46,6 +53,7 @@ pub(super) fn from_v1beta1(definition: &mut Map<String, Value>) {
 
 pub(super) fn to_v1beta1(definition: &mut Map<String, Value>) {
     let Some(spec) = spec(definition) else { return };
+    rename_in_columns(spec, "jsonPath", "JSONPath");
     for (own, shared) in SHARED {
         let Some(first) = items(spec, "versions").next().map(|version| version.get(own).cloned()) else { break };
         if items(spec, "versions").all(|version| version.get(own) == first.as_ref()) {
