@@ -18,7 +18,9 @@ use crate::programs::{self, OURS, Program, stock};
 /// Among them those that make one full object of each kind.
 const REQUESTS: &[u8] = include_bytes!("../../../apiserver/tests/answers/recorded.jsonl.gz");
 /// Without the plugins by which these objects would refuse each other.
-const FLAGS: [&str; 2] = [
+const FLAGS: [&str; 3] = [
+    // The original sends clients away while it fills one.
+    "--watch-cache=false",
     "--disable-admission-plugins=MutatingAdmissionWebhook,ValidatingAdmissionWebhook,ValidatingAdmissionPolicy,ResourceQuota",
     "--encryption-provider-config=/run/encryption.json",
 ];
