@@ -60,12 +60,13 @@ pub async fn start(registry: &Arc<Registry>, tasks: &tokio_util::task::TaskTrack
 async fn follow(inside: Inside, ready: oneshot::Sender<()>) {
     let view: Arc<dyn View> = Arc::new(inside.clone());
     let mut known: BTreeMap<String, Arc<Object>> = BTreeMap::new();
-    let mut ready = Some(ready);
+    let (mut ready, mut is_synced) = (Some(ready), false);
     let mut changes = inside.watch(GROUP, PLURAL);
     while let Some(change) = changes.next().await {
         match change {
             Change::Reset => {
                 known.clear();
+                is_synced = false;
                 continue;
             }
             Change::Applied(definition) => {
@@ -88,6 +89,7 @@ async fn follow(inside: Inside, ready: oneshot::Sender<()>) {
                 }
             }
             Change::Synced => {
+                is_synced = true;
                 publish(&inside.0, &known, &view);
                 if let Some(ready) = ready.take() {
                     let _ = ready.send(());
@@ -95,8 +97,8 @@ async fn follow(inside: Inside, ready: oneshot::Sender<()>) {
                 continue;
             }
         }
-        // Until the first state is complete there is nothing to compare with.
-        if ready.is_none() {
+        // A part of the state would take the other definitions out of service.
+        if is_synced {
             publish(&inside.0, &known, &view);
         }
     }
