@@ -61,6 +61,11 @@ impl Conversion {
         converted.pop().ok_or_else(|| Status::internal("a converted object is missing"))
     }
 
+    /// Whether a value was stored when another version was the stored one.
+    pub fn is_outdated(&self, value: &[u8]) -> bool {
+        value::api_version(value) != *self.stored
+    }
+
     /// Stored values as they are shown.
     pub async fn shown(&self, values: Vec<Bytes>) -> Result<Vec<Bytes>, Status> {
         // What others have stored may begin otherwise; it is read then.

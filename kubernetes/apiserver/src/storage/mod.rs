@@ -281,6 +281,7 @@ impl Storage {
         let Some(conversion) = &self.conversion else { return Ok(()) };
         let values = all.iter().map(|stored| stored.value.clone()).collect();
         for (stored, value) in all.iter_mut().zip(conversion.shown(values).await?) {
+            stored.is_stale |= conversion.is_outdated(&stored.value);
             stored.value = value;
         }
         Ok(())

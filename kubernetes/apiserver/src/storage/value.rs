@@ -66,6 +66,11 @@ pub fn decode(value: &[u8], revision: i64) -> Option<Object> {
     Some(object)
 }
 
+pub fn api_version(value: &[u8]) -> Value {
+    let part = super::Projection::of(["/apiVersion"]).read(value).unwrap_or_default();
+    part["apiVersion"].clone()
+}
+
 /// Where `"metadata":{` begins in a value that has nothing but short texts before it.
 fn metadata_at(value: &[u8]) -> Option<usize> {
     const METADATA: &[u8] = b"\"metadata\":{";

@@ -10,7 +10,7 @@ use crate::{
     admission::Operation,
     registry::Item,
     rules,
-    storage::{At, Outcome, Stored},
+    storage::{At, Outcome, Stored, value},
 };
 
 /// What is to become of the current object.
@@ -187,7 +187,10 @@ async fn store(call: &Call<'_>, stored: &Stored, old: &Arc<Object>, mut new: Obj
         rules::deleted(call, old).await;
         return Ok(Step::Done(Item { value, revision: stored.revision }));
     }
-    let is_same = !stored.is_stale && (value == stored.value || new == **old);
+    // Writing an object back unchanged is how it is brought into a new stored version. With a webhook it is stale then.
+    let is_converted = resource.custom.as_ref().is_some_and(|custom| custom.conversion.is_some());
+    let has_its_version = || is_converted || value::api_version(&value) == value::api_version(&stored.value);
+    let is_same = !stored.is_stale && (value == stored.value || new == **old && has_its_version());
     if is_same || call.options.dry_run {
         let value = if new == **old { stored.value.clone() } else { value };
         return Ok(Step::Done(Item { value, revision: stored.revision }));

@@ -73,3 +73,29 @@ async fn the_audit_log_shows_protobuf_as_objects_one_event_a_line() {
     assert_eq!([&event["requestObject"]["data"], &event["responseObject"]["data"]], [&object["data"]; 2]);
     assert_eq!(log.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 }
+
+#[tokio::test]
+async fn writing_an_object_back_brings_it_into_the_new_stored_version() {
+    let server = Server::start(|_| {}).await;
+    let versions = |stored: &str| {
+        let schema = json!({"openAPIV3Schema": {"type": "object"}});
+        ["v1", "v2"].map(|name| json!({"name": name, "served": true, "storage": name == stored, "schema": schema}))
+    };
+    let (definitions, all) = ("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "/apis/a.example/v1/things");
+    let names = json!({"plural": "things", "kind": "Thing"});
+    let spec = json!({"group": "a.example", "scope": "Cluster", "names": names, "versions": versions("v1")});
+    server.create(definitions, &json!({"metadata": {"name": "things.a.example"}, "spec": spec})).await;
+    crate::soon(async || server.get(all).await.0 == 200).await;
+    let made =
+        server.create(all, &json!({"apiVersion": "a.example/v1", "kind": "Thing", "metadata": {"name": "a"}})).await;
+    let written_back = async || server.merge(&format!("{all}/a"), &json!({})).await.1;
+    assert_eq!(written_back().await, made);
+
+    let hash = async || server.get("/apis/a.example/v1").await.1.text("/resources/0/storageVersionHash").to_owned();
+    let before = hash().await;
+    server.merge(&format!("{definitions}/things.a.example"), &json!({"spec": {"versions": versions("v2")}})).await;
+    crate::soon(async || hash().await != before).await;
+    let moved = written_back().await;
+    assert!(moved["kind"] == "Thing" && moved.resource_version() != made.resource_version(), "{moved}");
+    assert_eq!(written_back().await, moved);
+}
