@@ -14,8 +14,8 @@ use std::{
 use etcd::{Etcd, etcdctl};
 use member::{Member, Places, command, free_ports};
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RequestOp, TxnRequest, lease_client::LeaseClient,
-    request_op::Request as Op,
+    HashRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RequestOp, TxnRequest,
+    lease_client::LeaseClient, maintenance_client::MaintenanceClient, request_op::Request as Op,
 };
 use same::{assert_same, compact, connect, delete, hash_kv, kv, put, read_all};
 use tokio::task::spawn_blocking;
@@ -489,6 +489,11 @@ async fn members_of_a_cluster_are_exchanged_one_after_the_other() {
     };
     let store = async |i: usize| connect(format!("http://127.0.0.1:{}", places.clients[i])).await;
     let (a, b, c) = tokio::join!(begin(0), begin(1), begin(2));
+    // etcd writes its members down some 100 ms after its first start, or when it is asked for this hash. Killed before
+    // that, its directory is refused.
+    for i in 0..3 {
+        MaintenanceClient::new(store(i).await).hash(HashRequest {}).await.unwrap();
+    }
     kv(&store(0).await).put(put("first", "v")).await.unwrap();
     let a = exchange(0, a.unwrap());
     // The first one waits for others of its kind, and misses this.
