@@ -232,16 +232,17 @@ pub async fn run(work: Work, target: &Target, clients: u16, watchers: u16, time:
             });
         }
     }
-    let mut tasks = JoinSet::new();
+    let mut ready = Vec::new();
     for client in 0..clients {
         let mut connection = target.connect().await?;
         let own = format!("run-{run}-{client}");
         if matches!(work, Work::Update | Work::Patch | Work::Get | Work::Watch) {
             connection.done(Method::POST, &pods(CREATED), pod(&own, 0)).await?;
         }
-        tasks.spawn(async move { keep_asking(work, connection, own, time).await });
+        ready.push(keep_asking(work, connection, own, time));
     }
     let (begin, seen) = (Instant::now(), events.load(Ordering::Relaxed));
+    let mut tasks: JoinSet<Outcome> = ready.into_iter().collect();
     let mut outcome = Outcome::new();
     while let Some(ended) = tasks.join_next().await {
         outcome.add(ended?);
