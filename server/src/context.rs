@@ -55,6 +55,8 @@ pub struct Context {
     pub metrics: Arc<Metrics>,
     pub fatal: Fatal,
     pub snapshots: Snapshots,
+    /// Held during a defragmentation. Each flushes the store again and again: many at once would stop writes.
+    pub defragmenting: Arc<tokio::sync::Mutex<()>>,
     /// Cancelled when the process begins to stop: streams end then, since they would not by themselves.
     pub shutdown: CancellationToken,
 }

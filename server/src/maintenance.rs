@@ -14,6 +14,7 @@ use proto::{
 };
 use raft::RaftError;
 use storage::{Defragmented, host};
+use tokio::sync::OwnedMutexGuard;
 use tonic::{Request, Response, Status};
 use tonic_health::{ServingStatus, server::HealthReporter};
 
@@ -42,7 +43,7 @@ impl MaintenanceService {
 
 /// Compacts the store. With the gate `StopGRPCServiceOnDefrag` the health service says meanwhile that this member does
 /// not serve, so that clients which ask for it go to another one.
-async fn defragment(ctx: Arc<Context>, health: HealthReporter) -> Result<(), Status> {
+async fn defragment(ctx: Arc<Context>, health: HealthReporter, _turn: OwnedMutexGuard<()>) -> Result<(), Status> {
     tracing::info!("starting defragment");
     if ctx.gates.is_on(Gate::StopGRPCServiceOnDefrag) {
         tracing::warn!(status = "NOT_SERVING", reason = "defrag is active", "grpc service status changed");
@@ -111,8 +112,10 @@ impl Maintenance for MaintenanceService {
     async fn defragment(&self, request: Request<DefragmentRequest>) -> Result<Response<DefragmentResponse>, Status> {
         admit(&self.ctx, request.metadata(), Learner::Refuses)?;
         self.ctx.auth.require_admin(&self.ctx.auth.caller(&request)).await?;
+        // The request of a client that gives up before its turn is dropped here.
+        let turn = self.ctx.defragmenting.clone().lock_owned().await;
         // A task of its own: it goes on, and the member's health is set right, when the client gives up.
-        let task = host::spawn(defragment(self.ctx.clone(), self.health.clone()));
+        let task = host::spawn(defragment(self.ctx.clone(), self.health.clone(), turn));
         task.await.map_err(|_| EtcdError::Stopped)??;
         Ok(Response::new(DefragmentResponse::default()))
     }

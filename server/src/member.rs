@@ -100,6 +100,7 @@ impl Member {
         let passwords = Passwords::new(config.auth.bcrypt_cost);
         let auth = Auth::new(store.clone(), node.clone(), tokens, passwords, config.auth.trusts_certificates);
         let ctx = Arc::new(Context {
+            defragmenting: Arc::default(),
             auth,
             store,
             node,

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::{Revision, mvccpb::KeyValue};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRawIterator, FlushOptions,
@@ -53,6 +54,9 @@ const OPEN_FILES_MAX: i32 = 4096;
 
 pub(crate) struct Db {
     raw: DB,
+    /// Flushes go one at a time. Those that wait for RocksDB all begin at the same moment, each with a write buffer of its
+    /// own, until none is left and writers are stopped.
+    flushing: Mutex<()>,
     /// Behind what is in it: RocksDB is closed first.
     folder: Folder,
 }
@@ -104,7 +108,7 @@ impl Db {
         let families = COLUMN_FAMILIES.into_iter().map(family).collect::<Result<Vec<_>, _>>();
         let families = families.map_err(|e| StorageError::rocksdb(path, e))?;
         let raw = DB::open_cf_descriptors(&options, path, families).map_err(|e| refused(path, e))?;
-        let db = Db { raw, folder: Folder::new(path) };
+        let db = Db { raw, flushing: Mutex::new(()), folder: Folder::new(path) };
         db.settle_in_simulation()?;
         Ok(db)
     }
@@ -113,7 +117,7 @@ impl Db {
     pub fn open_read_only(path: &Path) -> Result<Db, StorageError> {
         let raw = DB::open_cf_for_read_only(&Options::default(), path, COLUMN_FAMILIES, false)
             .map_err(|e| StorageError::rocksdb(path, e))?;
-        Ok(Db { raw, folder: Folder::new(path) })
+        Ok(Db { raw, flushing: Mutex::new(()), folder: Folder::new(path) })
     }
 
     pub fn path(&self) -> &Path {
@@ -180,11 +184,19 @@ impl Db {
 
     /// Brings everything written so far to the disk, all column families at one point of the write order.
     pub fn flush(&self) -> Result<(), StorageError> {
+        let _alone = self.flushing.lock();
         let mut options = FlushOptions::default();
         options.set_wait(true);
         let families: Vec<&ColumnFamily> = COLUMN_FAMILIES.iter().map(|name| self.cf(name)).collect();
         self.raw.flush_cfs_opt(&families, &options).map_err(|e| self.error(e))?;
         self.settle_in_simulation()
+    }
+
+    /// Flushes, and links all tables into `dir`.
+    pub fn checkpoint(&self, dir: &Path) -> Result<(), StorageError> {
+        let _alone = self.flushing.lock();
+        let checkpoint = rocksdb::checkpoint::Checkpoint::new(&self.raw).map_err(|e| self.error(e))?;
+        checkpoint.create_checkpoint(dir).map_err(|e| self.error(e))
     }
 
     /// RocksDB merges tables in threads of its own, after an open and a flush. In a simulation that is waited for, so
@@ -522,6 +534,24 @@ mod tests {
         assert_eq!(reason, "the disk has 64 MiB left; to rewrite the store's files takes 65 MiB");
         assert_eq!(tables(dir.path()), before);
         assert_eq!(db.compact(|| true, || Ok(2 * LEFT_FREE_BYTES)).unwrap(), Defragmented::Whole);
+    }
+
+    #[test]
+    fn many_flushes_at_once_do_not_stop_writers() {
+        let dir = TempDir::new().unwrap();
+        let db = Db::open(dir.path(), 1 << 20).unwrap();
+        std::thread::scope(|scope| {
+            let flushers: Vec<_> = (0..16).map(|_| scope.spawn(|| (0..8).for_each(|_| db.flush().unwrap()))).collect();
+            // Less than a write buffer holds.
+            for _ in (0..200_000).take_while(|_| flushers.iter().any(|flusher| !flusher.is_finished())) {
+                let mut batch = WriteBatch::default();
+                batch.put_cf(db.cf(DATA), b"key", b"value");
+                db.write(batch).unwrap();
+            }
+        });
+        drop(db);
+        let log = fs::read_to_string(dir.path().join("LOG")).unwrap();
+        assert_eq!(log.lines().find(|line| line.contains("immutable memtables (waiting for flush)")), None);
     }
 
     #[test]

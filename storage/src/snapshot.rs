@@ -43,8 +43,7 @@ impl Store {
             // RocksDB flushes for a checkpoint, and then merges tables beside it, or not yet.
             view.db.flush()?;
         }
-        let checkpoint = rocksdb::checkpoint::Checkpoint::new(view.db.raw()).map_err(|e| view.db.error(e))?;
-        checkpoint.create_checkpoint(dir).map_err(|e| view.db.error(e))?;
+        view.db.checkpoint(dir)?;
         let Meta { applied, revision, compacted, .. } = Meta::read(&Db::open_read_only(dir)?)?;
         Ok(Checkpoint { applied, revision, compacted })
     }
