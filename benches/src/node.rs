@@ -3,27 +3,26 @@
 //! Pintle and etcd get the same flags. Only processes started here are ever signalled.
 
 use std::{
-    fs::{self, File},
-    io,
+    fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::Command,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, bail};
+use launch::{Process, local_url};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 use crate::wire;
 
-const POLL: Duration = Duration::from_millis(5);
 const STOP_WITHIN: Duration = Duration::from_secs(60);
 /// Room for every workload here; etcd's own default would stop the loading of a million keys.
-const QUOTA_BYTES: u64 = 64 << 30;
+const QUOTA: &str = "--quota-backend-bytes=68719476736";
 
 /// The flags of one member.
 #[derive(Debug, Clone)]
@@ -40,111 +39,25 @@ impl Flags {
         format!("127.0.0.1:{}", self.client_port)
     }
 
-    fn args(&self) -> Vec<String> {
-        let client = format!("http://127.0.0.1:{}", self.client_port);
-        let peer = format!("http://127.0.0.1:{}", self.peer_port);
-        let data_dir = self.data_dir.display().to_string();
-        let quota = QUOTA_BYTES.to_string();
-        [
-            ("name", self.name.as_str()),
-            ("data-dir", &data_dir),
-            ("listen-client-urls", &client),
-            ("advertise-client-urls", &client),
-            ("listen-peer-urls", &peer),
-            ("initial-advertise-peer-urls", &peer),
-            ("initial-cluster", &self.initial_cluster),
-            ("initial-cluster-token", "pintle-bench"),
-            ("initial-cluster-state", "new"),
-            ("quota-backend-bytes", &quota),
-            ("log-level", "warn"),
-        ]
-        .into_iter()
-        .map(|(flag, value)| format!("--{flag}={value}"))
-        .collect()
-    }
-}
-
-/// A running member.
-struct Node {
-    flags: Flags,
-    child: Child,
-    log: PathBuf,
-}
-
-impl Node {
-    fn start(binary: &Path, flags: Flags) -> anyhow::Result<Node> {
-        let log = flags.data_dir.with_extension("log");
-        let output = File::options().create(true).append(true).open(&log)?;
-        let child = Command::new(binary)
-            .args(flags.args())
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output)
-            .spawn()
-            .with_context(|| format!("start {}", binary.display()))?;
-        Ok(Node { flags, child, log })
-    }
-
-    fn client_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.flags.client_port)
-    }
-
-    async fn ended(&mut self) -> anyhow::Result<ExitStatus> {
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                return Ok(status);
-            }
-            sleep(POLL).await;
-        }
-    }
-
-    async fn ready(&mut self, within: Duration) -> anyhow::Result<()> {
-        let deadline = Instant::now() + within;
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                bail!("{} ended ({status}):\n{}", self.flags.name, tail(&self.log));
-            }
-            match timeout(Duration::from_secs(2), http_get(&self.flags.client_authority(), "/health")).await {
-                Ok(Ok(body)) if body.contains(r#""health":"true""#) => return Ok(()),
-                _ if Instant::now() >= deadline => {
-                    bail!("{} is not healthy after {within:?}:\n{}", self.flags.name, tail(&self.log))
-                }
-                _ => sleep(POLL).await,
-            }
-        }
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        if let Ok(None) = self.child.try_wait() {
-            // Nothing can be done about a failure here; the child is ours and is reaped if it can be.
-            let _ = self.child.kill();
-            let _ = self.child.wait();
-        }
-    }
-}
-
-pub fn terminate(child: &Child) -> io::Result<()> {
-    let pid = libc::pid_t::try_from(child.id()).expect("a pid fits");
-    // SAFETY: kill takes no pointers; the pid is that of a child not yet waited for, so it cannot be another's.
-    match unsafe { libc::kill(pid, libc::SIGTERM) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
+    fn command(&self, binary: &Path) -> Command {
+        let mut command =
+            launch::member(binary, &self.data_dir, &local_url(self.client_port), &local_url(self.peer_port));
+        command.args(["--name", &self.name, "--initial-cluster", &self.initial_cluster, QUOTA]);
+        command
     }
 }
 
 /// One member, or several that form a cluster, on a fresh directory.
 pub struct Cluster {
     binary: PathBuf,
-    dir: tempfile::TempDir,
     flags: Vec<Flags>,
-    nodes: Vec<Node>,
+    nodes: Vec<Process>,
+    dir: tempfile::TempDir,
 }
 
 impl Cluster {
     /// Starts `size` members on ports from `base_port` on, with their data below `parent`, and waits until all are
-    /// healthy.
+    /// ready.
     pub async fn start(binary: &Path, size: u16, base_port: u16, parent: &Path) -> anyhow::Result<Cluster> {
         fs::create_dir_all(parent)?;
         let dir = tempfile::Builder::new().prefix("pintle-bench-").tempdir_in(parent)?;
@@ -165,7 +78,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts the members on the data they have. Returns how long it took until all were healthy.
+    /// Starts the members on the data they have. Returns how long it took until all were ready.
     pub async fn launch(&mut self, within: Duration) -> anyhow::Result<Duration> {
         anyhow::ensure!(self.nodes.is_empty(), "the cluster is running");
         for flags in &self.flags {
@@ -176,10 +89,14 @@ impl Cluster {
         }
         let begin = Instant::now();
         for flags in &self.flags {
-            self.nodes.push(Node::start(&self.binary, flags.clone())?);
+            self.nodes.push(
+                Process::spawn(flags.command(&self.binary), None)
+                    .with_context(|| format!("start {}", self.binary.display()))?,
+            );
         }
-        for node in &mut self.nodes {
-            node.ready(within).await?;
+        for node in &self.nodes {
+            let is_ready = timeout(within, node.ready()).await == Ok(true);
+            anyhow::ensure!(is_ready, "a member has ended, or is not ready after {within:?}:\n{}", node.log_tail());
         }
         Ok(begin.elapsed())
     }
@@ -188,25 +105,26 @@ impl Cluster {
     pub async fn stop(&mut self) -> anyhow::Result<Duration> {
         let begin = Instant::now();
         for node in &self.nodes {
-            terminate(&node.child)?;
+            node.signal(libc::SIGTERM)?;
         }
         for mut node in self.nodes.drain(..) {
-            let status = timeout(STOP_WITHIN, node.ended())
+            timeout(STOP_WITHIN, node.ended())
                 .await
-                .with_context(|| format!("{} did not end within {STOP_WITHIN:?}", node.flags.name))??;
+                .with_context(|| format!("a member did not end within {STOP_WITHIN:?}"))?;
+            let status = node.wait()?;
             // etcd ends by the signal itself once it has shut down; Pintle exits with 0.
             let by_signal = std::os::unix::process::ExitStatusExt::signal(&status) == Some(libc::SIGTERM);
-            anyhow::ensure!(status.success() || by_signal, "{} ended: {status}\n{}", node.flags.name, tail(&node.log));
+            anyhow::ensure!(status.success() || by_signal, "a member ended: {status}\n{}", node.log_tail());
         }
         Ok(begin.elapsed())
     }
 
     pub fn endpoints(&self) -> Vec<String> {
-        self.nodes.iter().map(Node::client_url).collect()
+        self.flags.iter().map(|flags| local_url(flags.client_port)).collect()
     }
 
     pub fn pids(&self) -> Vec<u32> {
-        self.nodes.iter().map(|node| node.child.id()).collect()
+        self.nodes.iter().map(Process::id).collect()
     }
 
     pub fn disk_bytes(&self) -> io::Result<u64> {
@@ -223,22 +141,12 @@ impl Cluster {
 
     /// The flags of the first member, for a report: places and ports are of no interest there.
     pub fn flags_shown(&self) -> String {
-        let places = ["--data-dir", "--listen", "--advertise", "--initial-advertise", "--initial-cluster=", "--name"];
-        let args = self.flags[0].args();
-        let shown = args.iter().filter(|arg| !places.iter().any(|place| arg.starts_with(place)));
-        shown.map(String::as_str).collect::<Vec<_>>().join(" ")
+        QUOTA.to_owned()
     }
 
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
-}
-
-/// The last lines of a log.
-fn tail(log: &Path) -> String {
-    let text = fs::read_to_string(log).unwrap_or_else(|e| format!("(its log cannot be read: {e})"));
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(20)..].join("\n")
 }
 
 /// The body of a GET over HTTP/1.1.
@@ -382,7 +290,7 @@ mod tests {
         fs::create_dir(dir.path().join("sub")).unwrap();
         let empty = disk_bytes(dir.path()).unwrap();
         fs::write(dir.path().join("sub/file"), vec![1; 100_000]).unwrap();
-        File::open(dir.path().join("sub/file")).unwrap().sync_all().unwrap();
+        std::fs::File::open(dir.path().join("sub/file")).unwrap().sync_all().unwrap();
         assert!(disk_bytes(dir.path()).unwrap() >= empty + 100_000);
     }
 }

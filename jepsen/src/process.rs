@@ -7,28 +7,18 @@
 use std::{
     ffi::OsString,
     fs::{File, OpenOptions},
-    io::{self, Read as _, Seek as _, SeekFrom, Write as _},
-    net::{Ipv4Addr, TcpListener, UdpSocket},
-    ops::Range,
-    os::fd::OwnedFd,
+    io::{self, Read as _, Seek as _, SeekFrom},
+    net::Ipv4Addr,
+    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::{Command as Blocking, ExitStatus, Stdio},
+    process::{Command, ExitStatus},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, anyhow, bail};
-use futures::{
-    FutureExt as _,
-    future::{BoxFuture, Shared},
-};
-use tokio::{
-    io::{AsyncBufReadExt as _, BufReader},
-    net::unix::pipe,
-    process::{Child, Command},
-    sync::watch,
-    time::timeout,
-};
+use anyhow::{Context as _, Result, anyhow};
+use launch::Process;
+use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::tls::Tls;
@@ -37,24 +27,17 @@ use crate::tls::Tls;
 pub const READY_LIMIT: Duration = Duration::from_secs(60);
 /// A thread that waits for the disk stops when it has its answer.
 const FREEZE_LIMIT: Duration = Duration::from_secs(30);
-const READY_MESSAGE: &str = "ready to serve client requests";
 const LOG_TAIL_LINES: usize = 30;
-
-/// Below the range from which Linux takes ports for outgoing connections: a port stays free while its node is down.
-const PORTS: Range<u16> = 28000..29000;
 
 /// What a node listens at on a host of its own.
 const HOST_CLIENT_PORT: u16 = 2379;
 const HOST_PEER_PORT: u16 = 2380;
 
-/// A TCP port that no other harness on this machine takes while this value lives.
-///
-/// The number is claimed by holding the UDP port of the same number, which leaves the TCP port to the node. On a host
-/// of the node's own nothing needs to be claimed.
+/// On a host of the node's own nothing needs to be claimed.
 struct Port {
     address: Ipv4Addr,
     number: u16,
-    _claim: Option<UdpSocket>,
+    _claim: Option<launch::Port>,
 }
 
 /// Where a node runs that does not share this process's network, limits or clock.
@@ -68,14 +51,8 @@ pub struct Host {
 
 impl Port {
     fn claim() -> Result<Port> {
-        let first = rand::random_range(PORTS);
-        for number in (first..PORTS.end).chain(PORTS.start..first) {
-            let Ok(claim) = UdpSocket::bind((Ipv4Addr::LOCALHOST, number)) else { continue };
-            if TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok() {
-                return Ok(Port { address: Ipv4Addr::LOCALHOST, number, _claim: Some(claim) });
-            }
-        }
-        bail!("no free port in {PORTS:?}")
+        let claim = launch::Port::claim()?;
+        Ok(Port { address: Ipv4Addr::LOCALHOST, number: claim.number, _claim: Some(claim) })
     }
 
     fn url(&self, scheme: &str) -> String {
@@ -94,7 +71,7 @@ pub struct Target {
 impl Target {
     pub fn new(binary: &Path) -> Result<Target> {
         let binary = binary.canonicalize().with_context(|| format!("no server at {}", binary.display()))?;
-        let output = Blocking::new(&binary).arg("--version").output();
+        let output = Command::new(&binary).arg("--version").output();
         let version = output.with_context(|| format!("{} cannot be run", binary.display()))?.stdout;
         let is_pintle = String::from_utf8_lossy(&version).contains("Pintle Version");
         Ok(Target { binary: binary.into(), is_pintle, tls: None })
@@ -138,14 +115,6 @@ pub struct Node {
     flags: Vec<String>,
     host: Option<Host>,
     process: Option<Process>,
-}
-
-struct Process {
-    child: Child,
-    ready: watch::Receiver<bool>,
-    /// Ends when all that the process has logged is on file.
-    log_copied: Shared<BoxFuture<'static, ()>>,
-    log_start: u64,
 }
 
 impl Node {
@@ -229,7 +198,7 @@ impl Node {
     }
 
     pub fn pid(&self) -> Result<u32> {
-        let pid = self.process.as_ref().and_then(|process| process.child.id());
+        let pid = self.process.as_ref().map(Process::id);
         pid.with_context(|| format!("{} is not running", self.name))
     }
 
@@ -248,39 +217,21 @@ impl Node {
     /// Starts the process without waiting for it.
     pub fn spawn(&mut self) -> Result<()> {
         assert!(self.process.is_none(), "{} was started twice", self.name);
-        let mut log = OpenOptions::new().create(true).append(true).open(&self.log)?;
-        let log_start = log.seek(SeekFrom::End(0))?;
-        let (reader, writer) = std::io::pipe()?;
-
-        let mut command = Command::new(&*self.target.binary);
+        let log = OpenOptions::new().create(true).append(true).open(&self.log)?;
+        let mut command = launch::member(&self.target.binary, &self.data_dir, &self.endpoint(), &self.peer_url());
         command
             .args(["--name", &self.name])
-            .arg("--data-dir")
-            .arg(&self.data_dir)
-            .args(["--listen-client-urls", &self.endpoint(), "--advertise-client-urls", &self.endpoint()])
-            .args(["--listen-peer-urls", &self.peer_url(), "--initial-advertise-peer-urls", &self.peer_url()])
             .args(["--initial-cluster", &self.initial_cluster])
             .args(["--initial-cluster-state", if self.joins { "existing" } else { "new" }])
             .args(self.target.tls.iter().flat_map(Tls::flags))
-            .args(&self.flags)
-            .stdin(Stdio::null())
-            .stdout(writer.try_clone()?)
-            .stderr(writer)
-            .kill_on_drop(true);
-        die_with_parent(&mut command);
+            .args(&self.flags);
         if let Some(Host { enter, environment, .. }) = self.host.clone() {
             command.envs(environment);
             // SAFETY: a host's way in is made of system calls only.
             unsafe { command.pre_exec(move || enter()) };
         }
-        let child = command.spawn().with_context(|| format!("cannot run {}", self.target.binary.display()))?;
-        // The command holds the pipe's writing end: only without it does the reader see the end of the log.
-        drop(command);
-
-        let (ready_sender, ready) = watch::channel(false);
-        let log_copied = tokio::spawn(copy_log(reader.into(), log, ready_sender));
-        let log_copied = log_copied.map(|copied| copied.expect("copying does not panic")).boxed().shared();
-        self.process = Some(Process { child, ready, log_copied, log_start });
+        let process = Process::spawn(command, Some(log));
+        self.process = Some(process.with_context(|| format!("cannot run {}", self.target.binary.display()))?);
         Ok(())
     }
 
@@ -303,14 +254,9 @@ impl Node {
     /// Waits until the started process serves clients, or is gone (false); [`Node::exited`] says how it ended.
     pub async fn ready_or_wait(&mut self) -> Result<bool> {
         let process = self.process.as_mut().with_context(|| format!("{} is not started", self.name))?;
-        let outcome = timeout(READY_LIMIT, async {
-            tokio::select! {
-                Ok(_) = process.ready.wait_for(|ready| *ready) => Ok(true),
-                status = process.child.wait() => status.map(|_| false),
-            }
-        })
-        .await;
-        outcome.map_err(|_| anyhow!("{} was not ready after {READY_LIMIT:?}", self.name))?.map_err(Into::into)
+        timeout(READY_LIMIT, process.ready())
+            .await
+            .map_err(|_| anyhow!("{} was not ready after {READY_LIMIT:?}", self.name))
     }
 
     pub async fn start(&mut self) -> Result<()> {
@@ -356,7 +302,7 @@ impl Node {
     /// Waits until the process is gone; [`Node::exited`] says how it ended.
     pub async fn wait(&mut self) -> Result<()> {
         if let Some(process) = &mut self.process {
-            process.child.wait().await?;
+            process.ended().await;
         }
         Ok(())
     }
@@ -364,8 +310,8 @@ impl Node {
     /// Waits until the process is gone and all it has logged is on file.
     pub async fn exited(&mut self) -> Result<ExitStatus> {
         let process = self.process.as_mut().with_context(|| format!("{} is not started", self.name))?;
-        let status = process.child.wait().await?;
-        process.log_copied.clone().await;
+        process.ended().await;
+        let status = process.wait()?;
         self.process = None;
         Ok(status)
     }
@@ -373,25 +319,21 @@ impl Node {
     /// Waits until all is on file that a process has logged which is gone.
     pub async fn log_copied(&self) {
         if let Some(process) = &self.process {
-            process.log_copied.clone().await;
+            process.ended().await;
         }
     }
 
     /// Whether the process has ended by itself.
     pub fn has_exited(&mut self) -> Result<bool> {
         match &mut self.process {
-            Some(process) => Ok(process.child.try_wait()?.is_some()),
+            Some(process) => Ok(process.try_wait()?.is_some()),
             None => Ok(true),
         }
     }
 
     pub fn signal(&self, signal: libc::c_int) -> Result<()> {
-        let pid = self.pid()?;
-        // SAFETY: plain system call. The child has not been waited for, so the id cannot belong to another process.
-        if unsafe { libc::kill(pid as libc::pid_t, signal) } != 0 {
-            return Err(std::io::Error::last_os_error()).with_context(|| format!("cannot signal {}", self.name));
-        }
-        Ok(())
+        let process = self.process.as_ref().with_context(|| format!("{} is not running", self.name))?;
+        process.signal(signal).with_context(|| format!("cannot signal {}", self.name))
     }
 
     /// How much has been logged so far: where the log of the next start begins.
@@ -410,8 +352,7 @@ impl Node {
 
     /// The last lines of the log, headed by the node's name, for failure reports.
     pub fn log_tail(&self) -> String {
-        let start = self.process.as_ref().map_or(0, |process| process.log_start);
-        let log = self.log_from(start).unwrap_or_else(|error| format!("(no log: {error})"));
+        let log = self.log_from(0).unwrap_or_else(|error| format!("(no log: {error})"));
         let lines: Vec<&str> = log.lines().collect();
         let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
         format!("--- {} ({}) ---\n{tail}\n", self.name, self.log.display())
@@ -430,38 +371,6 @@ pub fn endpoint_of(url: &str) -> Endpoint {
         .connect_timeout(Duration::from_millis(500))
         .tcp_nodelay(true)
 }
-
-async fn copy_log(reader: OwnedFd, mut log: File, ready: watch::Sender<bool>) {
-    let reader = pipe::Receiver::from_owned_fd(reader).expect("the log is read from a pipe");
-    let mut lines = BufReader::new(reader).split(b'\n');
-    while let Ok(Some(mut line)) = lines.next_segment().await {
-        if !*ready.borrow() && is_ready(&line) {
-            ready.send_replace(true);
-        }
-        line.push(b'\n');
-        if let Err(error) = log.write_all(&line) {
-            eprintln!("cannot keep a node's log: {error}");
-        }
-    }
-}
-
-fn is_ready(line: &[u8]) -> bool {
-    serde_json::from_slice::<serde_json::Value>(line).is_ok_and(|entry| entry["msg"] == READY_MESSAGE)
-}
-
-#[cfg(target_os = "linux")]
-pub fn die_with_parent(command: &mut Command) {
-    // SAFETY: prctl is async-signal-safe and touches only the calling process.
-    unsafe {
-        command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
-            0 => Ok(()),
-            _ => Err(std::io::Error::last_os_error()),
-        });
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-pub fn die_with_parent(_command: &mut Command) {}
 
 /// The members of one cluster.
 pub struct Cluster {

@@ -4,23 +4,18 @@
 
 #[allow(dead_code, reason = "the other tests use the rest")]
 mod binaries;
-#[path = "../../server/tests/member/ports.rs"]
-mod ports;
 
 use std::{
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{Read as _, Write as _},
     net::TcpStream,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
     time::Duration,
 };
 
+use launch::{Process, free_port, local_url};
 use serde_json::Value;
 
-use self::ports::free_port;
-
 const PATIENCE: Duration = Duration::from_secs(30);
-const READY: &str = "ready to serve client requests";
 /// One request a line: method, path, headers, body. Empty lines and those that begin with # are passed over.
 const SCRIPT: &str = include_str!("gateway.script");
 /// Values that no two clusters share, or that etcd 3.7 has and 3.5 has not.
@@ -52,25 +47,16 @@ const HEADERS: &[&str] = &[
 
 struct Server {
     port: u16,
-    process: Child,
+    _process: Process,
 }
 
 impl Server {
     fn start(binary: &Path, dir: &Path) -> Server {
         let port = free_port();
-        let [client, peer] = [port, free_port()].map(|port| format!("http://127.0.0.1:{port}"));
-        let mut process = Command::new(binary)
-            .args([format!("--data-dir={}", dir.display()), format!("--initial-cluster=default={peer}")])
-            .args([format!("--listen-client-urls={client}"), format!("--advertise-client-urls={client}")])
-            .args([format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")])
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut log = BufReader::new(process.stderr.take().unwrap()).lines().map_while(Result::ok);
-        assert!(log.any(|line| line.contains(READY)), "{} does not serve", binary.display());
-        // The rest of the log is read and forgotten, so that the server can go on writing it.
-        std::thread::spawn(move || log.for_each(drop));
-        Server { port, process }
+        Server {
+            port,
+            _process: Process::start(launch::single(binary, dir, &local_url(port), &local_url(free_port()))),
+        }
     }
 
     fn send(&self, request: &Request) -> Answer {
@@ -85,14 +71,6 @@ impl Server {
         let mut text = String::new();
         stream.read_to_string(&mut text).unwrap();
         Answer::of(&text)
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // A test that failed has nothing more to say about it.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

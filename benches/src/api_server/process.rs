@@ -1,16 +1,17 @@
 //! An API server with a store of its own, both as child processes.
 
 use std::{
-    fs::{self, File},
+    fs,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, bail};
+use launch::Process;
 use rustls::{ClientConfig, RootCertStore};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::load::Target;
 use crate::node::{self, Cluster, Memory};
@@ -18,7 +19,6 @@ use crate::node::{self, Cluster, Memory};
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const STOP_WITHIN: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(5);
-const LOG: &str = "api-server.log";
 const TOKEN: &str = "bench";
 
 /// What all servers show, and what their clients say.
@@ -49,8 +49,9 @@ impl Credentials {
 }
 
 pub struct ApiServer {
-    command: Command,
-    child: Child,
+    binary: PathBuf,
+    arguments: Vec<String>,
+    child: Process,
     store: Cluster,
     port: u16,
     pub started_in: Duration,
@@ -67,7 +68,6 @@ impl ApiServer {
         credentials: &Credentials,
     ) -> anyhow::Result<ApiServer> {
         let store = Cluster::start(store, 1, port + 1, parent).await?;
-        let output = File::create(store.dir().join(LOG))?;
         let flags = [
             ("etcd-servers", store.endpoints().join(",")),
             ("bind-address", "127.0.0.1".into()),
@@ -85,32 +85,31 @@ impl ApiServer {
             // Without controllers nobody makes the accounts.
             ("disable-admission-plugins", "ServiceAccount".into()),
         ];
-        let mut command = Command::new(binary);
-        command.args(first).args(flags.iter().map(|(flag, value)| format!("--{flag}={value}")));
-        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        let child = command.spawn().with_context(|| format!("start {}", binary.display()))?;
-        let mut server = ApiServer { command, child, store, port, started_in: Duration::ZERO };
+        let flags = flags.iter().map(|(flag, value)| format!("--{flag}={value}"));
+        let arguments: Vec<String> = first.iter().map(ToString::to_string).chain(flags).collect();
+        let child = spawn(binary, &arguments)?;
+        let mut server = ApiServer { binary: binary.into(), arguments, child, store, port, started_in: Duration::ZERO };
         server.ready(credentials).await?;
         Ok(server)
     }
 
     /// Kills it, and starts it on what the store has by now.
     pub async fn restart(&mut self, credentials: &Credentials) -> anyhow::Result<()> {
-        self.child.kill()?;
+        self.child.signal(libc::SIGKILL)?;
         self.child.wait()?;
-        self.child = self.command.spawn()?;
+        self.child = spawn(&self.binary, &self.arguments)?;
         self.ready(credentials).await
     }
 
     async fn ready(&mut self, credentials: &Credentials) -> anyhow::Result<()> {
         let (begin, target) = (Instant::now(), self.target(credentials)?);
-        let (binary, log) = (self.command.get_program().display(), self.store.dir().join(LOG));
+        let binary = self.binary.display();
         while !target.is_ready().await {
             if let Some(status) = self.child.try_wait()? {
-                bail!("{binary} ended ({status}):\n{}", fs::read_to_string(&log)?);
+                bail!("{binary} ended ({status}):\n{}", self.child.log_tail());
             }
             if begin.elapsed() > READY_WITHIN {
-                bail!("{binary} is not ready after {READY_WITHIN:?}:\n{}", fs::read_to_string(&log)?);
+                bail!("{binary} is not ready after {READY_WITHIN:?}:\n{}", self.child.log_tail());
             }
             sleep(POLL).await;
         }
@@ -140,23 +139,15 @@ impl ApiServer {
     }
 
     pub async fn stop(mut self) -> anyhow::Result<()> {
-        node::terminate(&self.child)?;
-        let begin = Instant::now();
-        while self.child.try_wait()?.is_none() {
-            anyhow::ensure!(begin.elapsed() < STOP_WITHIN, "the API server did not end within {STOP_WITHIN:?}");
-            sleep(POLL).await;
-        }
+        self.child.signal(libc::SIGTERM)?;
+        timeout(STOP_WITHIN, self.child.ended()).await.context("the API server does not end")?;
         self.store.stop().await?;
         Ok(())
     }
 }
 
-impl Drop for ApiServer {
-    fn drop(&mut self) {
-        if let Ok(None) = self.child.try_wait() {
-            // Nothing can be done about a failure here; the child is ours and is reaped if it can be.
-            let _ = self.child.kill();
-            let _ = self.child.wait();
-        }
-    }
+fn spawn(binary: &Path, arguments: &[String]) -> anyhow::Result<Process> {
+    let mut command = Command::new(binary);
+    command.args(arguments);
+    Process::spawn(command, None).with_context(|| format!("start {}", binary.display()))
 }

@@ -1,27 +1,20 @@
 //! Members of a cluster, etcd's or Pintle's, as child processes.
 //!
-//! Which etcd: `PINTLE_TEST_ETCD`, else the one on PATH. Which Pintle: `PINTLE_TEST_BIN`, else the one built beside
-//! the tests.
+//! Which Pintle: `PINTLE_TEST_BIN`, else the one built beside the tests.
 
 #![allow(dead_code, reason = "each test program uses a part of it")]
-
-#[path = "../../../server/tests/member/ports.rs"]
-mod ports;
-#[path = "../../../server/tests/member/readiness.rs"]
-mod readiness;
 
 use std::{
     env,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     time::Duration,
 };
 
 use client::{Client, Options};
+use launch::{Process, free_port};
 
-use self::{ports::free_port, readiness::Readiness};
-
-const READY_WITHIN: Duration = Duration::from_secs(20);
+const READY_WITHIN: Duration = Duration::from_secs(30);
 
 /// Whose members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +35,7 @@ pub(crate) use on_both;
 impl Store {
     pub fn program(self) -> PathBuf {
         match self {
-            Store::Etcd => etcd(),
+            Store::Etcd => launch::etcd(),
             Store::Pintle => pintle(),
         }
     }
@@ -58,16 +51,6 @@ fn pintle() -> PathBuf {
     pintle
 }
 
-fn etcd() -> PathBuf {
-    if let Some(path) = env::var_os("PINTLE_TEST_ETCD") {
-        return path.into();
-    }
-    let found = env::split_paths(&env::var_os("PATH").unwrap_or_default())
-        .map(|dir| dir.join("etcd"))
-        .find(|candidate| candidate.is_file());
-    found.expect("these tests need etcd on PATH or in PINTLE_TEST_ETCD; script/setup --test installs it")
-}
-
 pub struct Etcd {
     store: Store,
     /// Flags besides the usual ones; of the data directory, where one is given.
@@ -75,12 +58,11 @@ pub struct Etcd {
     scheme: &'static str,
     /// What its client needs.
     pub options: Options,
-    dir: tempfile::TempDir,
     /// Client and peer port of each member.
     ports: Vec<(u16, u16)>,
-    members: Vec<Option<Child>>,
-    /// Of members that were launched and not yet waited for.
-    readiness: Vec<Option<Readiness>>,
+    members: Vec<Option<Process>>,
+    /// Last: it is removed when the members are gone.
+    dir: tempfile::TempDir,
 }
 
 impl Etcd {
@@ -98,9 +80,8 @@ impl Etcd {
     pub fn prepare(store: Store, size: usize) -> Etcd {
         let ports: Vec<(u16, u16)> = (0..size).map(|_| (free_port(), free_port())).collect();
         let members = ports.iter().map(|_| None).collect();
-        let readiness = ports.iter().map(|_| None).collect();
         let dir = tempfile::tempdir().unwrap();
-        Etcd { store, extra: Vec::new(), scheme: "http", options: Options::default(), dir, ports, members, readiness }
+        Etcd { store, extra: Vec::new(), scheme: "http", options: Options::default(), dir, ports, members }
     }
 
     pub fn flags(mut self, flags: &[&str]) -> Etcd {
@@ -161,43 +142,26 @@ impl Etcd {
     }
 
     pub fn launch(&mut self, index: usize) {
-        let peer = self.peer_url(index);
-        let url = &self.urls()[index];
-        let log = std::fs::File::create(self.dir.path().join(format!("m{index}.log"))).unwrap();
-        let mut command = Command::new(self.store.program());
+        let mut command =
+            launch::member(&self.store.program(), &self.data_dir(index), &self.urls()[index], &self.peer_url(index));
         command
             .args(["--name", &format!("m{index}"), "--initial-cluster", &self.initial_cluster()])
-            .arg("--data-dir")
-            .arg(self.data_dir(index))
-            .args(["--listen-client-urls", url, "--advertise-client-urls", url])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--heartbeat-interval", "50", "--election-timeout", "500", "--log-level", "error"])
-            .args(&self.extra)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
-        self.readiness[index] = Some(Readiness::of(&mut command));
-        self.members[index] = Some(command.spawn().unwrap());
+            .args(["--heartbeat-interval", "50", "--election-timeout", "500"])
+            .args(&self.extra);
+        self.members[index] = Some(Process::spawn(command, None).unwrap());
     }
 
     async fn ready(&mut self, index: usize) {
         let url = self.urls()[index].clone();
-        let readiness = self.readiness[index].take().expect("the member was launched");
-        // The test's own tasks go on meanwhile.
-        let is_ready = tokio::task::spawn_blocking(move || readiness.wait()).await.unwrap();
-        assert!(
-            is_ready,
-            "member {index} does not become ready: {:?}",
-            self.members[index].as_mut().unwrap().try_wait()
-        );
+        let member = self.members[index].as_ref().expect("the member was launched");
+        let is_ready = tokio::time::timeout(READY_WITHIN, member.ready()).await;
+        assert_eq!(is_ready, Ok(true), "member {index} does not become ready:\n{}", member.log_tail());
         let options = Options { request_timeout: READY_WITHIN, ..self.options.clone() };
         Client::with_options([&url], options).unwrap().health(&url).await.unwrap();
     }
 
     pub fn kill(&mut self, index: usize) {
-        let mut child = self.members[index].take().expect("the member is running");
-        child.kill().unwrap();
-        child.wait().unwrap();
+        drop(self.members[index].take().expect("the member is running"));
     }
 
     /// The member does nothing until it is resumed.
@@ -217,15 +181,5 @@ impl Etcd {
     pub async fn restart(&mut self, index: usize) {
         self.launch(index);
         self.ready(index).await;
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        for child in self.members.iter_mut().flatten() {
-            // Nothing can be done about a failure here.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }

@@ -2,49 +2,34 @@
 
 #![allow(dead_code)] // Each test file uses a part of it.
 
-mod ports;
-pub mod readiness;
-
 use std::{
-    cell::RefCell,
-    io::{BufRead, BufReader, Read, Write},
+    io::{Read, Write},
     net::TcpStream,
     path::{Path, PathBuf},
-    process::{Child, Command, Output, Stdio},
-    sync::mpsc,
+    process::{Command, Output},
     time::Duration,
 };
 
+use launch::{Process, local_url};
 use tempfile::TempDir;
 
-const READY: &str = "ready to serve client requests";
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub struct Member {
     pub dir: PathBuf,
     pub client: u16,
     pub peer: u16,
-    process: Child,
-    log: mpsc::Receiver<String>,
-    seen: RefCell<Vec<String>>,
+    process: Process,
 }
 
-/// Several of [`ports::free_port`].
+/// Several of [`launch::free_port`].
 pub fn free_ports<const N: usize>() -> [u16; N] {
-    std::array::from_fn(|_| ports::free_port())
+    std::array::from_fn(|_| launch::free_port())
 }
 
 /// The command line of a single member.
 pub fn command(dir: &Path, client: u16, peer: u16) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pintle"));
-    command.args([
-        format!("--data-dir={}", dir.display()),
-        format!("--listen-client-urls=http://127.0.0.1:{client}"),
-        format!("--advertise-client-urls=http://127.0.0.1:{client}"),
-        format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
-        format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"),
-    ]);
-    command
+    launch::member(Path::new(env!("CARGO_BIN_EXE_pintle")), dir, &local_url(client), &local_url(peer))
 }
 
 /// Runs a member that is to refuse, up to its end.
@@ -67,29 +52,13 @@ impl Member {
     }
 
     /// Like [`Member::start_on`], with a command line of the test's own.
-    pub fn start_command(dir: &Path, client: u16, peer: u16, mut command: Command) -> Member {
-        let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
-        let lines = BufReader::new(process.stderr.take().unwrap()).lines();
-        let (sender, log) = mpsc::channel();
-        std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
-        let member = Member { dir: dir.into(), client, peer, process, log, seen: RefCell::default() };
-        member.wait_for_log(READY);
-        member
+    pub fn start_command(dir: &Path, client: u16, peer: u16, command: Command) -> Member {
+        Member { dir: dir.into(), client, peer, process: Process::start(command) }
     }
 
     /// The first line of the log that holds `text`; waits for it.
     pub fn wait_for_log(&self, text: &str) -> String {
-        let mut seen = self.seen.borrow_mut();
-        if let Some(line) = seen.iter().find(|line| line.contains(text)) {
-            return line.clone();
-        }
-        while let Ok(line) = self.log.recv_timeout(PATIENCE) {
-            seen.push(line.clone());
-            if line.contains(text) {
-                return line;
-            }
-        }
-        panic!("the log does not say {text:?}, but:\n{}", seen.join("\n"));
+        self.process.wait_for_log(text)
     }
 
     pub fn endpoint(&self) -> String {
@@ -112,8 +81,7 @@ impl Member {
     }
 
     pub fn signal(&self, signal: i32) {
-        // SAFETY: the process is a child that has not been waited for, so the id is its own.
-        assert_eq!(unsafe { libc::kill(self.process.id() as i32, signal) }, 0);
+        self.process.signal(signal).unwrap();
     }
 
     /// Asks it to stop; returns the exit code.
@@ -125,14 +93,6 @@ impl Member {
     /// Waits for its end.
     pub fn exit_code(mut self) -> Option<i32> {
         self.process.wait().unwrap().code()
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        // It has ended already where the test stopped it.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

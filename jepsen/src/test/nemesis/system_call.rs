@@ -18,10 +18,7 @@ use tokio::{
 };
 
 use super::{Effect, Fault, Nemesis, victims};
-use crate::{
-    process::die_with_parent,
-    test::nodes::{Needs, Nodes},
-};
+use crate::test::nodes::{Needs, Nodes};
 
 const ATTACH_LIMIT: Duration = Duration::from_secs(20);
 /// Under load a node syncs all the time.
@@ -101,7 +98,7 @@ async fn tamper(pid: u32, what: &str) -> Result<Child> {
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
-    die_with_parent(&mut command);
+    launch::die_with_parent(command.as_std_mut());
     let mut tracer = command.spawn().context("there is no strace: run script/setup")?;
     let stderr = tracer.stderr.take().context("its output is a pipe")?;
     let mut lines = BufReader::new(stderr).lines();

@@ -1,45 +1,23 @@
 //! A store of its own for each test: etcd on a Unix socket, so that nothing listens on a network.
 
-use std::{
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::path::Path;
 
-use client::{Client, Options};
+use launch::Process;
 use tempfile::TempDir;
 
 pub struct Store {
-    process: Child,
+    _process: Process,
     directory: TempDir,
 }
 
 impl Store {
     /// Starts etcd and waits until it answers.
     pub async fn start() -> Store {
-        let binary: PathBuf =
-            std::env::var_os("PINTLE_TEST_ETCD").expect("PINTLE_TEST_ETCD is the path of an etcd binary").into();
         let directory = tempfile::tempdir().expect("a directory for the store");
-        let process = Command::new(binary)
-            .current_dir(directory.path())
-            .args([
-                "--data-dir=data",
-                "--unsafe-no-fsync",
-                "--log-level=error",
-                "--initial-cluster=default=unix://peer:1",
-            ])
-            .args(["--listen-client-urls=unix://client:1", "--advertise-client-urls=unix://client:1"])
-            .args(["--listen-peer-urls=unix://peer:1", "--initial-advertise-peer-urls=unix://peer:1"])
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("etcd starts");
-        let store = Store { process, directory };
-        let client = Client::with_options(
-            [store.url()],
-            Options { request_timeout: Duration::from_secs(20), ..Options::default() },
-        );
-        client.expect("a client").get(client::Get::key("started")).await.expect("etcd answers");
-        store
+        let mut command = launch::single(&launch::etcd(), Path::new("data"), "unix://client:1", "unix://peer:1");
+        command.current_dir(directory.path()).arg("--unsafe-no-fsync");
+        let process = tokio::task::spawn_blocking(|| Process::start(command)).await.expect("etcd starts");
+        Store { _process: process, directory }
     }
 
     pub fn url(&self) -> String {
@@ -50,12 +28,5 @@ impl Store {
     #[allow(dead_code, reason = "not every test has files")]
     pub fn path(&self) -> &Path {
         self.directory.path()
-    }
-}
-
-impl Drop for Store {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

@@ -27,7 +27,7 @@ fn main() {
 
 async fn scenes() {
     #[cfg(not(feature = "embedded-store"))]
-    let _store = store::Store::start();
+    let _store = store::start();
     let mut rudder = Rudder::start();
     image::import(&[image::NAME]).expect("containerd runs");
     let client = rudder.client();

@@ -31,7 +31,7 @@ fn main() {
     test_machine::run(|| {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
         runtime.block_on(async {
-            let _store = store::Store::start();
+            let _store = store::start();
             match scene {
                 "data" => data::run().await,
                 "node" => node::run().await,
