@@ -15,22 +15,19 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use proto::{
-    etcdserverpb::{
-        DeleteRangeRequest, HashKvRequest, PutRequest, RangeRequest, kv_client::KvClient,
-        maintenance_client::MaintenanceClient,
-    },
-    mvccpb::KeyValue,
+use jepsen::check::{
+    history::{DeleteRange, Keys, Put, Range, Request},
+    store::Store,
 };
+use proto::etcdserverpb::{HashKvRequest, maintenance_client::MaintenanceClient};
 use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::timeout;
-use tonic::transport::Channel;
 
 use crate::{
-    history::{Change, Event, History, Ledger, Outcome, Write, read_history},
     process::{Node, Target},
+    test::{recorder::Recorder, watching},
+    verify::{ask, judge},
 };
 use cases::{Case, Expected};
 use layout::Layout;
@@ -42,8 +39,6 @@ const SMALL_WRITES: u64 = 2000;
 const SMALL_KEYS: u64 = 500;
 const SMALL_BYTES: usize = 100;
 const LARGE_BYTES: usize = 256 * 1024;
-/// Keys per page of a read of everything: what the large values allow in one message.
-const PAGE: i64 = 50;
 const PROBES: u64 = 5;
 
 #[derive(clap::Args)]
@@ -67,7 +62,7 @@ pub async fn run(arguments: Arguments) -> Result<()> {
     let target = Target::new(&arguments.binary)?;
     let mut run = Run {
         node: Node::single(&target, &dir.path().join("killed"), &[])?,
-        history: History::new(),
+        truth: Store::default(),
         hash: 0,
         next_number: 1,
     };
@@ -82,7 +77,7 @@ pub async fn run(arguments: Arguments) -> Result<()> {
 struct Run {
     node: Node,
     /// What the member must hold.
-    history: History,
+    truth: Store,
     hash: u32,
     next_number: u64,
 }
@@ -172,15 +167,11 @@ impl Run {
 
     /// Fills the member: half before a clean stop, half before a SIGKILL.
     async fn load(&mut self, bytes: u64) -> Result<()> {
-        let mut ledger = Ledger::default();
         for half in 0..2 {
             self.node.start().await?;
-            let new_from = self.history.revision() + 1;
-            let writes = self.write(bytes / 2).await?;
-            let to = new_from + writes.len() as i64 - 1;
-            let told = read_history(self.node.channel(), 2, to).await?;
-            self.history.take(2, to, told.events)?;
-            ledger.check(&self.history, new_from, writes)?;
+            let recorder = Recorder::new();
+            self.write(&recorder, bytes / 2).await?;
+            self.truth = self.read_and_judge(&recorder).await?;
             if half == 0 {
                 ensure!(self.node.terminate(STOP_LIMIT).await?.success(), "a clean stop gave an error");
             }
@@ -191,130 +182,75 @@ impl Run {
         Ok(())
     }
 
-    async fn write(&mut self, bytes: u64) -> Result<Vec<Write>> {
+    async fn write(&mut self, recorder: &Recorder, bytes: u64) -> Result<()> {
         let first = self.next_number;
         let large = bytes / LARGE_BYTES as u64;
         let every = (SMALL_WRITES / large.max(1)).max(1);
         let total = SMALL_WRITES + large;
         self.next_number += total;
-        let client = KvClient::new(self.node.channel());
-        let writes = stream::iter(first..first + total).map(|number| {
-            let is_large = number % (every + 1) == 0;
-            write_one(client.clone(), number, is_large)
-        });
-        let writes: Vec<Option<Write>> = writes.buffer_unordered(WRITERS).try_collect().await?;
-        Ok(writes.into_iter().flatten().collect())
+        let channel = self.node.channel();
+        let writes = stream::iter(first..first + total)
+            .map(|number| ask(recorder, channel.clone(), write_of(number, number % (every + 1) == 0)));
+        writes.buffer_unordered(WRITERS).map_ok(drop).try_collect().await
     }
 
-    /// Reads everything: the history, the keys now and at some revisions before, the hash.
+    /// Reads the whole history, and judges it with what was taken down before.
+    async fn read_and_judge(&self, recorder: &Recorder) -> Result<Store> {
+        let revision = recorder.revision();
+        watching::read(recorder, self.node.channel(), 2..=revision).await.context("the history")?;
+        judge(&recorder.take(), &self.truth, revision)
+    }
+
+    /// Reads everything: the keys now and at some revisions before, the history, the hash.
     async fn check_content(&mut self) -> Result<()> {
-        let revision = self.history.revision();
-        let range = RangeRequest { key: "any".into(), ..RangeRequest::default() };
-        let answer = timeout(REQUEST_LIMIT, KvClient::new(self.node.channel()).range(range)).await??.into_inner();
-        let current = answer.header.context("no header")?.revision;
-        ensure!(current == revision, "it is at revision {current}, and was at {revision}");
-        let told = read_history(self.node.channel(), 2, revision).await.context("the history")?;
-        ensure!(told.from == 2, "the history begins at {}", told.from);
-        self.history.take(2, revision, told.events)?;
-        let mut points = Vec::new();
-        for point in [revision / 4, revision / 2, revision] {
-            let keys = read_keys(self.node.channel(), point).await;
-            points.push((point, keys.with_context(|| format!("the keys at revision {point}"))?));
+        let (recorder, newest) = (Recorder::new(), self.truth.revision());
+        for revision in [0, newest / 4, newest / 2] {
+            let all = Request::Range(Range { keys: Keys::all(), revision, ..Range::default() });
+            let answer = ask(&recorder, self.node.channel(), all).await;
+            let current = answer.with_context(|| format!("the keys at revision {revision}"))?.header.revision;
+            ensure!(current == newest, "it is at revision {current}, and was at {newest}");
         }
-        self.history.replay(points, |_, state, keys| state.check_range(b"", &keys))?;
+        self.read_and_judge(&recorder).await?;
         let hash = self.read_hash().await.context("the hash")?;
         ensure!(hash == self.hash, "the hash is {hash} and was {}", self.hash);
         Ok(())
     }
 
     async fn read_hash(&self) -> Result<u32> {
-        let request = HashKvRequest { revision: self.history.revision() };
+        let request = HashKvRequest { revision: self.truth.revision() };
         let mut client = MaintenanceClient::new(self.node.channel());
         Ok(timeout(REQUEST_LIMIT, client.hash_kv(request)).await??.into_inner().hash)
     }
 
     /// Writes more, and finds it all after a restart.
     async fn check_writes(&mut self) -> Result<()> {
-        let revision = self.history.revision();
-        let client = KvClient::new(self.node.channel());
-        let mut expected = Vec::new();
-        for number in 1..=PROBES {
-            let key = format!("probe/{number}").into();
-            let write = put(client.clone(), key, self.next_number + number, SMALL_BYTES).await?;
-            ensure!(
-                write.outcome == Outcome::Done(revision + number as i64),
-                "the first writes after the damage: {write:?}, after revision {revision}",
-            );
-            expected.push(write);
+        let recorder = Recorder::new();
+        for number in self.next_number..self.next_number + PROBES {
+            ask(&recorder, self.node.channel(), put(format!("probe/{number}"), number, SMALL_BYTES)).await?;
         }
         self.node.kill()?;
         self.node.exited().await?;
         self.node.start().await.context("the start after that")?;
-        let to = revision + PROBES as i64;
-        let told = read_history(self.node.channel(), 2, to).await.context("the history after a restart")?;
-        let (old, new): (Vec<Event>, Vec<Event>) =
-            told.events.into_iter().partition(|event| event.mod_revision <= revision);
-        self.history.take(2, revision, old).context("the history after a restart")?;
-        ensure!(new.len() == expected.len(), "{} of {PROBES} new writes are there after a restart", new.len());
-        for (write, event) in expected.iter().zip(&new) {
-            let Change::Put { keys, value } = &write.change else { unreachable!("probes are puts") };
-            ensure!(event.key == keys[0] && event.value.as_ref() == Some(value), "{write:?} became {event}");
-        }
-        Ok(())
+        self.read_and_judge(&recorder).await.context("after a restart").map(drop)
     }
 }
 
-/// Writes what belongs to a number; `None` if there was nothing to delete.
-async fn write_one(client: KvClient<Channel>, number: u64, is_large: bool) -> Result<Option<Write>> {
-    if is_large {
-        return put(client, format!("large/{number}").into(), number, LARGE_BYTES).await.map(Some);
-    }
-    let key = Bytes::from(format!("small/{}", number % SMALL_KEYS));
+fn write_of(number: u64, is_large: bool) -> Request {
+    let small = format!("small/{}", number % SMALL_KEYS);
     match number % 23 {
-        0 => delete(client, key, number).await,
-        _ => put(client, key, number, SMALL_BYTES).await.map(Some),
+        _ if is_large => put(format!("large/{number}"), number, LARGE_BYTES),
+        0 => Request::DeleteRange(DeleteRange { keys: Keys::one(small), prev_kv: false }),
+        _ => put(small, number, SMALL_BYTES),
     }
 }
 
-async fn put(mut client: KvClient<Channel>, key: Bytes, number: u64, size: usize) -> Result<Write> {
+fn put(key: String, number: u64, size: usize) -> Request {
     // Values that do not compress: the files shall be as large as what is written.
     let mut value = format!("{number}:").into_bytes();
     let text = value.len();
     value.resize(text + size, 0);
     StdRng::seed_from_u64(number).fill_bytes(&mut value[text..]);
-    let value = Bytes::from(value);
-    let request = PutRequest { key: key.clone(), value: value.clone(), ..PutRequest::default() };
-    let response = timeout(REQUEST_LIMIT, client.put(request)).await??.into_inner();
-    let outcome = Outcome::Done(response.header.context("no header")?.revision);
-    Ok(Write { number, change: Change::Put { keys: vec![key], value }, begun_after: 1, outcome })
-}
-
-async fn delete(mut client: KvClient<Channel>, key: Bytes, number: u64) -> Result<Option<Write>> {
-    let request = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
-    let response = timeout(REQUEST_LIMIT, client.delete_range(request)).await??.into_inner();
-    let outcome = Outcome::Done(response.header.context("no header")?.revision);
-    let write = Write { number, change: Change::Delete { key }, begun_after: 1, outcome };
-    Ok((response.deleted > 0).then_some(write))
-}
-
-async fn read_keys(channel: Channel, revision: i64) -> Result<Vec<KeyValue>> {
-    let mut client = KvClient::new(channel).max_decoding_message_size(usize::MAX);
-    let mut keys: Vec<KeyValue> = Vec::new();
-    loop {
-        let key = keys.last().map_or(b"\0".to_vec(), |last| [&last.key[..], b"\0"].concat());
-        let range = RangeRequest {
-            key: key.into(),
-            range_end: b"\0".as_slice().into(),
-            revision,
-            limit: PAGE,
-            ..RangeRequest::default()
-        };
-        let response = timeout(REQUEST_LIMIT, client.range(range)).await??.into_inner();
-        keys.extend(response.kvs);
-        if !response.more {
-            return Ok(keys);
-        }
-    }
+    Request::Put(Put { key: key.into(), value: value.into(), ..Put::default() })
 }
 
 /// Copies a data directory. Tables of the database are never written to again, so all but the one to be damaged are

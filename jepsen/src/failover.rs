@@ -6,7 +6,8 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use proto::etcdserverpb::{PutRequest, StatusRequest, kv_client::KvClient, maintenance_client::MaintenanceClient};
+use jepsen::check::history::{Put, Request};
+use proto::etcdserverpb::{StatusRequest, maintenance_client::MaintenanceClient};
 use tokio::{
     task::JoinSet,
     time::{MissedTickBehavior, interval, sleep, timeout},
@@ -14,9 +15,9 @@ use tokio::{
 use tonic::transport::Channel;
 
 use crate::{
-    history::{Change, Outcome, Write},
-    load::Progress,
+    load::{self, Progress},
     process::Node,
+    verify,
 };
 
 const LEADER_LIMIT: Duration = Duration::from_secs(30);
@@ -53,14 +54,13 @@ async fn agreed_leader(nodes: &[Node]) -> Option<usize> {
 }
 
 /// Writes through the survivors, in short intervals and without waiting for answers, until one write is acknowledged.
-/// Gives the time since `killed` and all the writes.
+/// Gives the time since `killed`.
 pub async fn time_to_next_write(
     killed: Instant,
     survivors: &[Channel],
     progress: &Arc<Progress>,
     limit: Duration,
-) -> Result<(Duration, Vec<Write>)> {
-    let mut writes = Vec::new();
+) -> Result<Duration> {
     let mut probes = JoinSet::new();
     let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -69,12 +69,10 @@ pub async fn time_to_next_write(
         tokio::select! {
             biased;
             Some(probe) = probes.join_next() => {
-                let (index, outcome): (usize, Outcome) = probe?;
-                let write: &mut Write = &mut writes[index];
-                write.outcome = outcome;
-                if let Outcome::Done(_) = outcome {
+                if probe? {
+                    progress.acknowledge();
                     // The probes that are still under way stay of unknown outcome.
-                    return Ok((killed.elapsed(), writes));
+                    return Ok(killed.elapsed());
                 }
             }
             _ = ticks.tick() => {
@@ -82,31 +80,14 @@ pub async fn time_to_next_write(
                     bail!("no write was acknowledged within {limit:?} of the leader's death");
                 }
                 let channel = survivor.next().context("no survivor")?.clone();
-                let write = probe(progress);
-                let index = writes.len();
-                probes.spawn(send(channel, write.clone(), index, Arc::clone(progress)));
-                writes.push(write);
+                probes.spawn(is_written(channel, Arc::clone(progress)));
             }
         }
     }
 }
 
-fn probe(progress: &Progress) -> Write {
-    let number = progress.next_number();
-    let change = Change::Put { keys: vec!["failover".into()], value: format!("{number}:").into() };
-    Write { number, change, begun_after: progress.told(), outcome: Outcome::Unknown }
-}
-
-async fn send(channel: Channel, write: Write, index: usize, progress: Arc<Progress>) -> (usize, Outcome) {
-    let Change::Put { keys, value } = write.change else { unreachable!("a probe puts one key") };
-    let put = PutRequest { key: keys[0].clone(), value, ..PutRequest::default() };
-    let outcome = match timeout(PROBE_LIMIT, KvClient::new(channel).put(put)).await {
-        Ok(Ok(response)) => {
-            let revision = response.into_inner().header.unwrap_or_default().revision;
-            progress.acknowledge(revision);
-            Outcome::Done(revision)
-        }
-        Ok(Err(_)) | Err(_) => Outcome::Unknown,
-    };
-    (index, outcome)
+async fn is_written(channel: Channel, progress: Arc<Progress>) -> bool {
+    let (key, value) = (format!("{}/failover", load::NAME), progress.recorder.value().to_string());
+    let put = Request::Put(Put { key: key.into(), value: value.into(), ..Put::default() });
+    matches!(timeout(PROBE_LIMIT, verify::ask(&progress.recorder, channel, put)).await, Ok(Ok(_)))
 }

@@ -22,18 +22,15 @@ use tonic::transport::Channel;
 
 use crate::{
     failover,
-    history::Write,
-    load::{Done, Endpoints, Load, Progress},
+    load::{Endpoints, Load, Progress},
     process::{Cluster, Target},
     verify::Verifier,
-    watcher::Watcher,
 };
 
 /// How long writes may fail after a fault before the round is lost.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
 /// Twice the election timeout that etcd and Pintle have by default.
 const TWO_ELECTION_TIMEOUTS: Duration = Duration::from_millis(2000);
-const WATCHERS: usize = 3;
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -121,7 +118,6 @@ struct Run<'a> {
     endpoints: Endpoints,
     random: StdRng,
     progress: Arc<Progress>,
-    watchers: Vec<Watcher>,
     verifier: Verifier,
     rounds_done: u32,
     kills: Kills,
@@ -131,15 +127,14 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn new(cluster: Cluster, arguments: &'a Arguments) -> Run<'a> {
         let (_, endpoints) = watch::channel(cluster.endpoints());
-        let watchers = (0..WATCHERS).map(|first| Watcher::start(endpoints.clone(), first)).collect();
+        let progress = Arc::new(Progress::new());
         Run {
             arguments,
             cluster,
             endpoints,
             random: StdRng::seed_from_u64(arguments.seed),
-            progress: Arc::new(Progress::new()),
-            watchers,
-            verifier: Verifier::new(),
+            verifier: Verifier::new(&progress.recorder),
+            progress,
             rounds_done: 0,
             kills: Kills::default(),
             failovers: Vec::new(),
@@ -153,7 +148,7 @@ impl<'a> Run<'a> {
             self.rounds_done = round;
             println!(
                 "round {round}: killed {victim}; {} writes acknowledged so far, all there; {:.1} s",
-                self.verifier.acknowledged(),
+                self.progress.acknowledged(),
                 begin.elapsed().as_secs_f64(),
             );
         }
@@ -170,7 +165,7 @@ impl<'a> Run<'a> {
         sleep(Duration::from_micros(self.random.random_range(0..20_000))).await;
 
         let victim = self.choose_victim().await?;
-        let probes = self.kill(victim).await?;
+        self.kill(victim).await?;
         sleep(Duration::from_millis(self.random.random_range(0..300))).await;
         if self.random.random_ratio(1, 4) {
             self.kill_recovering().await?;
@@ -182,10 +177,8 @@ impl<'a> Run<'a> {
             ensure!(!node.has_exited()?, "{} ended by itself", node.name());
         }
 
-        let Done { mut writes, reads, stale, .. } = load.stop().await?;
-        writes.extend(probes);
-        self.verifier.check(&self.cluster, writes, reads, &mut self.watchers, &self.progress, &mut self.random).await?;
-        ensure!(stale.is_empty(), "stale reads while {victim} was killed:\n{}", stale.join("\n"));
+        load.stop().await?;
+        self.verifier.check(&self.cluster, &mut self.random).await?;
         Ok(victim)
     }
 
@@ -197,7 +190,7 @@ impl<'a> Run<'a> {
         let mut client = KvClient::new(self.cluster.nodes[node].channel());
         let physical = self.random.random();
         tokio::spawn(async move {
-            // Whether it is done shows in the history: the outcome is not needed.
+            // Nothing before this revision is read again, whether it is done or not.
             let _ = timeout(RECOVERY_LIMIT, client.compact(CompactionRequest { revision, physical })).await;
         });
     }
@@ -221,8 +214,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Kills, and gives the writes that measured the failover, if there was one.
-    async fn kill(&mut self, victim: Victim) -> Result<Vec<Write>> {
+    /// Kills, and measures the failover, if there is one.
+    async fn kill(&mut self, victim: Victim) -> Result<()> {
         match victim {
             Victim::Leader(leader) => {
                 self.kills.leader += 1;
@@ -232,16 +225,16 @@ impl<'a> Run<'a> {
                     .collect();
                 let killed = self.cluster.nodes[leader].kill()?;
                 let next_write = failover::time_to_next_write(killed, &survivors, &self.progress, RECOVERY_LIMIT);
-                let (time, probes) = next_write.await?;
+                let time = next_write.await?;
                 self.cluster.nodes[leader].exited().await?;
                 self.failovers.push(time);
-                Ok(probes)
+                Ok(())
             }
             Victim::Follower(follower) => {
                 self.kills.follower += 1;
                 self.cluster.nodes[follower].kill()?;
                 self.cluster.nodes[follower].exited().await?;
-                Ok(Vec::new())
+                Ok(())
             }
             Victim::All => {
                 self.kills.all += 1;
@@ -251,7 +244,7 @@ impl<'a> Run<'a> {
                 for node in &mut self.cluster.nodes {
                     node.exited().await?;
                 }
-                Ok(Vec::new())
+                Ok(())
             }
         }
     }
@@ -290,14 +283,8 @@ impl<'a> Run<'a> {
         let mut lines = vec![
             format!("{} with {members} members, seed {}:", target.label(), self.arguments.seed),
             format!("  rounds passed: {} of {}", self.rounds_done, self.arguments.rounds),
-            format!(
-                "  writes: {} acknowledged and found, {} unanswered but done",
-                self.verifier.acknowledged(),
-                self.verifier.unknown_done(),
-            ),
+            format!("  writes: {} acknowledged and found", self.progress.acknowledged(),),
             format!("  kills: {leader} leader, {follower} follower, {all} all members, {recovering} while recovering"),
-            format!("  watchers resumed: {} times", self.watchers.iter().map(Watcher::resumed).sum::<u64>()),
-            format!("  compactions: {}", self.verifier.compactions()),
             format!("  longest time without an acknowledged write: {} ms", self.progress.longest_silence().as_millis()),
         ];
         if !self.failovers.is_empty() {

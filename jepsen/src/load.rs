@@ -1,53 +1,42 @@
-//! Writers and readers that go on through faults.
+//! Writers, readers and watchers that go on through faults, as fast as they can. [`crate::verify`] judges what they saw.
 
 use std::{
     collections::BTreeMap,
     error::Error as _,
-    sync::{
-        Arc,
-        atomic::{AtomicI64, AtomicU64, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result};
-use bytes::{BufMut as _, Bytes, BytesMut};
+use jepsen::check::history::{
+    Answer, Compare, CompareResult, CompareTarget, DeleteRange, Keys, Put, Range, Request, Txn, TxnOp, WatchRequest,
+};
 use parking_lot::Mutex;
-use proto::{
-    etcdserverpb::{
-        Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
-        compare::{CompareResult, CompareTarget, TargetUnion},
-        kv_client::KvClient,
-        request_op::Request,
-    },
-    mvccpb::KeyValue,
-};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
-use tokio::{
-    sync::watch,
-    task::JoinSet,
-    time::{sleep, timeout},
-};
-use tonic::{Code, Status, transport::Channel};
+use rand::Rng as _;
+use tokio::{sync::watch, task::JoinSet, time::timeout};
+use tonic::{Code, Status};
 
-use crate::{
-    history::{Change, Outcome, Write},
-    process,
+use crate::test::{
+    client::{Choice, Client, Context, Unanswered},
+    convergence::{self, CONVERGENCE_LIMIT},
+    recorder::Recorder,
+    run::named,
+    watching,
 };
 
+/// Of the workload, and of all its keys.
+pub const NAME: &str = "load";
+const WATCHERS: u64 = 3;
 const REQUEST_LIMIT: Duration = Duration::from_secs(1);
-/// Between attempts while a node is down.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const READ_INTERVAL: Duration = Duration::from_millis(25);
 const KEYS_PER_WRITER: u32 = 20;
-const COUNTERS: u32 = 2;
+const SHARED_KEYS: u32 = 2;
 const VALUE_BYTES_MAX: usize = 200;
 const LARGE_VALUE_BYTES_MAX: usize = 16 * 1024;
 
 /// What all clients together have been told.
 pub struct Progress {
-    next_number: AtomicU64,
-    told: AtomicI64,
+    pub recorder: Arc<Recorder>,
     acknowledged: watch::Sender<u64>,
     silence: Mutex<Silence>,
 }
@@ -65,8 +54,7 @@ pub type Endpoints = watch::Receiver<Vec<String>>;
 impl Progress {
     pub fn new() -> Progress {
         Progress {
-            next_number: AtomicU64::new(1),
-            told: AtomicI64::new(1),
+            recorder: Arc::new(Recorder::new()),
             acknowledged: watch::Sender::new(0),
             silence: Mutex::new(Silence {
                 since: Instant::now(),
@@ -76,22 +64,12 @@ impl Progress {
         }
     }
 
-    /// A number for a write, given to no other.
-    pub fn next_number(&self) -> u64 {
-        self.next_number.fetch_add(1, Ordering::Relaxed)
+    /// Writes so far.
+    pub fn acknowledged(&self) -> u64 {
+        *self.acknowledged.borrow()
     }
 
-    /// The highest revision that anyone has been told. Whatever begins now must see it.
-    pub fn told(&self) -> i64 {
-        self.told.load(Ordering::SeqCst)
-    }
-
-    pub fn tell(&self, revision: i64) {
-        self.told.fetch_max(revision, Ordering::SeqCst);
-    }
-
-    pub fn acknowledge(&self, revision: i64) {
-        self.tell(revision);
+    pub fn acknowledge(&self) {
         self.acknowledged.send_modify(|count| *count += 1);
         self.silence.lock().end();
     }
@@ -129,21 +107,9 @@ impl Silence {
     }
 }
 
-/// What a reader was answered.
-pub struct Read {
-    pub revision: i64,
-    pub prefix: Bytes,
-    pub kvs: Vec<KeyValue>,
-}
-
-/// What the clients of one load did.
+/// What the clients of one load went through.
 #[derive(Default)]
 pub struct Done {
-    pub writes: Vec<Write>,
-    pub reads: Vec<Read>,
-    /// Linearizable answers from the past. Whether it is the answer that is wrong, or the past was lost, shows when
-    /// everything else is checked.
-    pub stale: Vec<String>,
     /// How often which error was answered, or none.
     pub failures: BTreeMap<String, u64>,
     /// Errors that tell a client not to try again.
@@ -154,9 +120,6 @@ pub struct Done {
 
 impl Done {
     fn add(&mut self, other: Done) {
-        self.writes.extend(other.writes);
-        self.reads.extend(other.reads);
-        self.stale.extend(other.stale);
         for (failure, count) in other.failures {
             *self.failures.entry(failure).or_default() += count;
         }
@@ -167,68 +130,69 @@ impl Done {
 
 /// Running clients.
 pub struct Load {
-    clients: JoinSet<Result<Done>>,
+    clients: JoinSet<Done>,
+    watchers: JoinSet<()>,
     stop: watch::Sender<bool>,
+    quiet: watch::Sender<Option<i64>>,
+    context: Context,
     progress: Arc<Progress>,
 }
 
 impl Load {
     pub fn start(endpoints: &Endpoints, writers: u32, progress: &Arc<Progress>, seed: u64) -> Load {
-        let (stop, stopped) = watch::channel(false);
-        let mut clients = JoinSet::new();
-        let client = |index: u32| {
-            let endpoint = nth(&endpoints.borrow(), index as usize);
-            Client {
-                endpoints: endpoints.clone(),
-                current: index as usize,
-                kv: kv_client(&endpoint),
-                endpoint,
-                random: StdRng::seed_from_u64(seed.wrapping_add(u64::from(index))),
-                progress: Arc::clone(progress),
-                done: Done::default(),
-                failing_since: None,
-                index,
-            }
+        let (stop, quiet, writers) = (watch::Sender::new(false), watch::Sender::new(None), u64::from(writers));
+        let context = Context {
+            workload: NAME,
+            recorder: Arc::clone(&progress.recorder),
+            endpoints: named(endpoints.clone()),
+            stopped: stop.subscribe(),
+            quiet: quiet.subscribe(),
+            seed,
+            processes: writers,
+            rate: f64::INFINITY,
+        };
+        let client = |index: u64| Client::choosing(&context, index, Choice::AfterFailure);
+        let start_revision = progress.recorder.revision() + 1;
+        let watch = |mut client: Client| async move {
+            let all = WatchRequest { keys: Keys::all(), start_revision, ..WatchRequest::default() };
+            watching::watch(&mut client, all, None).await;
+        };
+        let watchers = (0..WATCHERS).map(client).map(watch).collect();
+        let process = |index: u64| Process {
+            index,
+            client: client(index),
+            progress: Arc::clone(progress),
+            done: Done::default(),
+            failing_since: None,
         };
         progress.silence.lock().since = Instant::now();
-        for index in 0..writers {
-            clients.spawn(client(index).write_until(stopped.clone()));
-        }
-        clients.spawn(client(writers).read_until(writers, stopped));
-        Load { clients, stop, progress: Arc::clone(progress) }
+        let mut clients: JoinSet<Done> = (0..writers).map(process).map(Process::write).collect();
+        clients.spawn(process(writers).read(writers));
+        Load { clients, watchers, stop, quiet, context, progress: Arc::clone(progress) }
     }
 
-    /// Stops the clients and gives what they did.
+    /// Stops the clients, and waits until the watchers have seen all.
     pub async fn stop(mut self) -> Result<Done> {
         self.progress.silence.lock().end();
         self.stop.send_replace(true);
         let mut all = Done::default();
         while let Some(done) = self.clients.join_next().await {
-            all.add(done??);
+            all.add(done?);
         }
+        let endpoints = self.context.endpoints.borrow().clone();
+        let newest = timeout(CONVERGENCE_LIMIT, convergence::newest_revision_of(&endpoints)).await;
+        self.quiet.send_replace(Some(newest.context("a member serves no linearizable read")?));
+        timeout(CONVERGENCE_LIMIT, self.watchers.join_all()).await.context("a watcher does not get to the end")?;
         Ok(all)
     }
 }
 
-struct Client {
-    index: u32,
-    endpoints: Endpoints,
-    current: usize,
-    endpoint: String,
-    kv: KvClient<Channel>,
-    random: StdRng,
+struct Process {
+    index: u64,
+    client: Client,
     progress: Arc<Progress>,
     done: Done,
     failing_since: Option<Instant>,
-}
-
-/// The endpoints in turn, however many there are at the time.
-pub fn nth(endpoints: &[String], index: usize) -> String {
-    endpoints[index % endpoints.len()].clone()
-}
-
-fn kv_client(endpoint: &str) -> KvClient<Channel> {
-    KvClient::new(process::channel(endpoint)).max_decoding_message_size(usize::MAX)
 }
 
 /// Whether a client that gets this error may hope for better from another attempt, here or elsewhere. What has a source
@@ -242,208 +206,83 @@ fn is_curable(status: &Status) -> bool {
     removed || learner || passing || status.source().is_some()
 }
 
-impl Client {
-    async fn write_until(mut self, stopped: watch::Receiver<bool>) -> Result<Done> {
-        while !*stopped.borrow() {
-            if !self.write().await? {
-                self.go_elsewhere().await;
+impl Process {
+    async fn write(mut self) -> Done {
+        while !self.client.is_stopped() {
+            let Some(request) = self.change().await else { continue };
+            let answer = self.ask(request).await;
+            if let Some(
+                Answer::Put { .. } | Answer::DeleteRange { deleted: 1, .. } | Answer::Txn { succeeded: true, .. },
+            ) = answer
+            {
+                self.progress.acknowledge();
             }
         }
-        Ok(self.done())
-    }
-
-    async fn go_elsewhere(&mut self) {
-        sleep(RETRY_PAUSE).await;
-        self.current = self.current.wrapping_add(1);
-        self.endpoint = nth(&self.endpoints.borrow(), self.current);
-        self.kv = kv_client(&self.endpoint);
-    }
-
-    /// Waits for an answer within the limit. `None`: it is unknown whether the request was served.
-    async fn answer<T>(&mut self, request: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Option<T> {
-        let begin = Instant::now();
-        let failure = match timeout(REQUEST_LIMIT, request).await {
-            Ok(Ok(response)) => {
-                if let Some(since) = self.failing_since.take() {
-                    self.done.longest_outage = self.done.longest_outage.max(since.elapsed());
-                }
-                return Some(response.into_inner());
-            }
-            Ok(Err(status)) => {
-                let failure = format!("{:?}: {}", status.code(), status.message());
-                if !is_curable(&status) {
-                    self.done.final_failures.push(format!("{failure} (from {})", self.endpoint));
-                }
-                failure
-            }
-            Err(_) => format!("no answer within {REQUEST_LIMIT:?}"),
-        };
-        self.failing_since.get_or_insert(begin);
-        *self.done.failures.entry(failure).or_default() += 1;
-        None
-    }
-
-    /// Stops, and takes note of an outage that has not ended.
-    fn done(mut self) -> Done {
-        let present = self.failing_since.map_or(Duration::ZERO, |since| since.elapsed());
-        self.done.longest_outage = self.done.longest_outage.max(present);
         self.done
     }
 
-    /// Attempts one change; false if there was no answer.
-    async fn write(&mut self) -> Result<bool> {
-        match self.random.random_range(0..10) {
-            0 => self.delete().await,
-            1 => self.put_pair().await,
-            2..4 => self.count().await,
-            _ => self.put().await,
+    async fn read(mut self, writers: u64) -> Done {
+        while self.client.wait(READ_INTERVAL).await {
+            let keys = Keys::prefix(format!("{NAME}/key/{}/", self.client.random.random_range(0..writers)));
+            let serializable = self.client.random.random();
+            self.ask(Request::Range(Range { keys, serializable, ..Range::default() })).await;
         }
+        self.done
     }
 
-    fn own_key(&mut self) -> Bytes {
-        format!("key/{}/{}", self.index, self.random.random_range(0..KEYS_PER_WRITER)).into()
+    async fn change(&mut self) -> Option<Request> {
+        let own = format!("{NAME}/key/{}/{}", self.index, self.client.random.random_range(0..KEYS_PER_WRITER));
+        Some(match self.client.random.random_range(0..10) {
+            0 => Request::DeleteRange(DeleteRange { keys: Keys::one(own), prev_kv: false }),
+            1 => {
+                let pair = ["a", "b"].map(|half| TxnOp::Put(self.put(format!("{NAME}/pair/{}/{half}", self.index))));
+                Request::Txn(Txn { success: pair.into(), ..Txn::default() })
+            }
+            2..4 => Request::Txn(self.replace_shared().await?),
+            _ => Request::Put(self.put(own)),
+        })
     }
 
-    fn value(&mut self, number: u64) -> Bytes {
-        let limit = if self.random.random_ratio(1, 50) { LARGE_VALUE_BYTES_MAX } else { VALUE_BYTES_MAX };
-        let length = self.random.random_range(0..limit);
-        let mut value = BytesMut::from(format!("{number}:").as_bytes());
-        value.put_bytes(b'a' + (number % 26) as u8, length);
-        value.freeze()
+    /// Reads a key that all write, to replace it if nobody else has meanwhile.
+    async fn replace_shared(&mut self) -> Option<Txn> {
+        let key = format!("{NAME}/shared/{}", self.client.random.random_range(0..SHARED_KEYS));
+        let keys = Keys::one(key.clone());
+        let read = self.ask(Request::Range(Range { keys: keys.clone(), ..Range::default() })).await;
+        let Some(Answer::Range { kvs, .. }) = read else { return None };
+        let target = CompareTarget::ModRevision(kvs.first().map_or(0, |kv| kv.mod_revision));
+        let compares = vec![Compare { keys, result: CompareResult::Equal, target }];
+        Some(Txn { compares, success: vec![TxnOp::Put(self.put(key))], failure: Vec::new() })
     }
 
-    /// Notes an attempt. A write that was answered but changed nothing is no write.
-    fn note(&mut self, number: u64, change: Change, begun_after: i64, outcome: Outcome) -> bool {
-        if let Outcome::Done(revision) = outcome {
-            self.progress.acknowledge(revision);
+    /// With a value that is written nowhere else.
+    fn put(&mut self, key: String) -> Put {
+        let random = &mut self.client.random;
+        let limit = if random.random_ratio(1, 50) { LARGE_VALUE_BYTES_MAX } else { VALUE_BYTES_MAX };
+        let filling = char::from(random.random_range(b'a'..=b'z')).to_string().repeat(random.random_range(0..limit));
+        Put { key: key.into(), value: format!("{}:{filling}", self.client.recorder().value()).into(), ..Put::default() }
+    }
+
+    async fn ask(&mut self, request: Request) -> Option<Answer> {
+        let (begin, caller, node) = (Instant::now(), self.client.caller(), self.client.node().to_owned());
+        let mut refusal = None;
+        let sent = async { caller.send(&request).await.map_err(|status| Unanswered::of(refusal.insert(status))) };
+        let response = self.client.attempt(REQUEST_LIMIT, request.clone(), sent).await;
+        if let Some(since) = self.failing_since {
+            self.done.longest_outage = self.done.longest_outage.max(since.elapsed());
         }
-        self.done.writes.push(Write { number, change, begun_after, outcome });
-        outcome != Outcome::Unknown
-    }
-
-    /// An answer that changed nothing must still not be from the past.
-    fn read_after(&mut self, what: &str, begun_after: i64, header: Option<ResponseHeader>) -> Result<i64> {
-        let revision = header.context("an answer without a header")?.revision;
-        if revision < begun_after {
-            let member = &self.endpoint;
-            let stale = format!("{what} from {member} is at revision {revision}, after {begun_after} had been told");
-            self.done.stale.push(stale);
+        if let Some(response) = response {
+            self.failing_since = None;
+            return Some(response.answer);
         }
-        self.progress.tell(revision);
-        Ok(revision)
-    }
-
-    async fn put(&mut self) -> Result<bool> {
-        let mut kv = self.kv.clone();
-        let (number, begun_after) = (self.progress.next_number(), self.progress.told());
-        let (key, value) = (self.own_key(), self.value(number));
-        let put = PutRequest { key: key.clone(), value: value.clone(), ..PutRequest::default() };
-        let outcome = match self.answer(kv.put(put)).await {
-            Some(response) => Outcome::Done(response.header.context("no header")?.revision),
-            None => Outcome::Unknown,
+        self.failing_since.get_or_insert(begin);
+        let failure = match &refusal {
+            Some(status) => format!("{:?}: {}", status.code(), status.message()),
+            None => format!("no answer within {REQUEST_LIMIT:?}"),
         };
-        Ok(self.note(number, Change::Put { keys: vec![key], value }, begun_after, outcome))
-    }
-
-    async fn put_pair(&mut self) -> Result<bool> {
-        let mut kv = self.kv.clone();
-        let (number, begun_after) = (self.progress.next_number(), self.progress.told());
-        let value = self.value(number);
-        let keys: Vec<Bytes> = ["a", "b"].map(|half| format!("pair/{}/{half}", self.index).into()).into();
-        let success = keys.iter().map(|key| put_op(key, &value)).collect();
-        let outcome = match self.answer(kv.txn(TxnRequest { success, ..TxnRequest::default() })).await {
-            Some(response) => Outcome::Done(response.header.context("no header")?.revision),
-            None => Outcome::Unknown,
-        };
-        Ok(self.note(number, Change::Put { keys, value }, begun_after, outcome))
-    }
-
-    /// Reads a counter and replaces it by one more, if nobody else has meanwhile.
-    async fn count(&mut self) -> Result<bool> {
-        let mut kv = self.kv.clone();
-        let key = Bytes::from(format!("counter/{}", self.random.random_range(0..COUNTERS)));
-        let begun_after = self.progress.told();
-        let range = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let Some(response) = self.answer(kv.range(range)).await else { return Ok(false) };
-        self.read_after("a range of one key", begun_after, response.header)?;
-        let (old, mod_revision) = match response.kvs.first() {
-            Some(kv) => {
-                let value = String::from_utf8_lossy(&kv.value);
-                let (_, count) = value.split_once(':').context("a counter without a number")?;
-                (count.parse::<u64>()?, kv.mod_revision)
-            }
-            None => (0, 0),
-        };
-
-        let (number, begun_after) = (self.progress.next_number(), self.progress.told());
-        let value = Bytes::from(format!("{number}:{}", old + 1));
-        let unchanged = Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: key.clone(),
-            target_union: Some(TargetUnion::ModRevision(mod_revision)),
-            ..Compare::default()
-        };
-        let txn = TxnRequest { compare: vec![unchanged], success: vec![put_op(&key, &value)], failure: vec![] };
-        let outcome = match self.answer(kv.txn(txn)).await {
-            Some(response) if response.succeeded => Outcome::Done(response.header.context("no header")?.revision),
-            Some(response) => {
-                return self.read_after("a transaction without effect", begun_after, response.header).map(|_| true);
-            }
-            None => Outcome::Unknown,
-        };
-        Ok(self.note(number, Change::Count { key, value }, begun_after, outcome))
-    }
-
-    async fn delete(&mut self) -> Result<bool> {
-        let mut kv = self.kv.clone();
-        let (number, begun_after) = (self.progress.next_number(), self.progress.told());
-        let key = self.own_key();
-        let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
-        let outcome = match self.answer(kv.delete_range(delete)).await {
-            Some(response) if response.deleted == 1 => Outcome::Done(response.header.context("no header")?.revision),
-            Some(response) => {
-                return self.read_after("a delete of nothing", begun_after, response.header).map(|_| true);
-            }
-            None => Outcome::Unknown,
-        };
-        Ok(self.note(number, Change::Delete { key }, begun_after, outcome))
-    }
-
-    async fn read_until(mut self, writers: u32, stopped: watch::Receiver<bool>) -> Result<Done> {
-        while !*stopped.borrow() {
-            sleep(READ_INTERVAL).await;
-            if !self.read(writers).await? {
-                self.go_elsewhere().await;
-            }
+        if refusal.is_some_and(|status| !is_curable(&status)) {
+            self.done.final_failures.push(format!("{failure} (from {node})"));
         }
-        Ok(self.done())
+        *self.done.failures.entry(failure).or_default() += 1;
+        None
     }
-
-    async fn read(&mut self, writers: u32) -> Result<bool> {
-        let mut kv = self.kv.clone();
-        let prefix = Bytes::from(format!("key/{}/", self.random.random_range(0..writers)));
-        let serializable = self.random.random();
-        let begun_after = self.progress.told();
-        let range = RangeRequest {
-            key: prefix.clone(),
-            // The prefix ends in a slash, so its range ends where the next character begins.
-            range_end: [&prefix[..prefix.len() - 1], b"0"].concat().into(),
-            serializable,
-            ..RangeRequest::default()
-        };
-        let Some(response) = self.answer(kv.range(range)).await else { return Ok(false) };
-        let revision = if serializable {
-            response.header.context("an answer without a header")?.revision
-        } else {
-            self.read_after("a range of many keys", begun_after, response.header)?
-        };
-        self.done.reads.push(Read { revision, prefix, kvs: response.kvs });
-        Ok(true)
-    }
-}
-
-fn put_op(key: &Bytes, value: &Bytes) -> RequestOp {
-    let put = PutRequest { key: key.clone(), value: value.clone(), ..PutRequest::default() };
-    RequestOp { request: Some(Request::RequestPut(put)) }
 }

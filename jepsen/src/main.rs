@@ -6,7 +6,6 @@ mod differential;
 mod etcdctl;
 mod failover;
 mod flood;
-mod history;
 mod images;
 mod kill;
 mod load;
@@ -19,7 +18,6 @@ mod simulate;
 mod test;
 mod tls;
 mod verify;
-mod watcher;
 
 use clap::{Parser, Subcommand};
 

@@ -27,14 +27,12 @@ use crate::{
     load::{Done, Endpoints, Load, Progress},
     process::{Cluster, Node, Target},
     verify::Verifier,
-    watcher::Watcher,
 };
 
 /// How long a client may have to try again, and a step may hold up all writes.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(30);
 /// How long a removed member may take to stop.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
-const WATCHERS: usize = 3;
 /// Acknowledged writes before the first and after each step.
 const WRITES_BETWEEN: std::ops::Range<u64> = 50..300;
 
@@ -122,7 +120,6 @@ struct Run<'a> {
     endpoints: Endpoints,
     random: StdRng,
     progress: Arc<Progress>,
-    watchers: Vec<Watcher>,
     verifier: Verifier,
     gaps: Vec<Gap>,
     failures: std::collections::BTreeMap<String, u64>,
@@ -132,16 +129,15 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn new(cluster: Cluster, arguments: &'a Arguments) -> Run<'a> {
         let (endpoint_sender, endpoints) = watch::channel(cluster.endpoints());
-        let watchers = (0..WATCHERS).map(|first| Watcher::start(endpoints.clone(), first)).collect();
+        let progress = Arc::new(Progress::new());
         Run {
             arguments,
             cluster,
             endpoint_sender,
             endpoints,
             random: StdRng::seed_from_u64(arguments.seed),
-            progress: Arc::new(Progress::new()),
-            watchers,
-            verifier: Verifier::new(),
+            verifier: Verifier::new(&progress.recorder),
+            progress,
             gaps: Vec::new(),
             failures: Default::default(),
             longest_outage: Duration::ZERO,
@@ -155,7 +151,7 @@ impl<'a> Run<'a> {
                 println!(
                     "cycle {cycle}: the cluster {name} and has {} members; {} writes acknowledged so far, all there",
                     self.cluster.nodes.len(),
-                    self.verifier.acknowledged(),
+                    self.progress.acknowledged(),
                 );
             }
         }
@@ -224,9 +220,7 @@ impl<'a> Run<'a> {
             *self.failures.entry(failure).or_default() += count;
         }
         self.longest_outage = self.longest_outage.max(done.longest_outage);
-        let (watchers, random) = (&mut self.watchers, &mut self.random);
-        self.verifier.check(&self.cluster, done.writes, done.reads, watchers, &self.progress, random).await?;
-        ensure!(done.stale.is_empty(), "stale reads:\n{}", done.stale.join("\n"));
+        self.verifier.check(&self.cluster, &mut self.random).await?;
         ensure!(
             done.final_failures.is_empty(),
             "errors that tell a client to give up:\n{}",
@@ -310,11 +304,7 @@ impl<'a> Run<'a> {
     fn summary(&self, target: &Target) -> String {
         let mut lines = vec![
             format!("{}, {} cycles, seed {}:", target.label(), self.arguments.cycles, self.arguments.seed),
-            format!(
-                "  writes: {} acknowledged and found, {} unanswered but done",
-                self.verifier.acknowledged(),
-                self.verifier.unknown_done(),
-            ),
+            format!("  writes: {} acknowledged and found", self.progress.acknowledged(),),
             format!("  longest time that one client had to try again: {} ms", self.longest_outage.as_millis()),
         ];
         let mut gaps: Vec<&Gap> = self.gaps.iter().collect();

@@ -25,8 +25,7 @@ const fn load(bug: &'static str, arguments: &'static [&'static str], reasons: &'
 
 /// How acknowledged writes are missed: by a member that has forgotten that there were any, by their revisions, or one
 /// by one.
-const LOST: &[&str] =
-    &["instead of getting ready", "the store is at", "acknowledged but lost", "that had been told before it began"];
+const LOST: &[&str] = &["instead of getting ready", "the store is at", "not linearizable"];
 
 /// Within this process, which must have been built with the feature `planted` too.
 const fn images(bug: &'static str, arguments: &'static [&'static str], reasons: &'static [&'static str]) -> Catch {
@@ -108,7 +107,7 @@ pub const CATCHES: &[Catch] = &[
         "LeaderRestored",
         &["kill", "--nodes", "3", "--rounds", "25", "--victims", "all"],
         // Another leader's revisions are given again.
-        &["the watch fell silent", "instead of getting ready", "differ", "stale reads", "has changed: it was"],
+        &["the watch fell silent", "instead of getting ready", "differ", "not linearizable", "reliable: "],
     ),
     simulate("LeaderRestored", &["was seen as", "was known before it began", "but it is"]),
     probe("WipedMemberVotes", only!("wiped-member"), &["was let in as itself"]),
@@ -117,7 +116,7 @@ pub const CATCHES: &[Catch] = &[
     simulate("ProposalRepeated", &["was done again at", "and yet it was done"]),
     probe("AnswerBeforeApply", only!("own-writes"), &["a put was answered at"]),
     probe("ReadIndexSkipped", only!("paused-leader"), &["a stale read"]),
-    load("ReadIndexSkipped", &["kill", "--nodes", "3", "--rounds", "5"], &["stale reads", "the store is at"]),
+    load("ReadIndexSkipped", &["kill", "--nodes", "3", "--rounds", "5"], &["not linearizable", "the store is at"]),
     simulate("ReadIndexSkipped", &["was known before it began"]),
     probe("StaleReadAfterPause", only!("paused-leader"), &["a stale read"]),
     probe("LeaseReadTooLong", only!("paused-leader"), &["a stale read"]),

@@ -34,7 +34,7 @@ impl Endpoint {
     /// A member is known by its host.
     pub fn of(url: &str) -> Endpoint {
         let host = url.split("://").last().and_then(|rest| rest.split(':').next()).unwrap_or(url);
-        let name = host.parse().ok().and_then(machine::name_at).unwrap_or_else(|| host.to_owned());
+        let name = host.parse().ok().and_then(machine::name_at).unwrap_or_else(|| url.to_owned());
         Endpoint { name, url: url.to_owned() }
     }
 }

@@ -15,6 +15,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use jepsen::check::history::{self, Keys, Range};
 use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, kv_client::KvClient, request_op::Request};
 use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
@@ -24,8 +25,6 @@ use tokio::{
 use tonic::transport::Channel;
 
 use super::{
-    client::Endpoint,
-    convergence,
     nemesis::{
         self, Nemesis,
         members::{LOG_FILL_REQUEST_BYTES, write_to_log},
@@ -37,6 +36,7 @@ use crate::{
     load::{Load, Progress},
     process::Target,
     reconfigure::membership::CATCH_UP_LIMIT,
+    verify::{self, Verifier},
 };
 
 /// Each way to be gone.
@@ -122,6 +122,10 @@ async fn rejoin(arguments: &Arguments, target: &Target, nodes: &mut Nodes) -> Re
     }
     let mut random = StdRng::seed_from_u64(arguments.seed);
     let progress = Arc::new(Progress::new());
+    // From this answer the recorder knows the revision at which the load begins.
+    let any = history::Request::Range(Range { keys: Keys::one("any"), ..Range::default() });
+    verify::ask(&progress.recorder, nodes.cluster.nodes[0].channel(), any).await?;
+    let mut verifier = Verifier::new(&progress.recorder);
     let load = Load::start(&nodes.endpoints(), arguments.writers, &progress, arguments.seed);
     for way in WAYS.into_iter().filter(|way| arguments.way.as_deref().is_none_or(|wanted| wanted == *way)) {
         let mut times = Vec::new();
@@ -138,11 +142,9 @@ async fn rejoin(arguments: &Arguments, target: &Target, nodes: &mut Nodes) -> Re
         }
     }
     progress.wait_for(WRITES_BETWEEN, WRITES_LIMIT).await.context("after the last fault")?;
-    let stale = load.stop().await?.stale;
-    ensure!(stale.is_empty(), "stale reads:\n{}", stale.join("\n"));
-    let endpoints: Vec<Endpoint> = nodes.cluster.endpoints().iter().map(|url| Endpoint::of(url)).collect();
-    let agreement = convergence::converge(&endpoints).await?;
-    println!("all members have the hash {:08x} at revision {}", agreement.hash, agreement.revision);
+    load.stop().await?;
+    verifier.check(&nodes.cluster, &mut random).await?;
+    println!("all members hold the same, with the {} writes acknowledged meanwhile", progress.acknowledged());
     Ok(())
 }
 

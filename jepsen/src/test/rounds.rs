@@ -21,10 +21,9 @@ use super::{
     nodes::{Nodes, Options},
 };
 use crate::{
-    load::{Done, Load, Progress},
+    load::{Load, Progress},
     process::Target,
     verify::Verifier,
-    watcher::Watcher,
 };
 
 /// How long writes may fail after healing before the round is lost.
@@ -32,7 +31,6 @@ const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
 /// The one nemesis that this comparison of whole histories cannot stand, and one that has it among others.
 const COMPACTS: &str = "compaction-storm";
 const MIXED: &str = "mixed";
-const WATCHERS: usize = 3;
 const WRITES_BEFORE: std::ops::Range<u64> = 10..150;
 
 #[derive(clap::Args)]
@@ -141,7 +139,6 @@ struct Run<'a> {
     nodes: Nodes,
     random: StdRng,
     progress: Arc<Progress>,
-    watchers: Vec<Watcher>,
     verifier: Verifier,
     rounds_done: u32,
     counters: BTreeMap<&'static str, u64>,
@@ -155,16 +152,15 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     fn new(common: &'a Common, nemesis: Box<dyn Nemesis>, hold: Duration, nodes: Nodes) -> Run<'a> {
-        let watchers = (0..WATCHERS).map(|first| Watcher::start(nodes.endpoints(), first)).collect();
+        let progress = Arc::new(Progress::new());
         Run {
             common,
             nemesis,
             hold,
             nodes,
             random: StdRng::seed_from_u64(common.seed),
-            progress: Arc::new(Progress::new()),
-            watchers,
-            verifier: Verifier::new(),
+            verifier: Verifier::new(&progress.recorder),
+            progress,
             rounds_done: 0,
             counters: BTreeMap::new(),
             recoveries: Vec::new(),
@@ -182,7 +178,7 @@ impl<'a> Run<'a> {
                 "{}, round {}: {} writes acknowledged so far, all there; {:.1} s",
                 self.nemesis.name(),
                 self.rounds_done,
-                self.verifier.acknowledged(),
+                self.progress.acknowledged(),
                 begin.elapsed().as_secs_f64(),
             );
         }
@@ -201,10 +197,8 @@ impl<'a> Run<'a> {
             self.rounds_done += 1;
         }
         self.progress.wait_for(self.common.writers.into(), RECOVERY_LIMIT).await.context("after the last round")?;
-        let Done { writes, reads, stale, .. } = load.stop().await?;
-        let (watchers, random) = (&mut self.watchers, &mut self.random);
-        self.verifier.check(&self.nodes.cluster, writes, reads, watchers, &self.progress, random).await?;
-        ensure!(stale.is_empty(), "stale reads:\n{}", stale.join("\n"));
+        load.stop().await?;
+        self.verifier.check(&self.nodes.cluster, &mut self.random).await?;
         Ok(())
     }
 
@@ -243,12 +237,7 @@ impl<'a> Run<'a> {
         let mut lines = vec![
             format!("{name} of {} with {members} members, seed {seed}:", target.label()),
             format!("  rounds passed: {} of {}", self.rounds_done, self.common.rounds),
-            format!(
-                "  writes: {} acknowledged and found, {} unanswered but done",
-                self.verifier.acknowledged(),
-                self.verifier.unknown_done(),
-            ),
-            format!("  watchers resumed: {} times", self.watchers.iter().map(Watcher::resumed).sum::<u64>()),
+            format!("  writes: {} acknowledged and found", self.progress.acknowledged(),),
         ];
         lines.extend(self.counters.iter().map(|(counter, count)| format!("  {counter}: {count}")));
         for (what, times) in [

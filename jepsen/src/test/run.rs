@@ -290,13 +290,11 @@ fn share(processes: u64, workloads: usize) -> u64 {
 }
 
 /// Gives each member the name that it has in logs and faults, by its address.
-fn named(mut urls: crate::load::Endpoints) -> watch::Receiver<Vec<Endpoint>> {
+pub fn named(mut urls: crate::load::Endpoints) -> watch::Receiver<Vec<Endpoint>> {
     let name = |urls: &[String]| -> Vec<Endpoint> { urls.iter().map(|url| Endpoint::of(url)).collect() };
     let (sender, receiver) = watch::channel(name(&urls.borrow_and_update()));
     tokio::spawn(async move {
-        while urls.changed().await.is_ok() {
-            sender.send_replace(name(&urls.borrow_and_update()));
-        }
+        while urls.changed().await.is_ok() && sender.send(name(&urls.borrow_and_update())).is_ok() {}
     });
     receiver
 }

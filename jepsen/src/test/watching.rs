@@ -1,6 +1,6 @@
 //! One watcher, resumed where it broke until its time is over.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use anyhow::{Context as _, Result};
 use jepsen::check::history::{Answer, Header, Keys, Request, Response, WatchRequest, WatchSeen};
@@ -10,14 +10,14 @@ use proto::etcdserverpb::{
 };
 use tokio::{
     sync::mpsc,
-    time::{Instant, MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::{Streaming, transport::Channel};
 
 use super::{
     client::{Choice, Client, Context, Unanswered},
-    recorder::WITNESS,
+    recorder::{Recorder, WITNESS},
     wire::{self, Caller},
 };
 
@@ -26,6 +26,7 @@ const CREATE_LIMIT: Duration = Duration::from_secs(3);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(700);
 /// A member that lost its way to the others keeps its watches, and says nothing. A user would not wait for ever.
 const SILENCE_LIMIT: Duration = Duration::from_secs(5);
+const READ_LIMIT: Duration = Duration::from_secs(30);
 
 /// Watches until its time is over, or the store has compacted what the watcher would need, or until it has seen
 /// everything and nothing more is written.
@@ -124,6 +125,7 @@ async fn follow(
     let mut progress = interval(PROGRESS_INTERVAL);
     progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut heard = Instant::now();
+    let mut quiet = client.quiet();
     loop {
         tokio::select! {
             response = stream.responses.message() => {
@@ -136,6 +138,7 @@ async fn follow(
                 }
                 advance(request, &response);
             }
+            Ok(()) = quiet.changed() => {}
             _ = progress.tick() => {
                 anyhow::ensure!(heard.elapsed() < SILENCE_LIMIT, "nothing was heard for {SILENCE_LIMIT:?}");
                 let ask = WireRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
@@ -167,6 +170,26 @@ pub async fn witness(context: Context) -> Result<()> {
     let mut client = Client::choosing(&context, 0, Choice::AfterFailure);
     watch(&mut client, WatchRequest { keys: Keys::all(), start_revision: 2, ..WatchRequest::default() }, None).await;
     Ok(())
+}
+
+/// Takes down all that one member tells of these revisions. It is not resumed.
+pub async fn read(recorder: &Recorder, channel: Channel, revisions: RangeInclusive<i64>) -> Result<()> {
+    let mut request = WatchRequest { keys: Keys::all(), start_revision: *revisions.start(), ..WatchRequest::default() };
+    let (process, watcher, caller) = (recorder.process(WITNESS), recorder.watcher(), Caller { channel, token: None });
+    let opened = timeout(READ_LIMIT, open(&caller, wire::watch_create(&request))).await;
+    let (mut stream, mut response) = opened.context("the watch did not begin")??;
+    loop {
+        let seen = WatchSeen::from_wire(&response, &request)?;
+        anyhow::ensure!(!response.canceled, "the watch was ended: {seen:?}");
+        recorder.watch(process, None, watcher, seen);
+        advance(&mut request, &response);
+        if request.start_revision > *revisions.end() {
+            return Ok(());
+        }
+        let next = timeout(READ_LIMIT, stream.responses.message()).await;
+        let next = next.with_context(|| format!("the watch fell silent before revision {}", request.start_revision))?;
+        response = next?.context("the watch ended by itself")?;
+    }
 }
 
 fn note(client: &Client, watcher: u64, response: &WatchResponse, request: &WatchRequest) {

@@ -126,11 +126,11 @@ impl Evidence {
     }
 
     /// Revisions that only one operation of unknown outcome can have made, by operation.
-    pub fn reservations(&self, operations: &[Judged], claimed: &BTreeSet<i64>) -> BTreeMap<usize, i64> {
+    pub fn reservations(&self, operations: &[Judged], claimed: &BTreeSet<i64>, after: i64) -> BTreeMap<usize, i64> {
         let unknown: Vec<usize> =
             (0..operations.len()).filter(|operation| operations[*operation].response.is_none()).collect();
         let mut reserved = BTreeMap::new();
-        for (revision, at) in self.0.iter().filter(|(revision, _)| !claimed.contains(revision)) {
+        for (revision, at) in self.0.range(after + 1..).filter(|(revision, _)| !claimed.contains(revision)) {
             let makes = |operation: &&usize| {
                 at.iter().all(|(key, told)| may_write(&operations[**operation].request, key, told))
             };

@@ -161,7 +161,7 @@ impl<'a> StoreModel<'a> {
                 store.lease_is_possible(lease);
             }
         }
-        let reserved = evidence.reservations(operations, claimed);
+        let reserved = evidence.reservations(operations, claimed, store.revision());
         let mut named = BTreeSet::new();
         operations.iter().for_each(|operation| name(&operation.request, &mut named));
         StoreModel { store, operations, scope, evidence, claimed, reserved, named }
