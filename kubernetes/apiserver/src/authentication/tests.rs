@@ -265,4 +265,5 @@ async fn another_server_may_know_a_token() {
         answer.map_or_else(|status| status.message, |user| user.name.clone())
     };
     assert_eq!([ask("good").await, ask("bad").await, ask("known").await], ["alice", "Unauthorized", "bob"]);
+    assert!(authenticator.tokens.review("good", &["another-service".to_owned()]).await.is_err());
 }

@@ -133,7 +133,14 @@ impl Tokens {
         }
         if let Some(webhook) = &self.webhook {
             match webhook.authenticate(token, wanted).await {
-                Ok(Some((user, audiences))) => return Ok((authenticated(user), audiences)),
+                Ok(Some((user, named))) => {
+                    // A webhook that names no audiences has not looked at them: then the token is for this server only.
+                    let mut audiences = if named.is_empty() { common } else { named };
+                    audiences.retain(|audience| wanted.contains(audience));
+                    if !audiences.is_empty() || wanted.is_empty() {
+                        return Ok((authenticated(user), audiences));
+                    }
+                }
                 Ok(None) => {}
                 Err(error) => errors.push(error),
             }

@@ -57,12 +57,6 @@ impl Webhook {
             groups: texts(&user["groups"]),
             extra: extra.collect(),
         };
-        // A server that says nothing of audiences has not looked at them: then the token is for this server.
-        let known = texts(&status["audiences"]);
-        let common: Vec<String> = match known.as_slice() {
-            [] => audiences.to_vec(),
-            known => known.iter().filter(|audience| audiences.contains(audience)).cloned().collect(),
-        };
-        Ok((!common.is_empty() || audiences.is_empty()).then_some((found, common)))
+        Ok(Some((found, texts(&status["audiences"]))))
     }
 }
