@@ -31,7 +31,9 @@ pub struct JwtIssuer {
     algorithms: Vec<String>,
     claims: Claims,
     remote: Remote,
-    keys: RwLock<(Arc<Vec<PublicKey>>, Option<Instant>)>,
+    keys: RwLock<Arc<Vec<PublicKey>>>,
+    /// When the issuer was last asked. Locked meanwhile, so that other requests wait for its answer.
+    asked: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl JwtIssuer {
@@ -48,6 +50,7 @@ impl JwtIssuer {
             claims: Claims::new(entry).map_err(|why| format!("issuer {url}: {why}"))?,
             remote: Remote::new(&Peer { url: discovery.clone(), ca, ..Peer::default() }, view)?,
             keys: RwLock::default(),
+            asked: tokio::sync::Mutex::default(),
             discovery,
             url,
         })
@@ -66,7 +69,7 @@ impl JwtIssuer {
                 "oidc: verify token: oidc: malformed jwt: unexpected signature algorithm {algorithm:?}; expected {known:?}"
             ));
         }
-        let mut keys = self.keys.read().0.clone();
+        let mut keys = self.keys.read().clone();
         if !is_signed(&keys, &token) {
             keys = self.renew().await.map_err(|error| format!("oidc: verify token: fetching keys {error}"))?;
             if !is_signed(&keys, &token) {
@@ -80,13 +83,16 @@ impl JwtIssuer {
 
     /// Asks for the keys, unless that was just done.
     async fn renew(&self) -> Result<Arc<Vec<PublicKey>>, String> {
-        {
-            let mut known = self.keys.write();
-            if known.1.is_some_and(|asked| asked.elapsed() < ASK_AGAIN) {
-                return Ok(known.0.clone());
-            }
-            known.1 = Some(Instant::now());
+        let mut asked = self.asked.lock().await;
+        if asked.is_some_and(|asked| asked.elapsed() < ASK_AGAIN) {
+            return Ok(self.keys.read().clone());
         }
+        let keys = self.fetch().await;
+        *asked = Some(Instant::now());
+        keys
+    }
+
+    async fn fetch(&self) -> Result<Arc<Vec<PublicKey>>, String> {
         let configuration = self.remote.get(&self.discovery, TIMEOUT).await?;
         if configuration.text("/issuer") != self.url {
             let issuer = configuration.text("/issuer");
@@ -94,7 +100,7 @@ impl JwtIssuer {
         }
         let keys = self.remote.get(configuration.text("/jwks_uri"), TIMEOUT).await?;
         let keys: Arc<Vec<PublicKey>> = Arc::new(keys.items("/keys").iter().filter_map(PublicKey::from_jwk).collect());
-        self.keys.write().0 = keys.clone();
+        *self.keys.write() = keys.clone();
         Ok(keys)
     }
 

@@ -231,7 +231,8 @@ async fn an_issuers_token_names_the_user_by_its_claims() {
         let header = format!("Bearer {}", signer.sign(&claims).unwrap());
         authenticator.authenticate(&request(None, &[("authorization", &header)])).await
     };
-    let user = ask(json!({})).await.unwrap();
+    let (user, meanwhile) = tokio::try_join!(ask(json!({})), ask(json!({}))).unwrap();
+    assert_eq!(user.name, meanwhile.name);
     assert_eq!(
         (user.name.as_str(), user.groups.join(" ")),
         ("oidc:a@example.org", "dev system:authenticated".to_owned())
