@@ -8,7 +8,7 @@ use crate::User;
 /// Reads the file. The last of equal tokens counts.
 pub fn parse(text: &str) -> Result<HashMap<String, Arc<User>>, String> {
     let mut users: HashMap<String, Arc<User>> = HashMap::new();
-    for line in text.lines().filter(|line| !line.trim().is_empty()) {
+    for line in text.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim().is_empty()) {
         let fields = fields(line);
         let [token, name, uid, rest @ ..] = fields.as_slice() else {
             let found = fields.len();
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn a_line_names_user_and_groups() {
-        let users = parse("secret,alice,7,\"a,b\"\nother,bob,8\n\n").unwrap();
+        let users = parse("\u{feff}secret,alice,7,\"a,b\"\r\nother,bob,8\n\n").unwrap();
         let alice = &users["secret"];
         assert_eq!((alice.name.as_str(), alice.uid.as_str()), ("alice", "7"));
         assert_eq!(alice.groups, ["a", "b", "system:authenticated"]);
