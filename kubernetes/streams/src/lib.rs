@@ -6,11 +6,14 @@
 
 mod exec;
 mod forward;
+mod messages;
 mod spdy;
 mod tunnel;
 mod websocket;
 
 pub use forward::{Body, BoxError, forward};
+pub use messages::{Framing, as_messages};
+pub use websocket::{is_asked as wants_websocket, protocols as websocket_protocols};
 
 /// The streams of an exec or attach request.
 #[derive(Clone, Copy, Debug, Default)]

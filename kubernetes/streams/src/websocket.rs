@@ -5,7 +5,10 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio_tungstenite::{
     WebSocketStream,
-    tungstenite::{handshake::derive_accept_key, protocol::Role},
+    tungstenite::{
+        handshake::derive_accept_key,
+        protocol::{Role, WebSocketConfig},
+    },
 };
 
 use crate::{Body, BoxError, forward::empty};
@@ -31,15 +34,20 @@ pub fn accept(parts: &Parts, protocol: &str) -> Result<Response<Body>, BoxError>
     let Some(key) = parts.headers.get(header::SEC_WEBSOCKET_KEY) else {
         return Ok(Response::builder().status(StatusCode::BAD_REQUEST).body(empty())?);
     };
-    Ok(Response::builder()
+    let mut response = Response::builder();
+    if !protocol.is_empty() {
+        response = response.header(header::SEC_WEBSOCKET_PROTOCOL, protocol);
+    }
+    Ok(response
         .status(StatusCode::SWITCHING_PROTOCOLS)
         .header(header::CONNECTION, HeaderValue::from_static("Upgrade"))
         .header(header::UPGRADE, HeaderValue::from_static("websocket"))
         .header(header::SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()))
-        .header(header::SEC_WEBSOCKET_PROTOCOL, protocol)
         .body(empty())?)
 }
 
 pub async fn socket(client: OnUpgrade) -> Result<Socket, BoxError> {
-    Ok(WebSocketStream::from_raw_socket(TokioIo::new(client.await?), Role::Server, None).await)
+    // By default each socket has a buffer of 128 KiB, and there may be thousands of watches.
+    let config = WebSocketConfig::default().read_buffer_size(16 << 10);
+    Ok(WebSocketStream::from_raw_socket(TokioIo::new(client.await?), Role::Server, Some(config)).await)
 }

@@ -140,6 +140,11 @@ impl Authenticator {
         Err(Status::unauthorized())
     }
 
+    /// So that they reach no pod or server that the request is passed on to.
+    pub fn remove_credentials(&self, headers: &mut http::HeaderMap) {
+        tokens::remove(headers);
+    }
+
     /// What is served at the paths that tell how to check tokens of service accounts: media type and text.
     pub fn document(&self, path: &str) -> Option<(&'static str, Bytes)> {
         self.documents.as_ref()?.get(path)

@@ -25,6 +25,7 @@ use crate::{Config, User, View};
 /// For how long a valid token is not looked at again, as in a stock server.
 const KNOWN_FOR: Duration = Duration::from_secs(10);
 const KNOWN_MAX: usize = 10_000;
+const AS_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 pub struct Tokens {
     view: Arc<dyn View>,
@@ -166,9 +167,8 @@ pub fn of_request(headers: &HeaderMap) -> Result<Option<String>, String> {
         }
     }
     let (mut token, mut others) = (None, 0);
-    let protocols = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
-    for protocol in protocols.flat_map(|value| value.split(',')).map(str::trim) {
-        let Some(encoded) = protocol.strip_prefix("base64url.bearer.authorization.k8s.io.") else {
+    for protocol in streams::websocket_protocols(headers) {
+        let Some(encoded) = protocol.strip_prefix(AS_PROTOCOL) else {
             others += 1;
             continue;
         };
@@ -182,5 +182,16 @@ pub fn of_request(headers: &HeaderMap) -> Result<Option<String>, String> {
     match token.filter(|token| !token.is_empty()) {
         Some(_) if others == 0 => Err("missing additional subprotocol".to_owned()),
         token => Ok(token),
+    }
+}
+
+/// Takes the token out of both places.
+pub fn remove(headers: &mut HeaderMap) {
+    headers.remove(header::AUTHORIZATION);
+    if headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL) {
+        let others: Vec<&str> =
+            streams::websocket_protocols(headers).filter(|name| !name.starts_with(AS_PROTOCOL)).collect();
+        let others = others.join(", ").parse().expect("they were a header before");
+        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, others);
     }
 }

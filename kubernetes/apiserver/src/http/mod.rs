@@ -67,7 +67,7 @@ pub fn answer(server: Arc<Server>, request: Request<Body>) -> BoxFuture<'static,
 }
 
 async fn answer_by(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let id = parts
         .headers
         .get(AUDIT_ID)
@@ -88,7 +88,16 @@ async fn answer_by(server: Arc<Server>, request: Request<Body>) -> Response<Body
     };
     let served: BoxFuture<'_, _> = Box::pin(served);
     let mut response = match served.await {
-        Ok((target, user)) => audited(&server, &id, &accepted, (parts, target, query, user), body).await,
+        Ok((target, user)) => {
+            server.authenticator.remove_credentials(&mut parts.headers);
+            let upgrade = streams::wants_websocket(&parts.headers).then(|| parts.clone());
+            let response = audited(&server, &id, &accepted, (parts, target, query, user), body).await;
+            match upgrade.zip(response.extensions().get::<streams::Framing>().copied()) {
+                Some((request, framing)) => streams::as_messages(request, framing, response.into_body())
+                    .unwrap_or_else(|error| refusal(&Status::bad_request(error.to_string()), &accepted)),
+                None => response,
+            }
+        }
         Err(status) => refusal(&status, &accepted),
     };
     let headers = response.headers_mut();
@@ -254,7 +263,7 @@ pub fn without_identity(asked: &Asked, path: &str, host: &str, body: Body) -> Re
     let is_ours = |name: &str| name.starts_with("impersonate-") || name.starts_with("x-remote-");
     let mut headers = http::HeaderMap::with_capacity(parts.headers.len());
     for (name, value) in &parts.headers {
-        if name != header::AUTHORIZATION && name != header::HOST && !is_ours(name.as_str()) {
+        if name != header::HOST && !is_ours(name.as_str()) {
             headers.append(name, value.clone());
         }
     }

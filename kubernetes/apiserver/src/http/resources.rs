@@ -8,6 +8,7 @@ use http::{Response, header};
 use rand::Rng;
 use schema::ObjectExt;
 use serde_json::json;
+use streams::Framing;
 
 use super::{
     Asked,
@@ -16,7 +17,7 @@ use super::{
     document::document,
     encode::Encoder,
     list,
-    negotiate::{Offer, unsupported},
+    negotiate::{Media, Offer, unsupported},
     query::{ListOptions, WriteOptions},
     route,
 };
@@ -177,11 +178,13 @@ impl<'a> Request<'a> {
         let usual = self.server.registry.config.limits.watch.mul_f64(rand::rng().random_range(1.0..2.0));
         let within = seconds.map_or(usual, |seconds| Duration::from_secs(seconds.min(u32::MAX.into())));
         let content_type = encoder.accepted.content_type(true);
+        let framing = if encoder.accepted.media == Media::Protobuf { Framing::Lengths } else { Framing::Lines };
         let terms = (start, options.bookmarks, within);
         let registry = self.server.registry.clone();
         let stream = watch::stream(registry, encoder, selection, prefix, terms, self.resource);
         let mut response = body::response(200, &content_type, Bytes::new());
         *response.body_mut() = stream;
+        response.extensions_mut().insert(framing);
         Ok(response)
     }
 

@@ -111,6 +111,7 @@ pub async fn log(request: &Request<'_>) -> Result<Response<Body>, Status> {
         return Err(refusal(code, pod.name(), &String::from_utf8_lossy(&why)));
     }
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    response.extensions_mut().insert(streams::Framing::Pieces);
     Ok(response)
 }
 
