@@ -150,9 +150,12 @@ fn identify(request: &mut Request<Body>, user: &User) {
     }
 }
 
+pub fn unavailable() -> Response<Body> {
+    body::response(503, "text/plain; charset=utf-8", "service unavailable\n")
+}
+
 /// Sends a request on, if another server has what it asks for.
 pub async fn serve(inside: &Inside, asked: &Asked, remote: &Remote, body: Body) -> Response<Body> {
-    let unavailable = || body::response(503, "text/plain; charset=utf-8", "service unavailable\n");
     if remote.resources.is_none() {
         return unavailable();
     }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     Status,
-    aggregation::Remote,
+    aggregation::{Remote, unavailable},
     catalog::{Catalog, Resource, Subresource, api_version},
     server::Server,
 };
@@ -47,8 +47,11 @@ pub fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Result<Resp
             })
         }
         ["api", version] => resources(&catalog, "", version),
-        ["apis", group, version] => resources(&catalog, group, version)
-            .or_else(|| server.registry.remote(group, version).and_then(|remote| remote.resources.clone())),
+        ["apis", group, version] => match server.registry.remote(group, version) {
+            Some(remote) if remote.resources.is_none() => return Ok(unavailable()),
+            Some(remote) => remote.resources.clone(),
+            None => resources(&catalog, group, version),
+        },
         _ => None,
     };
     let Some(found) = found else { return route::unknown(&catalog, if parts[0] == "api" { "" } else { parts[1] }) };
@@ -84,7 +87,7 @@ fn versions(asked: &Asked) -> Value {
 fn groups(catalog: &Catalog, remotes: &[Arc<Remote>]) -> Vec<(Text, Vec<Text>)> {
     let mut groups = catalog.groups();
     groups.retain(|(group, _)| !group.is_empty());
-    for remote in remotes.iter().filter(|remote| remote.resources.is_some()) {
+    for remote in remotes {
         let version = Text::from(remote.version.clone());
         match groups.iter_mut().find(|(group, _)| *group == remote.group) {
             Some((_, versions)) => versions.push(version),
@@ -159,7 +162,7 @@ fn aggregated(asked: &Asked, catalog: &Catalog, remotes: &[Arc<Remote>], is_core
             json!({"metadata": metadata, "versions": versions})
         })
         .collect();
-    for item in remotes.iter().filter(|_| !is_core).filter_map(|remote| elsewhere(remote)) {
+    for item in remotes.iter().filter(|_| !is_core).map(|remote| elsewhere(remote)) {
         match items.iter_mut().find(|known| known.name() == item.name()) {
             Some(known) => known["versions"] = [known.items("/versions"), item.items("/versions")].concat().into(),
             None => items.push(item),
@@ -214,8 +217,11 @@ fn discovered(resource: &Resource) -> Value {
 }
 
 /// A group of another server, from its older document.
-fn elsewhere(remote: &Remote) -> Option<Value> {
-    let listed = remote.resources.as_ref()?.items("/resources");
+fn elsewhere(remote: &Remote) -> Value {
+    let Some(listed) = remote.resources.as_ref().map(|list| list.items("/resources")) else {
+        // By this the namespace controller knows that there may be objects which it cannot see.
+        return json!({"metadata": {"name": remote.group}, "versions": [{"version": remote.version, "freshness": "Stale"}]});
+    };
     let kind = |of: &Value| {
         let or = |field: &str, own: &str| of[field].as_str().filter(|text| !text.is_empty()).unwrap_or(own).to_owned();
         json!({"group": or("group", &remote.group), "version": or("version", &remote.version), "kind": of["kind"]})
@@ -242,8 +248,8 @@ fn elsewhere(remote: &Remote) -> Option<Value> {
         }
         resources.push(shown);
     }
-    Some(json!({
+    json!({
         "metadata": {"name": remote.group},
         "versions": [{"version": remote.version, "resources": resources, "freshness": "Current"}],
-    }))
+    })
 }
