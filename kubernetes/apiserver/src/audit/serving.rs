@@ -77,16 +77,18 @@ fn agent(headers: &HeaderMap) -> &str {
     headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("")
 }
 
-/// Tells that an answer is over when it is dropped: a watch ends so.
+/// Tells that an answer is over when it is dropped: a watch ends so, and a request whose client has hung up.
 struct Ending {
     server: Arc<Server>,
     decision: Decision,
     event: Value,
+    remarks: Remarks,
 }
 
 impl Drop for Ending {
     fn drop(&mut self) {
         if let Some(audit) = &self.server.audit {
+            self.remarks.put_into(&mut self.event);
             audit.tell(&self.decision, std::mem::take(&mut self.event), "ResponseComplete");
         }
     }
@@ -131,6 +133,9 @@ pub async fn audited(
     let mut event = event(&decision, id, &uri, agent(&parts.headers), user, &target.info);
     event["sourceIPs"] = sources(parts).into();
     audit.tell(&decision, event.clone(), "RequestReceived");
+    event["responseStatus"] = status(504, &Value::Null);
+    let mut ending = Ending { server: server.clone(), decision, event, remarks };
+    let Ending { decision, event, remarks, .. } = &mut ending;
     let is_endless = is_long_running(target);
     if decision.level >= Level::Request && !is_endless {
         match body::read(body).await {
@@ -140,21 +145,23 @@ pub async fn audited(
                 }
                 body = body::full(bytes);
             }
-            Err(status) => return refusal(&status, accepted),
+            Err(refused) => {
+                event["responseStatus"] = status(refused.code, &refused.to_object());
+                return refusal(&refused, accepted);
+            }
         }
     }
     if decision.level == Level::RequestResponse {
         // The answer is to be read here, too.
         known.0.headers.remove(header::ACCEPT_ENCODING);
     }
-    let served = Box::pin(serve(server, known, body, &remarks));
+    let served = Box::pin(serve(server, known, body, remarks));
     let mut response = served.await.unwrap_or_else(|status| refusal(&status, accepted));
     let code = response.status().as_u16();
-    remarks.put_into(&mut event);
     if is_endless && code < 400 {
         event["responseStatus"] = status(code, &Value::Null);
-        audit.tell(&decision, event.clone(), "ResponseStarted");
-        let ending = Ending { server: server.clone(), decision, event };
+        remarks.put_into(event);
+        audit.tell(decision, event.clone(), "ResponseStarted");
         return response.map(|body| {
             let told = body.map_frame(move |frame| {
                 // It is there for as long as the body is.
@@ -175,7 +182,6 @@ pub async fn audited(
     } else {
         event["responseStatus"] = status(code, &Value::Null);
     }
-    audit.tell(&decision, event, "ResponseComplete");
     response
 }
 
