@@ -1,11 +1,13 @@
 //! Lists: which state they show, and in which pages.
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 
 use crate::{
     Status,
     catalog::Resource,
+    continuation::Token,
     http::query::{EXACT, ListOptions},
     registry::Registry,
     selection::Selection,
@@ -14,6 +16,8 @@ use crate::{
 
 /// A list with a limit ends early with so many bytes, and says where it goes on.
 const LIMITED_BYTES_MAX: usize = 64 << 20;
+/// So few keys the store counts in no time.
+const COUNTED_AGAIN_MAX: i64 = 100;
 
 /// What a list says of itself.
 #[derive(Debug, Default, Clone)]
@@ -62,34 +66,6 @@ impl Listing {
     }
 }
 
-/// Where a list goes on. Clients give it back as they got it.
-#[derive(Debug, PartialEq)]
-struct Place {
-    /// -1: whatever is the newest then.
-    revision: i64,
-    /// Below the list's prefix.
-    start: String,
-}
-
-impl Place {
-    fn encode(&self) -> String {
-        let token = json!({"v": "meta.k8s.io/v1", "rv": self.revision, "start": self.start});
-        URL_SAFE_NO_PAD.encode(token.to_string())
-    }
-
-    fn decode(token: &str) -> Result<Place, Status> {
-        let read = || {
-            let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
-            let token: Value = serde_json::from_slice(&bytes).ok()?;
-            let (revision, start) = (token["rv"].as_i64()?, token["start"].as_str()?);
-            let is_inside = !start.is_empty() && !start.split('/').any(|part| matches!(part, "" | "." | ".."));
-            (token["v"] == "meta.k8s.io/v1" && revision != 0 && is_inside)
-                .then(|| Place { revision, start: start.to_owned() })
-        };
-        read().ok_or_else(|| Status::bad_request("invalid continue token: continue key is not valid"))
-    }
-}
-
 /// A version that a client has given; 0 for none, and for `0`.
 pub fn revision(text: &str) -> Result<i64, Status> {
     if text.is_empty() {
@@ -104,8 +80,8 @@ pub fn revision(text: &str) -> Result<i64, Status> {
 
 /// The objects below `prefix` that are asked for.
 pub async fn list(
-    registry: &Registry,
-    resource: &Resource,
+    registry: &Arc<Registry>,
+    resource: &Arc<Resource>,
     prefix: &str,
     selection: Selection,
     options: &ListOptions,
@@ -114,7 +90,7 @@ pub async fn list(
         .map_err(|why| Status::bad_request(format!("invalid resource version: {why}")))?;
     let is_any = options.resource_version == "0";
     let mut limit = options.limit;
-    let mut start = Vec::new();
+    let (mut start, mut remaining) = (Vec::new(), None);
     let mut at = At::Newest;
     if options.continue_token.is_empty() {
         if is_any {
@@ -126,21 +102,25 @@ pub async fn list(
         if asked > 0 {
             return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
         }
-        let place = Place::decode(&options.continue_token)?;
+        let place = Token::decode(&options.continue_token)?;
         start = [prefix.as_bytes(), place.start.as_bytes()].concat();
+        remaining = place.remaining;
         if place.revision > 0 {
             at = At::Exactly(place.revision);
         }
     }
 
-    let cursor = selection.cursor(&registry.storage, resource, prefix, at).starting_at(start.into());
+    let indexed = if start.is_empty() { selection.indexed(registry, resource, prefix, at).await? } else { None };
+    let cursor = indexed.unwrap_or_else(|| {
+        selection.cursor(&registry.storage, resource, prefix, at).starting_at(start.into(), remaining)
+    });
     let listing = match limit {
         0 => whole(cursor, selection).await,
         _ => limited(cursor, &selection, prefix, limit).await,
     };
     match listing {
         Err(status) if status.code == 410 && !options.continue_token.is_empty() => {
-            Err(too_old(&Place { revision: -1, ..Place::decode(&options.continue_token)? }))
+            Err(too_old(&Token { revision: -1, ..Token::decode(&options.continue_token)? }))
         }
         Ok(listing) if asked > listing.meta.revision => Err(too_new(asked, listing.meta.revision)),
         listing => listing,
@@ -166,8 +146,9 @@ async fn limited(mut cursor: Cursor, selection: &Selection, prefix: &str, limit:
             bytes += item.value.len();
             if remaining > 0 && (items.len() + 1 == limit || bytes >= LIMITED_BYTES_MAX) {
                 let start = String::from_utf8_lossy(&next_key(&item.key[prefix.len()..])).into_owned();
-                meta.continue_token = Place { revision: meta.revision, start }.encode();
                 meta.remaining = selection.is_everything().then_some(remaining);
+                let remaining = meta.remaining.filter(|remaining| *remaining > COUNTED_AGAIN_MAX);
+                meta.continue_token = Token { revision: meta.revision, start, remaining }.encode();
                 items.push(item);
                 return Ok(Listing::of(items, meta));
             }
@@ -177,35 +158,8 @@ async fn limited(mut cursor: Cursor, selection: &Selection, prefix: &str, limit:
     Ok(Listing::of(items, meta))
 }
 
-fn too_old(place: &Place) -> Status {
+fn too_old(place: &Token) -> Status {
     let why = "The provided continue parameter is too old to display a consistent list result. Start a new list, or use \
                the continue token of this answer to go on with what is there now.";
     Status::new(410, "Expired", why).with_continue(&place.encode())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn places_come_back_as_they_were() {
-        let place = Place { revision: 7, start: "default/a\0".to_owned() };
-        assert_eq!(Place::decode(&place.encode()).unwrap(), place);
-        for start in ["", "../secrets/", "a//b"] {
-            assert!(Place::decode(&Place { revision: 7, start: start.to_owned() }.encode()).is_err());
-        }
-        assert_eq!(Place::decode("!").unwrap_err().code, 400);
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn no_token_leads_out_of_its_list(garbage: String, revision: i64, start in "[a./\\x00]{0,8}") {
-            for token in [URL_SAFE_NO_PAD.encode(&garbage), garbage, Place { revision, start }.encode()] {
-                match Place::decode(&token) {
-                    Ok(place) => assert!(!format!("/{}/", place.start).contains("/../") && !place.start.starts_with('/')),
-                    Err(status) => assert_eq!(status.code, 400),
-                }
-            }
-        }
-    }
 }

@@ -1,6 +1,9 @@
 //! The objects of the cluster: where each kind is kept, and who follows its changes.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -12,6 +15,7 @@ use crate::{
     Config, Status,
     aggregation::Remote,
     catalog::{Catalog, Resource},
+    node_index::NodeIndex,
     storage::{At, Storage, Stored, value},
     watch::{Follower, Hub},
 };
@@ -26,6 +30,8 @@ pub struct Registry {
     remotes: RwLock<Arc<[Arc<Remote>]>>,
     /// By what the keys begin with.
     hubs: Mutex<HashMap<Arc<str>, Arc<Hub>>>,
+    /// Made when it is first needed.
+    pub node_index: OnceLock<NodeIndex>,
     /// Set when the server is about to stop: clients are to go elsewhere.
     pub leaving: CancellationToken,
     /// Set when the server stops: what would go on for ever ends then.
@@ -56,6 +62,7 @@ impl Registry {
             changed: watch::Sender::new(()),
             remotes: RwLock::new(Arc::new([])),
             hubs: Mutex::default(),
+            node_index: OnceLock::new(),
             leaving: CancellationToken::new(),
             stopping: CancellationToken::new(),
         }
@@ -97,6 +104,13 @@ impl Registry {
     pub async fn get(&self, resource: &Resource, namespace: &str, name: &str, at: At) -> Result<Item, Status> {
         let (found, _) = self.storage.of(resource).get(&resource.key(namespace, name), at).await?;
         found.map(Item::from).ok_or_else(|| Status::not_found(&resource.group, &resource.plural, name))
+    }
+
+    /// Those who follow a built-in resource soon learn how far the store is.
+    pub fn request_progress(&self, resource: &Resource) {
+        if let Some(hub) = self.hubs.lock().get(resource.prefix("").as_str()) {
+            hub.request_progress();
+        }
     }
 
     /// All changes below `prefix`, one of this resource, after `revision`.

@@ -1,10 +1,14 @@
 //! Which objects a list or watch is about.
 
+use std::sync::Arc;
+
 use schema::{FieldSelector, LabelSelector, Object};
 
 use crate::{
     Status,
     catalog::Resource,
+    node_index::NodeIndex,
+    registry::Registry,
     storage::{At, Cursor, Projection, Storage, Stored},
 };
 
@@ -61,6 +65,30 @@ impl Selection {
             Some(name) => Cursor::single(storage.of(resource), format!("{prefix}{name}"), at),
             None => Cursor::below(storage.of(resource), prefix.to_owned(), at),
         }
+    }
+
+    /// A shorter way to the same, where an index knows the keys: for the pods of one node, as they are now.
+    pub async fn indexed(
+        &self,
+        registry: &Arc<Registry>,
+        resource: &Arc<Resource>,
+        prefix: &str,
+        at: At,
+    ) -> Result<Option<Cursor>, Status> {
+        let Some(node) = self.exact("spec.nodeName").filter(|node| !node.is_empty() && resource.is("", "pods")) else {
+            return Ok(None);
+        };
+        let storage = registry.storage.of(resource);
+        let least = match at {
+            At::Exactly(_) => return Ok(None),
+            At::Newest | At::Any => storage.revision().await?,
+        };
+        let index = registry.node_index.get_or_init(|| NodeIndex::start(registry, resource));
+        let Some((mut keys, revision)) = index.keys(node, least, || registry.request_progress(resource)).await else {
+            return Ok(None);
+        };
+        keys.retain(|key| key.starts_with(prefix.as_bytes()));
+        Ok(Some(Cursor::chosen(storage, keys, revision)))
     }
 
     /// The only name that is selected, and the only namespace.

@@ -165,12 +165,19 @@ impl<'a> Request<'a> {
         let options = ListOptions::read(&self.asked.query, true)?;
         let (selection, prefix) = self.selection(&options)?;
         let asked = read::revision(&options.resource_version)?;
+        let registry = &self.server.registry;
         let start = if options.initial_events == Some(true) || asked == 0 {
-            let newest = self.server.registry.storage.revision().await?;
+            let newest = registry.storage.of(self.resource).revision().await?;
             if asked > newest {
                 return Err(too_new(asked, newest));
             }
-            if options.initial_events == Some(true) { Start::Everything(newest) } else { Start::After(newest) }
+            if options.initial_events == Some(true) {
+                let indexed = selection.indexed(registry, self.resource, &prefix, At::Newest).await?;
+                let all = || selection.cursor(&registry.storage, self.resource, &prefix, At::Exactly(newest));
+                Start::Everything(Box::new(indexed.unwrap_or_else(all)))
+            } else {
+                Start::After(newest)
+            }
         } else {
             Start::After(asked)
         };
@@ -180,8 +187,7 @@ impl<'a> Request<'a> {
         let content_type = encoder.accepted.content_type(true);
         let framing = if encoder.accepted.media == Media::Protobuf { Framing::Lengths } else { Framing::Lines };
         let terms = (start, options.bookmarks, within);
-        let registry = self.server.registry.clone();
-        let stream = watch::stream(registry, encoder, selection, prefix, terms, self.resource);
+        let stream = watch::stream(registry.clone(), encoder, selection, prefix, terms, self.resource);
         let mut response = body::response(200, &content_type, Bytes::new());
         *response.body_mut() = stream;
         response.extensions_mut().insert(framing);

@@ -2,18 +2,24 @@
 
 use bytes::Bytes;
 
-use super::{At, Storage, Stored, next_key};
+use super::{At, PAGE, Page, Storage, Stored, next_key};
 use crate::Status;
 
 /// The store counts keys, not bytes: after the first page their number follows the size of the values.
 const FIRST_KEYS: usize = 500;
 const PAGE_BYTES: usize = 2 << 20;
+/// Half of etcd's default `--max-txn-ops`.
+const CHOSEN_AT_ONCE: usize = 64;
+
+enum Source {
+    Below(String),
+    Single(String),
+    Chosen(std::vec::IntoIter<Bytes>),
+}
 
 pub struct Cursor {
     storage: Storage,
-    /// A whole key where only one can be meant.
-    prefix: String,
-    is_single: bool,
+    source: Source,
     start: Bytes,
     at: At,
     keys: usize,
@@ -22,16 +28,26 @@ pub struct Cursor {
 }
 
 impl Cursor {
+    fn new(storage: Storage, source: Source, at: At) -> Cursor {
+        Cursor { storage, source, start: Bytes::new(), at, keys: FIRST_KEYS, remaining: None }
+    }
+
     pub fn below(storage: Storage, prefix: String, at: At) -> Cursor {
-        Cursor { storage, prefix, is_single: false, start: Bytes::new(), at, keys: FIRST_KEYS, remaining: None }
+        Cursor::new(storage, Source::Below(prefix), at)
     }
 
     pub fn single(storage: Storage, key: String, at: At) -> Cursor {
-        Cursor { is_single: true, ..Cursor::below(storage, key, at) }
+        Cursor::new(storage, Source::Single(key), at)
     }
 
-    pub fn starting_at(self, start: Bytes) -> Cursor {
-        Cursor { start, ..self }
+    /// `keys` are in order.
+    pub fn chosen(storage: Storage, keys: Vec<Bytes>, revision: i64) -> Cursor {
+        Cursor::new(storage, Source::Chosen(keys.into_iter()), At::Exactly(revision))
+    }
+
+    /// `remaining`: how many there are from `start` on, if an earlier page has told it.
+    pub fn starting_at(self, start: Bytes, remaining: Option<i64>) -> Cursor {
+        Cursor { start, remaining: remaining.filter(|remaining| *remaining > 0), ..self }
     }
 
     /// Of all pages, once the first is read.
@@ -52,22 +68,54 @@ impl Cursor {
     }
 
     pub async fn at_most(&mut self, keys: usize) -> Result<Vec<Stored>, Status> {
-        let (items, revision, remaining) = if self.is_single {
-            let (found, newest) = self.storage.get(&self.prefix, self.at).await?;
-            (Vec::from_iter(found), newest, 0)
-        } else {
-            let page = self.storage.list(&self.prefix, &self.start, self.keys.min(keys), self.at).await?;
-            (page.items, page.revision, page.remaining)
+        let revision = self.revision();
+        let Page { items, revision: read_at, remaining } = match &mut self.source {
+            Source::Single(key) => {
+                let (found, revision) = self.storage.get(key, self.at).await?;
+                Page { items: Vec::from_iter(found), revision, remaining: 0 }
+            }
+            Source::Chosen(chosen) => {
+                let items = self.storage.get_all(chosen.take(keys.min(CHOSEN_AT_ONCE)), revision).await?;
+                Page { items, revision, remaining: chosen.len() as i64 }
+            }
+            Source::Below(prefix) => {
+                let prefix = prefix.clone();
+                self.page(&prefix, self.keys.min(keys)).await?
+            }
         };
-        if self.revision() == 0 {
-            self.at = At::Exactly(revision);
+        if revision == 0 {
+            self.at = At::Exactly(read_at);
         }
         self.remaining = Some(remaining);
-        if let Some(last) = items.last() {
+        if !items.is_empty() {
             let bytes: usize = items.iter().map(|item| item.key.len() + item.value.len()).sum();
-            self.start = next_key(&last.key);
-            self.keys = (PAGE_BYTES * items.len()).div_ceil(bytes);
+            self.keys = (PAGE_BYTES * items.len()).div_ceil(bytes).min(PAGE as usize);
         }
         Ok(items)
+    }
+
+    /// It may be empty and not the last.
+    async fn page(&mut self, prefix: &str, keys: usize) -> Result<Page, Status> {
+        let (storage, start) = (&self.storage, self.start.clone());
+        // The last pages ask up to the end, so that the store says when the list is over.
+        let known = self.remaining.filter(|remaining| *remaining > keys as i64);
+        let end = known.and_then(|_| storage.landmarks.lock().ahead(prefix, &start));
+        let mut page = match &end {
+            Some(end) => storage.list_before(end.clone(), prefix, &start, keys, self.at).await?,
+            None => storage.list(prefix, &start, keys, self.at).await?,
+        };
+        if let Some(last) = page.items.last() {
+            self.start = next_key(&last.key);
+        }
+        if let Some((known, end)) = known.zip(end) {
+            if page.remaining == 0 {
+                self.start = end;
+            }
+            page.remaining = known - page.items.len() as i64;
+        }
+        if page.remaining > 0 && keys == self.keys {
+            storage.landmarks.lock().note(prefix.as_bytes().max(&start), &self.start);
+        }
+        Ok(page)
     }
 }

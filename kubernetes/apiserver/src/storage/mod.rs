@@ -13,6 +13,7 @@
 
 mod cursor;
 pub mod encryption;
+mod landmarks;
 mod lease;
 mod place;
 mod projection;
@@ -28,7 +29,7 @@ use client::{
 };
 
 pub use self::{cursor::Cursor, projection::Projection, watcher::Watcher};
-use self::{encryption::Encryption, written::LastWritten};
+use self::{encryption::Encryption, landmarks::Landmarks, written::LastWritten};
 use crate::{Status, catalog::Resource, custom::Conversion, metrics::steps};
 
 /// How many values are asked for at once. A list of more is put together from several answers at one revision.
@@ -88,6 +89,7 @@ pub struct Storage {
     prefix: Arc<str>,
     leases: Arc<lease::Shared>,
     last_written: Arc<parking_lot::Mutex<LastWritten>>,
+    landmarks: Arc<parking_lot::Mutex<Landmarks>>,
     encryption: Arc<Encryption>,
     /// For resources whose versions differ by more than their name.
     conversion: Option<Arc<Conversion>>,
@@ -102,6 +104,7 @@ impl Storage {
             prefix,
             leases: Arc::default(),
             last_written: Arc::default(),
+            landmarks: Arc::default(),
             encryption: Arc::default(),
             conversion: None,
         }
@@ -140,7 +143,11 @@ impl Storage {
 
     /// What stands below `prefix`, by key, from `start` on (empty: all of it); at most `limit`, unless that is 0.
     pub async fn list(&self, prefix: &str, start: &[u8], limit: usize, at: At) -> Result<Page, Status> {
-        let end = Bytes::from(after(prefix));
+        self.list_before(after(prefix).into(), prefix, start, limit, at).await
+    }
+
+    /// The same as if the prefix ended at `end`.
+    async fn list_before(&self, end: Bytes, prefix: &str, start: &[u8], limit: usize, at: At) -> Result<Page, Status> {
         let mut start = if start.is_empty() { Bytes::from(prefix.to_owned()) } else { Bytes::copy_from_slice(start) };
         let mut page = Page { items: Vec::new(), revision: 0, remaining: 0 };
         loop {
@@ -161,6 +168,12 @@ impl Storage {
                 _ => return Ok(page),
             }
         }
+    }
+
+    /// What stands under these keys at a revision.
+    async fn get_all(&self, keys: impl Iterator<Item = Bytes>, revision: i64) -> Result<Vec<Stored>, Status> {
+        let txn = keys.map(|key| Op::get(Get::key(key).revision(revision))).fold(Txn::new(), Txn::then);
+        self.opened(ranged(self.client.txn(txn).await.map_err(failure)?).collect()).await
     }
 
     async fn range(&self, operation: &str, key: &str, get: Get, at: At) -> Result<pb::RangeResponse, Status> {
@@ -235,10 +248,7 @@ impl Storage {
         if answer.succeeded {
             return Ok(Outcome::Done(revision(answer.header)));
         }
-        let found = answer.responses.into_iter().find_map(|op| match op.response {
-            Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
-            _ => None,
-        });
+        let found = ranged(answer).next();
         Ok(Outcome::Lost(self.opened_one(found).await?))
     }
 
@@ -298,6 +308,14 @@ impl Storage {
         let answer = self.client.get(Get::key(self.key("")).count_only()).await.map_err(failure)?;
         Ok(revision(answer.header))
     }
+}
+
+/// What the reads of a transaction have found.
+fn ranged(answer: pb::TxnResponse) -> impl Iterator<Item = mvccpb::KeyValue> {
+    answer.responses.into_iter().flat_map(|op| match op.response {
+        Some(Response::ResponseRange(range)) => range.kvs,
+        _ => Vec::new(),
+    })
 }
 
 fn read(get: Get, at: At) -> Get {

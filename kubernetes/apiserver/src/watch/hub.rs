@@ -11,7 +11,11 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use parking_lot::RwLock;
-use tokio::{sync::watch, task::AbortHandle, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    task::AbortHandle,
+    time::Instant,
+};
 use tracing::debug;
 
 use super::event::Event;
@@ -29,6 +33,7 @@ pub struct Hub {
     recent: Arc<RwLock<Recent>>,
     /// The revision up to which all is there.
     reached: watch::Receiver<i64>,
+    progress_wanted: Arc<Notify>,
     task: AbortHandle,
 }
 
@@ -81,8 +86,13 @@ impl Hub {
     pub fn start(storage: Storage, prefix: String, revision: i64) -> Hub {
         let recent = Arc::new(RwLock::new(Recent { floor: revision, ..Recent::default() }));
         let (sender, reached) = watch::channel(0);
-        let task = tokio::spawn(follow(storage, prefix, revision, recent.clone(), sender));
-        Hub { recent, reached, task: task.abort_handle() }
+        let progress_wanted = Arc::<Notify>::default();
+        let task = tokio::spawn(follow(storage, prefix, revision, recent.clone(), sender, progress_wanted.clone()));
+        Hub { recent, reached, progress_wanted, task: task.abort_handle() }
+    }
+
+    pub fn request_progress(&self) {
+        self.progress_wanted.notify_one();
     }
 
     /// Changes whenever there is something new.
@@ -127,6 +137,7 @@ async fn follow(
     mut revision: i64,
     recent: Arc<RwLock<Recent>>,
     reached: watch::Sender<i64>,
+    progress_wanted: Arc<Notify>,
 ) {
     // The first watcher may have named a revision of the future, which must not be the floor for all others.
     revision = storage.revision().await.map_or(revision, |newest| newest.min(revision));
@@ -151,6 +162,7 @@ async fn follow(
                     watcher.request_progress();
                     recent.write().trim(Instant::now());
                 }
+                () = progress_wanted.notified() => watcher.request_progress(),
                 response = watcher.next() => match response {
                     Ok(response) => {
                         let header = response.header.map_or(0, |header| header.revision);

@@ -20,7 +20,7 @@ use crate::{
     },
     registry::Registry,
     selection::Selection,
-    storage::{At, Cursor},
+    storage::Cursor,
 };
 
 /// How often bookmarks come.
@@ -31,10 +31,9 @@ const LAST: Duration = Duration::from_secs(2);
 const PIECE_BYTES: usize = 64 << 10;
 
 /// What a watch begins with.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// All that exists at this revision.
-    Everything(i64),
+    /// All that exists at the cursor's revision.
+    Everything(Box<Cursor>),
     /// What changes after this revision.
     After(i64),
 }
@@ -66,9 +65,7 @@ pub fn stream(
     resource: &crate::catalog::Resource,
 ) -> Body {
     let (revision, initial) = match start {
-        Start::Everything(revision) => {
-            (revision, Some(selection.cursor(&registry.storage, resource, &prefix, At::Exactly(revision))))
-        }
+        Start::Everything(cursor) => (cursor.revision(), Some(*cursor)),
         Start::After(revision) => (revision, None),
     };
     let now = Instant::now();

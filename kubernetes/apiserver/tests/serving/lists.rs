@@ -1,12 +1,12 @@
 //! Lists that are longer than a page of the store.
 
-use client::{Client, Op, Put, Txn};
+use client::{Client, Delete, Op, Put, Txn};
 use http::Method;
 use http_body_util::BodyExt;
 use schema::{Encoding, ObjectExt, Strictness, codec};
 use serde_json::{Value, json};
 
-use crate::{MAPS, PROTOBUF, Server, named};
+use crate::{MAPS, PODS, PROTOBUF, Server, first_event, named, pod};
 
 const COUNT: usize = 600;
 
@@ -85,4 +85,69 @@ async fn a_slow_reader_gets_the_state_of_its_start_or_a_broken_answer() {
     assert_eq!(list.items("/items").len(), COUNT);
     store.compact(later.resource_version().parse().unwrap(), true).await.unwrap();
     assert!(slower.collect().await.is_err(), "the rest was not kept in memory, and is not left out silently");
+}
+
+/// All names, page by page. Each page must say rightly how many follow, if it says so.
+async fn names(server: &Server, path: &str) -> Vec<String> {
+    let (mut names, mut totals, mut token) = (Vec::new(), Vec::new(), String::new());
+    loop {
+        let (code, list) = server.get(&format!("{path}&continue={token}")).await;
+        assert_eq!(code, 200, "{list}");
+        names.extend(list.items("/items").iter().map(|item| item.name().to_owned()));
+        totals.extend(list.int("/metadata/remainingItemCount").map(|left| left as usize + names.len()));
+        token = list.text("/metadata/continue").to_owned();
+        if token.is_empty() {
+            assert!(totals.iter().all(|total| *total == names.len()), "{totals:?}");
+            return names;
+        }
+    }
+}
+
+#[tokio::test]
+async fn where_earlier_pages_ended_changes_no_list() {
+    let mut urls = Vec::new();
+    let server = Server::start(|config| urls.clone_from(&config.store)).await;
+    let store = Client::connect(urls).unwrap();
+    let key = |name: &str| format!("/registry/configmaps/default/{name}");
+    let mut all: Vec<String> = Vec::new();
+    for (added, removed) in [("abbbbbccdd", "z"), ("", "b"), ("cc", "d")] {
+        for letter in added.chars().flat_map(|letter| [letter; 7]) {
+            let new: Vec<String> =
+                (0..100).map(|number| format!("{letter}{}{number}x{}", removed, all.len())).collect();
+            let puts = new.iter().map(|name| Op::put(Put::new(key(name), named(name).to_string())));
+            store.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();
+            all.extend(new);
+        }
+        store.delete(Delete::prefix(key(removed))).await.unwrap();
+        all.retain(|name| !name.starts_with(removed));
+        all.sort();
+        for limit in [333, 0, 500] {
+            assert!(names(&server, &format!("{MAPS}?limit={limit}")).await == all, "without {removed}, by {limit}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_pods_of_a_node_are_listed_as_they_are_now() {
+    let server = Server::start(|_| {}).await;
+    let of_node = "/api/v1/pods?fieldSelector=spec.nodeName=n1";
+    let mut expected = Vec::new();
+    for number in 100..240 {
+        let name = format!("p{number}");
+        server.create(PODS, &pod(&name)).await;
+        let binding = json!({"metadata": {"name": name}, "target": {"name": format!("n{}", number % 2)}});
+        server.create(&format!("{PODS}/{name}/binding"), &binding).await;
+        expected.extend((number % 2 == 1).then_some(name));
+        if number % 21 == 0 {
+            assert_eq!(names(&server, of_node).await, expected);
+        }
+    }
+    server.ask(Method::DELETE, &format!("{PODS}/{}?gracePeriodSeconds=0", expected.remove(0)), "", "").await;
+    let newest: i64 = server.create(MAPS, &named("other")).await.resource_version().parse().unwrap();
+    for query in ["", "&limit=30", "&limit=500&resourceVersion=0", &format!("&resourceVersion={newest}")] {
+        assert_eq!(names(&server, &format!("{of_node}{query}")).await, expected, "{query}");
+    }
+    assert!(names(&server, &format!("{of_node},metadata.namespace=other")).await.is_empty());
+    let watch = server.open(&format!("{of_node}&watch=1"), ("accept", "*/*")).await;
+    assert_eq!(first_event(watch).await["object"].name(), expected[0]);
 }

@@ -1,0 +1,69 @@
+//! Continue tokens, which a kube-apiserver on the same store understands too.
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use serde_json::{Value, json};
+
+use crate::Status;
+
+/// Where a list goes on. Clients give it back as they got it.
+#[derive(Debug, PartialEq)]
+pub struct Token {
+    /// -1: whatever is the newest then.
+    pub revision: i64,
+    /// Below the list's prefix.
+    pub start: String,
+    /// How many keys follow at that revision, so that the store need not count them again.
+    pub remaining: Option<i64>,
+}
+
+impl Token {
+    pub fn encode(&self) -> String {
+        let mut token = json!({"v": "meta.k8s.io/v1", "rv": self.revision, "start": self.start});
+        if let Some(remaining) = self.remaining {
+            token["remaining"] = remaining.into();
+        }
+        URL_SAFE_NO_PAD.encode(token.to_string())
+    }
+
+    pub fn decode(token: &str) -> Result<Token, Status> {
+        let read = || {
+            let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
+            let token: Value = serde_json::from_slice(&bytes).ok()?;
+            let (revision, start) = (token["rv"].as_i64()?, token["start"].as_str()?);
+            let is_inside = !start.is_empty() && !start.split('/').any(|part| matches!(part, "" | "." | ".."));
+            (token["v"] == "meta.k8s.io/v1" && revision != 0 && is_inside).then(|| Token {
+                revision,
+                start: start.to_owned(),
+                remaining: token["remaining"].as_i64().filter(|_| revision > 0),
+            })
+        };
+        read().ok_or_else(|| Status::bad_request("invalid continue token: continue key is not valid"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_come_back_as_they_were() {
+        let place = Token { revision: 7, start: "default/a\0".to_owned(), remaining: Some(3) };
+        assert_eq!(Token::decode(&place.encode()).unwrap(), place);
+        for start in ["", "../secrets/", "a//b"] {
+            assert!(Token::decode(&Token { revision: 7, start: start.to_owned(), remaining: None }.encode()).is_err());
+        }
+        assert_eq!(Token::decode("!").unwrap_err().code, 400);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_token_leads_out_of_its_list(garbage: String, revision: i64, start in "[a./\\x00]{0,8}") {
+            for token in [URL_SAFE_NO_PAD.encode(&garbage), garbage, Token { revision, start, remaining: None }.encode()] {
+                match Token::decode(&token) {
+                    Ok(place) => assert!(!format!("/{}/", place.start).contains("/../") && !place.start.starts_with('/')),
+                    Err(status) => assert_eq!(status.code, 400),
+                }
+            }
+        }
+    }
+}
