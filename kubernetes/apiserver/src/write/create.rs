@@ -79,6 +79,8 @@ async fn store(call: &Call<'_>, object: Object) -> Result<Written, Status> {
     }
     let key = resource.key(object.namespace(), call.name);
     let value = resource.encode(&mut object);
+    // While the processor's caches still have it, and for the next request to use.
+    drop(object);
     let storage = call.registry.storage.of(resource);
     let found = if call.options.dry_run {
         match storage.get(&key, At::Newest).await?.0 {
