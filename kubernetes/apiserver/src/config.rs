@@ -17,6 +17,8 @@ use crate::Peer;
 pub struct Config {
     /// The store's endpoints, as etcd's clients take them: `http://host:port`, `https://host:port`, `unix:///path`.
     pub store: Vec<String>,
+    /// Resources with a store of their own, as `group/plural`, and its endpoints.
+    pub store_overrides: Vec<(String, Vec<String>)>,
     /// Whom to trust at the store, and who to be there.
     pub store_tls: Option<client::Tls>,
     /// What all keys begin with. Stock: `/registry`.
@@ -187,6 +189,7 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             store: vec!["http://127.0.0.1:2379".to_owned()],
+            store_overrides: Vec::new(),
             store_tls: None,
             store_prefix: "/registry".to_owned(),
             encryption: None,

@@ -44,6 +44,8 @@ pub type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
 pub enum Error {
     #[error("the store: {0}")]
     Store(#[from] client::Error),
+    #[error("{0:?} is no built-in resource that can have a store of its own")]
+    Override(String),
     #[error("encryption: {0}")]
     Encryption(String),
     #[error("certificates: {0}")]
@@ -103,8 +105,12 @@ const STORE: Duration = Duration::from_secs(34);
 pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
     Box::pin(async move {
         let options = Options { tls: config.store_tls.clone(), request_timeout: STORE, ..Options::default() };
-        let client = Client::with_options(config.store.clone(), options)?;
+        let client = Client::with_options(config.store.clone(), options.clone())?;
         let mut storage = Storage::new(client, &config.store_prefix);
+        for (resource, urls) in &config.store_overrides {
+            let client = Client::with_options(urls.clone(), options.clone())?;
+            storage = storage.with_override(resource, client).ok_or_else(|| Error::Override(resource.clone()))?;
+        }
         let mut encryption = None;
         if let Some((path, is_followed)) = &config.encryption {
             let (rules, file) = Encryption::load(path).await.map_err(Error::Encryption)?;

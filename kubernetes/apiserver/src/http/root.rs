@@ -65,7 +65,7 @@ async fn figures(server: &Server) -> Response<Body> {
     let stored = catalog.resources().iter().filter(|resource| resource.stored.is_some());
     let each: Vec<_> = stored.filter(|resource| seen.insert(resource.prefix(""))).cloned().collect();
     let counts = each.iter().map(|resource| async {
-        if let Ok(objects) = registry.storage.count(&resource.prefix("")).await {
+        if let Ok(objects) = registry.storage.of(resource).count(&resource.prefix("")).await {
             server.metrics.count(&resource.group, &resource.plural, objects);
         }
     });

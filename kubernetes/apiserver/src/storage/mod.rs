@@ -91,8 +91,18 @@ pub struct Storage {
     last_written: Arc<parking_lot::Mutex<LastWritten>>,
     landmarks: Arc<parking_lot::Mutex<Landmarks>>,
     encryption: Arc<Encryption>,
+    /// Resources that have a store of their own.
+    overrides: Arc<Vec<Override>>,
     /// For resources whose versions differ by more than their name.
     conversion: Option<Arc<Conversion>>,
+}
+
+#[derive(Debug, Clone)]
+struct Override {
+    /// What its keys begin with, below the store's prefix.
+    path: &'static str,
+    client: Client,
+    leases: Arc<lease::Shared>,
 }
 
 impl Storage {
@@ -106,6 +116,7 @@ impl Storage {
             last_written: Arc::default(),
             landmarks: Arc::default(),
             encryption: Arc::default(),
+            overrides: Arc::default(),
             conversion: None,
         }
     }
@@ -114,10 +125,28 @@ impl Storage {
         Storage { encryption, ..self }
     }
 
+    /// `resource`: `group/plural`, a built-in one. None if it is unknown, or is kept with the addresses of services.
+    pub fn with_override(mut self, resource: &str, client: Client) -> Option<Storage> {
+        let wanted = resource
+            .split_once('/')
+            .filter(|(_, plural)| !["services", "servicecidrs", "ipaddresses"].contains(plural))?;
+        let info = schema::resources().iter().find(|info| (info.group, info.plural) == wanted)?;
+        Arc::make_mut(&mut self.overrides).push(Override {
+            path: info.stored.as_ref()?.prefix,
+            client,
+            leases: Arc::default(),
+        });
+        Some(self)
+    }
+
     /// The door for the objects of a resource: they go in and come out in its version.
     pub fn of(&self, resource: &Resource) -> Storage {
         let conversion = resource.custom.as_ref().and_then(|custom| custom.conversion.clone());
-        Storage { conversion, ..self.clone() }
+        let path = resource.stored.as_ref().map_or("", |stored| self.path(stored.prefix.as_bytes()));
+        match self.overrides.iter().find(|other| other.path == path).cloned() {
+            Some(Override { client, leases, .. }) => Storage { client, leases, ..self.clone() },
+            None => Storage { conversion, ..self.clone() },
+        }
     }
 
     pub fn encryption(&self) -> &Encryption {
@@ -127,6 +156,11 @@ impl Storage {
     /// The client, for what no object stands for: compaction, health.
     pub fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Of this store and of the overrides.
+    pub fn clients(&self) -> impl Iterator<Item = &Client> {
+        std::iter::once(&self.client).chain(self.overrides.iter().map(|other| &other.client))
     }
 
     /// `/registry/pods/default/web` for `pods/default/web`.

@@ -10,7 +10,7 @@ use crate::registry::Registry;
 
 const KEY: &str = "compact_rev_key";
 
-pub async fn run(registry: Arc<Registry>) {
+pub async fn run(registry: Arc<Registry>, client: client::Client) {
     let mut seen = Seen::default();
     let pause = registry.config.limits.compaction;
     while !pause.is_zero() {
@@ -18,7 +18,7 @@ pub async fn run(registry: Arc<Registry>) {
             () = registry.stopping.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
         }
-        if let Err(error) = seen.compact(registry.storage.client()).await {
+        if let Err(error) = seen.compact(&client).await {
             warn!(%error, "the history was not compacted");
         }
     }

@@ -63,7 +63,9 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
             }
         });
     }
-    tasks.spawn(compaction::run(registry.clone()));
+    for client in registry.storage.clients() {
+        tasks.spawn(compaction::run(registry.clone(), client.clone()));
+    }
     Ok(())
 }
 

@@ -119,3 +119,15 @@ async fn an_aggregated_server_that_is_down_is_stale_in_discovery() {
     let all: Value = serde_json::from_slice(&all).unwrap();
     assert_eq!(all.items("/items").last().unwrap()["versions"], json!([{"version": "v1", "freshness": "Stale"}]));
 }
+
+#[tokio::test]
+async fn events_can_have_a_store_of_their_own() {
+    let store = Store::start().await;
+    let server = Server::start(|config| config.store_overrides = vec![("/events".into(), vec![store.url()])]).await;
+    let watch = server.open("/apis/events.k8s.io/v1/events?watch=1", ("accept", "*/*")).await;
+    let event = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}});
+    server.create("/api/v1/namespaces/default/events", &event).await;
+    assert_eq!(crate::first_event(watch).await["object"].name(), "a");
+    let stored = client::Client::connect([store.url()]).unwrap().get(client::Get::prefix("/")).await.unwrap().kvs;
+    assert!(matches!(&stored[..], [one] if one.key == "/registry/events/default/a" && one.lease != 0), "{stored:?}");
+}

@@ -45,6 +45,7 @@ const FLAGS: &[Flag] = &[
     Flag::value("etcd-keyfile"),
     Flag::value("etcd-prefix"),
     Flag::list("etcd-servers"),
+    Flag::list("etcd-servers-overrides"),
     Flag::value("event-ttl"),
     Flag::list("feature-gates"),
     Flag::value("kubelet-certificate-authority"),
@@ -99,6 +100,11 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         plugins.into_iter().flat_map(|(flag, on)| flags.list(flag).iter().map(move |name| (name.clone(), on)));
     let mut config = Config {
         store: flags.list("etcd-servers").to_vec(),
+        store_overrides: flags
+            .list("etcd-servers-overrides")
+            .iter()
+            .map(|text| store_override(text))
+            .collect::<Result<_, _>>()?,
         store_tls: store_tls(flags)?,
         store_prefix: flags.text("etcd-prefix").map_or(stock.store_prefix, str::to_owned),
         listen: Some(SocketAddr::new(bind, port)),
@@ -159,6 +165,12 @@ fn audit(flags: &Flags) -> anyhow::Result<Option<apiserver::Audit>> {
         },
         webhook: webhook.transpose().map_err(|why| anyhow!("--audit-webhook-config-file: {why}"))?,
     }))
+}
+
+fn store_override(text: &str) -> Result<(String, Vec<String>), flags::Error> {
+    let wrong = || invalid("etcd-servers-overrides", text, "it is not of the form group/resource#url;url");
+    let (resource, urls) = text.split_once('#').ok_or_else(wrong)?;
+    Ok((resource.to_owned(), urls.split(';').map(str::to_owned).collect()))
 }
 
 /// The store's client reads the files itself, again at each connection.
