@@ -30,6 +30,8 @@ pub struct Config {
     pub listen: Option<SocketAddr>,
     /// The certificate that is shown there. Needed when `listen` is given.
     pub serving: Option<Identity>,
+    /// Shown instead to clients that ask for one of these names; without names, for those in the certificate.
+    pub serving_by_name: Vec<(Identity, Vec<String>)>,
     /// Whether TLS 1.2 is refused there.
     pub needs_tls13: bool,
     /// The cipher suites of TLS 1.2 that are allowed, by their names at IANA. Empty: all that rustls has.
@@ -101,17 +103,35 @@ pub struct Config {
 }
 
 /// A certificate chain and its key.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
     pub certificates: Vec<u8>,
     pub key: Vec<u8>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct FrontProxy {
     pub ca: Vec<u8>,
     /// The common names that may do so; empty: all of the authority.
     pub allowed_names: Vec<String>,
+    pub user_headers: Vec<String>,
+    pub uid_headers: Vec<String>,
+    pub group_headers: Vec<String>,
+    pub extra_prefixes: Vec<String>,
+}
+
+impl FrontProxy {
+    /// With the headers that kubeadm names.
+    pub fn usual(ca: Vec<u8>, allowed_name: &str) -> FrontProxy {
+        FrontProxy {
+            ca,
+            allowed_names: vec![allowed_name.to_owned()],
+            user_headers: vec!["X-Remote-User".to_owned()],
+            uid_headers: Vec::new(),
+            group_headers: vec!["X-Remote-Group".to_owned()],
+            extra_prefixes: vec!["X-Remote-Extra-".to_owned()],
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -195,6 +215,7 @@ impl Default for Config {
             encryption: None,
             listen: None,
             serving: None,
+            serving_by_name: Vec::new(),
             needs_tls13: false,
             cipher_suites: Vec::new(),
             limits: Limits::default(),

@@ -36,6 +36,7 @@ mod server;
 mod status;
 pub mod storage;
 mod subresources;
+mod tls;
 mod upkeep;
 mod view;
 mod watch;

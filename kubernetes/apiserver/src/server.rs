@@ -12,7 +12,8 @@ use std::{
 
 use client::{Client, Options};
 use http::{Request, Response};
-use rustls::ClientConfig;
+use parking_lot::RwLock;
+use rustls::{ClientConfig, ServerConfig};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::util::BoxCloneSyncService;
 use tracing::{info, warn};
@@ -32,7 +33,7 @@ use crate::{
     metrics::Metrics,
     registry::Registry,
     storage::{Storage, encryption::Encryption},
-    upkeep,
+    tls, upkeep,
     write::Guard,
 };
 
@@ -69,6 +70,8 @@ pub struct Server {
     pub registry: Arc<Registry>,
     pub authenticator: Authenticator,
     pub guard: Guard,
+    /// For new connections of clients.
+    pub serving: RwLock<Option<Arc<ServerConfig>>>,
     /// To kubelets: who this server is, and whom it believes.
     pub kubelet_tls: Arc<ClientConfig>,
     /// To pods and services, which may show any certificate.
@@ -141,6 +144,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
                 admission: Admission::new(config, view.clone(), authorizer.clone()).map_err(Error::Admission)?,
                 authorizer,
             },
+            serving: RwLock::new(tls::serving(config)?),
             kubelet_tls: connect::tls(config.kubelet_client.as_ref(), config.kubelet_ca.as_deref())
                 .map_err(Error::Tls)?,
             any_tls: connect::tls(None, None).map_err(Error::Tls)?,
@@ -198,6 +202,14 @@ impl Handle {
             async move { Ok::<_, BoxError>(answer(server, request).await) }
         });
         BoxCloneSyncService::new(service)
+    }
+
+    /// Takes the server's certificates and the clients' authorities from `config`. If one cannot be used, all stay.
+    pub async fn renew(&self, config: &Config) -> Result<(), Error> {
+        let serving = tls::serving(config)?;
+        self.server.authenticator.renew(config).map_err(Error::Authentication)?;
+        *self.server.serving.write() = serving;
+        Ok(crate::bootstrap::trust::ensure(config, &Inside(self.server.registry.clone())).await?)
     }
 
     /// Where the server listens, if it does.

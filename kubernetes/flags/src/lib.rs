@@ -18,6 +18,8 @@ pub enum Takes {
     Switch,
     /// Values with commas between; more of the same flag add to it.
     List,
+    /// May be given several times; commas are part of a value.
+    Repeated,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -37,6 +39,9 @@ impl Flag {
     }
     pub const fn list(name: &'static str) -> Self {
         Self { name, takes: Takes::List, counts: true }
+    }
+    pub const fn repeated(name: &'static str) -> Self {
+        Self { name, takes: Takes::Repeated, counts: true }
     }
     /// Known, and without a meaning here.
     pub const fn without_effect(mut self) -> Self {
@@ -99,7 +104,7 @@ impl Flags {
             let value = match (value, flag.takes) {
                 (Some(value), _) => value,
                 (None, Takes::Switch) => "true".to_owned(),
-                (None, Takes::Value | Takes::List) => arguments.next().ok_or(Error::NoValue(name))?,
+                (None, Takes::Value | Takes::List | Takes::Repeated) => arguments.next().ok_or(Error::NoValue(name))?,
             };
             if flag.takes == Takes::Switch {
                 boolean(&value).ok_or_else(|| invalid(flag.name, &value, "it is neither true nor false"))?;
@@ -111,6 +116,7 @@ impl Flags {
             let values = flags.given.entry(flag.name).or_default();
             match flag.takes {
                 Takes::List => values.extend(value.split(',').filter(|one| !one.is_empty()).map(str::to_owned)),
+                Takes::Repeated => values.push(value),
                 Takes::Value | Takes::Switch => *values = vec![value],
             }
         }

@@ -14,38 +14,53 @@ use crate::{PeerCertificates, User};
 
 pub struct FrontProxy {
     authorities: Authorities,
-    allowed_names: Vec<String>,
+    config: crate::FrontProxy,
 }
 
 impl FrontProxy {
     pub fn new(config: &crate::FrontProxy) -> Result<Self, String> {
-        Ok(Self { authorities: Authorities::new(&config.ca)?, allowed_names: config.allowed_names.clone() })
+        let mut config = config.clone();
+        config.extra_prefixes.iter_mut().for_each(|prefix| prefix.make_ascii_lowercase());
+        Ok(Self { authorities: Authorities::new(&config.ca)?, config })
     }
 
     /// None if the headers name nobody.
     pub fn authenticate(&self, peer: &PeerCertificates, headers: &HeaderMap) -> Result<Option<Arc<User>>, String> {
-        let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
         // Nearly all requests are not of a proxy: they do not pay for a look at their certificate.
-        let name = text("x-remote-user");
-        if name.is_empty() {
-            return Ok(None);
-        }
+        let Some(name) = values(headers, &self.config.user_headers).next() else { return Ok(None) };
         self.authorities.verify(&peer.0, UnixTime::now())?;
-        if !self.allowed_names.is_empty() {
+        if !self.config.allowed_names.is_empty() {
             let name = common_name(&peer.0[0]).unwrap_or_default();
-            if !self.allowed_names.contains(&name) {
+            if !self.config.allowed_names.contains(&name) {
                 return Err(format!("x509: subject with cn={name} is not in the allowed list"));
             }
         }
-        let groups = headers.get_all("x-remote-group").iter().filter_map(|group| group.to_str().ok());
         let user = User {
-            name: name.to_owned(),
-            uid: text("x-remote-uid").to_owned(),
-            groups: groups.filter(|group| !group.is_empty()).map(str::to_owned).collect(),
-            extra: extra(headers, "x-remote-extra-"),
+            name,
+            uid: values(headers, &self.config.uid_headers).next().unwrap_or_default(),
+            groups: values(headers, &self.config.group_headers).collect(),
+            extra: self.config.extra_prefixes.iter().flat_map(|prefix| extra(headers, prefix)).collect(),
         };
         Ok(Some(Arc::new(authenticated(user))))
     }
+
+    /// Aggregated servers believe these headers when they come from this server.
+    pub fn remove(&self, headers: &mut HeaderMap) {
+        let crate::FrontProxy { user_headers, uid_headers, group_headers, extra_prefixes, .. } = &self.config;
+        let names = headers.keys().map(http::HeaderName::as_str);
+        let extra: Vec<String> = names
+            .filter(|name| extra_prefixes.iter().any(|prefix| name.starts_with(prefix)))
+            .map(str::to_owned)
+            .collect();
+        for name in [user_headers, uid_headers, group_headers, &extra].into_iter().flatten() {
+            headers.remove(name);
+        }
+    }
+}
+
+fn values(headers: &HeaderMap, names: &[String]) -> impl Iterator<Item = String> {
+    let all = names.iter().flat_map(|name| headers.get_all(name)).filter(|value| !value.is_empty());
+    all.filter_map(|value| String::from_utf8(value.as_bytes().to_vec()).ok())
 }
 
 /// The headers that begin with `prefix`, by the rest of their names, in which `%2f` and the like stand for characters

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::request::Parts;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 pub(crate) use self::{
     aggregate::texts as aggregate,
@@ -49,8 +49,8 @@ pub(crate) const ANONYMOUS: &str = "system:anonymous";
 
 /// Turns a request's credentials into a user.
 pub struct Authenticator {
-    front_proxy: Option<FrontProxy>,
-    certificates: Option<Certificates>,
+    front_proxy: RwLock<Option<FrontProxy>>,
+    certificates: RwLock<Option<Certificates>>,
     tokens: Tokens,
     documents: Option<discovery::Documents>,
     anonymous: Arc<User>,
@@ -82,16 +82,26 @@ impl Authenticator {
         };
         let tokens = Tokens::new(config, &configured, view)?;
         let (name, groups) = (ANONYMOUS.to_owned(), vec![UNAUTHENTICATED.to_owned()]);
-        Ok(Self {
-            front_proxy: config.front_proxy.as_ref().map(FrontProxy::new).transpose()?,
-            certificates: config.client_ca.as_deref().map(Certificates::new).transpose()?,
+        let authenticator = Self {
+            front_proxy: RwLock::default(),
+            certificates: RwLock::default(),
             documents: tokens.service_accounts().and_then(|accounts| discovery::Documents::new(config, accounts)),
             tokens,
             anonymous: Arc::new(User { name, groups, ..User::default() }),
             admitted,
             configuration: Mutex::new(followed),
             own_issuers,
-        })
+        };
+        authenticator.renew(config)?;
+        Ok(authenticator)
+    }
+
+    /// Believes the authorities of `config` from now on, also on connections that are open.
+    pub fn renew(&self, config: &Config) -> Result<(), String> {
+        let front_proxy = config.front_proxy.as_ref().map(FrontProxy::new).transpose()?;
+        *self.certificates.write() = config.client_ca.as_deref().map(Certificates::new).transpose()?;
+        *self.front_proxy.write() = front_proxy;
+        Ok(())
     }
 
     /// Follows the file that tells of issuers, if there is one: they change while the server runs.
@@ -111,12 +121,12 @@ impl Authenticator {
     pub async fn authenticate(&self, parts: &Parts) -> Result<Arc<User>, Status> {
         let mut errors: Vec<String> = Vec::new();
         if let Some(peer) = parts.extensions.get::<PeerCertificates>().filter(|peer| !peer.0.is_empty()) {
-            match self.front_proxy.as_ref().map(|proxy| proxy.authenticate(peer, &parts.headers)) {
+            match self.front_proxy.read().as_ref().map(|proxy| proxy.authenticate(peer, &parts.headers)) {
                 Some(Ok(Some(user))) => return Ok(user),
                 Some(Err(error)) => errors.push(error),
                 Some(Ok(None)) | None => {}
             }
-            match self.certificates.as_ref().map(|certificates| certificates.authenticate(peer)) {
+            match self.certificates.read().as_ref().map(|certificates| certificates.authenticate(peer)) {
                 Some(Ok(Some(user))) => return Ok(user),
                 Some(Err(error)) => errors.push(error),
                 Some(Ok(None)) | None => {}
@@ -143,6 +153,9 @@ impl Authenticator {
     /// So that they reach no pod or server that the request is passed on to.
     pub fn remove_credentials(&self, headers: &mut http::HeaderMap) {
         tokens::remove(headers);
+        if let Some(proxy) = &*self.front_proxy.read() {
+            proxy.remove(headers);
+        }
     }
 
     /// What is served at the paths that tell how to check tokens of service accounts: media type and text.

@@ -87,17 +87,28 @@ async fn only_the_front_proxy_speaks_for_others() {
     let (clients, proxies) = (Authority::new("clients"), Authority::new("proxies"));
     let config = Config {
         client_ca: Some(clients.pem.clone()),
-        front_proxy: Some(FrontProxyConfig { ca: proxies.pem.clone(), allowed_names: vec!["proxy".to_owned()] }),
+        front_proxy: Some(FrontProxyConfig {
+            group_headers: vec!["X-Team".to_owned()],
+            ..FrontProxyConfig::usual(proxies.pem.clone(), "proxy")
+        }),
         ..Config::default()
     };
     let authenticator = Authenticator::new(&config, Memory::new()).unwrap();
-    let headers = [("X-Remote-User", "bob"), ("X-Remote-Group", "a"), ("X-Remote-Extra-Example.org%2fTeam", "x")];
+    let headers = [
+        ("X-Remote-User", "bob"),
+        ("X-Team", "a"),
+        ("X-Remote-Group", "not-configured"),
+        ("X-Remote-Extra-Example.org%2fTeam", "x"),
+    ];
     let user = authenticator.authenticate(&request(Some(&proxies.issue("proxy", "", 2099)), &headers)).await.unwrap();
     assert_eq!((user.name.as_str(), user.groups.join(" ")), ("bob", "a system:authenticated".to_owned()));
     assert_eq!(user.extra["example.org/team"], ["x"]);
     assert_eq!(code(&authenticator, &request(Some(&proxies.issue("other", "", 2099)), &headers)).await, 401);
     let own = authenticator.authenticate(&request(Some(&clients.issue("alice", "", 2099)), &headers)).await.unwrap();
     assert_eq!(own.name, "alice");
+    let mut passed_on = request(None, &headers).headers;
+    authenticator.remove_credentials(&mut passed_on);
+    assert_eq!(passed_on.keys().collect::<Vec<_>>(), ["x-remote-group"]);
 }
 
 fn with_accounts() -> (Authenticator, Arc<Memory>, Vec<u8>) {

@@ -2,7 +2,7 @@
 
 mod flow_control;
 mod rbac;
-mod trust;
+pub(crate) mod trust;
 
 use schema::{Object, ObjectExt};
 use serde_json::json;

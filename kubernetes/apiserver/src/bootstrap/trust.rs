@@ -42,11 +42,14 @@ fn data(config: &Config, known: &Object) -> Object {
         data["requestheader-client-ca-file"] = combine(&proxy.ca, known("requestheader-client-ca-file")).into();
         for (key, values) in [
             ("requestheader-allowed-names", json!(proxy.allowed_names)),
-            ("requestheader-username-headers", json!(["X-Remote-User"])),
-            ("requestheader-group-headers", json!(["X-Remote-Group"])),
-            ("requestheader-extra-headers-prefix", json!(["X-Remote-Extra-"])),
+            ("requestheader-username-headers", json!(proxy.user_headers)),
+            ("requestheader-group-headers", json!(proxy.group_headers)),
+            ("requestheader-extra-headers-prefix", json!(proxy.extra_prefixes)),
         ] {
             data[key] = values.to_string().into();
+        }
+        if !proxy.uid_headers.is_empty() {
+            data["requestheader-uid-headers"] = json!(proxy.uid_headers).to_string().into();
         }
     }
     data

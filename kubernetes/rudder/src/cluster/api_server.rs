@@ -45,10 +45,7 @@ pub fn config(
         serving: Some(serving),
         advertise: Some(address),
         client_ca: Some(authority.certificate().into()),
-        front_proxy: Some(FrontProxy {
-            ca: front_proxy.certificate().into(),
-            allowed_names: vec!["front-proxy-client".into()],
-        }),
+        front_proxy: Some(FrontProxy::usual(front_proxy.certificate().into(), "front-proxy-client")),
         service_accounts: Some(ServiceAccounts {
             issuers: vec![format!("https://kubernetes.default.svc.{domain}")],
             signing_key: certificates::key_pair(&pki.join("sa.key"))?.serialize_pem().into(),

@@ -1,4 +1,5 @@
 mod access;
+mod certificates;
 mod idle;
 mod limits;
 
@@ -8,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow, bail};
-use apiserver::{Config, FrontProxy, Identity, ServiceAccounts, authorization::peer};
+use apiserver::{Config, Identity, ServiceAccounts, authorization::peer};
 use flags::{Flag, Flags, invalid};
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +20,7 @@ use crate::{
 };
 
 pub fn flags() -> Vec<Flag> {
-    [FLAGS, access::FLAGS, limits::FLAGS, idle::FLAGS].concat()
+    [FLAGS, access::FLAGS, certificates::FLAGS, limits::FLAGS, idle::FLAGS].concat()
 }
 
 const FLAGS: &[Flag] = &[
@@ -35,7 +36,6 @@ const FLAGS: &[Flag] = &[
     Flag::list("api-audiences"),
     Flag::value("bind-address"),
     Flag::value("cert-dir"),
-    Flag::value("client-ca-file"),
     Flag::value("default-not-ready-toleration-seconds"),
     Flag::value("default-unreachable-toleration-seconds"),
     Flag::list("disable-admission-plugins"),
@@ -54,8 +54,6 @@ const FLAGS: &[Flag] = &[
     Flag::list("kubelet-preferred-address-types"),
     Flag::value("proxy-client-cert-file"),
     Flag::value("proxy-client-key-file"),
-    Flag::list("requestheader-allowed-names"),
-    Flag::value("requestheader-client-ca-file"),
     Flag::list("runtime-config"),
     Flag::value("secure-port"),
     Flag::switch("service-account-extend-token-expiration"),
@@ -66,15 +64,14 @@ const FLAGS: &[Flag] = &[
     Flag::value("service-account-signing-key-file"),
     Flag::list("service-cluster-ip-range"),
     Flag::value("service-node-port-range"),
-    Flag::value("tls-cert-file"),
     Flag::list("tls-cipher-suites"),
     Flag::value("tls-min-version"),
-    Flag::value("tls-private-key-file"),
 ];
 
 pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
-    let server = apiserver::start(config(&flags)?).await?;
-    stop.cancelled().await;
+    let config = config(&flags)?;
+    let server = apiserver::start(config.clone()).await?;
+    stop.run_until_cancelled(certificates::follow(&flags, config, &server)).await;
     server.stop().await;
     Ok(())
 }
@@ -91,10 +88,6 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         None if !bind.is_unspecified() => bind,
         None => node::address(&[])?,
     };
-    let serving = match identity(flags, "tls-cert-file", "tls-private-key-file")? {
-        Some(identity) => identity,
-        None => self_made(flags.text("cert-dir").unwrap_or("/var/run/kubernetes"), advertise)?,
-    };
     let plugins = [("enable-admission-plugins", true), ("disable-admission-plugins", false)];
     let plugins =
         plugins.into_iter().flat_map(|(flag, on)| flags.list(flag).iter().map(move |name| (name.clone(), on)));
@@ -108,7 +101,6 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         store_tls: store_tls(flags)?,
         store_prefix: flags.text("etcd-prefix").map_or(stock.store_prefix, str::to_owned),
         listen: Some(SocketAddr::new(bind, port)),
-        serving: Some(serving),
         needs_tls13: match flags.text("tls-min-version") {
             Some("VersionTLS13") => true,
             None | Some("VersionTLS10" | "VersionTLS11" | "VersionTLS12") => false,
@@ -117,9 +109,6 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         cipher_suites: flags.list("tls-cipher-suites").to_vec(),
         limits: limits::read(flags)?,
         advertise: Some(advertise),
-        client_ca: file(flags, "client-ca-file")?,
-        front_proxy: file(flags, "requestheader-client-ca-file")?
-            .map(|ca| FrontProxy { ca, allowed_names: flags.list("requestheader-allowed-names").to_vec() }),
         service_accounts: service_accounts(flags)?,
         node_restriction: false,
         plugins: plugins.collect(),
@@ -148,6 +137,10 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         ..stock
     };
     access::fill(flags, &mut config)?;
+    certificates::fill(flags, &mut config)?;
+    if config.serving.is_none() {
+        config.serving = Some(self_made(flags.text("cert-dir").unwrap_or("/var/run/kubernetes"), advertise)?);
+    }
     Ok(config)
 }
 

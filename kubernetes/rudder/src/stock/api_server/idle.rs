@@ -30,11 +30,6 @@ pub const FLAGS: &[Flag] = &[
     Flag::value("storage-media-type").without_effect(),
     Flag::switch("watch-cache").without_effect(),
     Flag::list("watch-cache-sizes").without_effect(),
-    // A front proxy has the usual headers, `X-Remote-…`.
-    Flag::list("requestheader-extra-headers-prefix").without_effect(),
-    Flag::list("requestheader-group-headers").without_effect(),
-    Flag::list("requestheader-uid-headers").without_effect(),
-    Flag::list("requestheader-username-headers").without_effect(),
     // These always are as by default, or find their own pace.
     Flag::value("apiserver-count").without_effect(),
     Flag::value("delete-collection-workers").without_effect(),

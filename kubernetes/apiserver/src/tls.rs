@@ -1,0 +1,138 @@
+//! What the server shows in a handshake, and what it accepts.
+
+use std::{collections::HashMap, sync::Arc};
+
+use rustls::{
+    DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
+    client::danger::HandshakeSignatureValid,
+    crypto::{CryptoProvider, ring},
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+    server::{
+        ClientHello, ResolvesServerCert,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
+    sign::CertifiedKey,
+    version::TLS13,
+};
+use trust::{verify_tls12_signature, verify_tls13_signature};
+use x509_parser::extensions::GeneralName;
+
+use crate::{Config, Error, Identity};
+
+/// None for a server that listens nowhere.
+pub fn serving(config: &Config) -> Result<Option<Arc<ServerConfig>>, Error> {
+    if config.listen.is_none() {
+        return Ok(None);
+    }
+    let provider = Arc::new(provider(&config.cipher_suites)?);
+    let usual = config.serving.as_ref().ok_or_else(|| wrong("there is none to show to clients"))?;
+    let mut shown = Shown { usual: certified(usual, &provider)?, named: HashMap::new() };
+    for (identity, names) in &config.serving_by_name {
+        let key = certified(identity, &provider)?;
+        for name in if names.is_empty() { names_in(&key)? } else { names.clone() } {
+            shown.named.entry(name.to_ascii_lowercase()).or_insert_with(|| key.clone());
+        }
+    }
+    let versions: &[_] = if config.needs_tls13 { &[&TLS13] } else { rustls::DEFAULT_VERSIONS };
+    let mut config = ServerConfig::builder_with_provider(provider.clone())
+        .with_protocol_versions(versions)
+        .map_err(wrong)?
+        .with_client_cert_verifier(Arc::new(Anyone(provider)))
+        .with_cert_resolver(Arc::new(shown));
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Some(Arc::new(config)))
+}
+
+fn wrong(error: impl std::fmt::Display) -> Error {
+    Error::Tls(error.to_string())
+}
+
+fn certified(identity: &Identity, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, Error> {
+    let chain = CertificateDer::pem_slice_iter(&identity.certificates).collect::<Result<_, _>>().map_err(wrong)?;
+    let key = PrivateKeyDer::from_pem_slice(&identity.key).map_err(wrong)?;
+    CertifiedKey::from_der(chain, key, provider).map(Arc::new).map_err(wrong)
+}
+
+fn names_in(key: &CertifiedKey) -> Result<Vec<String>, Error> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(key.end_entity_cert().map_err(wrong)?).map_err(wrong)?;
+    let names = parsed.subject_alternative_name().map_err(wrong)?.into_iter().flat_map(|all| &all.value.general_names);
+    Ok(names
+        .filter_map(|name| if let GeneralName::DNSName(name) = name { Some((*name).to_owned()) } else { None })
+        .collect())
+}
+
+#[derive(Debug)]
+struct Shown {
+    usual: Arc<CertifiedKey>,
+    /// By `api.example` or `*.example`.
+    named: HashMap<String, Arc<CertifiedKey>>,
+}
+
+impl ResolvesServerCert for Shown {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name = hello.server_name().unwrap_or("");
+        let by_wildcard = || self.named.get(&format!("*.{}", name.split_once('.')?.1));
+        Some(self.named.get(name).or_else(by_wildcard).unwrap_or(&self.usual).clone())
+    }
+}
+
+/// With those of the `allowed` suites that rustls has. As in Go, the suites of TLS 1.3 are always there.
+fn provider(allowed: &[String]) -> Result<CryptoProvider, Error> {
+    if let Some(name) = allowed.iter().find(|name| !name.starts_with("TLS_")) {
+        return Err(Error::Tls(format!("Cipher suite {name} not supported or doesn't exist")));
+    }
+    let mut provider = ring::default_provider();
+    provider.cipher_suites.retain(|suite| {
+        let name = suite.suite().as_str().unwrap_or("");
+        // Go knows those of ChaCha20 without their hash, too.
+        let is_meant = |wanted: &String| name == wanted || name.strip_suffix("_SHA256") == Some(wanted);
+        allowed.is_empty() || suite.tls13().is_some() || allowed.iter().any(is_meant)
+    });
+    Ok(provider)
+}
+
+/// Takes any client certificate whose key the client has. Whether it means something is for authentication to say: a bad
+/// one is answered with 401, not with a broken connection.
+#[derive(Debug)]
+struct Anyone(Arc<CryptoProvider>);
+
+impl ClientCertVerifier for Anyone {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
