@@ -47,6 +47,7 @@ const FLAGS: &[Flag] = &[
     Flag::list("etcd-servers"),
     Flag::list("etcd-servers-overrides"),
     Flag::value("event-ttl"),
+    Flag::value("external-hostname"),
     Flag::list("feature-gates"),
     Flag::value("kubelet-certificate-authority"),
     Flag::value("kubelet-client-certificate"),
@@ -109,7 +110,7 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         cipher_suites: flags.list("tls-cipher-suites").to_vec(),
         limits: limits::read(flags)?,
         advertise: Some(advertise),
-        service_accounts: service_accounts(flags)?,
+        service_accounts: service_accounts(flags, port)?,
         node_restriction: false,
         plugins: plugins.collect(),
         admission_file: flags.text("admission-control-config-file").map(Into::into),
@@ -176,18 +177,22 @@ fn store_tls(flags: &Flags) -> anyhow::Result<Option<client::Tls>> {
     }
 }
 
-fn service_accounts(flags: &Flags) -> anyhow::Result<Option<ServiceAccounts>> {
+fn service_accounts(flags: &Flags, port: u16) -> anyhow::Result<Option<ServiceAccounts>> {
     let Some(signing_key) = file(flags, "service-account-signing-key-file")? else { return Ok(None) };
     if flags.list("service-account-issuer").is_empty() {
         bail!("--service-account-issuer is a required flag with --service-account-signing-key-file");
     }
     let read = |path: &String| std::fs::read(path).with_context(|| format!("--service-account-key-file {path}"));
+    let external = flags.text("external-hostname").map(|host| {
+        let port = if host.contains(':') { String::new() } else { format!(":{port}") };
+        format!("https://{host}{port}/openid/v1/jwks")
+    });
     Ok(Some(ServiceAccounts {
         issuers: flags.list("service-account-issuer").to_vec(),
         signing_key,
         keys: flags.list("service-account-key-file").iter().map(read).collect::<Result<_, _>>()?,
         audiences: flags.list("api-audiences").to_vec(),
-        keys_url: flags.text("service-account-jwks-uri").map(str::to_owned),
+        keys_url: flags.text("service-account-jwks-uri").map(str::to_owned).or(external),
         longest: flags.duration("service-account-max-token-expiration")?,
         extends: flags.switch("service-account-extend-token-expiration").unwrap_or(true),
     }))
