@@ -1,11 +1,13 @@
 //! Finds names that nobody declared, and values that a function does not take.
 
+use std::collections::HashMap;
+
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, ListExpr, LiteralValue, operators};
 
 use crate::eval::Budget;
 use crate::functions;
 use crate::signatures::{self, FREE_MAX};
-use crate::types::{Known, Type, shown};
+use crate::types::{Kind, Known, Type, shown};
 use crate::value::{Val, unescape};
 
 /// Names of types, and those that functions have before their dot.
@@ -35,7 +37,7 @@ const NAMES: [&str; 21] = [
 const OTHER_NAMES: [&str; 4] = ["math", "timestamp", "type", "uint"];
 
 /// Calls whose first arguments name variables for the others.
-fn bound(name: &str, count: usize) -> usize {
+pub fn bound(name: &str, count: usize) -> usize {
     match (name, count) {
         ("bind", 3) | ("optMap" | "optFlatMap" | "sortBy", 2) => 1,
         (
@@ -54,6 +56,8 @@ pub struct Checked {
     pub free: Vec<String>,
     /// What the expression gives, if it is known.
     pub gives: Option<Type>,
+    /// Of each part, where types matter.
+    pub kinds: HashMap<u64, Kind>,
     /// The part of the expression, and what is wrong with it.
     pub faults: Vec<(u64, String)>,
 }
@@ -68,13 +72,19 @@ pub fn check(expression: &IdedExpr, variables: &[(&str, Type)], is_typed: bool) 
         free: Vec::new(),
         faults: Vec::new(),
         literal_faults: Vec::new(),
+        kinds: HashMap::new(),
         is_guessed: false,
         in_format: 0,
     };
     let gives = walk.look(expression);
     let gives = walk.known.resolve(&gives);
     let faults = if walk.faults.is_empty() { walk.literal_faults } else { walk.faults };
-    Checked { free: walk.free, gives: (is_typed && !(walk.is_guessed && gives.has_dyn())).then_some(gives), faults }
+    Checked {
+        free: walk.free,
+        gives: (is_typed && !(walk.is_guessed && gives.has_dyn())).then_some(gives),
+        kinds: walk.kinds,
+        faults,
+    }
 }
 
 /// The type that the parts of a list have so far.
@@ -93,6 +103,7 @@ struct Walk<'a> {
     faults: Vec<(u64, String)>,
     /// Told only if there are no others.
     literal_faults: Vec<(u64, String)>,
+    kinds: HashMap<u64, Kind>,
     /// A function gives something that no signature tells.
     is_guessed: bool,
     /// Its arguments may differ in their types.
@@ -118,6 +129,14 @@ impl<'a> Walk<'a> {
     }
 
     fn look(&mut self, expression: &'a IdedExpr) -> Type {
+        let found = self.type_of(expression);
+        if self.is_typed {
+            self.kinds.insert(expression.id, found.kind());
+        }
+        found
+    }
+
+    fn type_of(&mut self, expression: &'a IdedExpr) -> Type {
         let part = expression.id;
         match &expression.expr {
             Expr::Ident(name) => self.name(part, name.trim_start_matches('.')),

@@ -13,6 +13,7 @@
 mod check;
 mod custom;
 mod definition;
+mod estimate;
 mod eval;
 mod functions;
 mod policy;

@@ -1,12 +1,13 @@
 //! An expression, read and looked through once.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use cel::common::ast::{IdedExpr, SourceInfo};
 use cel::parser::{ParseErrors, PrattParser};
 
 use crate::check::{Checked, check};
-use crate::types::Type;
+use crate::types::{Kind, Type};
 
 /// An expression that can be evaluated.
 #[derive(Debug)]
@@ -15,6 +16,7 @@ pub struct Program {
     /// The variables it asks for.
     free: Vec<String>,
     pub(crate) gives: Option<Type>,
+    pub(crate) kinds: HashMap<u64, Kind>,
 }
 
 const NOTHING: &str = "ERROR: <input>:1:0: Syntax error: mismatched input '<EOF>' expecting {'[', '{', '(', '.', '-', '!', \
@@ -105,9 +107,9 @@ impl Program {
             let errors = errors.errors.iter().map(|error| complaint(source, error.pos, &error.msg));
             errors.collect::<Vec<String>>().join("\n")
         })?;
-        let Checked { free, gives, faults } = check(&expression, variables, is_typed);
+        let Checked { free, gives, kinds, faults } = check(&expression, variables, is_typed);
         if faults.is_empty() {
-            return Ok(Program { expression, free, gives });
+            return Ok(Program { expression, free, gives, kinds });
         }
         let places = Places::of(source);
         let mut faults: Vec<_> = faults.into_iter().map(|(part, why)| (places.place(source, part), why)).collect();

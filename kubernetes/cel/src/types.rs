@@ -23,7 +23,28 @@ pub struct Object {
     pub fields: BTreeMap<String, Type>,
 }
 
+/// What matters of a type for the cost of working with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Text,
+    List,
+    Map,
+    Object,
+    /// Numbers, times and the like, and what is not known.
+    Other,
+}
+
 impl Type {
+    pub(crate) fn kind(&self) -> Kind {
+        match self {
+            Type::Named(name, _) if name == "string" || name == "bytes" => Kind::Text,
+            Type::Named(name, _) if name == "list" => Kind::List,
+            Type::Named(name, _) if name == "map" => Kind::Map,
+            Type::Object(_) => Kind::Object,
+            _ => Kind::Other,
+        }
+    }
+
     pub fn named(name: &'static str) -> Type {
         Type::Named(Cow::Borrowed(name), Vec::new())
     }

@@ -1,0 +1,72 @@
+//! How large the values of a schema can be: by its limits, or else by what fits into a request.
+
+use std::sync::LazyLock;
+
+use schema::validate::Rules;
+use serde_json::json;
+
+use crate::value::unescape;
+
+const REQUEST_BYTES: u64 = 3 << 20;
+/// Without quotes or brackets.
+const CONTENT_BYTES: u64 = REQUEST_BYTES - 2;
+
+/// What every resource has, whether its schema says so or not.
+static RESOURCE: LazyLock<Rules> = LazyLock::new(|| {
+    let text = json!({"type": "string"});
+    Rules::new(&json!({"properties": {"kind": text, "apiVersion": text}}))
+});
+/// Keys of maps count as empty.
+pub static KEY: LazyLock<Rules> = LazyLock::new(Rules::default);
+
+pub fn field<'a>(schema: &'a Rules, name: &str) -> Option<&'a Rules> {
+    let own = schema.properties.get(name).or_else(|| schema.properties.get(&unescape(name)?));
+    own.or_else(|| RESOURCE.properties.get(name))
+}
+
+/// Of a list's items, or of a map's values.
+pub fn entry(schema: &Rules) -> Option<&Rules> {
+    schema.items.as_deref().or(schema.additional.as_deref())
+}
+
+/// Bytes of a text, entries of a list or a map; 0 for all else.
+pub fn largest(schema: &Rules) -> u64 {
+    match (schema.types.last().copied(), schema.format.as_str(), entry(schema)) {
+        (Some("array"), _, Some(item)) => schema.max_items.unwrap_or_else(|| CONTENT_BYTES / (shortest(item) + 1)),
+        (Some("object"), _, Some(value)) => {
+            schema.max_properties.unwrap_or_else(|| CONTENT_BYTES / (shortest(value) + 6))
+        }
+        (Some("string"), "byte", _) => schema.max_length.unwrap_or(CONTENT_BYTES),
+        (Some("string"), "date", _) => 12,
+        (Some("string"), "datetime" | "duration", _) => 32,
+        (Some("string"), ..) => {
+            let listed = || schema.allowed.iter().filter_map(|text| Some(text.as_str()?.len() as u64)).max();
+            schema.max_length.map(|letters| letters.saturating_mul(4)).or_else(listed).unwrap_or(CONTENT_BYTES)
+        }
+        _ => 0,
+    }
+}
+
+/// How many values of this schema a request can hold.
+pub fn most_in_request(schema: &Rules) -> u64 {
+    REQUEST_BYTES / (shortest(schema) + 1)
+}
+
+/// Bytes of the shortest value in JSON.
+fn shortest(schema: &Rules) -> u64 {
+    match (schema.types.first().copied(), schema.format.as_str()) {
+        (Some("integer" | "number"), _) => 1,
+        (Some("boolean"), _) => 4,
+        (_, "duration") => 3,
+        (_, "date") => 12,
+        (_, "datetime") => 21,
+        _ => {
+            let needed = schema.required.iter().collect::<std::collections::BTreeSet<_>>();
+            let needed = needed
+                .into_iter()
+                .filter_map(|name| schema.properties.get_key_value(name))
+                .filter(|(_, field)| field.default.is_none());
+            2 + needed.map(|(name, field)| name.len() as u64 + 4 + shortest(field)).sum::<u64>()
+        }
+    }
+}

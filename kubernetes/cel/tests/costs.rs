@@ -1,0 +1,31 @@
+//! `costs.tsv` has the factors by which kube-apiserver 1.34.3 finds rules too costly for a million items; `-`: accepted.
+
+use cel_rules::rule_faults;
+use schema::validate::Rules;
+use serde_json::json;
+
+#[test]
+fn estimates_are_those_of_the_original() {
+    let text = json!({"type": "string", "maxLength": 50});
+    for (expected, rule) in include_str!("costs.tsv").lines().map(|line| line.split_once('\t').unwrap()) {
+        let item = json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}], "properties": {
+            "n": {"type": "integer"}, "s": text, "u": {"type": "string"},
+            "l": {"type": "array", "maxItems": 5, "items": text},
+            "m": {"type": "object", "maxProperties": 5, "additionalProperties": text},
+        }});
+        let faults = rule_faults(&Rules::new(&json!({"type": "array", "maxItems": 1_000_000, "items": item})), "");
+        match faults.first() {
+            Some(fault) => assert!(fault.message.contains(&format!("factor of {expected} (")), "{rule}: {fault}"),
+            None => assert_eq!(expected, "-", "{rule}"),
+        }
+    }
+}
+
+#[test]
+fn a_default_must_pass_the_rules_of_its_field() {
+    for (default, fields) in [(0, vec!["n.default"]), (1, vec![])] {
+        let schema = json!({"type": "integer", "default": default, "x-kubernetes-validations": [{"rule": "self > 0"}]});
+        let faults = rule_faults(&Rules::new(&schema), "n");
+        assert_eq!(faults.iter().map(|fault| fault.field.as_str()).collect::<Vec<_>>(), fields);
+    }
+}
