@@ -2,6 +2,8 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod connections;
+mod conversion;
 mod guards;
 mod lists;
 mod operations;

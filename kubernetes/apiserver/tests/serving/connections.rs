@@ -1,0 +1,158 @@
+//! What needs a real connection, on the loopback address.
+
+use std::{io, sync::Arc};
+
+use apiserver::{Config, Identity};
+use futures::{SinkExt, StreamExt};
+use http::Request;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustls::{
+    ClientConfig, RootCertStore, SupportedProtocolVersion,
+    pki_types::{CertificateDer, pem::PemObject},
+    version::{TLS12, TLS13},
+};
+use schema::ObjectExt;
+use serde_json::Value;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
+
+use crate::{MAPS, PROTOBUF, Server, named, soon};
+
+pub fn identity(name: &str) -> Identity {
+    let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+    Identity { certificates: made.cert.pem().into(), key: made.signing_key.serialize_pem().into() }
+}
+
+struct Listening {
+    server: Server,
+    config: Config,
+}
+
+impl Listening {
+    async fn start(change: impl FnOnce(&mut Config)) -> Listening {
+        let mut given = Config::default();
+        let server = Server::start(|config| {
+            config.listen = Some(([127, 0, 0, 1], 0).into());
+            config.serving = Some(identity("localhost"));
+            config.token_file = Some("admin,admin,1,system:masters".to_owned());
+            change(config);
+            given = config.clone();
+        });
+        Listening { server: server.await, config: given }
+    }
+
+    async fn connect(&self) -> TlsStream<TcpStream> {
+        self.handshake("localhost", self.config.serving.as_ref().unwrap(), &TLS13).await.unwrap()
+    }
+
+    async fn handshake(
+        &self,
+        name: &'static str,
+        trusted: &Identity,
+        version: &'static SupportedProtocolVersion,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(&trusted.certificates).unwrap()).unwrap();
+        let config = ClientConfig::builder_with_protocol_versions(&[version])
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let stream = TcpStream::connect(self.server.handle.address().unwrap()).await?;
+        TlsConnector::from(Arc::new(config)).connect(name.try_into().unwrap(), stream).await
+    }
+
+    async fn until_watches_are(&self, count: usize) {
+        let is_it =
+            |line: &str| line.starts_with("apiserver_longrunning_requests{") && line.ends_with(&format!(" {count}"));
+        soon(async || self.server.get("/metrics").await.1.text("").lines().any(is_it)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_watch_over_websocket_has_one_event_in_each_message() {
+    let listening = Listening::start(|_| {}).await;
+    for name in ["a", "b"] {
+        listening.server.create(MAPS, &named(name)).await;
+    }
+    for media in ["application/json", PROTOBUF] {
+        let request = ClientRequestBuilder::new(format!("wss://localhost{MAPS}?watch=1").parse().unwrap())
+            .with_header("accept", media)
+            .with_sub_protocol("base64url.bearer.authorization.k8s.io.YWRtaW4")
+            .with_sub_protocol("any");
+        let (mut socket, answer) = tokio_tungstenite::client_async(request, listening.connect().await).await.unwrap();
+        assert_eq!(answer.headers()["sec-websocket-protocol"], "any");
+        for name in ["a", "b"] {
+            match socket.next().await.unwrap().unwrap() {
+                Message::Binary(event) if media == PROTOBUF => assert!(event.starts_with(b"\x0a\x05ADDED")),
+                Message::Text(event) if media != PROTOBUF => {
+                    assert_eq!(serde_json::from_str::<Value>(&event).unwrap()["object"].name(), name)
+                }
+                other => panic!("{other:?} for {media}"),
+            }
+        }
+        socket.send(Message::Ping("x".into())).await.unwrap();
+        assert_eq!(socket.next().await.unwrap().unwrap(), Message::Pong("x".into()));
+    }
+    listening.until_watches_are(0).await;
+}
+
+#[tokio::test]
+async fn half_closed_connections_end_and_change_nothing() {
+    let listening = Listening::start(|_| {}).await;
+    let head = "HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer admin\r\n";
+    let watch = format!("GET {MAPS}?watch=1 {head}\r\n");
+    let cut_short = format!("POST {MAPS} {head}content-length: 100\r\n\r\n{}", named("a"));
+    let mut streams = Vec::new();
+    for request in [&watch, &cut_short].repeat(20) {
+        let mut stream = listening.connect().await;
+        stream.write_all(request.as_bytes()).await.unwrap();
+        stream.flush().await.unwrap();
+        streams.push(stream);
+    }
+    listening.until_watches_are(20).await;
+    for stream in &mut streams {
+        stream.shutdown().await.unwrap();
+    }
+    listening.until_watches_are(0).await;
+    for stream in &mut streams {
+        // With TLS's goodbye or without.
+        let _ = stream.read_to_end(&mut Vec::new()).await;
+    }
+    assert_eq!(listening.server.get(&format!("{MAPS}/a")).await.0, 404);
+}
+
+#[tokio::test]
+async fn certificates_are_chosen_by_name_and_renewed() {
+    let (outside, new) = (identity("*.api.example"), identity("localhost"));
+    let listening = Listening::start(|config| config.serving_by_name = vec![(outside.clone(), Vec::new())]).await;
+    listening.handshake("one.api.example", &outside, &TLS12).await.unwrap();
+
+    let half_written = Identity { key: outside.key.clone(), ..new.clone() };
+    let mut config =
+        Config { serving: Some(half_written), client_ca: Some(outside.certificates), ..listening.config.clone() };
+    assert!(listening.server.handle.renew(&config).await.is_err());
+    listening.connect().await;
+    assert_eq!(listening.server.get(MAPS).await.0, 200);
+
+    (config.serving, config.needs_tls13) = (Some(new.clone()), true);
+    listening.server.handle.renew(&config).await.unwrap();
+    listening.handshake("localhost", &new, &TLS13).await.unwrap();
+    assert!(listening.handshake("localhost", &new, &TLS12).await.is_err());
+    assert_eq!(listening.server.get(MAPS).await.0, 401, "its authority is no longer trusted");
+}
+
+#[tokio::test]
+async fn a_client_that_is_sent_away_gets_its_answer_first() {
+    let listening = Listening::start(|config| config.limits.goaway_chance = 1.0).await;
+    let stream = TokioIo::new(listening.connect().await);
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let request = || {
+        Request::get("https://localhost/version").header("authorization", "Bearer admin").body(String::new()).unwrap()
+    };
+    assert_eq!(sender.send_request(request()).await.unwrap().status(), 200);
+    soon(async || sender.clone().send_request(request()).await.is_err()).await;
+}

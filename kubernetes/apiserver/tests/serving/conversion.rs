@@ -1,0 +1,84 @@
+//! A custom resource whose versions differ, with a webhook between them.
+
+use std::{convert::Infallible, sync::Arc};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use http::{Method, Request, Response};
+use http_body_util::BodyExt;
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use rustls::{
+    ServerConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+};
+use schema::ObjectExt;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+
+use crate::{Server, connections::identity, soon};
+
+/// `size` of v1 is `count` of v2.
+async fn convert(request: Request<Incoming>) -> Result<Response<String>, Infallible> {
+    let mut review: Value = serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap();
+    let mut asked = review["request"].take();
+    let version = asked["desiredAPIVersion"].take();
+    let (from, to) = if version == "a.example/v2" { ("size", "count") } else { ("count", "size") };
+    for object in asked["objects"].as_array_mut().unwrap() {
+        object["apiVersion"] = version.clone();
+        if let Some(value) = object.as_object_mut().unwrap().remove(from) {
+            object[to] = value;
+        }
+    }
+    review["response"] =
+        json!({"uid": asked["uid"], "result": {"status": "Success"}, "convertedObjects": asked["objects"]});
+    Ok(Response::new(review.to_string()))
+}
+
+/// Gives its `clientConfig`.
+async fn start_webhook() -> Value {
+    let own = identity("127.0.0.1");
+    let chain = vec![CertificateDer::from_pem_slice(&own.certificates).unwrap()];
+    let config = ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&own.key).unwrap());
+    let (tls, listener) =
+        (TlsAcceptor::from(Arc::new(config.unwrap())), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let stream = TokioIo::new(tls.accept(stream).await.unwrap());
+            tokio::spawn(http1::Builder::new().serve_connection(stream, service_fn(convert)));
+        }
+    });
+    json!({"url": url, "caBundle": BASE64_STANDARD.encode(own.certificates)})
+}
+
+#[tokio::test]
+async fn a_field_is_owned_under_its_name_in_each_version() {
+    let server = Server::start(|_| {}).await;
+    let versions = [("v1", "size"), ("v2", "count")].map(|(name, field)| {
+        let schema =
+            json!({"type": "object", "properties": {field: {"type": "integer"}, "other": {"type": "integer"}}});
+        json!({"name": name, "served": true, "storage": name == "v1", "schema": {"openAPIV3Schema": schema}})
+    });
+    let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": start_webhook().await});
+    let definition = json!({"metadata": {"name": "things.a.example"}, "spec": {
+        "group": "a.example", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": versions,
+        "conversion": {"strategy": "Webhook", "webhook": webhook},
+    }});
+    server.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
+    soon(async || server.get("/apis/a.example/v2/things").await.0 == 200).await;
+    let apply = async |manager: &str, version: &str, field: &str| {
+        let body = format!("{{apiVersion: a.example/{version}, kind: Thing, metadata: {{name: a}}, {field}}}");
+        let path = format!("/apis/a.example/{version}/things/a?fieldManager={manager}");
+        server.ask(Method::PATCH, &path, "application/apply-patch+yaml", &body).await
+    };
+    assert_eq!(apply("old", "v1", "size: 1").await.0, 201);
+    let (code, conflict) = apply("new", "v2", "count: 2").await;
+    assert_eq!((code, conflict.text("/details/causes/0/field")), (409, ".size"));
+    assert_eq!(apply("new&force=true", "v2", "count: 2").await.1["count"], 2);
+    assert_eq!(apply("old", "v1", "other: 1").await.1["size"], 2, "it is no longer this manager's to remove");
+    let (code, released) = apply("new", "v1", "other: 1").await;
+    assert_eq!((code, released.int("/size")), (200, None));
+}
