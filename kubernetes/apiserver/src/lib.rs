@@ -14,7 +14,6 @@ pub mod bootstrap;
 mod catalog;
 mod config;
 mod connect;
-pub mod continuation;
 mod custom;
 mod flow;
 mod http;

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use schema::continuation::Token;
 use serde_json::{Value, json};
 
 use crate::{
     Status,
     catalog::Resource,
-    continuation::Token,
     http::query::{EXACT, ListOptions},
     registry::Registry,
     selection::Selection,
@@ -102,7 +102,7 @@ pub async fn list(
         if asked > 0 {
             return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
         }
-        let place = Token::decode(&options.continue_token)?;
+        let place = token(options)?;
         start = [prefix.as_bytes(), place.start.as_bytes()].concat();
         remaining = place.remaining;
         if place.revision > 0 {
@@ -120,11 +120,16 @@ pub async fn list(
     };
     match listing {
         Err(status) if status.code == 410 && !options.continue_token.is_empty() => {
-            Err(too_old(&Token { revision: -1, ..Token::decode(&options.continue_token)? }))
+            Err(too_old(&Token { revision: -1, ..token(options)? }))
         }
         Ok(listing) if asked > listing.meta.revision => Err(too_new(asked, listing.meta.revision)),
         listing => listing,
     }
+}
+
+fn token(options: &ListOptions) -> Result<Token, Status> {
+    Token::decode(&options.continue_token)
+        .ok_or_else(|| Status::bad_request("invalid continue token: continue key is not valid"))
 }
 
 async fn whole(mut cursor: Cursor, selection: Selection) -> Result<Listing, Status> {

@@ -17,6 +17,7 @@
 
 pub mod apply;
 pub mod codec;
+pub mod continuation;
 mod convert;
 pub mod custom;
 pub mod defaults;

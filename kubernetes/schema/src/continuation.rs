@@ -3,8 +3,6 @@
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 
-use crate::Status;
-
 /// Where a list goes on. Clients give it back as they got it.
 #[derive(Debug, PartialEq)]
 pub struct Token {
@@ -25,19 +23,16 @@ impl Token {
         URL_SAFE_NO_PAD.encode(token.to_string())
     }
 
-    pub fn decode(token: &str) -> Result<Token, Status> {
-        let read = || {
-            let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
-            let token: Value = serde_json::from_slice(&bytes).ok()?;
-            let (revision, start) = (token["rv"].as_i64()?, token["start"].as_str()?);
-            let is_inside = !start.is_empty() && !start.split('/').any(|part| matches!(part, "" | "." | ".."));
-            (token["v"] == "meta.k8s.io/v1" && revision != 0 && is_inside).then(|| Token {
-                revision,
-                start: start.to_owned(),
-                remaining: token["remaining"].as_i64().filter(|_| revision > 0),
-            })
-        };
-        read().ok_or_else(|| Status::bad_request("invalid continue token: continue key is not valid"))
+    pub fn decode(token: &str) -> Option<Token> {
+        let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
+        let token: Value = serde_json::from_slice(&bytes).ok()?;
+        let (revision, start) = (token["rv"].as_i64()?, token["start"].as_str()?);
+        let is_inside = !start.is_empty() && !start.split('/').any(|part| matches!(part, "" | "." | ".."));
+        (token["v"] == "meta.k8s.io/v1" && revision != 0 && is_inside).then(|| Token {
+            revision,
+            start: start.to_owned(),
+            remaining: token["remaining"].as_i64().filter(|_| revision > 0),
+        })
     }
 }
 
@@ -50,18 +45,17 @@ mod tests {
         let place = Token { revision: 7, start: "default/a\0".to_owned(), remaining: Some(3) };
         assert_eq!(Token::decode(&place.encode()).unwrap(), place);
         for start in ["", "../secrets/", "a//b"] {
-            assert!(Token::decode(&Token { revision: 7, start: start.to_owned(), remaining: None }.encode()).is_err());
+            assert!(Token::decode(&Token { revision: 7, start: start.to_owned(), remaining: None }.encode()).is_none());
         }
-        assert_eq!(Token::decode("!").unwrap_err().code, 400);
+        assert_eq!(Token::decode("!"), None);
     }
 
     proptest::proptest! {
         #[test]
         fn no_token_leads_out_of_its_list(garbage: String, revision: i64, start in "[a./\\x00]{0,8}") {
             for token in [URL_SAFE_NO_PAD.encode(&garbage), garbage, Token { revision, start, remaining: None }.encode()] {
-                match Token::decode(&token) {
-                    Ok(place) => assert!(!format!("/{}/", place.start).contains("/../") && !place.start.starts_with('/')),
-                    Err(status) => assert_eq!(status.code, 400),
+                if let Some(place) = Token::decode(&token) {
+                    assert!(!format!("/{}/", place.start).contains("/../") && !place.start.starts_with('/'));
                 }
             }
         }

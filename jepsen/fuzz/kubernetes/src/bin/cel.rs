@@ -1,0 +1,16 @@
+//! Rules of a custom resource: checked, estimated and evaluated.
+#![no_main]
+
+use schema::validate::Rules;
+use serde_json::json;
+
+libfuzzer_sys::fuzz_target!(|rule: &str| {
+    let text = json!({"type": "string"});
+    let schema = Rules::new(&json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}], "properties": {
+        "n": {"type": "integer"}, "s": text, "l": {"type": "array", "items": text},
+        "m": {"type": "object", "additionalProperties": text},
+    }}));
+    cel_rules::rule_faults(&schema, "");
+    let object = json!({"n": i64::MIN, "s": "aé/1", "l": ["b", ""], "m": {"k": "1h"}});
+    cel_rules::CustomRules::new(&schema).expect("it has a rule").judge(&schema, &object, Some(&object));
+});

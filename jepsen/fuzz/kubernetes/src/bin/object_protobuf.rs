@@ -1,0 +1,4 @@
+//! Objects in protobuf.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| rudder_fuzz::object(bytes, schema::Encoding::Protobuf));
