@@ -180,7 +180,7 @@ impl Claims {
             Some(From::Claim { name, prefix }) => {
                 let claim = &claims[name];
                 let all = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
-                if claims.get(name).is_some() && !all.iter().all(Value::is_string) {
+                if !claim.is_null() && !all.iter().all(Value::is_string) {
                     let why = "json: cannot unmarshal into Go value of type string";
                     return Err(format!("oidc: parse groups claim {name:?}: {why}"));
                 }

@@ -109,7 +109,7 @@ impl JwtIssuer {
         if !claims["exp"].as_f64().is_some_and(|until| now < until) {
             return Err("oidc: verify token: oidc: token is expired".to_owned());
         }
-        if claims["nbf"].as_f64().is_some_and(|from| now + 300.0 < from) {
+        if claims["nbf"].as_f64().is_some_and(|from| now + 60.0 < from) {
             return Err("oidc: verify token: oidc: current time is before the nbf (not before) time".to_owned());
         }
         let is_ours = |audience: &Value| self.audiences.iter().any(|own| audience == own);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use p521::ecdsa::{Signature, VerifyingKey, signature::Verifier};
 use ring::{
     digest::{SHA256, digest},
     signature::{self, UnparsedPublicKey, VerificationAlgorithm},
@@ -20,6 +21,8 @@ enum Kind {
     Rsa,
     P256,
     P384,
+    /// Only checks: `ring` does not have it.
+    P521,
 }
 
 /// A key that checks signatures.
@@ -112,6 +115,7 @@ impl PublicKey {
             ("RSA", _) => (Kind::Rsa, sequence(&[integer(&bytes("n")?), integer(&bytes("e")?)].concat())),
             ("EC", "P-256") => (Kind::P256, point(32)?),
             ("EC", "P-384") => (Kind::P384, point(48)?),
+            ("EC", "P-521") => (Kind::P521, point(66)?),
             _ => return None,
         };
         Some(Self { id, kind, key })
@@ -123,6 +127,7 @@ impl PublicKey {
             Kind::Rsa => "RS256",
             Kind::P256 => "ES256",
             Kind::P384 => "ES384",
+            Kind::P521 => "ES512",
         }
     }
 
@@ -136,6 +141,11 @@ impl PublicKey {
             (Kind::Rsa, "PS512") => &signature::RSA_PSS_2048_8192_SHA512,
             (Kind::P256, "ES256") => &signature::ECDSA_P256_SHA256_FIXED,
             (Kind::P384, "ES384") => &signature::ECDSA_P384_SHA384_FIXED,
+            (Kind::P521, "ES512") => {
+                let both =
+                    VerifyingKey::from_sec1_bytes(&self.key).ok().zip(Signature::from_slice(&token.signature).ok());
+                return both.is_some_and(|(key, signature)| key.verify(token.signed.as_bytes(), &signature).is_ok());
+            }
             _ => return false,
         };
         UnparsedPublicKey::new(algorithm, &self.key).verify(token.signed.as_bytes(), &token.signature).is_ok()
@@ -150,9 +160,13 @@ impl PublicKey {
                 let (modulus, exponent) = rsa_numbers(&self.key).expect("the key was read as one of RSA");
                 ("RSA", vec![("n", text(modulus)), ("e", text(exponent))])
             }
-            Kind::P256 | Kind::P384 => {
+            Kind::P256 | Kind::P384 | Kind::P521 => {
                 let (x, y) = self.key[1..].split_at(self.key.len() / 2);
-                let curve = if self.kind == Kind::P256 { "P-256" } else { "P-384" };
+                let curve = match self.kind {
+                    Kind::P256 => "P-256",
+                    Kind::P384 => "P-384",
+                    _ => "P-521",
+                };
                 ("EC", vec![("crv", curve.to_owned()), ("x", text(x)), ("y", text(y))])
             }
         };
@@ -197,6 +211,7 @@ impl Signer {
     pub fn sign(&self, claims: &Value) -> Result<String, String> {
         let (scheme, size) = match self.public.kind {
             Kind::Rsa => (SignatureScheme::RSA_PKCS1_SHA256, None),
+            Kind::P521 => return Err("tokens cannot be signed with P-521".to_owned()),
             Kind::P256 => (SignatureScheme::ECDSA_NISTP256_SHA256, Some(32)),
             Kind::P384 => (SignatureScheme::ECDSA_NISTP384_SHA384, Some(48)),
         };

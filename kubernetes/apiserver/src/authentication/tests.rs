@@ -248,7 +248,10 @@ async fn an_issuers_token_names_the_user_by_its_claims() {
         (user.name.as_str(), user.groups.join(" ")),
         ("oidc:a@example.org", "dev system:authenticated".to_owned())
     );
-    for wrong in [json!({"aud": "other"}), json!({"exp": now - 1}), json!({"email_verified": false})] {
+    assert_eq!(ask(json!({"roles": null, "nbf": now + 30})).await.unwrap().groups, ["system:authenticated"]);
+    for wrong in
+        [json!({"aud": "other"}), json!({"nbf": now + 200}), json!({"exp": now - 1}), json!({"email_verified": false})]
+    {
         assert_eq!(ask(wrong).await.unwrap_err().code, 401);
     }
     assert_eq!(server.asked.lock().len(), 2, "the keys are asked for once");
@@ -278,4 +281,22 @@ async fn another_server_may_know_a_token() {
     };
     assert_eq!([ask("good").await, ask("bad").await, ask("known").await], ["alice", "Unauthorized", "bob"]);
     assert!(authenticator.tokens.review("good", &["another-service".to_owned()]).await.is_err());
+}
+
+#[test]
+fn an_issuer_may_sign_with_p521() {
+    use base64::Engine;
+    use p521::ecdsa::{Signature, SigningKey, signature::Signer};
+
+    let text = |bytes: &[u8]| base64::prelude::BASE64_URL_SAFE_NO_PAD.encode(bytes);
+    let key = SigningKey::from_slice(&[1; 66]).unwrap();
+    let point = key.verifying_key().to_sec1_bytes();
+    let jwk = json!({"kty": "EC", "crv": "P-521", "x": text(&point[1..67]), "y": text(&point[67..])});
+    let head = text(br#"{"alg":"ES512"}"#);
+    let signature: Signature = key.sign(format!("{head}.{}", text(b"{}")).as_bytes());
+    for (claims, is_signed) in [(b"{}", true), (b"[]", false)] {
+        let token = format!("{head}.{}.{}", text(claims), text(&signature.to_bytes()));
+        let token = super::jwt::Token::parse(&token).unwrap();
+        assert_eq!(super::jwt::PublicKey::from_jwk(&jwk).unwrap().verifies(&token), is_signed);
+    }
 }
