@@ -40,6 +40,8 @@ pub enum Work {
     Patch,
     Get,
     List,
+    /// The pods of one node, as its kubelet asks for them.
+    ListNode,
     Watch,
 }
 
@@ -51,6 +53,7 @@ impl fmt::Display for Work {
             Work::Patch => "patch",
             Work::Get => "get",
             Work::List => "list",
+            Work::ListNode => "list-node",
             Work::Watch => "watch",
         })
     }
@@ -154,9 +157,13 @@ impl Connection {
 
 /// A pod as a Deployment makes it, about 1 KiB.
 fn pod(name: &str, turn: u64) -> Bytes {
+    pod_on("", name, turn)
+}
+
+fn pod_on(node: &str, name: &str, turn: u64) -> Bytes {
     // Written once: the load shares the machine with what is measured.
     static POD: LazyLock<String> = LazyLock::new(template);
-    POD.replacen("@name", name, 1).replacen("@turn", &turn.to_string(), 1).into()
+    POD.replacen("@node", node, 1).replacen("@name", name, 1).replacen("@turn", &turn.to_string(), 1).into()
 }
 
 fn template() -> String {
@@ -168,7 +175,7 @@ fn template() -> String {
             "labels": {"app": "web", "tier": "frontend", "pod-template-hash": "7887448d46", "turn": "@turn"},
             "annotations": {"prometheus.io/scrape": "true", "prometheus.io/port": "8080"},
         },
-        "spec": {"containers": [{
+        "spec": {"nodeName": "@node", "containers": [{
             "name": "web",
             "image": "nginx:1.29",
             "ports": [{"name": "http", "containerPort": 8080}],
@@ -188,7 +195,7 @@ fn pods(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/pods")
 }
 
-/// Gives the namespace that is listed its pods.
+/// Gives the namespace that is listed its pods, a hundred on each node.
 pub async fn fill(target: &Target, count: u32) -> anyhow::Result<()> {
     const CONNECTIONS: u32 = 20;
     let mut tasks = JoinSet::new();
@@ -196,7 +203,8 @@ pub async fn fill(target: &Target, count: u32) -> anyhow::Result<()> {
         let mut connection = target.connect().await?;
         tasks.spawn(async move {
             for number in (first..count).step_by(CONNECTIONS as usize) {
-                connection.done(Method::POST, &pods(FILLED), pod(&format!("pod-{number}"), 0)).await?;
+                let node = format!("node-{}", number % count.div_ceil(100));
+                connection.done(Method::POST, &pods(FILLED), pod_on(&node, &format!("pod-{number}"), 0)).await?;
             }
             anyhow::Ok(())
         });
@@ -271,6 +279,9 @@ async fn keep_asking(work: Work, mut connection: Connection, own: String, time: 
                 connection.done(Method::PATCH, &path, patch.into()).await
             }
             Work::Get => connection.done(Method::GET, &path, Bytes::new()).await,
+            Work::ListNode => {
+                connection.done(Method::GET, "/api/v1/pods?fieldSelector=spec.nodeName=node-0", Bytes::new()).await
+            }
             Work::List => connection.done(Method::GET, &pods(FILLED), Bytes::new()).await,
         };
         match asked {
