@@ -41,6 +41,7 @@ pub struct Encoder {
     pub accepted: Accepted,
     /// What a row of a table shows of its object.
     include: Include,
+    scales: Option<&'static Table>,
     /// Whether a watch has told yet which columns there are.
     told_columns: Arc<AtomicBool>,
     /// Tells this form from all others.
@@ -60,10 +61,18 @@ impl Encoder {
         };
         let mut hasher = DefaultHasher::new();
         (&accepted, include as u8, &resource.group, &resource.version).hash(&mut hasher);
-        Ok(Encoder { resource, accepted, include, told_columns: Arc::default(), number: hasher.finish() })
+        Ok(Encoder { resource, accepted, include, scales: None, told_columns: Arc::default(), number: hasher.finish() })
+    }
+
+    /// For the resource's `Scale`.
+    pub fn of_scales(self, scale: &TypeRef) -> Encoder {
+        Encoder { scales: Some(Table::of(scale)), ..self }
     }
 
     fn table(&self) -> &Table {
+        if let Some(table) = self.scales {
+            return table;
+        }
         match &self.resource.custom {
             Some(custom) => &custom.table,
             None => Table::of(&self.resource.schema),

@@ -114,6 +114,9 @@ impl<'a> Request<'a> {
 
     async fn get(&self) -> Result<Response<Body>, Status> {
         let encoder = self.encoder(false)?;
+        if self.asked.query.flag("export") == Some(true) {
+            return Err(Status::bad_request("the export parameter, deprecated since v1.14, is no longer supported"));
+        }
         let version = self.asked.query.text("resourceVersion");
         let asked = read::revision(version)?;
         let at = if version == "0" { At::Any } else { At::Newest };

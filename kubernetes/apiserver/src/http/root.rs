@@ -26,6 +26,7 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<R
             Ok(body::response(200, "application/json", document(&pretty, &json!({"paths": paths(server)}))?))
         }
         ["metrics"] => Ok(figures(server).await),
+        ["version"] if !asked.parts.method.is_safe() => Err(super::route::method_not_allowed()),
         ["version"] => {
             let pretty = Accepted { pretty: true, ..Accepted::json() };
             Ok(body::response(200, "application/json", document(&pretty, &version())?))

@@ -13,7 +13,6 @@ use crate::{
     http::{
         body::{self, Body},
         decode,
-        document::document,
         encode::Encoder,
         resources::Request,
     },
@@ -64,10 +63,11 @@ fn scale_of(resource: &Resource, object: &Object) -> Value {
 pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, Status> {
     let resource = request.resource;
     let info = &request.asked.target.info;
-    let encoder: Encoder = request.encoder(false)?;
+    let of = schema::builtin("autoscaling/v1.Scale").ok_or_else(|| Status::internal("Scale is unknown"))?;
+    let encoder: Encoder = request.encoder(false)?.of_scales(&of);
     let shown = |item: &Item| {
         let object = resource.decode(&item.value, item.revision)?;
-        document(&encoder.accepted, &scale_of(resource, &object))
+        encoder.object(scale_of(resource, &object))
     };
     if info.verb == Verb::Get {
         let registry = &request.server.registry;
@@ -84,7 +84,6 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     } else {
         (decode::named(request.asked, &bytes, "autoscaling/v1.Scale")?, None)
     };
-    let of = schema::builtin("autoscaling/v1.Scale").ok_or_else(|| Status::internal("Scale is unknown"))?;
     loop {
         let stored = call.registry.get(resource, request.namespace(), &info.name, At::Newest).await?;
         let old = Arc::new(scale_of(resource, &resource.decode(&stored.value, stored.revision)?));

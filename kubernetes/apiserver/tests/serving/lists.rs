@@ -151,3 +151,15 @@ async fn the_pods_of_a_node_are_listed_as_they_are_now() {
     let watch = server.open(&format!("{of_node}&watch=1"), ("accept", "*/*")).await;
     assert_eq!(first_event(watch).await["object"].name(), expected[0]);
 }
+
+#[tokio::test]
+async fn a_scale_has_a_table_of_its_own() {
+    let server = Server::start(|_| {}).await;
+    let all = "/api/v1/namespaces/default/replicationcontrollers";
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod("")["spec"]});
+    server.create(all, &json!({"metadata": {"name": "a"}, "spec": {"replicas": 3, "template": template}})).await;
+    let table =
+        server.bytes(&format!("{all}/a/scale"), ("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")).await;
+    let table: Value = serde_json::from_slice(&table).unwrap();
+    assert_eq!((table.int("/rows/0/cells/1"), table.text("/columnDefinitions/2/name")), (Some(3), "Available"));
+}
