@@ -1,8 +1,8 @@
 //! How long a member takes to be back when there is much to give it.
 //!
 //! The store is filled, and under a light load members are lost with their disks and replaced, or lag until nothing but
-//! a snapshot helps them. A member is back when it votes and has applied all that the leader had applied when it was
-//! let in. On a narrow link that takes longer than the log that members keep, and it must succeed all the same.
+//! a snapshot helps them. A member is back when it votes and has applied what was written while the snapshot
+//! came. On a narrow link that takes longer than the log that members keep, and it must succeed all the same.
 
 use std::{
     convert::Infallible,
@@ -159,16 +159,20 @@ async fn round(
 ) -> Result<(Duration, Duration)> {
     progress.longest_silence_of_step();
     let gone = nemesis.strike(nodes, random).await?;
-    // A new leader, if it was the leader that went, and what it has by now.
-    let goal = nodes.applied_by_leader().await?;
+    // A new one, if it was the leader that went.
+    let leader = nodes.leader().await?;
     let letting_in = Instant::now();
-    let log = fill_log(nodes.cluster.nodes[nodes.leader().await?].channel(), log_megabytes * MIB);
+    let log = fill_log(nodes.cluster.nodes[leader].channel(), log_megabytes * MIB);
+    let in_step = async {
+        let effect = nemesis.heal(nodes, random).await?;
+        // A learner is promoted with nine tenths of the log, as in etcd.
+        until_all_have(nodes, nodes.applied_by_leader().await?).await.map(|()| effect)
+    };
     let effect = select! {
-        effect = nemesis.heal(nodes, random) => effect,
+        effect = in_step => effect,
         never = log => never.map(|never| match never {}).context("writing to the log meanwhile"),
     };
     let effect = effect.with_context(|| format!("after: {}", gone.description))?;
-    until_all_have(nodes, goal).await.with_context(|| format!("after: {}", gone.description))?;
     let back = letting_in.elapsed();
     let outage = progress.longest_silence_of_step();
     for (counter, count) in &effect.counters {
