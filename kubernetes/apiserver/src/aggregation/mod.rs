@@ -50,10 +50,12 @@ pub struct Remote {
     tls: Result<Arc<ClientConfig>, String>,
     /// What it says it has: an `APIResourceList`. `None` while it is not available.
     pub resources: Option<Value>,
+    /// Of its document in OpenAPI v3, if it has one.
+    pub openapi_hash: Option<String>,
 }
 
 impl Remote {
-    fn new(registry: &Registry, object: Arc<Object>, resources: Option<Value>) -> Remote {
+    fn new(registry: &Registry, object: Arc<Object>) -> Remote {
         let bundle = object.text("/spec/caBundle");
         let decoded = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, bundle).unwrap_or_default();
         let trust = match decoded.as_slice() {
@@ -66,7 +68,8 @@ impl Remote {
             version: object.text("/spec/version").to_owned(),
             tls: trusting(trust, registry.config.proxy_client.as_ref()).map(Arc::new),
             object,
-            resources,
+            resources: None,
+            openapi_hash: None,
         }
     }
 
@@ -105,14 +108,13 @@ impl Remote {
         Ok((connection, host))
     }
 
-    /// What it has, or why it is not available.
-    async fn check(&self, inside: &Inside) -> Result<Value, (&'static str, String)> {
+    /// One of its documents, or why it is not available.
+    async fn read(&self, inside: &Inside, path: &str) -> Result<Value, (&'static str, String)> {
         let (connection, host) = self.reach(inside).await?;
-        let path = format!("/apis/{}/{}", self.group, self.version);
         let failed = |why: &dyn std::fmt::Display| {
             ("FailedDiscoveryCheck", format!("failing or missing response from https://{host}{path}: {why}"))
         };
-        let mut request = Request::get(&path)
+        let mut request = Request::get(path)
             .header(header::HOST, &host)
             .header(header::ACCEPT, "application/json")
             .body(body::full(""))
@@ -169,9 +171,15 @@ pub async fn serve(inside: &Inside, asked: &Asked, remote: &Remote, body: Body) 
     let path = asked.parts.uri.path_and_query().map_or("/", |path| path.as_str());
     let Ok(mut request) = without_identity(asked, path, &host, body) else { return unavailable() };
     identify(&mut request, &asked.user);
-    forward(request, connection, None).await.unwrap_or_else(|error| {
-        body::response(503, "text/plain; charset=utf-8", format!("error trying to reach service: {error}\n"))
-    })
+    let text = "text/plain; charset=utf-8";
+    match forward(request, connection, None).await {
+        // Clients would follow it with their credentials. (CVE-2022-3172)
+        Ok(answer) if answer.status().is_redirection() && answer.headers().contains_key(header::LOCATION) => {
+            body::response(502, text, "the backend attempted to redirect this request, which is not permitted\n")
+        }
+        Ok(answer) => answer,
+        Err(error) => body::response(503, text, format!("error trying to reach service: {error}\n")),
+    }
 }
 
 /// Registers what this server has, and follows which others there are.
@@ -274,8 +282,15 @@ async fn follow(inside: Inside) {
 
 async fn check_all(inside: &Inside, known: &BTreeMap<String, Arc<Object>>) {
     let checks = known.values().map(|object| async {
-        let mut remote = Remote::new(&inside.0, object.clone(), None);
-        let found = remote.check(inside).await;
+        let mut remote = Remote::new(&inside.0, object.clone());
+        let place = format!("apis/{}/{}", remote.group, remote.version);
+        let found = remote.read(inside, &format!("/{place}")).await;
+        if found.is_ok() {
+            // Not every server has such documents.
+            let documents = remote.read(inside, "/openapi/v3").await.unwrap_or_default();
+            let url = documents["paths"][&place]["serverRelativeURL"].as_str();
+            remote.openapi_hash = url.map(|url| url.split_once("?hash=").map_or("", |(_, hash)| hash).to_owned());
+        }
         let (value, reason, message) = match &found {
             Ok(_) => ("True", "Passed", "all checks passed"),
             Err((reason, message)) => ("False", *reason, message.as_str()),

@@ -19,8 +19,9 @@ use super::{
     root::nothing,
 };
 use crate::{
-    Status,
+    Status, aggregation,
     catalog::{Catalog, Resource, api_version},
+    inside::Inside,
     server::Server,
 };
 
@@ -48,13 +49,21 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Resul
         ["v2"] => return old(server, headers).await,
         ["v3"] => {
             let of = server.clone();
-            let places = aside(move || of.documents.places(&of.registry.catalog())).await?;
+            let mut places = aside(move || of.documents.places(&of.registry.catalog())).await?;
+            places.extend(server.registry.remotes().iter().filter_map(|remote| {
+                let place = place(&remote.group, &remote.version);
+                let url = url(&place, remote.openapi_hash.as_ref()?);
+                Some((place, json!({"serverRelativeURL": url})))
+            }));
             return Ok(body::packed(headers, 200, JSON, json!({"paths": places}).to_string().into()));
         }
         ["v3", "api", version] => ("", *version),
         ["v3", "apis", group, version] => (*group, *version),
         _ => return Ok(nothing()),
     };
+    if let Some(remote) = server.registry.remote(group, version) {
+        return Ok(aggregation::serve(&Inside(server.registry.clone()), asked, &remote, body::full("")).await);
+    }
     let resources = resources(&server.registry.catalog(), group, version);
     if resources.is_empty() {
         return Ok(nothing());

@@ -1,26 +1,15 @@
 //! A custom resource whose versions differ, with a webhook between them.
 
-use std::{convert::Infallible, sync::Arc};
-
-use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
 use http::{Method, Request, Response};
-use http_body_util::BodyExt;
-use hyper::{body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
-use rustls::{
-    ServerConfig,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-};
 use schema::ObjectExt;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
-use tokio_rustls::TlsAcceptor;
 
-use crate::{Server, connections::identity, soon};
+use crate::{Server, backend, soon};
 
 /// `size` of v1 is `count` of v2.
-async fn convert(request: Request<Incoming>) -> Result<Response<String>, Infallible> {
-    let mut review: Value = serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap();
+fn convert(request: Request<Bytes>) -> Response<String> {
+    let mut review: Value = serde_json::from_slice(request.body()).unwrap();
     let mut asked = review["request"].take();
     let version = asked["desiredAPIVersion"].take();
     let (from, to) = if version == "a.example/v2" { ("size", "count") } else { ("count", "size") };
@@ -32,26 +21,7 @@ async fn convert(request: Request<Incoming>) -> Result<Response<String>, Infalli
     }
     review["response"] =
         json!({"uid": asked["uid"], "result": {"status": "Success"}, "convertedObjects": asked["objects"]});
-    Ok(Response::new(review.to_string()))
-}
-
-/// Gives its `clientConfig`.
-async fn start_webhook() -> Value {
-    let own = identity("127.0.0.1");
-    let chain = vec![CertificateDer::from_pem_slice(&own.certificates).unwrap()];
-    let config = ServerConfig::builder()
-        .with_no_client_auth()
-        .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&own.key).unwrap());
-    let (tls, listener) =
-        (TlsAcceptor::from(Arc::new(config.unwrap())), TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let url = format!("https://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let stream = TokioIo::new(tls.accept(stream).await.unwrap());
-            tokio::spawn(http1::Builder::new().serve_connection(stream, service_fn(convert)));
-        }
-    });
-    json!({"url": url, "caBundle": BASE64_STANDARD.encode(own.certificates)})
+    Response::new(review.to_string())
 }
 
 #[tokio::test]
@@ -62,7 +32,9 @@ async fn a_field_is_owned_under_its_name_in_each_version() {
             json!({"type": "object", "properties": {field: {"type": "integer"}, "other": {"type": "integer"}}});
         json!({"name": name, "served": true, "storage": name == "v1", "schema": {"openAPIV3Schema": schema}})
     });
-    let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": start_webhook().await});
+    let (port, bundle) = backend::start("127.0.0.1", convert).await;
+    let client = json!({"url": format!("https://127.0.0.1:{port}"), "caBundle": bundle});
+    let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": client});
     let definition = json!({"metadata": {"name": "things.a.example"}, "spec": {
         "group": "a.example", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": versions,
         "conversion": {"strategy": "Webhook", "webhook": webhook},

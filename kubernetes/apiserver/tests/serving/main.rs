@@ -1,5 +1,7 @@
 //! What a script of single requests cannot show: long lists, pressure, several servers, settings.
 
+mod aggregation;
+mod backend;
 #[path = "../common/mod.rs"]
 mod common;
 mod connections;

@@ -105,22 +105,6 @@ async fn writing_an_object_back_brings_it_into_the_new_stored_version() {
 }
 
 #[tokio::test]
-async fn an_aggregated_server_that_is_down_is_stale_in_discovery() {
-    let server = Server::start(|_| {}).await;
-    let service = json!({"metadata": {"name": "v1.a.example"}, "spec": {
-        "group": "a.example", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1,
-        "service": {"namespace": "default", "name": "missing"},
-    }});
-    server.create("/apis/apiregistration.k8s.io/v1/apiservices", &service).await;
-    crate::soon(async || server.get("/apis/a.example").await.0 == 200).await;
-    assert_eq!(server.get("/apis/a.example/v1").await.0, 503);
-    let all =
-        server.bytes("/apis", ("accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList")).await;
-    let all: Value = serde_json::from_slice(&all).unwrap();
-    assert_eq!(all.items("/items").last().unwrap()["versions"], json!([{"version": "v1", "freshness": "Stale"}]));
-}
-
-#[tokio::test]
 async fn events_can_have_a_store_of_their_own() {
     let store = Store::start().await;
     let server = Server::start(|config| config.store_overrides = vec![("/events".into(), vec![store.url()])]).await;

@@ -1,0 +1,58 @@
+//! Another API server behind this one.
+
+use bytes::Bytes;
+use http::{Request, Response};
+use schema::ObjectExt;
+use serde_json::{Value, json};
+
+use crate::{Server, backend, soon};
+
+const DOCUMENT: &str = "/openapi/v3/apis/a.example/v1?hash=AB";
+const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+
+fn answer(request: Request<Bytes>) -> Response<String> {
+    let body = match request.uri().path() {
+        "/apis/a.example/v1/moved" => {
+            return Response::builder().status(302).header("location", "/elsewhere").body(String::new()).unwrap();
+        }
+        "/openapi/v3" => json!({"paths": {"apis/a.example/v1": {"serverRelativeURL": DOCUMENT}}}),
+        _ => json!({"resources": [], "headers": format!("{:?}", request.headers())}),
+    };
+    Response::new(body.to_string())
+}
+
+#[tokio::test]
+async fn it_is_stale_until_it_answers_and_then_gets_the_user_without_credentials() {
+    let mut urls = Vec::new();
+    let server = Server::start(|config| urls.clone_from(&config.store)).await;
+    let (port, bundle) = backend::start("a.default.svc", answer).await;
+    let registered = json!({"metadata": {"name": "v1.a.example"}, "spec": {
+        "group": "a.example", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1,
+        "service": {"namespace": "default", "name": "a"}, "caBundle": bundle,
+    }});
+    server.create("/apis/apiregistration.k8s.io/v1/apiservices", &registered).await;
+    soon(async || server.get("/apis/a.example").await.0 == 200).await;
+    assert_eq!(server.get("/apis/a.example/v1").await.0, 503);
+    let all: Value = serde_json::from_slice(&server.bytes("/apis", ("accept", DISCOVERY)).await).unwrap();
+    assert_eq!(all.items("/items").last().unwrap()["versions"], json!([{"version": "v1", "freshness": "Stale"}]));
+
+    let service = json!({"metadata": {"name": "a"}, "spec": {"ports": [{"port": 443}]}});
+    server.create("/api/v1/namespaces/default/services", &service).await;
+    // Into the store: the API takes no endpoints on the loopback address.
+    let subset = json!({"addresses": [{"ip": "127.0.0.1"}], "ports": [{"port": port}]});
+    let endpoints = json!({"kind": "Endpoints", "apiVersion": "v1", "subsets": [subset]});
+    let put = client::Put::new("/registry/services/endpoints/default/a", endpoints.to_string());
+    client::Client::connect(urls).unwrap().txn(client::Txn::new().then(client::Op::put(put))).await.unwrap();
+    soon(async || server.get("/apis/a.example/v1").await.0 == 200).await;
+    for header in [
+        ("authorization", "Bearer secret"),
+        ("x-remote-group", "secret"),
+        ("sec-websocket-protocol", "base64url.bearer.authorization.k8s.io.secret, any"),
+    ] {
+        let seen = String::from_utf8(server.bytes("/apis/a.example/v1/things", header).await.into()).unwrap();
+        assert!(seen.contains("admin") && !seen.contains("secret"), "{seen}");
+    }
+    assert_eq!(server.get("/apis/a.example/v1/moved").await.0, 502);
+    assert_eq!(server.get("/openapi/v3").await.1["paths"]["apis/a.example/v1"]["serverRelativeURL"], DOCUMENT);
+    assert!(server.get(DOCUMENT).await.1["headers"].is_string());
+}

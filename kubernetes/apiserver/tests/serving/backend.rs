@@ -1,0 +1,39 @@
+//! A server that the API server calls, on the loopback address.
+
+use std::{convert::Infallible, sync::Arc};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use rustls::{
+    ServerConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+
+use crate::connections::identity;
+
+/// Gives its port and its `caBundle`.
+pub async fn start(name: &str, answer: fn(Request<Bytes>) -> Response<String>) -> (u16, String) {
+    let own = identity(name);
+    let chain = vec![CertificateDer::from_pem_slice(&own.certificates).unwrap()];
+    let key = PrivateKeyDer::from_pem_slice(&own.key).unwrap();
+    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap();
+    let (tls, listener) = (TlsAcceptor::from(Arc::new(config)), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let port = listener.local_addr().unwrap().port();
+    let service = service_fn(move |request: Request<Incoming>| async move {
+        let (head, body) = request.into_parts();
+        Ok::<_, Infallible>(answer(Request::from_parts(head, body.collect().await.unwrap().to_bytes())))
+    });
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let stream = TokioIo::new(tls.accept(stream).await.unwrap());
+            tokio::spawn(http1::Builder::new().serve_connection(stream, service));
+        }
+    });
+    (port, BASE64_STANDARD.encode(own.certificates))
+}
