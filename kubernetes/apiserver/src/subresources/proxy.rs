@@ -40,6 +40,7 @@ fn read(text: &str) -> Option<Name<'_>> {
 
 /// Whether a pod may have this address. Nothing of the server's own machine can be reached by a false one.
 fn is_allowed(address: IpAddr) -> bool {
+    let address = address.to_canonical();
     let is_local = match address {
         IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
@@ -167,7 +168,13 @@ mod tests {
 
     #[test]
     fn own_addresses_are_no_pods() {
-        for (address, allowed) in [("10.0.0.1", true), ("127.0.0.1", false), ("169.254.1.1", false), ("::1", false)] {
+        for (address, allowed) in [
+            ("10.0.0.1", true),
+            ("127.0.0.1", false),
+            ("169.254.1.1", false),
+            ("::1", false),
+            ("::ffff:127.0.0.1", false),
+        ] {
             assert_eq!(is_allowed(address.parse().unwrap()), allowed, "{address}");
         }
     }
