@@ -12,6 +12,7 @@ const GROWTH: usize = 200;
 fn read(bytes: &[u8], encoding: Encoding) {
     for name in ["core/v1.Pod", "apiextensions.k8s.io/v1.CustomResourceDefinition", "core/v1.Secret"] {
         let of = builtin(name).unwrap();
+        codec::transcode(bytes, &of);
         if let Ok(read) = codec::decode(bytes, &of, encoding, Strictness::Warn) {
             let shown = codec::encode_json(&read.object, &of);
             assert!(shown.len() <= 1000 + GROWTH * bytes.len(), "{} bytes of {}", shown.len(), bytes.len());

@@ -94,12 +94,28 @@ impl Encoder {
         is_settled && self.accepted == Accepted::json() && value.starts_with(&self.resource.head)
     }
 
+    /// Whether a stored value becomes protobuf without being decoded.
+    fn transcodes(&self, value: &[u8]) -> bool {
+        let Accepted { media, form, .. } = self.accepted;
+        (media, form) == (Media::Protobuf, Form::Whole) && value.starts_with(&self.resource.head)
+    }
+
+    fn transcoded(&self, value: &[u8], revision: i64) -> Option<Vec<u8>> {
+        let mut json = Vec::new();
+        let is_copied =
+            revision > 0 && self.transcodes(value) && value::copy_out(&mut json, value, revision, Copied::Item);
+        is_copied.then(|| codec::transcode(&json, &self.resource.schema))?
+    }
+
     /// The answer's body for one object.
     pub fn item(&self, item: &Item) -> Result<Bytes, Status> {
         if self.copies(&item.value) && item.revision > 0 {
             let mut out = Vec::with_capacity(item.value.len() + 48);
             value::copy_out(&mut out, &item.value, item.revision, Copied::Whole);
             return Ok(out.into());
+        }
+        if let Some(body) = self.transcoded(&item.value, item.revision) {
+            return Ok(body.into());
         }
         let mut object = self.resource.decode(&item.value, item.revision)?;
         if item.revision == 0
@@ -152,12 +168,20 @@ impl Encoder {
         let copied = if self.resource.custom.is_some() { Copied::Whole } else { Copied::Item };
         let mut out = Vec::with_capacity(items.iter().map(|item| item.value.len() + 32).sum());
         let (is_protobuf, now) = (self.accepted.media == Media::Protobuf, time::now());
+        let mut json = Vec::new();
         for item in &items {
             if !is_protobuf {
                 out.push(b',');
             }
             if self.copies(&item.value) {
                 value::copy_out(&mut out, &item.value, item.revision, copied);
+                continue;
+            }
+            json.clear();
+            if self.transcodes(&item.value)
+                && value::copy_out(&mut json, &item.value, item.revision, Copied::Item)
+                && codec::transcode_item(&json, &self.resource.schema, &mut out)
+            {
                 continue;
             }
             let mut object = decode(item)?;
@@ -196,6 +220,9 @@ impl Encoder {
             out.extend_from_slice(b"}\n");
             return Some(out.into());
         }
+        if let Some(body) = self.transcoded(value, revision) {
+            return Some(protobuf_frame(kind.as_str(), &body));
+        }
         let object = self.resource.decode(value, revision).ok()?;
         self.told(kind.as_str(), object)
     }
@@ -219,11 +246,7 @@ impl Encoder {
         if self.accepted.media == Media::Protobuf
             && let Some(of) = &of
         {
-            let message = codec::encode_watch_event(kind, &codec::encode_protobuf(object, of));
-            let mut out = BytesMut::with_capacity(message.len() + 4);
-            out.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
-            out.extend_from_slice(&message);
-            return out.freeze();
+            return protobuf_frame(kind, &codec::encode_protobuf(object, of));
         }
         let mut out = format!("{{\"type\":\"{kind}\",\"object\":").into_bytes();
         match &of {
@@ -243,4 +266,12 @@ impl Encoder {
         let (kind, version) = (&self.resource.kind, self.resource.api_version());
         self.told("BOOKMARK", json!({"kind": kind, "apiVersion": version, "metadata": metadata}))
     }
+}
+
+fn protobuf_frame(kind: &str, body: &[u8]) -> Bytes {
+    let message = codec::encode_watch_event(kind, body);
+    let mut out = BytesMut::with_capacity(message.len() + 4);
+    out.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
+    out.extend_from_slice(&message);
+    out.freeze()
 }

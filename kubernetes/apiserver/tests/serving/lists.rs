@@ -38,7 +38,8 @@ async fn all_forms_have_the_same_items() {
     assert_eq!(list.items("/items").len(), COUNT);
     let path = format!("{MAPS}?resourceVersionMatch=Exact&resourceVersion={}", list.resource_version());
     let of = schema::builtin("core/v1.ConfigMapList").unwrap();
-    assert_eq!(server.bytes(&path, ("accept", PROTOBUF)).await, codec::encode_protobuf(&list, &of));
+    let protobuf = server.bytes(&path, ("accept", PROTOBUF)).await;
+    assert_eq!(codec::decode(&protobuf, &of, Encoding::Protobuf, Strictness::Strict).unwrap().object, list);
     let yaml = server.bytes(&path, ("accept", "application/yaml")).await;
     assert_eq!(codec::decode_untyped(&yaml, Encoding::Yaml, Strictness::Strict).unwrap().object, list);
     let packed = server.bytes(&path, ("accept-encoding", "gzip")).await;

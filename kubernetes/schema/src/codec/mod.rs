@@ -18,6 +18,7 @@ use crate::types::Type;
 
 pub use empty::{is_empty, normalize};
 pub use error::DecodeError;
+pub use protobuf::transcode::{transcode, transcode_item};
 pub use protobuf::{
     PREFIX, around_protobuf_items, encode_protobuf, encode_protobuf_item, encode_protobuf_unknown, encode_watch_event,
     protobuf_kind,

@@ -4,6 +4,8 @@
 //! that is not a pointer is written, empty or not. Messages are written from their end to their beginning, so that a length is
 //! known when its place comes.
 
+pub mod transcode;
+
 use std::borrow::Cow;
 
 use base64::Engine;
