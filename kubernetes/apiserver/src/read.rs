@@ -41,6 +41,7 @@ impl ListMeta {
 }
 
 /// The answer to a list. Without a limit most of it is still in the store.
+#[derive(Clone)]
 pub struct Listing {
     pub meta: ListMeta,
     read: Option<Vec<Stored>>,

@@ -11,12 +11,14 @@ const PAGE_BYTES: usize = 2 << 20;
 /// Half of etcd's default `--max-txn-ops`.
 const CHOSEN_AT_ONCE: usize = 64;
 
+#[derive(Clone)]
 enum Source {
     Below(String),
     Single(String),
     Chosen(std::vec::IntoIter<Bytes>),
 }
 
+#[derive(Clone)]
 pub struct Cursor {
     storage: Storage,
     source: Source,

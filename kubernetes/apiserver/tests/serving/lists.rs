@@ -11,14 +11,18 @@ use crate::{MAPS, PODS, PROTOBUF, Server, first_event, named, pod};
 const COUNT: usize = 600;
 
 async fn filled() -> (Server, Client) {
+    filled_with(300).await
+}
+
+async fn filled_with(bytes: usize) -> (Server, Client) {
     let mut urls = Vec::new();
     let server = Server::start(|config| urls.clone_from(&config.store)).await;
     let store = Client::connect(urls).unwrap();
-    for first in (0..COUNT).step_by(100) {
-        let puts = (first..first + 100).map(|number| {
+    for first in (0..COUNT).step_by(25) {
+        let puts = (first..first + 25).map(|number| {
             let (name, labels) = (format!("m{number:03}"), json!({"hundred": (number / 100).to_string()}));
             let object = json!({
-                "kind": "ConfigMap", "apiVersion": "v1", "data": {"items": "x".repeat(300)},
+                "kind": "ConfigMap", "apiVersion": "v1", "data": {"items": "x".repeat(bytes)},
                 "metadata": {"name": name, "namespace": "default", "labels": labels},
             });
             Op::put(Put::new(
@@ -86,6 +90,18 @@ async fn a_slow_reader_gets_the_state_of_its_start_or_a_broken_answer() {
     assert_eq!(list.items("/items").len(), COUNT);
     store.compact(later.resource_version().parse().unwrap(), true).await.unwrap();
     assert!(slower.collect().await.is_err(), "the rest was not kept in memory, and is not left out silently");
+}
+
+#[tokio::test]
+async fn a_long_list_in_protobuf_is_not_kept_whole() {
+    let (server, store) = filled_with(36_000).await;
+    let (slow, slower) = (server.open(MAPS, ("accept", PROTOBUF)).await, server.open(MAPS, ("accept", PROTOBUF)).await);
+    let later = server.create(MAPS, &named("z")).await;
+    let (body, of) = (slow.collect().await.unwrap().to_bytes(), schema::builtin("core/v1.ConfigMapList").unwrap());
+    let list = codec::decode(&body, &of, Encoding::Protobuf, Strictness::Strict).unwrap().object;
+    assert_eq!((list.items("/items").len(), list.text("/items/599/metadata/name")), (COUNT, "m599"));
+    store.compact(later.resource_version().parse().unwrap(), true).await.unwrap();
+    assert!(slower.collect().await.is_err());
 }
 
 /// All names, page by page. Each page must say rightly how many follow, if it says so.
