@@ -42,6 +42,8 @@ pub enum Work {
     List,
     /// The pods of one node, as its kubelet asks for them.
     ListNode,
+    /// As Go's clients ask for it.
+    ListProtobuf,
     Watch,
 }
 
@@ -54,6 +56,7 @@ impl fmt::Display for Work {
             Work::Get => "get",
             Work::List => "list",
             Work::ListNode => "list-node",
+            Work::ListProtobuf => "list-protobuf",
             Work::Watch => "watch",
         })
     }
@@ -117,13 +120,14 @@ impl Target {
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // Its end shows as the error of the next request.
         tokio::spawn(connection);
-        Ok(Connection { sender, authorization: self.authorization.clone() })
+        Ok(Connection { sender, authorization: self.authorization.clone(), accept: "application/json" })
     }
 }
 
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
     authorization: header::HeaderValue,
+    accept: &'static str,
 }
 
 impl Connection {
@@ -134,6 +138,7 @@ impl Connection {
             .uri(path)
             .header(header::HOST, "localhost")
             .header(header::AUTHORIZATION, &self.authorization)
+            .header(header::ACCEPT, self.accept)
             .header(header::CONTENT_TYPE, media)
             .body(Full::new(body))?;
         self.sender.ready().await?;
@@ -266,6 +271,9 @@ async fn keep_asking(work: Work, mut connection: Connection, own: String, time: 
     let mut outcome = Outcome::new();
     let end = Instant::now() + time;
     let path = format!("{}/{own}", pods(CREATED));
+    if work == Work::ListProtobuf {
+        connection.accept = "application/vnd.kubernetes.protobuf";
+    }
     for turn in 1.. {
         let begin = Instant::now();
         if begin >= end {
@@ -282,7 +290,7 @@ async fn keep_asking(work: Work, mut connection: Connection, own: String, time: 
             Work::ListNode => {
                 connection.done(Method::GET, "/api/v1/pods?fieldSelector=spec.nodeName=node-0", Bytes::new()).await
             }
-            Work::List => connection.done(Method::GET, &pods(FILLED), Bytes::new()).await,
+            Work::List | Work::ListProtobuf => connection.done(Method::GET, &pods(FILLED), Bytes::new()).await,
         };
         match asked {
             Ok(()) => {

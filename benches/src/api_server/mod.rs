@@ -28,7 +28,7 @@ pub struct Options {
     pintle: Option<PathBuf>,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    #[arg(long, value_delimiter = ',', default_value = "create,update,patch,get,list,list-node,watch")]
+    #[arg(long, value_delimiter = ',', default_value = "create,update,patch,get,list,list-node,list-protobuf,watch")]
     workloads: Vec<Work>,
     /// Connections, each with one request at a time. Lists have four.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
@@ -117,7 +117,7 @@ async fn measure(
     credentials: &Credentials,
 ) -> anyhow::Result<(Outcome, Vec<(&'static str, f64)>)> {
     let clients = match work {
-        Work::List | Work::ListNode => 4,
+        Work::List | Work::ListNode | Work::ListProtobuf => 4,
         _ => options.clients,
     };
     let target = server.target(credentials)?;
