@@ -170,6 +170,9 @@ impl Admission {
         }
         certificates::validate(on, &self.authorizer, attributes).await?;
         optional::validate(on, cluster, attributes).await?;
+        if on.has(Plugin::NodeDeclaredFeatureValidator) {
+            on_node::check_features(cluster, attributes).await?;
+        }
         if on.has(Plugin::PodResizeValidator) {
             on_node::check_resize(cluster, attributes).await?;
         }

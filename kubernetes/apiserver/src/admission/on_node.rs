@@ -41,21 +41,42 @@ pub async fn label(cluster: &Cluster, attributes: &mut Attributes) -> Result<(),
     Ok(())
 }
 
-/// A running pod grows only as far as its node can ever give.
-pub async fn check_resize(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
-    let is_resize = attributes.group.is_empty()
-        && attributes.resource == "pods"
-        && attributes.subresource == "resize"
-        && attributes.is_update();
-    let (pod, old) = (&attributes.object, attributes.old());
-    let name = pod.text("/spec/nodeName");
-    if !is_resize || name.is_empty() || pod["spec"] == old["spec"] {
+/// The node of a pod that is being resized.
+async fn resized_on(cluster: &Cluster, attributes: &Attributes) -> Result<Option<Arc<Object>>, Status> {
+    let is_resize = attributes.group.is_empty() && attributes.resource == "pods" && attributes.subresource == "resize";
+    let name = attributes.object.text("/spec/nodeName");
+    if !is_resize || name.is_empty() || attributes.object["spec"] == attributes.old()["spec"] {
+        return Ok(None);
+    }
+    let node = cluster.get("", "nodes", "", name).await?;
+    node.map(Some).ok_or_else(|| attributes.forbidden(&format!("node {name:?} not found")))
+}
+
+/// Some resizes need a kubelet that says it can do them.
+pub async fn check_features(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
+    let Some(node) = resized_on(cluster, attributes).await? else { return Ok(()) };
+    let (new, old) = (&attributes.object["spec"], &attributes.old()["spec"]);
+    let mut inits = new.items("/initContainers").iter().zip(old.items("/initContainers"));
+    let of_init = inits.any(|(new, old)| old["restartPolicy"] != "Always" && new["resources"] != old["resources"]);
+    let features = [
+        ("InPlacePodLevelResourcesVerticalScaling", new["resources"] != old["resources"]),
+        ("InPlacePodVerticalScalingInitContainers", of_init),
+    ];
+    let needed = features.into_iter().filter_map(|(name, is_needed)| is_needed.then_some(name));
+    let declared = node.items("/status/declaredFeatures");
+    let lacking = needed.filter(|name| declared.iter().all(|one| one != name)).collect::<Vec<&str>>().join(", ");
+    if lacking.is_empty() {
         return Ok(());
     }
-    let node: Arc<Object> = cluster
-        .get("", "nodes", "", name)
-        .await?
-        .ok_or_else(|| attributes.forbidden(&format!("node {name:?} not found")))?;
+    let name = node.name();
+    Err(attributes
+        .forbidden(&format!("pod update requires features {lacking} which are not available on node {name:?}")))
+}
+
+/// A running pod grows only as far as its node can ever give.
+pub async fn check_resize(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
+    let Some(node) = resized_on(cluster, attributes).await? else { return Ok(()) };
+    let (pod, name) = (&attributes.object, node.name());
     let system = node.label("kubernetes.io/os").unwrap_or("linux");
     if system != "linux" {
         let why = format!("pod resize is only supported on linux nodes, node {name:?} is {system:?}");

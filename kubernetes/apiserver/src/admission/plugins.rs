@@ -30,6 +30,7 @@ pub enum Plugin {
     DefaultIngressClass,
     DenyServiceExternalIPs,
     PodTopologyLabels,
+    NodeDeclaredFeatureValidator,
     PodResizeValidator,
     MutatingAdmissionPolicy,
     MutatingAdmissionWebhook,
@@ -42,7 +43,7 @@ pub enum Plugin {
 use Plugin as P;
 
 /// Each with its name, and whether it is on by itself.
-const ALL: [(Plugin, &str, bool); 34] = [
+const ALL: [(Plugin, &str, bool); 35] = [
     (P::AlwaysAdmit, "AlwaysAdmit", false),
     (P::NamespaceAutoProvision, "NamespaceAutoProvision", false),
     (P::NamespaceLifecycle, "NamespaceLifecycle", true),
@@ -70,6 +71,7 @@ const ALL: [(Plugin, &str, bool); 34] = [
     (P::DefaultIngressClass, "DefaultIngressClass", true),
     (P::DenyServiceExternalIPs, "DenyServiceExternalIPs", false),
     (P::PodTopologyLabels, "PodTopologyLabels", true),
+    (P::NodeDeclaredFeatureValidator, "NodeDeclaredFeatureValidator", true),
     (P::PodResizeValidator, "PodResizeValidator", true),
     (P::MutatingAdmissionPolicy, "MutatingAdmissionPolicy", true),
     (P::MutatingAdmissionWebhook, "MutatingAdmissionWebhook", true),
@@ -80,13 +82,7 @@ const ALL: [(Plugin, &str, bool); 34] = [
 ];
 
 /// Plugins of a stock server that do nothing by themselves there either, so that naming them is no mistake.
-const IDLE: [&str; 5] = [
-    "ClusterTrustBundleAttest",
-    "JobValidation",
-    "NodeDeclaredFeatureValidator",
-    "PodGroupProtection",
-    "PodGroupWorkloadExists",
-];
+const IDLE: [&str; 4] = ["ClusterTrustBundleAttest", "JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
 
 /// A set of plugins, one bit each.
 #[derive(Debug, Clone, Copy)]

@@ -105,3 +105,19 @@ async fn pod_security_has_defaults_and_exemptions() {
     assert!(code == 403 && refusal.text("/message").contains("restricted:v1.30"), "{refusal}");
     server.create("/api/v1/namespaces/kube-system/pods", &pod("a")).await;
 }
+
+#[tokio::test]
+async fn a_whole_pod_is_resized_only_on_a_node_that_can_do_it() {
+    let server = Server::start(|_| {}).await;
+    let cpus = |count: u8| json!({"requests": {"cpu": count}});
+    for (name, features, code) in [("old", vec![], 403), ("new", vec!["InPlacePodLevelResourcesVerticalScaling"], 200)]
+    {
+        let status = json!({"capacity": {"cpu": 4}, "declaredFeatures": features});
+        server.create("/api/v1/nodes", &json!({"metadata": {"name": name}, "status": status})).await;
+        let mut bound = pod(name);
+        (bound["spec"]["nodeName"], bound["spec"]["resources"]) = (name.into(), cpus(1));
+        server.create(PODS, &bound).await;
+        let answer = server.merge(&format!("{PODS}/{name}/resize"), &json!({"spec": {"resources": cpus(2)}})).await;
+        assert_eq!(answer.0, code, "{}", answer.1);
+    }
+}
