@@ -19,12 +19,16 @@ fn fault(path: &Path) -> impl Fn(String) -> Error {
     move |reason| Error::Config(format!("kubeconfig {}: {reason}", path.display()))
 }
 
+fn with_file<T>(path: &Path, read: impl Fn(&Value, &Path) -> Result<T, String>) -> Result<T, Error> {
+    let bad = fault(path);
+    let text = std::fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
+    let config: Value = serde_saphyr::from_str(&text).map_err(|error| bad(error.to_string()))?;
+    read(&config, path.parent().unwrap_or(Path::new("."))).map_err(bad)
+}
+
 impl Kubeconfig {
     pub fn read(path: &Path) -> Result<Self, Error> {
-        let bad = fault(path);
-        let text = std::fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
-        let config: Value = serde_saphyr::from_str(&text).map_err(|error| bad(error.to_string()))?;
-        read(&config, path.parent().unwrap_or(Path::new("."))).map_err(bad)
+        with_file(path, read)
     }
 
     fn connect(self) -> Result<Client, String> {
@@ -57,30 +61,56 @@ fn read(config: &Value, folder: &Path) -> Result<Kubeconfig, String> {
     if cluster["insecure-skip-tls-verify"] == true {
         return Err("insecure-skip-tls-verify is not supported; give certificate-authority".into());
     }
-    for method in ["exec", "auth-provider", "username"] {
-        if !user[method].is_null() {
-            return Err(format!("users with {method:?} are not supported; use a certificate or a token"));
-        }
-    }
-    let pem = |place: &Value, field: &str| -> Result<Option<Vec<u8>>, String> {
-        if let Some(data) = place[format!("{field}-data")].as_str() {
-            return BASE64_STANDARD.decode(data).map(Some).map_err(|error| format!("{field}-data: {error}"));
-        }
-        let Some(file) = place[field].as_str().filter(|file| !file.is_empty()) else { return Ok(None) };
-        std::fs::read(folder.join(file)).map(Some).map_err(|error| format!("{field} {file}: {error}"))
-    };
-    let identity = match (pem(&user, "client-certificate")?, pem(&user, "client-key")?) {
-        (Some(chain), Some(key)) => Some((chain, key)),
-        (None, None) => None,
-        _ => return Err("client-certificate and client-key belong together".into()),
-    };
-    let trust = Trust { authorities: pem(&cluster, "certificate-authority")?, identity };
-    let token = match (user["token"].as_str(), user["tokenFile"].as_str()) {
-        (_, Some(file)) => Some(Token::file(folder.join(file))),
-        (Some(token), None) => Some(Token::Fixed(token.to_owned())),
-        (None, None) => None,
-    };
+    let User { identity, token } = User::read(&user, folder)?;
+    let trust = Trust { authorities: pem(folder, &cluster, "certificate-authority")?, identity };
     Ok(Kubeconfig { server: cluster.text("/server").to_owned(), trust, token })
+}
+
+/// How a client proves who it is.
+pub struct User {
+    /// Certificates and key, in PEM.
+    pub identity: Option<(Vec<u8>, Vec<u8>)>,
+    pub token: Option<Token>,
+}
+
+impl User {
+    /// All of a file with their names; that of the current context again at the end, as `*`.
+    pub fn all(path: &Path) -> Result<Vec<(String, User)>, Error> {
+        with_file(path, |config, folder| {
+            let context = config.items("/contexts").iter().find(|entry| entry["name"] == config["current-context"]);
+            let users = config.items("/users").iter().map(|entry| (entry.text("/name"), &entry["user"]));
+            let current = users.clone().find(|(name, _)| context.is_some_and(|it| it["context"]["user"] == *name));
+            let users = users.chain(current.map(|(_, user)| ("*", user)));
+            users.map(|(name, user)| Ok((name.to_owned(), User::read(user, folder)?))).collect()
+        })
+    }
+
+    fn read(user: &Value, folder: &Path) -> Result<User, String> {
+        for method in ["exec", "auth-provider", "username"] {
+            if !user[method].is_null() {
+                return Err(format!("users with {method:?} are not supported; use a certificate or a token"));
+            }
+        }
+        let identity = match (pem(folder, user, "client-certificate")?, pem(folder, user, "client-key")?) {
+            (Some(chain), Some(key)) => Some((chain, key)),
+            (None, None) => None,
+            _ => return Err("client-certificate and client-key belong together".into()),
+        };
+        let token = match (user["token"].as_str(), user["tokenFile"].as_str()) {
+            (_, Some(file)) => Some(Token::file(folder.join(file))),
+            (Some(token), None) => Some(Token::Fixed(token.to_owned())),
+            (None, None) => None,
+        };
+        Ok(User { identity, token })
+    }
+}
+
+fn pem(folder: &Path, place: &Value, field: &str) -> Result<Option<Vec<u8>>, String> {
+    if let Some(data) = place[format!("{field}-data")].as_str() {
+        return BASE64_STANDARD.decode(data).map(Some).map_err(|error| format!("{field}-data: {error}"));
+    }
+    let Some(file) = place[field].as_str().filter(|file| !file.is_empty()) else { return Ok(None) };
+    std::fs::read(folder.join(file)).map(Some).map_err(|error| format!("{field} {file}: {error}"))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub use client::{
 };
 pub use error::{BoxError, Error};
 pub use events::{EventRecorder, Kind};
-pub use kubeconfig::Kubeconfig;
+pub use kubeconfig::{Kubeconfig, User};
 pub use leader::LeaderLease;
 pub use queue::Queue;
 pub use resource::Resource;

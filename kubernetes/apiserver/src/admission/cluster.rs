@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use schema::{Object, ObjectExt, TypeRef, resource_of_kind};
 use tokio::time::{Instant, timeout_at};
 
+use super::configuration::Settings;
 use crate::{
     Authorizer, Status, View,
     http::document::type_of,
@@ -17,6 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub struct Cluster {
     pub view: Arc<dyn View>,
     pub authorizer: Arc<Authorizer>,
+    pub settings: Settings,
     namespaces: Objects,
     service_accounts: Objects,
     pub limit_ranges: Objects,
@@ -28,7 +30,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(view: Arc<dyn View>, authorizer: Arc<Authorizer>) -> Self {
+    pub fn new(view: Arc<dyn View>, authorizer: Arc<Authorizer>, settings: Settings) -> Self {
         let of = |group: &str, resource: &str| Mirror::new(&*view, group, resource);
         Self {
             namespaces: of("", "namespaces"),
@@ -41,6 +43,7 @@ impl Cluster {
             quotas: of("", "resourcequotas"),
             view,
             authorizer,
+            settings,
         }
     }
 

@@ -5,8 +5,23 @@ use std::path::Path;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::pod_security::Settings;
+use super::{
+    optional::{EventLimits, NodeSelectors},
+    pod_security,
+    resource_quota::Limited,
+    webhooks::Credentials,
+};
 use crate::config::file;
+
+#[derive(Default)]
+pub struct Settings {
+    pub pod_security: pod_security::Settings,
+    pub events: Option<EventLimits>,
+    pub node_selectors: NodeSelectors,
+    pub limited: Limited,
+    pub mutating: Credentials,
+    pub validating: Credentials,
+}
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -23,18 +38,34 @@ struct Plugin {
     configuration: Value,
 }
 
-/// PodSecurity is the one plugin with settings. Those of others are refused: somebody relies on them.
+/// Settings that would have no effect are refused: somebody relies on them.
 pub fn read(path: &Path) -> Result<Settings, String> {
     let failed = |why: String| format!("{}: {why}", path.display());
     let versions = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];
     let all: Configuration = file::parse(&file::read(path)?, "AdmissionConfiguration", &versions).map_err(failed)?;
-    if let Some(other) = all.plugins.iter().find(|plugin| plugin.name != "PodSecurity") {
-        return Err(failed(format!("settings of the plugin {:?} are not supported", other.name)));
+    let mut settings = Settings::default();
+    for plugin in all.plugins {
+        let text = match plugin.configuration {
+            Value::Null if plugin.path.is_empty() => continue,
+            Value::Null => file::read(&path.with_file_name(&plugin.path))?,
+            given => given.to_string().into_bytes(),
+        };
+        settings.take(&plugin.name, &text).map_err(|why| failed(format!("plugin {:?}: {why}", plugin.name)))?;
     }
-    let text = match all.plugins.first() {
-        Some(plugin) if !plugin.configuration.is_null() => plugin.configuration.to_string().into_bytes(),
-        Some(plugin) if !plugin.path.is_empty() => file::read(&path.with_file_name(&plugin.path))?,
-        _ => return Ok(Settings::default()),
-    };
-    Settings::read(&text).map_err(failed)
+    Ok(settings)
+}
+
+impl Settings {
+    fn take(&mut self, plugin: &str, text: &[u8]) -> Result<(), String> {
+        match plugin {
+            "EventRateLimit" => self.events = Some(EventLimits::read(text)?),
+            "MutatingAdmissionWebhook" => self.mutating = Credentials::read(text)?,
+            "PodNodeSelector" => self.node_selectors = NodeSelectors::read(text)?,
+            "PodSecurity" => self.pod_security = pod_security::Settings::read(text)?,
+            "ResourceQuota" => self.limited = Limited::read(text)?,
+            "ValidatingAdmissionWebhook" => self.validating = Credentials::read(text)?,
+            _ => return Err("its settings are not supported".to_owned()),
+        }
+        Ok(())
+    }
 }

@@ -45,7 +45,6 @@ use crate::{Authorizer, Config, Status, View, authorization::rbac};
 pub struct Admission {
     on: Plugins,
     toleration_seconds: [i64; 2],
-    pod_security: pod_security::Settings,
     cluster: Cluster,
     authorizer: Arc<Authorizer>,
     deleted: namespace_lifecycle::Deleted,
@@ -61,13 +60,16 @@ impl Admission {
         if config.node_restriction {
             on.set(Plugin::NodeRestriction, true);
         }
+        let settings = config.admission_file.as_deref().map(configuration::read).transpose()?.unwrap_or_default();
+        if on.has(Plugin::EventRateLimit) && settings.events.is_none() {
+            return Err("the plugin EventRateLimit needs limits in --admission-control-config-file".to_owned());
+        }
         Ok(Self {
             on,
             toleration_seconds: config.toleration_seconds,
-            pod_security: config.admission_file.as_deref().map(configuration::read).transpose()?.unwrap_or_default(),
             policies: Engine::new(&*view),
             webhooks: Webhooks::new(&*view),
-            cluster: Cluster::new(view, authorizer.clone()),
+            cluster: Cluster::new(view, authorizer.clone(), settings),
             authorizer,
             deleted: namespace_lifecycle::Deleted::default(),
             quotas: Quotas::default(),
@@ -154,7 +156,7 @@ impl Admission {
             service_account::validate(cluster, attributes).await?;
         }
         if on.has(Plugin::PodSecurity) {
-            pod_security::validate(&self.pod_security, cluster, attributes).await?;
+            pod_security::validate(&cluster.settings.pod_security, cluster, attributes).await?;
         }
         if on.has(Plugin::Priority) {
             priority::validate(cluster, attributes).await?;

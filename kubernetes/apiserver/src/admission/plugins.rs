@@ -18,6 +18,7 @@ pub enum Plugin {
     Priority,
     DefaultTolerationSeconds,
     PodTolerationRestriction,
+    EventRateLimit,
     ExtendedResourceToleration,
     DefaultStorageClass,
     StorageObjectInUseProtection,
@@ -43,7 +44,7 @@ pub enum Plugin {
 use Plugin as P;
 
 /// Each with its name, and whether it is on by itself.
-const ALL: [(Plugin, &str, bool); 35] = [
+const ALL: [(Plugin, &str, bool); 36] = [
     (P::AlwaysAdmit, "AlwaysAdmit", false),
     (P::NamespaceAutoProvision, "NamespaceAutoProvision", false),
     (P::NamespaceLifecycle, "NamespaceLifecycle", true),
@@ -59,6 +60,7 @@ const ALL: [(Plugin, &str, bool); 35] = [
     (P::Priority, "Priority", true),
     (P::DefaultTolerationSeconds, "DefaultTolerationSeconds", true),
     (P::PodTolerationRestriction, "PodTolerationRestriction", false),
+    (P::EventRateLimit, "EventRateLimit", false),
     (P::ExtendedResourceToleration, "ExtendedResourceToleration", false),
     (P::DefaultStorageClass, "DefaultStorageClass", true),
     (P::StorageObjectInUseProtection, "StorageObjectInUseProtection", true),

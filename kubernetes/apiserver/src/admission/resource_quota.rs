@@ -3,6 +3,8 @@
 //! Requests of a namespace that come at the same time are charged together: one of them does it for all, with one write a
 //! quota. What is charged for an object that is then not stored, a controller gives back.
 
+mod limited;
+
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
@@ -16,6 +18,7 @@ use schema::{
 };
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
+pub use self::limited::Limited;
 use super::{Attributes, cluster::Cluster};
 use crate::Status;
 
@@ -92,6 +95,11 @@ impl Quotas {
             return Ok(());
         }
         cluster.quotas.synced().await;
+        if !cluster.settings.limited.is_empty()
+            && let Some(charge) = charge(attributes)
+        {
+            cluster.settings.limited.check(attributes, &charge, &cluster.quotas.list(namespace).await)?;
+        }
         if cluster.quotas.read().list(namespace).next().is_none() {
             self.queues.lock().remove(namespace);
             return Ok(());

@@ -9,6 +9,7 @@ mod conversion;
 mod guards;
 mod lists;
 mod operations;
+mod plugins;
 mod pressure;
 #[path = "../common/server.rs"]
 mod server;

@@ -1,6 +1,8 @@
 //! Plugins that are off unless they are asked for.
 
+mod events;
 mod namespaces;
+mod node_selector;
 mod pods;
 
 use schema::ObjectExt;
@@ -12,7 +14,9 @@ use super::{
 };
 use crate::Status;
 
+pub use events::EventLimits;
 pub use namespaces::provision;
+pub use node_selector::NodeSelectors;
 
 /// Those that complete pods, after their image policy and before their priority is set.
 pub async fn mutate(on: Plugins, cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
@@ -23,7 +27,10 @@ pub async fn mutate(on: Plugins, cluster: &Cluster, attributes: &mut Attributes)
         pods::pull_always(attributes);
     }
     if on.has(Plugin::PodNodeSelector) && attributes.is_create() {
-        namespaces::select_nodes(cluster, attributes).await?;
+        let selector = node_selector::merged(cluster, attributes).await?;
+        if !selector.is_empty() {
+            attributes.object["spec"]["nodeSelector"] = selector.into();
+        }
     }
     if on.has(Plugin::PodTolerationRestriction) {
         namespaces::tolerate(cluster, attributes).await?;
@@ -43,8 +50,14 @@ pub async fn validate(on: Plugins, cluster: &Cluster, attributes: &Attributes) -
     if on.has(Plugin::LimitPodHardAntiAffinityTopology) && attributes.is_pod() && is_written {
         pods::check_affinity(attributes)?;
     }
+    if on.has(Plugin::PodNodeSelector) && attributes.is_pod() && attributes.is_create() {
+        node_selector::merged(cluster, attributes).await?;
+    }
     if on.has(Plugin::PodTolerationRestriction) && attributes.is_pod() && is_written {
         namespaces::check_tolerations(cluster, attributes).await?;
+    }
+    if let Some(limits) = cluster.settings.events.as_ref().filter(|_| on.has(Plugin::EventRateLimit) && is_written) {
+        limits.check(attributes)?;
     }
     if on.has(Plugin::DenyServiceExternalIPs) && attributes.is("", "services") && is_written {
         let old = attributes.old().items("/spec/externalIPs");

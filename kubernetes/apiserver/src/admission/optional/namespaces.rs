@@ -12,7 +12,6 @@ use super::super::{
 };
 use crate::Status;
 
-const SELECTOR: &str = "scheduler.alpha.kubernetes.io/node-selector";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/defaultTolerations";
 const ALLOWED: &str = "scheduler.alpha.kubernetes.io/tolerationsWhitelist";
 
@@ -32,29 +31,9 @@ pub async fn provision(cluster: &Cluster, attributes: &Attributes) -> Result<(),
     }
 }
 
-async fn namespace(cluster: &Cluster, attributes: &Attributes) -> Result<Arc<Object>, Status> {
+pub async fn namespace(cluster: &Cluster, attributes: &Attributes) -> Result<Arc<Object>, Status> {
     let name = &attributes.namespace;
     cluster.namespace(name).await?.ok_or_else(|| Status::not_found("", "namespaces", name))
-}
-
-/// Pods run only on the nodes that are for their namespace.
-pub async fn select_nodes(cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
-    let namespace = namespace(cluster, attributes).await?;
-    let labels = namespace.annotation(SELECTOR).unwrap_or("").split(',').filter_map(|label| label.split_once('='));
-    for (key, value) in labels {
-        let (key, value) = (key.trim(), value.trim());
-        let own = &attributes.object["spec"]["nodeSelector"][key];
-        if !own.is_null() && own != value {
-            let why = "pod node label selector conflicts with its namespace node label selector";
-            return Err(attributes.forbidden(why));
-        }
-        let spec = &mut attributes.object["spec"];
-        if !spec["nodeSelector"].is_object() {
-            spec["nodeSelector"] = json!({});
-        }
-        spec["nodeSelector"][key] = value.into();
-    }
-    Ok(())
 }
 
 fn listed(namespace: &Object, annotation: &str) -> Result<Vec<Value>, Status> {

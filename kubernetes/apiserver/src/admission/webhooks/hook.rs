@@ -66,8 +66,8 @@ impl Hook {
         }
     }
 
-    pub fn remote(&self, view: &Arc<dyn View>) -> Result<&Remote, String> {
-        let remote = self.remote.get_or_init(|| Remote::new(&self.peer, view));
+    pub fn remote(&self, view: &Arc<dyn View>, credentials: &super::Credentials) -> Result<&Remote, String> {
+        let remote = self.remote.get_or_init(|| Remote::new(&credentials.shown_to(&self.peer)?, view));
         remote.as_ref().map_err(Clone::clone)
     }
 }

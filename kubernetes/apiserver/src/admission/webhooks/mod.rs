@@ -1,5 +1,6 @@
 //! Programs elsewhere that change and judge what is to be stored.
 
+mod credentials;
 mod hook;
 mod review;
 
@@ -8,7 +9,7 @@ use std::{collections::HashSet, sync::Arc, time::Instant};
 use schema::{Encoding, Object, Strictness, patch::apply_json_patch};
 use serde_json::json;
 
-pub use self::review::request as admission_review;
+pub use self::{credentials::Credentials, review::request as admission_review};
 use self::{
     hook::{Hook, Hooks},
     review::Answer,
@@ -193,8 +194,10 @@ async fn call(
         )
     })?;
     let uid = uuid::Uuid::new_v4().to_string();
-    let remote =
-        hook.remote(&cluster.view).map_err(|error| Failure::Call(format!("could not get REST client: {error}")))?;
+    let credentials = if is_mutating { &cluster.settings.mutating } else { &cluster.settings.validating };
+    let remote = hook
+        .remote(&cluster.view, credentials)
+        .map_err(|error| Failure::Call(format!("could not get REST client: {error}")))?;
     let shown = form.of(cluster, attributes).await.map_err(Failure::Status)?;
     let review = remote.post_within(&review::request(&shown, attributes, &uid, version), hook.timeout).await;
     let review = review.map_err(|error| Failure::Call(format!("failed to call webhook: {error}")))?;

@@ -42,8 +42,10 @@ async fn run(kind: &str, configurations: &[Object], attributes: &mut Attributes)
     for configuration in configurations {
         memory.put(&format!("{kind}webhookconfigurations.admissionregistration.k8s.io"), configuration.clone());
     }
-    let (cluster, webhooks) =
-        (Cluster::new(memory.clone(), Arc::new(Authorizer::new(memory.clone()))), Webhooks::new(&*memory));
+    let (cluster, webhooks) = (
+        Cluster::new(memory.clone(), Arc::new(Authorizer::new(memory.clone())), Default::default()),
+        Webhooks::new(&*memory),
+    );
     let mut rounds = Rounds::default();
     match kind {
         "mutating" => webhooks.mutate(&cluster, &mut rounds, attributes).await?,

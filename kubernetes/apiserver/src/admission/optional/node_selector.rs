@@ -1,0 +1,62 @@
+//! Pods run only on the nodes that are for their namespace.
+
+use std::collections::HashMap;
+
+use schema::{Encoding, ObjectExt, Strictness, codec::decode_untyped};
+use serde_json::{Map, Value};
+
+use super::namespaces::namespace;
+use crate::{
+    Status,
+    admission::{Attributes, cluster::Cluster},
+};
+
+const ANNOTATION: &str = "scheduler.alpha.kubernetes.io/node-selector";
+const DEFAULT: &str = "clusterDefaultNodeSelector";
+
+type Labels = Map<String, Value>;
+
+/// The only labels that pods of a namespace may select; under [`DEFAULT`], those for namespaces without an annotation.
+#[derive(Default)]
+pub struct NodeSelectors(HashMap<String, Labels>);
+
+impl NodeSelectors {
+    pub fn read(text: &[u8]) -> Result<NodeSelectors, String> {
+        let read = decode_untyped(text, Encoding::Yaml, Strictness::Strict).map_err(|error| error.to_string())?.object;
+        let all = read["podNodeSelectorPluginConfig"].as_object().ok_or("podNodeSelectorPluginConfig is missing")?;
+        let all = all.iter().map(|(name, text)| match text {
+            Value::Null | Value::String(_) => Ok((name.clone(), labels(text.as_str().unwrap_or(""))?)),
+            _ => Err(format!("{name} is not of the form key=value,key=value")),
+        });
+        all.collect::<Result<_, String>>().map(NodeSelectors)
+    }
+}
+
+fn labels(text: &str) -> Result<Labels, String> {
+    let label = |label: &str| match label.split_once('=') {
+        Some((key, value)) => Ok((key.trim().to_owned(), value.trim().into())),
+        None => Err(format!("invalid selector: [{label}]")),
+    };
+    text.split_terminator(',').map(label).collect()
+}
+
+/// The pod's own selector with that of its namespace, if it may have them.
+pub async fn merged(cluster: &Cluster, attributes: &Attributes) -> Result<Labels, Status> {
+    let NodeSelectors(settings) = &cluster.settings.node_selectors;
+    let mut all = match namespace(cluster, attributes).await?.annotation(ANNOTATION) {
+        Some(text) => labels(text).map_err(|why| Status::new(500, "", why))?,
+        None => settings.get(DEFAULT).cloned().unwrap_or_default(),
+    };
+    for (key, value) in attributes.object["spec"]["nodeSelector"].as_object().into_iter().flatten() {
+        if all.insert(key.clone(), value.clone()).is_some_and(|other| other != *value) {
+            return Err(
+                attributes.forbidden("pod node label selector conflicts with its namespace node label selector")
+            );
+        }
+    }
+    let allowed = settings.get(&attributes.namespace).filter(|allowed| !allowed.is_empty());
+    if allowed.is_some_and(|allowed| all.iter().any(|(key, value)| allowed.get(key) != Some(value))) {
+        return Err(attributes.forbidden("pod node label selector labels conflict with its namespace whitelist"));
+    }
+    Ok(all)
+}

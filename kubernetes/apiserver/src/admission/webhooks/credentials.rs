@@ -1,0 +1,54 @@
+//! Who this server is to webhooks: the users of a kubeconfig, named after the hosts that they are for.
+
+use std::path::PathBuf;
+
+use api_client::User;
+use serde::Deserialize;
+
+use crate::{Identity, config::file, remote::Peer};
+
+#[derive(Default)]
+pub struct Credentials(Vec<(String, User)>);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct Settings {
+    kube_config_file: PathBuf,
+}
+
+impl Credentials {
+    pub fn read(text: &[u8]) -> Result<Credentials, String> {
+        let settings: Settings = file::parse(text, "WebhookAdmissionConfiguration", &["apiserver.config.k8s.io/v1"])?;
+        User::all(&settings.kube_config_file).map(Credentials).map_err(|error| error.to_string())
+    }
+
+    pub fn shown_to(&self, peer: &Peer) -> Result<Peer, String> {
+        let url: http::Uri = peer.url.parse().map_err(|error| format!("{}: {error}", peer.url))?;
+        let found = names(&url).into_iter().find_map(|name| self.0.iter().find(|(known, _)| *known == name));
+        let Some((_, user)) = found else { return Ok(peer.clone()) };
+        Ok(Peer {
+            identity: user.identity.clone().map(|(certificates, key)| Identity { certificates, key }),
+            token: user.token.as_ref().map(|token| token.text()).transpose().map_err(|error| error.to_string())?,
+            ..peer.clone()
+        })
+    }
+}
+
+/// Those that fit a server, the best first.
+fn names(url: &http::Uri) -> Vec<String> {
+    let (host, port) = (url.host().unwrap_or(""), url.port_u16().unwrap_or(443));
+    let wider = host.match_indices('.').map(|(at, _)| format!("*{}", &host[at..]));
+    let hosts = std::iter::once(host.to_owned()).chain(wider);
+    let with_port = hosts.clone().map(|host| format!("{host}:{port}"));
+    with_port.chain(hosts.filter(|_| port == 443)).chain(["*".to_owned()]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_name_without_a_port_is_for_443_only() {
+        let names = |url: &str| super::names(&url.parse().unwrap()).join(" ");
+        assert_eq!(names("https://a.svc/x"), "a.svc:443 *.svc:443 a.svc *.svc *");
+        assert_eq!(names("https://a.b.svc:8443"), "a.b.svc:8443 *.b.svc:8443 *.svc:8443 *");
+    }
+}

@@ -1,0 +1,102 @@
+//! The settings of admission plugins.
+
+use bytes::Bytes;
+use http::{Request, Response};
+use schema::ObjectExt;
+use serde_json::{Value, json};
+
+use crate::{MAPS, PODS, Server, backend, named, pod, soon};
+
+const VERSION: &str = "apiserver.config.k8s.io/v1";
+
+async fn with(plugin: &str, settings: Value) -> Server {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let plugins = json!([{"name": plugin, "configuration": settings}]);
+    let all = json!({"apiVersion": VERSION, "kind": "AdmissionConfiguration", "plugins": plugins});
+    std::fs::write(&file, all.to_string()).unwrap();
+    Server::start(|config| {
+        config.admission_file = Some(file.path().into());
+        config.plugins.push((plugin.to_owned(), true));
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_flood_of_events_is_refused() {
+    let (version, limit) =
+        ("eventratelimit.admission.k8s.io/v1alpha1", json!({"type": "Namespace", "qps": 1, "burst": 1}));
+    let server =
+        with("EventRateLimit", json!({"apiVersion": version, "kind": "Configuration", "limits": [limit]})).await;
+    let (path, event) = ("/api/v1/namespaces/default/events", json!({"metadata": {"generateName": "e"}}));
+    server.create(path, &event).await;
+    let refusal = "Too many requests: limit reached on type Namespace for key default";
+    soon(async || server.post(path, &event).await.1["message"] == refusal).await;
+    server.create(MAPS, &named("a")).await;
+}
+
+#[tokio::test]
+async fn pods_get_the_default_node_selector_and_no_other_than_allowed() {
+    let selectors = json!({"clusterDefaultNodeSelector": "pool=a", "default": "pool=a, disk=ssd"});
+    let server = with("PodNodeSelector", json!({"podNodeSelectorPluginConfig": selectors})).await;
+    assert_eq!(server.create(PODS, &pod("a")).await["spec"]["nodeSelector"], json!({"pool": "a"}));
+    for (key, value, code) in [("pool", "b", 403), ("disk", "slow", 403), ("disk", "ssd", 201)] {
+        let mut pod = pod("b");
+        pod["spec"]["nodeSelector"] = json!({key: value});
+        assert_eq!(server.post(PODS, &pod).await.0, code, "{key}={value}");
+    }
+}
+
+#[tokio::test]
+async fn what_is_limited_needs_a_quota() {
+    let scopes = json!([{"scopeName": "PriorityClass", "operator": "In", "values": ["system-node-critical"]}]);
+    let limited = json!([{"resource": "pods", "matchScopes": scopes, "matchContains": ["requests.cpu"]}]);
+    let settings = json!({"apiVersion": VERSION, "kind": "ResourceQuotaConfiguration", "limitedResources": limited});
+    let server = with("ResourceQuota", settings).await;
+    server.create(PODS, &pod("plain")).await;
+    let (mut hungry, mut critical) = (pod("hungry"), pod("critical"));
+    hungry["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": 1}});
+    critical["spec"]["priorityClassName"] = "system-node-critical".into();
+    assert!(server.post(PODS, &hungry).await.1.text("/message").ends_with("quota to consume: requests.cpu"));
+    let refusal = server.post(PODS, &critical).await.1;
+    assert!(
+        refusal.text("/message").ends_with("these scopes: [{PriorityClass In [system-node-critical]}]"),
+        "{refusal}"
+    );
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"scopeSelector": {"matchExpressions": scopes}}});
+    server.create("/api/v1/namespaces/default/resourcequotas", &quota).await;
+    soon(async || server.post(PODS, &critical).await.0 == 201).await;
+}
+
+/// Refuses, with the credentials that it was shown as the reason.
+fn echo(request: Request<Bytes>) -> Response<String> {
+    let mut review: Value = serde_json::from_slice(request.body()).unwrap();
+    let status = json!({"message": format!("{:?}", request.headers().get("authorization"))});
+    review["response"] = json!({"uid": review["request"]["uid"], "allowed": false, "status": status});
+    Response::new(review.to_string())
+}
+
+/// What a webhook that is reached so says of a ConfigMap.
+async fn said_by(server: &Server, client: Value) -> String {
+    let hook = json!({
+        "name": "a.b.example", "clientConfig": client, "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}],
+    });
+    let all = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    server.create(all, &json!({"metadata": {"name": "a"}, "webhooks": [hook]})).await;
+    soon(async || server.post(&format!("{MAPS}?dryRun=All"), &named("a")).await.0 != 201).await;
+    server.post(MAPS, &named("a")).await.1.text("/message").to_owned()
+}
+
+#[tokio::test]
+async fn a_webhook_is_shown_the_credentials_for_its_host() {
+    let (port, bundle) = backend::start("localhost", echo).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let user = |name: &str, token: &str| json!({"name": name, "user": {"token": token}});
+    let users = [user("*", "any"), user("localhost", "usual"), user(&format!("localhost:{port}"), "own")];
+    std::fs::write(&file, json!({"users": users}).to_string()).unwrap();
+    let settings =
+        json!({"apiVersion": VERSION, "kind": "WebhookAdmissionConfiguration", "kubeConfigFile": file.path()});
+    let server = with("ValidatingAdmissionWebhook", settings).await;
+    let said = said_by(&server, json!({"url": format!("https://localhost:{port}"), "caBundle": bundle})).await;
+    assert!(said.contains("Bearer own"), "{said}");
+}
