@@ -10,7 +10,7 @@ use std::{
 };
 
 pub use self::limits::Limits;
-use crate::Peer;
+use crate::{Peer, Route};
 
 /// All certificates and keys are PEM texts, not files: who starts the server reads them from wherever they are.
 #[derive(Clone)]
@@ -91,6 +91,7 @@ pub struct Config {
     pub kubelet_addresses: Vec<String>,
     /// Shown to aggregated API servers.
     pub proxy_client: Option<Identity>,
+    pub webhook_route: Route,
 
     /// `--runtime-config`: what is served besides the default, or not: `("resource.k8s.io/v1beta1", true)`.
     pub versions: Vec<(String, bool)>,
@@ -245,6 +246,7 @@ impl Default for Config {
                 .map(str::to_owned)
                 .into(),
             proxy_client: None,
+            webhook_route: Route::ClusterIp,
             versions: Vec::new(),
             features: Vec::new(),
             event_seconds: 3600,

@@ -108,6 +108,10 @@ impl Inside {
 }
 
 impl View for Inside {
+    fn route(&self) -> crate::Route {
+        self.0.config.webhook_route
+    }
+
     fn get<'a>(
         &'a self,
         group: &'a str,

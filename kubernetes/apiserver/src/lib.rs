@@ -19,6 +19,7 @@ mod flow;
 mod http;
 mod inside;
 mod listener;
+mod locate;
 #[cfg(test)]
 mod memory;
 mod metrics;
@@ -49,6 +50,7 @@ pub use authorization::{Action, Authorizer};
 pub use config::{
     AuthorizationMode, AuthorizationWebhook, Config, FrontProxy, Identity, Limits, ServiceAccounts, TokenWebhook,
 };
+pub use locate::Route;
 pub use remote::Peer;
 pub use request::{PeerAddress, PeerCertificates, RequestInfo, User, Verb};
 pub use server::{Error, Handle, Service, start};

@@ -2,7 +2,6 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
     sync::{Arc, Weak},
     task::{Context, Poll},
     time::Duration,
@@ -11,22 +10,21 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::{HeaderValue, Method, Request, header};
+use http::{HeaderValue, Method, Request, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
-    client::legacy::{
-        Client,
-        connect::{HttpConnector, dns::Name},
-    },
-    rt::{TokioExecutor, TokioTimer},
+    client::legacy::{Client, connect::HttpConnector},
+    rt::{TokioExecutor, TokioIo, TokioTimer},
 };
 use schema::ObjectExt;
 use serde_json::Value;
+use tokio::net::TcpStream;
 
 use crate::{
     Identity, View,
     connect::{Trust, trusting},
+    locate::locate,
 };
 
 /// The largest answer that is read, in bytes.
@@ -68,18 +66,18 @@ impl Peer {
 
 /// A server that is asked again and again, over the same connections.
 pub struct Remote {
-    client: Client<HttpsConnector<HttpConnector<Resolver>>, Full<Bytes>>,
+    client: Client<HttpsConnector<Connector>, Full<Bytes>>,
     url: String,
     authorization: Option<HeaderValue>,
 }
 
-/// Finds the addresses of names; those of services of the cluster, `web.default.svc`, in the cluster. What is asked may be
-/// a part of the view itself, so this does not keep it.
+/// Connects to hosts; to services of the cluster, `web.default.svc`, by what the cluster says. What is asked may be a part of
+/// the view itself, so this does not keep it.
 #[derive(Clone)]
-struct Resolver(Weak<dyn View>);
+struct Connector(Weak<dyn View>, HttpConnector);
 
-impl tower::Service<Name> for Resolver {
-    type Response = std::vec::IntoIter<SocketAddr>;
+impl tower::Service<Uri> for Connector {
+    type Response = TokioIo<TcpStream>;
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
@@ -87,24 +85,17 @@ impl tower::Service<Name> for Resolver {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, name: Name) -> Self::Future {
-        let view = self.0.clone();
+    fn call(&mut self, mut url: Uri) -> Self::Future {
+        let Connector(view, mut tcp) = self.clone();
         Box::pin(async move {
-            let mut name = name.as_str().to_owned();
-            let service = name.strip_suffix(".svc").and_then(|name| name.split_once('.'));
-            if let Some((service, namespace)) = service {
+            if let Some((name, namespace)) = url.host().and_then(|host| host.strip_suffix(".svc")?.split_once('.')) {
                 let view = view.upgrade().ok_or("the server is stopping")?;
-                let found = view.get("", "services", namespace, service).await?;
-                if found["spec"]["type"] != "ExternalName" {
-                    let address: IpAddr = found
-                        .text("/spec/clusterIP")
-                        .parse()
-                        .map_err(|_| format!("service {service:?} in namespace {namespace:?} has no cluster IP"))?;
-                    return Ok(vec![SocketAddr::new(address, 0)].into_iter());
-                }
-                name = found.text("/spec/externalName").to_owned();
+                let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("http") { 80 } else { 443 });
+                let (host, port) = locate(&*view, namespace, name, port, view.route()).await.map_err(|(_, why)| why)?;
+                let host = if host.contains(':') { format!("[{host}]") } else { host };
+                url = format!("tcp://{host}:{port}").parse()?;
             }
-            Ok(tokio::net::lookup_host((name, 0)).await?.collect::<Vec<SocketAddr>>().into_iter())
+            Ok(tcp.call(url).await?)
         })
     }
 }
@@ -112,7 +103,7 @@ impl tower::Service<Name> for Resolver {
 impl Remote {
     /// `view` must live elsewhere for as long as this one is used.
     pub fn new(peer: &Peer, view: &Arc<dyn View>) -> Result<Self, String> {
-        let mut http = HttpConnector::new_with_resolver(Resolver(Arc::downgrade(view)));
+        let mut http = HttpConnector::new();
         http.set_nodelay(true);
         http.enforce_http(false);
         http.set_connect_timeout(Some(Duration::from_secs(30)));
@@ -123,7 +114,7 @@ impl Remote {
             )?)
             .https_or_http()
             .enable_all_versions()
-            .wrap_connector(http);
+            .wrap_connector(Connector(Arc::downgrade(view), http));
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .timer(TokioTimer::new())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::{future::BoxFuture, stream::BoxStream};
 use schema::Object;
 
-use crate::Status;
+use crate::{Route, Status};
 
 /// One step of what [`View::watch`] tells.
 #[derive(Debug, Clone)]
@@ -73,6 +73,11 @@ pub trait View: Send + Sync + 'static {
         subresource: &'a str,
         object: Object,
     ) -> BoxFuture<'a, Result<Arc<Object>, Status>>;
+
+    /// How webhooks behind a service are reached.
+    fn route(&self) -> Route {
+        Route::ClusterIp
+    }
 
     /// Where else the objects of a version of a resource are served.
     fn equivalents(&self, _group: &str, _version: &str, _resource: &str) -> Vec<Served> {

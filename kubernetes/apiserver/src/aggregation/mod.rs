@@ -11,7 +11,6 @@ use futures::StreamExt;
 use http::{HeaderName, HeaderValue, Request, Response, header};
 use http_body_util::BodyExt;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rand::seq::IndexedRandom;
 use rustls::ClientConfig;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
@@ -30,6 +29,7 @@ use crate::{
         without_identity,
     },
     inside::Inside,
+    locate::{Route, locate},
     registry::Registry,
 };
 
@@ -77,34 +77,12 @@ impl Remote {
     async fn reach(&self, inside: &Inside) -> Result<(Connection, String), (&'static str, String)> {
         let service = &self.object["spec"]["service"];
         let (namespace, name) = (service.text("/namespace"), service.text("/name"));
-        let port = service.int("/port").unwrap_or(443);
-        let missing =
-            |status: Status| ("ServiceNotFound", format!("service/{name} in {namespace:?} is not present: {status}"));
-        let found = inside.get("", "services", namespace, name).await.map_err(missing)?;
-        let port_name =
-            found.items("/spec/ports").iter().find(|item| item["port"] == port).map(|item| item.text("/name"));
-        let no_port =
-            || ("ServicePortError", format!("service/{name} in {namespace:?} is not listening on port {port}"));
-        let port_name = port_name.ok_or_else(no_port)?;
-        let none = |_| ("EndpointsNotFound", format!("cannot find endpoints for service/{name} in {namespace:?}"));
-        let endpoints = inside.get("", "endpoints", namespace, name).await.map_err(none)?;
-        let mut places: Vec<(&str, u16)> = Vec::new();
-        for subset in endpoints.items("/subsets") {
-            let ports = subset.items("/ports").iter().find(|item| item.text("/name") == port_name);
-            if let Some(port) = ports.and_then(|item| item.int("/port")).and_then(|port| u16::try_from(port).ok()) {
-                places.extend(subset.items("/addresses").iter().map(|address| (address.text("/ip"), port)));
-            }
-        }
-        let (address, port) = *places.choose(&mut rand::rng()).ok_or_else(|| {
-            (
-                "MissingEndpoints",
-                format!("endpoints for service/{name} in {namespace:?} have no addresses with port name {port_name:?}"),
-            )
-        })?;
+        let port = service.int("/port").and_then(|port| port.try_into().ok()).unwrap_or(443);
+        let (address, port) = locate(inside, namespace, name, port, Route::Endpoint).await?;
         let failed = |why: String| ("FailedDiscoveryCheck", why);
         let tls = self.tls.as_ref().map_err(|why| failed(why.clone()))?;
         let host = format!("{name}.{namespace}.svc");
-        let connection = connect(address, port, Some(tls), &host).await.map_err(|status| failed(status.message))?;
+        let connection = connect(&address, port, Some(tls), &host).await.map_err(|status| failed(status.message))?;
         Ok((connection, host))
     }
 

@@ -36,13 +36,7 @@ async fn it_is_stale_until_it_answers_and_then_gets_the_user_without_credentials
     let all: Value = serde_json::from_slice(&server.bytes("/apis", ("accept", DISCOVERY)).await).unwrap();
     assert_eq!(all.items("/items").last().unwrap()["versions"], json!([{"version": "v1", "freshness": "Stale"}]));
 
-    let service = json!({"metadata": {"name": "a"}, "spec": {"ports": [{"port": 443}]}});
-    server.create("/api/v1/namespaces/default/services", &service).await;
-    // Into the store: the API takes no endpoints on the loopback address.
-    let subset = json!({"addresses": [{"ip": "127.0.0.1"}], "ports": [{"port": port}]});
-    let endpoints = json!({"kind": "Endpoints", "apiVersion": "v1", "subsets": [subset]});
-    let put = client::Put::new("/registry/services/endpoints/default/a", endpoints.to_string());
-    client::Client::connect(urls).unwrap().txn(client::Txn::new().then(client::Op::put(put))).await.unwrap();
+    backend::behind_service(&server, urls, port).await;
     soon(async || server.get("/apis/a.example/v1").await.0 == 200).await;
     for header in [
         ("authorization", "Bearer secret"),

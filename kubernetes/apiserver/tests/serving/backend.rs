@@ -12,10 +12,11 @@ use rustls::{
     ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
+use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use crate::connections::identity;
+use crate::{Server, connections::identity};
 
 /// Gives its port and its `caBundle`.
 pub async fn start(name: &str, answer: fn(Request<Bytes>) -> Response<String>) -> (u16, String) {
@@ -36,4 +37,15 @@ pub async fn start(name: &str, answer: fn(Request<Bytes>) -> Response<String>) -
         }
     });
     (port, BASE64_STANDARD.encode(own.certificates))
+}
+
+/// Makes it the endpoint of `a.default.svc`. `urls` are the store's.
+pub async fn behind_service(server: &Server, urls: Vec<String>, port: u16) {
+    let service = json!({"metadata": {"name": "a"}, "spec": {"ports": [{"port": 443}]}});
+    server.create("/api/v1/namespaces/default/services", &service).await;
+    // Into the store: the API takes no endpoints on the loopback address.
+    let subset = json!({"addresses": [{"ip": "127.0.0.1"}], "ports": [{"port": port}]});
+    let endpoints = json!({"kind": "Endpoints", "apiVersion": "v1", "subsets": [subset]});
+    let put = client::Put::new("/registry/services/endpoints/default/a", endpoints.to_string());
+    client::Client::connect(urls).unwrap().txn(client::Txn::new().then(client::Op::put(put))).await.unwrap();
 }

@@ -100,3 +100,25 @@ async fn a_webhook_is_shown_the_credentials_for_its_host() {
     let said = said_by(&server, json!({"url": format!("https://localhost:{port}"), "caBundle": bundle})).await;
     assert!(said.contains("Bearer own"), "{said}");
 }
+
+#[tokio::test]
+async fn a_webhook_is_reached_by_its_endpoint_or_its_external_name() {
+    let (port, bundle) = backend::start("a.default.svc", echo).await;
+    for is_external in [false, true] {
+        let mut urls = Vec::new();
+        let server = Server::start(|config| {
+            urls.clone_from(&config.store);
+            config.webhook_route = apiserver::Route::Endpoint;
+        });
+        let (server, mut service) = (server.await, json!({"namespace": "default", "name": "a"}));
+        if is_external {
+            let external = json!({"metadata": service, "spec": {"type": "ExternalName", "externalName": "localhost"}});
+            server.create("/api/v1/namespaces/default/services", &external).await;
+            service["port"] = port.into();
+        } else {
+            backend::behind_service(&server, urls, port).await;
+        }
+        let said = said_by(&server, json!({"service": service, "caBundle": bundle})).await;
+        assert!(said.ends_with("denied the request: None"), "{said}");
+    }
+}

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow, bail};
-use apiserver::{Config, Identity, ServiceAccounts, authorization::peer};
+use apiserver::{Config, Identity, Route, ServiceAccounts, authorization::peer};
 use flags::{Flag, Flags, invalid};
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +40,7 @@ const FLAGS: &[Flag] = &[
     Flag::value("default-unreachable-toleration-seconds"),
     Flag::list("disable-admission-plugins"),
     Flag::list("enable-admission-plugins"),
+    Flag::switch("enable-aggregator-routing"),
     Flag::value("etcd-cafile"),
     Flag::value("etcd-certfile"),
     Flag::value("etcd-keyfile"),
@@ -131,6 +132,11 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
             types => types.to_vec(),
         },
         proxy_client: identity(flags, "proxy-client-cert-file", "proxy-client-key-file")?,
+        webhook_route: if flags.switch("enable-aggregator-routing") == Some(true) {
+            Route::Endpoint
+        } else {
+            Route::ClusterIp
+        },
         versions: switches(flags, "runtime-config")?,
         features: switches(flags, "feature-gates")?,
         event_seconds: flags.duration("event-ttl")?.map_or(stock.event_seconds, |ttl| ttl.as_secs().cast_signed()),

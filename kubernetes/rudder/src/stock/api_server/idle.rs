@@ -39,7 +39,6 @@ pub const FLAGS: &[Flag] = &[
     Flag::value("kubelet-timeout").without_effect(),
     Flag::value("lease-reuse-duration-seconds").without_effect(),
     Flag::value("shutdown-watch-termination-grace-period").without_effect(),
-    Flag::switch("enable-aggregator-routing").without_effect(),
     Flag::switch("enable-garbage-collector").without_effect(),
     Flag::switch("enable-priority-and-fairness").without_effect(),
     Flag::switch("permit-address-sharing").without_effect(),
