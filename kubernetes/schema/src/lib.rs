@@ -24,6 +24,7 @@ pub mod defaults;
 mod object;
 pub mod openapi;
 pub mod patch;
+pub mod pattern;
 mod quantity;
 pub mod quota;
 mod resources;

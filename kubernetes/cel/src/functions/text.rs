@@ -44,7 +44,7 @@ pub fn shown(value: &Val<'_>) -> String {
 }
 
 fn regex(pattern: &str) -> std::result::Result<Regex, Failure> {
-    Regex::new(pattern).map_err(|error| Failure::new(format!("error parsing regexp: {error}")))
+    schema::pattern::compile(pattern).map_err(Failure::new)
 }
 
 /// The position of a letter: texts are counted in letters, not in bytes.

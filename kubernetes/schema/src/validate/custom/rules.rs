@@ -107,7 +107,7 @@ impl Rules {
             multiple_of: number("multipleOf"),
             max_length: count("maxLength"),
             min_length: count("minLength"),
-            pattern: pattern.map(|text| (text.to_owned(), Regex::new(text).map_err(|error| error.to_string()))),
+            pattern: pattern.map(|text| (text.to_owned(), crate::pattern::compile(text))),
             max_items: count("maxItems"),
             min_items: count("minItems"),
             has_unique_items: flag("uniqueItems"),

@@ -1,6 +1,5 @@
 //! Whether a schema is structural: each field has one type, and whatever says more of it says nothing else.
 
-use regex::Regex;
 use serde_json::{Value, json};
 
 use crate::validate::at::At;
@@ -239,7 +238,9 @@ fn alternatives(at: At<'_>, either: Option<&Value>) {
         nested(at.at("not"), None);
     }
     let pattern = at.at("pattern");
-    if let Err(error) = Regex::new(pattern.text()) {
+    if pattern.is_set()
+        && let Err(error) = crate::pattern::compile(pattern.text())
+    {
         pattern.invalid(&format!("must be a valid regular expression, but isn't: {error}"));
     }
 }

@@ -1,0 +1,208 @@
+//! Regular expressions as users write them for Kubernetes, which is in Go's syntax.
+//!
+//! The library's syntax is close to it. In Go `\d`, `\w`, `\s` and `\b` are ASCII, classes do not nest, and a `{` or `-` that
+//! can mean nothing else stands for itself.
+
+use regex::Regex;
+
+const REPEATS_MAX: u32 = 1000;
+
+/// The fault is in Go's words, where they are known.
+pub fn compile(pattern: &str) -> Result<Regex, String> {
+    let translated = Reader { rest: pattern }.translate();
+    let compiled = translated.and_then(|text| Regex::new(&text).map_err(|error| told(&error, pattern)));
+    compiled.map_err(|why| format!("error parsing regexp: {why}"))
+}
+
+/// The library's message would show the translation.
+fn told(error: &regex::Error, pattern: &str) -> String {
+    let message = error.to_string();
+    let why = match message.rsplit("error: ").next().unwrap_or_default() {
+        "unclosed group" => "missing closing )",
+        "unopened group" => "unexpected )",
+        other => other,
+    };
+    format!("{why}: `{pattern}`")
+}
+
+enum Atom {
+    Letter(char),
+    /// In the library's syntax, good within brackets too.
+    Class(String),
+}
+
+impl Atom {
+    fn text(self) -> String {
+        match self {
+            Atom::Letter(letter) => regex::escape(letter.encode_utf8(&mut [0; 4])),
+            Atom::Class(class) => class,
+        }
+    }
+}
+
+struct Reader<'a> {
+    rest: &'a str,
+}
+
+impl<'a> Reader<'a> {
+    fn take(&mut self, bytes: usize) -> &'a str {
+        let (taken, rest) = self.rest.split_at(bytes);
+        self.rest = rest;
+        taken
+    }
+
+    fn skip(&mut self, start: &str) -> bool {
+        self.rest.strip_prefix(start).inspect(|rest| self.rest = rest).is_some()
+    }
+
+    fn letter(&mut self) -> Option<char> {
+        self.rest.chars().next().inspect(|letter| self.rest = &self.rest[letter.len_utf8()..])
+    }
+
+    /// All before `end`, which is skipped.
+    fn until(&mut self, end: &str) -> Option<&'a str> {
+        self.rest.split_once(end).inspect(|(_, rest)| self.rest = rest).map(|(before, _)| before)
+    }
+
+    fn translate(mut self) -> Result<String, String> {
+        let mut out = String::new();
+        while !self.rest.is_empty() {
+            if let Some(repeat) = self.repeat()? {
+                if let Some(again) = self.repeat()? {
+                    return Err(format!("invalid nested repetition operator: `{repeat}{again}`"));
+                }
+                out += repeat;
+                continue;
+            }
+            out += &match self.rest.as_bytes() {
+                [b'(', b'?', b'=' | b'!', ..] => {
+                    return Err(format!("invalid or unsupported Perl syntax: `{}`", self.take(3)));
+                }
+                // Nobody asks for a group by its name, and Go lets two have the same.
+                [b'(', b'?', b'P', b'<', ..] => self.until(">").map(|_| "(").ok_or("invalid named capture")?.to_owned(),
+                [b'(', b'?', ..] | [b'\\', b'A' | b'z', ..] => self.take(2).to_owned(),
+                [b'\\', b'b' | b'B', ..] => format!("(?-u:{})", self.take(2)),
+                [b'\\', b'Q', ..] => {
+                    regex::escape(&self.until(r"\E").unwrap_or_else(|| self.take(self.rest.len()))[2..])
+                }
+                [b'(' | b')' | b'|' | b'^' | b'$' | b'.' | b'-', ..] => self.take(1).to_owned(),
+                [b'[', ..] => self.class()?,
+                _ => self.atom()?.text(),
+            };
+        }
+        Ok(out)
+    }
+
+    /// `*`, `+?`, `{2,}` and the like.
+    fn repeat(&mut self) -> Result<Option<&'a str>, String> {
+        let mut length = 1;
+        if let Some(after) = self.rest.strip_prefix('{') {
+            let counts = after.split(|c: char| !c.is_ascii_digit() && c != ',').next().unwrap_or_default();
+            let (least, most) = counts.split_once(',').unwrap_or((counts, ""));
+            if least.is_empty() || most.contains(',') || !after[counts.len()..].starts_with('}') {
+                return Ok(None);
+            }
+            let is_fine = |count: &str| count.is_empty() || count.parse().is_ok_and(|count: u32| count <= REPEATS_MAX);
+            if !is_fine(least) || !is_fine(most) {
+                return Err(format!("invalid repeat count: `{{{counts}}}`"));
+            }
+            length = counts.len() + 2;
+        } else if !self.rest.starts_with(['*', '+', '?']) {
+            return Ok(None);
+        }
+        Ok(Some(self.take(length + usize::from(self.rest[length..].starts_with('?')))))
+    }
+
+    fn class(&mut self) -> Result<String, String> {
+        let whole = self.rest;
+        let mut out = self.take(if whole.starts_with("[^") { 2 } else { 1 }).to_owned();
+        loop {
+            if self.rest.is_empty() {
+                return Err(format!("missing closing ]: `{whole}`"));
+            }
+            let atom = self.named_class().map_or_else(|| self.atom(), Ok)?;
+            let may_be_range = matches!(atom, Atom::Letter(_)) && self.rest.len() > 1 && !self.rest.starts_with("-]");
+            out += &atom.text();
+            if may_be_range && self.skip("-") {
+                let last @ Atom::Letter(_) = self.atom()? else {
+                    return Err("invalid character class range".to_owned());
+                };
+                out = out + "-" + &last.text();
+            }
+            if self.skip("]") {
+                return Ok(out + "]");
+            }
+        }
+    }
+
+    /// `[:alpha:]`.
+    fn named_class(&mut self) -> Option<Atom> {
+        let name = self.rest.strip_prefix("[:")?;
+        let after = name.trim_start_matches(|c: char| c.is_ascii_lowercase() || c == '^').strip_prefix(":]")?;
+        Some(Atom::Class(self.take(self.rest.len() - after.len()).to_owned()))
+    }
+
+    fn atom(&mut self) -> Result<Atom, String> {
+        let is_escaped = self.skip("\\");
+        let letter = self.letter().ok_or("trailing backslash at end of expression: ``")?;
+        if !is_escaped || letter.is_ascii() && !letter.is_ascii_alphanumeric() {
+            return Ok(Atom::Letter(letter));
+        }
+        self.escape(letter).ok_or_else(|| format!("invalid escape sequence: `\\{letter}`"))
+    }
+
+    fn escape(&mut self, letter: char) -> Option<Atom> {
+        let not = if letter.is_uppercase() { "^" } else { "" };
+        let class = |letters: &str| Some(Atom::Class(format!("[{not}{letters}]")));
+        let code = |digits: &str, base: u32| char::from_u32(u32::from_str_radix(digits, base).ok()?).map(Atom::Letter);
+        match letter {
+            'd' | 'D' => class("0-9"),
+            'w' | 'W' => class("0-9A-Za-z_"),
+            's' | 'S' => class(r"\t\n\f\r "),
+            'p' | 'P' if self.skip("{^") => class(&format!(r"\P{{{}}}", self.until("}")?)),
+            'p' | 'P' if self.skip("{") => class(&format!(r"\p{{{}}}", self.until("}")?)),
+            'p' | 'P' => class(&format!(r"\p{}", self.letter()?)),
+            'x' if self.skip("{") => code(self.until("}")?, 16),
+            'x' => code(&String::from_iter([self.letter()?, self.letter()?]), 16),
+            '0'..='7' => {
+                let more = self.rest.chars().take(2).take_while(|digit| digit.is_digit(8)).count();
+                // One digit would refer to a group.
+                code(&format!("{letter}{}", self.take(more)), 8).filter(|_| letter == '0' || more > 0)
+            }
+            _ => "\x07\x0c\n\r\t\x0b".chars().nth("afnrtv".find(letter)?).map(Atom::Letter),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_mean_what_they_mean_in_go() {
+        for (pattern, fits, other) in [
+            (r"^[^[\]]+$", "a", "a["),
+            (r"^[a-z\d-_]+$", "a-1_", "A"),
+            (r"^[^/\0]+$", "0", "\0"),
+            (r"^\w{1,253}\d\s$", "a1 ", "é1 "),
+            (r"^[a&&b~~+--]+$", "&~,", "."),
+            (r"^{{.*}}a{,2}$", "{{x}}a{,2}", "{{x}}aa"),
+            (r"\<a\>\Q.*\E\b", "<a>.*b", "<a>.*é"),
+            (r"(?i-s)^[]a[:digit:]]\x41\101\pL\p{^L}$", "]aaé1", "baaé1"),
+            (r"^(?P<a>x)+?(?P<a>[\S])\B", "xyz", "x z"),
+        ] {
+            let regex = compile(pattern).unwrap();
+            assert!(regex.is_match(fits) && !regex.is_match(other), "{pattern}");
+        }
+        for pattern in ["(?!a)", "a**", "a{1001}", r"(a)\1", r"\u0041", "[a", "(", r"[a-\d]", "\\"] {
+            assert!(compile(pattern).is_err(), "{pattern}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_text_is_a_pattern_or_named_as_none(text in r"[\[\]\\(){}?*^:,<>PQEpx01é-]{0,12}") {
+            proptest::prop_assert!(compile(&text).err().is_none_or(|why| why.starts_with("error parsing regexp")));
+        }
+    }
+}
