@@ -57,16 +57,14 @@ fn resize(old: &Object, new: &mut Object) {
     only_spec(old, new);
     for list in ["containers", "initContainers"] {
         let sent = sent[list].as_array().into_iter().flatten();
-        let Some(kept) = new["spec"][list].as_array_mut() else { continue };
+        let Some(kept) = new["spec"].get_mut(list).and_then(Value::as_array_mut) else { continue };
         for (container, sent) in kept.iter_mut().zip(sent) {
             for field in ["resources", "resizePolicy"] {
                 copy(sent, container, field);
             }
         }
     }
-    if !sent["resources"].is_null() {
-        new["spec"]["resources"] = sent["resources"].clone();
-    }
+    copy(&sent, &mut new["spec"], "resources");
 }
 
 /// `Guaranteed` if each container has limits that are its requests, `BestEffort` if none has anything.
@@ -171,8 +169,8 @@ mod tests {
         new["spec"]["containers"][0] = json!({"name": "a", "image": "y", "resources": {"limits": {"cpu": "1"}}});
         update("resize", &old, &mut new);
         assert_eq!(
-            new["spec"]["containers"][0],
-            json!({"name": "a", "image": "x", "resources": {"limits": {"cpu": "1"}}})
+            new["spec"],
+            json!({"containers": [{"name": "a", "image": "x", "resources": {"limits": {"cpu": "1"}}}]})
         );
         assert_eq!(new["metadata"]["generation"], 2);
     }

@@ -126,6 +126,7 @@ impl Node {
         if self.port != 0 {
             status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": self.port}});
         }
+        status["declaredFeatures"] = json!(["InPlacePodVerticalScalingInitContainers"]);
         let machine = &self.machine;
         let runtime = &self.runtime_version;
         status["nodeInfo"] = json!({
