@@ -27,7 +27,7 @@ mod pod;
 mod policies;
 mod pv;
 mod pvc;
-mod qos;
+pub mod qos;
 mod quota;
 mod registration;
 mod schedule;

@@ -51,7 +51,7 @@ pub async fn create(call: &Call<'_>, object: &mut Object) -> Result<Taken, Statu
                 metadata::put(object, "spec.finalizers", finalizers.into());
             }
         }
-        ("", "pods") => pod::create(object),
+        ("", "pods") => pod::create(object, call.notes),
         ("", "services") => return service::create(call, object).await.map(|taken| Taken(Some(taken))),
         ("", "persistentvolumes") => volume::create(object),
         ("", "persistentvolumeclaims") => volume::claim(object, None),

@@ -1,29 +1,37 @@
 //! Pods: their class of service, and what their subresources may change.
 
-use schema::{Object, ObjectExt, Quantity, time};
+use std::collections::HashMap;
+
+use schema::{Object, ObjectExt, time, validate::qos};
 use serde_json::{Value, json};
 
-use crate::write::metadata::{copy, put};
+use crate::write::{
+    Notes,
+    metadata::{at, copy, put, remove},
+};
 
-pub fn create(pod: &mut Object) {
-    pod["status"] = json!({"phase": "Pending", "qosClass": class(pod)});
+pub fn create(pod: &mut Object, notes: &Notes) {
+    pod["status"] = json!({"phase": "Pending", "qosClass": qos::of_pod(pod)});
     if !pod.items("/spec/schedulingGates").is_empty() {
         let condition = json!({
             "type": "PodScheduled", "status": "False", "reason": "SchedulingGated", "lastProbeTime": null,
-            "lastTransitionTime": null, "message": "Scheduling is blocked due to non-empty scheduling gates",
+            "message": "Scheduling is blocked due to non-empty scheduling gates",
         });
-        put(pod, "status.conditions", json!([condition]));
+        set_condition(pod, condition);
     }
     follow_labels(pod);
+    follow_apparmor(pod, notes);
 }
 
 pub fn update(subresource: &str, old: &Object, new: &mut Object) {
     match subresource {
-        "status" if new.text("/status/qosClass").is_empty() => copy(old, new, "status.qosClass"),
+        "status" => return status(old, new),
         "ephemeralcontainers" => {
             let added = new["spec"]["ephemeralContainers"].take();
             only_spec(old, new);
-            if !added.is_null() {
+            if added.is_null() {
+                remove(new, "spec.ephemeralContainers");
+            } else {
                 new["spec"]["ephemeralContainers"] = added;
             }
         }
@@ -67,30 +75,56 @@ fn resize(old: &Object, new: &mut Object) {
     copy(&sent, &mut new["spec"], "resources");
 }
 
-/// `Guaranteed` if each container has limits that are its requests, `BestEffort` if none has anything.
-fn class(pod: &Object) -> &'static str {
-    let own = &pod["spec"]["resources"];
-    let containers = pod.items("/spec/containers").iter().chain(pod.items("/spec/initContainers"));
-    let all: Vec<&Value> =
-        if own.is_object() { vec![own] } else { containers.map(|container| &container["resources"]).collect() };
-    let amount = |of: &Value, kind: &str, name: &str| {
-        let amount: Quantity = of[kind][name].as_str()?.parse().ok()?;
-        (!amount.is_zero()).then_some(amount)
-    };
-    let names = ["cpu", "memory"];
-    let has_any = all.iter().any(|of| {
-        names.iter().any(|name| amount(of, "requests", name).is_some() || amount(of, "limits", name).is_some())
-    });
-    let is_bound = |of: &&Value| {
-        names.iter().all(|name| {
-            let limit = amount(of, "limits", name);
-            limit.is_some() && amount(of, "requests", name).is_none_or(|request| Some(request) == limit)
-        })
-    };
-    match (has_any, all.iter().all(is_bound)) {
-        (false, _) => "BestEffort",
-        (true, true) => "Guaranteed",
-        (true, false) => "Burstable",
+/// A writer that does not know `observedGeneration` does not take it away.
+fn status(old: &Object, new: &mut Object) {
+    for path in ["status.qosClass", "status.observedGeneration"] {
+        if at(new, path).is_none() {
+            copy(old, new, path);
+        }
+    }
+    for condition in new.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten() {
+        if condition["observedGeneration"].is_null()
+            && let Some(before) = old.condition(condition.text("/type"))
+        {
+            copy(before, condition, "observedGeneration");
+        }
+    }
+}
+
+/// Annotations for AppArmor become fields, which are what kubelets go by.
+fn follow_apparmor(pod: &mut Object, notes: &Notes) {
+    const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+    const FIELD: &str = "securityContext.appArmorProfile";
+    let annotations = pod.map("/metadata/annotations").into_iter().flatten();
+    let wanted =
+        annotations.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?.to_owned(), profile(value.text("")))));
+    let wanted: HashMap<String, Option<Value>> = wanted.collect();
+    if wanted.is_empty() || pod.text("/spec/os/name") == "windows" {
+        return;
+    }
+    let shared = at(&pod["spec"], FIELD).cloned();
+    for list in ["/spec/initContainers", "/spec/containers"] {
+        for container in pod.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
+            let Some((name, profile)) = wanted.get_key_value(container.text("/name")) else { continue };
+            if at(container, FIELD).is_some() || profile.is_some() && *profile == shared {
+                continue;
+            }
+            notes.warn(format!("metadata.annotations[{PREFIX}{name}]: deprecated since v1.30; use the \"appArmorProfile\" field instead"));
+            if let Some(profile) = profile {
+                put(container, FIELD, profile.clone());
+            }
+        }
+    }
+}
+
+fn profile(annotation: &str) -> Option<Value> {
+    match annotation {
+        "unconfined" => Some(json!({"type": "Unconfined"})),
+        "runtime/default" => Some(json!({"type": "RuntimeDefault"})),
+        _ => {
+            let name = annotation.strip_prefix("localhost/").filter(|name| !name.is_empty() && name.trim() == *name)?;
+            Some(json!({"type": "Localhost", "localhostProfile": name}))
+        }
     }
 }
 
@@ -154,12 +188,28 @@ mod tests {
 
     #[test]
     fn the_class_follows_from_the_resources() {
-        let of = |resources: Value| class(&json!({"spec": {"containers": [{"resources": resources}]}}));
+        let of = |resources: Value| qos::of_pod(&json!({"spec": {"containers": [{"resources": resources}]}}));
         let all = json!({"cpu": "1", "memory": "1Gi"});
         assert_eq!(of(Value::Null), "BestEffort");
         assert_eq!(of(json!({"requests": {"cpu": "1"}})), "Burstable");
         assert_eq!(of(json!({"limits": all, "requests": {"cpu": "1000m", "memory": "1024Mi"}})), "Guaranteed");
         assert_eq!(of(json!({"limits": all, "requests": {"cpu": "500m"}})), "Burstable");
+    }
+
+    #[test]
+    fn an_annotation_for_apparmor_becomes_a_field() {
+        let annotations = json!({"container.apparmor.security.beta.kubernetes.io/a": "localhost/tight"});
+        let mut pod = json!({"metadata": {"annotations": annotations}, "spec": {"containers": [{"name": "a"}]}});
+        create(&mut pod, &Notes::default());
+        assert_eq!(pod.text("/spec/containers/0/securityContext/appArmorProfile/localhostProfile"), "tight");
+    }
+
+    #[test]
+    fn an_older_writer_keeps_observed_generations() {
+        let old = json!({"status": {"observedGeneration": 2, "conditions": [{"type": "A", "observedGeneration": 1}]}});
+        let mut new = json!({"status": {"conditions": [{"type": "A"}]}});
+        update("status", &old, &mut new);
+        assert_eq!(new, old);
     }
 
     #[test]
