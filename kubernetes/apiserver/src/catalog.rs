@@ -250,8 +250,7 @@ pub fn priority(version: &str) -> (u8, u32, u32) {
 }
 
 fn is_served(info: &ResourceInfo, config: &Config) -> bool {
-    let has_feature = info.feature_gate.is_empty()
-        || config.features.iter().rev().find(|(name, _)| name == info.feature_gate).is_some_and(|(_, on)| *on);
+    let has_feature = info.feature_gate.is_empty() || config.feature(info.feature_gate).unwrap_or(false);
     // The more exact setting wins: `api/all=false,apps/v1=true`.
     let class = match priority(info.version).0 {
         3 => "api/ga",

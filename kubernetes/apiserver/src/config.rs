@@ -205,6 +205,13 @@ pub struct AuthorizationWebhook {
     pub is_required: bool,
 }
 
+impl Config {
+    /// What `--feature-gates` says of a feature.
+    pub(crate) fn feature(&self, gate: &str) -> Option<bool> {
+        self.features.iter().rev().find(|(name, _)| name == gate).map(|(_, is_on)| *is_on)
+    }
+}
+
 impl Default for Config {
     /// A server that listens nowhere, with stock values for everything else.
     fn default() -> Config {

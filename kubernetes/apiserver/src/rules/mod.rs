@@ -1,5 +1,6 @@
 //! What single resources do on their own, besides what their row of the table says.
 
+mod features;
 mod job;
 mod key_pair;
 pub mod pod;
@@ -9,6 +10,7 @@ pub mod service;
 mod validation;
 mod volume;
 
+pub use features::drop_disabled;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 pub use validation::validate;
@@ -54,7 +56,7 @@ pub async fn create(call: &Call<'_>, object: &mut Object) -> Result<Taken, Statu
         ("", "pods") => pod::create(object, call.notes),
         ("", "services") => return service::create(call, object).await.map(|taken| Taken(Some(taken))),
         ("", "persistentvolumes") => volume::create(object),
-        ("", "persistentvolumeclaims") => volume::claim(object, None),
+        ("", "persistentvolumeclaims") => volume::claim(&call.registry.config, object, None),
         ("apiextensions.k8s.io", "customresourcedefinitions") => custom::note_stored_version(object),
         ("apps", "daemonsets") => metadata::put(object, TEMPLATE, "1".into()),
         ("batch", "jobs") => job::create(object),
@@ -92,7 +94,7 @@ pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<T
         ("", "pods", subresource) => pod::update(subresource, old, new),
         ("", "services", "") => return service::update(call, old, new).await.map(|taken| Taken(Some(taken))),
         ("", "persistentvolumes", "status") => volume::status(old, new),
-        ("", "persistentvolumeclaims", "") => volume::claim(new, Some(old)),
+        ("", "persistentvolumeclaims", "") => volume::claim(&call.registry.config, new, Some(old)),
         ("apiextensions.k8s.io", "customresourcedefinitions", "") => custom::note_stored_version(new),
         ("apps", "daemonsets", "") => {
             let changed = old["spec"]["template"] != new["spec"]["template"];

@@ -3,7 +3,10 @@
 use schema::{Object, ObjectExt, time};
 use serde_json::json;
 
-use crate::write::metadata::{at, copy, put};
+use crate::{
+    Config,
+    write::metadata::{at, copy, put, remove},
+};
 
 pub fn create(volume: &mut Object) {
     volume["status"] = json!({"phase": "Pending", "lastPhaseTransitionTime": time::format(time::now())});
@@ -22,11 +25,24 @@ pub fn status(old: &Object, new: &mut Object) {
 }
 
 /// Both ways of naming a claim's source say the same.
-pub fn claim(claim: &mut Object, old: Option<&Object>) {
+pub fn claim(config: &Config, claim: &mut Object, old: Option<&Object>) {
     if old.is_none() {
         claim["status"] = json!({"phase": "Pending"});
     }
     let spec = &mut claim["spec"];
+    if old.is_none_or(|old| at(old, "spec.dataSource").or(at(old, "spec.dataSourceRef")).is_none()) {
+        if !spec.text("/dataSourceRef/namespace").is_empty()
+            && config.feature("CrossNamespaceVolumeDataSource") != Some(true)
+        {
+            remove(spec, "dataSourceRef");
+        }
+        // The older field knows two kinds, and has always forgotten others.
+        let known = [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
+        let kind = (spec.text("/dataSource/apiGroup"), spec.text("/dataSource/kind"));
+        if spec["dataSourceRef"].is_null() && !known.contains(&kind) {
+            remove(spec, "dataSource");
+        }
+    }
     if !spec["dataSource"].is_null() && spec["dataSourceRef"].is_null() {
         spec["dataSourceRef"] = spec["dataSource"].clone();
     } else if spec["dataSource"].is_null()

@@ -52,6 +52,7 @@ pub(super) async fn put(call: &Call<'_>, mut object: Object) -> Result<Written, 
     }
     let clears = resource.resets.iter().filter(|path| !is_kept_at_first(resource, path));
     clears.for_each(|path| metadata::remove(&mut object, path));
+    rules::drop_disabled(call, &Object::Null, &mut object);
     metadata::first_generation(resource, &mut object);
     let name = object.name().to_owned();
     let call = &Call { name: &name, ..*call };

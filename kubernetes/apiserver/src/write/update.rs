@@ -157,6 +157,7 @@ async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: 
     } else if given != old.resource_version() {
         return Err(call.modified());
     }
+    rules::drop_disabled(call, &old, &mut new);
     keep(call, &old, &mut new);
     let taken = rules::update(call, &old, &mut new).await?;
     let step = store(call, stored, &old, new).await;

@@ -121,3 +121,22 @@ async fn a_whole_pod_is_resized_only_on_a_node_that_can_do_it() {
         assert_eq!(answer.0, code, "{}", answer.1);
     }
 }
+
+#[tokio::test]
+async fn a_gated_field_needs_its_gate_or_an_object_that_has_it() {
+    let mut store = Vec::new();
+    let with = Server::start(|config| {
+        config.features.push(("GenericWorkload".to_owned(), true));
+        store.clone_from(&config.store);
+    })
+    .await;
+    let without = Server::start(|config| config.store = store).await;
+    for (server, name, kept) in [(&with, "a", "g"), (&without, "b", "")] {
+        let mut grouped = pod(name);
+        grouped["spec"]["schedulingGroup"] = json!({"podGroupName": "g"});
+        server.create(PODS, &grouped).await;
+        let (code, changed) =
+            without.merge(&format!("{PODS}/{name}"), &json!({"metadata": {"labels": {"a": "b"}}})).await;
+        assert_eq!((code, changed.text("/spec/schedulingGroup/podGroupName")), (200, kept));
+    }
+}

@@ -1,0 +1,90 @@
+//! Fields of features that are off are dropped, unless the object has them already.
+
+use schema::Object;
+use serde_json::Value;
+
+use crate::{admission::template, write::Call};
+
+/// A feature gate, and a place of its fields. A path goes through all items of a list; `a|b` is either, `*` any.
+type Gated = (&'static str, &'static str);
+
+/// For fields that no gate brings back.
+const REMOVED: &str = "";
+
+const OF_POD_SPECS: [Gated; 4] = [
+    ("ClusterTrustBundleProjection", "volumes.projected.sources.clusterTrustBundle"),
+    ("ContainerStopSignals", "containers|initContainers|ephemeralContainers.lifecycle.stopSignal"),
+    ("GenericWorkload", "schedulingGroup"),
+    ("PodCertificateRequest", "volumes.projected.sources.podCertificate"),
+];
+
+fn of_resource(plural: &str) -> &'static [Gated] {
+    match plural {
+        "csidrivers" => &[("VolumeLimitScaling", "spec.preventPodSchedulingIfMissing")],
+        "endpointslices" => &[(REMOVED, "endpoints.deprecatedTopology")],
+        "leases" => &[("CoordinatedLeaderElection", "spec.strategy|preferredHolder")],
+        "nodes" => &[(REMOVED, "spec.configSource"), (REMOVED, "status.config")],
+        "pods" => &[
+            ("DRANodeAllocatableResources", "status.nodeAllocatableResourceClaimStatuses"),
+            (
+                "ImageVolumeWithDigest",
+                "status.containerStatuses|initContainerStatuses|ephemeralContainerStatuses.volumeMounts.volumeStatus",
+            ),
+        ],
+        "resourceslices" => &[
+            ("DRAListTypeAttributes", "spec.devices.attributes.*.bools|ints|strings|versions"),
+            ("DRANodeAllocatableResources", "spec.devices.nodeAllocatableResourceMappings"),
+        ],
+        "serviceaccounts" => &[(REMOVED, "secrets.apiVersion|fieldPath|kind|namespace|resourceVersion|uid")],
+        "statefulsets" => &[("MaxUnavailableStatefulSet", "spec.updateStrategy.rollingUpdate.maxUnavailable")],
+        _ => &[],
+    }
+}
+
+/// `old` is null for a new object.
+pub fn drop_disabled(call: &Call<'_>, old: &Object, new: &mut Object) {
+    let Some(info) = call.resource.built_in else { return };
+    let drop_all = |fields: &[Gated], old: &Value, new: &mut Value| {
+        for (gate, path) in fields {
+            if has(new, path) && !call.registry.config.feature(gate).unwrap_or(false) && !has(old, path) {
+                remove(new, path);
+            }
+        }
+    };
+    drop_all(of_resource(info.plural), old, new);
+    let place = if info.plural == "pods" { Some("") } else { template(info.group, info.plural) };
+    if let Some(place) = place
+        && let Some(spec) = new.pointer_mut(place).and_then(|pod| pod.get_mut("spec"))
+    {
+        drop_all(&OF_POD_SPECS, &old.pointer(place).unwrap_or(&Value::Null)["spec"], spec);
+    }
+}
+
+fn has(value: &Value, path: &str) -> bool {
+    let (step, rest) = path.split_once('.').unwrap_or((path, ""));
+    match value {
+        _ if path.is_empty() => true,
+        Value::Array(items) => items.iter().any(|item| has(item, path)),
+        Value::Object(fields) if step == "*" => fields.values().any(|value| has(value, rest)),
+        _ => step.split('|').filter_map(|name| value.get(name)).any(|value| has(value, rest)),
+    }
+}
+
+fn remove(value: &mut Value, path: &str) {
+    let (step, rest) = path.split_once('.').unwrap_or((path, ""));
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| remove(item, path)),
+        Value::Object(fields) => fields.retain(|name, value| {
+            if step != "*" && !step.split('|').any(|one| one == name) {
+                return true;
+            }
+            if rest.is_empty() {
+                return false;
+            }
+            remove(value, rest);
+            // A lifecycle that had nothing but the signal goes with it.
+            name != "lifecycle" || value.as_object().is_some_and(|hooks| !hooks.is_empty())
+        }),
+        _ => {}
+    }
+}
