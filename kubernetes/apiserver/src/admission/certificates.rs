@@ -14,6 +14,17 @@ const GROUP: &str = "certificates.k8s.io";
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 
 pub async fn validate(on: Plugins, authorizer: &Authorizer, attributes: &Attributes) -> Result<(), Status> {
+    let signer = attributes.object.text("/spec/signerName");
+    if on.has(Plugin::ClusterTrustBundleAttest)
+        && attributes.is(GROUP, "clustertrustbundles")
+        && !signer.is_empty()
+        && ["/spec", "/metadata/labels"]
+            .iter()
+            .any(|part| attributes.object.pointer(part) != attributes.old().pointer(part))
+        && !may(authorizer, attributes, "attest", signer).await
+    {
+        return Err(attributes.forbidden(&format!("user not permitted to attest for signerName {signer:?}")));
+    }
     if attributes.group != GROUP || attributes.resource != "certificatesigningrequests" {
         return Ok(());
     }

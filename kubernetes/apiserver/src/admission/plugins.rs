@@ -27,6 +27,7 @@ pub enum Plugin {
     RuntimeClass,
     CertificateApproval,
     CertificateSigning,
+    ClusterTrustBundleAttest,
     CertificateSubjectRestriction,
     DefaultIngressClass,
     DenyServiceExternalIPs,
@@ -44,7 +45,7 @@ pub enum Plugin {
 use Plugin as P;
 
 /// Each with its name, and whether it is on by itself.
-const ALL: [(Plugin, &str, bool); 36] = [
+const ALL: [(Plugin, &str, bool); 37] = [
     (P::AlwaysAdmit, "AlwaysAdmit", false),
     (P::NamespaceAutoProvision, "NamespaceAutoProvision", false),
     (P::NamespaceLifecycle, "NamespaceLifecycle", true),
@@ -69,6 +70,7 @@ const ALL: [(Plugin, &str, bool); 36] = [
     (P::RuntimeClass, "RuntimeClass", true),
     (P::CertificateApproval, "CertificateApproval", true),
     (P::CertificateSigning, "CertificateSigning", true),
+    (P::ClusterTrustBundleAttest, "ClusterTrustBundleAttest", true),
     (P::CertificateSubjectRestriction, "CertificateSubjectRestriction", true),
     (P::DefaultIngressClass, "DefaultIngressClass", true),
     (P::DenyServiceExternalIPs, "DenyServiceExternalIPs", false),
@@ -84,7 +86,7 @@ const ALL: [(Plugin, &str, bool); 36] = [
 ];
 
 /// Plugins of a stock server that do nothing by themselves there either, so that naming them is no mistake.
-const IDLE: [&str; 4] = ["ClusterTrustBundleAttest", "JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
+const IDLE: [&str; 3] = ["JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
 
 /// A set of plugins, one bit each.
 #[derive(Debug, Clone, Copy)]

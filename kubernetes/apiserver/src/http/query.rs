@@ -139,6 +139,7 @@ pub const NOT_OLDER: &str = "NotOlderThan";
 /// How a write is to be made.
 #[derive(Debug, Clone, Default)]
 pub struct WriteOptions {
+    pub is_patch: bool,
     pub dry_run: bool,
     pub field_manager: String,
     pub field_validation: Strictness,
@@ -188,7 +189,14 @@ impl WriteOptions {
             .into_iter()
             .filter_map(|name| Some((name.to_owned(), query.find(name)?.into())))
             .collect();
-        Ok(WriteOptions { dry_run: !dry_run.is_empty(), field_manager, field_validation, force, given })
+        Ok(WriteOptions {
+            is_patch: kind == "PatchOptions",
+            dry_run: !dry_run.is_empty(),
+            field_manager,
+            field_validation,
+            force,
+            given,
+        })
     }
 }
 

@@ -1,8 +1,10 @@
 //! What single resources do on their own, besides what their row of the table says.
 
+mod claim;
 mod features;
 mod job;
 mod key_pair;
+mod params;
 pub mod pod;
 mod request;
 mod selectors;
@@ -104,6 +106,7 @@ pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<T
             }
         }
         ("certificates.k8s.io", "certificatesigningrequests", subresource) => request::update(subresource, old, new),
+        ("resource.k8s.io", "resourceclaims", "status") => claim::status(old, new),
         _ => {}
     }
     Ok(Taken::default())

@@ -7,7 +7,7 @@ use schema::{
     validate::{Change, Rules, blocks_expressions, finalizer_warnings, schema_place},
 };
 
-use super::{key_pair, selectors};
+use super::{claim, key_pair, params, selectors};
 use crate::{
     Cause, Status,
     admission::template,
@@ -19,7 +19,20 @@ use crate::{
 const AUTOSCALERS: (&str, &str, &str) = ("autoscaling", "v2", "horizontalpodautoscalers");
 
 /// Judges an object as it would be stored. `old` is what is there now.
-pub fn validate(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<(), Status> {
+pub async fn validate(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<(), Status> {
+    check(call, new, old)?;
+    let denied = match (call.resource.group.as_ref(), call.resource.plural.as_ref()) {
+        ("admissionregistration.k8s.io", _) => Vec::from_iter(Box::pin(params::denied(call, new, old)).await),
+        ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates") => {
+            Box::pin(claim::denied(call, new, old)).await?
+        }
+        _ => Vec::new(),
+    };
+    refuse(call, denied)
+}
+
+/// What does not depend on who writes.
+fn check(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<(), Status> {
     let Some(subresource) = judged_as(call) else { return Ok(()) };
     let resource = call.resource;
     if let Some(custom) = &resource.custom {
@@ -82,11 +95,11 @@ fn as_sent(call: &Call<'_>, change: &Change<'_>, faults: Vec<schema::Cause>) -> 
     if shown.len() == faults.len() && shown.iter().zip(&faults).all(is_same) { shown } else { faults }
 }
 
-fn refuse(call: &Call<'_>, faults: Vec<schema::Cause>) -> Result<(), Status> {
+fn refuse(call: &Call<'_>, faults: Vec<impl Into<Cause>>) -> Result<(), Status> {
     if faults.is_empty() {
         return Ok(());
     }
-    let faults: Vec<Cause> = faults.into_iter().map(Cause::from).collect();
+    let faults: Vec<Cause> = faults.into_iter().map(Into::into).collect();
     Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name, &faults))
 }
 

@@ -73,7 +73,7 @@ fn is_kept_at_first(resource: &Resource, path: &str) -> bool {
 
 async fn store(call: &Call<'_>, object: Object) -> Result<Written, Status> {
     let resource = call.resource;
-    rules::validate(call, &object, None)?;
+    rules::validate(call, &object, None).await?;
     let mut object = call.validate(Operation::Create, object, None).await?;
     if !object.resource_version().is_empty() {
         return Err(Status::new(500, "", "resourceVersion should not be set on objects to be created"));

@@ -24,7 +24,7 @@ use schema::Object;
 pub use update::{Change, check_name, update};
 
 use crate::{
-    Admission, Authorizer, Status, User,
+    Action, Admission, Authorizer, Status, User,
     admission::{Attributes, Operation},
     catalog::Resource,
     http::query::WriteOptions,
@@ -91,6 +91,13 @@ impl Call<'_> {
 
     pub fn modified(&self) -> Status {
         self.conflict("the object has been modified; please apply your changes to the latest version and try again")
+    }
+
+    /// For what a write needs besides the right to make the request.
+    pub async fn authorize(&self, action: &Action<'_>) -> Result<(), Status> {
+        let Some(guard) = self.guard else { return Ok(()) };
+        let decision = guard.authorizer.authorize(self.user, action).await;
+        if decision.allowed { Ok(()) } else { Err(action.forbidden(self.user, &decision.reason)) }
     }
 
     fn attributes(&self, operation: Operation, object: Object, old: Option<Arc<Object>>) -> Attributes {

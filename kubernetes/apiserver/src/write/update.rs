@@ -92,21 +92,16 @@ async fn make(call: &Call<'_>, change: &Change<'_>, namespace: &str) -> Result<W
     }
     metadata::place(&mut object, namespace)?;
     check_name(call, &object)?;
-    if let Some(guard) = call.guard {
-        let action = Action {
-            verb: "create",
-            group: &call.resource.group,
-            version: &call.resource.version,
-            resource: &call.resource.plural,
-            namespace: call.namespace,
-            name: call.name,
-            ..Action::default()
-        };
-        let decision = guard.authorizer.authorize(call.user, &action).await;
-        if !decision.allowed {
-            return Err(action.forbidden(call.user, &decision.reason));
-        }
-    }
+    let action = Action {
+        verb: "create",
+        group: &call.resource.group,
+        version: &call.resource.version,
+        resource: &call.resource.plural,
+        namespace: call.namespace,
+        name: call.name,
+        ..Action::default()
+    };
+    call.authorize(&action).await?;
     metadata::of(&mut object).remove("resourceVersion");
     if matches!(change, Change::Replace(_)) {
         call.record(None, &mut object);
@@ -173,7 +168,7 @@ async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: 
 async fn store(call: &Call<'_>, stored: &Stored, old: &Arc<Object>, mut new: Object) -> Result<Step, Status> {
     let resource = call.resource;
     let storage = call.registry.storage.of(resource);
-    rules::validate(call, &new, Some(old))?;
+    rules::validate(call, &new, Some(old)).await?;
     schema::apply::keep_times(old, &mut new);
     let mut new = call.validate(Operation::Update, new, Some(old)).await?;
 

@@ -11,6 +11,7 @@ mod lists;
 mod operations;
 mod plugins;
 mod pressure;
+mod rights;
 #[path = "../common/server.rs"]
 mod server;
 mod several;
