@@ -1,6 +1,6 @@
 //! A job finds its pods by a label that no other job has.
 
-use schema::{Object, ObjectExt};
+use schema::{Object, ObjectExt, validate::formats};
 use serde_json::json;
 
 pub fn create(job: &mut Object) {
@@ -28,5 +28,9 @@ pub fn create(job: &mut Object) {
     }
     if selector["matchLabels"]["batch.kubernetes.io/controller-uid"].is_null() {
         selector["matchLabels"]["batch.kubernetes.io/controller-uid"] = uid.into();
+    }
+    // A bad name is told once, in the template.
+    if job["metadata"]["labels"].is_null() && formats::label_value(&name).is_empty() {
+        job["metadata"]["labels"] = job["spec"]["template"]["metadata"]["labels"].clone();
     }
 }

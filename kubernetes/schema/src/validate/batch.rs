@@ -1,10 +1,13 @@
 //! Jobs and cron jobs (`pkg/apis/batch/validation`).
 
+mod status;
+
 use serde_json::Value;
 
 use super::at::At;
 use super::{formats, internal, meta, pod, quote, schedule};
 use crate::{LabelSelector, ObjectExt};
+pub use status::job_status;
 
 const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
 
@@ -373,83 +376,6 @@ fn template_kept(new: At<'_>, old: At<'_>) {
     if *template.value != allowed {
         let shown = internal::shown(template.value, "core/v1.PodTemplateSpec");
         template.invalid_text(&shown, "field is immutable");
-    }
-}
-
-pub fn job_status(job: At<'_>, old: At<'_>) {
-    meta::updated(job.at("metadata"), old.at("metadata"));
-    let (status, before, spec) = (job.at("status"), old.at("status"), job.at("spec"));
-    ["active", "succeeded", "failed", "ready", "terminating"].iter().for_each(|name| status.at(name).not_negative());
-    let mut seen: Vec<&str> = Vec::new();
-    for uid in
-        ["succeeded", "failed"].into_iter().flat_map(|kind| status.at("uncountedTerminatedPods").at(kind).items())
-    {
-        if uid.is_empty() {
-            uid.invalid("must not be empty");
-        } else if seen.contains(&uid.text()) {
-            uid.duplicate();
-        }
-        seen.push(uid.text());
-    }
-    let is = |kind: &str| job.value.is_condition_true(kind);
-    let was = |kind: &str| old.value.is_condition_true(kind);
-    let conditions = status.at("conditions");
-    for (a, b) in [("Complete", "Failed"), ("Complete", "FailureTarget")] {
-        if is(a) && is(b) && !(was(a) && was(b)) {
-            conditions.invalid_whole(&format!("cannot set {a}=True and {b}=true conditions"));
-        }
-    }
-    let (start, end) = (status.at("startTime"), status.at("completionTime"));
-    if end.is_set() && !is("Complete") {
-        end.invalid("cannot set completionTime when there is no Complete=True condition");
-    }
-    if !end.is_set() && is("Complete") {
-        end.required("completionTime is required for Complete jobs");
-    }
-    if start.is_set() && end.is_set() && end.text() < start.text() {
-        end.invalid("must be equal to or after `startTime`");
-    }
-    if is("Failed") && !is("FailureTarget") && !was("Failed") {
-        conditions.invalid_whole("cannot set Failed=True condition without the FailureTarget=true condition");
-    }
-    if is("Complete") && !is("SuccessCriteriaMet") && !was("Complete") {
-        conditions.invalid_whole("cannot set Complete=True condition without the SuccessCriteriaMet=true condition");
-    }
-    if is("Complete") || is("Failed") {
-        for name in
-            ["active", "terminating"].into_iter().map(|name| (name, status.at(name))).filter(|(_, at)| at.int() > 0)
-        {
-            name.1.invalid(&format!("{}>0 is invalid for finished job", name.0));
-        }
-        if !start.is_set() {
-            start.required("startTime is required for finished job");
-        }
-    }
-    if spec.at("completions").is_set() && !status.at("completedIndexes").is_empty() {
-        let at = status.at("completedIndexes");
-        if let Err(why) = index_count(at.text(), spec.at("completions").int()) {
-            at.invalid(&format!("error parsing completedIndexes: {why}"));
-        }
-        if spec.at("completionMode").text() != "Indexed" {
-            at.invalid("cannot set non-empty completedIndexes when non-indexed completion mode");
-        }
-    }
-    if status.at("ready").int() > status.at("active").int() {
-        status.at("ready").invalid("cannot set more ready pods than active");
-    }
-    for kind in ["Failed", "Complete", "FailureTarget", "SuccessCriteriaMet"] {
-        if was(kind) && !is(kind) {
-            let terminal = if kind == "SuccessCriteriaMet" { "" } else { "terminal " };
-            conditions.invalid_whole(&format!("cannot disable the {terminal}{kind}=True condition"));
-        }
-    }
-    for name in ["failed", "succeeded"] {
-        if status.at(name).int() < before.at(name).int() {
-            status.at(name).invalid_as(status.at(name).int(), &format!("cannot decrease the {name} counter"));
-        }
-    }
-    if end.is_set() && before.at("completionTime").is_set() {
-        end.unchanged(before.at("completionTime"));
     }
 }
 

@@ -1,0 +1,160 @@
+//! What a job's controller may say. A rule counts only when what it is about changes.
+
+use super::index_count;
+use crate::ObjectExt;
+use crate::validate::at::At;
+use crate::validate::meta;
+
+const MET: &str = "SuccessCriteriaMet";
+
+pub fn job_status(job: At<'_>, old: At<'_>) {
+    meta::updated(job.at("metadata"), old.at("metadata"));
+    let status = job.at("status");
+    ["active", "succeeded", "failed", "ready", "terminating"].iter().for_each(|name| status.at(name).not_negative());
+    let mut seen: Vec<&str> = Vec::new();
+    for uid in uncounted(status) {
+        if uid.is_empty() {
+            uid.invalid("must not be empty");
+        } else if seen.contains(&uid.text()) {
+            uid.duplicate();
+        }
+        seen.push(uid.text());
+    }
+    outcome(job, old);
+    finished(job, old);
+    if changes(job, old, &["completedIndexes", "failedIndexes"]) {
+        indexes(status, job.at("spec"));
+    }
+    let ready = status.at("ready");
+    if changes(job, old, &["ready", "active"]) && ready.is_set() && ready.int() > status.at("active").int() {
+        ready.invalid("cannot set more ready pods than active");
+    }
+    no_way_back(job, old);
+}
+
+fn uncounted(status: At<'_>) -> impl Iterator<Item = At<'_>> {
+    ["succeeded", "failed"].into_iter().flat_map(move |kind| status.at("uncountedTerminatedPods").at(kind).items())
+}
+
+/// `names` are fields of the status, or conditions.
+fn changes(job: At<'_>, old: At<'_>, names: &[&str]) -> bool {
+    let (new, old) = (job.value, old.value);
+    names.iter().any(|name| {
+        new["status"][name] != old["status"][name] || new.is_condition_true(name) != old.is_condition_true(name)
+    })
+}
+
+fn outcome(job: At<'_>, old: At<'_>) {
+    let is = |kind: &str| job.value.is_condition_true(kind);
+    let [conditions, start, end] = ["conditions", "startTime", "completionTime"].map(|name| job.at("status").at(name));
+    for (good, bad) in [("Complete", "Failed"), ("Complete", "FailureTarget"), (MET, "Failed"), (MET, "FailureTarget")]
+    {
+        if is(good) && is(bad) && changes(job, old, &[good, bad]) {
+            conditions.invalid_whole(&format!("cannot set {good}=True and {bad}=true conditions"));
+        }
+    }
+    if changes(job, old, &["Complete", "completionTime", "startTime"]) {
+        match (end.is_set(), is("Complete")) {
+            (true, false) => end.invalid("cannot set completionTime when there is no Complete=True condition"),
+            (false, true) => end.required("completionTime is required for Complete jobs"),
+            _ => {}
+        }
+        if end.is_set() && end.text() < start.text() {
+            end.invalid("must be equal to or after `startTime`");
+        }
+    }
+    for (last, first) in [("Failed", "FailureTarget"), ("Complete", MET)] {
+        if is(last) && !is(first) && changes(job, old, &[last]) {
+            conditions.invalid_whole(&format!("cannot set {last}=True condition without the {first}=true condition"));
+        }
+    }
+}
+
+fn finished(job: At<'_>, old: At<'_>) {
+    let (status, spec) = (job.at("status"), job.at("spec"));
+    let is_finished = job.value.is_condition_true("Complete") || job.value.is_condition_true("Failed");
+    let counts = |name: &str| is_finished && changes(job, old, &["Complete", "Failed", name]);
+    for name in ["active", "terminating"].into_iter().filter(|name| counts(name) && status.at(name).int() > 0) {
+        status.at(name).invalid(&format!("{name}>0 is invalid for finished job"));
+    }
+    let never_starts = spec.at("suspend").flag() && spec.at("completions").value == 0;
+    if counts("startTime") && !status.at("startTime").is_set() && !never_starts {
+        status.at("startTime").required("startTime is required for finished job");
+    }
+    if counts("uncountedTerminatedPods") && uncounted(status).next().is_some() {
+        status.at("uncountedTerminatedPods").invalid("must be empty for finished job");
+    }
+}
+
+fn indexes(status: At<'_>, spec: At<'_>) {
+    let (completed, failed, completions) =
+        (status.at("completedIndexes"), status.at("failedIndexes"), spec.at("completions"));
+    for name in ["completedIndexes", "failedIndexes"].into_iter().filter(|_| completions.is_set()) {
+        if let Err(why) = index_count(status.at(name).text(), completions.int()) {
+            status.at(name).invalid(&format!("error parsing {name}: {why}"));
+        }
+    }
+    if !completed.is_empty() && spec.at("completionMode").text() != "Indexed" {
+        completed.invalid("cannot set non-empty completedIndexes when non-indexed completion mode");
+    }
+    if failed.is_set() && !spec.at("backoffLimitPerIndex").is_set() {
+        failed.invalid("cannot set non-null failedIndexes when backoffLimitPerIndex is null");
+    }
+    let interval = |text: &str| {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        first.parse().ok().zip(last.parse().ok())
+    };
+    let mut all: Vec<(i64, i64)> =
+        completed.text().split(',').chain(failed.text().split(',')).filter_map(interval).collect();
+    all.sort_unstable();
+    if let Some(pair) = all.windows(2).find(|pair| pair[1].0 <= pair[0].1).filter(|_| status.count() == 0) {
+        failed.invalid(&format!("failedIndexes and completedIndexes overlap at index: {}", pair[1].0));
+    }
+}
+
+fn no_way_back(job: At<'_>, old: At<'_>) {
+    let (status, before, spec) = (job.at("status"), old.at("status"), job.at("spec"));
+    let ends = |kind: &str| old.value.is_condition_true(kind) && !job.value.is_condition_true(kind);
+    for kind in ["Failed", "Complete", "FailureTarget", MET].into_iter().filter(|kind| ends(kind)) {
+        let terminal = if kind == MET { "" } else { "terminal " };
+        status.at("conditions").invalid_whole(&format!("cannot disable the {terminal}{kind}=True condition"));
+    }
+    // Such a job may shrink, and forgets the indexes that it loses.
+    let is_elastic =
+        spec.at("completionMode").text() == "Indexed" && spec.at("completions").value == spec.at("parallelism").value;
+    for name in ["failed", "succeeded"].into_iter().filter(|name| *name == "failed" || !is_elastic) {
+        if status.at(name).int() < before.at(name).int() {
+            status.at(name).invalid_as(status.at(name).int(), &format!("cannot decrease the {name} counter"));
+        }
+    }
+    let (start, end) = (status.at("startTime"), status.at("completionTime"));
+    if end.is_set() && before.at("completionTime").is_set() {
+        end.unchanged(before.at("completionTime"));
+    }
+    let may_restart = spec.at("suspend").flag() || ends("Suspended");
+    if before.at("startTime").is_set() && changes(job, old, &["startTime"]) && !may_restart {
+        start.invalid_as(start.value.clone(), "field is immutable for unsuspended job once set");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::validate::at::Report;
+
+    #[test]
+    fn only_an_elastic_job_forgets_successes_and_no_index_ends_twice() {
+        let faults = |parallelism: u8, status: Value| {
+            let spec = json!({"completionMode": "Indexed", "completions": 3, "parallelism": parallelism, "backoffLimitPerIndex": 1});
+            let job = |status: Value| json!({"metadata": {"resourceVersion": "1"}, "spec": spec, "status": status});
+            let (new, old, report) = (job(status), job(json!({"succeeded": 2})), Report::default());
+            job_status(report.root(&new), report.root(&old));
+            report.take().into_iter().map(|cause| cause.field).collect::<String>()
+        };
+        assert_eq!(faults(3, json!({"succeeded": 1})), "");
+        assert_eq!(faults(2, json!({"succeeded": 1})), "status.succeeded");
+        assert_eq!(faults(3, json!({"completedIndexes": "0-2", "failedIndexes": "1"})), "status.failedIndexes");
+    }
+}
