@@ -75,7 +75,7 @@ async fn store(call: &Call<'_>, object: Object) -> Result<Written, Status> {
     let resource = call.resource;
     rules::validate(call, &object, None).await?;
     let mut object = call.validate(Operation::Create, object, None).await?;
-    if !object.resource_version().is_empty() {
+    if !call.options.dry_run && object.resource_version().parse().is_ok_and(|version: u64| version != 0) {
         return Err(Status::new(500, "", "resourceVersion should not be set on objects to be created"));
     }
     let key = resource.key(object.namespace(), call.name);

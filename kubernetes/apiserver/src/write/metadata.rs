@@ -1,9 +1,12 @@
 //! What the server itself keeps in an object's `metadata`, and other places that tables name by their path.
 
+use std::collections::HashSet;
+
 use rand::Rng;
 use schema::{Generation, Object, ObjectExt, time};
 use serde_json::{Map, Value};
 
+use super::Notes;
 use crate::{Status, catalog::Resource};
 
 /// Letters that make no words.
@@ -44,6 +47,24 @@ pub fn wipe(object: &mut Object) {
     let metadata = of(object);
     for field in ["creationTimestamp", "uid", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
         metadata.remove(field);
+    }
+}
+
+/// Keeps each owner once, and says so. `when` goes into the warning.
+pub fn dedup_owners(object: &mut Object, notes: &Notes, when: &str) {
+    if object.items("/metadata/ownerReferences").len() < 2 {
+        return;
+    }
+    let Some(Value::Array(owners)) = of(object).get_mut("ownerReferences") else { return };
+    let mut seen: HashSet<Value> = HashSet::new();
+    let repeated = owners.extract_if(.., |owner| !seen.insert(owner.clone()));
+    let uids: Vec<String> = repeated.map(|owner| owner.text("/uid").to_owned()).collect();
+    if !uids.is_empty() {
+        notes.warn(format!(
+            ".metadata.ownerReferences contains duplicate entries{when}; API server dedups owner references in 1.20+, and may \
+             reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
+            uids.join(", ")
+        ));
     }
 }
 
@@ -113,7 +134,7 @@ pub fn remove(object: &mut Object, path: &str) {
 pub fn first_generation(resource: &Resource, object: &mut Object) {
     match resource.generation {
         Generation::Kept { first, .. } if first > 0 => put(object, "metadata.generation", first.into()),
-        _ => remove(object, "metadata.generation"),
+        _ => {}
     }
 }
 

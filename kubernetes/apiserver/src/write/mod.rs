@@ -154,11 +154,15 @@ impl Call<'_> {
     async fn mutate(&self, operation: Operation, object: Object, old: Option<&Arc<Object>>) -> Result<Object, Status> {
         let Some(guard) = self.guard else { return Ok(object) };
         let mut attributes = self.attributes(operation, object, old.cloned());
+        if !self.options.is_patch {
+            metadata::dedup_owners(&mut attributes.object, self.notes, "");
+        }
         let began = Instant::now();
         let judged = guard.admission.mutate(&mut attributes).await;
         steps::admission(true, &attributes, began, judged.is_err());
         self.keep_notes(&mut attributes);
         judged?;
+        metadata::dedup_owners(&mut attributes.object, self.notes, " after mutating admission happens");
         if self.resource.custom.is_some() && attributes.object["kind"] == *self.resource.kind {
             // A webhook may have added what the definition does not have.
             schema::custom::prune(&mut attributes.object, &self.resource.schema);

@@ -236,7 +236,7 @@ fn keep(call: &Call<'_>, old: &Object, new: &mut Object) {
         metadata::copy(old, new, "metadata.deletionTimestamp");
     }
     metadata::remove(new, "metadata.selfLink");
-    if !old.is_deleted() || new.int("/metadata/deletionGracePeriodSeconds").is_none() {
+    if new.int("/metadata/deletionGracePeriodSeconds").is_none() {
         metadata::copy(old, new, "metadata.deletionGracePeriodSeconds");
     }
     let kept = match resource.subresource(call.subresource) {

@@ -153,6 +153,8 @@ pub fn annotations(at: At<'_>) {
 fn owners(at: At<'_>) {
     let mut controller = String::new();
     for owner in at.items() {
+        // Messages do not say which owner it is.
+        let owner = at.with(owner.value);
         let (api_version, kind, name) = (owner.at("apiVersion"), owner.at("kind"), owner.at("name"));
         if api_version.text().rsplit('/').next().is_none_or(str::is_empty) {
             api_version.invalid("version must not be empty");
