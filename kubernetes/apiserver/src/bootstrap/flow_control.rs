@@ -83,6 +83,18 @@ fn rules(name: &str) -> (Vec<Value>, Vec<Value>) {
     }
 }
 
+/// What lets administrators in, and gives everybody else a place, cannot be changed. The exempt level's shares can.
+pub fn changed_mandatory(object: &Object) -> Option<schema::Cause> {
+    let name = Some(object.name()).filter(|name| ["exempt", "catch-all"].contains(name))?;
+    let all = if object["kind"] == "FlowSchema" { schemas() } else { levels() };
+    let fixed = all.into_iter().find(|fixed| fixed.name() == name && fixed["spec"]["type"] != "Exempt")?;
+    (fixed["spec"] != object["spec"]).then(|| schema::Cause {
+        reason: "FieldValueInvalid",
+        field: "spec".to_owned(),
+        message: format!("Invalid value: {}: spec of '{name}' must equal the fixed value", object["spec"]),
+    })
+}
+
 fn subject(word: &str) -> Value {
     match word.split_once(':').unwrap_or_default() {
         ("Group", name) => json!({"kind": "Group", "group": {"name": name}}),

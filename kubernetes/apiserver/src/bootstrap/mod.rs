@@ -1,6 +1,6 @@
 //! What a fresh cluster has, written at each start where it is missing.
 
-mod flow_control;
+pub mod flow_control;
 mod rbac;
 pub(crate) mod trust;
 

@@ -1,7 +1,13 @@
 //! Requests for certificates: who asks is told by the server, who approves by whoever may.
 
-use schema::{Object, ObjectExt, time};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use schema::{Cause, Object, ObjectExt, time};
 use serde_json::json;
+use x509_parser::{
+    pem::{Pem, parse_x509_pem},
+    prelude::{FromDer, X509CertificationRequest, X509Error},
+    public_key::PublicKey,
+};
 
 use crate::{User, write::metadata::copy};
 
@@ -56,5 +62,64 @@ pub fn update(subresource: &str, old: &Object, new: &mut Object) {
     }
     if !conditions.is_empty() || subresource == "approval" {
         new["status"]["conditions"] = conditions.into();
+    }
+}
+
+/// A new request that its own key has not signed, or a new certificate that is none.
+pub fn unreadable(new: &Object, old: Option<&Object>) -> Option<Cause> {
+    let given = |pointer: &str| {
+        let text = Some(new.text(pointer)).filter(|text| *text != old.map_or("", |old| old.text(pointer)))?;
+        BASE64_STANDARD.decode(text).ok()
+    };
+    let (field, shown, why) = match given("/spec/request") {
+        Some(pem) => ("spec.request", new.text("/spec/request"), check_request(&pem).err()?),
+        None => ("status.certificate", "<certificate data>", check_certificates(&given("/status/certificate")?).err()?),
+    };
+    Some(Cause {
+        reason: "FieldValueInvalid",
+        field: field.to_owned(),
+        message: format!("Invalid value: {shown:?}: {why}"),
+    })
+}
+
+/// Signatures of kinds that the library cannot check are left to the signer.
+fn check_request(pem: &[u8]) -> Result<(), String> {
+    let (_, block) = parse_x509_pem(pem).map_err(|_| "PEM block type must be CERTIFICATE REQUEST")?;
+    let (_, request) = X509CertificationRequest::from_der(&block.contents).map_err(|error| error.to_string())?;
+    let key = request.certification_request_info.subject_pki.parsed();
+    let is_short = matches!(key, Ok(PublicKey::RSA(key)) if key.modulus.len() < 256);
+    match request.verify_signature() {
+        Err(error @ X509Error::SignatureVerificationError) if !is_short => Err(error.to_string()),
+        _ => Ok(()),
+    }
+}
+
+fn check_certificates(pem: &[u8]) -> Result<(), String> {
+    let blocks: Vec<Pem> = Pem::iter_from_buffer(pem).map_while(Result::ok).collect();
+    if blocks.is_empty() {
+        return Err("must contain at least one CERTIFICATE PEM block".to_owned());
+    }
+    blocks.iter().try_for_each(|block| match block.label.as_str() {
+        "CERTIFICATE" => block.parse_x509().map(drop).map_err(|error| error.to_string()),
+        label => Err(format!("only CERTIFICATE PEM blocks are allowed, found {label:?}")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair};
+
+    use super::*;
+
+    #[test]
+    fn a_request_must_be_signed_by_its_key() {
+        let request = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
+        for change in [0, 1] {
+            let mut der = request.der().to_vec();
+            *der.last_mut().unwrap() ^= change;
+            let text = BASE64_STANDARD.encode(der);
+            let pem = format!("-----BEGIN CERTIFICATE REQUEST-----\n{text}\n-----END CERTIFICATE REQUEST-----\n");
+            assert_eq!(check_request(pem.as_bytes()).is_ok(), change == 0);
+        }
     }
 }

@@ -7,10 +7,11 @@ use schema::{
     validate::{Change, Rules, blocks_expressions, finalizer_warnings, schema_place},
 };
 
-use super::{claim, key_pair, params, selectors};
+use super::{claim, key_pair, params, request, selectors};
 use crate::{
     Cause, Status,
     admission::template,
+    bootstrap::flow_control,
     custom::Custom,
     write::{Call, sent},
 };
@@ -46,11 +47,12 @@ fn check(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<(), Stat
     if faults.is_empty() && resource.is("apiextensions.k8s.io", "customresourcedefinitions") && subresource.is_empty() {
         faults = unreadable(change.new, change.old);
     }
-    if resource.group == "admissionregistration.k8s.io" && subresource.is_empty() {
-        faults.extend(cel_rules::unreadable(change.new, change.old));
-    }
-    if subresource.is_empty() {
-        faults.extend(selectors::unreadable(info, change.new, change.old));
+    match (info.group, subresource) {
+        ("admissionregistration.k8s.io", "") => faults.extend(cel_rules::unreadable(change.new, change.old)),
+        ("certificates.k8s.io", _) if faults.is_empty() => faults.extend(request::unreadable(change.new, change.old)),
+        ("flowcontrol.apiserver.k8s.io", "") => faults.extend(flow_control::changed_mandatory(change.new)),
+        ("resource.k8s.io", "") => faults.extend(selectors::unreadable(info, change.new, change.old)),
+        _ => {}
     }
     if !call.registry.config.allow_privileged && subresource != "status" {
         faults.splice(0..0, privileged(info, change.new));
@@ -67,9 +69,12 @@ fn check(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<(), Stat
 fn privileged(info: &ResourceInfo, object: &Object) -> Vec<schema::Cause> {
     let place = if (info.group, info.plural) == ("", "pods") { Some("") } else { template(info.group, info.plural) };
     let Some(place) = place else { return Vec::new() };
-    let mut faults = Vec::new();
+    let (mut faults, spec) = (Vec::new(), format!("{place}/spec"));
+    let is_on_host = |part: &Object| part.flag("/securityContext/windowsOptions/hostProcess");
+    let mut has_host_process = object.pointer(&spec).is_some_and(is_on_host);
     for list in ["containers", "initContainers", "ephemeralContainers"] {
-        let list = format!("{place}/spec/{list}");
+        let list = format!("{spec}/{list}");
+        has_host_process |= object.items(&list).iter().any(is_on_host);
         let containers = object.items(&list).iter().enumerate();
         faults.extend(containers.filter(|(_, one)| one.flag("/securityContext/privileged")).map(|(at, _)| {
             schema::Cause {
@@ -79,6 +84,11 @@ fn privileged(info: &ResourceInfo, object: &Object) -> Vec<schema::Cause> {
             }
         }));
     }
+    faults.extend(has_host_process.then(|| schema::Cause {
+        reason: "FieldValueForbidden",
+        field: spec[1..].replace('/', "."),
+        message: "Forbidden: hostProcess containers are disallowed by cluster policy".to_owned(),
+    }));
     faults
 }
 

@@ -82,6 +82,12 @@ enum Plan {
 
 pub async fn delete(call: &Call<'_>, options: &DeleteOptions) -> Result<Deleted, Status> {
     let resource = call.resource;
+    if resource.is("scheduling.k8s.io", "priorityclasses")
+        && ["system-cluster-critical", "system-node-critical"].contains(&call.name)
+    {
+        let why = "this is a system priority class and cannot be deleted";
+        return Err(Status::forbidden(&resource.group, &resource.plural, call.name, why));
+    }
     if resource.is("batch", "jobs") && options.orphan.is_none() && options.propagation.is_empty() {
         call.notes.warn(PODS_STAY);
     }

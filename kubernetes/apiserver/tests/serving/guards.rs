@@ -140,3 +140,19 @@ async fn a_gated_field_needs_its_gate_or_an_object_that_has_it() {
         assert_eq!((code, changed.text("/spec/schedulingGroup/podGroupName")), (200, kept));
     }
 }
+
+#[tokio::test]
+async fn what_the_cluster_itself_relies_on_stays() {
+    let server = Server::start(|_| {}).await;
+    let class = "/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical";
+    assert_eq!(server.ask(http::Method::DELETE, class, "", "").await.0, 403);
+    for (path, spec) in [
+        ("flowschemas/exempt", json!({"rules": null})),
+        ("flowschemas/catch-all", json!({"rules": null})),
+        ("prioritylevelconfigurations/catch-all", json!({"limited": {"nominalConcurrencyShares": 1}})),
+    ] {
+        let path = format!("/apis/flowcontrol.apiserver.k8s.io/v1/{path}");
+        soon(async || server.merge(&path, &json!({"metadata": {"labels": {"a": "b"}}})).await.0 == 200).await;
+        assert_eq!(server.merge(&path, &json!({"spec": spec})).await.0, 422, "{path}");
+    }
+}
