@@ -22,8 +22,10 @@ pub async fn locate(
     port: u16,
     route: Route,
 ) -> Result<(String, u16), (&'static str, String)> {
-    let missing =
-        |status: Status| ("ServiceNotFound", format!("service/{name} in {namespace:?} is not present: {status}"));
+    let missing = |status: Status| match status.code {
+        404 => ("ServiceNotFound", format!("service/{name} in {namespace:?} is not present")),
+        _ => ("ServiceAccessError", format!("service/{name} in {namespace:?} cannot be checked due to: {status}")),
+    };
     let found = view.get("", "services", namespace, name).await.map_err(missing)?;
     if found["spec"]["type"] == "ExternalName" {
         return Ok((found.text("/spec/externalName").to_owned(), port));

@@ -175,6 +175,9 @@ fn compile(rule: &Rule, own: &Type, unkeyed: Option<&str>) -> Result<(Program, O
         let why = format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
         return Err(("rule", quote(&rule.rule), why));
     }
+    if rule.optional_old_self && !program.uses("oldSelf") {
+        return Err(("optionalOldSelf", "true".to_owned(), "may not be set if oldSelf is not used in rule".to_owned()));
+    }
     if rule.message_expression.is_empty() {
         return Ok((program, None));
     }

@@ -154,6 +154,7 @@ impl Places {
 fn complaint(source: &str, (line, column): (isize, isize), text: &str) -> String {
     let text = match text.strip_prefix("Syntax error: mismatched input") {
         Some(rest) if rest.ends_with("expecting <EOF>") => format!("Syntax error: extraneous input{rest}"),
+        Some(" '<EOF>' expecting expression") => NOTHING.trim_start_matches("ERROR: <input>:1:0: ").to_owned(),
         _ => text.to_owned(),
     };
     let shown = usize::try_from(line - 1).ok().and_then(|line| source.lines().nth(line)).unwrap_or("");
@@ -163,6 +164,7 @@ fn complaint(source: &str, (line, column): (isize, isize), text: &str) -> String
         }
         _ => (column, text),
     };
+    let shown = shown.replace('\t', " ");
     let dots = ".".repeat(usize::try_from(column - 1).unwrap_or(0));
     format!("ERROR: <input>:{line}:{column}: {text}\n | {shown}\n | {dots}^")
 }

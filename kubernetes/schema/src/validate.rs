@@ -233,7 +233,7 @@ impl Change<'_> {
             ("mutatingadmissionpolicies", "", _) => hooks::admission_policy(new, true),
             ("validatingadmissionpolicybindings", ..) => hooks::policy_binding(new, false),
             ("mutatingadmissionpolicybindings", ..) => hooks::policy_binding(new, true),
-            ("validatingadmissionpolicies", "status", _) => meta::conditions(new.at("status").at("conditions")),
+            ("validatingadmissionpolicies", "status", _) => hooks::policy_status(new.at("status")),
             ("flowschemas", "", _) => flow::schema(new),
             ("prioritylevelconfigurations", "", _) => flow::level(new),
             ("flowschemas" | "prioritylevelconfigurations", "status", _) => flow::conditions(new),

@@ -60,7 +60,9 @@ pub async fn create(call: &Call<'_>, object: &mut Object) -> Result<Taken, Statu
         ("", "persistentvolumes") => volume::create(object),
         ("", "persistentvolumeclaims") => volume::claim(&call.registry.config, object, None),
         ("apiextensions.k8s.io", "customresourcedefinitions") => custom::note_stored_version(object),
-        ("apps", "daemonsets") => metadata::put(object, TEMPLATE, "1".into()),
+        ("apps", "daemonsets") => {
+            metadata::put(object, TEMPLATE, templates(object).unwrap_or(1).max(1).to_string().into())
+        }
         ("batch", "jobs") => job::create(object),
         ("certificates.k8s.io", "certificatesigningrequests") => request::create(object, call.user),
         _ => {}
@@ -70,6 +72,10 @@ pub async fn create(call: &Call<'_>, object: &mut Object) -> Result<Taken, Statu
 
 /// How often a daemon set's template has changed, for clients of the version that had a field for it.
 const TEMPLATE: &str = "metadata.annotations.deprecated!daemonset!template!generation";
+
+fn templates(set: &Object) -> Option<i64> {
+    metadata::at(set, TEMPLATE).and_then(Value::as_str)?.parse().ok()
+}
 
 /// Completes a changed object, after mutating admission.
 pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<Taken, Status> {
@@ -98,11 +104,10 @@ pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<T
         ("", "persistentvolumes", "status") => volume::status(old, new),
         ("", "persistentvolumeclaims", "") => volume::claim(&call.registry.config, new, Some(old)),
         ("apiextensions.k8s.io", "customresourcedefinitions", "") => custom::note_stored_version(new),
-        ("apps", "daemonsets", "") => {
+        ("apps", "daemonsets", _) => {
             let changed = old["spec"]["template"] != new["spec"]["template"];
-            let count = metadata::at(old, TEMPLATE).and_then(Value::as_str).and_then(|text| text.parse::<i64>().ok());
-            if let Some(count) = count {
-                metadata::put(new, TEMPLATE, (count + i64::from(changed)).to_string().into());
+            if let Some(count) = templates(old) {
+                metadata::put(new, TEMPLATE, count.saturating_add(changed.into()).to_string().into());
             }
         }
         ("certificates.k8s.io", "certificatesigningrequests", subresource) => request::update(subresource, old, new),

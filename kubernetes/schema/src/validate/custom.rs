@@ -140,6 +140,7 @@ impl CustomType {
 /// Checks a value that is not a whole object against a schema.
 pub fn part(at: At<'_>, schema: &Value) {
     let (rules, place) = (Rules::new(schema), at.path());
+    invariants::embedded(&rules, at);
     tell(at, rules.check(at.value, None, true), &place);
 }
 

@@ -16,7 +16,7 @@ const SELECTABLE_MAX: usize = 8;
 
 /// All faults in one, as definitions have them.
 fn joined(at: At<'_>, faults: &Faults) {
-    if !at.is_empty() && !faults.is_empty() {
+    if !faults.is_empty() {
         at.invalid(&faults.join(","));
     }
 }
@@ -302,7 +302,7 @@ fn selectable(list: At<'_>, schema: At<'_>) {
 fn names_of(names: At<'_>) {
     const MIXED: &str = "may have mixed case, but should otherwise match: ";
     let (kind, list) = (names.at("kind"), names.at("listKind"));
-    for name in [names.at("plural"), names.at("singular")] {
+    for name in [names.at("plural"), names.at("singular")].into_iter().filter(|name| !name.is_empty()) {
         joined(name, &formats::dns1035_label(name.text()));
     }
     for name in [kind, list].into_iter().filter(|name| !name.is_empty()) {

@@ -126,7 +126,7 @@ fn subject(subject: At<'_>) {
             namespace.checked(formats::dns_label);
         }
     }
-    for (kind, other) in [KINDS[1], KINDS[0], KINDS[2]] {
+    for (kind, other) in KINDS {
         if other != *field && subject.at(other).is_set() {
             subject.at(other).forbidden(&format!("{other} is forbidden when subject kind is not '{kind}'"));
         }

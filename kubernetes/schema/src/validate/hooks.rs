@@ -23,7 +23,7 @@ pub fn webhooks(configuration: At<'_>, old: Option<At<'_>>, is_mutating: bool) {
     });
     let mut names: Vec<&str> = Vec::new();
     for hook in configuration.at("webhooks").items() {
-        formats::fully_qualified_domain(hook.at("name"));
+        name(hook.at("name"));
         hook.at("rules").items().for_each(rule);
         policy(hook.at("failurePolicy"), &FAILURE_POLICIES);
         policy(hook.at("matchPolicy"), &MATCH_POLICIES);
@@ -232,11 +232,24 @@ fn match_conditions(list: At<'_>) {
     }
 }
 
+fn name(at: At<'_>) {
+    if !formats::dns_subdomain(at.text()).is_empty() {
+        formats::fully_qualified_domain(at);
+    } else if at.text().matches('.').count() < 2 {
+        at.invalid("should be a domain with at least three segments separated by dots");
+    }
+}
+
+pub fn policy_status(status: At<'_>) {
+    status.at("typeChecking").at("expressionWarnings").items().for_each(|one| one.needs(&["warning", "fieldRef"]));
+    meta::conditions(status.at("conditions"));
+}
+
 fn match_resources(at: At<'_>) {
     if !at.is_set() {
         return;
     }
-    if at.at("matchPolicy").need() {
+    if at.at("matchPolicy").is_set() || at.at("matchPolicy").need() {
         at.at("matchPolicy").one_of(&MATCH_POLICIES);
     }
     for selector in [at.at("namespaceSelector"), at.at("objectSelector")] {

@@ -118,6 +118,7 @@ fn plain(value: &Value) -> Node {
             fields.sort_by_key(|(name, _)| FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()));
             Node::Fields(fields)
         }
+        Value::Number(number) => Node::Text(number.to_string().trim_end_matches(".0").to_owned()),
         _ => Node::Text(go_json(value)),
     }
 }
@@ -168,7 +169,9 @@ pub fn shown(value: &Value, kind: &str) -> String {
 
 /// Refuses a change.
 pub fn unchanged(new: At<'_>, old: At<'_>, kind: &str) {
-    if new.value == old.value || new.is_empty() && old.is_empty() {
+    // Where a number may be absent, 0 is something else.
+    let is_nothing = |at: At<'_>| at.is_empty() && !(kind.starts_with('*') && at.value.is_number());
+    if new.value == old.value || is_nothing(new) && is_nothing(old) {
         return;
     }
     let shown = match kind.strip_prefix('*') {

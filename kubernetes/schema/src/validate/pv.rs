@@ -115,7 +115,7 @@ pub fn spec(at: At<'_>, name: &str, is_inline: bool, old: Option<&Value>) {
     let path = at.at("hostPath").at("path").text();
     if at.at("hostPath").is_set()
         && path.starts_with('/')
-        && path.trim_matches('/').is_empty()
+        && path.split('/').all(|part| part.is_empty() || part == ".")
         && reclaim.text() == "Recycle"
     {
         reclaim.forbidden("may not be 'recycle' for a hostPath mount of '/'");

@@ -241,7 +241,10 @@ pub fn capacity(capacity: At<'_>, old: Option<At<'_>>) {
     match old {
         Some(old) => {
             meta::updated(capacity.at("metadata"), old.at("metadata"));
-            topology.unchanged(old.at("nodeTopology"));
+            // An empty selector is all nodes, and none is no node.
+            if topology.value != old.at("nodeTopology").value {
+                topology.invalid_as(topology.value.clone(), "field is immutable");
+            }
             capacity.at("storageClassName").unchanged_text(old.at("storageClassName"));
         }
         None => {

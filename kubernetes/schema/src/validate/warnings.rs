@@ -187,6 +187,7 @@ impl Change<'_> {
             }
             ("ingresses", _)
                 if old.is_none()
+                    && !spec.at("ingressClassName").is_set()
                     && new.at("metadata").at("annotations").key("kubernetes.io/ingress.class").is_set() =>
             {
                 notes.say("annotation \"kubernetes.io/ingress.class\" is deprecated, please use 'spec.ingressClassName' instead");

@@ -61,7 +61,7 @@ fn not_negative(at: At<'_>, names: &[&'static str]) {
 fn at_most(status: At<'_>, parts: &[&'static str], whole: &'static str, named: &str) {
     let most = status.at(whole).int();
     for part in parts.iter().map(|part| status.at(part)).filter(|part| part.int() > most) {
-        part.invalid(&format!("cannot be greater than {named}"));
+        part.invalid_as(part.int(), &format!("cannot be greater than {named}"));
     }
 }
 

@@ -201,6 +201,9 @@ fn keep_allocated(old: &Object, new: &mut Object) {
 }
 
 async fn take(call: &Call<'_>, old: Option<&Object>, service: &mut Object) -> Result<Taken, Status> {
+    if service.text("/spec/type") == "ExternalName" {
+        remove(service, "spec.internalTrafficPolicy");
+    }
     let mut taken = Taken::default();
     let done = async {
         take_addresses(call, old, service, &mut taken).await?;

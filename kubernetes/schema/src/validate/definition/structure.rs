@@ -59,7 +59,7 @@ pub fn schema(schema: At<'_>, has_status: bool) {
         alternatives_complete(schema, schema);
         schema.sort(before);
         if schema.count() == before {
-            default_values(schema);
+            default_values(schema, false);
         }
     }
     details(schema, true, None);
@@ -130,19 +130,22 @@ fn beside_status(schema: At<'_>) {
     }
 }
 
-/// Defaults must fit the schema that they are in.
-fn default_values(at: At<'_>) {
+/// Defaults must fit the schema that they are in. That of metadata need not list its fields.
+fn default_values(at: At<'_>, is_metadata: bool) {
     let default = at.at("default");
     if default.is_set() {
-        if custom::pruned(default.value, at.value) != *default.value {
+        if !is_metadata && custom::pruned(default.value, at.value) != *default.value {
             default.invalid("must not have unknown fields");
         }
         validate::custom::part(default, at.value);
     }
     if at.at("items").value.is_object() {
-        default_values(at.at("items"));
+        default_values(at.at("items"), is_metadata);
     }
-    at.at("properties").entries().for_each(|(_, property)| default_values(property));
+    let is_embedded = at.at("x-kubernetes-embedded-resource").flag();
+    for (name, property) in at.at("properties").entries() {
+        default_values(property, is_metadata || is_embedded && name == "metadata");
+    }
 }
 
 fn structure(at: At<'_>, level: Level) {
@@ -297,7 +300,7 @@ fn details(at: At<'_>, is_root: bool, no_default: Option<&str>) {
         at.at("default").forbidden(&format!("must not be set {why}"));
     }
     for name in ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"] {
-        if !at.at(name).is_empty() {
+        if at.at(name).is_set() {
             at.at(name).forbidden(&format!("{name} is not supported"));
         }
     }

@@ -87,7 +87,7 @@ fn places(at: At<'_>, no_name: &str, last: &'static str) -> Vec<String> {
         set.push("`nodeSelector`".to_owned());
         pod::node_selector(selector, false);
     }
-    for name in ["allNodes", last] {
+    for name in std::collections::BTreeSet::from(["allNodes", last]) {
         if at.at(name).flag() {
             set.push(format!("`{name}`"));
         } else if at.at(name).is_set() {

@@ -30,7 +30,7 @@ pub fn claim_status(claim: At<'_>, old: At<'_>) {
     for device in status.at("devices").items() {
         let id = device_id(device.value);
         if seen.contains(&id) {
-            device.duplicate_as(id.as_str(), "");
+            device.duplicate_text(&id);
         } else {
             seen.push(id);
         }
@@ -81,9 +81,7 @@ fn allocation(allocation: At<'_>, requests: At<'_>) {
 
 /// A device's name through its driver and pool, with the share of it.
 fn device_id(device: &Value) -> String {
-    let text = |name: &str| device[name].as_str().unwrap_or("");
-    let id = format!("{}/{}/{}", text("driver"), text("pool"), text("device"));
-    if text("shareID").is_empty() { id } else { format!("{id}/{}", text("shareID")) }
+    internal::shown(device, "resource.k8s.io/v1.SharedDeviceID")
 }
 
 fn share(at: At<'_>) {
@@ -109,7 +107,7 @@ fn device_status(device: At<'_>, results: At<'_>) {
     share(device.at("shareID"));
     let id = device_id(device.value);
     if !results.items().any(|result| device_id(result.value) == id) {
-        device.invalid_as(id, "must be an allocated device in the claim");
+        device.invalid_text(&id, "must be an allocated device in the claim");
     }
     let (conditions, data, network) = (device.at("conditions"), device.at("data"), device.at("networkData"));
     if conditions.len() > 8 {

@@ -205,7 +205,7 @@ pub fn ephemeral_containers(pod: &Pod<'_, '_>) {
             "lifecycle",
         ];
         for name in forbidden {
-            if !container.at(name).is_empty() {
+            if container.at(name).is_set() && (name != "resources" || !container.at(name).is_empty()) {
                 container.at(name).forbidden(REASON);
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::volume::{Volumes, local_path, path_without_backsteps};
+use super::volume::{Volumes, local_path_up, path_without_backsteps};
 use crate::validate::at::At;
 
 pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
@@ -27,13 +27,13 @@ pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
         // From here on messages name the list, not the mount.
         let (below, expression) = (mount.at("subPath"), mount.at("subPathExpr"));
         if !below.is_empty() {
-            local_path(below.under(list, "subPath"));
+            local_path_up(below.under(list, "subPath"));
         }
         if !expression.is_empty() {
             if !below.is_empty() {
                 expression.invalid("subPathExpr and subPath are mutually exclusive");
             }
-            local_path(expression.under(list, "subPathExpr"));
+            local_path_up(expression.under(list, "subPathExpr"));
         }
         let propagation = mount.at("mountPropagation").under(list, "mountPropagation");
         if propagation.is_set() {

@@ -213,8 +213,11 @@ pub fn node_affinity_narrowed(new: At<'_>, old: &Value) {
     if before.is_empty() {
         return;
     }
+    let shown = |term: At<'_>| crate::validate::internal::shown(term.value, "core/v1.NodeSelectorTerm");
     if before.len() != terms.len() {
-        return terms.invalid("no additions/deletions to non-empty NodeSelectorTerms list are allowed");
+        let shown: Vec<String> = terms.items().map(shown).collect();
+        let shown = if terms.is_set() { format!("[{}]", shown.join(",")) } else { "null".to_owned() };
+        return terms.invalid_text(&shown, "no additions/deletions to non-empty NodeSelectorTerms list are allowed");
     }
     for (term, old) in terms.items().zip(before) {
         let starts = |name: &'static str| {
@@ -226,7 +229,7 @@ pub fn node_affinity_narrowed(new: At<'_>, old: &Value) {
         let was_empty = expressions.0 && fields.0;
         let is_narrowed = expressions.2 && fields.2 && !(was_empty && !(expressions.1 && fields.1));
         if !is_narrowed {
-            term.invalid("only additions are allowed (no mutations or deletions)");
+            term.invalid_text(&shown(term), "only additions are allowed (no mutations or deletions)");
         }
     }
 }

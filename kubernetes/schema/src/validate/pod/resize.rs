@@ -17,7 +17,7 @@ pub fn resized<'a>(pod: At<'a>, old: At<'a>) {
     let (spec, before) = (pod.at("spec"), old.at("spec"));
     let refuse = |why: &str| {
         pod.forget(0);
-        pod.forbidden(why);
+        pod.key("").forbidden(why);
     };
     if old.at("metadata").at("annotations").at(MIRROR).is_set() {
         return refuse("static pods cannot be resized");

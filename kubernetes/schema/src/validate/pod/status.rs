@@ -1,5 +1,7 @@
 //! What kubelets, schedulers and others may say about a pod.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::Rules;
@@ -126,6 +128,7 @@ fn claims(pod: At<'_>) {
     if mappings.is_empty() {
         mappings.required("at least one request mapping is required");
     }
+    let mut mapped: HashSet<&Value> = HashSet::new();
     for mapping in mappings.items() {
         let (container, resource) = (mapping.at("containerName"), mapping.at("resourceName"));
         let found = super::all_in(pod.at("spec").value).find(|at| at["name"] == container.text());
@@ -139,6 +142,9 @@ fn claims(pod: At<'_>) {
             Some(_) => {}
         }
         mapping.at("requestName").under(extended, "requestName").checked(formats::dns_label);
+        if !mapped.insert(mapping.value) {
+            [container, resource, mapping.at("requestName")].into_iter().for_each(At::duplicate);
+        }
     }
     if extended.at("resourceClaimName").need() {
         extended.at("resourceClaimName").checked(formats::dns_subdomain);
@@ -213,6 +219,11 @@ fn allocated(list: At<'_>, containers: At<'_>) {
             let mut seen: Vec<&str> = Vec::new();
             for device in resource.at("resources").items() {
                 device.at("health").one_of(&["Healthy", "Unhealthy", "Unknown"]);
+                match device.at("message") {
+                    message if message.value == "" => message.required("must be non-empty if specified"),
+                    message if message.len() > 1024 => message.too_long(1024),
+                    _ => {}
+                }
                 let id = device.at("resourceID");
                 if seen.contains(&id.text()) {
                     id.duplicate();

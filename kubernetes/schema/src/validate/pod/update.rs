@@ -166,7 +166,7 @@ pub fn ephemeral_updated<'a>(pod: At<'a>, old: At<'a>) {
     annotations_kept(pod, old, &rules);
     if old.at("metadata").at("annotations").at(MIRROR).is_set() {
         pod.forget(0);
-        return pod.forbidden("static pods do not support ephemeral containers");
+        return pod.key("").forbidden("static pods do not support ephemeral containers");
     }
     let list = pod.at("spec").at("ephemeralContainers");
     for container in old.at("spec").at("ephemeralContainers").items() {

@@ -403,7 +403,7 @@ pub fn path_without_backsteps(at: At<'_>) {
     }
 }
 
-fn local_path_up(at: At<'_>) {
+pub fn local_path_up(at: At<'_>) {
     if at.text().starts_with('/') {
         at.invalid("must be a relative path");
     }
