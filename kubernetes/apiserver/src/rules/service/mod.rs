@@ -141,9 +141,10 @@ fn drop_what_the_type_has_not(old: &Object, new: &mut Object) {
         let fields = ["allocateLoadBalancerNodePorts", "loadBalancerClass"];
         gone.extend(fields.into_iter().filter(|field| is_same(new, field)));
     }
-    let is_open_now =
-        is_open(new) || new.text("/spec/type") == "ClusterIP" && !new.items("/spec/externalIPs").is_empty();
-    if is_open(old) && !is_open_now && is_same(new, "externalTrafficPolicy") {
+    let is_reachable = |service: &Object| {
+        is_open(service) || service.text("/spec/type") == "ClusterIP" && !service.items("/spec/externalIPs").is_empty()
+    };
+    if is_reachable(old) && !is_reachable(new) && is_same(new, "externalTrafficPolicy") {
         gone.push("externalTrafficPolicy");
     }
     gone.iter().for_each(|field| remove(new, &format!("spec.{field}")));
@@ -375,6 +376,12 @@ async fn take_ports(
     service: &mut Object,
     taken: &mut Taken,
 ) -> Result<(), Status> {
+    let is_no_port = |number: &Value| number.as_i64().is_some_and(|number| u16::try_from(number).is_err());
+    let numbers = service.items("/spec/ports").iter().map(|item| &item["nodePort"]);
+    if numbers.chain([&service["spec"]["healthCheckNodePort"]]).any(is_no_port) {
+        // Validation names it.
+        return Ok(());
+    }
     let (mut wanted, mut shares) = (Vec::new(), Vec::new());
     let allocates = has_ports(service);
     if matches!(service.text("/spec/type"), "NodePort" | "LoadBalancer")
