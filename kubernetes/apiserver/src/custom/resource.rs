@@ -136,7 +136,9 @@ fn resource(
             rules: CustomRules::new(checks.rules()),
             checks,
             is_settled: definition.int("/metadata/generation") == Some(1)
-                && definition.items("/spec/versions").len() == 1,
+                && definition.items("/spec/versions").len() == 1
+// A new object is stored without a status, and shown with the default for it.
+&& version.pointer("/schema/openAPIV3Schema/properties/status/default").is_none(),
             definition: definition.clone(),
             // Definitions are checked for wrong paths before.
             table: Table::custom(version.items("/additionalPrinterColumns"))

@@ -22,9 +22,13 @@ pub fn check(target: &Target, resource: &Resource) -> Result<(), Status> {
     if !is_in_scope && !is_of_all_namespaces || has_more || has_slash {
         return Err(not_found());
     }
+    let unknown = || match resource.custom {
+        Some(_) => Status::not_found(&resource.group, &resource.plural, &info.name),
+        None => not_found(),
+    };
     let verbs = match info.subresource.as_str() {
         "" => &resource.verbs,
-        name => &resource.subresource(name).ok_or_else(not_found)?.verbs,
+        name => &resource.subresource(name).ok_or_else(unknown)?.verbs,
     };
     let is_for_collections = info.subresource.is_empty() && matches!(info.verb, Verb::Create | Verb::DeleteCollection);
     let fits = is_read_of_many || is_in_scope && is_for_collections == info.name.is_empty();

@@ -6,6 +6,7 @@ mod backend;
 mod common;
 mod connections;
 mod conversion;
+mod definitions;
 mod guards;
 mod lists;
 mod operations;

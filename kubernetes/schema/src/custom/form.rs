@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::codec::{Encoding, Strictness, decode};
-use crate::types::{Shape, Type, builtin};
+use crate::types::{Field, Shape, Type, builtin};
 
 /// Reads the metadata as that of any object: in its usual form, without unknown fields, which are returned as complaints.
 /// An error is what Kubernetes answers with code 400.
@@ -39,12 +39,8 @@ fn prune_object(value: &mut Value, of: &Type, path: &str, found: &mut Vec<String
     map.retain(|name, value| {
         let place = || format!("{path}{separator}{name}");
         match of.field(name) {
-            // Metadata has its own way: see `coerce`.
-            Some(field)
-                if field.name == "metadata" && matches!(&field.shape, Shape::Struct(of) if !of.openapi.is_empty()) =>
-            {
-                true
-            }
+            // The object's own metadata has another way: see `coerce`.
+            Some(field) if path.is_empty() && is_metadata(field) => true,
             Some(field) => {
                 prune_shape(value, &field.shape, &place(), found);
                 true
@@ -56,6 +52,11 @@ fn prune_object(value: &mut Value, of: &Type, path: &str, found: &mut Vec<String
             }
         }
     });
+}
+
+/// That of an object, not any field of this name.
+fn is_metadata(field: &Field) -> bool {
+    field.name == "metadata" && matches!(&field.shape, Shape::Struct(of) if !of.openapi.is_empty())
 }
 
 fn prune_shape(value: &mut Value, shape: &Shape, path: &str, found: &mut Vec<String>) {
@@ -94,7 +95,7 @@ pub fn default(object: &mut Value, of: &Type) {
         }
     }
     for (name, value) in map.iter_mut() {
-        if let Some(field) = of.field(name).filter(|field| field.name != "metadata") {
+        if let Some(field) = of.field(name).filter(|field| !is_metadata(field)) {
             default_shape(value, &field.shape);
         }
     }
