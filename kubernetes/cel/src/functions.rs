@@ -5,6 +5,7 @@ mod names;
 mod network;
 pub mod text;
 pub mod time;
+mod urls;
 
 use std::rc::Rc;
 
@@ -59,7 +60,7 @@ pub fn call<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Result<'a> {
     if let Some(length) = args.first().and_then(Val::len) {
         budget.spend_for(length)?;
     }
-    for call in [basic, arithmetic, text::call, lists::call, time::call, network::call, names::call] {
+    for call in [basic, arithmetic, text::call, lists::call, time::call, network::call, urls::call, names::call] {
         if let Some(result) = call(name, args) {
             return result;
         }
@@ -116,6 +117,7 @@ fn basic<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
                 || match value {
                     Val::Null | Val::Bool(false) | Val::Int(0) | Val::Uint(0) => true,
                     Val::Double(double) => *double == 0.0,
+                    Val::Duration(duration) => duration.is_zero(),
                     _ => false,
                 };
             Ok(if is_zero { Val::Optional(None) } else { Val::some(value.clone()) })

@@ -1,20 +1,9 @@
-//! URLs, addresses and networks.
+//! Addresses and networks.
 
 use std::net::IpAddr;
-use std::rc::Rc;
-
-use url::Url;
 
 use crate::eval::{Failure, Result};
 use crate::value::Val;
-
-/// Absolute, or a path by itself.
-fn url(text: &str) -> Option<(Url, bool)> {
-    if text.starts_with('/') {
-        return Url::parse(&format!("path://x{text}")).ok().map(|url| (url, true));
-    }
-    Url::parse(text).ok().map(|url| (url, false))
-}
 
 fn address(text: &str) -> std::result::Result<IpAddr, Failure> {
     let wrong =
@@ -55,21 +44,13 @@ fn masked(address: IpAddr, length: u8) -> IpAddr {
 
 pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
     let result = match (name, args) {
-        ("isURL", [Val::Text(text)]) => Ok(Val::Bool(url(text).is_some())),
         ("isIP", [Val::Text(text)]) => Ok(Val::Bool(address(text).is_ok())),
         ("isCIDR", [Val::Text(text)]) => Ok(Val::Bool(network(text).is_ok())),
-        ("url", [Val::Text(text)]) => match url(text) {
-            Some((url, is_path)) => Ok(Val::Url(Rc::new(url), is_path)),
-            None => Err(Failure::new(format!(
-                "URL parse error during conversion from string: parse {text:?}: invalid URI for request"
-            ))),
-        },
         ("ip", [Val::Text(text)]) => address(text).map(Val::Ip),
         ("ip.isCanonical", [Val::Text(text)]) => {
             address(text).map(|address| Val::Bool(address.to_string() == text.as_ref()))
         }
         ("cidr", [Val::Text(text)]) => network(text).map(|(start, length)| Val::Network(start, length)),
-        (_, [Val::Url(url, is_path)]) => return of_url(name, url, *is_path),
         (_, [Val::Ip(address)]) => return of_address(name, *address),
         ("ip", [Val::Network(start, _)]) => Ok(Val::Ip(*start)),
         ("prefixLength", [Val::Network(_, length)]) => Ok(Val::Int(i64::from(*length))),
@@ -94,31 +75,6 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         _ => return None,
     };
     Some(result)
-}
-
-fn of_url<'a>(name: &str, url: &Url, is_path: bool) -> Option<Result<'a>> {
-    let host = if is_path { "" } else { url.host_str().unwrap_or("") };
-    let port = url.port().map(|port| port.to_string()).unwrap_or_default();
-    Some(Ok(match name {
-        "getScheme" => Val::text(if is_path { "" } else { url.scheme() }),
-        "getHost" if port.is_empty() => Val::text(host),
-        "getHost" => Val::text(format!("{host}:{port}")),
-        "getHostname" => Val::text(host.trim_start_matches('[').trim_end_matches(']')),
-        "getPort" => Val::text(port),
-        "getEscapedPath" => Val::text(url.path()),
-        "getQuery" => {
-            let mut entries: Vec<(String, Vec<Val<'a>>)> = Vec::new();
-            for (key, value) in url.query_pairs() {
-                let value = Val::text(value);
-                match entries.iter_mut().find(|(known, _)| *known == key) {
-                    Some((_, values)) => values.push(value),
-                    None => entries.push((key.into_owned(), vec![value])),
-                }
-            }
-            Val::Map(Rc::new(entries.into_iter().map(|(key, values)| (Val::text(key), Val::list(values))).collect()))
-        }
-        _ => return None,
-    }))
 }
 
 fn of_address<'a>(name: &str, address: IpAddr) -> Option<Result<'a>> {

@@ -22,8 +22,7 @@ pub fn shown(value: &Val<'_>) -> String {
         Val::Time(time) => time.to_string(),
         Val::Type(name) | Val::Format(name) => (*name).to_owned(),
         Val::Quantity(quantity) => quantity.to_string(),
-        Val::Url(url, true) => url.path().to_owned(),
-        Val::Url(url, false) => url.to_string(),
+        Val::Url(url) => url.to_string(),
         Val::Ip(address) => address.to_string(),
         Val::Network(address, length) => format!("{address}/{length}"),
         Val::Version(version) => version.to_string(),
@@ -87,6 +86,7 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         ("charAt", [_, Val::Int(at)]) => {
             position(text, *at).map(|at| Val::text(text[at..].chars().next().map(String::from).unwrap_or_default()))
         }
+        ("indexOf" | "lastIndexOf", [_, _, Val::Int(at @ 0..)]) if position(text, *at).is_err() => Ok(Val::Int(-1)),
         ("indexOf", [_, _, rest @ ..]) => {
             let from = match rest {
                 [Val::Int(from)] => position(text, *from),
