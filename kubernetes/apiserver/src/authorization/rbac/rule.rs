@@ -152,7 +152,9 @@ fn resource_matches(rule: &str, action: &Action<'_>) -> bool {
         return true;
     }
     match rule.split_once('/') {
-        None => action.subresource.is_empty() && rule == action.resource,
+        // A review may ask for `pods/log` as a resource.
+        _ if action.subresource.is_empty() => rule == action.resource,
+        None => false,
         Some((resource, subresource)) => {
             subresource == action.subresource && (resource == "*" || resource == action.resource)
         }
