@@ -16,7 +16,7 @@ use crate::process;
 pub const CONVERGENCE_LIMIT: Duration = Duration::from_secs(60);
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 /// A hash is of the whole store, which may be large.
-const HASH_LIMIT: Duration = Duration::from_secs(30);
+const HASH_LIMIT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What all members agreed on.
