@@ -1,7 +1,7 @@
 //! Requests with one thing wrong or changed each, and what kube-apiserver 1.36 answered to them: `tests/answers/`.
 //!
-//! `differing.txt` names those that are answered otherwise so far. The test fails when the list is not right any more, for
-//! better or worse; `UPDATE=1` writes it anew. Either way `answers.jsonl` in the target folder's `tmp` has both answers.
+//! `NAME.differing.txt` names those that are answered otherwise so far. A test fails when its list is not right any more, for
+//! better or worse; `UPDATE=1` writes it anew. Either way `NAME.jsonl` in the target folder's `tmp` has both answers.
 
 #[path = "common/mod.rs"]
 mod common;
@@ -64,6 +64,13 @@ fn settle(value: &mut Value) {
                     ("status", Value::Object(_)) if is_written_later => *value = "<set>".into(),
                     ("columnDefinitions", Value::Array(columns)) => {
                         columns.iter_mut().for_each(|column| column["description"] = "<text>".into());
+                    }
+                    // Their order depends on whether a second has ended between two writes.
+                    ("managedFields", Value::Array(managers)) => {
+                        managers.iter_mut().for_each(settle);
+                        managers.sort_by_key(|entry| {
+                            ["manager", "operation", "subresource"].map(|key| entry[key].to_string())
+                        });
                     }
                     ("cells", Value::Array(cells)) => {
                         cells.iter_mut().for_each(settle);
@@ -153,7 +160,17 @@ fn await_status(runtime: &Runtime, server: &Server, case: &Case) {
 }
 
 #[test]
-fn requests_are_answered_as_by_kube_apiserver() {
+fn common_fields_are_answered_as_by_kube_apiserver() {
+    replay("common");
+}
+
+/// Each field of each type once, those of the status too.
+#[test]
+fn rare_fields_are_answered_as_by_kube_apiserver() {
+    replay("rare");
+}
+
+fn replay(name: &str) {
     let runtime = Runtime::new().unwrap();
     let server = runtime.block_on(Server::start(|config| {
         config.plugins.clear();
@@ -169,13 +186,13 @@ fn requests_are_answered_as_by_kube_apiserver() {
         assert_eq!(made.0, 201);
     }
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/answers");
-    let recorded = BufReader::new(GzDecoder::new(File::open(folder.join("recorded.jsonl.gz")).unwrap()));
+    let recorded = BufReader::new(GzDecoder::new(File::open(folder.join(format!("{name}.jsonl.gz"))).unwrap()));
     let mut cases: Vec<Case> = recorded.lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
     // Some requests have brought the original down.
     cases.retain(|case| case.code != 0);
     cases.iter_mut().for_each(|case| settle(&mut case.answer));
     let mut differing = String::new();
-    let mut answers = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("answers.jsonl")).unwrap();
+    let mut answers = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.jsonl"))).unwrap();
     for at_once in cases.chunk_by(|one, next| one.keep.is_null() && next.keep.is_null()) {
         for answer in other_answers(&runtime, &server, at_once) {
             differing += answer["id"].as_str().unwrap();
@@ -185,7 +202,7 @@ fn requests_are_answered_as_by_kube_apiserver() {
         at_once.iter().filter(|case| !case.keep.is_null()).for_each(|case| await_status(&runtime, &server, case));
     }
     runtime.block_on(server.handle.stop());
-    let list = folder.join("differing.txt");
+    let list = folder.join(format!("{name}.differing.txt"));
     if std::env::var_os("UPDATE").is_some() {
         fs::write(list, differing).unwrap();
         return;

@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::programs::{self, OURS, Program, stock};
 
 /// Among them those that make one full object of each kind.
-const REQUESTS: &[u8] = include_bytes!("../../../apiserver/tests/answers/recorded.jsonl.gz");
+const REQUESTS: &[u8] = include_bytes!("../../../apiserver/tests/answers/common.jsonl.gz");
 /// Without the plugins by which these objects would refuse each other.
 const FLAGS: [&str; 3] = [
     // The original sends clients away while it fills one.
