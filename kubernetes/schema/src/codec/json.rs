@@ -275,7 +275,7 @@ impl<'a> Reader<'a> {
         let read = match shape {
             Shape::Int32 => text.parse::<i32>().ok().map(Number::from),
             Shape::Int64 => text.parse::<i64>().ok().map(Number::from),
-            _ => text.parse::<f64>().ok().and_then(Number::from_f64),
+            _ => text.parse().ok().and_then(super::double),
         };
         if read.is_none() {
             self.unfit(&format!("number {text}"), shape, path);

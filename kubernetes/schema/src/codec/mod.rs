@@ -93,3 +93,9 @@ fn finish(object: Object, complaints: Vec<String>, strictness: Strictness) -> Re
     }
     Ok(Decoded { object, warnings: complaints })
 }
+
+/// A whole number is written without a fraction. It must be equal to what is read back, or every update would be a change.
+fn double(number: f64) -> Option<serde_json::Number> {
+    let is_whole = number.fract() == 0.0 && number.abs() < 1e21;
+    if is_whole { number.to_string().parse().ok() } else { serde_json::Number::from_f64(number) }
+}

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Number, Value};
+use serde_json::{Map, Value};
 
 use super::error::DecodeError;
 use super::{MAX_DEPTH, empty, json, write};
@@ -473,7 +473,7 @@ fn read_value(part: Part<'_>, shape: &Shape, depth: usize) -> Result<Value, Refu
         #[expect(clippy::cast_possible_truncation, reason = "protobuf cuts an int32 off")]
         (Shape::Int32, Part::Number(number)) => Value::from(number.cast_signed() as i32),
         (Shape::Int64, Part::Number(number)) => Value::from(number.cast_signed()),
-        (Shape::Double, Part::Double(number)) => Number::from_f64(number).map_or(Value::Null, Value::Number),
+        (Shape::Double, Part::Double(number)) => super::double(number).map_or(Value::Null, Value::Number),
         (Shape::String, Part::Bytes(bytes)) => Value::String(String::from_utf8_lossy(bytes).into_owned()),
         (Shape::Bytes, Part::Bytes(bytes)) => Value::String(STANDARD.encode(bytes)),
         (Shape::Struct(of), Part::Bytes(bytes)) => {

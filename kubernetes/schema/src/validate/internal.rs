@@ -118,7 +118,6 @@ fn plain(value: &Value) -> Node {
             fields.sort_by_key(|(name, _)| FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()));
             Node::Fields(fields)
         }
-        Value::Number(number) => Node::Text(number.to_string().trim_end_matches(".0").to_owned()),
         _ => Node::Text(go_json(value)),
     }
 }
