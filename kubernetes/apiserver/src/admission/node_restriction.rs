@@ -199,6 +199,10 @@ impl Request<'_> {
         if !is_create && !self.attributes.is_update() {
             return Ok(());
         }
+        if object.pointer("/spec/configSource").is_some_and(|source| *source != old["spec"]["configSource"]) {
+            let what = if is_create { "create pods with a" } else { "update configSource to a new" };
+            return self.refuse(format!("node {node:?} is not allowed to {what} non-nil configSource"));
+        }
         if !is_create {
             for (place, what) in [("/spec/taints", "taints"), ("/metadata/ownerReferences", "ownerReferences")] {
                 if object.items(place) != old.items(place) {

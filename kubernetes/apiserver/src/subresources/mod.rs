@@ -62,8 +62,9 @@ pub async fn create_virtual(request: &Request<'_>, body: Body) -> Result<Respons
     }
     let encoder = request.encoder(false)?;
     let bytes = body::read(body).await?;
-    let object = decode::object(request.asked, &bytes, resource, schema::Strictness::Warn)?;
+    let mut object = decode::object(request.asked, &bytes, resource, schema::Strictness::Warn)?;
     let options = request.options("CreateOptions", false)?;
+    request.call(&options).record(None, &mut object);
     let object = request.call(&options).admit_create(object).await?;
     let user = &request.asked.user;
     let mut answer = match resource.group.as_ref() {
