@@ -126,7 +126,7 @@ fn index(text: &str) -> Result<Step, String> {
     let number = |text: &str| if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(|_| invalid()) };
     let parts: Vec<&str> = text.split(':').collect();
     match parts[..] {
-        [only] => number(only)?.map(Step::Item).ok_or_else(invalid),
+        [only] => Ok(Step::Item(number(only)?.unwrap_or(0))),
         [from, to] => Ok(Step::Range(number(from)?, number(to)?, 1)),
         [from, to, step] => {
             let step = number(step)?.unwrap_or(1);
@@ -261,6 +261,7 @@ mod tests {
             (".a['b.c']", json!([1])),
             (r".a.b\.c", json!([1])),
             ("{.a.d[0]}", json!(null)),
+            (".a.d[]", json!([10])),
             (".a.d[-1]", json!([40])),
             (".a.d[1:3]", json!([20, 30])),
             (".a.d[::2]", json!([10, 30])),
