@@ -132,7 +132,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
                 order.reverse();
             }
             for (system, cluster) in order {
-                let measured = workload::run(spec, &options.settings(spec, cluster)).await?;
+                let measured = workload::run(spec, &options.settings(spec, cluster).await?).await?;
                 figures.push(note(round, spec, system, &measured)?);
                 // A delay: what a server still does behind its last answer cannot be waited for from outside.
                 tokio::time::sleep(options.settle).await;
@@ -164,9 +164,9 @@ impl Options {
         self.connections.map_or_else(|| spec.connections(endpoints), usize::from)
     }
 
-    fn settings(&self, spec: &Spec, cluster: &Cluster) -> Settings {
-        let endpoints = cluster.endpoints();
-        Settings {
+    async fn settings(&self, spec: &Spec, cluster: &Cluster) -> anyhow::Result<Settings> {
+        let endpoints = cluster.leader_first().await?;
+        Ok(Settings {
             connections: self.connections(spec, endpoints.len()),
             endpoints,
             warmup: self.times.warmup,
@@ -174,7 +174,7 @@ impl Options {
             rate: self.rate,
             pids: cluster.pids(),
             shape: self.shape.clone(),
-        }
+        })
     }
 
     async fn on_echo(&self, spec: &Spec) -> anyhow::Result<Option<Measured>> {

@@ -123,6 +123,20 @@ impl Cluster {
         self.flags.iter().map(|flags| local_url(flags.client_port)).collect()
     }
 
+    /// The endpoints with the leader's first. A single client asks the first one, and a follower has a longer way: left to
+    /// the election, one side would be measured on it and the other not.
+    pub async fn leader_first(&self) -> anyhow::Result<Vec<String>> {
+        let mut endpoints = self.endpoints();
+        for (at, flags) in self.flags.iter().enumerate() {
+            let metrics = timeout(Duration::from_secs(5), http_get(&flags.client_authority(), "/metrics")).await??;
+            if metrics.lines().any(|line| line == "etcd_server_is_leader 1") {
+                endpoints.swap(0, at);
+                return Ok(endpoints);
+            }
+        }
+        bail!("no member leads")
+    }
+
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().map(Process::id).collect()
     }
