@@ -28,7 +28,7 @@ use proto::{
         PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
         alarm_request::AlarmAction, request_op::Request, response_op::Response,
     },
-    mvccpb::KeyValue,
+    mvccpb::{KeyValue, event::EventType},
 };
 use rocksdb::WriteBatch;
 
@@ -42,8 +42,8 @@ use crate::{
     keys,
     lease::{self, LeaseInfo},
     planted,
-    range::{Failed, Pending, Snapshot},
-    record::{self, EventRecord},
+    range::{Failed, Snapshot},
+    record,
     stats::{self, Work},
     store::{Applied, Inner, State, Versions, View, meta},
     txn::{self, Path},
@@ -55,12 +55,25 @@ const LEASE_TTL_MAX: i64 = 9_000_000_000;
 /// A batch that touches no more keys than this is soon applied.
 const BRIEF_KEYS_MAX: usize = 64;
 
+/// What the records of a put take beyond its command, with a key of usual length.
+const RECORDS_BYTES: usize = 200;
+
 /// One entry of the Raft log.
 #[derive(Debug, Clone)]
 pub struct LogEntry {
     pub index: u64,
     pub term: u64,
     pub payload: Payload,
+}
+
+impl LogEntry {
+    /// About what RocksDB is given for it.
+    fn written_bytes(&self) -> usize {
+        match &self.payload {
+            Payload::Command(command) => command.len() + RECORDS_BYTES,
+            Payload::Blank | Payload::Membership(_) => RECORDS_BYTES,
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -143,9 +156,7 @@ impl Applier {
         let mut batch = Batch {
             inner: &self.inner,
             state: &mut state,
-            writes: WriteBatch::default(),
-            versions: Vec::new(),
-            pending: Pending::default(),
+            writes: WriteBatch::with_capacity_bytes(entries.iter().map(LogEntry::written_bytes).sum()),
             change: Change::default(),
             compactions: Vec::new(),
         };
@@ -186,10 +197,7 @@ struct Batch<'a> {
     inner: &'a Inner,
     state: &'a mut State,
     writes: WriteBatch,
-    /// What is to be written to `data`.
-    versions: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Those of `versions`, which RocksDB does not know yet.
-    pending: Pending,
+    /// Its events are what is to be written to `data` and `events`.
     change: Change,
     /// Compactions to begin, with the state before where it is to be hashed.
     compactions: Vec<(i64, Option<Arc<View>>)>,
@@ -204,15 +212,12 @@ impl Batch<'_> {
         position[8..].copy_from_slice(&written.term.to_be_bytes());
         self.put_meta(meta::APPLIED, &position);
         self.put_meta(meta::REVISION, &self.state.revision.to_be_bytes());
-        self.versions.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        let data = self.state.db.cf(DATA);
-        self.versions.drain(..).for_each(|(at, version)| self.writes.put_cf(data, at, version));
+        self.put_events();
         let began = Instant::now();
         self.state.db.write(std::mem::take(&mut self.writes))?;
         self.inner.options.observer.took(Work::Write, began.elapsed());
-        self.pending.clear();
 
-        *self.inner.view.write() = Arc::new(self.state.view());
+        self.inner.publish(self.state);
         *self.inner.applied.write() = applied.clone();
         for (revision, before) in self.compactions.drain(..) {
             self.inner.compactor.compact(revision, before);
@@ -224,6 +229,30 @@ impl Batch<'_> {
         let (revision, compacted) = (self.state.revision, self.state.compacted);
         self.inner.options.observer.applied(Change { revision, compacted, ..change });
         Ok(())
+    }
+
+    /// Adds the records of the events to `writes`: those of `data` in its order, in which RocksDB finds their places soonest.
+    fn put_events(&mut self) {
+        let (data, history) = (self.state.db.cf(DATA), self.state.db.cf(EVENTS));
+        let (mut at, mut record) = (Vec::new(), Vec::new());
+        for event in &self.change.events {
+            let at = keys::event_key(event.revision);
+            record.clear();
+            event.record().put_into(&at, &mut record);
+            self.writes.put_cf(history, at, &record);
+        }
+        let mut by_key: Vec<&Event> = self.change.events.iter().map(|event| &**event).collect();
+        by_key.sort_unstable_by(|a, b| a.kv.key.cmp(&b.kv.key).then(b.revision.cmp(&a.revision)));
+        for event in by_key {
+            at.clear();
+            keys::put_data_key(&event.kv.key, event.revision, &mut at);
+            record.clear();
+            match event.kind {
+                EventType::Put => record::put_version(&at, &event.kv, &mut record),
+                EventType::Delete => record.extend(record::encode_tombstone(&at)),
+            }
+            self.writes.put_cf(data, &at, &record);
+        }
     }
 
     fn timed(&mut self, op: Op, by: Option<&AuthInfo>, entry: &LogEntry) -> Result<Answer, StorageError> {
@@ -464,7 +493,7 @@ impl Batch<'_> {
             index: &self.state.index,
             revision: self.state.revision,
             compacted: self.state.compacted,
-            pending: Some(&self.pending),
+            pending: &self.change.events,
         }
     }
 }
@@ -487,6 +516,7 @@ impl<'w, 'b> Write<'w, 'b> {
 
     /// One that may read at a given revision. The index before is kept, and so copied where it changes.
     fn begin_with_history(batch: &'w mut Batch<'b>) -> Self {
+        batch.state.index.settle();
         let before = Some(batch.state.index.clone());
         Write { before, ..Write::begin(batch) }
     }
@@ -548,19 +578,18 @@ impl<'w, 'b> Write<'w, 'b> {
     }
 
     fn put(&mut self, put: &PutRequest) -> Result<PutResponse, Failed> {
-        let entry_before = self.batch.state.index.get(&put.key).copied();
+        let revision = self.next_revision();
+        let (entry_before, entry) = self.batch.state.index.stage(&put.key, |before| Entry {
+            mod_revision: revision,
+            create_revision: before.map_or(revision.main, |before| before.create_revision),
+            version: before.map_or(0, |before| before.version) + 1,
+            lease: if put.ignore_lease { before.map_or(0, |before| before.lease) } else { put.lease },
+        });
         let before = match entry_before {
             Some(entry) if put.prev_kv || put.ignore_value => {
                 Some(self.batch.snapshot().version(&put.key, entry.mod_revision)?)
             }
             _ => None,
-        };
-        let revision = self.next_revision();
-        let entry = Entry {
-            mod_revision: revision,
-            create_revision: entry_before.map_or(revision.main, |before| before.create_revision),
-            version: entry_before.map_or(0, |before| before.version) + 1,
-            lease: if put.ignore_lease { entry_before.map_or(0, |before| before.lease) } else { put.lease },
         };
         let kv = KeyValue {
             key: put.key.clone(),
@@ -575,12 +604,7 @@ impl<'w, 'b> Write<'w, 'b> {
         };
 
         let prev = entry_before.map(|before| before.mod_revision);
-        let Batch { inner, state, writes, versions, pending, change, .. } = &mut *self.batch;
-        let at = keys::data_key(&put.key, revision);
-        let version = record::encode_version(&at, &kv);
-        versions.push((at, version));
-        let at = keys::event_key(revision);
-        writes.put_cf(state.db.cf(EVENTS), at, EventRecord::put(put.key.clone(), &entry, prev).encode(&at));
+        let Batch { inner, change, .. } = &mut *self.batch;
         let lease_before = entry_before.map_or(0, |before| before.lease);
         if lease_before != entry.lease {
             let mut leases = inner.leases.write();
@@ -589,8 +613,6 @@ impl<'w, 'b> Write<'w, 'b> {
             }
             leases.attach(&put.key, entry.lease);
         }
-        state.index.insert(&put.key, entry);
-        pending.push(revision, kv.clone());
         change.events.push(Arc::new(Event::put(revision, kv, prev)));
         Ok(PutResponse { header: header(revision.main), prev_kv: before.filter(|_| put.prev_kv) })
     }
@@ -613,17 +635,12 @@ impl<'w, 'b> Write<'w, 'b> {
     /// Deletes a key that exists.
     fn delete(&mut self, key: &[u8]) -> Result<(), StorageError> {
         let revision = self.next_revision();
-        let Batch { inner, state, writes, versions, change, .. } = &mut *self.batch;
+        let Batch { inner, state, change, .. } = &mut *self.batch;
         let before = state.index.remove(key).expect("only keys of the index are deleted");
         if before.lease != 0 {
             inner.leases.write().detach(key, before.lease);
         }
         let key = Bytes::copy_from_slice(key);
-        let at = keys::data_key(&key, revision);
-        let tombstone = record::encode_tombstone(&at);
-        versions.push((at, tombstone));
-        let at = keys::event_key(revision);
-        writes.put_cf(state.db.cf(EVENTS), at, EventRecord::delete(key.clone(), before.mod_revision).encode(&at));
         change.events.push(Arc::new(Event::delete(revision, key, before.mod_revision)));
         Ok(())
     }

@@ -500,8 +500,8 @@ impl Cursor<'_> {
 
     /// Key and value here; None behind the last.
     pub fn item(&self) -> Result<Option<(&[u8], &[u8])>, StorageError> {
-        if self.raw.valid() {
-            return Ok(self.raw.item());
+        if let Some(item) = self.raw.item() {
+            return Ok(Some(item));
         }
         self.raw.status().map_err(|e| self.db.error(e))?;
         Ok(None)

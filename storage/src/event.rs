@@ -84,6 +84,16 @@ impl Event {
         let kv = KeyValue { key, mod_revision: revision.main, ..Default::default() };
         Event { kind: EventType::Delete, kv, revision, prev: Some(prev) }
     }
+
+    /// What `events` holds of it.
+    pub(crate) fn record(&self) -> EventRecord {
+        let KeyValue { create_revision, version, lease, .. } = self.kv;
+        let kind = match self.kind {
+            EventType::Put => Kind::Put,
+            EventType::Delete => Kind::Delete,
+        };
+        EventRecord { kind, key: self.kv.key.clone(), prev: self.prev, create_revision, version, lease }
+    }
 }
 
 impl Store {

@@ -12,15 +12,26 @@
 //! Nodes are shared and copied on write: a reader clones the root, which is a pointer, and reads that state undisturbed
 //! while the one writer goes on. A write copies the nodes on its path that a reader still holds, and no others. So the
 //! keys of a node stand in one piece of memory: pointers to them would all have to be followed to copy it.
+//!
+//! Even so a copied path costs more than all the rest of a put in a large index. So puts are [staged](Index::stage)
+//! beside the tree, where reads find them, and [settled](Index::settle) at a moment when no reader holds it.
 
-use std::{cmp::Ordering, sync::Arc};
+use std::{
+    cmp::Ordering,
+    collections::{BTreeMap, btree_map},
+    iter::Peekable,
+    ops::Bound,
+    sync::Arc,
+};
 
+use bytes::Bytes;
 use proto::{KeyRange, Revision};
 
 /// Most keys in a leaf, and most children of an inner node.
 const WIDTH: usize = 32;
 /// A node with fewer is merged into its neighbour when both fit into one.
 const SPARSE: usize = WIDTH / 4;
+const CACHE_LINE: usize = 64;
 
 /// A living key's current version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,11 +75,19 @@ struct Child {
 #[derive(Debug, Clone)]
 pub(crate) struct Index {
     root: Arc<Node>,
+    staged: BTreeMap<Bytes, Staged>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Staged {
+    entry: Entry,
+    /// The tree does not have its key.
+    is_new: bool,
 }
 
 impl Default for Index {
     fn default() -> Self {
-        Index { root: Arc::new(Node::Leaf(Table::new())) }
+        Index { root: Arc::new(Node::Leaf(Table::new())), staged: BTreeMap::new() }
     }
 }
 
@@ -96,27 +115,47 @@ impl Index {
             }
             level = above;
         }
-        Index { root: level.remove(0).node }
+        Index { root: level.remove(0).node, staged: BTreeMap::new() }
     }
 
     pub fn len(&self) -> usize {
-        self.root.count()
+        self.root.count() + self.staged.values().filter(|staged| staged.is_new).count()
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
-        let mut node = &*self.root;
-        loop {
-            match node {
-                Node::Leaf(leaf) => return leaf.keys.search(key).ok().map(|at| &leaf.values[at]),
-                Node::Inner(inner) => node = &inner.values[inner.below(key)].node,
+        self.staged.get(key).map(|staged| &staged.entry).or_else(|| self.root.get(key))
+    }
+
+    /// Gives `key` the entry that `next` makes of the one before, and returns both. The tree stays as it is.
+    pub fn stage(&mut self, key: &Bytes, next: impl FnOnce(Option<&Entry>) -> Entry) -> (Option<Entry>, Entry) {
+        match self.staged.entry(key.clone()) {
+            btree_map::Entry::Occupied(place) => {
+                let place = &mut place.into_mut().entry;
+                let entry = next(Some(place));
+                (Some(std::mem::replace(place, entry)), entry)
+            }
+            btree_map::Entry::Vacant(place) => {
+                let before = self.root.get(key);
+                (before.copied(), place.insert(Staged { entry: next(before), is_new: before.is_none() }).entry)
             }
         }
     }
 
-    /// Sets the entry of `key`; returns the one before.
-    pub fn insert(&mut self, key: &[u8], entry: Entry) -> Option<Entry> {
+    /// How many keys [`Index::settle`] has to put in.
+    pub fn staged(&self) -> usize {
+        self.staged.len()
+    }
+
+    /// Puts what is staged into the tree.
+    pub fn settle(&mut self) {
+        for (key, staged) in std::mem::take(&mut self.staged) {
+            self.insert(&key, staged.entry);
+        }
+    }
+
+    fn insert(&mut self, key: &[u8], entry: Entry) {
         let root = Arc::make_mut(&mut self.root);
-        let (before, split) = root.insert(key, entry);
+        let (_, split) = root.insert(key, entry);
         if let Some(right) = split {
             let left = std::mem::replace(root, Node::Leaf(Table::new()));
             let mut inner = Table::new();
@@ -124,12 +163,14 @@ impl Index {
             inner.push_child(right);
             *root = Node::Inner(inner);
         }
-        before
     }
 
     /// Removes `key`; returns its entry.
     pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {
-        self.get(key)?;
+        let staged = self.staged.remove(key).map(|staged| staged.entry);
+        if self.root.get(key).is_none() {
+            return staged;
+        }
         let root = Arc::make_mut(&mut self.root);
         let removed = root.remove(key);
         if let Node::Inner(children) = root
@@ -137,7 +178,7 @@ impl Index {
         {
             self.root = children.remove(0).node;
         }
-        removed
+        staged.or(removed)
     }
 
     /// The number of keys in `range`.
@@ -145,13 +186,19 @@ impl Index {
         match range {
             KeyRange::Single(key) => self.get(key).is_some() as usize,
             KeyRange::Span { start, end } => {
-                let end = end.as_ref().map_or_else(|| self.len(), |end| self.rank(end));
-                end.saturating_sub(self.rank(start))
+                let end = end.as_ref().map_or_else(|| self.root.count(), |end| self.rank(end));
+                let new = self.staged_in(range).filter(|(_, staged)| staged.is_new).count();
+                end.saturating_sub(self.rank(start)) + new
             }
         }
     }
 
-    /// The number of keys below `key`.
+    fn staged_in<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = (&'a [u8], &'a Staged)> {
+        let from = self.staged.range::<[u8], _>((Bound::Included(range.start()), Bound::Unbounded));
+        from.map(|(key, staged)| (&**key, staged)).take_while(|(key, _)| range.contains(key))
+    }
+
+    /// The number of the tree's keys below `key`.
     fn rank(&self, key: &[u8]) -> usize {
         let mut node = &*self.root;
         let mut rank = 0;
@@ -168,8 +215,20 @@ impl Index {
     }
 
     /// The entries in `range`, in key order.
-    pub fn range<'a>(&'a self, range: &'a KeyRange) -> Iter<'a> {
-        let mut iter = Iter { path: Vec::new(), range };
+    pub fn range<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = (&'a [u8], &'a Entry)> {
+        let mut staged = self.staged_in(range).map(|(key, staged)| (key, &staged.entry)).peekable();
+        let mut settled: Peekable<Iter<'a>> = self.settled_in(range).peekable();
+        std::iter::from_fn(move || {
+            let Some(&(next, _)) = staged.peek() else { return settled.next() };
+            settled.next_if(|(key, _)| *key < next).or_else(|| {
+                settled.next_if(|(key, _)| *key == next);
+                staged.next()
+            })
+        })
+    }
+
+    fn settled_in<'a>(&'a self, range: &'a KeyRange) -> Iter<'a> {
+        let mut iter = Iter { path: Vec::new(), range, is_leaf_within: false };
         let mut node = &*self.root;
         loop {
             match node {
@@ -202,6 +261,9 @@ impl Keys {
     }
 
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        // Loads that do not depend on each other are waited for together; the search would wait for each in turn.
+        let lines = self.bytes.iter().step_by(CACHE_LINE).take(WIDTH);
+        std::hint::black_box(lines.fold(0, |all, byte| all | byte));
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let at = (low + high) / 2;
@@ -302,6 +364,16 @@ impl Table<Child> {
 }
 
 impl Node {
+    fn get(&self, key: &[u8]) -> Option<&Entry> {
+        let mut node = self;
+        loop {
+            match node {
+                Node::Leaf(leaf) => return leaf.keys.search(key).ok().map(|at| &leaf.values[at]),
+                Node::Inner(inner) => node = &inner.values[inner.below(key)].node,
+            }
+        }
+    }
+
     fn count(&self) -> usize {
         match self {
             Node::Leaf(leaf) => leaf.len(),
@@ -406,10 +478,12 @@ impl Child {
 }
 
 /// Entries of a range in key order.
-pub(crate) struct Iter<'a> {
+struct Iter<'a> {
     /// From the root down to a leaf, each with the next place to look at.
     path: Vec<(&'a Node, usize)>,
     range: &'a KeyRange,
+    /// The leaf's last key is in the range, so that none before it has to be compared.
+    is_leaf_within: bool,
 }
 
 impl<'a> Iterator for Iter<'a> {
@@ -421,8 +495,11 @@ impl<'a> Iterator for Iter<'a> {
             match *node {
                 Node::Leaf(leaf) if *at < leaf.len() => {
                     let (key, entry) = (leaf.keys.get(*at), &leaf.values[*at]);
+                    if *at == 0 {
+                        self.is_leaf_within = self.range.contains(leaf.keys.get(leaf.len() - 1));
+                    }
                     *at += 1;
-                    if self.range.contains(key) {
+                    if self.is_leaf_within || self.range.contains(key) {
                         return Some((key, entry));
                     }
                     self.path.clear();
@@ -442,8 +519,6 @@ impl<'a> Iterator for Iter<'a> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use proptest::prelude::*;
 
     use super::*;
@@ -471,6 +546,7 @@ mod tests {
         #[test]
         fn an_index_equals_a_sorted_map_and_its_snapshots_never_change(
             start in 0u16..400,
+            settled_every in 1usize..200,
             steps in proptest::collection::vec((any::<bool>(), 0u16..300), 1..600),
             spans in proptest::collection::vec((0u16..310, 0u16..310), 20),
         ) {
@@ -481,8 +557,12 @@ mod tests {
                 if i % 50 == 0 {
                     snapshots.push((index.clone(), model.clone()));
                 }
+                if i % settled_every == 0 {
+                    index.settle();
+                }
                 if put {
-                    prop_assert_eq!(index.insert(&key(n), entry(i as i64)), model.insert(key(n), entry(i as i64)));
+                    let (before, _) = index.stage(&key(n).into(), |_| entry(i as i64));
+                    prop_assert_eq!(before, model.insert(key(n), entry(i as i64)));
                 } else {
                     prop_assert_eq!(index.remove(&key(n)), model.remove(&key(n)));
                 }

@@ -6,6 +6,8 @@
 //! At the current revision the key index answers everything but the values: the count, the order by any number, keys
 //! only. At an older revision the `data` column family is scanned, where the versions of a key stand newest first.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use prost::encoding::{encode_varint, encoded_len_varint};
 use proto::{
@@ -20,6 +22,7 @@ use proto::{
 use crate::{
     db::{Cursor, DATA, Db},
     error::{ReadError, StorageError},
+    event::Event,
     index::{Entry, Index},
     keys,
     record::Kind,
@@ -34,32 +37,8 @@ pub(crate) struct Snapshot<'a> {
     pub index: &'a Index,
     pub revision: i64,
     pub compacted: i64,
-    /// Versions that are not in `db` yet.
-    pub pending: Option<&'a Pending>,
-}
-
-/// Versions of one batch, by revision.
-#[derive(Default)]
-pub(crate) struct Pending(Vec<(Revision, KeyValue)>);
-
-impl Pending {
-    /// Adds one that is newer than all before.
-    pub fn push(&mut self, revision: Revision, kv: KeyValue) {
-        self.0.push((revision, kv));
-    }
-
-    fn get(&self, revision: Revision) -> Option<&KeyValue> {
-        let at = self.0.binary_search_by_key(&revision, |(at, _)| *at).ok()?;
-        Some(&self.0[at].1)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub fn clear(&mut self) {
-        self.0.clear();
-    }
+    /// Changes that are not in `db` yet, in order.
+    pub pending: &'a [Arc<Event>],
 }
 
 /// Why a range on a [`Snapshot`] has no result.
@@ -147,7 +126,7 @@ impl Snapshot<'_> {
     /// [`Snapshot::range`] of a request that [`is_plain`], encoded behind the header, which `begin` writes for the
     /// revision of this state.
     pub fn range_encoded(&self, request: &RangeRequest, begin: impl Fn(i64, &mut Vec<u8>)) -> Result<Vec<u8>, Failed> {
-        debug_assert!(is_plain(request) && self.pending.is_none());
+        debug_assert!(is_plain(request) && self.pending.is_empty());
         let revision = self.revision_of(request.revision)?;
         let range = KeyRange::new(request.key.clone(), request.range_end.clone());
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
@@ -193,11 +172,16 @@ impl Snapshot<'_> {
         for (i, (key, entry)) in entries.enumerate() {
             wanted.clear();
             keys::put_data_key(key, entry.mod_revision, &mut wanted);
-            advance_to(&mut cursor, &wanted)?;
-            let version = match cursor.item()? {
-                Some((at, value)) if at == wanted => self.db.open_version(at, value)?,
-                _ => None,
+            // Mostly it is the next one.
+            cursor.next();
+            let item = match cursor.item()? {
+                Some((at, value)) if at == wanted => Some(value),
+                _ => {
+                    advance_to(&mut cursor, &wanted)?;
+                    cursor.item()?.and_then(|(at, value)| (at == wanted).then_some(value))
+                }
             };
+            let version = self.db.open_version(&wanted, item.ok_or_else(|| missing(key, entry))?)?;
             out.put(key, version.ok_or_else(|| missing(key, entry))?);
             if i + 1 == SAMPLE {
                 out.reserve_for(keys - SAMPLE);
@@ -218,11 +202,16 @@ impl Snapshot<'_> {
 
     /// The value of a version that the index names.
     pub fn version(&self, key: &[u8], at: Revision) -> Result<KeyValue, Failed> {
-        if let Some(kv) = self.pending.and_then(|pending| pending.get(at)) {
+        if let Some(kv) = self.pending(at) {
             return Ok(kv.clone());
         }
         let missing = || Failed::Missing { key: Bytes::copy_from_slice(key), revision: at };
         self.db.version(key, at)?.ok_or_else(missing)
+    }
+
+    fn pending(&self, at: Revision) -> Option<&KeyValue> {
+        let place = self.pending.binary_search_by_key(&at, |event| event.revision).ok()?;
+        Some(&self.pending[place].kv)
     }
 
     /// Up to `limit` keys of the range, and the number of all.
@@ -273,7 +262,7 @@ impl Snapshot<'_> {
         limit: usize,
         mut visit: impl FnMut(&[u8], Revision, &[u8], &[u8]) -> Result<bool, StorageError>,
     ) -> Result<(), StorageError> {
-        debug_assert!(self.pending.is_none_or(Pending::is_empty), "a scan sees what is written only");
+        debug_assert!(self.pending.is_empty(), "a scan sees what is written only");
         let mut cursor = self.db.cursor(DATA);
         cursor.seek(&keys::data_prefix(range.start()));
         let mut left = limit;
@@ -309,7 +298,7 @@ impl Snapshot<'_> {
         }
         let mut cursor = self.db.cursor(DATA);
         for found in found.iter_mut().filter(|found| !found.has_value) {
-            if let Some(kv) = self.pending.and_then(|pending| pending.get(found.at)) {
+            if let Some(kv) = self.pending(found.at) {
                 found.kv = kv.clone();
             } else {
                 let wanted = keys::data_key(&found.kv.key, found.at);

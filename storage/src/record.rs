@@ -38,11 +38,6 @@ pub(crate) struct EventRecord {
 }
 
 impl EventRecord {
-    pub fn put(key: Bytes, entry: &Entry, prev: Option<Revision>) -> Self {
-        let Entry { create_revision, version, lease, .. } = *entry;
-        EventRecord { kind: Kind::Put, key, prev, create_revision, version, lease }
-    }
-
     pub fn delete(key: Bytes, prev: Revision) -> Self {
         EventRecord { kind: Kind::Delete, key, prev: Some(prev), create_revision: 0, version: 0, lease: 0 }
     }
@@ -54,8 +49,15 @@ impl EventRecord {
     }
 
     pub fn encode(&self, at: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(HEADER_LEN + EVENT_FIXED_LEN + self.key.len());
+        self.put_into(at, &mut out);
+        out
+    }
+
+    /// Appends [`EventRecord::encode`].
+    pub fn put_into(&self, at: &[u8], out: &mut Vec<u8>) {
         let prev = self.prev.unwrap_or_default();
-        seal_with(at, self.kind, EVENT_FIXED_LEN + self.key.len(), |out| {
+        put_sealed(at, self.kind, out, |out| {
             for field in [prev.main, prev.sub, self.create_revision, self.version, self.lease] {
                 out.extend(field.to_be_bytes());
             }
@@ -80,8 +82,15 @@ impl EventRecord {
 
 /// The `data` value of a put of `kv`.
 pub(crate) fn encode_version(at: &[u8], kv: &KeyValue) -> Vec<u8> {
-    let without_key = KeyValue { key: Bytes::new(), ..kv.clone() };
-    seal_with(at, Kind::Put, without_key.encoded_len(), |out| without_key.encode_raw(out))
+    let mut out = Vec::with_capacity(HEADER_LEN + kv.encoded_len());
+    put_version(at, kv, &mut out);
+    out
+}
+
+/// Appends [`encode_version`].
+pub(crate) fn put_version(at: &[u8], kv: &KeyValue, out: &mut Vec<u8>) {
+    let without_key = KeyValue { key: Bytes::new(), value: kv.value.clone(), ..*kv };
+    put_sealed(at, Kind::Put, out, |out| without_key.encode_raw(out));
 }
 
 /// The `data` value of a delete.
@@ -104,17 +113,19 @@ pub(crate) fn decode_version(at: &[u8], value: &[u8], key: Bytes) -> Result<Opti
 }
 
 pub(crate) fn seal(at: &[u8], kind: Kind, payload: &[u8]) -> Vec<u8> {
-    seal_with(at, kind, payload.len(), |out| out.extend_from_slice(payload))
+    let mut out = Vec::with_capacity(HEADER_LEN + payload.len());
+    put_sealed(at, kind, &mut out, |out| out.extend_from_slice(payload));
+    out
 }
 
-/// A record whose payload, of `len` bytes, is written where it is to stand.
-fn seal_with(at: &[u8], kind: Kind, len: usize, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEADER_LEN + len);
+/// Appends a record whose payload is written where it is to stand.
+fn put_sealed(at: &[u8], kind: Kind, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    let begin = out.len();
     out.extend([FORMAT, kind as u8, 0, 0, 0, 0]);
-    write(&mut out);
-    let checksum = checksum(at, out[0], out[1], &out[HEADER_LEN..]);
-    out[2..HEADER_LEN].copy_from_slice(&checksum.to_be_bytes());
-    out
+    write(out);
+    let record = &mut out[begin..];
+    let checksum = checksum(at, record[0], record[1], &record[HEADER_LEN..]);
+    record[2..HEADER_LEN].copy_from_slice(&checksum.to_be_bytes());
 }
 
 fn open<'a>(at: &[u8], value: &'a [u8]) -> Result<(Kind, &'a [u8]), String> {

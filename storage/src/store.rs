@@ -52,6 +52,9 @@ pub(crate) mod meta {
 pub(crate) const NEVER_COMPACTED: i64 = -1;
 pub(crate) const FIRST_REVISION: i64 = 1;
 
+/// Readers wait while so many keys are put into the index: a fraction of a millisecond.
+const SETTLED_IN_PLACE_MAX: usize = 512;
+
 /// RocksDB's names for sizes.
 const FILES_BYTES: &str = "rocksdb.total-sst-files-size";
 const MEMORY_BYTES: &str = "rocksdb.cur-size-all-mem-tables";
@@ -335,6 +338,22 @@ impl Store {
 }
 
 impl Inner {
+    /// Shows `state` to readers.
+    pub fn publish(&self, state: &mut State) {
+        if state.index.staged() <= SETTLED_IN_PLACE_MAX {
+            let mut view = self.view.write();
+            // Nobody reads, and nobody can begin: without the view's hold on it, the index changes where it is.
+            if let Some(unread) = Arc::get_mut(&mut view) {
+                unread.index = Index::default();
+                state.index.settle();
+                *unread = state.view();
+                return;
+            }
+        }
+        state.index.settle();
+        *self.view.write() = Arc::new(state.view());
+    }
+
     pub fn view(&self) -> Arc<View> {
         self.view.read().clone()
     }
@@ -342,7 +361,7 @@ impl Inner {
 
 impl View {
     pub fn snapshot(&self) -> Snapshot<'_> {
-        Snapshot { db: &self.db, index: &self.index, revision: self.revision, compacted: self.compacted, pending: None }
+        Snapshot { db: &self.db, index: &self.index, revision: self.revision, compacted: self.compacted, pending: &[] }
     }
 }
 
