@@ -82,6 +82,8 @@ struct Stream<T> {
     /// The client may send more.
     is_open: bool,
     receive_window: i64,
+    /// Of its body, since the client was last given more room.
+    read: u32,
     /// Of a body that told its length: what has not come.
     length_left: Option<u64>,
     send_window: i64,
@@ -356,6 +358,7 @@ impl<T> Connection<T> {
         let stream = Stream {
             is_open: !end,
             receive_window: i64::from(STREAM_WINDOW),
+            read: 0,
             length_left: head.length,
             send_window: self.peer_window,
             pending: Bytes::new(),

@@ -6,7 +6,9 @@ use crate::{
 };
 use bytes::Bytes;
 
-use super::{Broken, CONNECTION_WINDOW, Connection, End, Event, STREAM_ID_MAX, Stream, kept::CONTENT_TYPE};
+use super::{
+    Broken, CONNECTION_WINDOW, Connection, End, Event, STREAM_ID_MAX, STREAM_WINDOW, Stream, kept::CONTENT_TYPE,
+};
 use crate::server::pings::Pings;
 
 /// Bytes that wait to be written, from which on streams keep what they have.
@@ -57,8 +59,12 @@ impl<T> Connection<T> {
     pub fn read(&mut self, id: u32, bytes: usize) {
         self.read_on_connection(bytes);
         if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_open) {
-            stream.receive_window += bytes as i64;
-            self.out.put_frame(WINDOW_UPDATE, 0, id, &(bytes as u32).to_be_bytes());
+            stream.read += bytes as u32;
+            if stream.read >= STREAM_WINDOW / 4 {
+                let read = std::mem::take(&mut stream.read);
+                stream.receive_window += i64::from(read);
+                self.out.put_frame(WINDOW_UPDATE, 0, id, &read.to_be_bytes());
+            }
         }
     }
 
