@@ -11,6 +11,7 @@ mod audit;
 pub mod authentication;
 pub mod authorization;
 pub mod bootstrap;
+mod cache;
 mod catalog;
 mod config;
 mod connect;

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use schema::ObjectExt;
-use tokio::{sync::watch, time::timeout};
+use tokio::sync::watch;
 use tracing::debug;
 
 use crate::{
@@ -17,12 +17,11 @@ use crate::{
     catalog::Resource,
     registry::Registry,
     storage::{At, Cursor, Projection},
+    watch::reached,
 };
 
-const NODE: &str = "/spec/nodeName";
-/// etcd ignores a request for progress while a watch of the same connection is behind: it is asked several times.
+pub const NODE: &str = "/spec/nodeName";
 const PAUSE: Duration = Duration::from_millis(100);
-const ASKED_MAX: usize = 10;
 
 pub struct NodeIndex(watch::Receiver<State>);
 
@@ -33,9 +32,26 @@ struct State {
     keys: HashMap<String, BTreeSet<Bytes>>,
 }
 
+/// The pods of a node below `prefix`, as they are now. None if the index does not keep up.
+pub async fn cursor(
+    registry: &Arc<Registry>,
+    pods: &Arc<Resource>,
+    prefix: &str,
+    node: &str,
+) -> Result<Option<Cursor>, Status> {
+    let storage = registry.storage.of(pods);
+    let least = storage.revision().await?;
+    let index = registry.node_index.get_or_init(|| NodeIndex::start(registry, pods));
+    let Some((mut keys, revision)) = index.keys(node, least, || registry.request_progress(pods)).await else {
+        return Ok(None);
+    };
+    keys.retain(|key| key.starts_with(prefix.as_bytes()));
+    Ok(Some(Cursor::chosen(storage, keys, revision)))
+}
+
 impl NodeIndex {
     /// It is kept until the server stops.
-    pub fn start(registry: &Arc<Registry>, pods: &Arc<Resource>) -> NodeIndex {
+    fn start(registry: &Arc<Registry>, pods: &Arc<Resource>) -> NodeIndex {
         let (state, seen) = watch::channel(State::default());
         let (registry, pods) = (registry.clone(), pods.clone());
         tokio::spawn(registry.stopping.clone().run_until_cancelled_owned(async move {
@@ -51,19 +67,11 @@ impl NodeIndex {
     }
 
     /// The keys in order, and the revision that they are of: `least` or later. None if the index does not get there.
-    pub async fn keys(&self, node: &str, least: i64, request_progress: impl Fn()) -> Option<(Vec<Bytes>, i64)> {
+    async fn keys(&self, node: &str, least: i64, request_progress: impl Fn()) -> Option<(Vec<Bytes>, i64)> {
         let mut seen = self.0.clone();
         seen.wait_for(|state| state.revision > 0).await.ok()?;
-        for _ in 0..ASKED_MAX {
-            if seen.borrow().revision < least {
-                request_progress();
-            }
-            if let Ok(state) = timeout(PAUSE, seen.wait_for(|state| state.revision >= least)).await {
-                let state = state.ok()?;
-                return Some((state.keys.get(node).into_iter().flatten().cloned().collect(), state.revision));
-            }
-        }
-        None
+        let of_node = |state: &State| (state.keys.get(node).into_iter().flatten().cloned().collect(), state.revision);
+        reached(&mut seen, |state| state.revision, least, request_progress, of_node).await
     }
 }
 

@@ -84,7 +84,7 @@ pub async fn list(
     registry: &Arc<Registry>,
     resource: &Arc<Resource>,
     prefix: &str,
-    selection: Selection,
+    mut selection: Selection,
     options: &ListOptions,
 ) -> Result<Listing, Status> {
     let asked = revision(&options.resource_version)
@@ -111,8 +111,10 @@ pub async fn list(
         }
     }
 
-    let indexed = if start.is_empty() { selection.indexed(registry, resource, prefix, at).await? } else { None };
-    let cursor = indexed.unwrap_or_else(|| {
+    // A first page of everything costs the store little, and the further ones are read there anyway.
+    let is_page = !start.is_empty() || limit > 0 && selection.is_everything();
+    let short = if is_page { None } else { selection.shortcut(registry, resource, prefix, at).await? };
+    let cursor = short.unwrap_or_else(|| {
         selection.cursor(&registry.storage, resource, prefix, at).starting_at(start.into(), remaining)
     });
     let listing = match limit {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Config, Status,
     aggregation::Remote,
+    cache::Cache,
     catalog::{Catalog, Resource},
     node_index::NodeIndex,
     storage::{At, Storage, Stored, value},
@@ -30,6 +31,9 @@ pub struct Registry {
     remotes: RwLock<Arc<[Arc<Remote>]>>,
     /// By what the keys begin with.
     hubs: Mutex<HashMap<Arc<str>, Arc<Hub>>>,
+    pub cache: Cache,
+    /// Whether a watch that is told a revision has had all events up to it. Lists from memory need that.
+    pub is_progress_reliable: AtomicBool,
     /// Made when it is first needed.
     pub node_index: OnceLock<NodeIndex>,
     /// Set when the server is about to stop: clients are to go elsewhere.
@@ -62,6 +66,8 @@ impl Registry {
             changed: watch::Sender::new(()),
             remotes: RwLock::new(Arc::new([])),
             hubs: Mutex::default(),
+            cache: Cache::default(),
+            is_progress_reliable: AtomicBool::new(false),
             node_index: OnceLock::new(),
             leaving: CancellationToken::new(),
             stopping: CancellationToken::new(),
@@ -106,7 +112,7 @@ impl Registry {
         found.map(Item::from).ok_or_else(|| Status::not_found(&resource.group, &resource.plural, name))
     }
 
-    /// Those who follow a built-in resource soon learn how far the store is.
+    /// Those who follow a resource without conversion soon learn how far the store is.
     pub fn request_progress(&self, resource: &Resource) {
         if let Some(hub) = self.hubs.lock().get(resource.prefix("").as_str()) {
             hub.request_progress();
@@ -152,6 +158,20 @@ impl Resource {
             self.complete(&mut object);
         }
         Ok(object)
+    }
+
+    /// Appends a stored value as an item of a list in protobuf. False where it has to be decoded for that.
+    pub fn transcode_item(&self, stored: &Stored, out: &mut Vec<u8>) -> bool {
+        if self.built_in.is_none() || !stored.value.starts_with(&self.head) {
+            return false;
+        }
+        if !stored.protobuf.is_empty() {
+            out.extend_from_slice(&stored.protobuf);
+            return true;
+        }
+        let mut json = Vec::with_capacity(stored.value.len() + 32);
+        value::copy_out(&mut json, &stored.value, stored.revision, value::Form::Item)
+            && schema::codec::transcode_item(&json, &self.schema, out)
     }
 
     /// What is stored of an object that is in this resource's version.

@@ -1,13 +1,13 @@
 //! Which objects a list or watch is about.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use schema::{FieldSelector, LabelSelector, Object};
 
 use crate::{
-    Status,
+    Status, cache,
     catalog::Resource,
-    node_index::NodeIndex,
+    node_index,
     registry::Registry,
     storage::{At, Cursor, Projection, Storage, Stored},
 };
@@ -19,6 +19,8 @@ pub struct Selection {
     fields: FieldSelector,
     /// What the two look at.
     looked_at: Projection,
+    /// A shortcut has been taken that brings nothing but what is selected.
+    is_chosen: bool,
 }
 
 impl Selection {
@@ -43,7 +45,7 @@ impl Selection {
         }
         let of_labels = (!labels.is_everything()).then_some("/metadata/labels");
         let looked_at = Projection::of(fields.pointers().chain(of_labels));
-        Ok(Selection { labels, fields, looked_at })
+        Ok(Selection { labels, fields, looked_at, is_chosen: false })
     }
 
     pub fn is_everything(&self) -> bool {
@@ -54,41 +56,46 @@ impl Selection {
         self.labels.matches(object) && self.fields.matches(object)
     }
 
+    /// For what its cursor brings.
     pub fn selects_stored(&self, stored: &Stored) -> bool {
-        self.is_everything() || self.looked_at.read(&stored.value).is_some_and(|part| self.selects(&part))
+        self.is_everything()
+            || self.is_chosen
+            || self.looked_at.read(&stored.value).is_some_and(|part| self.selects(&part))
     }
 
     /// Where what is selected may stand: below `prefix`, or under one key.
     pub fn cursor(&self, storage: &Storage, resource: &Resource, prefix: &str, at: At) -> Cursor {
-        let is_one_place = !resource.namespaced || prefix != resource.prefix("");
-        match self.exact("metadata.name").filter(|name| is_one_place && !name.contains('/')) {
+        match self.only_name(resource, prefix) {
             Some(name) => Cursor::single(storage.of(resource), format!("{prefix}{name}"), at),
             None => Cursor::below(storage.of(resource), prefix.to_owned(), at),
         }
     }
 
-    /// A shorter way to the same, where an index knows the keys: for the pods of one node, as they are now.
-    pub async fn indexed(
-        &self,
+    fn only_name(&self, resource: &Resource, prefix: &str) -> Option<&str> {
+        let is_one_place = !resource.namespaced || prefix != resource.prefix("");
+        self.exact("metadata.name").filter(|name| is_one_place && !name.contains('/'))
+    }
+
+    /// A shorter way to the same as it is now: where it is in memory, or an index knows the keys of a node's pods.
+    pub async fn shortcut(
+        &mut self,
         registry: &Arc<Registry>,
         resource: &Arc<Resource>,
         prefix: &str,
         at: At,
     ) -> Result<Option<Cursor>, Status> {
-        let Some(node) = self.exact("spec.nodeName").filter(|node| !node.is_empty() && resource.is("", "pods")) else {
+        let is_direct = matches!(at, At::Exactly(_)) || self.only_name(resource, prefix).is_some();
+        if is_direct || !registry.is_progress_reliable.load(Ordering::Relaxed) {
             return Ok(None);
+        }
+        let node = self.exact("spec.nodeName").filter(|node| !node.is_empty() && resource.is("", "pods"));
+        let cursor = match (cache::cursor(registry, resource, prefix, node, at).await?, node) {
+            (None, Some(node)) => node_index::cursor(registry, resource, prefix, node).await?,
+            (cursor, _) => cursor,
         };
-        let storage = registry.storage.of(resource);
-        let least = match at {
-            At::Exactly(_) => return Ok(None),
-            At::Newest | At::Any => storage.revision().await?,
-        };
-        let index = registry.node_index.get_or_init(|| NodeIndex::start(registry, resource));
-        let Some((mut keys, revision)) = index.keys(node, least, || registry.request_progress(resource)).await else {
-            return Ok(None);
-        };
-        keys.retain(|key| key.starts_with(prefix.as_bytes()));
-        Ok(Some(Cursor::chosen(storage, keys, revision)))
+        let is_only_node = node.is_some() && self.labels.is_everything() && self.fields.pointers().count() == 1;
+        self.is_chosen = is_only_node && cursor.is_some();
+        Ok(cursor)
     }
 
     /// The only name that is selected, and the only namespace.

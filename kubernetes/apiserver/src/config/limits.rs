@@ -21,6 +21,8 @@ pub struct Limits {
     pub ready_check: Duration,
     /// Between compactions of the store's history; zero: there are none.
     pub compaction: Duration,
+    /// Memory for objects that are listed again and again; 0: every list reads the store.
+    pub cache_bytes: usize,
 }
 
 impl Default for Limits {
@@ -35,6 +37,7 @@ impl Default for Limits {
             health_check: Duration::from_secs(2),
             ready_check: Duration::from_secs(2),
             compaction: Duration::from_secs(300),
+            cache_bytes: 256 << 20,
         }
     }
 }

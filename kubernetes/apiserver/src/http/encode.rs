@@ -168,7 +168,6 @@ impl Encoder {
         let copied = if self.resource.custom.is_some() { Copied::Whole } else { Copied::Item };
         let mut out = Vec::with_capacity(items.iter().map(|item| item.value.len() + 32).sum());
         let (is_protobuf, now) = (self.accepted.media == Media::Protobuf, time::now());
-        let mut json = Vec::new();
         for item in &items {
             if !is_protobuf {
                 out.push(b',');
@@ -177,11 +176,7 @@ impl Encoder {
                 value::copy_out(&mut out, &item.value, item.revision, copied);
                 continue;
             }
-            json.clear();
-            if self.transcodes(&item.value)
-                && value::copy_out(&mut json, &item.value, item.revision, Copied::Item)
-                && codec::transcode_item(&json, &self.resource.schema, &mut out)
-            {
+            if self.transcodes(&item.value) && self.resource.transcode_item(item, &mut out) {
                 continue;
             }
             let mut object = decode(item)?;

@@ -166,7 +166,7 @@ impl<'a> Request<'a> {
     async fn watch(&self) -> Result<Response<Body>, Status> {
         let encoder = self.encoder(true)?;
         let options = ListOptions::read(&self.asked.query, true)?;
-        let (selection, prefix) = self.selection(&options)?;
+        let (mut selection, prefix) = self.selection(&options)?;
         let asked = read::revision(&options.resource_version)?;
         let registry = &self.server.registry;
         let start = if options.initial_events == Some(true) || asked == 0 {
@@ -175,9 +175,9 @@ impl<'a> Request<'a> {
                 return Err(too_new(asked, newest));
             }
             if options.initial_events == Some(true) {
-                let indexed = selection.indexed(registry, self.resource, &prefix, At::Newest).await?;
+                let short = selection.shortcut(registry, self.resource, &prefix, At::Newest).await?;
                 let all = || selection.cursor(&registry.storage, self.resource, &prefix, At::Exactly(newest));
-                Start::Everything(Box::new(indexed.unwrap_or_else(all)))
+                Start::Everything(Box::new(short.unwrap_or_else(all)))
             } else {
                 Start::After(newest)
             }

@@ -13,6 +13,7 @@ struct Steps {
     store_seconds: HistogramVec,
     store_requests: IntCounterVec,
     store_errors: IntCounterVec,
+    cached_lists: IntCounterVec,
     admission_seconds: HistogramVec,
     webhook_seconds: HistogramVec,
     webhook_rejections: IntCounterVec,
@@ -35,6 +36,7 @@ static STEPS: LazyLock<Steps> = LazyLock::new(|| {
         store_seconds: seconds("etcd_request_duration_seconds", "How long the store took.", &store),
         store_requests: counter("etcd_requests_total", "Requests to the store.", &store),
         store_errors: counter("etcd_request_errors_total", "Requests to the store that failed.", &store),
+        cached_lists: counter("apiserver_cache_list_total", "Lists that were answered from memory.", &store[1..]),
         admission_seconds: seconds(
             "apiserver_admission_step_admission_duration_seconds",
             "How long all plugins took.",
@@ -77,6 +79,10 @@ pub fn store(operation: &str, (group, resource): (&str, &str), began: Instant, h
     if has_failed {
         STEPS.store_errors.with_label_values(&labels).inc();
     }
+}
+
+pub fn cached_list(group: &str, resource: &str) {
+    STEPS.cached_lists.with_label_values(&[group, resource]).inc();
 }
 
 pub fn admission(is_mutating: bool, write: &Attributes, began: Instant, is_rejected: bool) {

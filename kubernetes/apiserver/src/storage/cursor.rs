@@ -1,8 +1,10 @@
 //! All that stands below a prefix at one revision, a page at a time.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
-use super::{At, PAGE, Page, Storage, Stored, next_key};
+use super::{At, PAGE, Packed, Packer, Page, Storage, Stored, next_key};
 use crate::Status;
 
 /// The store counts keys, not bytes: after the first page their number follows the size of the values.
@@ -10,12 +12,15 @@ const FIRST_KEYS: usize = 500;
 const PAGE_BYTES: usize = 2 << 20;
 /// Half of etcd's default `--max-txn-ops`.
 const CHOSEN_AT_ONCE: usize = 64;
+/// What is unpacked is still in the processor's caches when it is sent.
+const UNPACKED_BYTES: usize = 256 << 10;
 
 #[derive(Clone)]
 enum Source {
     Below(String),
     Single(String),
     Chosen(std::vec::IntoIter<Bytes>),
+    Packed { packer: Packer, all: Arc<[Arc<Packed>]>, next: usize },
 }
 
 #[derive(Clone)]
@@ -45,6 +50,11 @@ impl Cursor {
     /// `keys` are in order.
     pub fn chosen(storage: Storage, keys: Vec<Bytes>, revision: i64) -> Cursor {
         Cursor::new(storage, Source::Chosen(keys.into_iter()), At::Exactly(revision))
+    }
+
+    /// `all` are in order. The store is not asked.
+    pub fn packed(storage: Storage, packer: Packer, all: Vec<Arc<Packed>>, revision: i64) -> Cursor {
+        Cursor::new(storage, Source::Packed { packer, all: all.into(), next: 0 }, At::Exactly(revision))
     }
 
     /// `remaining`: how many there are from `start` on, if an earlier page has told it.
@@ -79,6 +89,17 @@ impl Cursor {
             Source::Chosen(chosen) => {
                 let items = self.storage.get_all(chosen.take(keys.min(CHOSEN_AT_ONCE)), revision).await?;
                 Page { items, revision, remaining: chosen.len() as i64 }
+            }
+            Source::Packed { packer, all, next } => {
+                // Nothing else here waits, and a selector may pass over all of them.
+                tokio::task::yield_now().await;
+                let (mut items, mut bytes) = (Vec::new(), 0);
+                while let Some(packed) = all.get(*next).filter(|_| items.len() < keys && bytes < UNPACKED_BYTES) {
+                    let item = packer.unpack(packed);
+                    (*next, bytes) = (*next + 1, bytes + item.value.len());
+                    items.push(item);
+                }
+                Page { items, revision, remaining: (all.len() - *next) as i64 }
             }
             Source::Below(prefix) => {
                 let prefix = prefix.clone();

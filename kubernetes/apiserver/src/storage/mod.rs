@@ -15,6 +15,7 @@ mod cursor;
 pub mod encryption;
 mod landmarks;
 mod lease;
+mod packed;
 mod place;
 mod projection;
 pub mod value;
@@ -28,7 +29,12 @@ use client::{
     Client, Compare, Delete, EtcdError, Get, Keys, Op, Put, Txn, Watch, mvccpb, pb, pb::response_op::Response,
 };
 
-pub use self::{cursor::Cursor, projection::Projection, watcher::Watcher};
+pub use self::{
+    cursor::Cursor,
+    packed::{Packed, Packer},
+    projection::Projection,
+    watcher::Watcher,
+};
 use self::{encryption::Encryption, landmarks::Landmarks, written::LastWritten};
 use crate::{Status, catalog::Resource, custom::Conversion, metrics::steps};
 
@@ -44,12 +50,20 @@ pub struct Stored {
     pub revision: i64,
     /// It stands there in another way than it would be written now.
     pub is_stale: bool,
+    /// The value as an item of a list in protobuf; empty unless it is at hand.
+    pub protobuf: Bytes,
 }
 
 impl Stored {
+    pub fn new(key: Bytes, value: Bytes, revision: i64) -> Stored {
+        Stored { key, value, revision, is_stale: false, protobuf: Bytes::new() }
+    }
+
     /// A copy that does not keep the whole answer of the store in memory.
     pub fn detached(&self) -> Stored {
-        Stored { key: Bytes::copy_from_slice(&self.key), value: Bytes::copy_from_slice(&self.value), ..*self }
+        let [key, value, protobuf] =
+            [&self.key, &self.value, &self.protobuf].map(|bytes| Bytes::copy_from_slice(bytes));
+        Stored { key, value, protobuf, ..*self }
     }
 }
 
@@ -318,7 +332,7 @@ impl Storage {
             Err(why) => return Err((kv.key, why)),
         };
         let value = place::as_json(value);
-        Ok(Stored { key: kv.key, value, revision: kv.mod_revision, is_stale })
+        Ok(Stored { is_stale, ..Stored::new(kv.key, value, kv.mod_revision) })
     }
 
     async fn convert(&self, all: &mut [Stored]) -> Result<(), Status> {
@@ -339,7 +353,12 @@ impl Storage {
 
     /// The newest revision of the store.
     pub async fn revision(&self) -> Result<i64, Status> {
-        let answer = self.client.get(Get::key(self.key("")).count_only()).await.map_err(failure)?;
+        self.revision_at(At::Newest).await
+    }
+
+    /// The revision that the store is at, for a read of this kind.
+    pub async fn revision_at(&self, at: At) -> Result<i64, Status> {
+        let answer = self.client.get(read(Get::key(self.key("")).count_only(), at)).await.map_err(failure)?;
         Ok(revision(answer.header))
     }
 }
@@ -370,7 +389,7 @@ pub fn next_key(key: &[u8]) -> Bytes {
 }
 
 /// The first key after all that begin with `prefix`, which ends in `/`.
-fn after(prefix: &str) -> Vec<u8> {
+pub fn after(prefix: &str) -> Vec<u8> {
     let mut end = prefix.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;

@@ -3,6 +3,7 @@
 mod compaction;
 mod endpoints;
 mod identity;
+mod progress;
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,6 +20,7 @@ const REPAIR: Duration = Duration::from_secs(180);
 
 /// Writes what belongs to this server, and keeps it current until the server stops. `port`: where it listens.
 pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTracker) -> Result<(), Status> {
+    tasks.spawn(registry.stopping.clone().run_until_cancelled_owned(progress::run(registry.clone())));
     let inside = Inside(registry.clone());
     service::repair(&inside, true).await?;
     let serving = inside.clone();

@@ -155,7 +155,7 @@ async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: 
     rules::drop_disabled(call, &old, &mut new);
     keep(call, &old, &mut new);
     let taken = rules::update(call, &old, &mut new).await?;
-    let step = store(call, stored, &old, new).await;
+    let step = store(call, stored, old, new).await;
     if matches!(step, Ok(Step::Done(_))) && !call.options.dry_run {
         taken.keep(call).await;
     } else {
@@ -165,7 +165,8 @@ async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: 
 }
 
 /// The steps after the resource's own rules.
-async fn store(call: &Call<'_>, stored: &Stored, old: &Arc<Object>, mut new: Object) -> Result<Step, Status> {
+async fn store(call: &Call<'_>, stored: &Stored, owned: Arc<Object>, mut new: Object) -> Result<Step, Status> {
+    let old = &owned;
     let resource = call.resource;
     let storage = call.registry.storage.of(resource);
     rules::validate(call, &new, Some(old)).await?;
@@ -191,11 +192,14 @@ async fn store(call: &Call<'_>, stored: &Stored, old: &Arc<Object>, mut new: Obj
         let value = if new == **old { stored.value.clone() } else { value };
         return Ok(Step::Done(Item { value, revision: stored.revision }));
     }
+    let is_dying = new.is_deleted();
+    // While the processor's caches still have them, and for the next request to use.
+    drop((owned, new));
     match storage.replace(stored, value.clone(), call.ttl_seconds()).await? {
         Outcome::Done(revision) => {
             // The next update of a dying object may remove it, which has no revision of its own to tell it by.
-            if !new.is_deleted() {
-                storage.remember(&Stored { key: stored.key.clone(), value: value.clone(), revision, is_stale: false });
+            if !is_dying {
+                storage.remember(&Stored::new(stored.key.clone(), value.clone(), revision));
             }
             Ok(Step::Done(Item { value, revision }))
         }

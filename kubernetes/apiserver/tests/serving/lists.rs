@@ -180,3 +180,65 @@ async fn a_scale_has_a_table_of_its_own() {
     let table: Value = serde_json::from_slice(&table).unwrap();
     assert_eq!((table.int("/rows/0/cells/1"), table.text("/columnDefinitions/2/name")), (Some(3), "Available"));
 }
+
+/// How many lists of a resource were answered from memory. Each test has a resource of its own: all share the counts.
+async fn cached(server: &Server, resource: &str) -> u64 {
+    let metrics = server.get("/metrics").await.1;
+    let series = format!("apiserver_cache_list_total{{group=\"\",resource=\"{resource}\"}} ");
+    metrics.text("").lines().find_map(|line| line.strip_prefix(&series)?.parse().ok()).unwrap_or(0)
+}
+
+async fn list_until_cached(server: &Server, path: &str, resource: &str) {
+    crate::soon(async || server.get(path).await.0 == 200 && cached(server, resource).await > 0).await;
+}
+
+#[tokio::test]
+async fn a_list_from_memory_is_the_one_of_the_store() {
+    let mut urls = Vec::new();
+    let server = Server::start(|config| urls.clone_from(&config.store)).await;
+    let store = Client::connect(urls).unwrap();
+    // As another server writes.
+    let put = |namespace: &str, number: usize, turn: usize| {
+        let mut object = pod(&format!("p{number}"));
+        (object["kind"], object["apiVersion"]) = ("Pod".into(), "v1".into());
+        object["metadata"]["namespace"] = namespace.into();
+        object["metadata"]["labels"] = json!({"turn": turn.to_string()});
+        object["spec"]["nodeName"] = format!("n{}", number % 7).into();
+        Put::new(format!("/registry/pods/{namespace}/p{number}"), apiserver::storage::value::encode(&object))
+    };
+    for first in (0..COUNT).step_by(25) {
+        let puts = (first..first + 25).map(|number| Op::put(put(["default", "default-2"][number % 2], number, 0)));
+        store.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();
+    }
+    list_until_cached(&server, "/api/v1/pods", "pods").await;
+    let of = schema::builtin("core/v1.PodList").unwrap();
+    let before = cached(&server, "pods").await;
+    let paths = [
+        "/api/v1/pods?",
+        &format!("{PODS}?"),
+        "/api/v1/pods?fieldSelector=spec.nodeName=n3",
+        "/api/v1/pods?labelSelector=turn!=0&limit=500",
+    ];
+    for (turn, path) in (1..=20).zip(paths.iter().cycle()) {
+        store.put(put("default", 14 * turn + 10, turn)).await.unwrap();
+        store.put(put("default", COUNT + turn, turn)).await.unwrap();
+        store.delete(Delete::key(format!("/registry/pods/default/p{}", 2 * turn))).await.unwrap();
+        let written = store.put(Put::new("/elsewhere", "")).await.unwrap().header.unwrap().revision;
+        let read = async |path: &str| match turn % 3 {
+            0 => server.get(path).await.1,
+            _ => {
+                let body = server.bytes(path, ("accept", PROTOBUF)).await;
+                codec::decode(&body, &of, Encoding::Protobuf, Strictness::Strict).unwrap().object
+            }
+        };
+        let list = read(path).await;
+        assert!(list.resource_version().parse::<i64>().unwrap() >= written);
+        let exact = format!("{path}&resourceVersionMatch=Exact&resourceVersion={}", list.resource_version());
+        assert!(!list.items("/items").is_empty() && list == read(&exact).await, "{path}");
+    }
+    assert!(cached(&server, "pods").await > before);
+    let mut all = names(&server, "/api/v1/pods?labelSelector=turn&limit=70").await;
+    assert_eq!(all, names(&server, "/api/v1/pods?").await);
+    let watch = server.open("/api/v1/pods?watch=1", ("accept", "*/*")).await;
+    assert_eq!(first_event(watch).await["object"].name(), all.remove(0));
+}

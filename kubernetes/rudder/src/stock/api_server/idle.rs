@@ -22,13 +22,12 @@ pub const FLAGS: &[Flag] = &[
     Flag::value("audit-webhook-batch-throttle-qps").without_effect(),
     Flag::switch("audit-log-batch-throttle-enable").without_effect(),
     Flag::switch("audit-webhook-batch-throttle-enable").without_effect(),
-    // There is no cache to size or to fill, and values are stored as JSON.
+    // The cache finds its own size and is not waited for, and values are stored as JSON.
     Flag::value("default-watch-cache-size").without_effect(),
     Flag::value("livez-grace-period").without_effect(),
     Flag::value("storage-backend").without_effect(),
     Flag::value("storage-initialization-timeout").without_effect(),
     Flag::value("storage-media-type").without_effect(),
-    Flag::switch("watch-cache").without_effect(),
     Flag::list("watch-cache-sizes").without_effect(),
     // These always are as by default, or find their own pace.
     Flag::value("apiserver-count").without_effect(),

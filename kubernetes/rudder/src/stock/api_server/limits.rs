@@ -17,6 +17,7 @@ pub const FLAGS: &[Flag] = &[
     Flag::value("min-request-timeout"),
     Flag::value("request-timeout"),
     Flag::value("shutdown-delay-duration"),
+    Flag::switch("watch-cache"),
 ];
 
 pub fn read(flags: &Flags) -> anyhow::Result<Limits> {
@@ -38,5 +39,6 @@ pub fn read(flags: &Flags) -> anyhow::Result<Limits> {
         health_check: flags.duration("etcd-healthcheck-timeout")?.unwrap_or(stock.health_check),
         ready_check: flags.duration("etcd-readycheck-timeout")?.unwrap_or(stock.ready_check),
         compaction: flags.duration("etcd-compaction-interval")?.unwrap_or(stock.compaction),
+        cache_bytes: if flags.switch("watch-cache") == Some(false) { 0 } else { stock.cache_bytes },
     })
 }
