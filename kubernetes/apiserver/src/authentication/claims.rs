@@ -96,6 +96,7 @@ fn text_of(claims: &Value, name: &str) -> Result<String, String> {
     match claims.get(name) {
         None => Err("claim not present".to_owned()),
         Some(Value::String(text)) => Ok(text.clone()),
+        Some(Value::Null) => Ok(String::new()),
         Some(_) => Err("json: cannot unmarshal into Go value of type string".to_owned()),
     }
 }

@@ -106,10 +106,11 @@ impl JwtIssuer {
 
     fn user(&self, claims: &Value, now: Time) -> Result<User, String> {
         let now = now.unix_timestamp() as f64;
-        if !claims["exp"].as_f64().is_some_and(|until| now < until) {
+        let [until, from, _issued] = [seconds(claims, "exp")?, seconds(claims, "nbf")?, seconds(claims, "iat")?];
+        if !until.is_some_and(|until| now < until) {
             return Err("oidc: verify token: oidc: token is expired".to_owned());
         }
-        if claims["nbf"].as_f64().is_some_and(|from| now + 60.0 < from) {
+        if from.is_some_and(|from| now + 60.0 < from) {
             return Err("oidc: verify token: oidc: current time is before the nbf (not before) time".to_owned());
         }
         let is_ours = |audience: &Value| self.audiences.iter().any(|own| audience == own);
@@ -125,4 +126,16 @@ impl JwtIssuer {
 
 fn is_signed(keys: &[PublicKey], token: &Token<'_>) -> bool {
     keys.iter().filter(|key| token.key_id.is_empty() || key.id == token.key_id).any(|key| key.verifies(token))
+}
+
+/// A claim that is a time. Some issuers write the number as a text.
+fn seconds(claims: &Value, name: &str) -> Result<Option<f64>, String> {
+    let seconds = match &claims[name] {
+        Value::Null if name == "nbf" || claims.get(name).is_none() => return Ok(None),
+        Value::String(text) => serde_json::from_str(text).ok(),
+        other => other.as_f64(),
+    };
+    seconds
+        .map(Some)
+        .ok_or_else(|| format!("oidc: verify token: oidc: failed to unmarshal claims: {name} is no number"))
 }
