@@ -13,7 +13,10 @@ use http::Method;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
 
-use crate::programs::{self, OURS, Program, stock};
+use crate::{
+    kms,
+    programs::{self, OURS, Program, stock},
+};
 
 /// Among them those that make one full object of each kind.
 const REQUESTS: &[u8] = include_bytes!("../../../apiserver/tests/answers/common.jsonl.gz");
@@ -27,6 +30,7 @@ const FLAGS: [&str; 3] = [
 
 pub async fn run() {
     programs::prepare();
+    kms::start();
     fs::write("/run/encryption.json", encryption().to_string()).expect("a disk in memory");
     let original = stock("kube-apiserver");
     let server = Program::start("kube-apiserver", &original, &FLAGS);
@@ -77,8 +81,14 @@ async fn rewrite(client: &Client, path: &str, is_made_here: bool, turn: usize) -
 
 fn encryption() -> Object {
     let keys = json!({"keys": [{"name": "first", "secret": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}]});
-    let resources = [("secrets", "secretbox"), ("configmaps", "aesgcm"), ("widgets.example.com", "aescbc")]
-        .map(|(resource, provider)| json!({"resources": [resource], "providers": [{provider: keys}]}));
+    let plugin = json!({"apiVersion": "v2", "name": "turning", "endpoint": format!("unix://{}", kms::SOCKET)});
+    let resources = [
+        ("secrets", "secretbox", &keys),
+        ("configmaps", "aesgcm", &keys),
+        ("widgets.example.com", "aescbc", &keys),
+        ("*.apps", "kms", &plugin),
+    ]
+    .map(|(resource, provider, settings)| json!({"resources": [resource], "providers": [{provider: settings}]}));
     json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources})
 }
 

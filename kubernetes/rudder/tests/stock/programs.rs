@@ -75,16 +75,20 @@ impl Program {
 /// Waits for the API server.
 pub async fn ready() -> Client {
     let client = Client::from_kubeconfig(Path::new(ADMIN)).expect("kubeadm has written it");
-    let ready = async {
-        loop {
-            let request = Request::get("/readyz").body(body("")).expect("a request");
-            if client.send(request).await.is_ok_and(|answer| answer.status().is_success()) {
-                return;
-            }
+    let is_ready = async || {
+        let request = Request::get("/readyz").body(body("")).expect("a request");
+        client.send(request).await.is_ok_and(|answer| answer.status().is_success())
+    };
+    until("the API server is ready", is_ready).await;
+    client
+}
+
+pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let asking = async {
+        while !holds().await {
             // Another process: it can only be asked again.
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, ready).await.expect("the API server is ready in time");
-    client
+    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("{what} in time"));
 }
