@@ -39,6 +39,6 @@ pub fn tolerate(attributes: &mut Attributes, seconds: [i64; 2]) {
 fn push(spec: &mut Value, list: &str, item: Value) {
     match spec.get_mut(list).and_then(Value::as_array_mut) {
         Some(items) => items.push(item),
-        None => spec[list] = json!([item]),
+        None => spec[list] = vec![item].into(),
     }
 }
