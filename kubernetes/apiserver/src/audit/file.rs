@@ -1,20 +1,26 @@
 //! The log as a file: a full one is put aside under the time of its end, and old ones are deleted.
 //!
 //! ```text
-//!  audit.log   audit-2026-01-31T10-20-30.123.log
+//!  audit.log   audit-2026-01-31T10-20-30.123.log   audit-2026-01-30T08-10-20.456.log.gz
 //! ```
 
 use std::{
     io,
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
+use flate2::{Compression, write::GzEncoder};
 use schema::time;
 use tokio::{
     fs::{File, OpenOptions},
     io::AsyncWriteExt,
+    task::{JoinHandle, spawn_blocking},
 };
+use tracing::warn;
+
+const GZIP: &str = ".gz";
 
 /// As `--audit-log-maxsize`, `--audit-log-maxbackup` and `--audit-log-maxage`; 0 is no limit.
 #[derive(Debug, Clone, Copy, Default)]
@@ -22,6 +28,8 @@ pub struct Rotation {
     pub megabytes: u64,
     pub files: usize,
     pub days: u64,
+    /// `--audit-log-compress`
+    pub is_compressed: bool,
 }
 
 pub struct Log {
@@ -29,6 +37,8 @@ pub struct Log {
     rotation: Rotation,
     file: File,
     size: u64,
+    /// Beside the log, which goes on.
+    compressing: Option<JoinHandle<io::Result<()>>>,
 }
 
 async fn open(path: &Path) -> io::Result<(File, u64)> {
@@ -37,10 +47,25 @@ async fn open(path: &Path) -> io::Result<(File, u64)> {
     Ok((file, size))
 }
 
+/// Replaces a file by its compressed form, which gets its name only when it is whole.
+fn compress(path: &Path) -> io::Result<()> {
+    let [begun, whole] = [".part", GZIP].map(|end| {
+        let mut name = path.as_os_str().to_owned();
+        name.push(end);
+        name
+    });
+    let file = std::fs::OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&begun)?;
+    let mut packed = GzEncoder::new(file, Compression::default());
+    io::copy(&mut std::fs::File::open(path)?, &mut packed)?;
+    packed.finish()?.sync_all()?;
+    std::fs::rename(begun, whole)?;
+    std::fs::remove_file(path)
+}
+
 impl Log {
     pub async fn open(path: &Path, rotation: Rotation) -> io::Result<Log> {
         let (file, size) = open(path).await?;
-        Ok(Log { path: path.to_owned(), rotation, file, size })
+        Ok(Log { path: path.to_owned(), rotation, file, size, compressing: None })
     }
 
     pub async fn write(&mut self, lines: &[u8]) -> io::Result<()> {
@@ -65,9 +90,22 @@ impl Log {
         let (start, end) = self.name();
         let now = time::format_micro(time::now()).replace(':', "-");
         let now = now.get(..23).unwrap_or(&now);
-        tokio::fs::rename(&self.path, self.path.with_file_name(format!("{start}{now}{end}"))).await?;
+        let aside = self.path.with_file_name(format!("{start}{now}{end}"));
+        tokio::fs::rename(&self.path, &aside).await?;
         (self.file, self.size) = open(&self.path).await?;
-        self.clean(&start, &end).await
+        self.compressed().await;
+        self.clean(&start, &end).await?;
+        self.compressing = self.rotation.is_compressed.then(|| spawn_blocking(move || compress(&aside)));
+        Ok(())
+    }
+
+    /// Waits for the file that was put aside last.
+    async fn compressed(&mut self) {
+        if let Some(compressing) = self.compressing.take()
+            && let Ok(Err(error)) = compressing.await
+        {
+            warn!(%error, "an audit log stays uncompressed");
+        }
     }
 
     async fn clean(&self, start: &str, end: &str) -> io::Result<()> {
@@ -76,9 +114,10 @@ impl Log {
         let mut older: Vec<(String, SystemTime)> = Vec::new();
         while let Some(entry) = entries.next_entry().await? {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let is_older = name.strip_prefix(start).and_then(|rest| rest.strip_suffix(end)).is_some_and(|time| {
-                time.len() == 23 && time.bytes().all(|byte| byte.is_ascii_digit() || b"-T.".contains(&byte))
-            });
+            let is_older =
+                name.trim_end_matches(GZIP).strip_prefix(start).and_then(|rest| rest.strip_suffix(end)).is_some_and(
+                    |time| time.len() == 23 && time.bytes().all(|byte| byte.is_ascii_digit() || b"-T.".contains(&byte)),
+                );
             if is_older {
                 older.push((name, entry.metadata().await?.modified()?));
             }
@@ -102,9 +141,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn what_is_put_aside_is_compressed() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, line) = (folder.path().join("audit.log"), vec![b'a'; 700 << 10]);
+        let rotation = Rotation { megabytes: 1, is_compressed: true, ..Rotation::default() };
+        let mut log = Log::open(&path, rotation).await.unwrap();
+        log.write(&line).await.unwrap();
+        log.write(&line).await.unwrap();
+        log.compressed().await;
+        let files = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path());
+        let [aside] = &files.filter(|file| *file != path).collect::<Vec<PathBuf>>()[..] else { panic!("one is aside") };
+        assert!(aside.to_str().unwrap().ends_with(".log.gz"));
+        let unpacked = io::read_to_string(flate2::read::GzDecoder::new(std::fs::File::open(aside).unwrap()));
+        assert_eq!(unpacked.unwrap().as_bytes(), line);
+    }
+
+    #[tokio::test]
     async fn a_full_log_is_put_aside_and_the_oldest_goes() {
         let folder = tempfile::tempdir().unwrap();
-        let rotation = Rotation { megabytes: 1, files: 2, days: 0 };
+        let rotation = Rotation { megabytes: 1, files: 2, ..Rotation::default() };
         let mut log = Log::open(&folder.path().join("audit.log"), rotation).await.unwrap();
         for _ in 0..5 {
             log.write(&vec![b'a'; 700 << 10]).await.unwrap();

@@ -27,6 +27,7 @@ const FLAGS: &[Flag] = &[
     Flag::value("admission-control-config-file"),
     Flag::value("advertise-address"),
     Flag::switch("allow-privileged"),
+    Flag::switch("audit-log-compress"),
     Flag::value("audit-log-maxage"),
     Flag::value("audit-log-maxbackup"),
     Flag::value("audit-log-maxsize"),
@@ -162,6 +163,7 @@ fn audit(flags: &Flags) -> anyhow::Result<Option<apiserver::Audit>> {
             megabytes: flags.parsed("audit-log-maxsize")?.unwrap_or(100),
             files: flags.parsed("audit-log-maxbackup")?.unwrap_or(100),
             days: flags.parsed("audit-log-maxage")?.unwrap_or(366),
+            is_compressed: flags.switch("audit-log-compress").unwrap_or(false),
         },
         webhook: webhook.transpose().map_err(|why| anyhow!("--audit-webhook-config-file: {why}"))?,
     }))
