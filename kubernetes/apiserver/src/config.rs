@@ -34,6 +34,8 @@ pub struct Config {
     pub serving_by_name: Vec<(Identity, Vec<String>)>,
     /// Whether TLS 1.2 is refused there.
     pub needs_tls13: bool,
+    /// The header of this name in every answer.
+    pub strict_transport_security: Option<http::HeaderValue>,
     /// The cipher suites of TLS 1.2 that are allowed, by their names at IANA. Empty: all that rustls has.
     pub cipher_suites: Vec<String>,
     pub limits: Limits,
@@ -225,6 +227,7 @@ impl Default for Config {
             serving: None,
             serving_by_name: Vec::new(),
             needs_tls13: false,
+            strict_transport_security: None,
             cipher_suites: Vec::new(),
             limits: Limits::default(),
             advertise: None,

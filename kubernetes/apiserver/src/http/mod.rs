@@ -103,6 +103,9 @@ async fn answer_by(server: Arc<Server>, request: Request<Body>) -> Response<Body
     let headers = response.headers_mut();
     headers.insert(AUDIT_ID, id);
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+    if let Some(directives) = &server.registry.config.strict_transport_security {
+        headers.insert(header::STRICT_TRANSPORT_SECURITY, directives.clone());
+    }
     if is_head {
         return response.map(|_| body::full(bytes::Bytes::new()));
     }

@@ -57,6 +57,14 @@ async fn metrics_have_the_stock_names_and_none_that_a_client_made_up() {
 }
 
 #[tokio::test]
+async fn refusals_too_tell_browsers_to_keep_to_tls() {
+    let server = Server::start(|config| config.strict_transport_security = "max-age=1; preload".parse().ok()).await;
+    let refused = server.service.clone().oneshot(Request::get(MAPS).body(api_client::body("")).unwrap()).await.unwrap();
+    assert!(refused.status().is_client_error());
+    assert_eq!(refused.headers()["strict-transport-security"], "max-age=1; preload");
+}
+
+#[tokio::test]
 async fn the_audit_log_shows_protobuf_as_objects_one_event_a_line() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("audit.log");

@@ -67,6 +67,7 @@ const FLAGS: &[Flag] = &[
     Flag::value("service-account-signing-key-file"),
     Flag::list("service-cluster-ip-range"),
     Flag::value("service-node-port-range"),
+    Flag::list("strict-transport-security-directives"),
     Flag::list("tls-cipher-suites"),
     Flag::value("tls-min-version"),
 ];
@@ -110,6 +111,7 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
             Some(other) => bail!("--tls-min-version: unknown tls version {other:?}"),
         },
         cipher_suites: flags.list("tls-cipher-suites").to_vec(),
+        strict_transport_security: strict_transport_security(flags.list("strict-transport-security-directives"))?,
         limits: limits::read(flags)?,
         advertise: Some(advertise),
         service_accounts: service_accounts(flags, port)?,
@@ -167,6 +169,17 @@ fn audit(flags: &Flags) -> anyhow::Result<Option<apiserver::Audit>> {
         },
         webhook: webhook.transpose().map_err(|why| anyhow!("--audit-webhook-config-file: {why}"))?,
     }))
+}
+
+fn strict_transport_security(directives: &[String]) -> anyhow::Result<Option<http::HeaderValue>> {
+    let is_known = |one: &str| one.starts_with("max-age=") || ["includeSubDomains", "preload"].contains(&one);
+    if let Some(other) = directives.iter().find(|one| !is_known(one)) {
+        bail!(
+            "--strict-transport-security-directives: {other:?} is none of max-age=SECONDS, includeSubDomains, preload"
+        );
+    }
+    let header = (!directives.is_empty()).then(|| directives.join("; ").parse());
+    header.transpose().context("--strict-transport-security-directives")
 }
 
 fn store_override(text: &str) -> Result<(String, Vec<String>), flags::Error> {
