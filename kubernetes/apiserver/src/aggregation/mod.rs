@@ -30,6 +30,7 @@ use crate::{
     },
     inside::Inside,
     locate::{Route, locate},
+    metrics::alerts,
     registry::Registry,
 };
 
@@ -273,6 +274,7 @@ async fn check_all(inside: &Inside, known: &BTreeMap<String, Arc<Object>>) {
             Ok(_) => ("True", "Passed", "all checks passed"),
             Err((reason, message)) => ("False", *reason, message.as_str()),
         };
+        alerts::aggregated(object.name(), found.is_err().then_some(reason));
         let mut changed = Object::clone(object);
         if !changed["status"].is_object() {
             changed["status"] = json!({});
@@ -290,5 +292,8 @@ async fn check_all(inside: &Inside, known: &BTreeMap<String, Arc<Object>>) {
     });
     let mut remotes = futures::future::join_all(checks).await;
     remotes.sort_by_key(|remote| Reverse((remote.object.int("/spec/versionPriority"), priority(&remote.version))));
+    for gone in inside.0.remotes().iter().filter(|remote| !known.contains_key(remote.object.name())) {
+        alerts::forget_aggregated(gone.object.name());
+    }
     inside.0.serve_remote(remotes);
 }

@@ -15,7 +15,7 @@ use rustls::{
 use x509_parser::{pem::Pem, prelude::*};
 
 use super::authenticated;
-use crate::{PeerCertificates, User};
+use crate::{PeerCertificates, User, metrics::alerts};
 
 /// How many connections are remembered. Those that are over go first.
 const KNOWN_MAX: usize = 10_000;
@@ -70,6 +70,7 @@ struct Known {
     chain: Weak<[CertificateDer<'static>]>,
     user: Arc<User>,
     until: u64,
+    expires: u64,
 }
 
 impl Certificates {
@@ -84,10 +85,17 @@ impl Certificates {
         if let Some(known) = self.known.read().get(&address)
             && now.as_secs() < known.until
         {
+            alerts::client_certificate(known.expires, now.as_secs());
             return Ok(Some(known.user.clone()));
         }
-        self.authorities.verify(&peer.0, now)?;
-        let (user, expires) = user(&peer.0[0])?;
+        let verified = self.authorities.verify(&peer.0, now);
+        // One that has expired counts, too.
+        let named = peer.0.first().map(user);
+        if let Some(Ok((_, expires))) = &named {
+            alerts::client_certificate(*expires, now.as_secs());
+        }
+        verified?;
+        let Some((user, expires)) = named.transpose()? else { return Ok(None) };
         if user.name.is_empty() {
             return Ok(None);
         }
@@ -100,7 +108,7 @@ impl Certificates {
             }
         }
         let until = expires.min(now.as_secs() + KNOWN_SECONDS);
-        known.insert(address, Known { chain: Arc::downgrade(&peer.0), user: user.clone(), until });
+        known.insert(address, Known { chain: Arc::downgrade(&peer.0), user: user.clone(), until, expires });
         Ok(Some(user))
     }
 }

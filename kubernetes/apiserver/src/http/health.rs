@@ -21,13 +21,15 @@ enum Check {
 }
 
 impl Check {
-    async fn passes(self, server: &Server) -> bool {
-        match self {
+    async fn passes(self, server: &Server, name: &str, path: &str) -> bool {
+        let has_passed = match self {
             Check::Known(is_well) => is_well,
             Check::Store(time) => {
                 matches!(tokio::time::timeout(time, server.registry.storage.revision()).await, Ok(Ok(_)))
             }
-        }
+        };
+        server.metrics.health.checked(name, path, has_passed);
+        has_passed
     }
 }
 
@@ -58,7 +60,7 @@ pub async fn serve(server: &Server, asked: &Asked, parts: &[&str]) -> Response<B
     if parts.len() > 1 {
         let wanted = parts[1..].join("/");
         let Some((_, check)) = checks.iter().find(|(name, _)| *name == wanted) else { return nothing() };
-        return match check.passes(server).await {
+        return match check.passes(server, &wanted, path).await {
             true => body::response(200, text, "ok"),
             false => body::response(500, text, "internal server error: not ready\n"),
         };
@@ -69,7 +71,7 @@ pub async fn serve(server: &Server, asked: &Asked, parts: &[&str]) -> Response<B
         lines.push(async move {
             if is_excluded {
                 format!("[+]{name} excluded: ok\n")
-            } else if check.passes(server).await {
+            } else if check.passes(server, name, path).await {
                 format!("[+]{name} ok\n")
             } else {
                 format!("[-]{name} failed: reason withheld\n")

@@ -133,7 +133,12 @@ pub async fn serve(
         let entering: BoxFuture<'_, _> = Box::pin(server.flow.enter(&user, &target.info));
         match entering.await {
             Ok(seat) => seat,
-            Err(_) => return Ok(too_many()),
+            Err(_) => {
+                let labels = labels(server, &parts, &target);
+                server.metrics.terminated(&labels, 429);
+                server.metrics.answered(&labels, 429, Default::default(), query.find("dryRun").is_some());
+                return Ok(too_many());
+            }
         }
     };
     let action = Action {
@@ -170,8 +175,7 @@ pub async fn serve(
         response
     };
     let began = Instant::now();
-    let is_apply = asked.header(header::CONTENT_TYPE).starts_with(APPLY);
-    let labels = Labels::new(&server.registry.catalog(), &asked.target, is_apply);
+    let labels = labels(server, &asked.parts, &asked.target);
     let is_write = !matches!(asked.parts.method, http::Method::GET | http::Method::HEAD);
     let mut response = if is_endless {
         let watching = server.metrics.watching(&labels);
@@ -188,6 +192,7 @@ pub async fn serve(
         match tokio::time::timeout(patience(server, &asked.query)?, answering).await {
             Ok(response) => response,
             Err(_) => {
+                server.metrics.terminated(&labels, 504);
                 let status = Status::timeout("request did not complete within the allotted timeout", 0);
                 refusal(&status, &Accepted::json())
             }
@@ -195,7 +200,8 @@ pub async fn serve(
     };
     remarks.annotate(&asked.notes.annotations.lock());
     let is_dry_run = asked.query.find("dryRun").is_some();
-    server.metrics.answered(&labels, response.status().as_u16(), began.elapsed(), is_dry_run);
+    let times = [began.elapsed(), *asked.notes.admission.lock()];
+    server.metrics.answered(&labels, response.status().as_u16(), times, is_dry_run);
     if let Some(seat) = &seat {
         for (name, uid) in [(FLOW_SCHEMA, &seat.schema_uid), (PRIORITY_LEVEL, &seat.level_uid)] {
             if let Ok(uid) = HeaderValue::from_str(uid) {
@@ -204,6 +210,12 @@ pub async fn serve(
         }
     }
     Ok(response)
+}
+
+fn labels<'a>(server: &Server, parts: &Parts, target: &'a Target) -> Labels<'a> {
+    let is_apply =
+        parts.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(APPLY.as_bytes()));
+    Labels::new(&server.registry.catalog(), target, is_apply)
 }
 
 /// How long an answer may take: a client can ask for less than the server's limit.

@@ -16,6 +16,8 @@ use super::{
 };
 use crate::{Status, server::Server};
 
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
 pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<Response<Body>, Status> {
     let path = asked.target.info.path.as_str();
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
@@ -26,6 +28,7 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<R
             Ok(body::response(200, "application/json", document(&pretty, &json!({"paths": paths(server)}))?))
         }
         ["metrics"] => Ok(figures(server).await),
+        ["metrics", "slis"] => Ok(body::response(200, METRICS, server.metrics.health.text())),
         ["version"] if !asked.parts.method.is_safe() => Err(super::route::method_not_allowed()),
         ["version"] => {
             let pretty = Accepted { pretty: true, ..Accepted::json() };
@@ -47,7 +50,17 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<R
 
 /// Where there is something to find.
 fn paths(server: &Server) -> Vec<String> {
-    let fixed = ["/apis", "/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz", "/version"];
+    let fixed = [
+        "/apis",
+        "/healthz",
+        "/livez",
+        "/metrics",
+        "/metrics/slis",
+        "/openapi/v2",
+        "/openapi/v3",
+        "/readyz",
+        "/version",
+    ];
     let mut paths = Vec::from(fixed.map(str::to_owned));
     for (group, versions) in server.registry.catalog().groups() {
         let path = if group.is_empty() { "/api".to_owned() } else { format!("/apis/{group}") };
@@ -71,7 +84,7 @@ async fn figures(server: &Server) -> Response<Body> {
         }
     });
     futures::future::join_all(counts).await;
-    body::response(200, "text/plain; version=0.0.4; charset=utf-8", server.metrics.text())
+    body::response(200, METRICS, server.metrics.text())
 }
 
 /// What Go's router says of a path that nobody serves.

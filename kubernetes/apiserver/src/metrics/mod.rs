@@ -1,5 +1,7 @@
 //! Figures for dashboards, under the names of a stock kube-apiserver.
 
+pub mod alerts;
+mod health;
 pub mod steps;
 
 use std::time::Duration;
@@ -16,7 +18,10 @@ const SECONDS: [f64; 20] =
 
 pub struct Metrics {
     all: Registry,
+    pub health: health::Health,
     requests: IntCounterVec,
+    terminations: IntCounterVec,
+    deprecated: IntGaugeVec,
     seconds: HistogramVec,
     sli_seconds: HistogramVec,
     running: IntGaugeVec,
@@ -30,6 +35,7 @@ pub struct Labels<'a> {
     target: &'a Target,
     /// What is not served counts without its name, or clients could make up series without end.
     is_served: bool,
+    is_deprecated: bool,
     verb: &'static str,
     scope: &'static str,
 }
@@ -60,7 +66,8 @@ impl<'a> Labels<'a> {
         let resource = catalog.find(&info.group, &info.version, &info.resource);
         let is_served = resource
             .is_some_and(|resource| info.subresource.is_empty() || resource.subresource(&info.subresource).is_some());
-        Labels { target, is_served, verb, scope }
+        let is_deprecated = is_served && resource.is_some_and(|resource| !resource.deprecation.is_empty());
+        Labels { target, is_served, is_deprecated, verb, scope }
     }
 
     fn values(&self) -> [&str; 7] {
@@ -86,19 +93,31 @@ impl Default for Metrics {
             all.register(Box::new(histogram.clone())).expect("the name is new");
             histogram
         };
-        let labels: Vec<&str> = WHAT.into_iter().chain(["code", "dry_run"]).collect();
-        let requests =
-            IntCounterVec::new(Opts::new("apiserver_request_total", "Requests that were answered."), &labels);
-        let requests = requests.expect("the name is valid");
-        all.register(Box::new(requests.clone())).expect("the name is new");
+        let counter = |name: &str, help: &str, more: &[&str]| {
+            let counter =
+                IntCounterVec::new(Opts::new(name, help), &[&WHAT, more].concat()).expect("the name is valid");
+            all.register(Box::new(counter.clone())).expect("the name is new");
+            counter
+        };
         let build = gauge("kubernetes_build_info", "The version that is served.", &["major", "minor", "git_version"]);
         build.with_label_values(&["1", "36", VERSION]).set(1);
         Metrics {
-            requests,
+            health: health::Health::default(),
+            requests: counter("apiserver_request_total", "Requests that were answered.", &["code", "dry_run"]),
+            terminations: counter(
+                "apiserver_request_terminations_total",
+                "Requests that were sent away or given up.",
+                &["code"],
+            ),
+            deprecated: gauge(
+                "apiserver_requested_deprecated_apis",
+                "1 for a deprecated resource that was asked for.",
+                &["group", "version", "resource", "subresource", "removed_release"],
+            ),
             seconds: histogram("apiserver_request_duration_seconds", "How long an answer took."),
             sli_seconds: histogram(
                 "apiserver_request_sli_duration_seconds",
-                "How long an answer took, without waiting for others.",
+                "How long an answer took, without admission and its webhooks.",
             ),
             running: gauge(
                 "apiserver_current_inflight_requests",
@@ -134,7 +153,8 @@ impl Metrics {
         Counted::new(self.running.with_label_values(&[if is_write { "mutating" } else { "readOnly" }]))
     }
 
-    pub fn answered(&self, labels: &Labels<'_>, code: u16, took: Duration, is_dry_run: bool) {
+    /// `admission`: the part of the time that it took.
+    pub fn answered(&self, labels: &Labels<'_>, code: u16, [took, admission]: [Duration; 2], is_dry_run: bool) {
         let values = labels.values();
         let code = code.to_string();
         let mut all = values.to_vec();
@@ -142,8 +162,19 @@ impl Metrics {
         self.requests.with_label_values(&all).inc();
         if labels.verb != "WATCH" && labels.verb != "CONNECT" {
             self.seconds.with_label_values(&values).observe(took.as_secs_f64());
-            self.sli_seconds.with_label_values(&values).observe(took.as_secs_f64());
+            self.sli_seconds.with_label_values(&values).observe(took.saturating_sub(admission).as_secs_f64());
         }
+        if labels.is_deprecated {
+            let info = &labels.target.info;
+            self.deprecated
+                .with_label_values(&[&info.group, &info.version, &info.resource, &info.subresource, ""])
+                .set(1);
+        }
+    }
+
+    /// The server has ended a request to protect itself.
+    pub fn terminated(&self, labels: &Labels<'_>, code: u16) {
+        self.terminations.with_label_values(&[&labels.values()[..], &[&code.to_string()]].concat()).inc();
     }
 
     /// Counts a watch until what is returned is dropped.

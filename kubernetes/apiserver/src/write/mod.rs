@@ -14,7 +14,11 @@ pub mod sent;
 mod update;
 mod versions;
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 pub use create::create;
 pub use delete::{DeleteOptions, Deleted, delete};
@@ -45,6 +49,8 @@ pub struct Notes {
     pub annotations: Mutex<BTreeMap<String, String>>,
     /// The object that the client has sent, or that its patch has made.
     pub body: Mutex<bytes::Bytes>,
+    /// How long admission has taken.
+    pub admission: Mutex<Duration>,
     conversions: Mutex<versions::Conversions>,
 }
 
@@ -160,7 +166,7 @@ impl Call<'_> {
         let began = Instant::now();
         let judged = guard.admission.mutate(&mut attributes).await;
         steps::admission(true, &attributes, began, judged.is_err());
-        self.keep_notes(&mut attributes);
+        self.keep_notes(&mut attributes, began);
         judged?;
         metadata::dedup_owners(&mut attributes.object, self.notes, " after mutating admission happens");
         if self.resource.custom.is_some() && attributes.object["kind"] == *self.resource.kind {
@@ -185,11 +191,12 @@ impl Call<'_> {
         let began = Instant::now();
         let judged = guard.admission.validate(&mut attributes).await;
         steps::admission(false, &attributes, began, judged.is_err());
-        self.keep_notes(&mut attributes);
+        self.keep_notes(&mut attributes, began);
         judged.map(|()| attributes.object)
     }
 
-    fn keep_notes(&self, attributes: &mut Attributes) {
+    fn keep_notes(&self, attributes: &mut Attributes, began: Instant) {
+        *self.notes.admission.lock() += began.elapsed();
         attributes.warnings.drain(..).for_each(|warning| self.notes.warn(warning));
         self.notes.annotations.lock().append(&mut attributes.annotations);
     }

@@ -35,9 +35,15 @@ async fn it_is_stale_until_it_answers_and_then_gets_the_user_without_credentials
     assert_eq!(server.get("/apis/a.example/v1").await.0, 503);
     let all: Value = serde_json::from_slice(&server.bytes("/apis", ("accept", DISCOVERY)).await).unwrap();
     assert_eq!(all.items("/items").last().unwrap()["versions"], json!([{"version": "v1", "freshness": "Stale"}]));
+    let is_unavailable = async |value: u8| {
+        let series = format!(r#"aggregator_unavailable_apiservice{{name="v1.a.example"}} {value}"#);
+        server.get("/metrics").await.1.text("").contains(&series)
+    };
+    assert!(is_unavailable(1).await);
 
     backend::behind_service(&server, urls, port).await;
     soon(async || server.get("/apis/a.example/v1").await.0 == 200).await;
+    assert!(is_unavailable(0).await);
     for header in [
         ("authorization", "Bearer secret"),
         ("x-remote-group", "secret"),

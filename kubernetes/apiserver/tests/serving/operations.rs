@@ -20,6 +20,8 @@ async fn without_its_store_a_server_is_alive_and_not_ready() {
     let (code, text) = server.get("/readyz?timeout=10s").await;
     assert!(code == 500 && text.text("").contains("[-]etcd failed"), "{text}");
     assert_eq!(server.get(&format!("{MAPS}?timeout=10ms")).await.0, 504);
+    let checks = server.get("/metrics/slis").await.1;
+    assert!(checks.text("").contains(r#"kubernetes_healthcheck{name="etcd",type="readyz"} 0"#), "{checks}");
     assert_eq!(server.get(&format!("{MAPS}?timeout=soon")).await.0, 400);
 }
 
@@ -43,8 +45,15 @@ async fn metrics_have_the_stock_names_and_none_that_a_client_made_up() {
     server.create(MAPS, &named("a")).await;
     server.get("/apis/made-up/v1/things").await;
     server.get(&format!("{MAPS}/a/made-up")).await;
+    server.get("/api/v1/endpoints").await;
+    let never = http_body_util::StreamBody::new(futures::stream::pending());
+    let late = Request::post(format!("{MAPS}?timeout=10ms")).body(api_client::Body::new(never)).unwrap();
+    assert_eq!(server.send(late).await.status(), 504);
     let metrics = server.get("/metrics").await.1;
     for series in [
+        r#"apiserver_request_terminations_total{code="504",component="apiserver",group="",resource="configmaps""#,
+        r#"apiserver_requested_deprecated_apis{group="",removed_release="",resource="endpoints",subresource="",version="v1"} 1"#,
+        r#"apiserver_client_certificate_expiration_seconds_bucket{le="604800"}"#,
         r#"etcd_request_duration_seconds_count{group="",operation="create",resource="configmaps"}"#,
         r#"apiserver_flowcontrol_dispatched_requests_total{flow_schema="exempt",priority_level="exempt"}"#,
         r#"apiserver_admission_step_admission_duration_seconds_count{operation="CREATE",rejected="false",type="admit"}"#,
