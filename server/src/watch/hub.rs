@@ -147,14 +147,7 @@ impl Hub {
 
     /// Takes a change in. Never waits for a watch.
     pub fn applied(&self, change: Change) {
-        let mut recent = self.shared.recent.lock();
-        if self.shared.streams.load(SeqCst) > 0 {
-            recent.push(change);
-        } else {
-            // Whoever comes later reads the store's history.
-            *recent = Recent::new(change.revision, change.compacted);
-        }
-        drop(recent);
+        self.shared.recent.lock().push(change);
         if self.shared.synced_count.load(SeqCst) > 0 {
             self.shared.changed.notify_one();
         }
