@@ -130,6 +130,8 @@ async fn a_time_is_gone_back_to() {
     let dir = backups.path().to_str().unwrap();
     let flags = [format!("--backup-dir={dir}"), "--backup-log-interval=20ms".into()];
     let pintle = Etcd::prepare(Store::Pintle, 1).flags(&flags.each_ref().map(String::as_str)).run().await;
+    // What is covered begins with the first full backup.
+    wait_until_covered(dir, 1).await;
     // Times are told in milliseconds: each put has one of its own, between two others.
     let mut times = Vec::new();
     for value in 1..=5 {
