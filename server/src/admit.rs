@@ -1,7 +1,14 @@
-//! Whether a call is served at all by this member as it is now: before the request itself is looked at.
+//! Whether a call is served at all by this member as it is now: before the request itself is looked at, and whether
+//! the quota has room for it.
 //! Source: etcd, `server/etcdserver/api/v3rpc/interceptor.go`.
 
-use proto::EtcdError;
+use std::time::Instant;
+
+use proto::{
+    EtcdError,
+    command::command::Op,
+    etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
+};
 use raft::Standing;
 use tonic::{Status, metadata::MetadataMap};
 
@@ -28,6 +35,25 @@ fn decide(member: Standing, needs_leader: bool, learner: Learner) -> Result<(), 
         return Err(EtcdError::NoLeader);
     }
     Ok(())
+}
+
+/// Refuses a request that asks for more room than there is, and lets the cluster know.
+pub async fn admit_cost(ctx: &Context, cost: u64) -> Result<(), Status> {
+    if ctx
+        .quota
+        .has_room(cost, Instant::now(), || ctx.store.size_on_disk())
+        .map_err(|error| ctx.storage_error(error))?
+    {
+        return Ok(());
+    }
+    let alarm = AlarmType::Nospace as i32;
+    if !ctx.store.alarms().iter().any(|active| active.member_id == ctx.member.0 && active.alarm == alarm) {
+        let request = AlarmRequest { action: AlarmAction::Activate as i32, member_id: ctx.member.0, alarm };
+        if let Err(error) = Box::pin(ctx.propose(Op::Alarm(request))).await {
+            tracing::warn!(error = error.message(), "could not raise the alarm NOSPACE");
+        }
+    }
+    Err(EtcdError::NoSpace.into())
 }
 
 #[cfg(test)]

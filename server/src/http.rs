@@ -26,8 +26,9 @@ use crate::{
     cluster::ClusterService,
     context::Context,
     corruption, debug_vars,
-    join::{CLUSTER_HEADER, PeerMember},
+    join::PeerMember,
     metrics::Now,
+    peer_http::CLUSTER_HEADER,
     plain::{error, text},
     version,
 };

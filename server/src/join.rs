@@ -10,11 +10,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     config::Config,
     identity::Identity,
-    peer_http::PeerHttp,
+    peer_http::{CLUSTER_HEADER, PeerHttp},
     urls::{self, Url},
 };
 
-pub const CLUSTER_HEADER: &str = "x-etcd-cluster-id";
 /// For one member's answer, as in etcd.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 

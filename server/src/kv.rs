@@ -25,12 +25,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    admit::{Learner, admit},
+    admit::{Learner, admit, admit_cost},
     auth::Caller,
     checks,
     context::Context,
     guard::answers::{self, Answers},
-    quota, unary,
+    origin, unary,
 };
 
 /// Of answers.
@@ -77,7 +77,7 @@ impl KvService {
         read: impl FnOnce(&Store, &RangeRequest) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<(T, Option<Arc<Answers>>), Status> {
         self.admit_range(&request)?;
-        let answers = answers::of(&request);
+        let answers = origin::answers(&request);
         let (caller, request) = (self.ctx.auth.caller(&request), request.into_inner());
         checks::range(&request)?;
         let timed = self.ctx.metrics.request("Range");
@@ -118,7 +118,7 @@ impl KvService {
     async fn put_by(&self, request: Request<PutRequest>) -> Result<PutResponse, Status> {
         admit(&self.ctx, request.metadata(), Learner::Refuses)?;
         let (caller, request) = (self.ctx.auth.caller(&request), request.into_inner());
-        quota::check(&self.ctx, cost::put(&request)).await?;
+        admit_cost(&self.ctx, cost::put(&request)).await?;
         checks::put(&request)?;
         match self.ctx.propose_by(&caller, Op::Put(request)).await? {
             Outcome::Put(mut response) => {
@@ -207,9 +207,9 @@ impl Kv for KvService {
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         admit(&self.ctx, request.metadata(), Learner::Refuses)?;
-        let answers = answers::of(&request);
+        let answers = origin::answers(&request);
         let (caller, request) = (self.ctx.auth.caller(&request), request.into_inner());
-        quota::check(&self.ctx, cost::txn(&request)).await?;
+        admit_cost(&self.ctx, cost::txn(&request)).await?;
         checks::txn(&request, self.ctx.limits.max_txn_ops)?;
         let mut response = if checks::is_read_only(&request) {
             let timed = self.ctx.metrics.request("ReadonlyTxn");

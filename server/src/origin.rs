@@ -30,3 +30,8 @@ impl Origin {
         Origin { is_secured: true, certificate, answers: Answers::new() }
     }
 }
+
+/// The answers of the connection that a request came on. A call of this process itself came on none.
+pub fn answers<T>(request: &tonic::Request<T>) -> Option<Arc<Answers>> {
+    Origin::of(request.extensions()).map(|origin| origin.answers.clone())
+}

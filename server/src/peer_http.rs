@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::{tls::Dialer, urls::Url};
 
+pub const CLUSTER_HEADER: &str = "x-etcd-cluster-id";
 /// An answer is a list of members or a hash: whatever is longer comes from something else.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 

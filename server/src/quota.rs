@@ -5,20 +5,9 @@
 //! so it is not asked for with every put: the last measurement, and what was let through since, stand for it, until it
 //! is old or would refuse.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use proto::{
-    EtcdError,
-    command::command::Op,
-    etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
-};
-use tonic::Status;
-
-use crate::context::Context;
 
 /// What 0 stands for in `--quota-backend-bytes`.
 pub const DEFAULT_BYTES: i64 = 2 << 30;
@@ -66,7 +55,12 @@ impl Quota {
         }
     }
 
-    fn has_room<E>(&self, cost: u64, now: Instant, measure: impl FnOnce() -> Result<i64, E>) -> Result<bool, E> {
+    pub(crate) fn has_room<E>(
+        &self,
+        cost: u64,
+        now: Instant,
+        measure: impl FnOnce() -> Result<i64, E>,
+    ) -> Result<bool, E> {
         let Some(limit) = self.limit.filter(|_| cost > 0) else { return Ok(true) };
         let cost = cost as i64;
         let mut measured = self.measured.lock();
@@ -82,25 +76,6 @@ impl Quota {
         *measured = Some(Measured { at: now, size, admitted: if has_room { cost } else { 0 } });
         Ok(has_room)
     }
-}
-
-/// Refuses a request that asks for more room than there is, and lets the cluster know.
-pub async fn check(ctx: &Arc<Context>, cost: u64) -> Result<(), Status> {
-    if ctx
-        .quota
-        .has_room(cost, Instant::now(), || ctx.store.size_on_disk())
-        .map_err(|error| ctx.storage_error(error))?
-    {
-        return Ok(());
-    }
-    let alarm = AlarmType::Nospace as i32;
-    if !ctx.store.alarms().iter().any(|active| active.member_id == ctx.member.0 && active.alarm == alarm) {
-        let request = AlarmRequest { action: AlarmAction::Activate as i32, member_id: ctx.member.0, alarm };
-        if let Err(error) = Box::pin(ctx.propose(Op::Alarm(request))).await {
-            tracing::warn!(error = error.message(), "could not raise the alarm NOSPACE");
-        }
-    }
-    Err(EtcdError::NoSpace.into())
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use proto::{EtcdError, MemberId};
 use serde::{Deserialize, Serialize};
 use storage::HashKv;
 
-use crate::{context::Context, join::CLUSTER_HEADER, plain};
+use crate::{context::Context, peer_http::CLUSTER_HEADER, plain};
 
 pub const PATH: &str = "/members/hashkv";
 const OTHER_CLUSTER: &str = "cluster ID mismatch";

@@ -10,8 +10,6 @@ use std::sync::{
 use http::{Extensions, Response};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
-use crate::origin::Origin;
-
 /// Bytes of answers that wait on a connection, from which on it gets no further reads.
 const UNSENT_MAX: usize = 64 << 20;
 /// Large ranges that are read for a connection at once.
@@ -59,11 +57,6 @@ impl Answers {
             Arc::new(Held { answers: self.clone(), bytes })
         })
     }
-}
-
-/// Those of the connection that a request came on. A call of this process itself came on none.
-pub fn of<T>(request: &tonic::Request<T>) -> Option<Arc<Answers>> {
-    Origin::of(request.extensions()).map(|origin| origin.answers.clone())
 }
 
 /// A response that counts until it is sent.

@@ -23,7 +23,6 @@ use super::{
     Member,
     table::{Renewal, Table},
 };
-use crate::context::Context;
 
 /// How many leases one entry expires. Each may have many keys, and all of them are deleted in one go.
 const EXPIRED_MAX: usize = 500;
@@ -58,11 +57,7 @@ impl Clock {
     }
 
     /// Starts the clock, once store and node are there. Within a runtime.
-    pub fn attach(self: &Arc<Self>, context: Arc<Context>) {
-        self.start(context);
-    }
-
-    pub(super) fn start(self: &Arc<Self>, member: Arc<dyn Member>) {
+    pub(crate) fn attach(self: &Arc<Self>, member: Arc<dyn Member>) {
         assert!(self.member.set(Arc::downgrade(&member)).is_ok(), "a clock is attached once");
         if let Some(interval) = member.checkpoint_interval() {
             self.table.lock().checkpoint_every(interval);

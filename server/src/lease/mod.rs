@@ -18,6 +18,7 @@
 
 mod clock;
 mod leader_request;
+mod member;
 mod service;
 mod table;
 #[cfg(test)]
@@ -26,20 +27,12 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::{
-    LeaseId,
-    command::{Command, command::Op},
-};
+use proto::{LeaseId, command::command::Op};
 use raft::{Standing, Status as RaftStatus};
 use storage::LeaseInfo;
 use tokio::sync::watch::Receiver;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-
-use crate::{context::Context, gates::Gate};
-
-/// (etcd: `lease/lessor.go`, defaultLeaseCheckpointInterval.)
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 pub use clock::Clock;
 pub use leader_request::leader_handler;
@@ -61,45 +54,4 @@ pub(crate) trait Member: Send + Sync + 'static {
     fn checkpoint_interval(&self) -> Option<Duration>;
     /// Cancelled when the member stops.
     fn shutdown(&self) -> CancellationToken;
-}
-
-#[tonic::async_trait]
-impl Member for Context {
-    fn standing(&self) -> Standing {
-        self.node.standing()
-    }
-
-    fn watch_status(&self) -> Receiver<RaftStatus> {
-        self.node.watch_status()
-    }
-
-    async fn read_index(&self) -> Result<(), Status> {
-        self.node.read_index().await.map_err(|error| self.raft_error(error))
-    }
-
-    async fn propose_as_leader(&self, op: Op) -> Result<(), Status> {
-        let command = prost::Message::encode_to_vec(&Command { op: Some(op), auth: None });
-        self.node.propose_as_leader(command.into()).await.map_err(|error| self.raft_error(error))?;
-        Ok(())
-    }
-
-    fn leases(&self) -> Vec<LeaseInfo> {
-        self.store.leases()
-    }
-
-    fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
-        self.store.lease_keys(id)
-    }
-
-    fn election_timeout(&self) -> Duration {
-        self.election_timeout
-    }
-
-    fn checkpoint_interval(&self) -> Option<Duration> {
-        self.gates.is_on(Gate::LeaseCheckpoint).then_some(CHECKPOINT_INTERVAL)
-    }
-
-    fn shutdown(&self) -> CancellationToken {
-        self.shutdown.clone()
-    }
 }

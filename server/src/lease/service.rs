@@ -25,10 +25,9 @@ use super::{
     leader_request::{self, Answer, answer, unknown},
 };
 use crate::{
-    admit::{Learner, admit},
+    admit::{Learner, admit, admit_cost},
     auth::Caller,
     context::Context,
-    quota,
     streaming::Encoded,
     unary,
     watch::leader_lost,
@@ -234,7 +233,7 @@ fn final_grant(mut grant: LeaseGrantRequest, election_timeout: Duration) -> Leas
 impl Lease for LeaseService {
     async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Result<Response<LeaseGrantResponse>, Status> {
         admit(&self.context, request.metadata(), Learner::Refuses)?;
-        quota::check(&self.context, cost::LEASE_GRANT).await?;
+        admit_cost(&self.context, cost::LEASE_GRANT).await?;
         let caller = self.context.auth.caller(&request);
         self.context.auth.require_user(&caller).await?;
         let grant = final_grant(request.into_inner(), self.context.election_timeout);

@@ -109,7 +109,7 @@ impl World {
             shutdown: CancellationToken::new(),
         });
         let clock = Clock::new();
-        clock.start(member.clone());
+        clock.attach(member.clone());
         World { clock, member, proposals }
     }
 

@@ -21,6 +21,7 @@ pub mod protocol;
 mod san;
 pub mod self_signed;
 pub mod settings;
+mod settings_error;
 mod verify;
 
 use std::{path::Path, sync::Arc};

@@ -10,7 +10,7 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 
-use super::settings::SettingsError;
+use super::settings_error::SettingsError;
 
 /// What both ends of all connections agree on.
 #[derive(Debug, Clone)]

@@ -16,7 +16,7 @@ use proto::{
 use tonic::Status;
 
 use super::{Version, downgrade_target, of_cluster};
-use crate::{context::Context, join::CLUSTER_HEADER, plain};
+use crate::{context::Context, peer_http::CLUSTER_HEADER, plain};
 
 pub const ENABLED_PATH: &str = "/downgrade/enabled";
 
