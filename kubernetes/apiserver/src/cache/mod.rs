@@ -1,11 +1,11 @@
 //! Objects that are listed again and again, kept in memory for as long as that goes on.
 //!
 //! ```text
-//!  a list ── the second of its prefix within a minute ──> a replica is made, and follows the store's changes
-//!         └─ there is a replica ──> the store's revision ──> the replica has reached it ──> the answer comes from memory
+//!  a list ── the second of its prefix within a minute ──> a replica is made, and follows the store
+//!         └─ there is one ──> the store's revision ──> the replica has reached it ──> the answer
 //! ```
 //!
-//! So an answer from memory is the one that the store would have given. Whatever fails here, the list goes to the store.
+//! So an answer from memory is the one that the store would have given. Where a replica lags or ends, the list goes to the store.
 
 mod replica;
 
@@ -30,11 +30,11 @@ use crate::{
 
 /// Lists of one prefix that follow each other within this time are worth a replica.
 const OFTEN: Duration = Duration::from_secs(60);
-/// A prefix that was too small or too large for a replica is not looked at again for so long.
-const REFUSED: Duration = Duration::from_secs(600);
 /// Each replica is woken by every change of its resource.
 const REPLICAS_MAX: usize = 32;
 const REMEMBERED_MAX: usize = 4096;
+/// A longer one is in no namespace that can exist.
+const PREFIX_BYTES_MAX: usize = 1024;
 
 #[derive(Default)]
 pub struct Cache {
@@ -79,7 +79,7 @@ pub async fn cursor(
     at: At,
 ) -> Result<Option<Cursor>, Status> {
     let is_converted = resource.custom.as_ref().is_some_and(|custom| custom.conversion.is_some());
-    if is_converted || registry.config.limits.cache_bytes == 0 {
+    if is_converted || prefix.len() > PREFIX_BYTES_MAX || registry.config.limits.cache_bytes == 0 {
         return Ok(None);
     }
     let Some(replica) = find(registry, resource, prefix) else { return Ok(None) };
@@ -106,11 +106,10 @@ fn find(registry: &Arc<Registry>, resource: &Arc<Resource>, prefix: &str) -> Opt
         let (registry, prefix) = (registry.clone(), prefix.to_owned());
         tokio::spawn(registry.stopping.clone().run_until_cancelled_owned(async move {
             let end = keeping.await;
-            debug!(?end, prefix, "no replica is kept");
+            debug!(%end, prefix, "no replica is kept");
             let mut prefixes = registry.cache.prefixes.lock();
             prefixes.replicas.remove(&prefix);
-            let pause = if end.is_refusal() { REFUSED } else { Duration::ZERO };
-            prefixes.remember(&prefix, Instant::now() + pause);
+            prefixes.remember(&prefix, Instant::now() + end.pause());
         }));
     }
     None
@@ -127,8 +126,8 @@ mod tests {
         assert!(!prefixes.is_worth_a_replica("b", now + second));
         assert!(!prefixes.is_worth_a_replica("a", now + OFTEN + second));
         assert!(prefixes.is_worth_a_replica("a", now + 2 * OFTEN));
-        prefixes.remember("c", now + REFUSED);
+        prefixes.remember("c", now + 3 * OFTEN);
         assert!(!prefixes.is_worth_a_replica("c", now) && !prefixes.is_worth_a_replica("c", now + second));
-        assert!(prefixes.is_worth_a_replica("c", now + REFUSED + second));
+        assert!(prefixes.is_worth_a_replica("c", now + 3 * OFTEN + second));
     }
 }

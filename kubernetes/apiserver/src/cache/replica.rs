@@ -42,24 +42,26 @@ pub struct Replica {
 }
 
 /// Why a replica is not kept.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum End {
+    #[error("the objects are few")]
     TooFew,
+    #[error("the objects do not fit")]
     TooLarge,
+    #[error("nobody lists them")]
     Unused,
-    Failed(#[expect(dead_code, reason = "it is for the log")] Status),
+    #[error(transparent)]
+    Failed(#[from] Status),
 }
 
 impl End {
-    /// Whether the next one would end in the same way.
-    pub fn is_refusal(&self) -> bool {
-        matches!(self, End::TooFew | End::TooLarge)
-    }
-}
-
-impl From<Status> for End {
-    fn from(status: Status) -> End {
-        End::Failed(status)
+    /// For how long no other is begun: to count costs little, to read all in vain much.
+    pub fn pause(&self) -> Duration {
+        Duration::from_secs(match self {
+            End::Unused => 0,
+            End::TooFew | End::Failed(_) => 10,
+            End::TooLarge => 600,
+        })
     }
 }
 

@@ -181,15 +181,11 @@ async fn a_scale_has_a_table_of_its_own() {
     assert_eq!((table.int("/rows/0/cells/1"), table.text("/columnDefinitions/2/name")), (Some(3), "Available"));
 }
 
-/// How many lists of a resource were answered from memory. Each test has a resource of its own: all share the counts.
-async fn cached(server: &Server, resource: &str) -> u64 {
+/// How many lists of pods were answered from memory. All tests share the count, and no other has so many pods.
+async fn cached(server: &Server) -> u64 {
     let metrics = server.get("/metrics").await.1;
-    let series = format!("apiserver_cache_list_total{{group=\"\",resource=\"{resource}\"}} ");
-    metrics.text("").lines().find_map(|line| line.strip_prefix(&series)?.parse().ok()).unwrap_or(0)
-}
-
-async fn list_until_cached(server: &Server, path: &str, resource: &str) {
-    crate::soon(async || server.get(path).await.0 == 200 && cached(server, resource).await > 0).await;
+    let series = r#"apiserver_cache_list_total{group="",resource="pods"} "#;
+    metrics.text("").lines().find_map(|line| line.strip_prefix(series)?.parse().ok()).unwrap_or(0)
 }
 
 #[tokio::test]
@@ -210,9 +206,9 @@ async fn a_list_from_memory_is_the_one_of_the_store() {
         let puts = (first..first + 25).map(|number| Op::put(put(["default", "default-2"][number % 2], number, 0)));
         store.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();
     }
-    list_until_cached(&server, "/api/v1/pods", "pods").await;
+    crate::soon(async || server.get("/api/v1/pods").await.0 == 200 && cached(&server).await > 0).await;
     let of = schema::builtin("core/v1.PodList").unwrap();
-    let before = cached(&server, "pods").await;
+    let before = cached(&server).await;
     let paths = [
         "/api/v1/pods?",
         &format!("{PODS}?"),
@@ -236,7 +232,7 @@ async fn a_list_from_memory_is_the_one_of_the_store() {
         let exact = format!("{path}&resourceVersionMatch=Exact&resourceVersion={}", list.resource_version());
         assert!(!list.items("/items").is_empty() && list == read(&exact).await, "{path}");
     }
-    assert!(cached(&server, "pods").await > before);
+    assert!(cached(&server).await > before);
     let mut all = names(&server, "/api/v1/pods?labelSelector=turn&limit=70").await;
     assert_eq!(all, names(&server, "/api/v1/pods?").await);
     let watch = server.open("/api/v1/pods?watch=1", ("accept", "*/*")).await;
