@@ -121,7 +121,7 @@ pub enum ImportError {
         "{etcd}: etcd has run on this data directory since Pintle took it over into {pintle}; remove {pintle}, and etcd's newest data is taken over; or remove etcd's files, and Pintle goes on with its own"
     )]
     EtcdCameBack { etcd: PathBuf, pintle: PathBuf },
-    #[error("{path}: {detail}; start etcd once more until it is ready, stop it, and start Pintle")]
+    #[error("{path}: {detail}; start etcd once more, write a key, stop it, and start Pintle")]
     Unsettled { path: PathBuf, detail: String },
     #[error("interrupted; nothing was made")]
     Interrupted,
