@@ -10,7 +10,7 @@ use std::{
 };
 
 pub use self::limits::Limits;
-use crate::{Peer, Route};
+use crate::{Egress, Peer, Route};
 
 /// All certificates and keys are PEM texts, not files: who starts the server reads them from wherever they are.
 #[derive(Clone)]
@@ -94,6 +94,8 @@ pub struct Config {
     /// Shown to aggregated API servers.
     pub proxy_client: Option<Identity>,
     pub webhook_route: Route,
+    /// The proxies that lead to the cluster and to webhooks.
+    pub egress: Egress,
 
     /// `--runtime-config`: what is served besides the default, or not: `("resource.k8s.io/v1beta1", true)`.
     pub versions: Vec<(String, bool)>,
@@ -257,6 +259,7 @@ impl Default for Config {
                 .into(),
             proxy_client: None,
             webhook_route: Route::ClusterIp,
+            egress: Egress::default(),
             versions: Vec::new(),
             features: Vec::new(),
             event_seconds: 3600,

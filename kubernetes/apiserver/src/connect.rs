@@ -2,6 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use http::Uri;
+use hyper_util::client::legacy::connect::{self as pool, Connected};
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::{
@@ -12,13 +14,10 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
     server::ParsedCertificate,
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
-use crate::{Identity, Status};
+use crate::{Egress, Identity, Status};
 
 /// What a request can be sent over.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -27,17 +26,33 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 pub type Connection = Box<dyn Stream>;
 
-const CONNECT: Duration = Duration::from_secs(30);
+impl pool::Connection for Connection {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
 
-/// Connects to a host; with TLS if it says how. `name` is what the certificate must be for, if that matters.
-pub async fn connect(host: &str, port: u16, tls: Option<&Arc<ClientConfig>>, name: &str) -> Result<Connection, Status> {
+pub const CONNECT: Duration = Duration::from_secs(30);
+
+/// An address of IPv6 comes without its brackets.
+pub fn host_and_port(url: &Uri) -> (&str, u16) {
+    let usual = if url.scheme_str() == Some("http") { 80 } else { 443 };
+    (url.host().unwrap_or("").trim_matches(['[', ']']), url.port_u16().unwrap_or(usual))
+}
+
+/// Connects to a host of the cluster; with TLS if it says how. `name` is what the certificate must be for, if that matters.
+pub async fn connect(
+    egress: &Egress,
+    (host, port): (&str, u16),
+    tls: Option<&Arc<ClientConfig>>,
+    name: &str,
+) -> Result<Connection, Status> {
     let failed = |why: &dyn std::fmt::Display| {
         Status::new(503, "ServiceUnavailable", format!("error trying to reach service: dial tcp {host}:{port}: {why}"))
     };
     let connecting = async {
-        let stream = TcpStream::connect((host, port)).await.map_err(|error| failed(&error))?;
-        let _ = stream.set_nodelay(true);
-        let Some(tls) = tls else { return Ok(Box::new(stream) as Connection) };
+        let stream = egress.to_cluster(host, port).await.map_err(|error| failed(&error))?;
+        let Some(tls) = tls else { return Ok(stream) };
         let name = ServerName::try_from(name.to_owned()).map_err(|error| failed(&error))?;
         let stream = TlsConnector::from(tls.clone()).connect(name, stream).await.map_err(|error| failed(&error))?;
         Ok(Box::new(stream) as Connection)

@@ -112,6 +112,10 @@ impl View for Inside {
         self.0.config.webhook_route
     }
 
+    fn egress(&self) -> crate::Egress {
+        self.0.config.egress.clone()
+    }
+
     fn get<'a>(
         &'a self,
         group: &'a str,

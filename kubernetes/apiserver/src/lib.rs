@@ -16,6 +16,7 @@ mod catalog;
 mod config;
 mod connect;
 mod custom;
+mod egress;
 mod flow;
 mod http;
 mod inside;
@@ -26,6 +27,7 @@ mod memory;
 mod metrics;
 mod mirror;
 mod node_index;
+mod plugin;
 mod read;
 mod registry;
 mod remote;
@@ -51,6 +53,7 @@ pub use authorization::{Action, Authorizer};
 pub use config::{
     AuthorizationMode, AuthorizationWebhook, Config, FrontProxy, Identity, Limits, ServiceAccounts, TokenWebhook,
 };
+pub use egress::{Egress, Network};
 pub use locate::Route;
 pub use remote::Peer;
 pub use request::{PeerAddress, PeerCertificates, RequestInfo, User, Verb};

@@ -19,11 +19,11 @@ use hyper_util::{
 };
 use schema::ObjectExt;
 use serde_json::Value;
-use tokio::net::TcpStream;
 
 use crate::{
-    Identity, View,
-    connect::{Trust, trusting},
+    Egress, Identity, Network, View,
+    connect::{CONNECT, Connection, Trust, host_and_port, trusting},
+    egress::{Proxy, Tunnel},
     locate::locate,
 };
 
@@ -45,6 +45,8 @@ pub struct Peer {
     pub ca: Option<Vec<u8>>,
     pub identity: Option<Identity>,
     pub token: Option<String>,
+    /// Where it is, unless it is a service of the cluster.
+    pub network: Network,
 }
 
 impl Peer {
@@ -71,13 +73,36 @@ pub struct Remote {
     authorization: Option<HeaderValue>,
 }
 
-/// Connects to hosts; to services of the cluster, `web.default.svc`, by what the cluster says. What is asked may be a part of
-/// the view itself, so this does not keep it.
+/// Connects to hosts; to services of the cluster, `web.default.svc`, by what the cluster says.
 #[derive(Clone)]
-struct Connector(Weak<dyn View>, HttpConnector);
+struct Connector {
+    /// What is asked may be a part of the view itself, so this does not keep it.
+    view: Weak<dyn View>,
+    egress: Egress,
+    network: Network,
+    tcp: HttpConnector,
+}
+
+impl Connector {
+    async fn connect(mut self, url: Uri) -> Result<Connection, BoxError> {
+        let (host, port) = host_and_port(&url);
+        if let Some((name, namespace)) = host.strip_suffix(".svc").and_then(|host| host.split_once('.')) {
+            let view = self.view.upgrade().ok_or("the server is stopping")?;
+            let (host, port) = locate(&*view, namespace, name, port, view.route()).await.map_err(|(_, why)| why)?;
+            return Ok(self.egress.to_cluster(&host, port).await?);
+        }
+        if let Some(proxy) = self.egress.proxy(self.network) {
+            return Ok(proxy.connect(host, port).await?);
+        }
+        match Tunnel::of_environment(&url)? {
+            Some(tunnel) => Ok(Proxy::HttpConnect(tunnel).connect(host, port).await?),
+            None => Ok(Box::new(tower::Service::call(&mut self.tcp, url).await?.into_inner())),
+        }
+    }
+}
 
 impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<TcpStream>;
+    type Response = TokioIo<Connection>;
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
@@ -85,28 +110,18 @@ impl tower::Service<Uri> for Connector {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut url: Uri) -> Self::Future {
-        let Connector(view, mut tcp) = self.clone();
-        Box::pin(async move {
-            if let Some((name, namespace)) = url.host().and_then(|host| host.strip_suffix(".svc")?.split_once('.')) {
-                let view = view.upgrade().ok_or("the server is stopping")?;
-                let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("http") { 80 } else { 443 });
-                let (host, port) = locate(&*view, namespace, name, port, view.route()).await.map_err(|(_, why)| why)?;
-                let host = if host.contains(':') { format!("[{host}]") } else { host };
-                url = format!("tcp://{host}:{port}").parse()?;
-            }
-            Ok(tcp.call(url).await?)
-        })
+    fn call(&mut self, url: Uri) -> Self::Future {
+        let connecting = tokio::time::timeout(CONNECT, self.clone().connect(url));
+        Box::pin(async move { connecting.await.map_err(|_| "i/o timeout")?.map(TokioIo::new) })
     }
 }
 
 impl Remote {
     /// `view` must live elsewhere for as long as this one is used.
     pub fn new(peer: &Peer, view: &Arc<dyn View>) -> Result<Self, String> {
-        let mut http = HttpConnector::new();
-        http.set_nodelay(true);
-        http.enforce_http(false);
-        http.set_connect_timeout(Some(Duration::from_secs(30)));
+        let mut tcp = HttpConnector::new();
+        tcp.set_nodelay(true);
+        tcp.enforce_http(false);
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config(trusting(
                 peer.ca.as_deref().map_or(Trust::System, Trust::Authorities),
@@ -114,7 +129,12 @@ impl Remote {
             )?)
             .https_or_http()
             .enable_all_versions()
-            .wrap_connector(Connector(Arc::downgrade(view), http));
+            .wrap_connector(Connector {
+                view: Arc::downgrade(view),
+                egress: view.egress(),
+                network: peer.network,
+                tcp,
+            });
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .timer(TokioTimer::new())

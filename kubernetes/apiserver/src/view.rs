@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::{future::BoxFuture, stream::BoxStream};
 use schema::Object;
 
-use crate::{Route, Status};
+use crate::{Egress, Route, Status};
 
 /// One step of what [`View::watch`] tells.
 #[derive(Debug, Clone)]
@@ -77,6 +77,11 @@ pub trait View: Send + Sync + 'static {
     /// How webhooks behind a service are reached.
     fn route(&self) -> Route {
         Route::ClusterIp
+    }
+
+    /// The ways out of this server.
+    fn egress(&self) -> Egress {
+        Egress::default()
     }
 
     /// Where else the objects of a version of a resource are served.

@@ -83,7 +83,8 @@ impl Remote {
         let failed = |why: String| ("FailedDiscoveryCheck", why);
         let tls = self.tls.as_ref().map_err(|why| failed(why.clone()))?;
         let host = format!("{name}.{namespace}.svc");
-        let connection = connect(&address, port, Some(tls), &host).await.map_err(|status| failed(status.message))?;
+        let connection = connect(&inside.0.config.egress, (&address, port), Some(tls), &host).await;
+        let connection = connection.map_err(|status| failed(status.message))?;
         Ok((connection, host))
     }
 

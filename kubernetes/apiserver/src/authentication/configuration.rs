@@ -51,7 +51,6 @@ pub struct Place {
     pub certificate_authority: String,
     pub audiences: Vec<String>,
     pub audience_match_policy: String,
-    /// There is one way out of this server, so this says nothing here.
     pub egress_selector_type: String,
 }
 

@@ -15,7 +15,7 @@ use super::{
     jwt::{PublicKey, Token},
 };
 use crate::{
-    User, View,
+    Network, User, View,
     remote::{Peer, Remote},
 };
 
@@ -44,11 +44,16 @@ impl JwtIssuer {
             url => url.to_owned(),
         };
         let ca = (!authority.is_empty()).then(|| authority.as_bytes().to_vec());
+        let network = match entry.issuer.egress_selector_type.as_str() {
+            "controlplane" => Network::ControlPlane,
+            "cluster" => Network::Cluster,
+            _ => Network::Outside,
+        };
         Ok(Self {
             audiences: entry.issuer.audiences.clone(),
             algorithms: algorithms.to_vec(),
             claims: Claims::new(entry).map_err(|why| format!("issuer {url}: {why}"))?,
-            remote: Remote::new(&Peer { url: discovery.clone(), ca, ..Peer::default() }, view)?,
+            remote: Remote::new(&Peer { url: discovery.clone(), ca, network, ..Peer::default() }, view)?,
             keys: RwLock::default(),
             asked: tokio::sync::Mutex::default(),
             discovery,

@@ -83,7 +83,8 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
         };
         let tls = (name.scheme == "https").then_some(&request.server.any_tls);
         let address = address.to_string();
-        (connect(&address, port, tls, &address).await?, format!("{address}:{port}"))
+        let egress = &request.server.registry.config.egress;
+        (connect(egress, (&address, port), tls, &address).await?, format!("{address}:{port}"))
     };
     let sent = onward(request, &path, &host, body)?;
     let mut response = forward(sent, connection, None).await.map_err(|error| unreachable(&*error))?;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow, bail};
-use apiserver::{Config, Identity, Route, ServiceAccounts, authorization::peer};
+use apiserver::{Config, Egress, Identity, Route, ServiceAccounts, authorization::peer};
 use flags::{Flag, Flags, invalid};
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +40,7 @@ const FLAGS: &[Flag] = &[
     Flag::value("default-not-ready-toleration-seconds"),
     Flag::value("default-unreachable-toleration-seconds"),
     Flag::list("disable-admission-plugins"),
+    Flag::value("egress-selector-config-file"),
     Flag::list("enable-admission-plugins"),
     Flag::switch("enable-aggregator-routing"),
     Flag::value("etcd-cafile"),
@@ -140,6 +141,7 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         } else {
             Route::ClusterIp
         },
+        egress: egress(flags)?,
         versions: switches(flags, "runtime-config")?,
         features: switches(flags, "feature-gates")?,
         event_seconds: flags.duration("event-ttl")?.map_or(stock.event_seconds, |ttl| ttl.as_secs().cast_signed()),
@@ -152,6 +154,11 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         config.serving = Some(self_made(flags.text("cert-dir").unwrap_or("/var/run/kubernetes"), advertise)?);
     }
     Ok(config)
+}
+
+fn egress(flags: &Flags) -> anyhow::Result<Egress> {
+    let read = flags.text("egress-selector-config-file").map(|path| Egress::read(Path::new(path)));
+    Ok(read.transpose().map_err(|why| anyhow!("--egress-selector-config-file: {why}"))?.unwrap_or_default())
 }
 
 fn audit(flags: &Flags) -> anyhow::Result<Option<apiserver::Audit>> {

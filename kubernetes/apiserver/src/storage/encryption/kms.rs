@@ -9,27 +9,19 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    io,
-    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use http::{Uri, uri::PathAndQuery};
-use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use ring::hkdf::{HKDF_SHA256, Prk};
-use tokio::{net::UnixStream, task::AbortHandle};
-use tonic::{
-    client::Grpc,
-    transport::{Channel, Endpoint},
-};
-use tonic_prost::ProstCodec;
+use tokio::task::AbortHandle;
 use tracing::warn;
 
 use super::cipher::{AnyCipher, gcm};
+use crate::plugin::Socket;
 
 /// How often the plugin is asked which key it uses, and how often while it does not answer well.
 const ASKED: Duration = Duration::from_secs(60);
@@ -157,7 +149,7 @@ struct Writing {
 
 struct Plugin {
     name: String,
-    channel: Channel,
+    socket: Socket,
     timeout: Duration,
     writing: RwLock<Option<Writing>>,
     /// By the envelope without data.
@@ -181,16 +173,10 @@ impl Kms {
     pub async fn start(name: &str, endpoint: &str, timeout: Duration) -> Result<Kms, String> {
         let path = endpoint.strip_prefix("unix:").unwrap_or(endpoint);
         let path = path.strip_prefix("//").unwrap_or(path);
-        // `@name` is a socket without a file.
-        let path = PathBuf::from(path.strip_prefix("/@").map_or_else(|| path.to_owned(), |name| format!("\0{name}")));
-        let connector = tower::service_fn(move |_: Uri| {
-            let path = path.clone();
-            async move { UnixStream::connect(path).await.map(TokioIo::new).map_err(io::Error::other) }
-        });
-        let channel = Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector);
+        let socket = Socket::new(path.strip_prefix("/@").map_or(path, |_| &path[1..]));
         let plugin = Arc::new(Plugin {
             name: name.to_owned(),
-            channel,
+            socket,
             timeout,
             writing: RwLock::default(),
             opened: Mutex::default(),
@@ -275,16 +261,7 @@ impl Plugin {
         Q: Message + Default + 'static,
         A: Message + Default + 'static,
     {
-        let path = format!("/v2.KeyManagementService/{method}");
-        let path = PathAndQuery::try_from(path).map_err(|error| error.to_string())?;
-        let answer = async {
-            let mut client = Grpc::new(self.channel.clone());
-            client.ready().await.map_err(|error| error.to_string())?;
-            let answer = client.unary(tonic::Request::new(request), path, ProstCodec::<Q, A>::default()).await;
-            answer.map(tonic::Response::into_inner).map_err(|status| status.to_string())
-        };
-        let answer = tokio::time::timeout(self.timeout, answer).await;
-        answer.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+        self.socket.ask(&format!("/v2.KeyManagementService/{method}"), request, self.timeout).await
     }
 
     /// Asks which key the plugin uses, and makes a new seed if it is another one.
@@ -347,6 +324,9 @@ mod tests {
     use base64::{Engine, prelude::BASE64_STANDARD};
     use futures::future::BoxFuture;
     use tonic::{Request, Response, Status, server::UnaryService};
+
+    use hyper_util::rt::TokioIo;
+    use tonic_prost::ProstCodec;
 
     use super::*;
 

@@ -1,0 +1,72 @@
+//! The ways out of this server: straight to a host, or through the proxy that `--egress-selector-config-file` names for
+//! its network.
+
+mod configuration;
+mod konnectivity;
+mod tunnel;
+
+use std::{io, sync::Arc};
+
+use tokio::net::TcpStream;
+
+pub use self::tunnel::Tunnel;
+use crate::connect::Connection;
+
+/// Where a host is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Network {
+    /// Webhooks with an address of their own.
+    #[default]
+    ControlPlane,
+    /// Nodes, pods and services.
+    Cluster,
+    /// No proxy is configured for it.
+    Outside,
+}
+
+/// Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Egress {
+    control_plane: Option<Arc<Proxy>>,
+    cluster: Option<Arc<Proxy>>,
+}
+
+pub enum Proxy {
+    HttpConnect(Tunnel),
+    /// The socket of a konnectivity server.
+    Grpc(String),
+}
+
+impl Egress {
+    pub(crate) fn proxy(&self, network: Network) -> Option<&Arc<Proxy>> {
+        match network {
+            Network::ControlPlane => self.control_plane.as_ref(),
+            Network::Cluster => self.cluster.as_ref(),
+            Network::Outside => None,
+        }
+    }
+
+    /// A connection to a node, a pod or a service.
+    pub(crate) async fn to_cluster(&self, host: &str, port: u16) -> io::Result<Connection> {
+        match &self.cluster {
+            Some(proxy) => proxy.connect(host, port).await,
+            None => direct(host, port).await,
+        }
+    }
+}
+
+impl Proxy {
+    pub async fn connect(&self, host: &str, port: u16) -> io::Result<Connection> {
+        let target = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        match self {
+            Proxy::HttpConnect(tunnel) => tunnel.open(&target).await,
+            Proxy::Grpc(socket) => konnectivity::open(socket, target).await.map_err(io::Error::other),
+        }
+    }
+}
+
+async fn direct(host: &str, port: u16) -> io::Result<Connection> {
+    let stream = TcpStream::connect((host, port)).await?;
+    stream.set_nodelay(true)?;
+    Ok(Box::new(stream))
+}

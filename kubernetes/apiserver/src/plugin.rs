@@ -1,0 +1,55 @@
+//! Programs on this machine that are asked by gRPC at a Unix socket: keepers of keys, signers of tokens, proxies.
+
+use std::{path::PathBuf, time::Duration};
+
+use http::{Uri, uri::PathAndQuery};
+use hyper_util::rt::TokioIo;
+use prost::Message;
+use tokio::net::UnixStream;
+use tonic::{
+    client::Grpc,
+    transport::{Channel, Endpoint},
+};
+use tonic_prost::ProstCodec;
+
+/// It connects when it is first asked, and again after the program has been away.
+pub struct Socket(Channel);
+
+/// The address of a socket. `@name` is one without a file.
+pub fn address(name: &str) -> PathBuf {
+    name.strip_prefix('@').map_or_else(|| name.to_owned(), |name| format!("\0{name}")).into()
+}
+
+impl Socket {
+    pub fn new(name: &str) -> Socket {
+        let path = address(name);
+        let connector = tower::service_fn(move |_: Uri| {
+            let path = path.clone();
+            async move { UnixStream::connect(path).await.map(TokioIo::new) }
+        });
+        Socket(Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector))
+    }
+
+    /// Ready for one call.
+    pub async fn client(&self) -> Result<Grpc<Channel>, String> {
+        let mut client = Grpc::new(self.0.clone());
+        client.ready().await.map_err(|error| error.to_string())?;
+        Ok(client)
+    }
+
+    /// `method`: `/package.Service/Method`.
+    pub async fn ask<Q, A>(&self, method: &str, request: Q, timeout: Duration) -> Result<A, String>
+    where
+        Q: Message + Default + 'static,
+        A: Message + Default + 'static,
+    {
+        let path = PathAndQuery::try_from(method).map_err(|error| error.to_string())?;
+        let answer = async {
+            let mut client = self.client().await?;
+            let answer = client.unary(tonic::Request::new(request), path, ProstCodec::<Q, A>::default()).await;
+            answer.map(tonic::Response::into_inner).map_err(|status| status.to_string())
+        };
+        let answer = tokio::time::timeout(timeout, answer).await;
+        answer.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+    }
+}
