@@ -139,11 +139,7 @@ impl Remote {
             .pool_timer(TokioTimer::new())
             .timer(TokioTimer::new())
             .build(connector);
-        let token = peer.token.as_ref().map(|token| HeaderValue::from_str(&format!("Bearer {token}")));
-        let mut authorization = token.transpose().map_err(|_| "the token has letters that no header can have")?;
-        if let Some(value) = &mut authorization {
-            value.set_sensitive(true);
-        }
+        let authorization = peer.token.as_deref().map(bearer).transpose()?;
         Ok(Self { client, url: peer.url.clone(), authorization })
     }
 
@@ -182,14 +178,33 @@ impl Remote {
         self.ask(Method::GET, url, Bytes::new(), timeout).await.map_err(|failure| failure.why)
     }
 
+    /// Reads a text there. `token`: what is shown for it, unless it is empty.
+    pub async fn get_text(&self, url: &str, token: &str, timeout: Duration) -> Result<String, String> {
+        let authorization = (!token.is_empty()).then(|| bearer(token)).transpose()?;
+        let answer = self.send(Method::GET, url, authorization.as_ref(), Bytes::new(), timeout).await;
+        Ok(String::from_utf8_lossy(&answer.map_err(|failure| failure.why)?).into_owned())
+    }
+
     async fn ask(&self, method: Method, url: &str, body: Bytes, timeout: Duration) -> Result<Value, Failure> {
+        let answer = self.send(method, url, self.authorization.as_ref(), body, timeout).await?;
+        serde_json::from_slice(&answer).map_err(|error| format!("the answer is no JSON object: {error}").into())
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        url: &str,
+        authorization: Option<&HeaderValue>,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, Failure> {
         let verb = if method == Method::POST { "Post" } else { "Get" };
         let failed = |error: &dyn std::fmt::Display| Failure::from(format!("{verb} {url:?}: {error}"));
         let mut request = Request::builder().method(method).uri(url).header(header::ACCEPT, "application/json, */*");
         if !body.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
-        if let Some(value) = &self.authorization {
+        if let Some(value) = authorization {
             request = request.header(header::AUTHORIZATION, value);
         }
         let request = request.body(Full::new(body)).map_err(|error| failed(&error))?;
@@ -216,8 +231,15 @@ impl Remote {
             let is_passing = says_when || matches!(status.as_u16(), 429 | 500..=502 | 504..);
             return Err(Failure { why, is_passing });
         }
-        serde_json::from_slice(&body).map_err(|error| format!("the answer is no JSON object: {error}").into())
+        Ok(body)
     }
+}
+
+fn bearer(token: &str) -> Result<HeaderValue, String> {
+    let value = HeaderValue::from_str(&format!("Bearer {token}"));
+    let mut value = value.map_err(|_| "the token has letters that no header can have")?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
 /// Why there is no answer.

@@ -18,6 +18,7 @@ mod service_account;
 mod token_file;
 mod token_request;
 mod tokens;
+mod verifier;
 mod webhook;
 
 use std::sync::Arc;
