@@ -71,6 +71,7 @@ pub struct Remote {
     client: Client<HttpsConnector<Connector>, Full<Bytes>>,
     url: String,
     authorization: Option<HeaderValue>,
+    first_pause: Duration,
 }
 
 /// Connects to hosts; to services of the cluster, `web.default.svc`, by what the cluster says.
@@ -140,7 +141,11 @@ impl Remote {
             .timer(TokioTimer::new())
             .build(connector);
         let authorization = peer.token.as_deref().map(bearer).transpose()?;
-        Ok(Self { client, url: peer.url.clone(), authorization })
+        Ok(Self { client, url: peer.url.clone(), authorization, first_pause: FIRST_PAUSE })
+    }
+
+    pub fn with_first_pause(self, first_pause: Duration) -> Self {
+        Self { first_pause, ..self }
     }
 
     /// Sends an object, and reads the one that comes back. Errors are worded as Go's clients word them.
@@ -152,7 +157,7 @@ impl Remote {
     /// The same, several times if the other side says that it cannot answer now. `timeout` is for each time.
     pub async fn post_patiently(&self, object: &Value, timeout: Duration) -> Result<Value, String> {
         let body = Bytes::from(object.to_string());
-        let mut pause = FIRST_PAUSE;
+        let mut pause = self.first_pause;
         for _ in 1..TIMES_MAX {
             match self.ask(Method::POST, &self.url, body.clone(), timeout).await {
                 Err(failure) if failure.is_passing => {

@@ -39,8 +39,11 @@ impl<Question: Eq + Hash, Answer: Clone> Reviewer<Question, Answer> {
                 "unsupported webhook {what} version {version:?}, supported versions are \"v1\", \"v1beta1\""
             ));
         }
-        let api_version = format!("{group}/{version}");
-        Ok(Self { remote: Remote::new(peer, view)?, api_version, kind, known: Mutex::default() })
+        Ok(Self::at(Remote::new(peer, view)?, format!("{group}/{version}"), kind))
+    }
+
+    pub fn at(remote: Remote, api_version: String, kind: &'static str) -> Self {
+        Self { remote, api_version, kind, known: Mutex::default() }
     }
 
     pub fn is_beta(&self) -> bool {

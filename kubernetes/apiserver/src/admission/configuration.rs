@@ -1,22 +1,23 @@
 //! The file of `--admission-control-config-file`.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    optional::{EventLimits, NodeSelectors},
+    optional::{EventLimits, ImagePolicy, NodeSelectors},
     pod_security,
     resource_quota::Limited,
     webhooks::Credentials,
 };
-use crate::config::file;
+use crate::{View, config::file};
 
 #[derive(Default)]
 pub struct Settings {
     pub pod_security: pod_security::Settings,
     pub events: Option<EventLimits>,
+    pub images: Option<ImagePolicy>,
     pub node_selectors: NodeSelectors,
     pub limited: Limited,
     pub mutating: Credentials,
@@ -39,7 +40,7 @@ struct Plugin {
 }
 
 /// Settings that would have no effect are refused: somebody relies on them.
-pub fn read(path: &Path) -> Result<Settings, String> {
+pub fn read(path: &Path, view: &Arc<dyn View>) -> Result<Settings, String> {
     let failed = |why: String| format!("{}: {why}", path.display());
     let versions = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];
     let all: Configuration = file::parse(&file::read(path)?, "AdmissionConfiguration", &versions).map_err(failed)?;
@@ -50,15 +51,16 @@ pub fn read(path: &Path) -> Result<Settings, String> {
             Value::Null => file::read(&path.with_file_name(&plugin.path))?,
             given => given.to_string().into_bytes(),
         };
-        settings.take(&plugin.name, &text).map_err(|why| failed(format!("plugin {:?}: {why}", plugin.name)))?;
+        settings.take(&plugin.name, &text, view).map_err(|why| failed(format!("plugin {:?}: {why}", plugin.name)))?;
     }
     Ok(settings)
 }
 
 impl Settings {
-    fn take(&mut self, plugin: &str, text: &[u8]) -> Result<(), String> {
+    fn take(&mut self, plugin: &str, text: &[u8], view: &Arc<dyn View>) -> Result<(), String> {
         match plugin {
             "EventRateLimit" => self.events = Some(EventLimits::read(text)?),
+            "ImagePolicyWebhook" => self.images = Some(ImagePolicy::read(text, view)?),
             "MutatingAdmissionWebhook" => self.mutating = Credentials::read(text)?,
             "PodNodeSelector" => self.node_selectors = NodeSelectors::read(text)?,
             "PodSecurity" => self.pod_security = pod_security::Settings::read(text)?,

@@ -60,9 +60,13 @@ impl Admission {
         if config.node_restriction {
             on.set(Plugin::NodeRestriction, true);
         }
-        let settings = config.admission_file.as_deref().map(configuration::read).transpose()?.unwrap_or_default();
+        let settings = config.admission_file.as_deref().map(|path| configuration::read(path, &view));
+        let settings = settings.transpose()?.unwrap_or_default();
         if on.has(Plugin::EventRateLimit) && settings.events.is_none() {
             return Err("the plugin EventRateLimit needs limits in --admission-control-config-file".to_owned());
+        }
+        if on.has(Plugin::ImagePolicyWebhook) && settings.images.is_none() {
+            return Err("the plugin ImagePolicyWebhook needs settings in --admission-control-config-file".to_owned());
         }
         Ok(Self {
             on,
@@ -154,6 +158,9 @@ impl Admission {
         }
         if on.has(Plugin::ServiceAccount) {
             service_account::validate(cluster, attributes).await?;
+        }
+        if let Some(images) = cluster.settings.images.as_ref().filter(|_| on.has(Plugin::ImagePolicyWebhook)) {
+            Box::pin(images.check(attributes)).await?;
         }
         if on.has(Plugin::PodSecurity) {
             pod_security::validate(&cluster.settings.pod_security, cluster, attributes).await?;

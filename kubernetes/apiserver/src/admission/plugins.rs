@@ -13,6 +13,7 @@ pub enum Plugin {
     NodeRestriction,
     TaintNodesByCondition,
     AlwaysPullImages,
+    ImagePolicyWebhook,
     PodSecurity,
     PodNodeSelector,
     Priority,
@@ -45,7 +46,7 @@ pub enum Plugin {
 use Plugin as P;
 
 /// Each with its name, and whether it is on by itself.
-const ALL: [(Plugin, &str, bool); 37] = [
+const ALL: [(Plugin, &str, bool); 38] = [
     (P::AlwaysAdmit, "AlwaysAdmit", false),
     (P::NamespaceAutoProvision, "NamespaceAutoProvision", false),
     (P::NamespaceLifecycle, "NamespaceLifecycle", true),
@@ -56,6 +57,7 @@ const ALL: [(Plugin, &str, bool); 37] = [
     (P::NodeRestriction, "NodeRestriction", false),
     (P::TaintNodesByCondition, "TaintNodesByCondition", true),
     (P::AlwaysPullImages, "AlwaysPullImages", false),
+    (P::ImagePolicyWebhook, "ImagePolicyWebhook", false),
     (P::PodSecurity, "PodSecurity", true),
     (P::PodNodeSelector, "PodNodeSelector", false),
     (P::Priority, "Priority", true),

@@ -1,6 +1,7 @@
 //! Plugins that are off unless they are asked for.
 
 mod events;
+mod images;
 mod namespaces;
 mod node_selector;
 mod pods;
@@ -15,6 +16,7 @@ use super::{
 use crate::Status;
 
 pub use events::EventLimits;
+pub use images::ImagePolicy;
 pub use namespaces::provision;
 pub use node_selector::NodeSelectors;
 

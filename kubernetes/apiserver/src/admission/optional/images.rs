@@ -1,0 +1,115 @@
+//! ImagePolicyWebhook: a server elsewhere says which images pods may have.
+
+use std::{ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
+
+use schema::{Encoding, ObjectExt, Strictness, codec::decode_untyped};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use crate::{
+    Network, Peer, Status, View, admission::Attributes, authorization::peer, remote::Remote, reviewer::Reviewer,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const AUDIT_PREFIX: &str = "imagepolicywebhook.image-policy.k8s.io/";
+
+/// A time of 0 is the usual one, and one of -1 is none.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Settings {
+    kube_config_file: PathBuf,
+    #[serde(rename = "allowTTL")]
+    allow_seconds: i64,
+    #[serde(rename = "denyTTL")]
+    deny_seconds: i64,
+    #[serde(rename = "retryBackoff")]
+    pause_millis: i64,
+    default_allow: bool,
+}
+
+pub struct ImagePolicy {
+    /// A review's status by its spec.
+    reviewer: Reviewer<String, Value>,
+    allowed_for: Duration,
+    refused_for: Duration,
+    /// Whether a pod is let in while the server cannot be asked.
+    is_optional: bool,
+}
+
+fn time(name: &str, given: i64, usual: u64, allowed: RangeInclusive<i64>) -> Result<u64, String> {
+    match given {
+        -1 => Ok(0),
+        0 => Ok(usual),
+        _ if allowed.contains(&given) => Ok(given.unsigned_abs()),
+        _ => Err(format!("{name}: valid value is between {} and {}, got {given}", allowed.start(), allowed.end())),
+    }
+}
+
+impl ImagePolicy {
+    pub fn read(text: &[u8], view: &Arc<dyn View>) -> Result<ImagePolicy, String> {
+        let mut read = decode_untyped(text, Encoding::Yaml, Strictness::Ignore).map_err(|error| error.to_string())?;
+        let settings = read.object.get_mut("imagePolicy").ok_or("imagePolicy is missing")?.take();
+        let settings: Settings = serde_json::from_value(settings).map_err(|error| error.to_string())?;
+        let pause = Duration::from_millis(time("retryBackoff", settings.pause_millis, 500, 1..=300_000)?);
+        let peer = Peer { network: Network::Outside, ..peer(&settings.kube_config_file)? };
+        let remote = Remote::new(&peer, view)?.with_first_pause(pause);
+        Ok(ImagePolicy {
+            reviewer: Reviewer::at(remote, "imagepolicy.k8s.io/v1alpha1".to_owned(), "ImageReview"),
+            allowed_for: Duration::from_secs(time("allowTTL", settings.allow_seconds, 300, 1..=1800)?),
+            refused_for: Duration::from_secs(time("denyTTL", settings.deny_seconds, 30, 1..=1800)?),
+            is_optional: settings.default_allow,
+        })
+    }
+
+    pub async fn check(&self, attributes: &mut Attributes) -> Result<(), Status> {
+        let Some(spec) = spec(attributes) else { return Ok(()) };
+        let status = match self.status(spec).await {
+            Ok(status) => status,
+            Err(why) if self.is_optional => {
+                tracing::warn!(why, "the images of a pod were not reviewed");
+                json!({"allowed": true, "auditAnnotations": {"failed-open": "true"}})
+            }
+            Err(why) => return Err(attributes.forbidden(&why)),
+        };
+        for (key, value) in status["auditAnnotations"].as_object().into_iter().flatten() {
+            attributes.annotations.insert(format!("{AUDIT_PREFIX}{key}"), value.text("").to_owned());
+        }
+        match status.text("/reason") {
+            _ if status.flag("/allowed") => Ok(()),
+            "" => Err(attributes.forbidden("one or more images rejected by webhook backend")),
+            why => Err(attributes.forbidden(&format!("image policy webhook backend denied one or more images: {why}"))),
+        }
+    }
+
+    async fn status(&self, spec: Value) -> Result<Value, String> {
+        let question = spec.to_string();
+        if let Some(status) = self.reviewer.known(&question) {
+            return Ok(status);
+        }
+        let status = self.reviewer.ask(spec, json!({"allowed": false}), TIMEOUT).await?["status"].clone();
+        let lifetime = if status.flag("/allowed") { self.allowed_for } else { self.refused_for };
+        self.reviewer.remember(question, status.clone(), lifetime);
+        Ok(status)
+    }
+}
+
+/// What is asked; nothing for a write that sets no images.
+fn spec(attributes: &Attributes) -> Option<Value> {
+    let is_written = attributes.is_create() || attributes.is_update();
+    let lists: &[&str] =
+        match (attributes.group.as_str(), attributes.resource.as_str(), attributes.subresource.as_str()) {
+            ("", "pods", "") if is_written => &["/spec/containers", "/spec/initContainers"],
+            ("", "pods", "ephemeralcontainers") => &["/spec/ephemeralContainers"],
+            _ => return None,
+        };
+    let pod = &attributes.object;
+    let images = lists.iter().flat_map(|list| pod.items(list)).map(|container| json!({"image": container["image"]}));
+    let mut spec = json!({"containers": images.collect::<Vec<Value>>(), "namespace": attributes.namespace});
+    let annotations = pod["metadata"]["annotations"].as_object().into_iter().flatten();
+    let meant = annotations.filter(|(key, _)| key.contains(".image-policy.k8s.io/"));
+    let meant: Map<String, Value> = meant.map(|(key, value)| (key.clone(), value.clone())).collect();
+    if !meant.is_empty() {
+        spec["annotations"] = meant.into();
+    }
+    Some(spec)
+}
