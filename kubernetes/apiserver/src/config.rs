@@ -10,7 +10,7 @@ use std::{
 };
 
 pub use self::limits::Limits;
-use crate::{Egress, Peer, Route};
+use crate::{Egress, Origins, Peer, Route};
 
 /// All certificates and keys are PEM texts, not files: who starts the server reads them from wherever they are.
 #[derive(Clone)]
@@ -36,6 +36,8 @@ pub struct Config {
     pub needs_tls13: bool,
     /// The header of this name in every answer.
     pub strict_transport_security: Option<http::HeaderValue>,
+    /// Whose pages browsers may let use this server.
+    pub origins: Origins,
     /// The cipher suites of TLS 1.2 that are allowed, by their names at IANA. Empty: all that rustls has.
     pub cipher_suites: Vec<String>,
     pub limits: Limits,
@@ -230,6 +232,7 @@ impl Default for Config {
             serving_by_name: Vec::new(),
             needs_tls13: false,
             strict_transport_security: None,
+            origins: Origins::default(),
             cipher_suites: Vec::new(),
             limits: Limits::default(),
             advertise: None,

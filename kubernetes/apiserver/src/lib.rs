@@ -45,7 +45,7 @@ mod view;
 mod watch;
 mod write;
 
-pub use self::http::root::VERSION;
+pub use self::http::{cors::Origins, root::VERSION};
 pub use admission::{Admission, Attributes};
 pub use audit::{Audit, Rotation};
 pub use authentication::Authenticator;

@@ -2,6 +2,7 @@
 
 pub mod body;
 mod components;
+pub mod cors;
 pub mod decode;
 mod discovery;
 pub mod document;
@@ -67,12 +68,34 @@ pub fn answer(server: Arc<Server>, request: Request<Body>) -> BoxFuture<'static,
 }
 
 async fn answer_by(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
-    let (mut parts, body) = request.into_parts();
+    let (parts, body) = request.into_parts();
     let id = parts
         .headers
         .get(AUDIT_ID)
         .cloned()
         .unwrap_or_else(|| HeaderValue::from_str(&new_uid()).expect("a UUID is plain text"));
+    let origin = server.registry.config.origins.of(&parts.headers);
+    // A browser asks whether it may, without credentials.
+    let mut response = if origin.is_some() && parts.method == http::Method::OPTIONS {
+        let mut empty = Response::new(body::full(""));
+        *empty.status_mut() = http::StatusCode::NO_CONTENT;
+        empty
+    } else {
+        authenticated(&server, &id, parts, body).await
+    };
+    let headers = response.headers_mut();
+    headers.insert(AUDIT_ID, id);
+    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+    if let Some(directives) = &server.registry.config.strict_transport_security {
+        headers.insert(header::STRICT_TRANSPORT_SECURITY, directives.clone());
+    }
+    if let Some(origin) = origin {
+        cors::allow(origin, headers);
+    }
+    response
+}
+
+async fn authenticated(server: &Arc<Server>, id: &HeaderValue, mut parts: Parts, body: Body) -> Response<Body> {
     let query = Query::read(parts.uri.query());
     let is_head = parts.method == http::Method::HEAD;
     let accepted = Accepted::read(&parts.headers, &query, Offer::PLAIN).unwrap_or_else(|_| Accepted::json());
@@ -81,17 +104,17 @@ async fn answer_by(server: Arc<Server>, request: Request<Body>) -> Response<Body
         match server.authenticator.authenticate(&parts).await {
             Ok(user) => Ok((target, user)),
             Err(status) => {
-                unauthorized(&server, &id, &parts, &target, &status);
+                unauthorized(server, id, &parts, &target, &status);
                 Err(status)
             }
         }
     };
     let served: BoxFuture<'_, _> = Box::pin(served);
-    let mut response = match served.await {
+    let response = match served.await {
         Ok((target, user)) => {
             server.authenticator.remove_credentials(&mut parts.headers);
             let upgrade = streams::wants_websocket(&parts.headers).then(|| parts.clone());
-            let response = audited(&server, &id, &accepted, (parts, target, query, user), body).await;
+            let response = audited(server, id, &accepted, (parts, target, query, user), body).await;
             match upgrade.zip(response.extensions().get::<streams::Framing>().copied()) {
                 Some((request, framing)) => streams::as_messages(request, framing, response.into_body())
                     .unwrap_or_else(|error| refusal(&Status::bad_request(error.to_string()), &accepted)),
@@ -100,12 +123,6 @@ async fn answer_by(server: Arc<Server>, request: Request<Body>) -> Response<Body
         }
         Err(status) => refusal(&status, &accepted),
     };
-    let headers = response.headers_mut();
-    headers.insert(AUDIT_ID, id);
-    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
-    if let Some(directives) = &server.registry.config.strict_transport_security {
-        headers.insert(header::STRICT_TRANSPORT_SECURITY, directives.clone());
-    }
     if is_head {
         return response.map(|_| body::full(bytes::Bytes::new()));
     }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow, bail};
-use apiserver::{Config, Egress, Identity, Route, ServiceAccounts, authorization::peer};
+use apiserver::{Config, Egress, Identity, Origins, Route, ServiceAccounts, authorization::peer};
 use flags::{Flag, Flags, invalid};
 use tokio_util::sync::CancellationToken;
 
@@ -37,6 +37,7 @@ const FLAGS: &[Flag] = &[
     Flag::list("api-audiences"),
     Flag::value("bind-address"),
     Flag::value("cert-dir"),
+    Flag::list("cors-allowed-origins"),
     Flag::value("default-not-ready-toleration-seconds"),
     Flag::value("default-unreachable-toleration-seconds"),
     Flag::list("disable-admission-plugins"),
@@ -113,6 +114,8 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         },
         cipher_suites: flags.list("tls-cipher-suites").to_vec(),
         strict_transport_security: strict_transport_security(flags.list("strict-transport-security-directives"))?,
+        origins: Origins::new(flags.list("cors-allowed-origins"))
+            .map_err(|why| anyhow!("--cors-allowed-origins: {why}"))?,
         limits: limits::read(flags)?,
         advertise: Some(advertise),
         service_accounts: service_accounts(flags, port)?,
