@@ -149,6 +149,8 @@ pub struct ServiceAccounts {
     pub signing_key: Vec<u8>,
     /// Public or private keys that check tokens, besides the signing key.
     pub keys: Vec<Vec<u8>>,
+    /// Where a program listens that signs tokens, in place of both.
+    pub signer_socket: Option<String>,
     /// Whom tokens are for if they do not say; empty: the issuers.
     pub audiences: Vec<String>,
     /// Where others find the keys, if not at this server.
@@ -165,6 +167,7 @@ impl Default for ServiceAccounts {
             issuers: Vec::new(),
             signing_key: Vec::new(),
             keys: Vec::new(),
+            signer_socket: None,
             audiences: Vec::new(),
             keys_url: None,
             longest: None,

@@ -155,6 +155,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
             documents: Documents::default(),
             bootstrapped: AtomicBool::new(false),
         });
+        server.authenticator.start().await.map_err(Error::Authentication)?;
         let address = match config.listen {
             Some(address) => Some(listener::listen(address, &server, &tasks).await?),
             None => None,

@@ -1,18 +1,23 @@
 //! What others need to check tokens of service accounts: the issuer's description, and its keys.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
-use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::service_account::ServiceAccounts;
+use super::{keys::Keys, service_account::ServiceAccounts};
 use crate::Config;
 
 const KEYS: &str = "/openid/v1/jwks";
 
 pub struct Documents {
-    issuer: Bytes,
-    keys: Bytes,
+    issuer: String,
+    keys_url: String,
+}
+
+pub struct Document {
+    pub media_type: &'static str,
+    pub text: String,
+    pub kept_for: Duration,
 }
 
 impl Documents {
@@ -28,23 +33,27 @@ impl Documents {
             _ => "kubernetes.default.svc".to_owned(),
         };
         let keys_url = accounts.keys_url.clone().unwrap_or_else(|| format!("https://{host}{KEYS}"));
-        let algorithms: BTreeSet<&str> = accounts.keys.iter().map(|key| key.algorithm()).collect();
-        let keys: Vec<Value> = accounts.keys.iter().map(|key| key.to_jwk()).collect();
-        let issuer = json!({
-            "issuer": issuer,
-            "jwks_uri": keys_url,
-            "response_types_supported": ["id_token"],
-            "subject_types_supported": ["public"],
-            "id_token_signing_alg_values_supported": algorithms,
-        });
-        Some(Self { issuer: issuer.to_string().into(), keys: json!({ "keys": keys }).to_string().into() })
+        Some(Self { issuer: issuer.clone(), keys_url })
     }
 
-    pub fn get(&self, path: &str) -> Option<(&'static str, Bytes)> {
-        match path {
-            "/.well-known/openid-configuration" => Some(("application/json", self.issuer.clone())),
-            KEYS => Some(("application/jwk-set+json", self.keys.clone())),
-            _ => None,
-        }
+    pub fn get(&self, path: &str, keys: &Keys) -> Option<Document> {
+        let (keys, kept_for) = keys.all();
+        let keys = keys.iter().filter(|key| key.is_published);
+        let (media_type, document) = match path {
+            "/.well-known/openid-configuration" => {
+                let algorithms: BTreeSet<&str> = keys.map(|key| key.algorithm()).collect();
+                let issuer = json!({
+                    "issuer": self.issuer,
+                    "jwks_uri": self.keys_url,
+                    "response_types_supported": ["id_token"],
+                    "subject_types_supported": ["public"],
+                    "id_token_signing_alg_values_supported": algorithms,
+                });
+                ("application/json", issuer)
+            }
+            KEYS => ("application/jwk-set+json", json!({"keys": keys.map(|key| key.to_jwk()).collect::<Vec<Value>>()})),
+            _ => return None,
+        };
+        Some(Document { media_type, text: document.to_string(), kept_for })
     }
 }

@@ -30,6 +30,8 @@ enum Kind {
 pub struct PublicKey {
     /// What tokens name it by.
     pub id: String,
+    /// Whether it is shown to others who check tokens.
+    pub is_published: bool,
     kind: Kind,
     /// As `ring` takes it: an `RSAPublicKey`, or a point.
     key: Vec<u8>,
@@ -66,7 +68,8 @@ impl<'a> Token<'a> {
 }
 
 impl PublicKey {
-    fn new(info: &[u8]) -> Result<Self, String> {
+    /// Of a `SubjectPublicKeyInfo`.
+    pub fn new(info: &[u8]) -> Result<Self, String> {
         let (_, parsed) = SubjectPublicKeyInfo::from_der(info).map_err(|error| error.to_string())?;
         let key = parsed.subject_public_key.data.to_vec();
         let kind = match parsed.parsed().map_err(|error| error.to_string())? {
@@ -74,9 +77,10 @@ impl PublicKey {
             // The parser counts the bytes of both coordinates and the mark before them.
             Parsed::EC(_) if key.len() == 65 => Kind::P256,
             Parsed::EC(_) if key.len() == 97 => Kind::P384,
-            _ => return Err("unknown public key type, must be RSA or ECDSA with P-256 or P-384".to_owned()),
+            Parsed::EC(_) if key.len() == 133 => Kind::P521,
+            _ => return Err("unknown public key type, must be RSA or ECDSA with P-256, P-384 or P-521".to_owned()),
         };
-        Ok(Self { id: BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, info)), kind, key })
+        Ok(Self { id: BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, info)), is_published: true, kind, key })
     }
 
     /// All keys of a PEM text: public ones, and those that belong to private ones and certificates.
@@ -118,7 +122,7 @@ impl PublicKey {
             ("EC", "P-521") => (Kind::P521, point(66)?),
             _ => return None,
         };
-        Some(Self { id, kind, key })
+        Some(Self { id, is_published: true, kind, key })
     }
 
     /// The algorithm that this server signs with, with such a key.

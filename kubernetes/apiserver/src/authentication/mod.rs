@@ -13,8 +13,10 @@ mod discovery;
 mod front_proxy;
 mod issuer;
 mod jwt;
+mod keys;
 mod review;
 mod service_account;
+mod signer;
 mod token_file;
 mod token_request;
 mod tokens;
@@ -23,7 +25,7 @@ mod webhook;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use futures::future::OptionFuture;
 use http::request::Parts;
 use parking_lot::{Mutex, RwLock};
 
@@ -105,8 +107,21 @@ impl Authenticator {
         Ok(())
     }
 
-    /// Follows the file that tells of issuers, if there is one: they change while the server runs.
+    /// Waits for what is needed to tell who has a token.
+    pub async fn start(&self) -> Result<(), String> {
+        match self.tokens.service_accounts() {
+            Some(accounts) => accounts.start().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Follows what changes while the server runs: the file that tells of issuers, and the keys of an external signer.
     pub async fn follow(&self) {
+        let signer = self.tokens.service_accounts().and_then(|accounts| accounts.keys.external());
+        tokio::join!(self.follow_file(), OptionFuture::from(signer.map(|signer| signer.follow())));
+    }
+
+    async fn follow_file(&self) {
         let Some(mut file) = self.configuration.lock().take() else { return };
         loop {
             let text = file.changed().await;
@@ -159,9 +174,9 @@ impl Authenticator {
         }
     }
 
-    /// What is served at the paths that tell how to check tokens of service accounts: media type and text.
-    pub fn document(&self, path: &str) -> Option<(&'static str, Bytes)> {
-        self.documents.as_ref()?.get(path)
+    /// What is served at the paths that tell how to check tokens of service accounts.
+    pub(crate) fn document(&self, path: &str) -> Option<discovery::Document> {
+        self.documents.as_ref()?.get(path, &self.tokens.service_accounts()?.keys)
     }
 }
 

@@ -11,28 +11,26 @@ use schema::{
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq;
 
-use super::{
-    aggregate,
-    jwt::{PublicKey, Signer, Token},
-};
+use super::{aggregate, jwt::Token, keys::Keys, signer::ExternalSigner};
 use crate::{Status, User, View};
 
 /// Who issues the tokens that are kept in secrets and never expire.
 const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
 /// How far clocks may differ, and how long a bound object may be dying, in seconds.
 const LEEWAY: f64 = 60.0;
+pub const SHORTEST_SECONDS: i64 = 600;
+const EXTENDED_SECONDS: i64 = 365 * 86_400;
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
 pub struct ServiceAccounts {
     pub(super) view: Arc<dyn View>,
     pub issuers: Vec<String>,
-    pub keys: Vec<PublicKey>,
-    pub(super) signer: Signer,
+    pub keys: Keys,
     /// Whom tokens are for that do not say.
     pub audiences: Vec<String>,
     pub keys_url: Option<String>,
-    pub(super) longest: Option<i64>,
+    longest: Option<i64>,
     pub(super) extends: bool,
 }
 
@@ -47,25 +45,33 @@ pub fn groups(namespace: &str) -> Vec<String> {
 
 impl ServiceAccounts {
     pub fn new(config: &crate::ServiceAccounts, view: Arc<dyn View>) -> Result<Self, String> {
-        let signer = Signer::from_pem(&config.signing_key)?;
-        let mut keys: Vec<PublicKey> = Vec::new();
-        for pem in &config.keys {
-            keys.extend(PublicKey::all_of(pem)?);
-        }
-        if !keys.iter().any(|key| key.id == signer.public.id) {
-            keys.push(signer.public.clone());
-        }
         let audiences = if config.audiences.is_empty() { &config.issuers } else { &config.audiences };
         Ok(Self {
             view,
             issuers: config.issuers.clone(),
-            keys,
-            signer,
+            keys: Keys::new(config)?,
             audiences: audiences.clone(),
             keys_url: config.keys_url.clone(),
             longest: config.longest.map(|longest| longest.as_secs().cast_signed()).filter(|seconds| *seconds > 0),
             extends: config.extends,
         })
+    }
+
+    /// Waits for the program that signs, if there is one.
+    pub async fn start(&self) -> Result<(), String> {
+        let Some(signer) = self.keys.external() else { return Ok(()) };
+        let longest = signer.start().await.map_err(|why| format!("while setting up external-jwt-signer: {why}"))?;
+        let needed = self.longest.unwrap_or(SHORTEST_SECONDS);
+        if longest < needed {
+            return Err(format!("the signer of tokens lets them live for {longest} s, and {needed} s are needed"));
+        }
+        Ok(())
+    }
+
+    /// The longest life of a token that is asked for, and of one that is extended, in seconds.
+    pub(super) fn longest(&self) -> (i64, i64) {
+        let signed = self.keys.external().and_then(ExternalSigner::longest_seconds).unwrap_or(i64::MAX);
+        (self.longest.unwrap_or(signed), signed.min(EXTENDED_SECONDS))
     }
 
     /// The account whose token it is, and for which of the `wanted` audiences; None if others than this cluster issued it.
@@ -82,7 +88,7 @@ impl ServiceAccounts {
         if !is_legacy && !self.issuers.iter().any(|own| own == issuer) {
             return Ok(None);
         }
-        self.check_signature(&token)?;
+        self.check_signature(&token).await?;
         let audiences = match &claims["aud"] {
             Value::String(audience) => vec![audience.clone()],
             Value::Array(audiences) => audiences.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
@@ -104,8 +110,9 @@ impl ServiceAccounts {
         Ok(Some((user, common)))
     }
 
-    fn check_signature(&self, token: &Token) -> Result<(), String> {
-        let mut keys = self.keys.iter().filter(|key| token.key_id.is_empty() || key.id == token.key_id).peekable();
+    async fn check_signature(&self, token: &Token<'_>) -> Result<(), String> {
+        let keys = self.keys.with(&token.key_id).await;
+        let mut keys = keys.iter().filter(|key| token.key_id.is_empty() || key.id == token.key_id).peekable();
         if keys.peek().is_none() {
             return Err("invalid signature, no keys found".to_owned());
         }

@@ -207,10 +207,11 @@ async fn a_token_in_a_secret_is_valid_while_it_stands_there() {
 #[test]
 fn the_issuer_tells_how_to_check_its_tokens() {
     let (authenticator, _, _) = with_accounts();
-    let (_, issuer) = authenticator.document("/.well-known/openid-configuration").unwrap();
+    let issuer = authenticator.document("/.well-known/openid-configuration").unwrap().text.into_bytes();
     let issuer: Value = serde_json::from_slice(&issuer).unwrap();
     assert_eq!((issuer.text("/issuer"), &issuer["id_token_signing_alg_values_supported"]), (ISSUER, &json!(["ES256"])));
-    let (kind, keys) = authenticator.document("/openid/v1/jwks").unwrap();
+    let found = authenticator.document("/openid/v1/jwks").unwrap();
+    let (kind, keys) = (found.media_type, found.text.into_bytes());
     assert_eq!(kind, "application/jwk-set+json");
     assert_eq!(serde_json::from_slice::<Value>(&keys).unwrap().items("/keys").len(), 1);
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{
     Authenticator,
-    service_account::{ServiceAccounts, username},
+    service_account::{SHORTEST_SECONDS, ServiceAccounts, username},
 };
 use crate::{Cause, Status};
 
@@ -19,7 +19,6 @@ const KIND: &str = "TokenRequest";
 /// Kubelets ask for this lifetime. Their pods may be too old to read a token again, so it really holds for a year, and
 /// says after which time its use is worth a warning.
 const WARN_ONLY_SECONDS: i64 = 3607;
-const EXTENDED_SECONDS: i64 = 365 * 86_400;
 
 /// What a token is bound to, as its claims name it.
 #[derive(Default)]
@@ -70,21 +69,22 @@ impl ServiceAccounts {
         }
         let seconds = request.int("/spec/expirationSeconds").unwrap_or(3600);
         for (is_wrong, detail) in [
-            (seconds < 600, "may not specify a duration less than 10 minutes"),
+            (seconds < SHORTEST_SECONDS, "may not specify a duration less than 10 minutes"),
             (seconds > 1 << 32, "may not specify a duration larger than 2^32 seconds"),
         ] {
             if is_wrong {
                 return Err(invalid("", "spec.expirationSeconds", seconds, detail));
             }
         }
-        let seconds = self.longest.map_or(seconds, |longest| seconds.min(longest));
+        let (longest, extended) = self.longest();
+        let seconds = seconds.min(longest);
         let bound = self.bound(namespace, name, &request["spec"]["boundObjectRef"]).await?;
 
         let audiences = request.items("/spec/audiences");
         let is_for_cluster =
             audiences.iter().all(|audience| self.audiences.iter().any(|own| audience.as_str() == Some(own)));
         let is_extended = self.extends && bound.is_pod && seconds == WARN_ONLY_SECONDS && is_for_cluster;
-        let (issued, lifetime) = (now.unix_timestamp(), if is_extended { EXTENDED_SECONDS } else { seconds });
+        let (issued, lifetime) = (now.unix_timestamp(), if is_extended { extended } else { seconds });
         let mut own = json!({"namespace": namespace, "serviceaccount": {"name": name, "uid": account.uid()}});
         for (field, reference) in bound.claims {
             own[field] = reference;
@@ -98,7 +98,7 @@ impl ServiceAccounts {
             "jti": uuid::Uuid::new_v4().to_string(), "kubernetes.io": own,
         });
         let failed = |error: String| Status::internal(&format!("failed to generate token: {error}"));
-        let token = self.signer.sign(&claims).map_err(failed)?;
+        let token = self.keys.sign(&claims).await.map_err(failed)?;
 
         request["apiVersion"] = "authentication.k8s.io/v1".into();
         request["kind"] = KIND.into();

@@ -37,9 +37,10 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<R
         ["api" | "apis", ..] => discovery::serve(server, asked, &parts),
         ["openapi", rest @ ..] => openapi::serve(server, asked, rest).await,
         _ => match server.authenticator.document(path) {
-            Some((content_type, bytes)) => {
-                let mut response = body::response(200, content_type, bytes);
-                let cached = http::HeaderValue::from_static("public, max-age=3600");
+            Some(found) => {
+                let mut response = body::response(200, found.media_type, found.text);
+                let cached = format!("public, max-age={}", found.kept_for.as_secs());
+                let cached = http::HeaderValue::from_str(&cached).expect("a number is plain text");
                 response.headers_mut().insert(http::header::CACHE_CONTROL, cached);
                 Ok(response)
             }

@@ -66,6 +66,7 @@ const FLAGS: &[Flag] = &[
     Flag::value("service-account-jwks-uri"),
     Flag::list("service-account-key-file"),
     Flag::value("service-account-max-token-expiration"),
+    Flag::value("service-account-signing-endpoint"),
     Flag::value("service-account-signing-key-file"),
     Flag::list("service-cluster-ip-range"),
     Flag::value("service-node-port-range"),
@@ -209,9 +210,15 @@ fn store_tls(flags: &Flags) -> anyhow::Result<Option<client::Tls>> {
 }
 
 fn service_accounts(flags: &Flags, port: u16) -> anyhow::Result<Option<ServiceAccounts>> {
-    let Some(signing_key) = file(flags, "service-account-signing-key-file")? else { return Ok(None) };
+    let signer_socket = flags.text("service-account-signing-endpoint").map(str::to_owned);
+    let signing_key = match (file(flags, "service-account-signing-key-file")?, &signer_socket) {
+        (None, None) => return Ok(None),
+        (Some(key), None) => key,
+        (None, Some(_)) if !flags.is_given("service-account-key-file") => Vec::new(),
+        _ => bail!("--service-account-signing-endpoint and files of keys for service accounts are mutually exclusive"),
+    };
     if flags.list("service-account-issuer").is_empty() {
-        bail!("--service-account-issuer is a required flag with --service-account-signing-key-file");
+        bail!("--service-account-issuer is a required flag where tokens are signed");
     }
     let read = |path: &String| std::fs::read(path).with_context(|| format!("--service-account-key-file {path}"));
     let external = flags.text("external-hostname").map(|host| {
@@ -222,6 +229,7 @@ fn service_accounts(flags: &Flags, port: u16) -> anyhow::Result<Option<ServiceAc
         issuers: flags.list("service-account-issuer").to_vec(),
         signing_key,
         keys: flags.list("service-account-key-file").iter().map(read).collect::<Result<_, _>>()?,
+        signer_socket,
         audiences: flags.list("api-audiences").to_vec(),
         keys_url: flags.text("service-account-jwks-uri").map(str::to_owned).or(external),
         longest: flags.duration("service-account-max-token-expiration")?,
