@@ -106,7 +106,7 @@ pub struct Config {
     /// How long events are kept, in seconds.
     pub event_seconds: i64,
     /// What is written down of requests, and where.
-    pub audit: Option<crate::Audit>,
+    pub audit: Option<crate::audit::Audit>,
 }
 
 /// A certificate chain and its key.

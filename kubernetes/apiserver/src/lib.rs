@@ -7,7 +7,7 @@ pub mod admission;
 mod aggregation;
 #[cfg(test)]
 mod answering;
-mod audit;
+pub mod audit;
 pub mod authentication;
 pub mod authorization;
 pub mod bootstrap;
@@ -47,7 +47,6 @@ mod write;
 
 pub use self::http::{cors::Origins, root::VERSION};
 pub use admission::{Admission, Attributes};
-pub use audit::{Audit, Rotation};
 pub use authentication::Authenticator;
 pub use authorization::{Action, Authorizer};
 pub use config::{

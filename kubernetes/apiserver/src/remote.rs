@@ -148,6 +148,12 @@ impl Remote {
         Self { first_pause, ..self }
     }
 
+    /// Sends JSON to a server that has nothing to answer.
+    pub async fn tell(&self, json: Bytes, timeout: Duration) -> Result<(), String> {
+        let answer = self.send(Method::POST, &self.url, self.authorization.as_ref(), json, timeout).await;
+        answer.map(drop).map_err(|failure| failure.why)
+    }
+
     /// Sends an object, and reads the one that comes back. Errors are worded as Go's clients word them.
     pub async fn post(&self, object: &Value, timeout: Duration) -> Result<Value, String> {
         let answer = self.ask(Method::POST, &self.url, Bytes::from(object.to_string()), timeout).await;

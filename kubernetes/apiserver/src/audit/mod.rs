@@ -1,24 +1,23 @@
 //! Who did what, when: one `audit.k8s.io/v1` event a line, and to a webhook in lists.
-//!
-//! A request never waits for the log. If it cannot keep up, events are lost, and that is said.
 
 mod file;
 mod policy;
 mod serving;
+mod sink;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use file::Log;
 pub use file::Rotation;
 use http::{HeaderMap, header};
-pub use policy::{Decision, Level};
+pub(crate) use policy::{Decision, Level};
 use schema::{Encoding, Object, Strictness, codec, time};
 use serde_json::{Value, json};
-pub use serving::{Remarks, audited, unauthorized};
-use tokio::{
-    io::AsyncWriteExt,
-    sync::mpsc::{self, error::TrySendError},
-};
+pub(crate) use serving::{Remarks, audited, unauthorized};
+pub use sink::{Delivery, Mode, Truncation};
+use sink::{Queue, Sink};
+use tokio::io::AsyncWriteExt;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::warn;
 
@@ -30,31 +29,30 @@ use crate::{
 };
 
 /// What is written, and where.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Audit {
     /// An `audit.k8s.io/v1` Policy.
     pub policy: Object,
     /// As `--audit-log-path`; `-` is the standard output.
     pub log: Option<PathBuf>,
     pub rotation: Rotation,
+    pub to_log: Delivery,
     /// As `--audit-webhook-config-file`.
     pub webhook: Option<Peer>,
+    pub to_webhook: Delivery,
 }
 
-/// Events that wait to be written.
-const QUEUE: usize = 10_000;
-/// Events that a webhook gets at once, and how long it may take.
-const BATCH: usize = 400;
+/// How long a webhook may take.
 const ANSWER: Duration = Duration::from_secs(30);
 
 /// A webhook that does not take events is asked again after this time, then after longer ones, and then no more.
 const AGAIN: Duration = Duration::from_secs(10);
 const TRIES: u32 = 5;
 
-pub struct Auditor {
+pub(crate) struct Auditor {
     policy: Object,
     /// To the file, and to the webhook: none of them waits for the other.
-    sinks: Vec<mpsc::Sender<Arc<Value>>>,
+    sinks: Vec<Sink>,
 }
 
 impl Auditor {
@@ -65,10 +63,10 @@ impl Auditor {
         stopping: CancellationToken,
     ) -> Result<Auditor, String> {
         let mut sinks = Vec::new();
-        let mut sink = || {
-            let (events, queue) = mpsc::channel(QUEUE);
-            sinks.push(events);
-            Queue { queue, stopping: stopping.clone() }
+        let mut sink = |delivery: Delivery| {
+            let (sink, queue) = sink::new(delivery, stopping.clone());
+            sinks.push(sink);
+            queue
         };
         if let Some(path) = &audit.log {
             let opened = match path.as_os_str() == "-" {
@@ -77,10 +75,10 @@ impl Auditor {
                     Log::open(path, audit.rotation).await.map_err(|error| format!("{}: {error}", path.display()))?,
                 ),
             };
-            tasks.spawn(write(sink(), opened));
+            tasks.spawn(write(sink(audit.to_log), opened));
         }
         if let Some(peer) = &audit.webhook {
-            tasks.spawn(send(sink(), Remote::new(peer, &view)?));
+            tasks.spawn(send(sink(audit.to_webhook), Remote::new(peer, &view)?));
         }
         Ok(Auditor { policy: audit.policy.clone(), sinks })
     }
@@ -89,24 +87,33 @@ impl Auditor {
         policy::decide(&self.policy, user, info)
     }
 
-    /// Writes an event down, if its stage is wanted.
-    pub fn tell(&self, decision: &Decision, mut event: Value, stage: &str) {
-        if decision.level == Level::None || decision.omitted_stages.iter().any(|omitted| omitted == stage) {
-            return;
-        }
-        event["stage"] = stage.into();
-        event["stageTimestamp"] = time::format_micro(time::now()).into();
-        let event = Arc::new(event);
-        for sink in &self.sinks {
-            if let Err(TrySendError::Full(_)) = sink.try_send(event.clone()) {
-                warn!("the audit log does not keep up: an event is lost");
-            }
+    /// Waits until a request may be served; false if it may not, since its first event, of this stage, is not written.
+    pub async fn admit(&self, decision: &Decision, event: Value, stage: &str) -> bool {
+        let event = staged(decision, event, stage);
+        let admitted = self.sinks.iter().map(|sink| sink.admit(event.as_ref()));
+        futures::future::join_all(admitted).await.into_iter().all(|is_admitted| is_admitted)
+    }
+
+    /// Writes a later event down.
+    pub fn tell(&self, decision: &Decision, event: Value, stage: &str) {
+        if let Some(event) = staged(decision, event, stage) {
+            self.sinks.iter().for_each(|sink| sink.tell(event.clone()));
         }
     }
 }
 
+/// None if the stage is not wanted.
+fn staged(decision: &Decision, mut event: Value, stage: &str) -> Option<Arc<Value>> {
+    if decision.level == Level::None || decision.omitted_stages.iter().any(|omitted| omitted == stage) {
+        return None;
+    }
+    event["stage"] = stage.into();
+    event["stageTimestamp"] = time::format_micro(time::now()).into();
+    Some(Arc::new(event))
+}
+
 /// What is known of a request when it comes.
-pub fn event(decision: &Decision, id: &str, uri: &str, agent: &str, user: &User, info: &RequestInfo) -> Value {
+fn event(decision: &Decision, id: &str, uri: &str, agent: &str, user: &User, info: &RequestInfo) -> Value {
     let mut event = json!({
         "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": decision.level.as_str(), "auditID": id,
         "requestURI": uri, "verb": info.verb.as_str(), "userAgent": agent,
@@ -148,7 +155,7 @@ fn user_info(user: &User) -> Value {
 }
 
 /// A body as an event shows it, whatever its encoding; nothing if it is no document.
-pub fn shown(headers: &HeaderMap, body: &[u8], omits_managed_fields: bool) -> Value {
+fn shown(headers: &HeaderMap, body: &[u8], omits_managed_fields: bool) -> Value {
     let is_yaml = headers.get(header::CONTENT_TYPE).is_some_and(|name| name.as_bytes().ends_with(b"yaml"));
     let read = if let Some(kind) = codec::protobuf_kind(body) {
         type_of(&kind).and_then(|of| codec::decode(body, &of, Encoding::Protobuf, Strictness::Ignore).ok())
@@ -164,70 +171,41 @@ pub fn shown(headers: &HeaderMap, body: &[u8], omits_managed_fields: bool) -> Va
     object
 }
 
-/// Events that wait for one who writes them.
-struct Queue {
-    queue: mpsc::Receiver<Arc<Value>>,
-    stopping: CancellationToken,
-}
-
-impl Queue {
-    /// The next events; none when the server has stopped and all was handed over.
-    async fn next(&mut self) -> Vec<Arc<Value>> {
-        let mut batch = Vec::with_capacity(BATCH);
-        loop {
-            tokio::select! {
-                _ = self.queue.recv_many(&mut batch, BATCH) => return batch,
-                () = self.stopping.cancelled(), if !self.queue.is_closed() => self.queue.close(),
-            }
-        }
-    }
-}
-
 async fn write(mut queue: Queue, mut log: Option<Log>) {
-    loop {
-        let batch = queue.next().await;
-        if batch.is_empty() {
-            return;
-        }
-        let mut lines = Vec::new();
-        for event in &batch {
-            lines.extend_from_slice(event.to_string().as_bytes());
-            lines.push(b'\n');
-        }
+    while let Some(batch) = queue.next().await {
+        let lines = batch.events.join("\n") + "\n";
         let written = match &mut log {
-            Some(log) => log.write(&lines).await,
-            None => tokio::io::stdout().write_all(&lines).await,
+            Some(log) => log.write(lines.as_bytes()).await,
+            None => tokio::io::stdout().write_all(lines.as_bytes()).await,
         };
-        if let Err(error) = written {
-            warn!(%error, events = batch.len(), "audit events are lost");
+        match written {
+            Ok(()) => batch.confirm(),
+            Err(error) => warn!(%error, events = batch.events.len(), "audit events are lost"),
         }
     }
 }
 
 async fn send(mut queue: Queue, webhook: Remote) {
-    loop {
-        let batch = queue.next().await;
-        if batch.is_empty() {
-            return;
-        }
-        let items: Vec<&Value> = batch.iter().map(AsRef::as_ref).collect();
-        let list = json!({"kind": "EventList", "apiVersion": "audit.k8s.io/v1", "metadata": {}, "items": items});
-        let mut pause = AGAIN;
-        for turn in 1..=TRIES {
-            match webhook.post(&list, ANSWER).await {
-                Ok(_) => break,
-                // Such a server has nothing to answer.
-                Err(error) if error.starts_with("the answer is no JSON") => break,
-                Err(error) if turn == TRIES || queue.stopping.is_cancelled() => {
-                    warn!(error, events = batch.len(), "the audit webhook did not take events");
-                    break;
-                }
-                Err(_) => {
-                    // It tells nobody when it answers again.
-                    let _ = tokio::time::timeout(pause, queue.stopping.cancelled()).await;
-                    pause = pause.mul_f64(1.5);
-                }
-            }
+    while let Some(batch) = queue.next().await {
+        let items = batch.events.join(",");
+        let list =
+            format!(r#"{{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{{}},"items":[{items}]}}"#);
+        match deliver(&webhook, list.into(), &queue.stopping).await {
+            Ok(()) => batch.confirm(),
+            Err(error) => warn!(error, events = batch.events.len(), "the audit webhook did not take events"),
         }
     }
+}
+
+async fn deliver(webhook: &Remote, list: Bytes, stopping: &CancellationToken) -> Result<(), String> {
+    let mut pause = AGAIN;
+    for _ in 1..TRIES {
+        match webhook.tell(list.clone(), ANSWER).await {
+            // It tells nobody when it answers again.
+            Err(_) if !stopping.is_cancelled() => drop(tokio::time::timeout(pause, stopping.cancelled()).await),
+            last => return last,
+        }
+        pause = pause.mul_f64(1.5);
+    }
+    webhook.tell(list, ANSWER).await
 }

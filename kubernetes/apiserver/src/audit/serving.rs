@@ -132,7 +132,9 @@ pub async fn audited(
     let (id, uri) = (id.to_str().unwrap_or(""), parts.uri.to_string());
     let mut event = event(&decision, id, &uri, agent(&parts.headers), user, &target.info);
     event["sourceIPs"] = sources(parts).into();
-    audit.tell(&decision, event.clone(), "RequestReceived");
+    if !audit.admit(&decision, event.clone(), "RequestReceived").await {
+        return refusal(&Status::internal("failed to store audit event"), accepted);
+    }
     event["responseStatus"] = status(504, &Value::Null);
     let mut ending = Ending { server: server.clone(), decision, event, remarks };
     let Ending { decision, event, remarks, .. } = &mut ending;
@@ -186,7 +188,7 @@ pub async fn audited(
 }
 
 /// Writes down that somebody is not who they say, or says nothing.
-pub fn unauthorized(server: &Server, id: &HeaderValue, parts: &Parts, target: &Target, refused: &Status) {
+pub async fn unauthorized(server: &Server, id: &HeaderValue, parts: &Parts, target: &Target, refused: &Status) {
     let Some(audit) = &server.audit else { return };
     let nobody = User::default();
     let decision = audit.decide(&nobody, &target.info);
@@ -208,5 +210,5 @@ pub fn unauthorized(server: &Server, id: &HeaderValue, parts: &Parts, target: &T
     let mut event = event(&decision, id, &uri, agent(&parts.headers), &nobody, &target.info);
     event["sourceIPs"] = sources(parts).into();
     event["responseStatus"] = json!({"metadata": {}, "code": refused.code, "message": message});
-    audit.tell(&decision, event, "ResponseStarted");
+    audit.admit(&decision, event, "ResponseStarted").await;
 }

@@ -104,7 +104,7 @@ async fn authenticated(server: &Arc<Server>, id: &HeaderValue, mut parts: Parts,
         match server.authenticator.authenticate(&parts).await {
             Ok(user) => Ok((target, user)),
             Err(status) => {
-                unauthorized(server, id, &parts, &target, &status);
+                unauthorized(server, id, &parts, &target, &status).await;
                 Err(status)
             }
         }

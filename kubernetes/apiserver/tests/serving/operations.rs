@@ -2,7 +2,7 @@
 
 use std::{os::unix::fs::PermissionsExt, time::Duration};
 
-use apiserver::{Audit, Rotation};
+use apiserver::audit::Audit;
 use http::Request;
 use schema::{ObjectExt, codec};
 use serde_json::{Value, json};
@@ -78,7 +78,7 @@ async fn the_audit_log_shows_protobuf_as_objects_one_event_a_line() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("audit.log");
     let policy = json!({"omitStages": ["RequestReceived"], "rules": [{"level": "RequestResponse"}]});
-    let audit = Audit { policy, log: Some(log.clone()), rotation: Rotation::default(), webhook: None };
+    let audit = Audit { policy, log: Some(log.clone()), ..Audit::default() };
     let server = Server::start(|config| config.audit = Some(audit)).await;
     let object = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"a": "\"}\n{"}});
     let body = codec::encode_protobuf(&object, &schema::builtin("core/v1.ConfigMap").unwrap());

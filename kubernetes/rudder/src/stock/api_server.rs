@@ -1,4 +1,5 @@
 mod access;
+mod audit;
 mod certificates;
 mod idle;
 mod limits;
@@ -9,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow, bail};
-use apiserver::{Config, Egress, Identity, Origins, Route, ServiceAccounts, authorization::peer};
+use apiserver::{Config, Egress, Identity, Origins, Route, ServiceAccounts};
 use flags::{Flag, Flags, invalid};
 use tokio_util::sync::CancellationToken;
 
@@ -20,20 +21,13 @@ use crate::{
 };
 
 pub fn flags() -> Vec<Flag> {
-    [FLAGS, access::FLAGS, certificates::FLAGS, limits::FLAGS, idle::FLAGS].concat()
+    [FLAGS, access::FLAGS, audit::FLAGS, certificates::FLAGS, limits::FLAGS, idle::FLAGS].concat()
 }
 
 const FLAGS: &[Flag] = &[
     Flag::value("admission-control-config-file"),
     Flag::value("advertise-address"),
     Flag::switch("allow-privileged"),
-    Flag::switch("audit-log-compress"),
-    Flag::value("audit-log-maxage"),
-    Flag::value("audit-log-maxbackup"),
-    Flag::value("audit-log-maxsize"),
-    Flag::value("audit-log-path"),
-    Flag::value("audit-policy-file"),
-    Flag::value("audit-webhook-config-file"),
     Flag::list("api-audiences"),
     Flag::value("bind-address"),
     Flag::value("cert-dir"),
@@ -149,7 +143,7 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         versions: switches(flags, "runtime-config")?,
         features: switches(flags, "feature-gates")?,
         event_seconds: flags.duration("event-ttl")?.map_or(stock.event_seconds, |ttl| ttl.as_secs().cast_signed()),
-        audit: audit(flags)?,
+        audit: audit::read(flags)?,
         ..stock
     };
     access::fill(flags, &mut config)?;
@@ -163,23 +157,6 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
 fn egress(flags: &Flags) -> anyhow::Result<Egress> {
     let read = flags.text("egress-selector-config-file").map(|path| Egress::read(Path::new(path)));
     Ok(read.transpose().map_err(|why| anyhow!("--egress-selector-config-file: {why}"))?.unwrap_or_default())
-}
-
-fn audit(flags: &Flags) -> anyhow::Result<Option<apiserver::Audit>> {
-    let Some(policy) = file(flags, "audit-policy-file")? else { return Ok(None) };
-    let policy = serde_saphyr::from_str(std::str::from_utf8(&policy)?).context("--audit-policy-file")?;
-    let webhook = flags.text("audit-webhook-config-file").map(|path| peer(Path::new(path)));
-    Ok(Some(apiserver::Audit {
-        policy,
-        log: flags.text("audit-log-path").map(Into::into),
-        rotation: apiserver::Rotation {
-            megabytes: flags.parsed("audit-log-maxsize")?.unwrap_or(100),
-            files: flags.parsed("audit-log-maxbackup")?.unwrap_or(100),
-            days: flags.parsed("audit-log-maxage")?.unwrap_or(366),
-            is_compressed: flags.switch("audit-log-compress").unwrap_or(false),
-        },
-        webhook: webhook.transpose().map_err(|why| anyhow!("--audit-webhook-config-file: {why}"))?,
-    }))
 }
 
 fn strict_transport_security(directives: &[String]) -> anyhow::Result<Option<http::HeaderValue>> {

@@ -1,4 +1,4 @@
-//! Flags about who a client is, what they may do, and what is written down of it.
+//! Flags about who a client is and what they may do.
 
 use std::{path::Path, time::Duration};
 

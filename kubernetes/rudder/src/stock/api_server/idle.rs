@@ -5,10 +5,8 @@ use flags::Flag;
 pub const FLAGS: &[Flag] = &[
     // Audit events are JSON, written by a task of their own, as many at once as there are.
     Flag::value("audit-log-format").without_effect(),
-    Flag::value("audit-log-mode").without_effect(),
     Flag::value("audit-log-version").without_effect(),
     Flag::value("audit-webhook-initial-backoff").without_effect(),
-    Flag::value("audit-webhook-mode").without_effect(),
     Flag::value("audit-webhook-version").without_effect(),
     Flag::value("audit-log-batch-buffer-size").without_effect(),
     Flag::value("audit-log-batch-max-size").without_effect(),

@@ -1,0 +1,203 @@
+//! Events on their way to the file or to the webhook: what waits for them, and what is too large.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use tokio::{
+    runtime::Handle,
+    sync::{
+        mpsc::{self, error::TrySendError},
+        oneshot,
+    },
+};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+/// Events that wait to be written.
+const QUEUE: usize = 10_000;
+/// Events that are written at once.
+const BATCH: usize = 400;
+
+/// As `--audit-log-mode` and `--audit-webhook-mode`: what happens when events come faster than they are written.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// They are lost, and that is said.
+    Batch,
+    /// New requests wait.
+    #[default]
+    Blocking,
+    /// A request also waits until its arrival is written down, and fails if that does.
+    BlockingStrict,
+}
+
+/// As `--audit-log-truncate-*` and `--audit-webhook-truncate-*`, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct Truncation {
+    /// A larger event loses its objects. If it is still too large, it is left out.
+    pub event: usize,
+    pub batch: usize,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Delivery {
+    pub mode: Mode,
+    pub truncation: Option<Truncation>,
+}
+
+/// An event, and who waits to hear that it is written.
+type Entry = (Arc<Value>, Option<oneshot::Sender<()>>);
+
+pub struct Sink {
+    entries: mpsc::Sender<Entry>,
+    mode: Mode,
+    runtime: Handle,
+}
+
+pub struct Queue {
+    entries: mpsc::Receiver<Entry>,
+    truncation: Option<Truncation>,
+    /// What did not fit into the last batch.
+    left: Option<(String, Option<oneshot::Sender<()>>)>,
+    pub stopping: CancellationToken,
+}
+
+#[derive(Default)]
+pub struct Batch {
+    /// Each in JSON.
+    pub events: Vec<String>,
+    waiting: Vec<oneshot::Sender<()>>,
+}
+
+pub fn new(Delivery { mode, truncation }: Delivery, stopping: CancellationToken) -> (Sink, Queue) {
+    let (sender, entries) = mpsc::channel(QUEUE);
+    (Sink { entries: sender, mode, runtime: Handle::current() }, Queue { entries, truncation, left: None, stopping })
+}
+
+impl Sink {
+    /// Before a request is served, with the event of its arrival if that is wanted. False: it must not be served.
+    pub async fn admit(&self, arrival: Option<&Arc<Value>>) -> bool {
+        if self.mode == Mode::Batch {
+            arrival.into_iter().for_each(|event| self.tell(event.clone()));
+            return true;
+        }
+        let is_strict = self.mode == Mode::BlockingStrict;
+        let Ok(room) = self.entries.reserve().await else { return !is_strict };
+        let Some(event) = arrival else { return true };
+        let (written, hears) = oneshot::channel();
+        room.send((event.clone(), is_strict.then_some(written)));
+        !is_strict || hears.await.is_ok()
+    }
+
+    /// Of a request that was admitted. It does not wait: there are only as many of these as requests had begun.
+    pub fn tell(&self, event: Arc<Value>) {
+        let Err(TrySendError::Full(entry)) = self.entries.try_send((event, None)) else { return };
+        if self.mode == Mode::Batch {
+            return warn!("the audit log does not keep up: an event is lost");
+        }
+        let entries = self.entries.clone();
+        self.runtime.spawn(async move {
+            if entries.send(entry).await.is_err() {
+                warn!("the server stops: an audit event is lost");
+            }
+        });
+    }
+}
+
+impl Queue {
+    /// None when the server has stopped and all was handed over.
+    pub async fn next(&mut self) -> Option<Batch> {
+        let (mut batch, mut bytes) = (Batch::default(), 0);
+        while batch.events.len() < BATCH {
+            let (text, written) = match self.left.take() {
+                Some(left) => left,
+                None => {
+                    let entry = if batch.events.is_empty() { self.wait().await } else { self.entries.try_recv().ok() };
+                    let Some((event, written)) = entry else { break };
+                    let Some(text) = self.text(event) else { continue };
+                    (text, written)
+                }
+            };
+            bytes += text.len();
+            if !batch.events.is_empty() && self.truncation.is_some_and(|most| bytes > most.batch) {
+                self.left = Some((text, written));
+                break;
+            }
+            batch.events.push(text);
+            batch.waiting.extend(written);
+        }
+        (!batch.events.is_empty()).then_some(batch)
+    }
+
+    async fn wait(&mut self) -> Option<Entry> {
+        loop {
+            tokio::select! {
+                entry = self.entries.recv() => return entry,
+                () = self.stopping.cancelled(), if !self.entries.is_closed() => self.entries.close(),
+            }
+        }
+    }
+
+    fn text(&self, event: Arc<Value>) -> Option<String> {
+        let fits = |text: &String| self.truncation.is_none_or(|most| text.len() < most.event);
+        let whole = event.to_string();
+        if fits(&whole) {
+            return Some(whole);
+        }
+        let mut event = Arc::unwrap_or_clone(event);
+        event.as_object_mut()?.retain(|name, _| !matches!(name.as_str(), "requestObject" | "responseObject"));
+        event["annotations"]["audit.k8s.io/truncated"] = "true".into();
+        let truncated = Some(event.to_string()).filter(fits);
+        if truncated.is_none() {
+            warn!("an audit event is too large even without its objects, and is lost");
+        }
+        truncated
+    }
+}
+
+impl Batch {
+    /// Who waits for a batch that is dropped without this hears of a failure.
+    pub fn confirm(self) {
+        for written in self.waiting {
+            // Who has hung up need not know.
+            let _ = written.send(());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+    use serde_json::json;
+
+    use super::*;
+
+    /// How many events of one more than the queue holds arrive, and whether a new request had to wait.
+    async fn overflow(mode: Mode) -> (usize, bool) {
+        let (sink, mut queue) = new(Delivery { mode, truncation: None }, CancellationToken::new());
+        (0..=QUEUE).for_each(|number| sink.tell(Arc::new(json!(number))));
+        let waits = poll!(Box::pin(sink.admit(None))).is_pending();
+        drop(sink);
+        let mut count = 0;
+        while let Some(batch) = queue.next().await {
+            count += batch.events.len();
+        }
+        (count, waits)
+    }
+
+    #[tokio::test]
+    async fn a_full_queue_holds_requests_up_or_loses_events() {
+        assert_eq!(overflow(Mode::Blocking).await, (QUEUE + 1, true));
+        assert_eq!(overflow(Mode::Batch).await, (QUEUE, false));
+    }
+
+    #[tokio::test]
+    async fn batches_stay_below_their_size() {
+        let truncation = Some(Truncation { event: 12, batch: 25 });
+        let (sink, mut queue) = new(Delivery { mode: Mode::Batch, truncation }, CancellationToken::new());
+        for text in ["aa", "too large", "bb", "cc"] {
+            sink.tell(Arc::new(json!({"a": text})));
+        }
+        assert_eq!(queue.next().await.unwrap().events, [r#"{"a":"aa"}"#, r#"{"a":"bb"}"#]);
+        assert_eq!(queue.next().await.unwrap().events, [r#"{"a":"cc"}"#]);
+    }
+}
