@@ -3,6 +3,7 @@
 //! One document a group and version in OpenAPI 3, made of the tables; [`v2`] joins such documents into one in OpenAPI 2.
 //! Descriptions are not here: [`describe`] puts them in where a caller has them.
 
+mod merge;
 mod paths;
 mod protobuf;
 mod schemas;
@@ -13,6 +14,7 @@ use serde_json::{Map, Value, json};
 use crate::object::ObjectExt;
 use crate::resources::{ResourceInfo, Subresource};
 
+pub use merge::merge_v2;
 pub use protobuf::v2_protobuf;
 pub use v2::v2;
 

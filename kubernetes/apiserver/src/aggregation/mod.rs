@@ -7,9 +7,9 @@ pub mod priorities;
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::StreamExt;
+use futures::{StreamExt, future::BoxFuture};
 use http::{HeaderName, HeaderValue, Request, Response, header};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Limited};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::ClientConfig;
 use schema::{Object, ObjectExt};
@@ -42,6 +42,8 @@ const CHECK: Duration = Duration::from_secs(30);
 const ANSWER: Duration = Duration::from_secs(5);
 /// While one is not there: its pods mostly start together with its `APIService`.
 const CHECK_AGAIN: Duration = Duration::from_secs(2);
+/// The largest of their documents that is read, in bytes.
+const DOCUMENT_MAX: usize = 64 << 20;
 
 /// A server that has a version of a group.
 pub struct Remote {
@@ -88,6 +90,12 @@ impl Remote {
         Ok((connection, host))
     }
 
+    /// Its document in OpenAPI v2, if it has one.
+    pub async fn openapi_v2(&self, inside: &Inside) -> Option<Value> {
+        self.resources.as_ref()?;
+        self.read(inside, "/openapi/v2").await.ok()
+    }
+
     /// One of its documents, or why it is not available.
     async fn read(&self, inside: &Inside, path: &str) -> Result<Value, (&'static str, String)> {
         let (connection, host) = self.reach(inside).await?;
@@ -106,7 +114,8 @@ impl Remote {
             if !response.status().is_success() {
                 return Err(failed(&format!("bad status from https://{host}{path}: {}", response.status().as_u16())));
             }
-            let bytes = response.into_body().collect().await.map_err(|error| failed(&error))?.to_bytes();
+            let bytes: BoxFuture<'_, _> = Box::pin(Limited::new(response.into_body(), DOCUMENT_MAX).collect());
+            let bytes = bytes.await.map_err(|error| failed(&error))?.to_bytes();
             serde_json::from_slice(&bytes).map_err(|error| failed(&error))
         };
         tokio::time::timeout(ANSWER, asking).await.unwrap_or_else(|late| Err(failed(&late)))

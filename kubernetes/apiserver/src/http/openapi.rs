@@ -6,6 +6,7 @@ use std::{cell::LazyCell, collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use descriptions::Descriptions;
+use futures::future::join_all;
 use http::{HeaderMap, HeaderValue, Response, header};
 use parking_lot::Mutex;
 use schema::{ObjectExt, ResourceInfo, openapi};
@@ -103,8 +104,12 @@ async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> 
 
 async fn old(server: &Arc<Server>, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let form = form(headers, Some(OLD_PROTOBUF)).ok_or_else(|| not_acceptable(&[JSON, OLD_PROTOBUF]))?;
-    let of = server.clone();
-    let (bytes, hash) = aside(move || of.documents.old(&of.registry.catalog(), form)).await?;
+    let (of, inside, remotes) = (server.clone(), Inside(server.registry.clone()), server.registry.remotes());
+    let others = remotes.iter().map(|remote| async {
+        Some((format!("/{}/", place(&remote.group, &remote.version)), remote.openapi_v2(&inside).await?))
+    });
+    let others: Vec<(String, Value)> = join_all(others).await.into_iter().flatten().collect();
+    let (bytes, hash) = aside(move || of.documents.old(&of.registry.catalog(), &others, form)).await?;
     let content_type = match form {
         Form::Json => JSON,
         Form::Protobuf => "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
@@ -166,9 +171,9 @@ impl Documents {
         places
     }
 
-    /// One document of everything, in version 2.
-    fn old(&self, catalog: &Catalog, form: Form) -> (Bytes, String) {
-        let state = state(catalog.resources());
+    /// One document of everything, in version 2. `others`: those of aggregated servers, each with what its paths begin with.
+    fn old(&self, catalog: &Catalog, others: &[(String, Value)], form: Form) -> (Bytes, String) {
+        let state = state(catalog.resources()) + &hash(json!(others).to_string().as_bytes());
         let mut last = self.old.lock();
         if let Some((known, before, bytes, hash)) = last.as_ref()
             && (*known, before) == (form, &state)
@@ -182,7 +187,8 @@ impl Documents {
                 |version: &schema::types::Text| document(&resources(catalog, &group, version), &group, version, &texts);
             documents.extend(versions.iter().map(of));
         }
-        let document = openapi::v2(&documents);
+        let mut document = openapi::v2(&documents);
+        others.iter().for_each(|(prefix, other)| openapi::merge_v2(&mut document, other, prefix));
         let bytes: Bytes = match form {
             Form::Json => document.to_string().into(),
             Form::Protobuf => openapi::v2_protobuf(&document).into(),

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::{Server, backend, soon};
 
 const DOCUMENT: &str = "/openapi/v3/apis/a.example/v1?hash=AB";
+const THINGS: &str = "/apis/a.example/v1/things";
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 fn answer(request: Request<Bytes>) -> Response<String> {
@@ -16,6 +17,7 @@ fn answer(request: Request<Bytes>) -> Response<String> {
             return Response::builder().status(302).header("location", "/elsewhere").body(String::new()).unwrap();
         }
         "/openapi/v3" => json!({"paths": {"apis/a.example/v1": {"serverRelativeURL": DOCUMENT}}}),
+        "/openapi/v2" => json!({"paths": {THINGS: {"get": {"operationId": "listThing"}}}}),
         _ => json!({"resources": [], "headers": format!("{:?}", request.headers())}),
     };
     Response::new(body.to_string())
@@ -49,10 +51,11 @@ async fn it_is_stale_until_it_answers_and_then_gets_the_user_without_credentials
         ("x-remote-group", "secret"),
         ("sec-websocket-protocol", "base64url.bearer.authorization.k8s.io.secret, any"),
     ] {
-        let seen = String::from_utf8(server.bytes("/apis/a.example/v1/things", header).await.into()).unwrap();
+        let seen = String::from_utf8(server.bytes(THINGS, header).await.into()).unwrap();
         assert!(seen.contains("admin") && !seen.contains("secret"), "{seen}");
     }
     assert_eq!(server.get("/apis/a.example/v1/moved").await.0, 502);
     assert_eq!(server.get("/openapi/v3").await.1["paths"]["apis/a.example/v1"]["serverRelativeURL"], DOCUMENT);
     assert!(server.get(DOCUMENT).await.1["headers"].is_string());
+    assert_eq!(server.get("/openapi/v2").await.1["paths"][THINGS]["get"]["operationId"], "listThing");
 }
