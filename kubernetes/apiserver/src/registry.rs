@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Config, Status,
+    Config, Identity, Status,
     aggregation::Remote,
     cache::Cache,
     catalog::{Catalog, Resource},
@@ -29,6 +29,8 @@ pub struct Registry {
     changed: watch::Sender<()>,
     /// Servers that have what is not in the catalog.
     remotes: RwLock<Arc<[Arc<Remote>]>>,
+    /// Who this server is to them.
+    pub proxy_client: RwLock<Option<Identity>>,
     /// By what the keys begin with.
     hubs: Mutex<HashMap<Arc<str>, Arc<Hub>>>,
     pub cache: Cache,
@@ -60,6 +62,7 @@ impl Registry {
     pub fn new(config: Config, storage: Storage) -> Registry {
         let catalog = RwLock::new(Arc::new(Catalog::new(&config)));
         Registry {
+            proxy_client: RwLock::new(config.proxy_client.clone()),
             config,
             storage,
             catalog,

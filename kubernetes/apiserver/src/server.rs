@@ -73,7 +73,7 @@ pub struct Server {
     /// For new connections of clients.
     pub serving: RwLock<Option<Arc<ServerConfig>>>,
     /// To kubelets: who this server is, and whom it believes.
-    pub kubelet_tls: Arc<ClientConfig>,
+    pub kubelet_tls: RwLock<Arc<ClientConfig>>,
     /// To pods and services, which may show any certificate.
     pub any_tls: Arc<ClientConfig>,
     pub audit: Option<Auditor>,
@@ -145,8 +145,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
                 authorizer,
             },
             serving: RwLock::new(tls::serving(config)?),
-            kubelet_tls: connect::tls(config.kubelet_client.as_ref(), config.kubelet_ca.as_deref())
-                .map_err(Error::Tls)?,
+            kubelet_tls: RwLock::new(to_kubelets(config)?),
             any_tls: connect::tls(None, None).map_err(Error::Tls)?,
             registry: registry.clone(),
             audit,
@@ -172,6 +171,10 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
         }
         Ok(Handle { server, address, tasks, audit_writers })
     })
+}
+
+fn to_kubelets(config: &Config) -> Result<Arc<ClientConfig>, Error> {
+    connect::tls(config.kubelet_client.as_ref(), config.kubelet_ca.as_deref()).map_err(Error::Tls)
 }
 
 /// What is configured by files may change while the server runs.
@@ -205,11 +208,14 @@ impl Handle {
         BoxCloneSyncService::new(service)
     }
 
-    /// Takes the server's certificates and the clients' authorities from `config`. If one cannot be used, all stay.
+    /// Takes the server's certificates and the authorities that it trusts from `config`. If one cannot be used, all stay.
     pub async fn renew(&self, config: &Config) -> Result<(), Error> {
-        let serving = tls::serving(config)?;
+        let (serving, kubelet_tls) = (tls::serving(config)?, to_kubelets(config)?);
+        connect::tls(config.proxy_client.as_ref(), None).map_err(Error::Tls)?;
         self.server.authenticator.renew(config).map_err(Error::Authentication)?;
         *self.server.serving.write() = serving;
+        *self.server.kubelet_tls.write() = kubelet_tls;
+        self.server.registry.proxy_client.write().clone_from(&config.proxy_client);
         Ok(crate::bootstrap::trust::ensure(config, &Inside(self.server.registry.clone())).await?)
     }
 

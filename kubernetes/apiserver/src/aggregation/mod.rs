@@ -69,7 +69,7 @@ impl Remote {
         Remote {
             group: object.text("/spec/group").to_owned(),
             version: object.text("/spec/version").to_owned(),
-            tls: trusting(trust, registry.config.proxy_client.as_ref()).map(Arc::new),
+            tls: trusting(trust, registry.proxy_client.read().as_ref()).map(Arc::new),
             object,
             resources: None,
             openapi_hash: None,

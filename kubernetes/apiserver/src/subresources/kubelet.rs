@@ -32,8 +32,8 @@ pub async fn reach(request: &Request<'_>, node: &str, port: Option<u16>) -> Resu
     };
     let known = node.int("/status/daemonEndpoints/kubeletEndpoint/Port").and_then(|port| u16::try_from(port).ok());
     let port = port.or(known.filter(|port| *port != 0)).unwrap_or(PORT);
-    let connection =
-        connect(&view.0.config.egress, (&address, port), Some(&request.server.kubelet_tls), &address).await?;
+    let tls = request.server.kubelet_tls.read().clone();
+    let connection = connect(&view.0.config.egress, (&address, port), Some(&tls), &address).await?;
     Ok((connection, format!("{address}:{port}")))
 }
 

@@ -3,8 +3,9 @@
 use std::{io, sync::Arc};
 
 use apiserver::{Config, Identity};
+use base64::{Engine, prelude::BASE64_STANDARD};
 use futures::{SinkExt, StreamExt};
-use http::Request;
+use http::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::{
     ClientConfig, RootCertStore, SupportedProtocolVersion,
@@ -12,7 +13,7 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 use schema::ObjectExt;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -20,7 +21,7 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
 
-use crate::{MAPS, PROTOBUF, Server, named, soon};
+use crate::{MAPS, PROTOBUF, Server, backend, named, soon};
 
 pub fn identity(name: &str) -> Identity {
     let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
@@ -142,6 +143,19 @@ async fn certificates_are_chosen_by_name_and_renewed() {
     listening.handshake("localhost", &new, &TLS13).await.unwrap();
     assert!(listening.handshake("localhost", &new, &TLS12).await.is_err());
     assert_eq!(listening.server.get(MAPS).await.0, 401, "its authority is no longer trusted");
+}
+
+#[tokio::test]
+async fn the_authority_of_kubelets_is_renewed() {
+    let listening = Listening::start(|config| config.kubelet_ca = Some(identity("other").certificates)).await;
+    let (port, bundle) = backend::start("localhost", |_| Response::new(String::new())).await;
+    let status = json!({"addresses": [{"type": "Hostname", "address": "localhost"}]});
+    listening.server.create("/api/v1/nodes", &json!({"metadata": {"name": "a"}, "status": status})).await;
+    let path = format!("/api/v1/nodes/a:{port}/proxy/");
+    assert_eq!(listening.server.get(&path).await.0, 503);
+    let config = Config { kubelet_ca: BASE64_STANDARD.decode(bundle).ok(), ..listening.config.clone() };
+    listening.server.handle.renew(&config).await.unwrap();
+    assert_eq!(listening.server.get(&path).await.0, 200);
 }
 
 #[tokio::test]

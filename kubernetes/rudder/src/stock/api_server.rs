@@ -14,7 +14,7 @@ use apiserver::{Config, Egress, Identity, Origins, Route, ServiceAccounts};
 use flags::{Flag, Flags, invalid};
 use tokio_util::sync::CancellationToken;
 
-use super::{file, identity};
+use super::file;
 use crate::{
     certificates::{Authority, Subject},
     node,
@@ -47,12 +47,7 @@ const FLAGS: &[Flag] = &[
     Flag::value("event-ttl"),
     Flag::value("external-hostname"),
     Flag::list("feature-gates"),
-    Flag::value("kubelet-certificate-authority"),
-    Flag::value("kubelet-client-certificate"),
-    Flag::value("kubelet-client-key"),
     Flag::list("kubelet-preferred-address-types"),
-    Flag::value("proxy-client-cert-file"),
-    Flag::value("proxy-client-key-file"),
     Flag::list("runtime-config"),
     Flag::value("secure-port"),
     Flag::switch("service-account-extend-token-expiration"),
@@ -127,13 +122,10 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
             ranges => ranges.to_vec(),
         },
         node_ports: node_ports(flags)?.unwrap_or(stock.node_ports),
-        kubelet_client: identity(flags, "kubelet-client-certificate", "kubelet-client-key")?,
-        kubelet_ca: file(flags, "kubelet-certificate-authority")?,
         kubelet_addresses: match flags.list("kubelet-preferred-address-types") {
             [] => stock.kubelet_addresses,
             types => types.to_vec(),
         },
-        proxy_client: identity(flags, "proxy-client-cert-file", "proxy-client-key-file")?,
         webhook_route: if flags.switch("enable-aggregator-routing") == Some(true) {
             Route::Endpoint
         } else {

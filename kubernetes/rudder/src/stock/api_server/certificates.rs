@@ -1,4 +1,4 @@
-//! Flags that name the server's certificates and its clients' authorities. Their files may change while it runs.
+//! Flags that name the server's certificates and the authorities that it trusts. Their files may change while it runs.
 
 use std::time::Duration;
 
@@ -10,6 +10,11 @@ use crate::stock::{file, identity};
 
 pub const FLAGS: &[Flag] = &[
     Flag::value("client-ca-file"),
+    Flag::value("kubelet-certificate-authority"),
+    Flag::value("kubelet-client-certificate"),
+    Flag::value("kubelet-client-key"),
+    Flag::value("proxy-client-cert-file"),
+    Flag::value("proxy-client-key-file"),
     Flag::list("requestheader-allowed-names"),
     Flag::value("requestheader-client-ca-file"),
     Flag::list("requestheader-extra-headers-prefix"),
@@ -31,6 +36,9 @@ pub fn fill(flags: &Flags, config: &mut Config) -> anyhow::Result<()> {
         .map(|text| named(text).with_context(|| format!("--tls-sni-cert-key {text}")));
     config.serving_by_name = named.collect::<Result<_, _>>()?;
     config.client_ca = file(flags, "client-ca-file")?;
+    config.kubelet_client = identity(flags, "kubelet-client-certificate", "kubelet-client-key")?;
+    config.kubelet_ca = file(flags, "kubelet-certificate-authority")?;
+    config.proxy_client = identity(flags, "proxy-client-cert-file", "proxy-client-key-file")?;
     config.front_proxy = file(flags, "requestheader-client-ca-file")?.map(|ca| FrontProxy {
         ca,
         allowed_names: flags.list("requestheader-allowed-names").to_vec(),
@@ -66,7 +74,10 @@ pub async fn follow(flags: &Flags, mut config: Config, server: &Handle) {
 async fn renew(flags: &Flags, old: &mut Config, server: &Handle) -> anyhow::Result<()> {
     let mut new = old.clone();
     fill(flags, &mut new)?;
-    let [before, now] = [&*old, &new].map(|of| (&of.serving, &of.serving_by_name, &of.client_ca, &of.front_proxy));
+    let [before, now] = [&*old, &new].map(|of| {
+        let shown = (&of.serving, &of.serving_by_name, &of.kubelet_client, &of.proxy_client);
+        (shown, &of.client_ca, &of.front_proxy, &of.kubelet_ca)
+    });
     if before != now {
         server.renew(&new).await?;
         tracing::info!("certificates have changed");
