@@ -28,22 +28,30 @@ pub struct Config {
 
     /// Where to listen with TLS. None: only for parts of the same process, through [`Handle::service`](crate::Handle).
     pub listen: Option<SocketAddr>,
+    /// Whether other processes may listen there, too.
+    pub shares_port: bool,
     /// The certificate that is shown there. Needed when `listen` is given.
     pub serving: Option<Identity>,
     /// Shown instead to clients that ask for one of these names; without names, for those in the certificate.
     pub serving_by_name: Vec<(Identity, Vec<String>)>,
     /// Whether TLS 1.2 is refused there.
     pub needs_tls13: bool,
+    /// Whether HTTP/2 is offered there.
+    pub offers_http2: bool,
     /// The header of this name in every answer.
     pub strict_transport_security: Option<http::HeaderValue>,
     /// Whose pages browsers may let use this server.
     pub origins: Origins,
     /// The cipher suites of TLS 1.2 that are allowed, by their names at IANA. Empty: all that rustls has.
     pub cipher_suites: Vec<String>,
+    /// The key exchanges that are allowed, by their numbers at IANA. Empty: all that rustls has.
+    pub curves: Vec<u16>,
     pub limits: Limits,
     /// The address that the other members of the cluster and pods reach this server at: the endpoint of the service
     /// `kubernetes`. None: no such endpoint is written.
     pub advertise: Option<IpAddr>,
+    /// Makes that service one of type NodePort.
+    pub own_node_port: Option<u16>,
 
     /// Clients with a certificate of these authorities are whom it names (CN: the user, O: its groups).
     pub client_ca: Option<Vec<u8>>,
@@ -95,6 +103,8 @@ pub struct Config {
     pub kubelet_addresses: Vec<String>,
     /// Shown to aggregated API servers.
     pub proxy_client: Option<Identity>,
+    /// Whether their redirects are passed on.
+    pub passes_redirects: bool,
     pub webhook_route: Route,
     /// The proxies that lead to the cluster and to webhooks.
     pub egress: Egress,
@@ -231,14 +241,18 @@ impl Default for Config {
             store_prefix: "/registry".to_owned(),
             encryption: None,
             listen: None,
+            shares_port: false,
             serving: None,
             serving_by_name: Vec::new(),
             needs_tls13: false,
+            offers_http2: true,
             strict_transport_security: None,
             origins: Origins::default(),
             cipher_suites: Vec::new(),
+            curves: Vec::new(),
             limits: Limits::default(),
             advertise: None,
+            own_node_port: None,
             client_ca: None,
             front_proxy: None,
             service_accounts: None,
@@ -264,6 +278,7 @@ impl Default for Config {
                 .map(str::to_owned)
                 .into(),
             proxy_client: None,
+            passes_redirects: false,
             webhook_route: Route::ClusterIp,
             egress: Egress::default(),
             versions: Vec::new(),

@@ -1,6 +1,6 @@
 //! Connections from outside: TLS, then HTTP/1.1 or HTTP/2.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use http::Request;
 use hyper::{body::Incoming, service::service_fn};
@@ -8,7 +8,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
@@ -20,10 +20,13 @@ use crate::{
 };
 
 const HANDSHAKE: Duration = Duration::from_secs(10);
+/// Connections that wait to be accepted: after a restart all kubelets come at once.
+const BACKLOG: u32 = 4096;
 
 /// Listens, and serves in the background until the server stops. Returns the address, whose port may have been 0.
 pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTracker) -> Result<SocketAddr, Error> {
-    let listener = TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
+    let listener =
+        bind(address, server.registry.config.shares_port).map_err(|source| Error::Listen { address, source })?;
     let bound = listener.local_addr().map_err(|source| Error::Listen { address, source })?;
     let (server, all) = (server.clone(), tasks.clone());
     tasks.spawn(async move {
@@ -43,6 +46,14 @@ pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTrack
         }
     });
     Ok(bound)
+}
+
+fn bind(address: SocketAddr, is_shared: bool) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(is_shared)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 async fn serve(stream: TcpStream, server: Arc<Server>) {

@@ -24,7 +24,7 @@ pub fn serving(config: &Config) -> Result<Option<Arc<ServerConfig>>, Error> {
     if config.listen.is_none() {
         return Ok(None);
     }
-    let provider = Arc::new(provider(&config.cipher_suites)?);
+    let provider = Arc::new(provider(&config.cipher_suites, &config.curves)?);
     let usual = config.serving.as_ref().ok_or_else(|| wrong("there is none to show to clients"))?;
     let mut shown = Shown { usual: certified(usual, &provider)?, named: HashMap::new() };
     for (identity, names) in &config.serving_by_name {
@@ -34,13 +34,14 @@ pub fn serving(config: &Config) -> Result<Option<Arc<ServerConfig>>, Error> {
         }
     }
     let versions: &[_] = if config.needs_tls13 { &[&TLS13] } else { rustls::DEFAULT_VERSIONS };
-    let mut config = ServerConfig::builder_with_provider(provider.clone())
+    let mut tls = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)
         .map_err(wrong)?
         .with_client_cert_verifier(Arc::new(Anyone(provider)))
         .with_cert_resolver(Arc::new(shown));
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Some(Arc::new(config)))
+    tls.alpn_protocols =
+        config.offers_http2.then(|| b"h2".to_vec()).into_iter().chain([b"http/1.1".to_vec()]).collect();
+    Ok(Some(Arc::new(tls)))
 }
 
 fn wrong(error: impl std::fmt::Display) -> Error {
@@ -76,8 +77,8 @@ impl ResolvesServerCert for Shown {
     }
 }
 
-/// With those of the `allowed` suites that rustls has. As in Go, the suites of TLS 1.3 are always there.
-fn provider(allowed: &[String]) -> Result<CryptoProvider, Error> {
+/// With those of the `allowed` suites and of the `curves` that rustls has. As in Go, the suites of TLS 1.3 are always there.
+fn provider(allowed: &[String], curves: &[u16]) -> Result<CryptoProvider, Error> {
     if let Some(name) = allowed.iter().find(|name| !name.starts_with("TLS_")) {
         return Err(Error::Tls(format!("Cipher suite {name} not supported or doesn't exist")));
     }
@@ -88,6 +89,10 @@ fn provider(allowed: &[String]) -> Result<CryptoProvider, Error> {
         let is_meant = |wanted: &String| name == wanted || name.strip_suffix("_SHA256") == Some(wanted);
         allowed.is_empty() || suite.tls13().is_some() || allowed.iter().any(is_meant)
     });
+    provider.kx_groups.retain(|group| curves.is_empty() || curves.contains(&group.name().into()));
+    if provider.kx_groups.is_empty() {
+        return Err(wrong(format!("none of the curves {curves:?} is supported; 23, 24 and 29 are")));
+    }
     Ok(provider)
 }
 

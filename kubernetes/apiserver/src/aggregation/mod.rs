@@ -161,9 +161,11 @@ pub async fn serve(inside: &Inside, asked: &Asked, remote: &Remote, body: Body) 
     let Ok(mut request) = without_identity(asked, path, &host, body) else { return unavailable() };
     identify(&mut request, &asked.user);
     let text = "text/plain; charset=utf-8";
+    let is_redirect =
+        |answer: &Response<Body>| answer.status().is_redirection() && answer.headers().contains_key(header::LOCATION);
     match forward(request, connection, None).await {
         // Clients would follow it with their credentials. (CVE-2022-3172)
-        Ok(answer) if answer.status().is_redirection() && answer.headers().contains_key(header::LOCATION) => {
+        Ok(answer) if is_redirect(&answer) && !inside.0.config.passes_redirects => {
             body::response(502, text, "the backend attempted to redirect this request, which is not permitted\n")
         }
         Ok(answer) => answer,

@@ -31,7 +31,7 @@ pub async fn write_service(inside: &Inside, port: u16) -> Result<(), Status> {
     });
     ensure(inside, ("networking.k8s.io", "servicecidrs"), cidr, |_, _| {}).await?;
     let address = first.at(0).to_string();
-    let service = json!({
+    let mut service = json!({
         "kind": "Service", "apiVersion": "v1",
         "metadata": {
             "namespace": "default", "name": name, "labels": {"component": "apiserver", "provider": "kubernetes"},
@@ -42,7 +42,12 @@ pub async fn write_service(inside: &Inside, port: u16) -> Result<(), Status> {
             "ports": [{"name": "https", "protocol": "TCP", "port": 443, "targetPort": port}],
         },
     });
+    if let Some(port) = inside.0.config.own_node_port {
+        service["spec"]["type"] = "NodePort".into();
+        service["spec"]["ports"][0]["nodePort"] = port.into();
+    }
     ensure(inside, ("", "services"), service, |service, wanted| {
+        service["spec"]["type"] = wanted["spec"]["type"].clone();
         service["spec"]["ports"] = wanted["spec"]["ports"].clone();
     })
     .await

@@ -27,6 +27,7 @@ pub fn flags() -> Vec<Flag> {
 const FLAGS: &[Flag] = &[
     Flag::value("admission-control-config-file"),
     Flag::value("advertise-address"),
+    Flag::switch("aggregator-reject-forwarding-redirect"),
     Flag::switch("allow-privileged"),
     Flag::list("api-audiences"),
     Flag::value("bind-address"),
@@ -35,6 +36,7 @@ const FLAGS: &[Flag] = &[
     Flag::value("default-not-ready-toleration-seconds"),
     Flag::value("default-unreachable-toleration-seconds"),
     Flag::list("disable-admission-plugins"),
+    Flag::switch("disable-http2-serving"),
     Flag::value("egress-selector-config-file"),
     Flag::list("enable-admission-plugins"),
     Flag::switch("enable-aggregator-routing"),
@@ -48,6 +50,8 @@ const FLAGS: &[Flag] = &[
     Flag::value("external-hostname"),
     Flag::list("feature-gates"),
     Flag::list("kubelet-preferred-address-types"),
+    Flag::value("kubernetes-service-node-port"),
+    Flag::switch("permit-port-sharing"),
     Flag::list("runtime-config"),
     Flag::value("secure-port"),
     Flag::switch("service-account-extend-token-expiration"),
@@ -61,6 +65,7 @@ const FLAGS: &[Flag] = &[
     Flag::value("service-node-port-range"),
     Flag::list("strict-transport-security-directives"),
     Flag::list("tls-cipher-suites"),
+    Flag::list("tls-curve-preferences"),
     Flag::value("tls-min-version"),
 ];
 
@@ -97,17 +102,26 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
         store_tls: store_tls(flags)?,
         store_prefix: flags.text("etcd-prefix").map_or(stock.store_prefix, str::to_owned),
         listen: Some(SocketAddr::new(bind, port)),
+        shares_port: flags.switch("permit-port-sharing") == Some(true),
+        offers_http2: flags.switch("disable-http2-serving") != Some(true),
         needs_tls13: match flags.text("tls-min-version") {
             Some("VersionTLS13") => true,
             None | Some("VersionTLS10" | "VersionTLS11" | "VersionTLS12") => false,
             Some(other) => bail!("--tls-min-version: unknown tls version {other:?}"),
         },
         cipher_suites: flags.list("tls-cipher-suites").to_vec(),
+        curves: flags
+            .list("tls-curve-preferences")
+            .iter()
+            .map(|number| number.parse())
+            .collect::<Result<_, _>>()
+            .context("--tls-curve-preferences")?,
         strict_transport_security: strict_transport_security(flags.list("strict-transport-security-directives"))?,
         origins: Origins::new(flags.list("cors-allowed-origins"))
             .map_err(|why| anyhow!("--cors-allowed-origins: {why}"))?,
         limits: limits::read(flags)?,
         advertise: Some(advertise),
+        own_node_port: flags.parsed("kubernetes-service-node-port")?.filter(|port| *port != 0),
         service_accounts: service_accounts(flags, port)?,
         node_restriction: false,
         plugins: plugins.collect(),
@@ -126,6 +140,7 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
             [] => stock.kubelet_addresses,
             types => types.to_vec(),
         },
+        passes_redirects: flags.switch("aggregator-reject-forwarding-redirect") == Some(false),
         webhook_route: if flags.switch("enable-aggregator-routing") == Some(true) {
             Route::Endpoint
         } else {

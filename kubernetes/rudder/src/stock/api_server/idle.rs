@@ -27,6 +27,9 @@ pub const FLAGS: &[Flag] = &[
     Flag::value("storage-initialization-timeout").without_effect(),
     Flag::value("storage-media-type").without_effect(),
     Flag::list("watch-cache-sizes").without_effect(),
+    // No label of a metric has values that clients choose freely.
+    Flag::list("allow-metric-labels").without_effect(),
+    Flag::value("allow-metric-labels-manifest").without_effect(),
     // These always are as by default, or find their own pace.
     Flag::value("apiserver-count").without_effect(),
     Flag::value("delete-collection-workers").without_effect(),
@@ -35,6 +38,7 @@ pub const FLAGS: &[Flag] = &[
     Flag::value("etcd-db-metric-poll-interval").without_effect(),
     Flag::value("kubelet-timeout").without_effect(),
     Flag::value("lease-reuse-duration-seconds").without_effect(),
+    Flag::value("max-connection-bytes-per-sec").without_effect(),
     Flag::value("shutdown-watch-termination-grace-period").without_effect(),
     Flag::switch("enable-garbage-collector").without_effect(),
     Flag::switch("enable-priority-and-fairness").without_effect(),
