@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use rand::seq::IndexedRandom;
 use schema::ObjectExt;
+use serde_json::Value;
 
 use crate::{Status, View};
 
@@ -37,20 +38,47 @@ pub async fn locate(
     let port_name = found.items("/spec/ports").iter().find(|item| item["port"] == port).map(|item| item.text("/name"));
     let no_port = || ("ServicePortError", format!("service/{name} in {namespace:?} is not listening on port {port}"));
     let port_name = port_name.ok_or_else(no_port)?;
-    let none = |_| ("EndpointsNotFound", format!("cannot find endpoints for service/{name} in {namespace:?}"));
-    let endpoints = view.get("", "endpoints", namespace, name).await.map_err(none)?;
-    let mut places: Vec<(&str, u16)> = Vec::new();
-    for subset in endpoints.items("/subsets") {
-        let ports = subset.items("/ports").iter().find(|item| item.text("/name") == port_name);
-        if let Some(port) = ports.and_then(|item| item.int("/port")).and_then(|port| u16::try_from(port).ok()) {
-            places.extend(subset.items("/addresses").iter().map(|address| (address.text("/ip"), port)));
-        }
+    let mut places = in_endpoints(view, (namespace, name), port_name).await;
+    if places.is_empty() {
+        places = in_slices(view, (namespace, name), port_name).await?;
     }
-    let (address, port) = *places.choose(&mut rand::rng()).ok_or_else(|| {
-        (
-            "MissingEndpoints",
-            format!("endpoints for service/{name} in {namespace:?} have no addresses with port name {port_name:?}"),
-        )
-    })?;
-    Ok((address.to_owned(), port))
+    let why =
+        || format!("endpointslices for service/{name} in {namespace:?} have no addresses with port name {port_name:?}");
+    places.choose(&mut rand::rng()).cloned().ok_or_else(|| ("MissingEndpoints", why()))
+}
+
+fn port_named(holder: &Value, name: &str) -> Option<u16> {
+    holder.items("/ports").iter().find(|item| item.text("/name") == name)?.int("/port")?.try_into().ok()
+}
+
+/// Most services have these too, and they are found without a list.
+async fn in_endpoints(view: &dyn View, (namespace, name): (&str, &str), port_name: &str) -> Vec<(String, u16)> {
+    let endpoints = view.get("", "endpoints", namespace, name).await.unwrap_or_default();
+    let subsets =
+        endpoints.items("/subsets").iter().filter_map(|subset| Some((subset, port_named(subset, port_name)?)));
+    let places = subsets.flat_map(|(subset, port)| {
+        subset.items("/addresses").iter().map(move |one| (one.text("/ip").to_owned(), port))
+    });
+    places.collect()
+}
+
+async fn in_slices(
+    view: &dyn View,
+    (namespace, name): (&str, &str),
+    port_name: &str,
+) -> Result<Vec<(String, u16)>, (&'static str, String)> {
+    let unread = |status| {
+        ("EndpointsAccessError", format!("service/{name} in {namespace:?} cannot be checked due to: {status}"))
+    };
+    let mut slices = view.list("discovery.k8s.io", "endpointslices", namespace).await.map_err(unread)?;
+    slices.retain(|slice| slice.label("kubernetes.io/service-name") == Some(name));
+    if slices.is_empty() {
+        return Err(("EndpointsNotFound", format!("cannot find endpointslices for service/{name} in {namespace:?}")));
+    }
+    let mut places = Vec::new();
+    for (slice, port) in slices.iter().filter_map(|slice| Some((slice, port_named(slice, port_name)?))) {
+        let ready = slice.items("/endpoints").iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);
+        places.extend(ready.map(|endpoint| (endpoint.text("/addresses/0").to_owned(), port)));
+    }
+    Ok(places)
 }
