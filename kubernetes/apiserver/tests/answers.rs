@@ -170,6 +170,12 @@ fn rare_fields_are_answered_as_by_kube_apiserver() {
     replay("rare");
 }
 
+/// Rules of definitions, each repeated so often that the refusal tells its estimated cost; and selectors of devices.
+#[test]
+fn expressions_are_answered_as_by_kube_apiserver() {
+    replay("expressions");
+}
+
 fn replay(name: &str) {
     let runtime = Runtime::new().unwrap();
     let server = runtime.block_on(Server::start(|config| {

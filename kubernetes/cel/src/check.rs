@@ -11,10 +11,9 @@ use crate::types::{Kind, Known, Type, shown};
 use crate::value::{Val, unescape};
 
 /// Names of types, and those that functions have before their dot.
-const NAMES: [&str; 21] = [
+const NAMES: [&str; 20] = [
     "bool",
     "bytes",
-    "cel",
     "double",
     "dyn",
     "format",
@@ -34,7 +33,7 @@ const NAMES: [&str; 21] = [
     "string",
     "strings",
 ];
-const OTHER_NAMES: [&str; 4] = ["math", "timestamp", "type", "uint"];
+const OTHER_NAMES: [&str; 3] = ["timestamp", "type", "uint"];
 
 /// Calls whose first arguments name variables for the others.
 pub fn bound(name: &str, count: usize) -> usize {
@@ -131,7 +130,9 @@ impl<'a> Walk<'a> {
     fn look(&mut self, expression: &'a IdedExpr) -> Type {
         let found = self.type_of(expression);
         if self.is_typed {
-            self.kinds.insert(expression.id, found.kind());
+            // What was only guessed must not make an expression too costly.
+            let kind = self.known.resolve(&found).kind();
+            self.kinds.insert(expression.id, if self.is_guessed && kind == Kind::Other { Kind::Scalar } else { kind });
         }
         found
     }
@@ -228,10 +229,7 @@ impl<'a> Walk<'a> {
     fn join(&mut self, all: &mut Joined, element: &'a IdedExpr, is_optional: bool) {
         let mut found = self.look(element);
         if is_optional {
-            found = match self.known.resolve(&found) {
-                Type::Named(_, parts) if parts.len() == 1 => parts[0].clone(),
-                _ => Type::Dyn,
-            };
+            found = self.inner(&found);
         }
         let Some(known) = &all.found else {
             all.found = Some(found);
@@ -288,7 +286,9 @@ impl<'a> Walk<'a> {
     fn call(&mut self, part: u64, call: &'a CallExpr) -> Type {
         let name = call.func_name.as_str();
         let count = bound(name, call.args.len());
-        if count > 0 {
+        // `cel.bind` may only be used where `cel` is declared.
+        let is_unknown = name == "bind" && self.is_typed && !self.variables.iter().any(|(name, _)| *name == "cel");
+        if count > 0 && !is_unknown {
             return self.binding(call, count);
         }
         if [operators::LOGICAL_AND, operators::LOGICAL_OR].contains(&name) {
@@ -334,25 +334,47 @@ impl<'a> Walk<'a> {
 
     /// A call whose first arguments name variables for the others.
     fn binding(&mut self, call: &'a CallExpr, count: usize) -> Type {
-        let (key, value) = match (&call.target, count) {
-            (Some(range), 2) => self.range(range),
-            (Some(target), _) => {
-                self.look(target);
-                (Type::Dyn, Type::Dyn)
+        let (name, mut body) = (call.func_name.as_str(), &call.args[count..]);
+        let (key, value) = match (name, &call.target) {
+            ("bind", _) => {
+                let given = self.look(&body[0]);
+                body = &body[1..];
+                (Type::Dyn, given)
             }
-            (None, _) => (Type::Dyn, Type::Dyn),
+            ("optMap" | "optFlatMap", Some(target)) => {
+                let given = self.look(target);
+                (Type::Dyn, self.inner(&given))
+            }
+            (_, Some(range)) => self.range(range),
+            (_, None) => (Type::Dyn, Type::Dyn),
         };
         let depth = self.bound.len();
-        for (name, found) in call.args[..count].iter().zip([key, value]) {
+        for (name, found) in call.args[..count].iter().rev().zip([value.clone(), key.clone()]) {
             match &name.expr {
                 Expr::Ident(name) => self.bound.push((name, found)),
                 _ => self.faults.push((name.id, "argument must be a simple name".to_owned())),
             }
         }
-        call.args[count..].iter().for_each(|argument| drop(self.look(argument)));
+        let last = body.iter().fold(Type::Dyn, |_, argument| self.look(argument));
         self.bound.truncate(depth);
-        let is_question = ["all", "exists", "existsOne", "exists_one"].contains(&call.func_name.as_str());
-        if is_question { Type::named("bool") } else { self.guess() }
+        let gives = match name {
+            "bind" | "optFlatMap" | "transformMapEntry" => last,
+            "optMap" => Type::with("optional_type", vec![last]),
+            "sortBy" => Type::with("list", vec![value]),
+            "transformList" => Type::with("list", vec![last]),
+            "transformMap" => Type::with("map", vec![key, last]),
+            _ => Type::named("bool"),
+        };
+        let gives = self.known.resolve(&gives);
+        if gives.is_smaller(&mut PARTS_MAX.clone()) { gives } else { self.guess() }
+    }
+
+    /// What an optional value has.
+    fn inner(&self, optional: &Type) -> Type {
+        match self.known.resolve(optional) {
+            Type::Named(_, parts) if parts.len() == 1 => parts[0].clone(),
+            _ => Type::Dyn,
+        }
     }
 
     fn apply(&mut self, part: u64, name: &str, is_member: bool, takes: &[Type]) -> Type {

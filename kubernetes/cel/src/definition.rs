@@ -89,9 +89,10 @@ fn visit(schema: &Rules, place: &str, around: Around<'_>, found: &mut Found) -> 
             let mut fields: Vec<_> = fields
                 .map(|(name, field)| (name.clone(), below(field, &format!("properties[{name}]"), unkeyed)))
                 .collect();
-            if is_root || schema.is_embedded {
-                let always = [("apiVersion", "string"), ("kind", "string"), ("metadata", "dyn")];
-                fields.extend(always.map(|(name, of)| (name.to_owned(), Type::read(of))));
+            if (is_root || schema.is_embedded) && !describes_its_name(schema) {
+                let metadata = Type::plain("selfType.metadata", &[("name", "string"), ("generateName", "string")]);
+                fields.extend(["apiVersion", "kind"].map(|name| (name.to_owned(), Type::named("string"))));
+                fields.push(("metadata".to_owned(), metadata));
             }
             if fields.is_empty() { Type::Dyn } else { Type::object("selfType", fields) }
         }
@@ -137,6 +138,13 @@ fn visit(schema: &Rules, place: &str, around: Around<'_>, found: &mut Found) -> 
         found.faults = default_faults(schema, place);
     }
     own
+}
+
+/// Whether the schema of a resource has all that rules see of every resource. If not, they see only that of its metadata.
+fn describes_its_name(schema: &Rules) -> bool {
+    let has = |of: &Rules, names: [&str; 2]| names.iter().all(|name| of.properties.contains_key(*name));
+    has(schema, ["apiVersion", "kind"])
+        && schema.properties.get("metadata").is_some_and(|it| has(it, ["name", "generateName"]))
 }
 
 /// A default must pass the rules of its field.

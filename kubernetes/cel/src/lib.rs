@@ -13,6 +13,7 @@
 mod check;
 mod custom;
 mod definition;
+mod device;
 mod estimate;
 mod eval;
 mod functions;
@@ -25,6 +26,7 @@ mod value;
 
 pub use custom::{CustomRules, Judgement};
 pub use definition::rule_faults;
+pub use device::selector_fault;
 pub use eval::{Budget, Failure, Host, Variables};
 pub use policy::{Conditions, Denial, Input, Mutation, Policy, Verdict, unreadable};
 pub use program::Program;

@@ -40,6 +40,8 @@ const ALL: &str = "
     string:indexOf(string)int string:indexOf(string,int)int list<A>:indexOf(A)int
     string:lastIndexOf(string)int string:lastIndexOf(string,int)int list<A>:lastIndexOf(A)int
     list<A>:isSorted()bool list<A>:sum()A list<A>:min()A list<A>:max()A
+    list<A>:slice(int,int)list<A> list<A>:reverse()list<A> list<A>:distinct()list<A> list<A>:sort()list<A>
+    lists.range(int)list<int> strings.quote(string)string
     sets.contains(list<A>,list<A>)bool sets.equivalent(list<A>,list<A>)bool sets.intersects(list<A>,list<A>)bool
     optional.of(A)optional_type<A> optional.ofNonZeroValue(A)optional_type<A> optional.none()optional_type<A>
     optional_type<A>:hasValue()bool optional_type<A>:value()A optional_type<A>:orValue(A)A

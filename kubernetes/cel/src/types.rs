@@ -27,21 +27,44 @@ pub struct Object {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Text,
+    Bytes,
+    /// A list of either.
+    Texts,
     List,
     Map,
     Object,
-    /// Numbers, times and the like, and what is not known.
+    /// Numbers, times and the like, optional ones too.
+    Scalar,
+    /// Addresses, amounts and versions, which are compared in one step.
+    Fixed,
+    /// Other optional values, and what only functions look into.
+    Opaque,
+    /// It shows when it is evaluated.
     Other,
+}
+
+impl Kind {
+    pub fn is_list(self) -> bool {
+        matches!(self, Kind::List | Kind::Texts)
+    }
 }
 
 impl Type {
     pub(crate) fn kind(&self) -> Kind {
-        match self {
-            Type::Named(name, _) if name == "string" || name == "bytes" => Kind::Text,
-            Type::Named(name, _) if name == "list" => Kind::List,
-            Type::Named(name, _) if name == "map" => Kind::Map,
-            Type::Object(_) => Kind::Object,
-            _ => Kind::Other,
+        let Type::Named(name, parts) = self else {
+            return if matches!(self, Type::Object(_)) { Kind::Object } else { Kind::Other };
+        };
+        match (name.as_ref(), parts.first().map(Type::kind)) {
+            ("string", _) => Kind::Text,
+            ("bytes", _) => Kind::Bytes,
+            ("list", Some(Kind::Text | Kind::Bytes)) => Kind::Texts,
+            ("list", _) => Kind::List,
+            ("map", _) => Kind::Map,
+            ("bool" | "double" | "duration" | "int" | "timestamp" | "uint", _) | (_, Some(Kind::Scalar)) => {
+                Kind::Scalar
+            }
+            ("net.IP" | "net.CIDR" | "kubernetes.Quantity" | "kubernetes.Semver", _) => Kind::Fixed,
+            _ => Kind::Opaque,
         }
     }
 

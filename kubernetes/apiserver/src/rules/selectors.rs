@@ -2,8 +2,7 @@
 
 use std::collections::HashSet;
 
-use cel_rules::Program;
-use schema::{Cause, Object, ObjectExt, ResourceInfo, validate::quote};
+use schema::{Cause, Object, ObjectExt, ResourceInfo};
 use serde_json::Value;
 
 /// Where expressions of a kind are: a step is a field, `*` all items of a list.
@@ -33,12 +32,8 @@ pub fn unreadable(resource: &ResourceInfo, new: &Object, old: Option<&Object>) -
             });
         }
         find(new, steps, String::new(), &mut |path, text| {
-            if before.contains(text) {
-                return;
-            }
-            if let Err(why) = Program::new(text, &["device"]) {
-                let message = format!("Invalid value: {}: compilation failed: {why}", quote(text));
-                faults.push(Cause { reason: "FieldValueInvalid", field: path, message });
+            if !before.contains(text) {
+                faults.extend(cel_rules::selector_fault(text, path));
             }
         });
     }

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use schema::validate::Rules;
 use serde_json::json;
 
+use super::Place;
 use crate::value::unescape;
 
 const REQUEST_BYTES: u64 = 3 << 20;
@@ -14,14 +15,24 @@ const CONTENT_BYTES: u64 = REQUEST_BYTES - 2;
 /// What every resource has, whether its schema says so or not.
 static RESOURCE: LazyLock<Rules> = LazyLock::new(|| {
     let text = json!({"type": "string"});
-    Rules::new(&json!({"properties": {"kind": text, "apiVersion": text}}))
+    let metadata = json!({"type": "object", "properties": {"name": text, "generateName": text}});
+    Rules::new(&json!({"properties": {"kind": text, "apiVersion": text, "metadata": metadata}}))
 });
 /// Keys of maps count as empty.
-pub static KEY: LazyLock<Rules> = LazyLock::new(Rules::default);
+static KEY: LazyLock<Rules> = LazyLock::new(Rules::default);
 
 pub fn field<'a>(schema: &'a Rules, name: &str) -> Option<&'a Rules> {
     let own = schema.properties.get(name).or_else(|| schema.properties.get(&unescape(name)?));
+    let own = own.filter(|own| name != "metadata" || !own.properties.is_empty());
     own.or_else(|| RESOURCE.properties.get(name))
+}
+
+pub fn key(schema: &Rules) -> Option<&Rules> {
+    schema.additional.as_ref().map(|_| &*KEY)
+}
+
+pub fn at(place: Place<'_>) -> Option<u64> {
+    if let Place::At(schema) = place { Some(largest(schema)) } else { None }
 }
 
 /// Of a list's items, or of a map's values.

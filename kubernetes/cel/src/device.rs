@@ -1,0 +1,49 @@
+//! Expressions that choose devices: whether they can ever hold, and at what cost.
+
+use std::sync::LazyLock;
+
+use schema::validate::{Cause, Rules, quote};
+use serde_json::{Value, json};
+
+use crate::estimate;
+use crate::program::Program;
+use crate::types::Type;
+
+const BYTES_MAX: usize = 10 << 10;
+const COST_MAX: u64 = 1_000_000;
+
+const FIELDS: [(&str, &str); 4] = [
+    ("driver", "string"),
+    ("allowMultipleAllocations", "bool"),
+    ("attributes", "map<string,map<string,dyn>>"),
+    ("capacity", "map<string,map<string,kubernetes.Quantity>>"),
+];
+
+/// How large a device can be.
+static SIZES: LazyLock<Rules> = LazyLock::new(|| {
+    let text = |bytes: u64| json!({"type": "string", "format": "byte", "maxLength": bytes});
+    let map = |of: Value| json!({"type": "object", "maxProperties": 32, "additionalProperties": of});
+    let fields = json!({"driver": text(63), "attributes": map(map(text(64))), "capacity": map(map(text(8)))});
+    Rules::new(&json!({"type": "object", "properties": fields}))
+});
+
+/// `field`: where the expression stands.
+pub fn selector_fault(expression: &str, field: String) -> Option<Cause> {
+    let invalid = |why: String| ("FieldValueInvalid", format!("Invalid value: {}: {why}", quote(expression)));
+    let (reason, message) = if expression.len() > BYTES_MAX {
+        ("FieldValueTooLong", format!("Too long: may not be more than {BYTES_MAX} bytes"))
+    } else {
+        match Program::typed(
+            expression,
+            &[("device", Type::plain("kubernetes.DRADevice", &FIELDS)), ("cel", Type::Dyn)],
+        ) {
+            Err(why) => invalid(format!("compilation failed: {why}")),
+            Ok(program) => match program.gives.as_ref().filter(|gives| !["bool", "dyn"].contains(&&*gives.name())) {
+                Some(gives) => invalid(format!("must evaluate to bool or the unknown type, not {}", gives.name())),
+                None if estimate::cost_with(&program, "device", &SIZES) <= COST_MAX => return None,
+                None => ("FieldValueForbidden", "Forbidden: too complex, exceeds cost limit".to_owned()),
+            },
+        }
+    };
+    Some(Cause { reason, field, message })
+}
