@@ -1,23 +1,12 @@
 //! A KMS v2 plugin whose secret is to turn bytes around.
 
-use std::convert::Infallible;
-
-use futures::stream;
-use http::{HeaderMap, HeaderValue, Request, Response};
-use http_body_util::{BodyExt as _, StreamBody};
-use hyper::{
-    body::{Body, Bytes, Frame, Incoming},
-    server::conn::http2,
-    service::service_fn,
-};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use futures::StreamExt as _;
 use prost::Message;
-use tokio::net::UnixListener;
+
+use crate::grpc;
 
 pub const SOCKET: &str = "/run/kms.sock";
 const KEY_ID: &str = "first";
-/// Of a message in gRPC: a flag, and its length.
-const PREFIX_BYTES: usize = 5;
 
 /// Every request and answer of the protocol, as far as it matters here.
 #[derive(Message)]
@@ -30,31 +19,18 @@ struct Fields {
     third: String,
 }
 
-/// Serves for as long as the runtime is there.
 pub fn start() {
-    let listener = UnixListener::bind(SOCKET).expect("a disk in memory");
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(
-                http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service_fn(answer)),
-            );
-        }
+    grpc::start(SOCKET, |method, requests| {
+        let method = method.to_owned();
+        requests.map(move |asked| answer(&method, asked).encode_to_vec()).boxed()
     });
 }
 
-async fn answer(request: Request<Incoming>) -> hyper::Result<Response<impl Body<Data = Bytes, Error = Infallible>>> {
-    let (head, body) = request.into_parts();
-    let asked = Fields::decode(body.collect().await?.to_bytes().slice(PREFIX_BYTES..)).expect("a request");
+fn answer(method: &str, asked: Fields) -> Fields {
     let turned: Vec<u8> = asked.first.into_iter().rev().collect();
-    let fields = match head.uri.path().rsplit('/').next() {
-        Some("Status") => Fields { first: b"v2".into(), second: "ok".into(), third: KEY_ID.into() },
-        Some("Encrypt") => Fields { first: turned, second: KEY_ID.into(), ..Fields::default() },
+    match method {
+        "Status" => Fields { first: b"v2".into(), second: "ok".into(), third: KEY_ID.into() },
+        "Encrypt" => Fields { first: turned, second: KEY_ID.into(), ..Fields::default() },
         _ => Fields { first: turned, ..Fields::default() },
-    };
-    let length = u32::try_from(fields.encoded_len()).expect("a key is short");
-    let message = [&[0][..], &length.to_be_bytes(), &fields.encode_to_vec()].concat();
-    let mut status = HeaderMap::new();
-    status.insert("grpc-status", HeaderValue::from_static("0"));
-    let frames = stream::iter([Frame::data(message.into()), Frame::trailers(status)].map(Ok));
-    Ok(Response::builder().header("content-type", "application/grpc").body(StreamBody::new(frames)).expect("an answer"))
+    }
 }

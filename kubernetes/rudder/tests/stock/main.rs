@@ -5,6 +5,12 @@
 #[path = "../cluster/program.rs"]
 mod cluster;
 mod data;
+#[path = "../common/grpc.rs"]
+mod grpc;
+#[path = "../common/https.rs"]
+mod https;
+#[path = "../common/jwt.rs"]
+mod jwt;
 mod kms;
 mod node;
 mod parts;
@@ -13,6 +19,8 @@ mod specs;
 #[path = "../cluster/store.rs"]
 mod store;
 mod tokens;
+#[path = "../common/until.rs"]
+mod until;
 #[path = "../cluster/workloads.rs"]
 mod workloads;
 

@@ -6,7 +6,6 @@ use std::{
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use api_client::{Client, body};
@@ -14,10 +13,11 @@ use http::Request;
 use schema::ObjectExt as _;
 use serde_json::Value;
 
+pub use crate::until::until;
+
 const FOLDER: &str = "/etc/kubernetes";
 pub const ADMIN: &str = "/etc/kubernetes/super-admin.conf";
 pub const OURS: &str = env!("CARGO_BIN_EXE_rudder");
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The path of a stock program.
 pub fn stock(name: &str) -> PathBuf {
@@ -81,14 +81,4 @@ pub async fn ready() -> Client {
     };
     until("the API server is ready", is_ready).await;
     client
-}
-
-pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let asking = async {
-        while !holds().await {
-            // Another process: it can only be asked again.
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("{what} in time"));
 }

@@ -1,31 +1,26 @@
 //! The two API servers in turn with one OIDC issuer: both make the same user of each token, or refuse it.
 
-use std::{convert::Infallible, fs, path::Path, sync::Arc, time::SystemTime};
+use std::{fs, path::Path, time::SystemTime};
 
 use api_client::Client;
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
-use http::{Method, Request, Response};
-use hyper::{body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
-use ring::{
-    rand::SystemRandom,
-    signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _},
-};
-use rustls::ServerConfig;
+use http::{Method, Response};
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
-use tokio_rustls::TlsAcceptor;
 
-use crate::programs::{self, OURS, Program, stock};
+use crate::{
+    https,
+    jwt::Key,
+    programs::{self, OURS, Program, stock},
+};
 
 const ISSUER: &str = "https://127.0.0.1:9443";
 const FILE: &str = "/run/authentication.json";
 
 pub async fn run() {
     programs::prepare();
-    let key = new_key();
-    let authority = start_issuer(&key).await;
+    let key = Key::new();
+    let (address, document) = (ISSUER.trim_start_matches("https://"), key.document(ISSUER).to_string());
+    let authority = https::start(address, &["127.0.0.1"], move |_| Response::new(document.clone())).await;
     let tokens = tokens(&key);
     for mappings in mappings() {
         let mut issuer = mappings.clone();
@@ -68,14 +63,14 @@ fn mappings() -> [Value; 2] {
 }
 
 /// With what is special about each. The first is an ordinary one.
-fn tokens(key: &EcdsaKeyPair) -> Vec<(String, String)> {
+fn tokens(key: &Key) -> Vec<(String, String)> {
     let now = SystemTime::UNIX_EPOCH.elapsed().expect("it is later").as_secs();
     let usual = json!({
         "iss": ISSUER, "aud": "cluster", "exp": now + 3600, "sub": "s", "email": "a@example.com", "groups": ["x", "y"],
         "tenant": "a",
     });
     let header = json!({"alg": "ES256", "kid": "1"});
-    let mut all = vec![("usual".to_owned(), signed(&header, &usual, key))];
+    let mut all = vec![("usual".to_owned(), key.token(&header, &usual))];
     for (claim, values) in [
         ("iss", json!([format!("{ISSUER}/"), null])),
         ("aud", json!(["other", "third", ["third", "cluster"], [], 7, null])),
@@ -92,16 +87,16 @@ fn tokens(key: &EcdsaKeyPair) -> Vec<(String, String)> {
         for value in values.items("") {
             let mut claims = usual.clone();
             claims[claim] = value.clone();
-            all.push((format!("{claim} {value}"), signed(&header, &claims, key)));
+            all.push((format!("{claim} {value}"), key.token(&header, &claims)));
         }
         let mut claims = usual.clone();
         claims.as_object_mut().expect("an object").remove(claim);
-        all.push((format!("no {claim}"), signed(&header, &claims, key)));
+        all.push((format!("no {claim}"), key.token(&header, &claims)));
     }
     for header in [json!({"alg": "ES256"}), json!({"alg": "ES256", "kid": "2"}), json!({"alg": "none", "kid": "1"})] {
-        all.push((header.to_string(), signed(&header, &usual, key)));
+        all.push((header.to_string(), key.token(&header, &usual)));
     }
-    all.push(("another key".to_owned(), signed(&header, &usual, &new_key())));
+    all.push(("another key".to_owned(), Key::new().token(&header, &usual)));
     all
 }
 
@@ -124,40 +119,4 @@ async fn user(client: &Client, token: &str) -> Value {
     let answer = client.ask(Method::POST, "/apis/authentication.k8s.io/v1/tokenreviews", Some(&review)).await;
     let status = &answer.expect("a review is answered")["status"];
     if status.flag("/authenticated") { status["user"].clone() } else { Value::Null }
-}
-
-fn new_key() -> EcdsaKeyPair {
-    let made = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new()).expect("random numbers");
-    EcdsaKeyPair::from_pkcs8(&ES256, made.as_ref(), &SystemRandom::new()).expect("it was just made")
-}
-
-fn signed(header: &Value, claims: &Value, key: &EcdsaKeyPair) -> String {
-    let text = format!("{}.{}", BASE64.encode(header.to_string()), BASE64.encode(claims.to_string()));
-    let signature = key.sign(&SystemRandom::new(), text.as_bytes()).expect("random numbers");
-    format!("{text}.{}", BASE64.encode(signature))
-}
-
-/// Returns its certificate.
-async fn start_issuer(key: &EcdsaKeyPair) -> String {
-    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
-    let secret = own.signing_key.serialize_der().try_into().expect("a key");
-    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], secret);
-    let tls = TlsAcceptor::from(Arc::new(config.expect("they fit")));
-    // After the byte that says that the point is not compressed.
-    let (x, y) = key.public_key().as_ref()[1..].split_at(32);
-    let public = json!({"kty": "EC", "crv": "P-256", "kid": "1", "x": BASE64.encode(x), "y": BASE64.encode(y)});
-    // One document serves as that of discovery and that of the keys.
-    let document = json!({"issuer": ISSUER, "jwks_uri": format!("{ISSUER}/keys"), "keys": [public]}).to_string();
-    let service = service_fn(move |_: Request<Incoming>| {
-        std::future::ready(Ok::<_, Infallible>(Response::new(document.clone())))
-    });
-    let listener = TcpListener::bind(ISSUER.trim_start_matches("https://")).await.expect("the machine is ours");
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            if let Ok(stream) = tls.accept(stream).await {
-                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
-            }
-        }
-    });
-    own.cert.pem()
 }

@@ -1,0 +1,130 @@
+//! The API server, its files and its flags.
+
+use std::{fs, os::unix::process::CommandExt as _, path::Path, process::Command};
+
+use api_client::{Client, Token, Trust, body};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use http::{Method, Request, Response};
+use http_body_util::BodyExt as _;
+use launch::Process;
+use serde_json::{Value, json};
+
+use crate::{proxies, signer, store, until::until, web};
+
+pub const AUDIT_LOG: &str = "/run/audit.log";
+
+pub struct Server {
+    client: Client,
+    _process: Process,
+}
+
+/// Gives its path.
+fn file(name: &str, content: impl ToString) -> String {
+    let path = format!("/run/{name}");
+    fs::write(&path, content.to_string()).expect("a disk in memory");
+    path
+}
+
+/// The flags that name files. `authority`: the certificate of all that the server calls.
+fn files(authority: &str) -> [(&'static str, String); 5] {
+    let selection = |name: &str, protocol: &str, socket: &str| json!({"name": name, "connection": {"proxyProtocol": protocol, "transport": {"uds": {"udsName": socket}}}});
+    let egress = json!({"apiVersion": "apiserver.k8s.io/v1beta1", "kind": "EgressSelectorConfiguration", "egressSelections": [
+        selection("cluster", "GRPC", proxies::GRPC), selection("controlplane", "HTTPConnect", proxies::CONNECT),
+    ]});
+    let issuers = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [{
+        "issuer": {"url": web::ISSUER, "audiences": ["cluster"], "certificateAuthority": authority},
+        "claimMappings": {"username": {"claim": "sub", "prefix": ""}, "groups": {"claim": "groups", "prefix": "g:"}},
+    }]});
+    let images = json!({"server": "https://images.example/images", "certificate-authority-data": BASE64_STANDARD.encode(authority)});
+    let images = json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "a", "clusters": [{"name": "a", "cluster": images}],
+        "users": [{"name": "a", "user": {"token": "a"}}], "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
+    });
+    let policy = json!({"kubeConfigFile": file("images.json", images), "retryBackoff": 1, "defaultAllow": true});
+    let admission = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": [
+        {"name": "ImagePolicyWebhook", "configuration": {"imagePolicy": policy}},
+    ]});
+    let audit = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [
+        {"level": "RequestResponse", "verbs": ["create"], "resources": [{"resources": ["secrets", "pods"]}]},
+    ]});
+    [
+        ("admission-control-config-file", file("admission.json", admission)),
+        ("audit-policy-file", file("audit.json", audit)),
+        ("authentication-config", file("issuers.json", issuers)),
+        ("egress-selector-config-file", file("egress.json", egress)),
+        ("token-auth-file", file("tokens.csv", "admin,admin,1,system:masters")),
+    ]
+}
+
+impl Server {
+    pub async fn start(program: &Path, authority: &str, more: &[&str]) -> Server {
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+        let (certificate, key) = (file("own.crt", own.cert.pem()), file("own.key", own.signing_key.serialize_pem()));
+        let flags = [
+            ("advertise-address", test_machine::ADDRESS),
+            ("audit-log-path", AUDIT_LOG),
+            ("audit-log-truncate-enabled", "true"),
+            ("audit-log-truncate-max-event-size", "8000"),
+            ("authorization-mode", "RBAC"),
+            ("cors-allowed-origins", r"//page\.example(:|$)"),
+            ("disable-admission-plugins", "ServiceAccount"),
+            ("disable-http2-serving", "true"),
+            ("enable-admission-plugins", "ImagePolicyWebhook"),
+            ("enable-aggregator-routing", "true"),
+            ("etcd-servers", store::URL),
+            ("kubernetes-service-node-port", "30443"),
+            ("permit-port-sharing", "true"),
+            ("service-account-issuer", "https://cluster.example"),
+            ("service-account-signing-endpoint", signer::SOCKET),
+            ("service-cluster-ip-range", "10.96.0.0/24"),
+            ("tls-cert-file", &certificate),
+            ("tls-curve-preferences", "23"),
+            ("tls-private-key-file", &key),
+        ];
+        let mut command = Command::new(program);
+        command.arg0("kube-apiserver").env_clear().env("HTTPS_PROXY", format!("http://{}", proxies::OF_ENVIRONMENT));
+        command.env("NO_PROXY", "192.0.2.0/24,.svc,hook.example");
+        command.args(flags.map(|(name, value)| format!("--{name}={value}")));
+        command.args(files(authority).map(|(name, path)| format!("--{name}={path}"))).args(more);
+        let trust = Trust { authorities: Some(own.cert.pem().into()), identity: None };
+        let client = Client::connect("https://127.0.0.1:6443", &trust, Some(Token::Fixed("admin".to_owned())));
+        let (client, process) = (client.expect("an address"), Process::spawn(command, None).expect("it is there"));
+        let is_ready = async || {
+            let request = Request::get("/readyz").body(body("")).expect("a request");
+            client.send(request).await.is_ok_and(|answer| answer.status().is_success())
+        };
+        tokio::select! {
+            () = until("the API server is ready", is_ready) => {}
+            () = process.ended() => panic!("{}", process.log_tail()),
+        }
+        Server { client, _process: process }
+    }
+
+    /// A body that is no JSON is a text.
+    pub async fn send(&self, request: http::request::Builder, sent: &Value) -> Response<Value> {
+        let sent = if sent.is_null() { String::new() } else { sent.to_string() };
+        let request = request.header("content-type", "application/json").header("accept", "*/*");
+        let request = request.body(body(sent)).expect("a request");
+        let (head, answer) = self.client.send(request).await.expect("it answers").into_parts();
+        let bytes = answer.collect().await.expect("it answers to the end").to_bytes();
+        Response::from_parts(
+            head,
+            serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()),
+        )
+    }
+
+    pub async fn ask(&self, method: Method, path: &str, sent: &Value) -> (u16, Value) {
+        let answer = self.send(Request::builder().method(method).uri(path), sent).await;
+        (answer.status().as_u16(), answer.into_body())
+    }
+
+    pub async fn get(&self, path: &str) -> (u16, Value) {
+        self.ask(Method::GET, path, &Value::Null).await
+    }
+
+    pub async fn create(&self, path: &str, object: Value) -> Value {
+        let (code, answer) = self.ask(Method::POST, path, &object).await;
+        assert_eq!(code, 201, "{answer}");
+        answer
+    }
+}
