@@ -1,5 +1,7 @@
 //! Connections through a konnectivity server, by its gRPC protocol: one call carries one connection, in packets.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, channel::mpsc};
 use http::uri::PathAndQuery;
@@ -11,6 +13,8 @@ use tonic_prost::ProstCodec;
 use crate::{connect::Connection, plugin::Socket};
 
 const BUFFER_BYTES: usize = 32 << 10;
+/// How long the server may take to confirm the end of a connection.
+const CLOSE: Duration = Duration::from_secs(10);
 
 const DIAL_REQUEST: i32 = 0;
 const CLOSE_REQUEST: i32 = 2;
@@ -110,8 +114,10 @@ async fn carry(
             }
         }
     };
+    tokio::pin!(inward);
     tokio::select! {
-        _ = outward => {}
-        () = inward => {}
+        // What was sent last may still be on its way.
+        _ = outward => drop(tokio::time::timeout(CLOSE, inward).await),
+        () = &mut inward => {}
     }
 }

@@ -29,7 +29,8 @@ impl Origins {
 
 pub fn allow(origin: HeaderValue, answer: &mut HeaderMap) {
     answer.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    let headers = "Content-Type, Content-Length, Accept-Encoding, X-CSRF-Token, Authorization, X-Requested-With, If-Modified-Since";
+    let headers = "Content-Type, Content-Length, Accept-Encoding, X-CSRF-Token, \
+                   Authorization, X-Requested-With, If-Modified-Since";
     for (name, value) in [
         (header::ACCESS_CONTROL_ALLOW_METHODS, "POST, GET, OPTIONS, PUT, DELETE, PATCH"),
         (header::ACCESS_CONTROL_ALLOW_HEADERS, headers),

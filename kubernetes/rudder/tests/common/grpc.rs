@@ -19,7 +19,8 @@ use tokio::net::UnixListener;
 use tonic::{Streaming, codec::Codec as _};
 use tonic_prost::ProstCodec;
 
-/// Serves for as long as the runtime is there. `answer` gets the method's name and its requests, be it only one, and gives encoded messages.
+/// Serves for as long as the runtime is there. `answer` gets the method's name and its requests, be it only one, and
+/// gives encoded messages.
 pub fn start<Q: Message + Default + 'static>(
     socket: &str,
     answer: impl Fn(&str, BoxStream<'static, Q>) -> BoxStream<'static, Vec<u8>> + Clone + Send + 'static,

@@ -27,7 +27,10 @@ fn file(name: &str, content: impl ToString) -> String {
 
 /// The flags that name files. `authority`: the certificate of all that the server calls.
 fn files(authority: &str) -> [(&'static str, String); 5] {
-    let selection = |name: &str, protocol: &str, socket: &str| json!({"name": name, "connection": {"proxyProtocol": protocol, "transport": {"uds": {"udsName": socket}}}});
+    let selection = |name: &str, protocol: &str, socket: &str| {
+        let transport = json!({"uds": {"udsName": socket}});
+        json!({"name": name, "connection": {"proxyProtocol": protocol, "transport": transport}})
+    };
     let egress = json!({"apiVersion": "apiserver.k8s.io/v1beta1", "kind": "EgressSelectorConfiguration", "egressSelections": [
         selection("cluster", "GRPC", proxies::GRPC), selection("controlplane", "HTTPConnect", proxies::CONNECT),
     ]});
@@ -35,10 +38,12 @@ fn files(authority: &str) -> [(&'static str, String); 5] {
         "issuer": {"url": web::ISSUER, "audiences": ["cluster"], "certificateAuthority": authority},
         "claimMappings": {"username": {"claim": "sub", "prefix": ""}, "groups": {"claim": "groups", "prefix": "g:"}},
     }]});
-    let images = json!({"server": "https://images.example/images", "certificate-authority-data": BASE64_STANDARD.encode(authority)});
+    let bundle = BASE64_STANDARD.encode(authority);
+    let images = json!({"server": "https://images.example/images", "certificate-authority-data": bundle});
     let images = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "a", "clusters": [{"name": "a", "cluster": images}],
-        "users": [{"name": "a", "user": {"token": "a"}}], "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
+        "users": [{"name": "a", "user": {"token": "a"}}],
+        "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
     });
     let policy = json!({"kubeConfigFile": file("images.json", images), "retryBackoff": 1, "defaultAllow": true});
     let admission = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": [

@@ -70,7 +70,9 @@ fn answer(request: &Request<Bytes>, issuer: &Key, image_reviews: &Mutex<Vec<Valu
         }
         "/openapi/v2" => json!({
             "swagger": "2.0", "info": {"title": "a", "version": "1"},
-            "paths": {THINGS: {"get": {"responses": {"200": {"description": "OK", "schema": {"$ref": "#/definitions/a.Thing"}}}}}},
+            "paths": {THINGS: {"get": {"responses": {
+                "200": {"description": "OK", "schema": {"$ref": "#/definitions/a.Thing"}},
+            }}}},
             "definitions": {"a.Thing": {"type": "object"}, "a.Unused": {"type": "object"}},
         }),
         _ => return (404, String::new()),
