@@ -32,8 +32,9 @@ pub async fn start(name: &str, answer: fn(Request<Bytes>) -> Response<String>) -
     });
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let stream = TokioIo::new(tls.accept(stream).await.unwrap());
-            tokio::spawn(http1::Builder::new().serve_connection(stream, service));
+            if let Ok(stream) = tls.accept(stream).await {
+                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+            }
         }
     });
     (port, BASE64_STANDARD.encode(own.certificates))
