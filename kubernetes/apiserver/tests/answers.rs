@@ -176,6 +176,12 @@ fn expressions_are_answered_as_by_kube_apiserver() {
     replay("expressions");
 }
 
+/// URLs, addresses, times and numbers, by the formats of schemas and by the functions of CEL.
+#[test]
+fn texts_are_read_as_by_kube_apiserver() {
+    replay("texts");
+}
+
 fn replay(name: &str) {
     let runtime = Runtime::new().unwrap();
     let server = runtime.block_on(Server::start(|config| {

@@ -170,7 +170,8 @@ impl Walk<'_> {
         old: Option<&Value>,
         is_kept: bool,
     ) -> Result<(), Stop> {
-        let kind = quote(schema.types.first().copied().unwrap_or(""));
+        // What may be a number or a text has no type.
+        let kind = quote(if let [only] = schema.types[..] { only } else { "" });
         let place = if path.is_empty() { "<nil>" } else { path };
         let fault = |detail: &str| invalid(place, Some(&kind), detail);
         for compiled in &rules.own {

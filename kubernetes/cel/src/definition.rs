@@ -97,7 +97,7 @@ fn visit(schema: &Rules, place: &str, around: Around<'_>, found: &mut Found) -> 
             if fields.is_empty() { Type::Dyn } else { Type::object("selfType", fields) }
         }
         (["string"], ..) => Type::named(match schema.format.as_str() {
-            "date" | "datetime" => "timestamp",
+            "date" | "date-time" => "timestamp",
             "duration" => "duration",
             "byte" => "bytes",
             _ => "string",

@@ -173,8 +173,13 @@ fn number<'a>(name: &str, value: &Val<'a>) -> Result<'a> {
         Val::Double(double) if name == "double" => return Ok(Val::Double(*double)),
         Val::Double(double) if double.is_finite() => *double as i128,
         Val::Double(_) => return Err(overflow()),
-        Val::Text(text) if name == "double" => return text.parse().map(Val::Double).map_err(|_| wrong()),
-        Val::Text(text) => text.parse().map_err(|_| wrong())?,
+        Val::Text(text) if name == "double" => {
+            let is_too_large = |double: &f64| double.is_infinite() && text.contains(|c: char| c.is_ascii_digit());
+            return text.parse().ok().filter(|double| !is_too_large(double)).map(Val::Double).ok_or_else(wrong);
+        }
+        Val::Text(text) if name == "int" => return text.parse().map(Val::Int).map_err(|_| wrong()),
+        Val::Text(text) if text.starts_with('+') => return Err(wrong()),
+        Val::Text(text) => return text.parse().map(Val::Uint).map_err(|_| wrong()),
         Val::Time(time) => i128::from(time.as_second()),
         Val::Duration(duration) => duration.as_nanos(),
         _ => return Err(Failure::no_overload()),

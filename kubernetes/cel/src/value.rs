@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use schema::Quantity;
-use schema::validate::Rules;
+use schema::validate::{Rules, loose_duration};
 use serde_json::{Map, Value};
 
 use crate::eval::Host;
@@ -57,9 +57,9 @@ impl<'a> Val<'a> {
             },
             Value::String(text) => {
                 let typed = match rules.map_or("", |rules| rules.format.as_str()) {
-                    "datetime" => text.parse().ok().map(Val::Time),
+                    "date-time" => text.parse().ok().map(Val::Time),
                     "date" => format!("{text}T00:00:00Z").parse().ok().map(Val::Time),
-                    "duration" => crate::functions::time::parse_duration(text).map(Val::Duration),
+                    "duration" => loose_duration(text).map(SignedDuration::from_nanos).map(Val::Duration),
                     "byte" => STANDARD.decode(text).ok().map(|bytes| Val::Bytes(bytes.into())),
                     _ => None,
                 };

@@ -33,6 +33,7 @@ pub mod table;
 pub mod taints;
 pub mod time;
 pub mod types;
+pub mod url;
 pub mod validate;
 
 pub use codec::{DecodeError, Decoded, Encoding, Strictness, decode, encode_json, encode_protobuf};

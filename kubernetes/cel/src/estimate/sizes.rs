@@ -49,7 +49,7 @@ pub fn largest(schema: &Rules) -> u64 {
         }
         (Some("string"), "byte", _) => schema.max_length.unwrap_or(CONTENT_BYTES),
         (Some("string"), "date", _) => 12,
-        (Some("string"), "datetime" | "duration", _) => 32,
+        (Some("string"), "date-time" | "duration", _) => 32,
         (Some("string"), ..) => {
             let listed = || schema.allowed.iter().filter_map(|text| Some(text.as_str()?.len() as u64)).max();
             schema.max_length.map(|letters| letters.saturating_mul(4)).or_else(listed).unwrap_or(CONTENT_BYTES)
@@ -70,7 +70,7 @@ fn shortest(schema: &Rules) -> u64 {
         (Some("boolean"), _) => 4,
         (_, "duration") => 3,
         (_, "date") => 12,
-        (_, "datetime") => 21,
+        (_, "date-time") => 21,
         _ => {
             let needed = schema.required.iter().collect::<std::collections::BTreeSet<_>>();
             let needed = needed

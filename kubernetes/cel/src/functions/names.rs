@@ -76,7 +76,7 @@ fn faults(format: &str, text: &str) -> Vec<String> {
         "byte" => of("byte", "invalid base64"),
         "date" => of("date", "invalid date"),
         "datetime" => of("datetime", "invalid datetime"),
-        _ => of("uri", "invalid URI"),
+        _ => schema::url::check(text).err().into_iter().collect(),
     }
 }
 
@@ -122,6 +122,9 @@ fn version(text: &str, rest: &[Val<'_>]) -> Option<Version> {
     let plain =
         |part: &str| Some(part.trim_start_matches('0')).filter(|part| !part.is_empty()).unwrap_or("0").to_owned();
     let mut parts: Vec<String> = numbers.split('.').map(plain).collect();
+    if numbers.split('.').any(str::is_empty) || parts.len() < 3 && !more.is_empty() {
+        return None;
+    }
     while parts.len() < 3 {
         parts.push("0".to_owned());
     }

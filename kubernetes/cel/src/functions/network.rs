@@ -6,23 +6,23 @@ use crate::eval::{Failure, Result};
 use crate::value::Val;
 
 fn address(text: &str) -> std::result::Result<IpAddr, Failure> {
-    let wrong =
-        |why: &str| Failure::new(format!("IP Address {text:?} parse error during conversion from string: {why}"));
     match text.parse::<IpAddr>() {
-        _ if text.contains('%') => Err(wrong("IP address with zone value is not allowed")),
+        _ if text.contains('%') => Err(Failure::new(format!("IP address {text:?} with zone value is not allowed"))),
         Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some() => {
-            Err(wrong("IPv4-mapped IPv6 address is not allowed"))
+            Err(Failure::new(format!("IPv4-mapped IPv6 address {text:?} is not allowed")))
         }
         Ok(address) => Ok(address),
-        Err(_) => Err(wrong("unable to parse IP")),
+        Err(_) => Err(Failure::new(format!(
+            "IP Address {text:?} parse error during conversion from string: ParseAddr({text:?}): unable to parse IP"
+        ))),
     }
 }
 
 fn network(text: &str) -> std::result::Result<(IpAddr, u8), Failure> {
     let wrong = || Failure::new(format!("network address parse error during conversion from string: {text:?}"));
-    let (start, length) = text.split_once('/').ok_or_else(wrong)?;
-    let (start, length) = (address(start)?, length.parse().map_err(|_| wrong())?);
-    if length > width(start) { Err(wrong()) } else { Ok((start, length)) }
+    let (start, digits) = text.split_once('/').ok_or_else(wrong)?;
+    let (start, length): (_, u8) = (address(start)?, digits.parse().map_err(|_| wrong())?);
+    if length > width(start) || length.to_string() != digits { Err(wrong()) } else { Ok((start, length)) }
 }
 
 fn width(address: IpAddr) -> u8 {

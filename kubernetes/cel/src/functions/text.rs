@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use regex::Regex;
+use schema::validate::quote;
 
 use crate::eval::{Failure, Result};
 use crate::value::Val;
@@ -15,7 +16,13 @@ pub fn shown(value: &Val<'_>) -> String {
         Val::Int(int) => int.to_string(),
         Val::Uint(int) => int.to_string(),
         Val::Double(double) if double.is_infinite() => if *double > 0.0 { "+Inf" } else { "-Inf" }.to_owned(),
-        Val::Double(double) => double.to_string(),
+        Val::Double(double) if double.is_nan() || *double == 0.0 || (1e-4..1e6).contains(&double.abs()) => {
+            double.to_string()
+        }
+        Val::Double(double) => {
+            let (number, power) = scientific(&format!("{double:e}"));
+            format!("{number}e{power:+03}")
+        }
         Val::Text(text) => text.clone().into_owned(),
         Val::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Val::Duration(duration) => super::time::shown(*duration),
@@ -28,17 +35,29 @@ pub fn shown(value: &Val<'_>) -> String {
         Val::Version(version) => version.to_string(),
         Val::Array(..) | Val::List(_) => {
             let items = value.items().unwrap_or_default();
-            format!("[{}]", items.iter().map(shown).collect::<Vec<String>>().join(", "))
+            format!("[{}]", items.iter().map(as_item).collect::<Vec<String>>().join(", "))
         }
         Val::Object(..) | Val::Map(_) => {
             let entries = value.entries().unwrap_or_default();
             let mut entries: Vec<String> =
-                entries.iter().map(|(key, value)| format!("{}: {}", shown(key), shown(value))).collect();
+                entries.iter().map(|(key, value)| format!("{}:{}", as_item(key), as_item(value))).collect();
             entries.sort_unstable();
             format!("{{{}}}", entries.join(", "))
         }
         Val::Optional(value) => value.as_ref().map_or("optional.none()".to_owned(), |value| shown(value)),
         Val::Host(host) => host.type_name().to_owned(),
+    }
+}
+
+/// Within a list or a map, values are shown as they are written in an expression.
+fn as_item(value: &Val<'_>) -> String {
+    match value {
+        Val::Double(double) if double.is_finite() => format!("{double:.6}"),
+        Val::Text(_) | Val::Double(_) => quote(&shown(value)),
+        Val::Bytes(_) => format!("b{}", quote(&shown(value))),
+        Val::Duration(_) => format!("duration({})", quote(&shown(value))),
+        Val::Time(_) => format!("timestamp({})", quote(&shown(value))),
+        _ => shown(value),
     }
 }
 
@@ -59,7 +78,11 @@ fn letters<'a>(text: &str) -> Result<'a> {
 
 pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
     if name == "strings.quote" {
-        return Some(Ok(Val::text(schema::validate::quote(args.first()?.as_text()?))));
+        let letters = args.first()?.as_text()?.chars().map(|letter| match letter {
+            '\x07'..='\r' | '"' | '\\' => format!("\\{}", "abtnvfr".chars().nth(letter as usize - 7).unwrap_or(letter)),
+            _ => letter.to_string(),
+        });
+        return Some(Ok(Val::text(format!("\"{}\"", letters.collect::<String>()))));
     }
     if let ("join", [list @ (Val::Array(..) | Val::List(_)), rest @ ..]) = (name, args) {
         let between = rest.first().and_then(Val::as_text).unwrap_or("");
@@ -86,7 +109,11 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         ("charAt", [_, Val::Int(at)]) => {
             position(text, *at).map(|at| Val::text(text[at..].chars().next().map(String::from).unwrap_or_default()))
         }
-        ("indexOf" | "lastIndexOf", [_, _, Val::Int(at @ 0..)]) if position(text, *at).is_err() => Ok(Val::Int(-1)),
+        ("indexOf" | "lastIndexOf", [_, _, Val::Int(at @ 0..)])
+            if !position(text, *at).is_ok_and(|at| at < text.len() || other == Some("")) =>
+        {
+            Ok(Val::Int(-1))
+        }
         ("indexOf", [_, _, rest @ ..]) => {
             let from = match rest {
                 [Val::Int(from)] => position(text, *from),
@@ -169,9 +196,10 @@ fn format(text: &str, values: &[Val<'_>]) -> std::result::Result<String, Failure
             ('s', value) => shown(value).into(),
             ('d', Val::Int(int)) => int.to_string().into(),
             ('d', Val::Uint(int)) => int.to_string().into(),
-            ('f', Val::Double(double)) => format!("{double:.digits$}").into(),
-            ('f', Val::Int(int)) => format!("{:.digits$}", *int as f64).into(),
-            ('e', Val::Double(double)) => exponent(*double, digits).into(),
+            ('f' | 'e', Val::Double(double)) if !double.is_finite() => double.to_string().replace("inf", "∞").into(),
+            ('f', Val::Double(double)) => grouped(&format!("{double:.digits$}")).into(),
+            ('f', Val::Int(int)) => grouped(&format!("{:.digits$}", *int as f64)).into(),
+            ('e', Val::Double(double)) => with_power(*double).into(),
             ('b', Val::Int(int)) if *int < 0 => format!("-{:b}", int.unsigned_abs()).into(),
             ('b', Val::Int(int)) => format!("{int:b}").into(),
             ('b', Val::Uint(int)) => format!("{int:b}").into(),
@@ -205,10 +233,25 @@ fn wrong(kind: char, value: &Val<'_>) -> Failure {
     Failure::new(format!("error during formatting: clause %{kind} cannot be used on {}", value.type_name()))
 }
 
-/// With two digits of the exponent at least: `1.5e+00`.
-fn exponent(value: f64, digits: usize) -> String {
-    let text = format!("{value:.digits$e}");
-    let (number, power) = text.split_once('e').unwrap_or((&text, "0"));
-    let power: i32 = power.parse().unwrap_or(0);
-    format!("{number}e{}{:02}", if power < 0 { '-' } else { '+' }, power.abs())
+/// The number and the exponent of `1.5e3`.
+fn scientific(text: &str) -> (String, i32) {
+    let (number, power) = text.split_once('e').unwrap_or((text, "0"));
+    (number.to_owned(), power.parse().unwrap_or(0))
+}
+
+/// `1,234.5` of `1234.5`: numbers are formatted for American readers.
+fn grouped(number: &str) -> String {
+    let (mut text, sign) = (number.to_owned(), usize::from(number.starts_with('-')));
+    let point = number.find('.').unwrap_or(number.len());
+    (sign + 1..point).rev().skip(2).step_by(3).for_each(|at| text.insert(at, ','));
+    text
+}
+
+/// `1.500000×10⁰³`
+fn with_power(value: f64) -> String {
+    let (number, power) = scientific(&format!("{value:.6e}"));
+    let raised =
+        |letter: char| letter.to_digit(10).and_then(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(digit as usize)).unwrap_or('⁻');
+    let digits = format!("{}{:02}", if power < 0 { "-" } else { "" }, power.abs());
+    format!("{number}×10{}", digits.chars().map(raised).collect::<String>())
 }

@@ -1,33 +1,25 @@
 //! Times and durations.
 
+use std::sync::LazyLock;
+
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
+use regex::Regex;
 
 use crate::eval::{Failure, Result};
 use crate::value::Val;
 
-/// `1h30m`, `-1.5s`, `100ms`.
-pub fn parse_duration(text: &str) -> Option<SignedDuration> {
-    let (is_negative, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(SignedDuration::ZERO);
-    }
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let number: f64 = rest[..end].parse().ok()?;
-        rest = &rest[end..];
-        let units =
-            [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("μs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
-        let (unit, nanos) = units.into_iter().find(|(unit, _)| rest.starts_with(unit))?;
-        rest = &rest[unit.len()..];
-        total += number * nanos;
-    }
-    let nanos = if is_negative { -total } else { total };
-    (!text.is_empty() && nanos.abs() < i64::MAX as f64).then(|| SignedDuration::from_nanos(nanos.round() as i64))
+/// RFC 3339 and nothing more, where the library takes much of ISO 8601.
+fn parse(text: &str) -> Option<Timestamp> {
+    static FORM: LazyLock<Regex> = LazyLock::new(|| {
+        let form = r"^[0-9-]{10}T[0-9]{2}:[0-9]{2}:[0-5][0-9]([.,][0-9]+)?(Z|[+-]([01][0-9]|2[0-4]):[0-9]{2})$";
+        Regex::new(form).expect("the pattern is valid")
+    });
+    text.parse().ok().filter(|_| FORM.is_match(text))
+}
+
+fn unreadable(kind: &str) -> Failure {
+    Failure::new(format!("type conversion error from 'string' to 'google.protobuf.{kind}'"))
 }
 
 /// In seconds, as the language has it: `5400s`.
@@ -58,14 +50,10 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
     match (name, args) {
         ("duration", [Val::Duration(_)]) | ("timestamp", [Val::Time(_)]) => Some(Ok(args[0].clone())),
         ("duration", [Val::Text(text)]) => {
-            let wrong = || Failure::new(format!("time: invalid duration \"{text}\""));
-            Some(parse_duration(text).map(Val::Duration).ok_or_else(wrong))
+            let duration = schema::time::parse_duration(text).map(SignedDuration::from_nanos);
+            Some(duration.map(Val::Duration).ok_or_else(|| unreadable("Duration")))
         }
-        ("timestamp", [Val::Text(text)]) => {
-            let wrong =
-                |_| Failure::new(format!("parsing time \"{text}\" as \"2006-01-02T15:04:05Z07:00\": cannot parse"));
-            Some(text.parse().map(Val::Time).map_err(wrong))
-        }
+        ("timestamp", [Val::Text(text)]) => Some(parse(text).map(Val::Time).ok_or_else(|| unreadable("Timestamp"))),
         ("timestamp", [Val::Int(seconds)]) => {
             Some(Timestamp::from_second(*seconds).map(Val::Time).map_err(|_| Failure::new("timestamp overflow")))
         }
@@ -74,7 +62,7 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
                 "getHours" => duration.as_secs() / 3600,
                 "getMinutes" => duration.as_secs() / 60,
                 "getSeconds" => duration.as_secs(),
-                "getMilliseconds" => i64::from(duration.subsec_millis()),
+                "getMilliseconds" => i64::try_from(duration.as_millis()).ok()?,
                 _ => return None,
             };
             Some(Ok(Val::Int(whole)))

@@ -12,7 +12,7 @@ use super::{Cause, formats, meta, quote};
 use crate::Object;
 use check::Fault;
 pub use rules::{Rule, Rules};
-pub use text::Format as TextFormat;
+pub use text::{Format as TextFormat, loose_duration};
 
 /// What a definition says of the objects of one of its versions, made ready for many of them.
 #[derive(Debug)]
@@ -293,7 +293,7 @@ mod tests {
                 "spec.rows[1].n: Invalid value: \"string\": spec.rows[1].n in body must be of type number: \"string\"",
                 "spec.size: Unsupported value: \"huge\": supported values: \"small\", \"large\"",
                 "spec.tags: Too many: 3: must have at most 2 items",
-                "spec.when: Invalid value: \"now\": spec.when in body must be of type datetime: \"now\"",
+                "spec.when: Invalid value: \"now\": spec.when in body must be of type date-time: \"now\"",
                 ".spec.replicas: Invalid value: 0: .spec.replicas accessor error: 2 is of the type string, expected int64",
                 "spec.rows[1]: Duplicate value: {\"id\":\"x\"}",
                 "spec.tags[1]: Duplicate value: \"a\"",

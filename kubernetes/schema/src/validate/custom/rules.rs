@@ -86,7 +86,7 @@ impl Rules {
         let plain = text("format").replace('-', "");
         let (format, text_format) = match types.as_slice() {
             [] | ["string"] => match Format::named(&plain) {
-                Some(format) => (plain, Some(format)),
+                Some(format) => (text("format").to_owned(), Some(format)),
                 None => (String::new(), None),
             },
             ["integer"] if ["int32", "int64"].contains(&plain.as_str()) => (plain, None),

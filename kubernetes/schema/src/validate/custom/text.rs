@@ -4,10 +4,15 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use regex::Regex;
 
+use crate::url;
 use crate::validate::{formats, ip};
+
+/// As in Go, bits that are left over may be set.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
 /// Looks whether a text has a format.
 #[derive(Clone, Copy, Debug)]
@@ -19,8 +24,8 @@ impl Format {
         Some(Format(match name {
             "datetime" => date_time,
             "date" => date,
-            "duration" => duration,
-            "uri" => uri,
+            "duration" => |text| loose_duration(text).is_some(),
+            "uri" => |text| url::check(text).is_ok(),
             "email" => email,
             "hostname" => hostname,
             "ipv4" => |text| text.contains('.') && ip::parse(text).is_some(),
@@ -38,7 +43,7 @@ impl Format {
             "ssn" => |text| PATTERNS.ssn.is_match(text),
             "hexcolor" => |text| PATTERNS.hex_color.is_match(text),
             "rgbcolor" => |text| PATTERNS.rgb_color.is_match(text),
-            "byte" => |text| !text.is_empty() && STANDARD.decode(text).is_ok(),
+            "byte" => |text| !text.is_empty() && BASE64.decode(text).is_ok(),
             "password" => |_| true,
             "bsonobjectid" => |text| text.len() == 24 && text.bytes().all(|byte| byte.is_ascii_hexdigit()),
             "k8sshortname" => |text| formats::dns_label(text).is_empty(),
@@ -54,8 +59,7 @@ impl Format {
 
 struct Patterns {
     time: Regex,
-    duration: Regex,
-    words: Regex,
+    amount: Regex,
     host: Regex,
     ssn: Regex,
     hex_color: Regex,
@@ -68,14 +72,11 @@ static PATTERNS: LazyLock<Patterns> = LazyLock::new(|| {
     let part = "(25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])";
     Patterns {
         time: regex(r"^([0-9]{2}):([0-9]{2}):([0-9]{2})(.[0-9]+)?(z|[+-][0-9]{2}:[0-9]{2})$"),
-        duration: regex(r"^[-+]?(0|([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+$"),
-        words: regex(
-            r"(?i)[0-9]+\s*(ns|nanos?|nanoseconds?|µs|us|micros?|microseconds?|ms|millis?|milliseconds?|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|wks?|weeks?)\b",
-        ),
+        amount: regex(r"([0-9]+)\s*([A-Za-zµ]+)"),
         host: regex(
-            r"^[a-zA-Z0-9\p{S}\p{L}]((-?[a-zA-Z0-9\p{S}\p{L}]{0,62})?)|([a-zA-Z0-9\p{S}\p{L}](([a-zA-Z0-9-\p{S}\p{L}]{0,61}[a-zA-Z0-9\p{S}\p{L}])?)(\.)){1,}([a-zA-Z\p{L}]){2,63}$",
+            r"^([a-zA-Z0-9\p{S}\p{L}]((-?[a-zA-Z0-9\p{S}\p{L}]{0,62})?)|([a-zA-Z0-9\p{S}\p{L}](([a-zA-Z0-9-\p{S}\p{L}]{0,61}[a-zA-Z0-9\p{S}\p{L}])?)(\.)){1,}([a-zA-Z\p{L}]){2,63})$",
         ),
-        ssn: regex(r"^[0-9]{3}[- ]?[0-9]{2}[- ]?[0-9]{4}$"),
+        ssn: regex(r"^[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}$"),
         hex_color: regex("^#?([0-9a-fA-F]{3}|[0-9a-fA-F]{6})$"),
         rgb_color: regex(&format!(r"^rgb\(\s*{part}\s*,\s*{part}\s*,\s*{part}\s*\)$")),
         card: regex(
@@ -86,31 +87,45 @@ static PATTERNS: LazyLock<Patterns> = LazyLock::new(|| {
 
 fn date(text: &str) -> bool {
     let day = time::macros::format_description!("[year]-[month]-[day]");
-    time::Date::parse(text, day).is_ok()
+    !text.starts_with(['+', '-']) && time::Date::parse(text, day).is_ok()
 }
 
 fn date_time(text: &str) -> bool {
     let text = text.to_lowercase();
-    let Some((day, clock)) = text.split_once('t') else { return false };
+    let mut parts = text.split('t');
+    let Some((day, clock)) = parts.next().zip(parts.next()) else { return false };
     date(day)
         && PATTERNS.time.captures(clock).is_some_and(|part| &part[1] <= "23" && &part[2] <= "59" && &part[3] <= "59")
 }
 
-fn duration(text: &str) -> bool {
-    PATTERNS.duration.is_match(text) || PATTERNS.words.is_match(text)
+/// Nanoseconds of a text of the format `duration`: as Go writes them, or numbers with words anywhere, `2 days 1h`.
+pub fn loose_duration(text: &str) -> Option<i64> {
+    const SECOND: i64 = 1_000_000_000;
+    // The last name of each may go on: `hours`.
+    let units: [(&[&str], i64); 8] = [
+        (&["ns", "nano"], 1),
+        (&["us", "µs", "micro"], 1000),
+        (&["ms", "milli"], SECOND / 1000),
+        (&["s", "sec"], SECOND),
+        (&["m", "min"], 60 * SECOND),
+        (&["h", "hr", "hour"], 3600 * SECOND),
+        (&["d", "day"], 86_400 * SECOND),
+        (&["w", "wk", "week"], 604_800 * SECOND),
+    ];
+    crate::time::parse_duration(text).or_else(|| {
+        let parts = PATTERNS.amount.captures_iter(text).filter_map(|part| {
+            let word = part[2].to_lowercase();
+            let is_it = |names: &[&str]| names.contains(&word.as_str()) || word.starts_with(names[names.len() - 1]);
+            let (_, nanos) = units.iter().find(|(names, _)| is_it(names))?;
+            Some(part[1].parse::<i64>().ok()?.wrapping_mul(*nanos))
+        });
+        parts.reduce(i64::wrapping_add)
+    })
 }
 
-fn uri(text: &str) -> bool {
-    let has_bad = text.bytes().any(|byte| byte <= b' ' || byte == 0x7f);
-    let has_scheme = text.split_once(':').is_some_and(|(scheme, _)| {
-        scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-            && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
-    });
-    !has_bad && (text.starts_with('/') || has_scheme)
-}
-
-/// `a@b.c`, or `Name <a@b.c>`.
+/// `a@b.c`, `a@b.c (Name)` or `Name <a@b.c>`.
 fn email(text: &str) -> bool {
+    let text = text.trim().strip_suffix(')').and_then(|rest| rest.rsplit_once('(')).map_or(text, |(rest, _)| rest);
     let address = match text.trim().strip_suffix('>') {
         Some(rest) => rest.rsplit_once('<').map_or("", |(_, address)| address),
         None => text.trim(),
@@ -133,12 +148,8 @@ fn hostname(text: &str) -> bool {
 }
 
 fn mac(text: &str) -> bool {
-    let separator = if text.contains(':') {
-        ':'
-    } else if text.contains('-') {
-        '-'
-    } else {
-        '.'
+    let Some(separator) = [':', '-', '.'].into_iter().find(|separator| text.contains(*separator)) else {
+        return [12, 16, 40].contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     };
     let width = if separator == '.' { 4 } else { 2 };
     let parts: Vec<&str> = text.split(separator).collect();

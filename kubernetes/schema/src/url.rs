@@ -1,0 +1,106 @@
+//! URLs, cut into their parts as Go does it: nothing is normalized, so `:443` and `/../` stay where they were written.
+
+use std::net::Ipv6Addr;
+
+use crate::validate::quote;
+
+#[derive(Default)]
+pub struct Url<'t> {
+    pub scheme: &'t str,
+    /// With the port.
+    pub host: &'t str,
+    /// Without the port, and without brackets.
+    pub name: &'t str,
+    pub port: &'t str,
+    pub path: &'t str,
+    pub query: &'t str,
+}
+
+/// Whether a text is an absolute URL or a path, as a request has them: `#` is a letter like others. Faults are in Go's words.
+pub fn check(text: &str) -> Result<(), String> {
+    Url::cut(text, true).map(drop).map_err(|why| format!("parse {}: {why}", quote(text)))
+}
+
+impl<'t> Url<'t> {
+    /// One that passes [`check`], without its fragment.
+    pub fn read(text: &'t str) -> Result<Url<'t>, String> {
+        check(text)?;
+        let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
+        escapes(fragment, |_| true).and(Url::cut(rest, false)).map_err(|why| format!("parse {}: {why}", quote(text)))
+    }
+
+    fn cut(text: &'t str, is_request: bool) -> Result<Url<'t>, String> {
+        match text {
+            "" => return Err("empty url".to_owned()),
+            "*" => return Ok(Url { path: text, ..Url::default() }),
+            _ if text.starts_with(':') => return Err("missing protocol scheme".to_owned()),
+            _ if text.contains(|letter: char| letter.is_ascii_control()) => {
+                return Err("net/url: invalid control character in URL".to_owned());
+            }
+            _ => {}
+        }
+        let is_scheme =
+            |word: &str| word.starts_with(|c: char| c.is_ascii_alphabetic()) && other_than(word, "+-.").is_none();
+        let (scheme, rest) = text.split_once(':').filter(|(word, _)| is_scheme(word)).unwrap_or(("", text));
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let mut url = Url { scheme, query, path: rest, ..Url::default() };
+        match rest.strip_prefix("//") {
+            Some(rest) if !scheme.is_empty() || !is_request && !rest.starts_with('/') => {
+                let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+                url.path = path;
+                url.take_authority(authority)?;
+            }
+            _ if rest.starts_with('/') => {}
+            _ if scheme.is_empty() => return Err("invalid URI for request".to_owned()),
+            _ => url.path = "",
+        }
+        escapes(url.path, |_| true).map(|()| url)
+    }
+
+    fn take_authority(&mut self, authority: &'t str) -> Result<(), String> {
+        let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (name, port) = match host.rfind('[') {
+            Some(0) => host[1..].rsplit_once(']').ok_or("missing ']' in host")?,
+            Some(_) => return Err("invalid IP-literal".to_owned()),
+            None => {
+                // Databases name several hosts there.
+                let is_web = ["http", "https"].iter().any(|known| self.scheme.eq_ignore_ascii_case(known));
+                host.split_at(if is_web { host.find(':') } else { host.rfind(':') }.unwrap_or(host.len()))
+            }
+        };
+        let digits = port.strip_prefix(':').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
+        if digits.is_none() && !port.is_empty() {
+            return Err(format!("invalid port {} after host", quote(port)));
+        }
+        escapes(name, |byte| byte == b'%' || !byte.is_ascii())?;
+        if let Some(letter) = other_than(&name.replace(|c: char| !c.is_ascii(), ""), "-._~!$&'()*+,;=:[]<>\"%") {
+            return Err(format!("invalid character {} in host name", quote(&letter.to_string())));
+        }
+        let address = name.split("%25").next().unwrap_or(name);
+        if host.starts_with('[') && address.parse::<Ipv6Addr>().is_err() {
+            return Err(format!("invalid host: ParseAddr({}): unable to parse IP", quote(name)));
+        }
+        if other_than(user, "-._:~!$&'()*+,;=%@").is_some() {
+            return Err("net/url: invalid userinfo".to_owned());
+        }
+        (self.host, self.name, self.port) = (host, name, digits.unwrap_or(""));
+        escapes(user, |_| true)
+    }
+}
+
+/// The first letter that is neither one of ASCII's letters and digits nor one of these.
+fn other_than(text: &str, marks: &str) -> Option<char> {
+    text.chars().find(|letter| !letter.is_ascii_alphanumeric() && !marks.contains(*letter))
+}
+
+/// Whether each `%` begins a byte that may be written so.
+pub fn escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(), String> {
+    for (at, _) in text.match_indices('%') {
+        let escape: String = text[at..].chars().take(3).collect();
+        let is_whole = escape.bytes().filter(u8::is_ascii_hexdigit).count() == 2;
+        if !is_whole || !u8::from_str_radix(&escape[1..], 16).is_ok_and(&is_allowed) {
+            return Err(format!("invalid URL escape {}", quote(&escape)));
+        }
+    }
+    Ok(())
+}
