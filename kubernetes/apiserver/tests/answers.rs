@@ -21,6 +21,7 @@ use flate2::read::GzDecoder;
 use http::Request;
 use http_body_util::{BodyExt, Full};
 use regex::Regex;
+use schema::ObjectExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use server::Server;
@@ -157,6 +158,12 @@ fn await_status(runtime: &Runtime, server: &Server, case: &Case) {
     while let (200, object) = runtime.block_on(server.ask(http::Method::GET, &path, "", ""))
         && has_none(&object)
     {}
+    // A definition is served a moment after it is established.
+    let spec = &case.body["spec"];
+    if let (201, Some(plural)) = (case.code.as_u64().unwrap_or(0), spec["names"]["plural"].as_str()) {
+        let path = format!("/apis/{}/{}/{plural}", spec.text("/group"), spec.text("/versions/0/name"));
+        while runtime.block_on(server.ask(http::Method::GET, &path, "", "")).0 == 404 {}
+    }
 }
 
 #[test]
@@ -180,6 +187,12 @@ fn expressions_are_answered_as_by_kube_apiserver() {
 #[test]
 fn texts_are_read_as_by_kube_apiserver() {
     replay("texts");
+}
+
+/// Server-side apply of objects as people write them, and with one thing wrong.
+#[test]
+fn applied_objects_are_answered_as_by_kube_apiserver() {
+    replay("applied");
 }
 
 fn replay(name: &str) {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use schema::{
-    Encoding, Object, Strictness,
+    Encoding, Object, ObjectExt, Strictness,
     apply::{self, ApplyError},
     codec::{self, decode_untyped},
     patch::{PatchError, apply_json_patch, apply_merge_patch, apply_strategic_patch, unknown_patch_fields},
@@ -79,7 +79,7 @@ impl Call<'_> {
                 apply::apply(write, old, wanted, self.options.force == Some(true)).map_err(|error| refusal(&error))
             })?;
             if self.resource.built_in.is_some() {
-                codec::normalize(&mut object, of);
+                object = self.typed(&object)?;
             } else {
                 // What is unknown was refused already.
                 custom::fit(&mut object, self.resource).map_err(Status::bad_request)?;
@@ -94,6 +94,19 @@ impl Call<'_> {
         self.resource.complete(&mut object);
         self.record(Some(old), &mut object);
         Ok(object)
+    }
+
+    /// What was merged has values as the client wrote them: amounts, times and bytes are still to be read.
+    fn typed(&self, merged: &Object) -> Result<Object, Status> {
+        let read =
+            codec::decode(merged.to_string().as_bytes(), &self.resource.schema, Encoding::Json, Strictness::Ignore);
+        read.map(|read| read.object).map_err(|error| {
+            let Resource { group, version, kind, .. } = &**self.resource;
+            let (of, place) =
+                (format!("{group}/{version}, Kind={kind}"), format!("{}/{}", merged.namespace(), merged.name()));
+            let why = format!("to proper version: unable to convert unstructured object to {of}: {error}");
+            Status::new(500, "", format!("failed to convert new object ({place}; {of}) {why}"))
+        })
     }
 
     /// Reads what a patch has made like any body: it may hold anything.
