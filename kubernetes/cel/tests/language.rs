@@ -75,6 +75,7 @@ fn texts_and_lists() {
         ("'hello'.charAt(1) + 'x'.upperAscii()", "\"eX\""),
         ("'aaa'.replace('a', 'b', 2)", "\"bba\""),
         ("'%s has %d of %.2f'.format(['x', 3, 1.5])", "\"x has 3 of 1.50\""),
+        ("'%.70000f'.format([1.5])", "failed: precision 70000 exceeds maximum allowed precision 1000"),
         ("'abc 123'.find('[0-9]+')", "\"123\""),
         ("'1 2 3'.findAll('[0-9]', 2)", "[\"1\",\"2\"]"),
         ("self.name.matches('^web-[0-9]$')", "true"),

@@ -8,6 +8,9 @@ use schema::validate::quote;
 use crate::eval::{Failure, Result};
 use crate::value::Val;
 
+/// After the point of a formatted number.
+const DIGITS_MAX: usize = 1000;
+
 /// A value as text, as `string()` has it.
 pub fn shown(value: &Val<'_>) -> String {
     match value {
@@ -191,6 +194,9 @@ fn format(text: &str, values: &[Val<'_>]) -> std::result::Result<String, Failure
             continue;
         }
         let digits: usize = options.strip_prefix('.').and_then(|digits| digits.parse().ok()).unwrap_or(6);
+        if digits > DIGITS_MAX {
+            return Err(Failure::new(format!("precision {digits} exceeds maximum allowed precision {DIGITS_MAX}")));
+        }
         let value = values.next().ok_or_else(|| Failure::new("index out of range"))?;
         let part: Cow<'_, str> = match (kind_letter, value) {
             ('s', value) => shown(value).into(),
