@@ -171,6 +171,7 @@ impl Remote {
                 }
                 answer => return answer.map_err(|failure| failure.why),
             }
+            // A delay: the other side does not tell when it can answer again.
             tokio::time::sleep(pause.mul_f64(rand::random_range(1.0..1.2))).await;
             pause = pause.mul_f64(1.5);
         }
