@@ -48,7 +48,7 @@ struct Part<'a> {
 pub fn of_version(group: &str, version: &str, resources: &[&ResourceInfo]) -> Value {
     let mut schemas = shared();
     let served: Vec<Served<'_>> = resources.iter().map(|resource| built_in(resource, &mut schemas)).collect();
-    document(group, version, &served, schemas)
+    document(group, version, &served, schemas, paths::BUILT_IN)
 }
 
 /// What the paths of all versions refer to.
@@ -108,6 +108,13 @@ pub fn of_custom(definition: &Value, version: &str) -> Option<Value> {
     let list = format!("{}.{version}.{list_kind}", package.join("."));
     schemas.insert(schema.clone(), schemas::custom(row.pointer("/schema/openAPIV3Schema"), group, version, kind));
     schemas.insert(list.clone(), schemas::custom_list(&schema, group, version, &list_kind));
+    let selectable = row.items("/selectableFields").iter().map(|field| field.text("/jsonPath").trim_start_matches('.'));
+    let selectable: Vec<Value> = selectable.map(|path| json!({"fieldPath": path})).collect();
+    if !selectable.is_empty() {
+        for name in [&schema, &list] {
+            schemas[name]["x-kubernetes-selectable-fields"] = selectable.clone().into();
+        }
+    }
     let mut subresources = Vec::new();
     let changing = || vec!["get", "patch", "update"];
     if row.pointer("/subresources/status").is_some() {
@@ -145,14 +152,20 @@ pub fn of_custom(definition: &Value, version: &str) -> Option<Value> {
         schema,
         list,
     };
-    Some(document(group, version, &[served], schemas))
+    Some(document(group, version, &[served], schemas, paths::CUSTOM))
 }
 
-fn document(group: &str, version: &str, served: &[Served<'_>], schemas: Map<String, Value>) -> Value {
+fn document(
+    group: &str,
+    version: &str,
+    served: &[Served<'_>],
+    schemas: Map<String, Value>,
+    media: paths::Media,
+) -> Value {
     json!({
         "openapi": "3.0.0",
         "info": {"title": "Kubernetes", "version": "v1.36.0"},
-        "paths": paths::of(group, version, served),
+        "paths": paths::of(group, version, served, media),
         "components": {
             "schemas": schemas,
             "securitySchemes": {"BearerToken": {
@@ -237,6 +250,10 @@ mod tests {
             (&json!("An A."), &json!({"type": "object"}))
         );
         assert!(document["paths"]["/apis/b.io/v1/namespaces/{namespace}/as/{name}/scale"]["get"].is_object());
+        let patches =
+            &document["paths"]["/apis/b.io/v1/namespaces/{namespace}/as/{name}"]["patch"]["requestBody"]["content"];
+        assert!(patches["application/merge-patch+json"].is_object());
+        assert!(patches["application/strategic-merge-patch+json"].is_null(), "kubectl apply would send one");
         assert_eq!(of_custom(&definition, "v2"), None);
     }
 

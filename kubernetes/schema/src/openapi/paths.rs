@@ -6,17 +6,28 @@ use super::schemas::{capital, reference};
 use super::{Part, Served};
 use crate::types::{Shape, builtin};
 
-const TYPES: [&str; 4] =
-    ["application/json", "application/yaml", "application/vnd.kubernetes.protobuf", "application/cbor"];
-const STREAMS: [&str; 3] =
-    ["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch", "application/cbor-seq"];
-const PATCHES: [&str; 5] = [
-    "application/apply-patch+cbor",
-    "application/apply-patch+yaml",
-    "application/json-patch+json",
-    "application/merge-patch+json",
-    "application/strategic-merge-patch+json",
-];
+/// What can be sent and answered. kubectl chooses its kind of patch by it.
+pub(super) struct Media {
+    objects: &'static [&'static str],
+    streams: &'static [&'static str],
+    patches: &'static [&'static str],
+}
+
+pub(super) const BUILT_IN: Media = Media {
+    objects: &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"],
+    streams: &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"],
+    patches: &[
+        "application/apply-patch+yaml",
+        "application/json-patch+json",
+        "application/merge-patch+json",
+        "application/strategic-merge-patch+json",
+    ],
+};
+pub(super) const CUSTOM: Media = Media {
+    objects: &["application/json", "application/yaml"],
+    streams: &[],
+    patches: &["application/apply-patch+yaml", "application/json-patch+json", "application/merge-patch+json"],
+};
 
 const WRITE: &[&str] = &["dryRun", "fieldManager", "fieldValidation"];
 const DELETE: &[&str] = &[
@@ -96,6 +107,7 @@ struct Maker {
     name: String,
     /// `apps_v1`
     tag: String,
+    media: Media,
 }
 
 /// Group, version and kind.
@@ -109,20 +121,21 @@ impl Maker {
         let options =
             json!({"content": {"*/*": {"schema": reference("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions")}}});
         let body = json!({"required": true, "content": {"*/*": {"schema": own}}});
-        let all: Vec<&str> = TYPES.iter().chain(&STREAMS).copied().collect();
+        let Media { objects, streams, patches } = self.media;
+        let all = [objects, streams].concat();
         let (name, action, names, request, answers) = match verb {
-            "get" => ("read", "get", &[][..], None, responses(&[OK], &TYPES, &own)),
+            "get" => ("read", "get", &[][..], None, responses(&[OK], objects, &own)),
             "list" => ("list", "list", LIST, None, responses(&[OK], &all, &own)),
-            "create" => ("create", "post", WRITE, Some(body), responses(&[OK, CREATED, ACCEPTED], &TYPES, &own)),
-            "update" => ("replace", "put", WRITE, Some(body), responses(&[OK, CREATED], &TYPES, &own)),
-            "delete" => ("delete", "delete", DELETE, Some(options), responses(&[OK, ACCEPTED], &TYPES, &status)),
+            "create" => ("create", "post", WRITE, Some(body), responses(&[OK, CREATED, ACCEPTED], objects, &own)),
+            "update" => ("replace", "put", WRITE, Some(body), responses(&[OK, CREATED], objects, &own)),
+            "delete" => ("delete", "delete", DELETE, Some(options), responses(&[OK, ACCEPTED], objects, &status)),
             "deletecollection" => {
-                ("delete", "deletecollection", &[][..], Some(options), responses(&[OK], &TYPES, &status))
+                ("delete", "deletecollection", &[][..], Some(options), responses(&[OK], objects, &status))
             }
             _ => {
                 let patch = reference("io.k8s.apimachinery.pkg.apis.meta.v1.Patch");
-                let request = json!({"required": true, "content": content(&PATCHES, &patch)});
-                ("patch", "patch", WRITE, Some(request), responses(&[OK, CREATED], &TYPES, &own))
+                let request = json!({"required": true, "content": content(patches, &patch)});
+                ("patch", "patch", WRITE, Some(request), responses(&[OK, CREATED], objects, &own))
             }
         };
         let mut names = names.to_vec();
@@ -173,17 +186,18 @@ fn method(verb: &str) -> &'static str {
     }
 }
 
-pub(super) fn of(group: &str, version: &str, served: &[Served<'_>]) -> Value {
+pub(super) fn of(group: &str, version: &str, served: &[Served<'_>], media: Media) -> Value {
     let root = if group.is_empty() { format!("/api/{version}/") } else { format!("/apis/{group}/{version}/") };
     let short = short_group(group);
-    let maker = Maker { name: format!("{}{}", capital(&short), capital(version)), tag: format!("{short}_{version}") };
+    let maker =
+        Maker { name: format!("{}{}", capital(&short), capital(version)), tag: format!("{short}_{version}"), media };
     let mut paths = Map::new();
     let resources = reference("io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList");
     paths.insert(
         root.clone(),
         json!({"get": {
             "tags": [maker.tag], "description": "get available resources",
-            "operationId": format!("get{}APIResources", maker.name), "responses": responses(&[OK], &TYPES, &resources),
+            "operationId": format!("get{}APIResources", maker.name), "responses": responses(&[OK], maker.media.objects, &resources),
         }}),
     );
     for resource in served {
