@@ -1,13 +1,18 @@
 //! Nodes: they read what their pods need, and write their own state.
 
 mod references;
+mod volumes;
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::select;
 use schema::{Object, ObjectExt};
 use tokio::time::{Instant, timeout_at};
 
-use self::references::{Kind, References};
+use self::{
+    references::{Kind, References},
+    volumes::Volumes,
+};
 use super::{Action, Decision, rbac::Rule};
 use crate::{Status, User, View, mirror::Mirror};
 
@@ -24,6 +29,7 @@ pub fn node_of(user: &User) -> Option<&str> {
 pub struct Nodes {
     view: Arc<dyn View>,
     references: Mirror<References>,
+    volumes: Mirror<Volumes>,
     /// What every node may do besides, as the role `system:node`.
     rules: Vec<Rule>,
 }
@@ -33,6 +39,7 @@ impl Nodes {
         let role = crate::bootstrap::node_role();
         Self {
             references: Mirror::new(&*view, "", "pods"),
+            volumes: Mirror::new(&*view, "", "persistentvolumes"),
             rules: role.items("/rules").iter().map(Rule::parse).collect(),
             view,
         }
@@ -124,13 +131,14 @@ impl Request<'_> {
         }
         let references = &self.nodes.references;
         references.synced().await;
+        self.nodes.volumes.synced().await;
         let until = Instant::now() + PATIENCE;
         loop {
-            let change = references.changed();
+            let change = select(Box::pin(references.changed()), Box::pin(self.nodes.volumes.changed()));
             if references.read().has(self.node, kind, namespace, name) {
                 return Ok(());
             }
-            if kind == Kind::Secret && self.is_of_volume(name).await {
+            if kind == Kind::Secret && self.is_of_volume(name) {
                 return Ok(());
             }
             if timeout_at(until, change).await.is_err() {
@@ -144,19 +152,11 @@ impl Request<'_> {
         found.ok()
     }
 
-    /// Whether a volume that the node's pods use needs the secret to be mounted.
-    async fn is_of_volume(&self, secret: &str) -> bool {
-        let namespace = self.action.namespace;
-        let claims = self.nodes.references.read().claims(self.node, namespace);
-        for claim in claims {
-            let Some(claim) = self.get("", "persistentvolumeclaims", namespace, &claim).await else { continue };
-            let name = claim.text("/spec/volumeName");
-            let Some(volume) = self.get("", "persistentvolumes", "", name).await else { continue };
-            if secrets_of_volume(&volume).any(|(within, name)| within == namespace && name == secret) {
-                return true;
-            }
-        }
-        false
+    /// Whether a volume that the node's pods use needs the secret to be mounted. It may be in any namespace.
+    fn is_of_volume(&self, secret: &str) -> bool {
+        let (volumes, references) = (self.nodes.volumes.read(), self.nodes.references.read());
+        let mut claims = volumes.claims_needing(self.action.namespace, secret);
+        claims.any(|(namespace, name)| references.has(self.node, Kind::Claim, namespace, name))
     }
 
     /// A volume is the node's if a pod there uses the claim that it is bound to.
@@ -290,23 +290,4 @@ impl Request<'_> {
             _ => refuse(""),
         }
     }
-}
-
-/// Namespace and name of the secrets that a node needs to mount a volume.
-fn secrets_of_volume(volume: &Object) -> impl Iterator<Item = (&str, &str)> {
-    let spec = &volume["spec"];
-    let claim = spec.text("/claimRef/namespace");
-    let of_drivers = ["nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef"];
-    let of_drivers = of_drivers.into_iter().map(move |field| &spec["csi"][field]);
-    let kinds = ["cephfs", "cinder", "flexVolume", "rbd", "scaleIO", "iscsi", "storageos"];
-    let all = of_drivers.chain(kinds.into_iter().map(move |kind| &spec[kind]["secretRef"]));
-    let azure = match spec.text("/azureFile/secretNamespace") {
-        "" => claim,
-        namespace => namespace,
-    };
-    let named = all.map(move |reference| match reference.text("/namespace") {
-        "" => (claim, reference.text("/name")),
-        namespace => (namespace, reference.text("/name")),
-    });
-    named.chain([(azure, spec.text("/azureFile/secretName"))]).filter(|(_, name)| !name.is_empty())
 }

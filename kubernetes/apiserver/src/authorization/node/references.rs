@@ -141,12 +141,6 @@ impl References {
     pub fn has_pod(&self, node: &str, namespace: &str, name: &str) -> bool {
         self.pods.get(namespace).and_then(|pods| pods.get(name)).is_some_and(|pod| *pod.node == *node)
     }
-
-    /// The claims in this namespace that pods of the node use.
-    pub fn claims(&self, node: &str, namespace: &str) -> Vec<String> {
-        let claims = self.nodes.get(&Kind::Claim).and_then(|claims| claims.get(namespace)).into_iter().flatten();
-        claims.filter(|(_, nodes)| nodes.contains_key(node)).map(|(name, _)| name.clone()).collect()
-    }
 }
 
 #[cfg(test)]

@@ -176,6 +176,29 @@ async fn reviews_tell_what_one_may_do() {
 }
 
 #[tokio::test]
+async fn a_node_reads_the_secret_of_a_volume_that_is_bound_to_its_pods_claim() {
+    let memory = Memory::new();
+    for name in ["own", "other"] {
+        let claim = json!([{"name": "v", "persistentVolumeClaim": {"claimName": name}}]);
+        memory.put(
+            "pods",
+            json!({"metadata": {"namespace": "a", "name": name}, "spec": {"nodeName": name, "volumes": claim}}),
+        );
+        memory.put(
+            "persistentvolumeclaims",
+            json!({"metadata": {"namespace": "a", "name": name}, "spec": {"volumeName": "v"}}),
+        );
+    }
+    let driver = json!({"nodeStageSecretRef": {"namespace": "storage", "name": "key"}});
+    let spec = json!({"claimRef": {"namespace": "a", "name": "own"}, "csi": driver});
+    memory.put("persistentvolumes", json!({"metadata": {"name": "v"}, "spec": spec}));
+    let authorizer = Authorizer::new(memory);
+    let get = Action { verb: "get", resource: "secrets", namespace: "storage", name: "key", ..Action::default() };
+    assert!(authorizer.authorize(&user("system:node:own", &["system:nodes"]), &get).await.allowed);
+    assert!(!authorizer.authorize(&user("system:node:other", &["system:nodes"]), &get).await.allowed);
+}
+
+#[tokio::test]
 async fn a_node_reads_what_its_pods_need() {
     let memory = Memory::new();
     let pod = |node: &str| {
