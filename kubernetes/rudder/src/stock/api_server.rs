@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::file;
 use crate::{
-    certificates::{Authority, Subject},
+    certificates::{Authority, Subject, read_if_there, write},
     node,
 };
 
@@ -156,7 +156,8 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
     access::fill(flags, &mut config)?;
     certificates::fill(flags, &mut config)?;
     if config.serving.is_none() {
-        config.serving = Some(self_made(flags.text("cert-dir").unwrap_or("/var/run/kubernetes"), advertise)?);
+        config.serving =
+            Some(self_made(Path::new(flags.text("cert-dir").unwrap_or("/var/run/kubernetes")), advertise)?);
     }
     Ok(config)
 }
@@ -242,9 +243,31 @@ fn switches(flags: &Flags, name: &str) -> anyhow::Result<Vec<(String, bool)>> {
     Ok(found)
 }
 
-/// Who has no certificate gets one of an authority of its own, kept in `folder`.
-fn self_made(folder: &str, address: IpAddr) -> anyhow::Result<Identity> {
-    let authority = Authority::open(Path::new(folder), "apiserver-ca", "apiserver-ca")?;
+/// The certificate `apiserver.crt` in `folder`. Where there is none it is made, and has its own authority after it.
+fn self_made(folder: &Path, address: IpAddr) -> anyhow::Result<Identity> {
+    let [chain, key] = ["apiserver.crt", "apiserver.key"].map(|name| folder.join(name));
+    if let (Some(chain), Some(key)) = (read_if_there(&chain)?, read_if_there(&key)?) {
+        return Ok(Identity { certificates: chain.into(), key: key.into() });
+    }
+    let authority = Authority::open(folder, "apiserver-ca", "apiserver-ca")?;
     let hosts = [address.to_string(), "127.0.0.1".into(), "localhost".into(), "kubernetes.default.svc".into()];
-    Ok(authority.issue(&Subject { user: "kube-apiserver", groups: &[], hosts: &hosts })?)
+    let mut made = authority.issue(&Subject { user: "kube-apiserver", groups: &[], hosts: &hosts })?;
+    made.certificates.extend(authority.certificate().bytes());
+    write(&key, str::from_utf8(&made.key)?, 0o600)?;
+    write(&chain, str::from_utf8(&made.certificates)?, 0o644)?;
+    Ok(made)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_certificate_in_the_folder_is_the_one_that_is_shown() {
+        let (folder, address) = (tempfile::tempdir().unwrap(), Ipv4Addr::LOCALHOST.into());
+        let made = self_made(folder.path(), address).unwrap();
+        assert_eq!(std::fs::read(folder.path().join("apiserver.crt")).unwrap(), made.certificates);
+        std::fs::write(folder.path().join("apiserver.crt"), "put there").unwrap();
+        assert_eq!(self_made(folder.path(), address).unwrap().certificates, b"put there");
+    }
 }
