@@ -259,7 +259,8 @@ fn is_served(info: &ResourceInfo, config: &Config) -> bool {
     };
     let version = info.api_version();
     let setting = |name: &str| config.versions.iter().rev().find(|(known, _)| known == name).map(|(_, on)| *on);
-    let is_on = setting(&version).or_else(|| setting(class)).or_else(|| setting("api/all"));
+    let is_on = setting(&format!("{version}/{}", info.plural)).or_else(|| setting(&version));
+    let is_on = is_on.or_else(|| setting(class)).or_else(|| setting("api/all"));
     has_feature && is_on.unwrap_or(!info.is_optional)
 }
 
@@ -273,9 +274,14 @@ mod tests {
         assert!(catalog.find("apps", "v1", "deployments").is_some());
         assert!(catalog.find("resource.k8s.io", "v1beta1", "deviceclasses").is_none());
         assert_eq!(catalog.preferred("autoscaling", "horizontalpodautoscalers").unwrap().version, "v2");
-        let versions = vec![("resource.k8s.io/v1beta1".to_owned(), true), ("apps/v1".to_owned(), false)];
+        let versions = vec![
+            ("resource.k8s.io/v1beta1".to_owned(), true),
+            ("apps/v1".to_owned(), false),
+            ("apps/v1/daemonsets".to_owned(), true),
+        ];
         let catalog = Catalog::new(&Config { versions, ..Config::default() });
         assert!(catalog.find("apps", "v1", "deployments").is_none());
+        assert!(catalog.find("apps", "v1", "daemonsets").is_some());
         assert!(catalog.find("resource.k8s.io", "v1beta1", "deviceclasses").is_some());
     }
 

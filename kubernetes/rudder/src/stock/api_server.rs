@@ -147,7 +147,7 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
             Route::ClusterIp
         },
         egress: egress(flags)?,
-        versions: switches(flags, "runtime-config")?,
+        versions: versions(flags)?,
         features: switches(flags, "feature-gates")?,
         event_seconds: flags.duration("event-ttl")?.map_or(stock.event_seconds, |ttl| ttl.as_secs().cast_signed()),
         audit: audit::read(flags)?,
@@ -160,6 +160,20 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
             Some(self_made(Path::new(flags.text("cert-dir").unwrap_or("/var/run/kubernetes")), advertise)?);
     }
     Ok(config)
+}
+
+/// A name without a value is on.
+fn versions(flags: &Flags) -> anyhow::Result<Vec<(String, bool)>> {
+    let setting = |text: &String| {
+        let (name, value) = text.split_once('=').unwrap_or((text, ""));
+        let is_on = match value.trim().to_ascii_lowercase().as_str() {
+            "" | "1" | "t" | "true" => true,
+            "0" | "f" | "false" => false,
+            _ => anyhow::bail!("--runtime-config: {text:?} is neither true nor false"),
+        };
+        Ok((if name.trim() == "api/v1" { "v1" } else { name.trim() }.to_owned(), is_on))
+    };
+    flags.list("runtime-config").iter().map(setting).collect()
 }
 
 fn egress(flags: &Flags) -> anyhow::Result<Egress> {
