@@ -72,8 +72,7 @@ pub struct Server {
     pub guard: Guard,
     /// For new connections of clients.
     pub serving: RwLock<Option<Arc<ServerConfig>>>,
-    /// To kubelets: who this server is, and whom it believes.
-    pub kubelet_tls: RwLock<Arc<ClientConfig>>,
+    pub kubelet_tls: RwLock<ToKubelets>,
     /// To pods and services, which may show any certificate.
     pub any_tls: Arc<ClientConfig>,
     pub audit: Option<Auditor>,
@@ -145,7 +144,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
                 authorizer,
             },
             serving: RwLock::new(tls::serving(config)?),
-            kubelet_tls: RwLock::new(to_kubelets(config)?),
+            kubelet_tls: RwLock::new(ToKubelets::new(config)?),
             any_tls: connect::tls(None, None).map_err(Error::Tls)?,
             registry: registry.clone(),
             audit,
@@ -173,8 +172,22 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
     })
 }
 
-fn to_kubelets(config: &Config) -> Result<Arc<ClientConfig>, Error> {
-    connect::tls(config.kubelet_client.as_ref(), config.kubelet_ca.as_deref()).map_err(Error::Tls)
+/// Who this server is to kubelets, and whom it believes.
+pub struct ToKubelets {
+    checked: Arc<ClientConfig>,
+    /// For who wants a log from a kubelet whose certificate has expired.
+    unchecked: Arc<ClientConfig>,
+}
+
+impl ToKubelets {
+    fn new(config: &Config) -> Result<ToKubelets, Error> {
+        let tls = |ca| connect::tls(config.kubelet_client.as_ref(), ca).map_err(Error::Tls);
+        Ok(ToKubelets { checked: tls(config.kubelet_ca.as_deref())?, unchecked: tls(None)? })
+    }
+
+    pub fn with(&self, is_unchecked: bool) -> Arc<ClientConfig> {
+        if is_unchecked { &self.unchecked } else { &self.checked }.clone()
+    }
 }
 
 /// What is configured by files may change while the server runs.
@@ -210,7 +223,7 @@ impl Handle {
 
     /// Takes the server's certificates and the authorities that it trusts from `config`. If one cannot be used, all stay.
     pub async fn renew(&self, config: &Config) -> Result<(), Error> {
-        let (serving, kubelet_tls) = (tls::serving(config)?, to_kubelets(config)?);
+        let (serving, kubelet_tls) = (tls::serving(config)?, ToKubelets::new(config)?);
         connect::tls(config.proxy_client.as_ref(), None).map_err(Error::Tls)?;
         self.server.authenticator.renew(config).map_err(Error::Authentication)?;
         *self.server.serving.write() = serving;

@@ -32,7 +32,9 @@ pub async fn reach(request: &Request<'_>, node: &str, port: Option<u16>) -> Resu
     };
     let known = node.int("/status/daemonEndpoints/kubeletEndpoint/Port").and_then(|port| u16::try_from(port).ok());
     let port = port.or(known.filter(|port| *port != 0)).unwrap_or(PORT);
-    let tls = request.server.kubelet_tls.read().clone();
+    let is_log = request.asked.target.info.subresource == "log";
+    let is_unchecked = is_log && request.asked.query.flag("insecureSkipTLSVerifyBackend") == Some(true);
+    let tls = request.server.kubelet_tls.read().with(is_unchecked);
     let connection = connect(&view.0.config.egress, (&address, port), Some(&tls), &address).await?;
     Ok((connection, format!("{address}:{port}")))
 }
