@@ -37,11 +37,20 @@ pub fn serving(config: &Config) -> Result<Option<Arc<ServerConfig>>, Error> {
     let mut tls = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)
         .map_err(wrong)?
-        .with_client_cert_verifier(Arc::new(Anyone(provider)))
+        .with_client_cert_verifier(Arc::new(Anyone(provider, authorities(config))))
         .with_cert_resolver(Arc::new(shown));
     tls.alpn_protocols =
         config.offers_http2.then(|| b"h2".to_vec()).into_iter().chain([b"http/1.1".to_vec()]).collect();
     Ok(Some(Arc::new(tls)))
+}
+
+/// Whose certificates mean something here: a client with several chooses by it.
+fn authorities(config: &Config) -> Vec<DistinguishedName> {
+    let files = config.client_ca.iter().chain(config.front_proxy.iter().map(|proxy| &proxy.ca));
+    let subject = |der: CertificateDer<'_>| {
+        x509_parser::parse_x509_certificate(&der).ok().map(|(_, read)| read.subject().as_raw().to_vec().into())
+    };
+    files.flat_map(|pem| CertificateDer::pem_slice_iter(pem).flatten()).filter_map(subject).collect()
 }
 
 fn wrong(error: impl std::fmt::Display) -> Error {
@@ -99,7 +108,7 @@ fn provider(allowed: &[String], curves: &[u16]) -> Result<CryptoProvider, Error>
 /// Takes any client certificate whose key the client has. Whether it means something is for authentication to say: a bad
 /// one is answered with 401, not with a broken connection.
 #[derive(Debug)]
-struct Anyone(Arc<CryptoProvider>);
+struct Anyone(Arc<CryptoProvider>, Vec<DistinguishedName>);
 
 impl ClientCertVerifier for Anyone {
     fn client_auth_mandatory(&self) -> bool {
@@ -107,7 +116,7 @@ impl ClientCertVerifier for Anyone {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
+        &self.1
     }
 
     fn verify_client_cert(
