@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, ops::Bound, sync::LazyLock};
 
 use bytes::Bytes;
-use schema::{Encoding, Strictness, codec};
+use schema::{Encoding, Object, ObjectExt, Strictness, codec};
+use serde_json::json;
 
 use crate::http::document::type_of;
 
@@ -50,9 +51,34 @@ pub fn as_json(value: Bytes) -> Bytes {
         let of = type_of(&codec::protobuf_kind(&value)?)?;
         let mut object = schema::decode(&value, &of, Encoding::Protobuf, Strictness::Ignore).ok()?.object;
         schema::defaults::apply(&mut object, &of, schema::time::now());
+        match of.name.as_ref() {
+            "core/v1.Service" => add_families(&mut object),
+            "core/v1.PersistentVolumeClaim" => add_source_reference(&mut object),
+            _ => {}
+        }
         Some(Bytes::from(schema::encode_json(&object, &of)))
     };
     if super::value::is_json(&value) { value } else { read().unwrap_or(value) }
+}
+
+/// Before Kubernetes 1.20 a service had one address, and no list of them.
+fn add_families(service: &mut Object) {
+    let address = service.text("/spec/clusterIP").to_owned();
+    if address.is_empty() || !service.items("/spec/clusterIPs").is_empty() {
+        return;
+    }
+    service["spec"]["clusterIPs"] = json!([address]);
+    if address != "None" {
+        service["spec"]["ipFamilies"] = json!([if address.contains(':') { "IPv6" } else { "IPv4" }]);
+        service["spec"]["ipFamilyPolicy"] = "SingleStack".into();
+    }
+}
+
+/// Before Kubernetes 1.24 a claim had its source in one field. Without the other, no update would be taken.
+fn add_source_reference(claim: &mut Object) {
+    if let Some(source) = claim.pointer("/spec/dataSource").filter(|_| claim["spec"]["dataSourceRef"].is_null()) {
+        claim["spec"]["dataSourceRef"] = source.clone();
+    }
 }
 
 #[cfg(test)]
@@ -66,6 +92,19 @@ mod tests {
         });
         let value = as_json(codec::encode_protobuf(&old, &type_of(&old).unwrap()).into());
         assert_eq!(serde_json::from_slice::<schema::Object>(&value).unwrap(), old);
+    }
+
+    #[test]
+    fn an_old_object_has_the_fields_that_repeat_older_ones() {
+        let read = |kind: &str, spec: Object| {
+            let old = json!({"kind": kind, "apiVersion": "v1", "metadata": {}, "spec": spec});
+            let value = as_json(codec::encode_protobuf(&old, &type_of(&old).unwrap()).into());
+            serde_json::from_slice::<Object>(&value).unwrap()["spec"].take()
+        };
+        let spec = read("Service", json!({"clusterIP": "10.0.0.10"}));
+        assert_eq!([&spec["clusterIPs"][0], &spec["ipFamilies"][0]], ["10.0.0.10", "IPv4"]);
+        let spec = read("PersistentVolumeClaim", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "a"}}));
+        assert_eq!(spec["dataSourceRef"]["name"], "a");
     }
 
     #[test]
