@@ -29,7 +29,13 @@ pub async fn write_service(inside: &Inside, port: u16) -> Result<(), Status> {
     let cidr = json!({
         "kind": "ServiceCIDR", "apiVersion": "networking.k8s.io/v1", "metadata": {"name": name}, "spec": {"cidrs": ranges},
     });
-    ensure(inside, ("networking.k8s.io", "servicecidrs"), cidr, |_, _| {}).await?;
+    ensure(inside, ("networking.k8s.io", "servicecidrs"), cidr, |found, wanted| {
+        // A second family may join the first; nothing else can change.
+        if matches!((found.items("/spec/cidrs"), wanted.items("/spec/cidrs")), ([was], [is, _]) if was == is) {
+            found["spec"] = wanted["spec"].clone();
+        }
+    })
+    .await?;
     let address = first.at(0).to_string();
     let mut service = json!({
         "kind": "Service", "apiVersion": "v1",

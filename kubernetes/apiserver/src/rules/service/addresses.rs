@@ -81,20 +81,24 @@ async fn is_new(registry: &Registry, namespace: &str, name: &str) -> Result<bool
     Ok(registry.storage.get(&key, At::Newest).await?.0.is_none())
 }
 
-/// The ranges of the same family that administrators have added to the cluster's own.
-pub async fn more_ranges(registry: &Registry, own: &Range) -> Result<Vec<Range>, Status> {
+/// The ranges of the family that addresses are taken from: the server's `own` first, unless administrators have retired it.
+pub async fn usable_ranges(registry: &Registry, own: &Range) -> Result<Vec<Range>, Status> {
     let catalog = registry.catalog();
-    let Some(resource) = catalog.preferred("networking.k8s.io", "servicecidrs") else { return Ok(Vec::new()) };
+    let Some(resource) = catalog.preferred("networking.k8s.io", "servicecidrs") else { return Ok(vec![*own]) };
     let stored = registry.storage.list(&resource.prefix(""), &[], 0, At::Newest).await?;
+    if stored.items.is_empty() {
+        return Ok(vec![*own]);
+    }
     let mut found = Vec::new();
     for item in stored.items {
         let object = resource.decode(&item.value, item.revision)?;
         let is_ready = object.condition("Ready").is_none_or(|condition| condition["status"] == "True");
         if is_ready && !object.is_deleted() {
             let ranges = object.items("/spec/cidrs").iter().filter_map(|text| Range::parse(text.as_str()?));
-            found.extend(ranges.filter(|range| range.family() == own.family() && range != own));
+            found.extend(ranges.filter(|range| range.family() == own.family()));
         }
     }
+    found.sort_by_key(|range| range != own);
     Ok(found)
 }
 

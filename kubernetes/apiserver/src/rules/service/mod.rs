@@ -107,6 +107,10 @@ pub async fn create(call: &Call<'_>, service: &mut Object) -> Result<Taken, Stat
 }
 
 pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<Taken, Status> {
+    // From a client that knows the single address only.
+    if old["spec"]["clusterIP"] == new["spec"]["clusterIP"] && new.items("/spec/clusterIPs").is_empty() {
+        copy(old, new, "spec.clusterIPs");
+    }
     drop_what_the_type_has_not(old, new);
     keep_allocated(old, new);
     let mut taken = take(call, Some(old), new).await?;
@@ -274,13 +278,11 @@ async fn address(call: &Call<'_>, service: &Object, range: &Range, wanted: &str)
             // Nobody will use it.
             return Ok(range.network());
         }
-        let mut found = addresses::take_any(registry, range, namespace, name).await;
-        if matches!(found, Err(addresses::Refused::Full)) {
-            for range in addresses::more_ranges(registry, range).await? {
-                found = addresses::take_any(registry, &range, namespace, name).await;
-                if !matches!(found, Err(addresses::Refused::Full)) {
-                    break;
-                }
+        let mut found = Err(addresses::Refused::Full);
+        for range in addresses::usable_ranges(registry, range).await? {
+            found = addresses::take_any(registry, &range, namespace, name).await;
+            if !matches!(found, Err(addresses::Refused::Full)) {
+                break;
             }
         }
         return found.map_err(|error| match error {
@@ -296,7 +298,7 @@ async fn address(call: &Call<'_>, service: &Object, range: &Range, wanted: &str)
     let refused = |why: String| refused(format!("failed to allocate IP {wanted}: {why}"));
     let mut range = *range;
     if !call.options.dry_run && !range.covers(address) {
-        let others = addresses::more_ranges(registry, &range).await?;
+        let others = addresses::usable_ranges(registry, &range).await?;
         let Some(other) = others.into_iter().find(|other| other.covers(address)) else {
             return Err(refused("the provided network does not match the current range".to_owned()));
         };
