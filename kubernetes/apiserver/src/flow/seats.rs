@@ -14,6 +14,8 @@ use parking_lot::Mutex;
 use schema::{Object, ObjectExt};
 use tokio::sync::oneshot;
 
+use crate::metrics::steps;
+
 /// How long somebody waits for a seat: a quarter of what a request may take.
 const WAIT: Duration = Duration::from_secs(15);
 
@@ -34,6 +36,8 @@ struct Waiter {
 struct Level {
     /// As many as come.
     is_exempt: bool,
+    /// Its part of all seats.
+    nominal: usize,
     /// Seats that are never lent, and how many it may have with those of others.
     kept: usize,
     most: usize,
@@ -52,6 +56,7 @@ impl Level {
         let own = seats as f64 * limited.int("/nominalConcurrencyShares").unwrap_or(0) as f64 / shares;
         let part = |field: &str| limited[field].as_f64().map(|percent| own * percent / 100.0);
         self.is_exempt = spec["type"] == "Exempt";
+        self.nominal = own.ceil() as usize;
         self.kept = (own - part("lendablePercent").unwrap_or(0.0)).ceil() as usize;
         self.most = part("borrowingLimitPercent").map_or(usize::MAX, |borrowed| (own + borrowed).ceil() as usize);
         let queuing = &limited["limitResponse"]["queuing"];
@@ -199,6 +204,8 @@ impl Seats {
         for (name, level) in wanted {
             levels.by_name.entry(name.clone()).or_default().configure(&level["spec"], all, seats);
         }
+        let all = levels.by_name.iter();
+        steps::levels(all.map(|(name, level)| (name.as_str(), [level.nominal, level.kept, level.most.min(seats)])));
         levels.fill();
     }
 

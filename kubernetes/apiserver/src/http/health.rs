@@ -13,6 +13,37 @@ use super::{
 };
 use crate::server::Server;
 
+/// The original's names for the steps of its start. Here they all pass when the whole start is done.
+const STARTED: [&str; 27] = [
+    "poststarthook/start-apiserver-admission-initializer",
+    "poststarthook/generic-apiserver-start-informers",
+    "poststarthook/priority-and-fairness-config-consumer",
+    "poststarthook/priority-and-fairness-filter",
+    "poststarthook/start-apiextensions-informers",
+    "poststarthook/start-apiextensions-controllers",
+    "poststarthook/crd-informer-synced",
+    "poststarthook/start-system-namespaces-controller",
+    "poststarthook/start-cluster-authentication-info-controller",
+    "poststarthook/start-kube-apiserver-identity-lease-controller",
+    "poststarthook/start-legacy-token-tracking-controller",
+    "poststarthook/storage-readiness",
+    "poststarthook/start-service-ip-repair-controllers",
+    "poststarthook/rbac/bootstrap-roles",
+    "poststarthook/scheduling/bootstrap-system-priority-classes",
+    "poststarthook/priority-and-fairness-config-producer",
+    "poststarthook/bootstrap-controller",
+    "poststarthook/start-kubernetes-service-cidr-controller",
+    "poststarthook/start-kube-aggregator-informers",
+    "poststarthook/apiservice-status-local-available-controller",
+    "poststarthook/apiservice-status-remote-available-controller",
+    "poststarthook/apiservice-registration-controller",
+    "poststarthook/apiservice-discovery-controller",
+    "poststarthook/kube-apiserver-autoregistration",
+    "autoregister-completion",
+    "poststarthook/apiservice-openapi-controller",
+    "poststarthook/apiservice-openapiv3-controller",
+];
+
 #[derive(Clone, Copy)]
 enum Check {
     Known(bool),
@@ -45,9 +76,7 @@ fn checks(server: &Server, path: &str) -> Vec<(&'static str, Check)> {
     if registry.config.encryption.is_some() && path != "livez" {
         checks.push(("kms-providers", Check::Known(registry.storage.encryption().health().is_ok())));
     }
-    checks.push(("poststarthook/start-apiserver-admission-initializer", Check::Known(true)));
-    checks.push(("poststarthook/rbac/bootstrap-roles", started));
-    checks.push(("poststarthook/scheduling/bootstrap-system-priority-classes", started));
+    checks.extend(STARTED.map(|name| (name, started)));
     if path == "readyz" {
         checks.push(("shutdown", Check::Known(!registry.leaving.is_cancelled())));
     }

@@ -72,7 +72,7 @@ fn paths(server: &Server) -> Vec<String> {
     paths
 }
 
-/// All figures; how many objects there are is counted now.
+/// All figures; how many objects there are, and how large the store is, is asked now.
 async fn figures(server: &Server) -> Response<Body> {
     let registry = &server.registry;
     let catalog = registry.catalog();
@@ -84,7 +84,13 @@ async fn figures(server: &Server) -> Response<Body> {
             server.metrics.count(&resource.group, &resource.plural, objects);
         }
     });
-    futures::future::join_all(counts).await;
+    let size = async {
+        let asking = registry.config.store.iter().map(|url| Box::pin(registry.storage.client().status(url)));
+        if let Ok((status, _)) = futures::future::select_ok(asking).await {
+            server.metrics.store_size(status.db_size);
+        }
+    };
+    tokio::join!(futures::future::join_all(counts), size);
     body::response(200, METRICS, server.metrics.text())
 }
 

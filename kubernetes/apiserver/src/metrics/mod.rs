@@ -28,6 +28,7 @@ pub struct Metrics {
     long_running: IntGaugeVec,
     objects: IntGaugeVec,
     stored: IntGaugeVec,
+    store_bytes: IntGaugeVec,
 }
 
 /// What a request is counted as.
@@ -127,6 +128,11 @@ impl Default for Metrics {
             long_running: gauge("apiserver_longrunning_requests", "Watches, logs and streams that go on.", &WHAT),
             objects: gauge("apiserver_storage_objects", "Objects that are stored.", &["resource"]),
             stored: gauge("apiserver_resource_objects", "Objects that are stored.", &["group", "resource"]),
+            store_bytes: gauge(
+                "apiserver_storage_size_bytes",
+                "What the store takes on its disk.",
+                &["storage_cluster_id"],
+            ),
             all,
         }
     }
@@ -186,6 +192,10 @@ impl Metrics {
         let qualified = crate::qualified(group, resource);
         self.objects.with_label_values(&[qualified.as_str()]).set(objects);
         self.stored.with_label_values(&[group, resource]).set(objects);
+    }
+
+    pub fn store_size(&self, bytes: i64) {
+        self.store_bytes.with_label_values(&["etcd-0"]).set(bytes);
     }
 
     pub fn text(&self) -> Vec<u8> {

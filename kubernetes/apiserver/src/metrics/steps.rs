@@ -22,6 +22,8 @@ struct Steps {
     executing: IntGaugeVec,
     dispatched: IntCounterVec,
     rejected: IntCounterVec,
+    /// A level's own seats, those that it never lends, and the most that it may have.
+    seats: [IntGaugeVec; 3],
 }
 
 static STEPS: LazyLock<Steps> = LazyLock::new(|| {
@@ -59,6 +61,15 @@ static STEPS: LazyLock<Steps> = LazyLock::new(|| {
             &["flow_schema", "priority_level", "execute"],
         ),
         executing: gauge("apiserver_flowcontrol_current_executing_requests", "Requests that have a seat.", &flow),
+        seats: [
+            gauge("apiserver_flowcontrol_nominal_limit_seats", "A level's part of all seats.", &flow[1..]),
+            gauge("apiserver_flowcontrol_lower_limit_seats", "Seats that a level never lends.", &flow[1..]),
+            gauge(
+                "apiserver_flowcontrol_upper_limit_seats",
+                "Seats that a level may have, with borrowed ones.",
+                &flow[1..],
+            ),
+        ],
         dispatched: counter("apiserver_flowcontrol_dispatched_requests_total", "Requests that got a seat.", &flow),
         rejected: counter(
             "apiserver_flowcontrol_rejected_requests_total",
@@ -97,6 +108,14 @@ pub fn webhook(name: &str, is_mutating: bool, write: &Attributes, began: Instant
     STEPS.webhook_seconds.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
     if let Some((error, code)) = rejection {
         STEPS.webhook_rejections.with_label_values(&[name, step, operation, error, &code.min(600).to_string()]).inc();
+    }
+}
+
+/// All priority levels, each with its own seats, those that it never lends, and the most that it may have.
+pub fn levels<'a>(levels: impl Iterator<Item = (&'a str, [usize; 3])>) {
+    STEPS.seats.iter().for_each(IntGaugeVec::reset);
+    for (level, seats) in levels {
+        STEPS.seats.iter().zip(seats).for_each(|(gauge, seats)| gauge.with_label_values(&[level]).set(seats as i64));
     }
 }
 

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use schema::time;
+use schema::{ObjectExt, time};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::ensure;
-use crate::{Status, inside::Inside, registry::Registry, write::metadata::new_uid};
+use crate::{Status, View, inside::Inside, registry::Registry, write::metadata::new_uid};
 
 pub const RENEW: Duration = Duration::from_secs(10);
+pub const SWEEP: Duration = Duration::from_secs(SECONDS as u64);
 const SECONDS: i64 = 3600;
+const LABEL: &str = "apiserver.kubernetes.io/identity";
 
 pub struct Identity {
     /// The same after each start on this machine.
@@ -34,7 +36,7 @@ impl Identity {
         let wanted = json!({
             "kind": "Lease", "apiVersion": "coordination.k8s.io/v1",
             "metadata": {"namespace": "kube-system", "name": self.name, "labels": {
-                "apiserver.kubernetes.io/identity": "kube-apiserver", "kubernetes.io/hostname": self.host,
+                LABEL: "kube-apiserver", "kubernetes.io/hostname": self.host,
             }},
             "spec": {"holderIdentity": self.holder, "leaseDurationSeconds": SECONDS, "acquireTime": now, "renewTime": now},
         });
@@ -47,4 +49,18 @@ impl Identity {
         })
         .await
     }
+}
+
+/// Removes the leases of servers that are gone.
+pub async fn sweep(inside: &Inside) -> Result<(), Status> {
+    let catalog = inside.0.catalog();
+    let Some(resource) = catalog.preferred("coordination.k8s.io", "leases") else { return Ok(()) };
+    for lease in inside.list("coordination.k8s.io", "leases", "kube-system").await? {
+        let seconds = lease.int("/spec/leaseDurationSeconds").unwrap_or(0);
+        let end = time::parse(lease.text("/spec/renewTime")).map(|renewed| renewed.unix_timestamp() + seconds);
+        if lease.label(LABEL) == Some("kube-apiserver") && end.is_none_or(|end| end < time::now().unix_timestamp()) {
+            inside.delete(resource, lease.namespace(), lease.name()).await?;
+        }
+    }
+    Ok(())
 }

@@ -46,6 +46,12 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
         let (inside, identity) = (renewing.clone(), identity.clone());
         async move { identity.renew(&inside).await }
     });
+    identity::sweep(&inside).await?;
+    let sweeping = inside.clone();
+    every(registry, tasks, identity::SWEEP, move || {
+        let inside = sweeping.clone();
+        async move { identity::sweep(&inside).await }
+    });
     if let (Some(address), Some(port)) = (registry.config.advertise, port) {
         let place = endpoints::Place { address, port };
         // The server is of use without it, at an address that endpoints may not have for example.

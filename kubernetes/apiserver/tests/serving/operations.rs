@@ -14,6 +14,7 @@ use crate::{MAPS, PROTOBUF, Server, common::Store, named};
 async fn without_its_store_a_server_is_alive_and_not_ready() {
     let store = Store::start().await;
     let server = Server::start(|config| config.store = vec![store.url()]).await;
+    assert_eq!(server.get("/healthz/poststarthook/crd-informer-synced").await.0, 200);
     assert_eq!(server.get("/api/v1/componentstatuses/etcd-0").await.1.text("/conditions/0/status"), "True");
     drop(store);
     assert_eq!(server.get("/livez?exclude=etcd&timeout=10s").await.0, 200);
@@ -58,6 +59,8 @@ async fn metrics_have_the_stock_names_and_none_that_a_client_made_up() {
         r#"apiserver_flowcontrol_dispatched_requests_total{flow_schema="exempt",priority_level="exempt"}"#,
         r#"apiserver_admission_step_admission_duration_seconds_count{operation="CREATE",rejected="false",type="admit"}"#,
         r#"apiserver_storage_objects{resource="namespaces"} 4"#,
+        r#"apiserver_storage_size_bytes{storage_cluster_id="etcd-0"}"#,
+        r#"apiserver_flowcontrol_nominal_limit_seats{priority_level="workload-low"} 245"#,
         "process_resident_memory_bytes",
     ] {
         assert!(metrics.text("").contains(series), "{series}");
@@ -131,4 +134,26 @@ async fn events_can_have_a_store_of_their_own() {
     assert_eq!(crate::first_event(watch).await["object"].name(), "a");
     let stored = client::Client::connect([store.url()]).unwrap().get(client::Get::prefix("/")).await.unwrap().kvs;
     assert!(matches!(&stored[..], [one] if one.key == "/registry/events/default/a" && one.lease != 0), "{stored:?}");
+}
+
+#[tokio::test]
+async fn a_start_adds_a_second_family_and_removes_leases_of_servers_that_are_gone() {
+    let store = Store::start().await;
+    let start = |ranges: &'static [&str]| {
+        Server::start(|config| {
+            config.store = vec![store.url()];
+            config.service_ranges = ranges.iter().map(|range| range.to_string()).collect();
+        })
+    };
+    let first = start(&["10.0.0.0/24"]).await;
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+    let spec = json!({"leaseDurationSeconds": 3600, "renewTime": "2020-01-01T00:00:00.000000Z"});
+    let labels = json!({"apiserver.kubernetes.io/identity": "kube-apiserver"});
+    first.create(leases, &json!({"metadata": {"name": "gone", "labels": labels}, "spec": spec})).await;
+    first.create(leases, &json!({"metadata": {"name": "other"}, "spec": spec})).await;
+    let second = start(&["10.0.0.0/24", "fd00::/112"]).await;
+    assert_eq!(second.get(&format!("{leases}/gone")).await.0, 404);
+    assert_eq!(second.get(leases).await.1.items("/items").len(), 2, "its own, and the other one");
+    let ranges = second.get("/apis/networking.k8s.io/v1/servicecidrs/kubernetes").await.1;
+    assert_eq!(ranges["spec"]["cidrs"], json!(["10.0.0.0/24", "fd00::/112"]));
 }
