@@ -87,28 +87,27 @@ pub async fn list(
     mut selection: Selection,
     options: &ListOptions,
 ) -> Result<Listing, Status> {
+    let place = (!options.continue_token.is_empty()).then(|| token(options)).transpose()?;
+    if place.is_some() && !["", "0"].contains(&options.resource_version.as_str()) {
+        return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
+    }
     let asked = revision(&options.resource_version)
         .map_err(|why| Status::bad_request(format!("invalid resource version: {why}")))?;
     let is_any = options.resource_version == "0";
     let mut limit = options.limit;
     let (mut start, mut remaining) = (Vec::new(), None);
     let mut at = At::Newest;
-    if options.continue_token.is_empty() {
-        if is_any {
-            (at, limit) = (At::Any, 0);
-        } else if options.version_match == EXACT || asked > 0 && limit > 0 && options.version_match.is_empty() {
-            at = At::Exactly(asked);
-        }
-    } else {
-        if asked > 0 {
-            return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
-        }
-        let place = token(options)?;
+    if let Some(place) = place {
         start = [prefix.as_bytes(), place.start.as_bytes()].concat();
         remaining = place.remaining;
         if place.revision > 0 {
             at = At::Exactly(place.revision);
         }
+    } else if is_any {
+        // As from the original's cache, which knows no pages.
+        (at, limit) = (At::Any, if registry.config.limits.cache_bytes > 0 { 0 } else { limit });
+    } else if options.version_match == EXACT || asked > 0 && limit > 0 && options.version_match.is_empty() {
+        at = At::Exactly(asked);
     }
 
     // A first page of everything costs the store little, and the further ones are read there anyway.
