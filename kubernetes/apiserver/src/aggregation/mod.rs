@@ -4,10 +4,14 @@
 //! What this server has itself is registered too, so that clients see one list.
 
 pub mod priorities;
+pub mod served;
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::{StreamExt, future::BoxFuture};
+use futures::{
+    StreamExt,
+    future::{BoxFuture, ready},
+};
 use http::{HeaderName, HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -20,7 +24,6 @@ use tracing::warn;
 
 use crate::{
     Change, Status, User, View,
-    catalog::priority,
     connect::{Connection, Trust, connect, trusting},
     custom::set_condition,
     http::{
@@ -74,6 +77,12 @@ impl Remote {
             resources: None,
             openapi_hash: None,
         }
+    }
+
+    /// Of its group and of its version.
+    fn priorities(&self) -> (i64, i64) {
+        let of = |field: &str| self.object["spec"][field].as_i64().unwrap_or(0);
+        (of("groupPriorityMinimum"), of("versionPriority"))
     }
 
     /// A connection to one of the endpoints of the service that it stands behind.
@@ -182,6 +191,8 @@ pub fn start(registry: &Arc<Registry>, tasks: &TaskTracker) {
 /// Keeps an object for each group and version of this server.
 async fn register(inside: Inside) {
     let mut changed = inside.0.catalog_changed();
+    // Another server's registration may have had the name of one of ours.
+    let mut deleted = inside.watch(GROUP, PLURAL).filter(|change| ready(matches!(change, Change::Deleted(_))));
     loop {
         changed.mark_unchanged();
         if let Err(status) = register_all(&inside).await {
@@ -193,6 +204,7 @@ async fn register(inside: Inside) {
         tokio::select! {
             () = inside.0.stopping.cancelled() => return,
             done = changed.changed() => if done.is_err() { return },
+            next = deleted.next() => if next.is_none() { return },
         }
     }
 }
@@ -302,8 +314,7 @@ async fn check_all(inside: &Inside, known: &BTreeMap<String, Arc<Object>>) {
         remote.resources = found.ok();
         Arc::new(remote)
     });
-    let mut remotes = futures::future::join_all(checks).await;
-    remotes.sort_by_key(|remote| Reverse((remote.object.int("/spec/versionPriority"), priority(&remote.version))));
+    let remotes = futures::future::join_all(checks).await;
     for gone in inside.0.remotes().iter().filter(|remote| !known.contains_key(remote.object.name())) {
         alerts::forget_aggregated(gone.object.name());
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, Response, header};
-use schema::{ObjectExt, types::Text};
+use schema::ObjectExt;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha512};
 
@@ -16,7 +16,11 @@ use super::{
 };
 use crate::{
     Status,
-    aggregation::{Remote, unavailable},
+    aggregation::{
+        Remote,
+        served::{Group, Version, groups},
+        unavailable,
+    },
     catalog::{Catalog, Resource, Subresource, api_version},
     server::Server,
 };
@@ -32,14 +36,12 @@ pub fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Result<Resp
     let found = match parts {
         ["api"] => Some(versions(asked)),
         ["apis"] => {
-            let groups: Vec<Value> =
-                groups(&catalog, &remotes).iter().map(|(group, versions)| describe(group, versions)).collect();
-            Some(json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}))
-        }
-        ["apis", group] => {
             let groups = groups(&catalog, &remotes);
-            let found =
-                groups.iter().find(|(name, _)| name == group).map(|(group, versions)| describe(group, versions));
+            let named: Vec<Value> = groups.iter().filter(|group| !group.name.is_empty()).map(describe).collect();
+            Some(json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": named}))
+        }
+        ["apis", name] => {
+            let found = groups(&catalog, &remotes).iter().find(|group| group.name == *name).map(describe);
             found.map(|mut object| {
                 object["kind"] = "APIGroup".into();
                 object["apiVersion"] = "v1".into();
@@ -83,32 +85,24 @@ fn versions(asked: &Asked) -> Value {
     })
 }
 
-/// Named groups with their versions, each once, whichever servers have them.
-fn groups(catalog: &Catalog, remotes: &[Arc<Remote>]) -> Vec<(Text, Vec<Text>)> {
-    let mut groups = catalog.groups();
-    groups.retain(|(group, _)| !group.is_empty());
-    for remote in remotes {
-        let version = Text::from(remote.version.clone());
-        match groups.iter_mut().find(|(group, _)| *group == remote.group) {
-            Some((_, versions)) => versions.push(version),
-            None => groups.push((remote.group.clone().into(), vec![version])),
-        }
-    }
-    groups
+fn describe(group: &Group<'_>) -> Value {
+    let shown =
+        |version: &Version<'_>| json!({"groupVersion": api_version(group.name, version.name), "version": version.name});
+    let versions: Vec<Value> = group.versions.iter().map(shown).collect();
+    json!({"name": group.name, "versions": versions, "preferredVersion": versions[0]})
 }
 
-fn describe(group: &str, versions: &[Text]) -> Value {
-    let versions: Vec<Value> = versions
-        .iter()
-        .map(|version| json!({"groupVersion": api_version(group, version), "version": version}))
-        .collect();
-    json!({"name": group, "versions": versions, "preferredVersion": versions[0]})
+/// By name.
+fn of_version<'a>(catalog: &'a Catalog, group: &str, version: &str) -> Vec<&'a Arc<Resource>> {
+    let mut all: Vec<&Arc<Resource>> =
+        catalog.resources().iter().filter(|known| known.group == group && known.version == version).collect();
+    all.sort_by_key(|resource| &resource.plural);
+    all
 }
 
 fn resources(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
-    let of_version = catalog.resources().iter().filter(|known| known.group == group && known.version == version);
     let mut listed = Vec::new();
-    for resource in of_version {
+    for resource in of_version(catalog, group, version) {
         let mut shown = json!({
             "name": resource.plural, "singularName": resource.singular, "namespaced": resource.namespaced,
             "kind": resource.kind, "verbs": resource.verbs,
@@ -123,7 +117,7 @@ fn resources(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
             shown["storageVersionHash"] = resource.storage_hash.as_ref().into();
         }
         listed.push(shown);
-        for subresource in &resource.subresources {
+        for subresource in parts(resource) {
             let mut shown = json!({
                 "name": format!("{}/{}", resource.plural, subresource.name), "singularName": "",
                 "namespaced": resource.namespaced, "kind": subresource.kind, "verbs": subresource.verbs,
@@ -135,39 +129,35 @@ fn resources(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
             listed.push(shown);
         }
     }
-    listed.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
     let list = json!({
         "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version(group, version), "resources": listed,
     });
     (!listed.is_empty()).then_some(list)
 }
 
-fn aggregated(asked: &Asked, catalog: &Catalog, remotes: &[Arc<Remote>], is_core: bool) -> Response<Body> {
-    let groups = catalog.groups();
-    let groups = groups.iter().filter(|(group, _)| group.is_empty() == is_core);
-    let mut items: Vec<Value> = groups
-        .map(|(group, versions)| {
-            let versions: Vec<Value> = versions
-                .iter()
-                .map(|version| {
-                    let all = catalog.resources().iter();
-                    let mut of_version: Vec<&Arc<Resource>> =
-                        all.filter(|known| known.group == *group && known.version == *version).collect();
-                    of_version.sort_by(|a, b| a.plural.cmp(&b.plural));
-                    let resources: Vec<Value> = of_version.into_iter().map(|resource| discovered(resource)).collect();
-                    json!({"version": version, "resources": resources, "freshness": "Current"})
-                })
-                .collect();
-            let metadata = if group.is_empty() { json!({}) } else { json!({"name": group}) };
-            json!({"metadata": metadata, "versions": versions})
-        })
-        .collect();
-    for item in remotes.iter().filter(|_| !is_core).map(|remote| elsewhere(remote)) {
-        match items.iter_mut().find(|known| known.name() == item.name()) {
-            Some(known) => known["versions"] = [known.items("/versions"), item.items("/versions")].concat().into(),
-            None => items.push(item),
-        }
+/// By name, but a custom resource's status comes before its scale.
+fn parts(resource: &Resource) -> Vec<&Subresource> {
+    let mut parts: Vec<&Subresource> = resource.subresources.iter().collect();
+    if resource.custom.is_none() {
+        parts.sort_by_key(|part| &part.name);
     }
+    parts
+}
+
+fn aggregated(asked: &Asked, catalog: &Catalog, remotes: &[Arc<Remote>], is_core: bool) -> Response<Body> {
+    let item = |group: &Group<'_>| {
+        let here = |name: &str| {
+            let resources: Vec<Value> =
+                of_version(catalog, group.name, name).into_iter().map(|it| discovered(it)).collect();
+            json!({"version": name, "resources": resources, "freshness": "Current"})
+        };
+        let versions =
+            group.versions.iter().map(|version| version.remote.map_or_else(|| here(version.name), elsewhere));
+        let metadata = if is_core { json!({}) } else { json!({"name": group.name}) };
+        json!({"metadata": metadata, "versions": versions.collect::<Vec<Value>>()})
+    };
+    let items: Vec<Value> =
+        groups(catalog, remotes).iter().filter(|group| group.name.is_empty() == is_core).map(item).collect();
     let list = json!({
         "kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items,
     });
@@ -209,18 +199,16 @@ fn discovered(resource: &Resource) -> Value {
         }
     }
     if !resource.subresources.is_empty() {
-        let mut subresources: Vec<Value> = resource.subresources.iter().map(subresource).collect();
-        subresources.sort_by(|a, b| a["subresource"].as_str().cmp(&b["subresource"].as_str()));
-        shown["subresources"] = subresources.into();
+        shown["subresources"] = parts(resource).into_iter().map(subresource).collect();
     }
     shown
 }
 
-/// A group of another server, from its older document.
+/// A version that another server has, from its older document.
 fn elsewhere(remote: &Remote) -> Value {
     let Some(listed) = remote.resources.as_ref().map(|list| list.items("/resources")) else {
         // By this the namespace controller knows that there may be objects which it cannot see.
-        return json!({"metadata": {"name": remote.group}, "versions": [{"version": remote.version, "freshness": "Stale"}]});
+        return json!({"version": remote.version, "freshness": "Stale"});
     };
     let kind = |of: &Value| {
         let or = |field: &str, own: &str| of[field].as_str().filter(|text| !text.is_empty()).unwrap_or(own).to_owned();
@@ -248,8 +236,5 @@ fn elsewhere(remote: &Remote) -> Value {
         }
         resources.push(shown);
     }
-    json!({
-        "metadata": {"name": remote.group},
-        "versions": [{"version": remote.version, "resources": resources, "freshness": "Current"}],
-    })
+    json!({"version": remote.version, "resources": resources, "freshness": "Current"})
 }

@@ -14,7 +14,7 @@ use super::{
     negotiate::Accepted,
     openapi,
 };
-use crate::{Status, server::Server};
+use crate::{Status, aggregation::served, server::Server};
 
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -63,9 +63,9 @@ fn paths(server: &Server) -> Vec<String> {
         "/version",
     ];
     let mut paths = Vec::from(fixed.map(str::to_owned));
-    for (group, versions) in server.registry.catalog().groups() {
-        let path = if group.is_empty() { "/api".to_owned() } else { format!("/apis/{group}") };
-        paths.extend(versions.iter().map(|version| format!("{path}/{version}")));
+    for group in served::groups(&server.registry.catalog(), &server.registry.remotes()) {
+        let path = if group.name.is_empty() { "/api".to_owned() } else { format!("/apis/{}", group.name) };
+        paths.extend(group.versions.iter().map(|version| format!("{path}/{}", version.name)));
         paths.push(path);
     }
     paths.sort();

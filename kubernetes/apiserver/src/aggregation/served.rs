@@ -1,0 +1,41 @@
+//! All groups and versions, whichever servers have them, in the order in which clients see them.
+
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+
+use super::{Remote, priorities};
+use crate::catalog::{Catalog, priority};
+
+pub struct Group<'a> {
+    pub name: &'a str,
+    /// The preferred one first.
+    pub versions: Vec<Version<'a>>,
+}
+
+pub struct Version<'a> {
+    pub name: &'a str,
+    /// `None` for this server.
+    pub remote: Option<&'a Remote>,
+    /// Of its group, and its own.
+    priorities: (i64, i64),
+}
+
+/// Another server's version takes the place of one of the same name here.
+pub fn groups<'a>(catalog: &'a Catalog, remotes: &'a [Arc<Remote>]) -> Vec<Group<'a>> {
+    let mut all: BTreeMap<&str, BTreeMap<&str, Version<'a>>> = BTreeMap::new();
+    for resource in catalog.resources() {
+        let (group, name) = (resource.group.as_ref(), resource.version.as_ref());
+        let priorities = priorities::of(group, name).unwrap_or((-priorities::rank(group).0, priorities::CUSTOM.1));
+        all.entry(group).or_default().insert(name, Version { name, remote: None, priorities });
+    }
+    for remote in remotes {
+        let version = Version { name: &remote.version, remote: Some(remote), priorities: remote.priorities() };
+        all.entry(&remote.group).or_default().insert(&remote.version, version);
+    }
+    let mut groups: Vec<Group<'a>> =
+        all.into_iter().map(|(name, versions)| Group { name, versions: versions.into_values().collect() }).collect();
+    for group in &mut groups {
+        group.versions.sort_by_key(|version| Reverse((version.priorities.1, priority(version.name))));
+    }
+    groups.sort_by_key(|group| Reverse(group.versions.iter().map(|version| version.priorities.0).max()));
+    groups
+}
