@@ -12,6 +12,8 @@ use schema::ObjectExt;
 pub struct Kubeconfig {
     pub server: String,
     pub trust: Trust,
+    /// `insecure-skip-tls-verify`. A [`Client`] does not do that.
+    pub trusts_anyone: bool,
     pub token: Option<Token>,
 }
 
@@ -32,6 +34,9 @@ impl Kubeconfig {
     }
 
     fn connect(self) -> Result<Client, String> {
+        if self.trusts_anyone {
+            return Err("insecure-skip-tls-verify is not supported; give certificate-authority".into());
+        }
         Client::connect(&self.server, &self.trust, self.token).map_err(|error| error.to_string())
     }
 }
@@ -58,12 +63,10 @@ fn read(config: &Value, folder: &Path) -> Result<Kubeconfig, String> {
         "" => Value::Null,
         name => named("/users", "user", name)?,
     };
-    if cluster["insecure-skip-tls-verify"] == true {
-        return Err("insecure-skip-tls-verify is not supported; give certificate-authority".into());
-    }
+    let trusts_anyone = cluster["insecure-skip-tls-verify"] == true;
     let User { identity, token } = User::read(&user, folder)?;
     let trust = Trust { authorities: pem(folder, &cluster, "certificate-authority")?, identity };
-    Ok(Kubeconfig { server: cluster.text("/server").to_owned(), trust, token })
+    Ok(Kubeconfig { server: cluster.text("/server").to_owned(), trust, trusts_anyone, token })
 }
 
 /// How a client proves who it is.

@@ -43,6 +43,8 @@ pub struct Peer {
     pub url: String,
     /// PEM. None: the authorities that the system knows.
     pub ca: Option<Vec<u8>>,
+    /// Any certificate will do, unless there is a `ca`.
+    pub trusts_anyone: bool,
     pub identity: Option<Identity>,
     pub token: Option<String>,
     /// Where it is, unless it is a service of the cluster.
@@ -123,9 +125,10 @@ impl Remote {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.enforce_http(false);
+        let otherwise = if peer.trusts_anyone { Trust::Anyone } else { Trust::System };
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config(trusting(
-                peer.ca.as_deref().map_or(Trust::System, Trust::Authorities),
+                peer.ca.as_deref().map_or(otherwise, Trust::Authorities),
                 peer.identity.as_ref(),
             )?)
             .https_or_http()
@@ -141,7 +144,7 @@ impl Remote {
             .timer(TokioTimer::new())
             .build(connector);
         let authorization = peer.token.as_deref().map(bearer).transpose()?;
-        Ok(Self { client, url: peer.url.clone(), authorization, first_pause: FIRST_PAUSE })
+        Ok(Self { client, url: with_clean_path(&peer.url), authorization, first_pause: FIRST_PAUSE })
     }
 
     pub fn with_first_pause(self, first_pause: Duration) -> Self {
@@ -234,7 +237,10 @@ impl Remote {
             tokio::time::timeout(timeout, answer).await.map_err(|_| failed(&"context deadline exceeded"))??;
         if !status.is_success() {
             let why = match status.as_u16() {
+                400 => "the server rejected our request for an unknown reason".to_owned(),
+                401 => "the server has asked for the client to provide credentials".to_owned(),
                 404 => "the server could not find the requested resource".to_owned(),
+                422 => "the server rejected our request due to an error in our request".to_owned(),
                 _ => {
                     let text = String::from_utf8_lossy(&body[..body.len().min(1024)]);
                     format!("an error on the server ({:?}) has prevented the request from succeeding", text.trim())
@@ -245,6 +251,15 @@ impl Remote {
         }
         Ok(body)
     }
+}
+
+/// As Go's clients ask for it: one slash before each part of the path, and one where there is none.
+fn with_clean_path(url: &str) -> String {
+    let (place, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let Some((scheme, rest)) = place.split_once("://") else { return url.to_owned() };
+    let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+    format!("{scheme}://{host}/{}{query}", parts.join("/"))
 }
 
 fn bearer(token: &str) -> Result<HeaderValue, String> {
@@ -305,5 +320,11 @@ mod tests {
         // What is wrong stays wrong.
         remote.post_patiently(&json!({}), within).await.unwrap_err();
         assert_eq!(server.asked.lock().len(), 3);
+    }
+
+    #[test]
+    fn a_path_is_never_empty_and_has_no_empty_part() {
+        assert_eq!(with_clean_path("https://a:1"), "https://a:1/");
+        assert_eq!(with_clean_path("https://a//b/c/?d=//"), "https://a/b/c?d=//");
     }
 }

@@ -78,7 +78,14 @@ pub fn peer(path: &Path) -> Result<Peer, String> {
     let found = Kubeconfig::read(path).map_err(|error| error.to_string())?;
     let token = found.token.map(|token| token.text()).transpose().map_err(|error| error.to_string())?;
     let identity = found.trust.identity.map(|(certificates, key)| Identity { certificates, key });
-    Ok(Peer { url: found.server, ca: found.trust.authorities, identity, token, ..Peer::default() })
+    Ok(Peer {
+        url: found.server,
+        ca: found.trust.authorities,
+        trusts_anyone: found.trusts_anyone,
+        identity,
+        token,
+        ..Peer::default()
+    })
 }
 
 fn mode(entry: Entry) -> Result<AuthorizationMode, String> {
