@@ -208,6 +208,9 @@ impl<'a> Walk<'a> {
                 ("map", [_, value]) => value.clone(),
                 ("optional_type", [inner]) => Type::with("optional_type", vec![self.field(part, inner, name)]),
                 ("type", _) => self.guess(),
+                ("kubernetes.authorization.Authorizer", _) if name == "requestResource" => {
+                    Type::named("kubernetes.authorization.ResourceCheck")
+                }
                 _ => {
                     let operand = Type::Named(kind, parts);
                     self.mistyped(part, format!("type '{operand}' does not support field selection"))

@@ -460,6 +460,7 @@ fn has<'a>(operand: &Val<'a>, name: &str) -> Result<'a> {
         Val::Optional(None) => Val::Bool(false),
         Val::Optional(Some(value)) => return has(value, name),
         Val::Host(host) => Val::Bool(host.field(name).is_some()),
+        Val::Null => Val::Bool(false),
         _ => return Err(Failure::no_overload()),
     })
 }
@@ -468,7 +469,7 @@ fn field<'a>(operand: &Val<'a>, name: &str) -> Result<'a> {
     match operand {
         Val::Optional(_) => optionally(operand.clone(), |value| value.field(name, true)),
         Val::Host(host) => host.field(name).unwrap_or_else(|| Err(Failure::new(format!("no such key: {name}")))),
-        Val::Object(..) | Val::Map(_) => {
+        Val::Object(..) | Val::Map(_) | Val::Null => {
             operand.field(name, true).ok_or_else(|| Failure::new(format!("no such key: {name}")))
         }
         _ => Err(Failure::no_overload()),

@@ -22,6 +22,14 @@ use crate::{
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
+/// What is needed to get rid of a policy, and the reviews, without which nobody could be let in to do so.
+fn is_exempt(attributes: &Attributes) -> bool {
+    match attributes.group.as_str() {
+        GROUP => !attributes.resource.ends_with("webhookconfigurations"),
+        group => ["authentication.k8s.io", "authorization.k8s.io"].contains(&group),
+    }
+}
+
 /// The policies and bindings of one of the two kinds.
 struct Policies {
     policies: Objects<Arc<Policy>>,
@@ -75,7 +83,7 @@ impl Policies {
     async fn turns(&self, cluster: &Cluster, attributes: &Attributes) -> Result<(Vec<Turn>, Vec<Fault>), Status> {
         let (mut turns, mut faults) = (Vec::new(), Vec::new());
         self.policies.synced().await;
-        if attributes.group == GROUP || self.policies.read().list("").next().is_none() {
+        if is_exempt(attributes) || self.policies.read().list("").next().is_none() {
             return Ok((turns, faults));
         }
         let bindings = self.bindings.list("").await;

@@ -87,10 +87,14 @@ fn carry_out(turn: &Turn, denial: &Denial, attributes: &mut Attributes) -> Optio
                 binding.name
             )),
             _ => {
-                let note = json!([{"message": message, "policy": policy, "binding": binding.name,
-                    "expressionIndex": index, "validationActions": binding.actions}]);
+                // In this order.
+                let [message, policy, name] = [message, policy, &binding.name].map(|text| json!(text));
+                let note = format!(
+                    r#"[{{"message":{message},"policy":{policy},"binding":{name},"expressionIndex":{index},"validationActions":{}}}]"#,
+                    json!(binding.actions)
+                );
                 let key = "validation.policy.admission.k8s.io/validation_failure".to_owned();
-                attributes.annotations.insert(key, note.to_string());
+                attributes.annotations.insert(key, note);
             }
         }
     }
