@@ -1,7 +1,7 @@
 //! The objects of the cluster: where each kind is kept, and who follows its changes.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
@@ -80,8 +80,12 @@ impl Registry {
     /// Serves these besides the built-in ones.
     pub fn serve_custom(&self, resources: Vec<Arc<Resource>>) {
         let mut catalog = self.catalog.write();
-        let built_in = catalog.resources().iter().filter(|resource| resource.built_in.is_some()).cloned();
-        let all = built_in.chain(resources).collect();
+        let built_in: Vec<Arc<Resource>> =
+            catalog.resources().iter().filter(|it| it.built_in.is_some()).cloned().collect();
+        // No definition adds to a version that is built in.
+        let versions: HashSet<(&str, &str)> = built_in.iter().map(|it| (&*it.group, &*it.version)).collect();
+        let custom = resources.into_iter().filter(|it| !versions.contains(&(&*it.group, &*it.version)));
+        let all = built_in.iter().cloned().chain(custom).collect();
         *catalog = Arc::new(all);
         drop(catalog);
         self.changed.send_replace(());
@@ -149,16 +153,15 @@ impl Resource {
     pub fn decode(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
         let unreadable = || Status::internal(&format!("a stored {} cannot be read", self.kind));
         let mut object = value::decode(value, revision).ok_or_else(unreadable)?;
-        if !value.starts_with(&self.head) {
-            if self.built_in.is_some() {
-                schema::convert(&mut object, &self.api_version());
-            } else {
-                object["apiVersion"] = self.api_version().into();
+        match &self.custom {
+            None if !value.starts_with(&self.head) => schema::convert(&mut object, &self.api_version()),
+            // What a webhook converts has its form from the store's door.
+            Some(custom) if !custom.is_settled && custom.conversion.is_none() => {
+                custom.schemas.read(&mut object);
+                custom.schemas.rename(&mut object, &self.api_version());
             }
-        }
-        if self.custom.as_ref().is_some_and(|custom| !custom.is_settled) {
-            schema::custom::prune(&mut object, &self.schema);
-            self.complete(&mut object);
+            Some(_) if !value.starts_with(&self.head) => object["apiVersion"] = self.api_version().into(),
+            _ => {}
         }
         Ok(object)
     }
@@ -179,12 +182,13 @@ impl Resource {
 
     /// What is stored of an object that is in this resource's version.
     pub fn encode(&self, object: &mut Object) -> Bytes {
-        if self.built_in.is_none() {
-            let own = std::mem::take(&mut object["apiVersion"]);
-            object["apiVersion"] = self.stored.as_ref().map_or("", |stored| &stored.api_version).into();
-            let value = value::encode(object);
-            object["apiVersion"] = own;
-            return value;
+        if let (Some(custom), Some(stored)) = (&self.custom, &self.stored) {
+            if object["apiVersion"] == *stored.api_version {
+                return value::encode(object);
+            }
+            let mut converted = object.clone();
+            custom.schemas.rename(&mut converted, &stored.api_version);
+            return value::encode(&converted);
         }
         let metadata = object.get_mut("metadata").and_then(|metadata| metadata.as_object_mut());
         let version = metadata.and_then(|metadata| metadata.remove("resourceVersion"));

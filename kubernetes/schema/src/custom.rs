@@ -15,7 +15,7 @@ use serde_json::{Map as Fields, Value};
 use crate::object::ObjectExt;
 use crate::types::{Field, List, ListKind, Map, Shape, Text, Type, TypeRef, builtin};
 
-pub use form::{coerce, default, prune};
+pub use form::{coerce, coerce_embedded, default, prune};
 
 /// What every object has beside the fields of its schema.
 const OF_OBJECTS: [&str; 3] = ["apiVersion", "kind", "metadata"];
@@ -25,9 +25,8 @@ pub fn type_of(version: &Value, group: &str, kind: &str, keeps_unknown: bool) ->
     let name = format!("{group}/{}.{kind}", version.text("/name"));
     let nothing = Value::Object(Fields::new());
     let schema = version.pointer("/schema/openAPIV3Schema");
-    let mut of = object(schema.unwrap_or(&nothing), &name, true);
+    let mut of = object(schema.unwrap_or(&nothing), &name, true, keeps_unknown || schema.is_none());
     of.is_kind = true;
-    of.keeps_unknown |= keeps_unknown || schema.is_none();
     TypeRef::Custom(Arc::new(of.indexed()))
 }
 
@@ -35,13 +34,15 @@ fn is_set(schema: &Value, name: &str) -> bool {
     schema.get(name) == Some(&Value::Bool(true))
 }
 
-/// The type of an object with known fields, not indexed yet.
-fn object(schema: &Value, name: &str, is_whole: bool) -> Type {
+/// The type of an object with known fields, not indexed yet. `keeps_all`: nothing is pruned, at any depth.
+fn object(schema: &Value, name: &str, is_whole: bool, keeps_all: bool) -> Type {
     let mut of = Type {
         name: Text::Owned(name.to_owned()),
         is_atomic: schema["x-kubernetes-map-type"] == "atomic",
         // Where any field may come, those of the schema are still known.
-        keeps_unknown: is_set(schema, "x-kubernetes-preserve-unknown-fields") || is_set(schema, "additionalProperties"),
+        keeps_unknown: keeps_all
+            || is_set(schema, "x-kubernetes-preserve-unknown-fields")
+            || is_set(schema, "additionalProperties"),
         ..Type::default()
     };
     let required = schema.items("/required");
@@ -51,7 +52,8 @@ fn object(schema: &Value, name: &str, is_whole: bool) -> Type {
                 "metadata" => Shape::Struct(builtin("meta/v1.ObjectMeta").expect("all objects have metadata")),
                 _ => Shape::String,
             };
-            of.fields.push(Field { is_pointer: true, ..Field::new(name, shape) });
+            let default = schema["properties"][name].get("default").map(|value| Text::Owned(value.to_string()));
+            of.fields.push(Field { is_pointer: true, default, ..Field::new(name, shape) });
         }
     }
     for (name, property) in schema.map("/properties").into_iter().flatten() {
@@ -70,9 +72,10 @@ fn object(schema: &Value, name: &str, is_whole: bool) -> Type {
                 .filter_map(Value::as_str)
                 .map(|text| Text::Owned(text.to_owned()))
                 .collect(),
-            ..Field::new(name.clone(), shape(property, &format!("{}.{name}", of.name)))
+            ..Field::new(name.clone(), shape(property, &format!("{}.{name}", of.name), keeps_all))
         });
     }
+    of.embeds = is_whole || of.fields.iter().any(|field| form::embeds(&field.shape));
     of
 }
 
@@ -84,11 +87,11 @@ fn default_of(value: &Value, schema: &Value) -> Text {
 /// A value without the fields that its schema does not know.
 pub(crate) fn pruned(value: &Value, schema: &Value) -> Value {
     let mut value = value.clone();
-    form::prune_value(&mut value, &shape(schema, ""));
+    form::prune_value(&mut value, &shape(schema, "", false));
     value
 }
 
-fn shape(schema: &Value, name: &str) -> Shape {
+fn shape(schema: &Value, name: &str, keeps_all: bool) -> Shape {
     if is_set(schema, "x-kubernetes-int-or-string") {
         return Shape::IntOrString;
     }
@@ -109,18 +112,22 @@ fn shape(schema: &Value, name: &str) -> Shape {
                 }
                 _ => ListKind::Atomic,
             };
-            Shape::List(Arc::new(List { items: shape(items, name), kind, is_nullable: is_set(items, "nullable") }))
+            Shape::List(Arc::new(List {
+                items: shape(items, name, keeps_all),
+                kind,
+                is_nullable: is_set(items, "nullable"),
+            }))
         }
         "" if keeps_unknown && schema.get("properties").is_none() => Shape::Any,
         _ => match schema.get("additionalProperties").filter(|_| schema.get("properties").is_none()) {
             Some(values) if *values != Value::Bool(false) => Shape::Map(Arc::new(Map {
-                values: shape(values, name),
+                values: shape(values, name, keeps_all),
                 is_atomic: schema["x-kubernetes-map-type"] == "atomic",
                 is_nullable: is_set(values, "nullable"),
             })),
             _ => {
                 let is_whole = is_set(schema, "x-kubernetes-embedded-resource");
-                Shape::Struct(TypeRef::Custom(Arc::new(object(schema, name, is_whole).indexed())))
+                Shape::Struct(TypeRef::Custom(Arc::new(object(schema, name, is_whole, keeps_all).indexed())))
             }
         },
     }
@@ -184,6 +191,12 @@ mod tests {
                 "status": {"free": true},
             })
         );
+    }
+
+    #[test]
+    fn an_old_definition_that_keeps_unknown_fields_keeps_them_at_any_depth() {
+        let mut object = json!({"spec": {"x": 1, "parts": [{"name": "p", "m": 1}]}});
+        assert_eq!(prune(&mut object, &type_of(&version(), "b.io", "A", true)), [""; 0]);
     }
 
     #[test]

@@ -35,6 +35,8 @@ pub struct Type {
     pub is_atomic: bool,
     /// Fields without an entry here are kept.
     pub keeps_unknown: bool,
+    /// Of a custom resource: it is a whole object, or one may be within it.
+    pub embeds: bool,
     /// `discriminator:member,member`, as in the table.
     pub unions: Vec<Text>,
     /// Positions in `fields`, as a hash table by name: every step of a write looks up every field.

@@ -41,7 +41,7 @@ mod workloads;
 use at::{At, Report};
 pub use cause::Cause;
 pub use custom::{CustomType, Rule, Rules, TextFormat, blocks_expressions, finalizer_warnings, loose_duration};
-pub use definition::schema_place;
+pub use definition::{approval_of, schema_place, violations_of_structure};
 pub use shown::{go_json, go_text, quote};
 
 use crate::{Object, ResourceInfo};

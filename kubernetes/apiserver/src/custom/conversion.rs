@@ -6,12 +6,8 @@ use bytes::Bytes;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
-use crate::{
-    Peer, Status, View,
-    catalog::{api_version, head},
-    remote::Remote,
-    storage::value,
-};
+use super::Schemas;
+use crate::{Peer, Status, View, catalog::api_version, remote::Remote, storage::value};
 
 /// How long a webhook may take.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
@@ -23,8 +19,7 @@ pub struct Conversion {
     review: Option<&'static str>,
     shown: String,
     stored: String,
-    /// What a value in the shown version begins with.
-    head: Box<[u8]>,
+    schemas: Arc<Schemas>,
 }
 
 impl std::fmt::Debug for Conversion {
@@ -35,7 +30,13 @@ impl std::fmt::Debug for Conversion {
 
 impl Conversion {
     /// `None` if only the name of the version changes.
-    pub fn new(definition: &Object, shown: &str, stored: &str, view: &Arc<dyn View>) -> Option<Arc<Conversion>> {
+    pub fn new(
+        definition: &Object,
+        shown: &str,
+        stored: &str,
+        schemas: &Arc<Schemas>,
+        view: &Arc<dyn View>,
+    ) -> Option<Arc<Conversion>> {
         let conversion = &definition["spec"]["conversion"];
         if conversion["strategy"] != "Webhook" || definition.items("/spec/versions").len() < 2 {
             return None;
@@ -46,7 +47,7 @@ impl Conversion {
         Some(Arc::new(Conversion {
             remote: Remote::new(&Peer::of_webhook(&conversion["webhook"]["clientConfig"]), view),
             review: versions.filter_map(|version| ["v1", "v1beta1"].into_iter().find(|known| version == known)).next(),
-            head: head(definition.text("/spec/names/kind"), &shown),
+            schemas: schemas.clone(),
             stored: api_version(group, stored),
             shown,
         }))
@@ -57,7 +58,7 @@ impl Conversion {
         if self.shown == self.stored {
             return Ok(value);
         }
-        let mut converted = self.values(vec![value], &self.stored).await?;
+        let mut converted = self.values(vec![parsed(&value)?], &self.stored).await?;
         converted.pop().ok_or_else(|| Status::internal("a converted object is missing"))
     }
 
@@ -68,27 +69,18 @@ impl Conversion {
 
     /// Stored values as they are shown.
     pub async fn shown(&self, values: Vec<Bytes>) -> Result<Vec<Bytes>, Status> {
-        // What others have stored may begin otherwise; it is read then.
-        if values.iter().all(|value| value.starts_with(&self.head)) {
-            return Ok(values);
-        }
-        self.values(values, &self.shown).await
+        let mut objects = values.iter().map(|value| parsed(value)).collect::<Result<Vec<Object>, Status>>()?;
+        objects.iter_mut().for_each(|object| self.schemas.read(object));
+        self.values(objects, &self.shown).await
     }
 
-    async fn values(&self, mut values: Vec<Bytes>, wanted: &str) -> Result<Vec<Bytes>, Status> {
-        let (mut places, mut objects) = (Vec::new(), Vec::new());
-        for (at, stored) in values.iter().enumerate() {
-            let read: Result<Object, _> = serde_json::from_slice(stored);
-            let object = read.map_err(|error| Status::internal(&format!("a stored object cannot be read: {error}")))?;
-            if object["apiVersion"] != wanted {
-                places.push(at);
-                objects.push(object);
-            }
+    async fn values(&self, mut objects: Vec<Object>, wanted: &str) -> Result<Vec<Bytes>, Status> {
+        let places: Vec<usize> = (0..objects.len()).filter(|&at| objects[at]["apiVersion"] != wanted).collect();
+        let others = places.iter().map(|&at| objects[at].take()).collect();
+        for (at, object) in places.into_iter().zip(self.convert(others, wanted).await?) {
+            objects[at] = object;
         }
-        for (at, object) in places.into_iter().zip(self.convert(objects, wanted).await?) {
-            values[at] = value::encode(&object);
-        }
-        Ok(values)
+        Ok(objects.iter().map(value::encode).collect())
     }
 
     /// All of them in the wanted version, in the same order. None of them may be in it yet.
@@ -115,11 +107,17 @@ impl Conversion {
         }
         let pairs = objects.iter().zip(converted).enumerate();
         let restored = pairs.map(|(at, (before, converted))| {
-            restore(before, converted, wanted)
-                .map_err(|why| failed(format!("returned invalid converted object at index {at}: {why}")))
+            let mut object = restore(before, converted, wanted)
+                .map_err(|why| failed(format!("returned invalid converted object at index {at}: {why}")))?;
+            self.schemas.prune(&mut object);
+            Ok(object)
         });
         restored.collect()
     }
+}
+
+fn parsed(value: &[u8]) -> Result<Object, Status> {
+    serde_json::from_slice(value).map_err(|error| Status::internal(&format!("a stored object cannot be read: {error}")))
 }
 
 /// Whether the webhook says that it has converted.
@@ -206,7 +204,7 @@ mod tests {
             let webhook = json!({"conversionReviewVersions": ["v2", "v1"], "clientConfig": client});
             let definition = json!({"spec": {"group": "example.com", "names": {"kind": "Widget"},
                 "versions": [{"name": "v1"}, {"name": "v2"}], "conversion": {"strategy": "Webhook", "webhook": webhook}}});
-            Conversion::new(&definition, "v2", "v1", &view).unwrap()
+            Conversion::new(&definition, "v2", "v1", &Arc::new(Schemas::new(&definition)), &view).unwrap()
         };
         let object =
             |version: &str| value::encode(&json!({"kind": "Widget", "apiVersion": version, "metadata": {"name": "a"}}));

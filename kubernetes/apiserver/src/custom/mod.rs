@@ -3,6 +3,7 @@
 //! One task follows all definitions. It says which names each may have, puts what is established into the catalog, and
 //! deletes the objects of a definition that is to go.
 
+mod conditions;
 mod conversion;
 mod form;
 mod names;
@@ -10,12 +11,13 @@ mod resource;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+pub use conditions::{has_readable_authority, set as set_condition};
 pub use conversion::Conversion;
-pub use form::fit;
+pub use form::{Schemas, fit};
 use futures::StreamExt;
-pub use names::set as set_condition;
 pub use resource::{Custom, Scale};
 use schema::{Object, ObjectExt};
+use serde_json::Value;
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -24,6 +26,8 @@ use crate::{Change, Status, View, catalog::Resource, inside::Inside, registry::R
 const GROUP: &str = "apiextensions.k8s.io";
 const PLURAL: &str = "customresourcedefinitions";
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+/// Why no object is made of a definition that is to go.
+pub const ENDING: &str = "create not allowed while custom resource definition is terminating";
 /// How long to wait for objects that others still have to let go.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -35,13 +39,12 @@ pub fn end(definition: &mut Object) {
         definition["metadata"]["finalizers"] = finalizers.into();
     }
     let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
-    names::set(&mut definition["status"], "Terminating", "True", "InstanceDeletionPending", message);
+    conditions::set(&mut definition["status"], "Terminating", "True", "InstanceDeletionPending", message);
 }
 
 /// Objects are written in this version from now on.
 pub fn note_stored_version(definition: &mut Object) {
-    let stored = definition.items("/spec/versions").iter().find(|version| version["storage"] == true);
-    let Some(stored) = stored.map(|version| version["name"].clone()) else { return };
+    let Some(stored) = resource::stored_version(definition).map(Value::from) else { return };
     let mut versions = definition.items("/status/storedVersions").to_vec();
     if !versions.contains(&stored) {
         versions.push(stored);
@@ -109,19 +112,39 @@ fn publish(registry: &Registry, known: &BTreeMap<String, Arc<Object>>, view: &Ar
     let prefix = format!("/{}", registry.config.store_prefix.trim_matches('/'));
     let established = known.values().filter(|definition| definition.is_condition_true("Established"));
     let before = registry.catalog();
+    let before = || before.resources().iter().filter_map(|resource| Some((resource, resource.custom.as_ref()?)));
     let resources = established.flat_map(|definition| {
         // To read a schema and its expressions takes long, and most definitions are as they were.
-        let is_same = |custom: &Custom| Arc::ptr_eq(&custom.definition, definition);
-        let same = before.resources().iter().filter(|resource| resource.custom.as_ref().is_some_and(is_same));
-        let same: Vec<Arc<Resource>> = same.cloned().collect();
-        if same.is_empty() { resource::resources(definition, &prefix, view) } else { same }
+        let same = before().filter(|(_, custom)| Arc::ptr_eq(&custom.definition, definition));
+        let same: Vec<Arc<Resource>> = same.map(|(resource, _)| resource.clone()).collect();
+        if !same.is_empty() {
+            return same;
+        }
+        let alike = before().find(|(_, custom)| is_served_alike(&custom.definition, definition));
+        resource::resources(
+            definition,
+            &prefix,
+            view,
+            &alike.map(|(_, custom)| custom.retired.clone()).unwrap_or_default(),
+        )
     });
     registry.serve_custom(resources.collect());
+    for (_, custom) in before() {
+        if !known.get(custom.definition.name()).is_some_and(|now| is_served_alike(&custom.definition, now)) {
+            custom.retired.cancel();
+        }
+    }
 }
 
-/// Writes which names a definition may have.
+fn is_served_alike(a: &Arc<Object>, b: &Arc<Object>) -> bool {
+    let names = |definition: &Object| definition.pointer("/status/acceptedNames").cloned();
+    Arc::ptr_eq(a, b) || a.uid() == b.uid() && a["spec"] == b["spec"] && names(a) == names(b)
+}
+
+/// Writes which names a definition may have, and its conditions.
 async fn settle(inside: &Inside, definition: &Arc<Object>, known: &BTreeMap<String, Arc<Object>>) {
-    let status = names::status(definition, known.values().map(AsRef::as_ref));
+    let mut status = names::status(definition, known.values().map(AsRef::as_ref));
+    conditions::judge(definition, &mut status);
     if status == definition["status"] {
         return;
     }
@@ -139,9 +162,9 @@ async fn settle(inside: &Inside, definition: &Arc<Object>, known: &BTreeMap<Stri
 async fn clean(inside: Inside, definition: Arc<Object>) {
     let view: Arc<dyn View> = Arc::new(inside.clone());
     let prefix = format!("/{}", inside.0.config.store_prefix.trim_matches('/'));
-    let resources = resource::resources(&definition, &prefix, &view);
+    let resource = resource::stored(&definition, &prefix, &view);
     loop {
-        match sweep(&inside, &definition, resources.first()).await {
+        match sweep(&inside, &definition, resource.as_ref()).await {
             Ok(true) => return,
             Ok(false) => {}
             Err(status) => warn!(%status, definition = definition.name(), "its objects are not deleted yet"),

@@ -2,8 +2,10 @@
 
 use std::collections::HashSet;
 
-use schema::{Object, ObjectExt, time};
+use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
+
+use super::conditions::{has_readable_authority, set};
 
 /// The status that a definition gets beside all others, which are there already.
 pub fn status<'a>(definition: &Object, others: impl Iterator<Item = &'a Object>) -> Value {
@@ -66,6 +68,10 @@ pub fn status<'a>(definition: &Object, others: impl Iterator<Item = &'a Object>)
     set(&mut status, "NamesAccepted", is_accepted, reason, message);
     if !is_established {
         match &conflict {
+            None if !has_readable_authority(definition) => {
+                let message = "The conversion webhook CABundle is invalid";
+                set(&mut status, "Established", "False", "InvalidCABundle", message);
+            }
             None => {
                 set(&mut status, "Established", "True", "InitialNamesAccepted", "the initial names have been accepted")
             }
@@ -73,21 +79,6 @@ pub fn status<'a>(definition: &Object, others: impl Iterator<Item = &'a Object>)
         }
     }
     status
-}
-
-/// Sets a condition of a status; its time changes only with its value.
-pub fn set(status: &mut Value, kind: &str, value: &str, reason: &str, message: &str) {
-    let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
-    let at = conditions.iter().position(|condition| condition["type"] == kind);
-    let since = at.map(|at| &conditions[at]).filter(|before| before["status"] == value);
-    let since = since.map_or_else(|| time::format(time::now()).into(), |before| before["lastTransitionTime"].clone());
-    let condition =
-        json!({"type": kind, "status": value, "lastTransitionTime": since, "reason": reason, "message": message});
-    match at {
-        Some(at) => conditions[at] = condition,
-        None => conditions.push(condition),
-    }
-    status["conditions"] = conditions.into();
 }
 
 #[cfg(test)]

@@ -7,8 +7,9 @@ use cel_rules::CustomRules;
 use schema::{Deletion, Generation, Object, ObjectExt, table::Table, types::Text, validate::CustomType};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use tokio_util::sync::CancellationToken;
 
-use super::Conversion;
+use super::{Conversion, Schemas};
 use crate::{
     View,
     catalog::{Resource, Stored, Subresource, api_version, head, priority},
@@ -18,6 +19,9 @@ use crate::{
 #[derive(Debug)]
 pub struct Custom {
     pub definition: Arc<Object>,
+    pub schemas: Arc<Schemas>,
+    /// Set when objects are no longer served in this form.
+    pub retired: CancellationToken,
     /// What the schema asks of an object, but for expressions.
     pub checks: CustomType,
     /// The schema's expressions, if it has any.
@@ -54,24 +58,47 @@ fn path(text: &str) -> String {
 }
 
 /// The resources of all versions that a definition serves. `prefix`: of all keys, `/registry`.
-pub fn resources(definition: &Arc<Object>, prefix: &str, view: &Arc<dyn View>) -> Vec<Arc<Resource>> {
-    let versions = definition.items("/spec/versions");
-    let served = versions.iter().filter(|version| version["served"] == true);
-    let stored = versions.iter().find(|version| version["storage"] == true);
-    let Some(stored) = stored.map(|version| version.text("/name")) else { return Vec::new() };
-    served.filter_map(|version| resource(definition, version, stored, prefix, view)).map(Arc::new).collect()
+pub fn resources(
+    definition: &Arc<Object>,
+    prefix: &str,
+    view: &Arc<dyn View>,
+    retired: &CancellationToken,
+) -> Vec<Arc<Resource>> {
+    let schemas = Arc::new(Schemas::new(definition));
+    let served = definition.items("/spec/versions").iter().filter(|version| version["served"] == true);
+    served.filter_map(|version| resource(definition, version, &schemas, prefix, view, retired)).map(Arc::new).collect()
+}
+
+/// The resource of the stored version, served or not.
+pub fn stored(definition: &Arc<Object>, prefix: &str, view: &Arc<dyn View>) -> Option<Arc<Resource>> {
+    let version = definition.items("/spec/versions").iter().find(|version| version["storage"] == true)?;
+    let schemas = Arc::new(Schemas::new(definition));
+    resource(definition, version, &schemas, prefix, view, &CancellationToken::new()).map(Arc::new)
+}
+
+/// The name of the version that objects are written in.
+pub fn stored_version(definition: &Object) -> Option<&str> {
+    let stored = definition.items("/spec/versions").iter().find(|version| version["storage"] == true);
+    stored.map(|version| version.text("/name"))
 }
 
 fn resource(
     definition: &Arc<Object>,
     version: &Value,
-    stored: &str,
+    schemas: &Arc<Schemas>,
     prefix: &str,
     view: &Arc<dyn View>,
+    retired: &CancellationToken,
 ) -> Option<Resource> {
+    let stored = stored_version(definition)?;
     let names = &definition["status"]["acceptedNames"];
     let (group, name) = (definition.text("/spec/group"), version.text("/name"));
     let (plural, kind) = (names.text("/plural"), names.text("/kind"));
+    // Its keys would be those of definitions or registrations themselves.
+    let keys = format!("{group}/{plural}/");
+    if schema::resources().iter().filter_map(|info| info.stored.as_ref()).any(|built_in| built_in.prefix == keys) {
+        return None;
+    }
     let owned = |text: &str| Text::Owned(text.to_owned());
     let has_status = version["subresources"]["status"].is_object();
     let scale = version["subresources"]["scale"].as_object().map(|_| {
@@ -92,16 +119,20 @@ fn resource(
     };
     let mut subresources = Vec::new();
     if has_status {
-        subresources.push(part("status", group, name, kind, &["spec"]));
+        subresources.push(part("status", group, name, kind, &["metadata", "spec"]));
     }
     if scale.is_some() {
         subresources.push(part("scale", "autoscaling", "v1", "Scale", &[]));
     }
-    let of = schema::custom::type_of(version, group, kind, definition.flag("/spec/preserveUnknownFields"));
+    let of = schemas.get(&api_version(group, name))?.clone();
     let checks = CustomType::new(definition, name)?;
-    let conversion = Conversion::new(definition, name, stored, view);
+    let conversion = Conversion::new(definition, name, stored, schemas, view);
     // The store's door converts then.
     let written = if conversion.is_some() { name } else { stored };
+    // A new object is stored without a status, and shown with the default for it.
+    let is_settled = definition.int("/metadata/generation") == Some(1)
+        && definition.items("/spec/versions").len() == 1
+        && version.pointer("/schema/openAPIV3Schema/properties/status/default").is_none();
     let selectable = version.items("/selectableFields").iter().map(|field| owned(&path(field.text("/jsonPath"))));
     Some(Resource {
         group: owned(group),
@@ -119,7 +150,7 @@ fn resource(
         stored: Some(Stored {
             api_version: owned(&api_version(group, written)),
             schema: of,
-            prefix: format!("{prefix}/{group}/{plural}/").into(),
+            prefix: format!("{prefix}/{keys}").into(),
         }),
         creates_on_update: false,
         unconditional_update: false,
@@ -135,10 +166,9 @@ fn resource(
         custom: Some(Custom {
             rules: CustomRules::new(checks.rules()),
             checks,
-            is_settled: definition.int("/metadata/generation") == Some(1)
-                && definition.items("/spec/versions").len() == 1
-// A new object is stored without a status, and shown with the default for it.
-&& version.pointer("/schema/openAPIV3Schema/properties/status/default").is_none(),
+            is_settled,
+            schemas: schemas.clone(),
+            retired: retired.clone(),
             definition: definition.clone(),
             // Definitions are checked for wrong paths before.
             table: Table::custom(version.items("/additionalPrinterColumns"))

@@ -51,8 +51,7 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, body: Body) -> Result<Re
         return subresources::serve(&request, subresource, body).await;
     }
     if info.verb == Verb::Create && resource.custom.as_ref().is_some_and(|custom| custom.is_ending) {
-        let why = "create not allowed while custom resource definition is terminating";
-        return Err(Status::new(405, "MethodNotAllowed", why));
+        return Err(Status::new(405, "MethodNotAllowed", crate::custom::ENDING));
     }
     match info.verb {
         _ if resource.is("", "componentstatuses") => components::serve(&request).await,

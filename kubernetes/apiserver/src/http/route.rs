@@ -16,7 +16,8 @@ pub fn check(target: &Target, resource: &Resource) -> Result<(), Status> {
     let info = &target.info;
     let is_read_of_many = matches!(info.verb, Verb::List | Verb::Watch);
     let is_in_scope = target.is_in_namespace == resource.namespaced;
-    let is_of_all_namespaces = resource.namespaced && (is_read_of_many || info.name.is_empty());
+    let is_of_all_namespaces =
+        resource.namespaced && (is_read_of_many || info.name.is_empty() && resource.custom.is_none());
     let has_more = !target.rest.trim_matches('/').is_empty() && info.subresource != "proxy";
     let has_slash = info.name.contains('/') || info.namespace.contains('/');
     if !is_in_scope && !is_of_all_namespaces || has_more || has_slash {

@@ -12,12 +12,12 @@ use crate::{
     Cause, Status,
     admission::template,
     bootstrap::flow_control,
-    custom::Custom,
+    custom::{Custom, has_readable_authority},
     write::{Call, sent},
 };
 
-/// Autoscalers are judged in this version, whichever they come in.
-const AUTOSCALERS: (&str, &str, &str) = ("autoscaling", "v2", "horizontalpodautoscalers");
+/// Objects of these groups are judged in one version, whichever they come in.
+const JUDGED_IN: [(&str, &str); 2] = [("autoscaling", "v2"), ("resource.k8s.io", "v1")];
 
 /// Judges an object as it would be stored. `old` is what is there now.
 pub async fn validate(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<(), Status> {
@@ -48,6 +48,7 @@ fn check(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<(), Stat
         faults = unreadable(change.new, change.old);
     }
     match (info.group, subresource) {
+        ("apiextensions.k8s.io", "") => faults.extend(change.old.and_then(|old| lost_authority(change.new, old))),
         ("admissionregistration.k8s.io", "") => faults.extend(cel_rules::unreadable(change.new, change.old)),
         ("certificates.k8s.io", _) if faults.is_empty() => faults.extend(request::unreadable(change.new, change.old)),
         ("flowcontrol.apiserver.k8s.io", "") => faults.extend(flow_control::changed_mandatory(change.new)),
@@ -106,11 +107,15 @@ fn as_sent(call: &Call<'_>, change: &Change<'_>, faults: Vec<schema::Cause>) -> 
 }
 
 fn refuse(call: &Call<'_>, faults: Vec<impl Into<Cause>>) -> Result<(), Status> {
+    refuse_as(call, &call.resource.kind, faults)
+}
+
+fn refuse_as(call: &Call<'_>, kind: &str, faults: Vec<impl Into<Cause>>) -> Result<(), Status> {
     if faults.is_empty() {
         return Ok(());
     }
     let faults: Vec<Cause> = faults.into_iter().map(Into::into).collect();
-    Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name, &faults))
+    Err(Status::invalid(&call.resource.group, kind, call.name, &faults))
 }
 
 /// Judges a custom resource by its definition: its schema, and then the schema's expressions.
@@ -133,9 +138,23 @@ fn judge(
             }
         }
     }
-    refuse(call, faults)?;
+    refuse_as(call, new.text("/kind"), faults)?;
     warnings.into_iter().for_each(|warning| call.notes.warn(warning));
     Ok(())
+}
+
+/// A definition that is served must not lose the way to its conversion webhook.
+fn lost_authority(new: &Object, old: &Object) -> Option<schema::Cause> {
+    let is_used = old.is_condition_true("Established") && new.text("/spec/conversion/strategy") == "Webhook";
+    let is_lost = is_used && has_readable_authority(old) && !has_readable_authority(new);
+    let bundle = new.text("/spec/conversion/webhook/clientConfig/caBundle");
+    is_lost.then(|| schema::Cause {
+        reason: "FieldValueInvalid",
+        field: "spec.conversion.webhookClientConfig.caBundle".to_owned(),
+        message: format!(
+            "Invalid value: {bundle:?}: unable to load root certificates: unable to parse bytes as PEM block"
+        ),
+    })
 }
 
 /// Expressions of a definition that cannot be read. Those that were there before stay.
@@ -168,9 +187,8 @@ fn in_judged_version<'a>(
     info: &'static ResourceInfo,
     objects: [Option<&'a Object>; 2],
 ) -> (&'static ResourceInfo, [Judged<'a>; 2]) {
-    let (group, version, plural) = AUTOSCALERS;
-    let is_other = info.group == group && info.plural == plural && info.version != version;
-    match schema::resource(group, version, plural).filter(|_| is_other) {
+    let version = JUDGED_IN.iter().find(|(group, version)| info.group == *group && info.version != *version);
+    match version.and_then(|(group, version)| schema::resource(group, version, info.plural)) {
         None => (info, objects.map(|object| object.map(Cow::Borrowed))),
         Some(judged) => {
             let converted = |object: &Object| {

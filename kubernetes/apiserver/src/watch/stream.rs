@@ -9,11 +9,12 @@ use futures::{FutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use rand::Rng;
-use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 
 use super::{Event, Follower, Kind};
 use crate::{
     Status,
+    catalog::Resource,
     http::{
         body::{Body, BoxError},
         encode::Encoder,
@@ -27,6 +28,8 @@ use crate::{
 const BOOKMARKS: Duration = Duration::from_secs(60);
 /// The last bookmark comes this long before the end.
 const LAST: Duration = Duration::from_secs(2);
+/// How long a watch goes on when its resource is gone.
+const LAST_EVENTS: Duration = Duration::from_secs(1);
 /// Events are copied together up to this size; what waits beyond it is shared with other watchers.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -39,7 +42,7 @@ pub enum Start {
 }
 
 struct Stream {
-    /// Its time is over, or the server stops.
+    /// Its time is over, or [`end_of`].
     end: BoxFuture<'static, ()>,
     encoder: Encoder,
     selection: Selection,
@@ -62,7 +65,7 @@ pub fn stream(
     selection: Selection,
     prefix: String,
     (start, bookmarks, within): (Start, bool, Duration),
-    resource: &crate::catalog::Resource,
+    resource: &Resource,
 ) -> Body {
     let (revision, initial) = match start {
         Start::Everything(cursor) => (cursor.revision(), Some(*cursor)),
@@ -71,7 +74,7 @@ pub fn stream(
     let now = Instant::now();
     let follower = registry.follow(resource, prefix.clone(), revision);
     let mut state = Stream {
-        end: timeout(within, registry.stopping.child_token().cancelled_owned()).map(drop).boxed(),
+        end: timeout(within, end_of(&registry, resource)).map(drop).boxed(),
         encoder,
         selection,
         prefix,
@@ -90,6 +93,22 @@ pub fn stream(
         Some((Ok::<_, BoxError>(Frame::data(bytes)), state))
     });
     StreamBody::new(frames).boxed_unsync()
+}
+
+/// When the server stops, or the resource's definition changes: its objects would be shown by the old schema.
+fn end_of(registry: &Arc<Registry>, resource: &Resource) -> BoxFuture<'static, ()> {
+    let stopping = registry.stopping.child_token();
+    let Some(custom) = &resource.custom else { return stopping.cancelled_owned().boxed() };
+    let (retired, registry) = (custom.retired.clone(), registry.clone());
+    let (group, version, plural) = (resource.group.clone(), resource.version.clone(), resource.plural.clone());
+    let retired = async move {
+        retired.cancelled().await;
+        if registry.catalog().find(&group, &version, &plural).is_none() {
+            // A delay: the client cannot come back for the last events, which come on another watch than the definition.
+            sleep(LAST_EVENTS).await;
+        }
+    };
+    stopping.run_until_cancelled_owned(retired).map(drop).boxed()
 }
 
 impl Stream {

@@ -172,6 +172,8 @@ impl Call<'_> {
         if self.resource.custom.is_some() && attributes.object["kind"] == *self.resource.kind {
             // A webhook may have added what the definition does not have.
             schema::custom::prune(&mut attributes.object, &self.resource.schema);
+            schema::custom::coerce_embedded(&mut attributes.object, &self.resource.schema)
+                .map_err(|why| Status::internal(&why))?;
         }
         Ok(attributes.object)
     }

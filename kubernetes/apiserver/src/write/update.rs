@@ -8,6 +8,8 @@ use super::{Call, Patch, Written, create::put, metadata};
 use crate::{
     Action, Status,
     admission::Operation,
+    catalog::Resource,
+    custom,
     registry::Item,
     rules,
     storage::{At, Outcome, Stored, value},
@@ -80,6 +82,10 @@ async fn make(call: &Call<'_>, change: &Change<'_>, namespace: &str) -> Result<W
         Change::Patch(patch) => completed(call, call.patched(patch, None)?),
         Change::Edit(_) => return Err(call.not_found()),
     };
+    if call.resource.custom.as_ref().is_some_and(|custom| custom.is_ending) {
+        let Resource { group, plural, .. } = &**call.resource;
+        return Err(Status::forbidden(group, plural, call.name, custom::ENDING));
+    }
     if !object.uid().is_empty() {
         let uid = object.uid();
         let why = match change {
@@ -185,9 +191,13 @@ async fn store(call: &Call<'_>, stored: &Stored, owned: Arc<Object>, mut new: Ob
         return Ok(Step::Done(Item { value, revision: stored.revision }));
     }
     // Writing an object back unchanged is how it is brought into a new stored version. With a webhook it is stale then.
-    let is_converted = resource.custom.as_ref().is_some_and(|custom| custom.conversion.is_some());
-    let has_its_version = || is_converted || value::api_version(&value) == value::api_version(&stored.value);
-    let is_same = !stored.is_stale && (value == stored.value || new == **old && has_its_version());
+    let is_stored_alike = || match &resource.custom {
+        Some(custom) if custom.conversion.is_some() => true,
+        // It is also how defaults are stored that were only shown so far.
+        Some(_) => value::decode(&value, 0) == value::decode(&stored.value, 0),
+        None => value::api_version(&value) == value::api_version(&stored.value),
+    };
+    let is_same = !stored.is_stale && (value == stored.value || new == **old && is_stored_alike());
     if is_same || call.options.dry_run {
         let value = if new == **old { stored.value.clone() } else { value };
         return Ok(Step::Done(Item { value, revision: stored.revision }));

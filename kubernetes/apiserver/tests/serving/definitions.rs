@@ -1,28 +1,173 @@
 //! What operators' definitions rely on.
 
-use serde_json::json;
+use http::Method;
+use http_body_util::BodyExt;
+use schema::ObjectExt;
+use serde_json::{Value, json};
 
 use crate::{Server, soon};
 
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/things.a.example";
+const THINGS: &str = "/apis/a.example/v1/things";
+
+/// `v1` is the stored one.
+fn version(name: &str, properties: Value) -> Value {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": properties}});
+    json!({"name": name, "served": true, "storage": name == "v1", "schema": schema})
+}
+
+fn definition(versions: &[Value]) -> Value {
+    json!({"metadata": {"name": "things.a.example"}, "spec": {
+        "group": "a.example", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": versions,
+    }})
+}
+
+async fn serving(versions: &[Value]) -> Server {
+    let server = Server::start(|_| {}).await;
+    server.create(DEFINITIONS, &definition(versions)).await;
+    soon(async || server.get(THINGS).await.0 == 200).await;
+    server
+}
+
+fn thing(version: &str, mut fields: Value) -> Value {
+    fields["apiVersion"] = format!("a.example/{version}").into();
+    fields["kind"] = "Thing".into();
+    fields["metadata"]["name"] = "a".into();
+    fields
+}
+
 #[tokio::test]
 async fn defaults_reach_the_status_and_fields_called_metadata() {
-    let server = Server::start(|_| {}).await;
     let part = json!({"type": "object", "default": {}, "properties": {"n": {"type": "integer", "default": -1}}});
     let whole =
         json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true});
     let spec = json!({"type": "object", "properties": {"metadata": part, "whole": whole}});
-    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec, "status": part}}});
-    let definition = json!({"metadata": {"name": "things.a.example"}, "spec": {
-        "group": "a.example", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
-        "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema, "subresources": {"status": {}}}],
-    }});
-    server.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
-    let things = "/apis/a.example/v1/things";
-    soon(async || server.get(things).await.0 == 200).await;
+    let mut version = version("v1", json!({"spec": spec, "status": part}));
+    version["subresources"] = json!({"status": {}});
+    let server = serving(&[version]).await;
     let mut thing = json!({"apiVersion": "a.example/v1", "kind": "Thing", "metadata": {"name": "a", "junk": 1}});
     thing["spec"] = json!({"whole": thing});
-    for shown in [&server.create(things, &thing).await, &server.get(things).await.1["items"][0]] {
+    for shown in [&server.create(THINGS, &thing).await, &server.get(THINGS).await.1["items"][0]] {
         assert_eq!([&shown["status"]["n"], &shown["spec"]["metadata"]["n"]], [-1, -1]);
         assert_eq!(shown["spec"]["whole"]["metadata"], json!({"name": "a"}));
     }
+}
+
+#[tokio::test]
+async fn a_read_has_the_defaults_of_the_stored_version_only() {
+    let (number, with) = (json!({"type": "integer"}), |n: i64| json!({"type": "integer", "default": n}));
+    let v1 = version("v1", json!({"one": with(1), "two": number}));
+    let server = serving(&[v1, version("v2", json!({"one": number, "two": with(2), "own": number}))]).await;
+    let made = server.create("/apis/a.example/v2/things", &thing("v2", json!({"own": 3}))).await;
+    assert_eq!([made.int("/one"), made.int("/two"), made.int("/own")], [Some(1), Some(2), None]);
+    server.merge(&format!("{THINGS}/a"), &json!({"two": null})).await;
+    assert_eq!(server.get("/apis/a.example/v2/things/a").await.1.int("/two"), None);
+}
+
+#[tokio::test]
+async fn a_watch_ends_when_the_schema_changes_and_not_for_a_label() {
+    let server = serving(&[version("v1", json!({}))]).await;
+    let watch = server.open(&format!("{THINGS}?watch=1&timeoutSeconds=3600"), ("accept", "*/*")).await;
+    let mut watch = watch.into_body();
+    server.merge(DEFINITION, &json!({"metadata": {"labels": {"a": "b"}}})).await;
+    // Definitions are followed in order.
+    let mut other = definition(&[version("v1", json!({}))]);
+    (other["metadata"]["name"], other["spec"]["group"]) = ("things.b.example".into(), "b.example".into());
+    server.create(DEFINITIONS, &other).await;
+    soon(async || server.get("/apis/b.example/v1/things").await.0 == 200).await;
+    server.create(THINGS, &thing("v1", json!({}))).await;
+    assert!(watch.frame().await.is_some());
+    server.merge(DEFINITION, &json!({"spec": {"versions": [version("v1", json!({"new": {"type": "string"}}))]}})).await;
+    let end = tokio::time::timeout(std::time::Duration::from_secs(60), watch.frame()).await;
+    assert!(end.expect("it ends").is_none());
+}
+
+#[tokio::test]
+async fn an_embedded_object_has_metadata_like_any() {
+    let properties = json!({"kind": {"type": "string", "default": "Pod"}, "apiVersion": {"type": "string"}});
+    let whole = json!({"type": "object", "x-kubernetes-embedded-resource": true, "properties": properties});
+    let server = serving(&[version("v1", json!({"whole": whole}))]).await;
+    let with = |metadata: Value| thing("v1", json!({"whole": {"apiVersion": "v1", "metadata": metadata}}));
+    let (code, refused) = server.post(THINGS, &with(json!({"labels": {"a": 1}}))).await;
+    assert!(code == 400 && refused.text("/message").contains("whole.metadata: Invalid value"), "{refused}");
+    assert_eq!(server.create(THINGS, &with(json!({}))).await["whole"]["kind"], "Pod");
+}
+
+#[tokio::test]
+async fn nothing_is_applied_into_a_definition_that_ends() {
+    let server = serving(&[version("v1", json!({}))]).await;
+    server.create(THINGS, &thing("v1", json!({"metadata": {"finalizers": ["a.example/stays"]}}))).await;
+    server.ask(Method::DELETE, DEFINITION, "", "").await;
+    let (path, body) = (
+        format!("{THINGS}/b?fieldManager=m&dryRun=All"),
+        "{apiVersion: a.example/v1, kind: Thing, metadata: {name: b}}",
+    );
+    soon(async || server.ask(Method::PATCH, &path, "application/apply-patch+yaml", body).await.0 == 403).await;
+}
+
+#[tokio::test]
+async fn conditions_tell_of_approval_and_of_an_unreadable_authority() {
+    let server = Server::start(|_| {}).await;
+    let mut wanted = definition(&[version("v1", json!({}))]);
+    wanted["metadata"] =
+        json!({"name": "things.a.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved"}});
+    wanted["spec"]["group"] = "a.k8s.io".into();
+    let client = json!({"url": "https://a.example", "caBundle": "Cg=="});
+    let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": client});
+    wanted["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": webhook});
+    server.create(DEFINITIONS, &wanted).await;
+    let reason = async |kind: &str| {
+        let found = server.get(&format!("{DEFINITIONS}/things.a.k8s.io")).await.1;
+        found.condition(kind).map(|condition| condition.text("/reason").to_owned()).unwrap_or_default()
+    };
+    soon(async || reason("Established").await == "InvalidCABundle").await;
+    assert_eq!(reason("KubernetesAPIApprovalPolicyConformant").await, "UnapprovedAnnotation");
+}
+
+#[tokio::test]
+async fn a_list_that_no_longer_fits_may_change_its_order() {
+    let list = |most: i64| {
+        let items = json!({"type": "object", "required": ["n"], "properties": {"n": {"type": "integer"}}});
+        let list = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["n"],
+            "maxItems": most, "items": items});
+        [version("v1", json!({"list": list}))]
+    };
+    let server = serving(&list(2)).await;
+    server.create(THINGS, &thing("v1", json!({"list": [{"n": 1}, {"n": 2}]}))).await;
+    server.merge(DEFINITION, &json!({"spec": {"versions": list(1)}})).await;
+    let code = async |list: Value| server.merge(&format!("{THINGS}/a?dryRun=All"), &json!({"list": list})).await.0;
+    soon(async || code(json!([{"n": 1}, {"n": 3}])).await == 422).await;
+    assert_eq!(code(json!([{"n": 2}, {"n": 1}])).await, 200);
+}
+
+#[tokio::test]
+async fn another_servers_version_takes_the_place_of_a_definitions() {
+    let server = serving(&[version("v1", json!({})), version("v2", json!({}))]).await;
+    let registration = "/apis/apiregistration.k8s.io/v1/apiservices/v1.a.example";
+    let spec = json!({"groupPriorityMinimum": 19_000, "versionPriority": 200, "insecureSkipTLSVerify": true,
+        "service": {"namespace": "default", "name": "nobody"}});
+    soon(async || server.merge(registration, &json!({"spec": spec})).await.0 == 200).await;
+    soon(async || server.get(THINGS).await.0 == 503).await;
+    let group = server.get("/apis").await.1["groups"][1].take();
+    let versions: Vec<&str> = group.items("/versions").iter().map(|version| version.text("/version")).collect();
+    assert_eq!((group.text("/name"), versions), ("a.example", vec!["v1", "v2"]));
+    server.ask(Method::DELETE, registration, "", "").await;
+    soon(async || server.get(THINGS).await.0 == 200 && server.get(registration).await.0 == 200).await;
+}
+
+#[tokio::test]
+async fn a_definition_of_definitions_takes_none_of_them_along() {
+    let server = serving(&[version("v1", json!({}))]).await;
+    let name = "customresourcedefinitions.apiextensions.k8s.io";
+    let mut odd = definition(&[version("v1", json!({}))]);
+    odd["metadata"] = json!({"name": name, "annotations": {"api-approved.kubernetes.io": "unapproved"}});
+    odd["spec"]["group"] = "apiextensions.k8s.io".into();
+    odd["spec"]["names"]["plural"] = "customresourcedefinitions".into();
+    server.create(DEFINITIONS, &odd).await;
+    let path = format!("{DEFINITIONS}/{name}");
+    soon(async || server.get(&path).await.1.is_condition_true("Established")).await;
+    server.ask(Method::DELETE, &path, "", "").await;
+    soon(async || server.get(&path).await.0 == 404).await;
+    assert_eq!(server.get(DEFINITION).await.0, 200);
 }

@@ -46,7 +46,7 @@ pub(super) fn from_v1beta1(definition: &mut Map<String, Value>) {
         }
     }
     // The new version says it only where unknown fields are kept.
-    if spec.get("preserveUnknownFields") == Some(&Value::Bool(false)) {
+    if *spec.entry("preserveUnknownFields").or_insert(Value::Bool(true)) == false {
         spec.remove("preserveUnknownFields");
     }
 }

@@ -4,10 +4,15 @@ use serde_json::Value;
 
 use crate::codec::{Encoding, Strictness, decode};
 use crate::types::{Field, Shape, Type, builtin};
+use crate::validate::go_json;
 
 /// Reads the metadata as that of any object: in its usual form, without unknown fields, which are returned as complaints.
 /// An error is what Kubernetes answers with code 400.
 pub fn coerce(object: &mut Value) -> Result<Vec<String>, String> {
+    coerce_at(object, "metadata")
+}
+
+fn coerce_at(object: &mut Value, path: &str) -> Result<Vec<String>, String> {
     let Some(metadata) = object.get_mut("metadata").filter(|metadata| !metadata.is_null()) else {
         return Ok(Vec::new());
     };
@@ -15,8 +20,62 @@ pub fn coerce(object: &mut Value) -> Result<Vec<String>, String> {
     let read = decode(metadata.to_string().as_bytes(), &of, Encoding::Json, Strictness::Warn);
     let read = read.map_err(|error| error.to_string())?;
     *metadata = read.object;
-    let named = read.warnings.into_iter().map(|warning| warning.replacen("field \"", "field \"metadata.", 1));
+    let named = read.warnings.into_iter().map(|warning| warning.replacen("field \"", &format!("field \"{path}."), 1));
     Ok(named.collect())
+}
+
+/// The same for the objects within an object.
+pub fn coerce_embedded(object: &mut Value, of: &Type) -> Result<Vec<String>, String> {
+    let mut complaints = Vec::new();
+    coerce_fields(object, of, "", &mut complaints).map(|()| complaints)
+}
+
+fn coerce_fields(object: &mut Value, of: &Type, path: &str, complaints: &mut Vec<String>) -> Result<(), String> {
+    let separator = if path.is_empty() { "" } else { "." };
+    for field in of.fields.iter().filter(|field| embeds(&field.shape)) {
+        if let Some(value) = object.get_mut(field.name.as_ref()) {
+            coerce_shape(value, &field.shape, &format!("{path}{separator}{}", field.name), complaints)?;
+        }
+    }
+    Ok(())
+}
+
+fn coerce_shape(value: &mut Value, shape: &Shape, path: &str, complaints: &mut Vec<String>) -> Result<(), String> {
+    match (shape, value) {
+        (Shape::Struct(of), value @ Value::Object(_)) => {
+            if of.field("metadata").is_some_and(is_metadata) {
+                let invalid = |value: &Value, name: &str, why: &str| {
+                    format!("{path}.{name}: Invalid value: {}: {why}", go_json(&value[name]))
+                };
+                if let Some(name) =
+                    ["apiVersion", "kind"].into_iter().find(|name| !value[name].is_null() && !value[name].is_string())
+                {
+                    return Err(invalid(value, name, "must be a string"));
+                }
+                let unknown = coerce_at(value, &format!("{path}.metadata"));
+                complaints.extend(unknown.map_err(|why| invalid(value, "metadata", &why))?);
+            }
+            coerce_fields(value, of, path, complaints)
+        }
+        (Shape::List(list), Value::Array(items)) => items
+            .iter_mut()
+            .enumerate()
+            .try_for_each(|(at, item)| coerce_shape(item, &list.items, &format!("{path}[{at}]"), complaints)),
+        (Shape::Map(map), Value::Object(values)) => values
+            .iter_mut()
+            .try_for_each(|(name, value)| coerce_shape(value, &map.values, &format!("{path}[{name}]"), complaints)),
+        _ => Ok(()),
+    }
+}
+
+/// Whether an object may be within such a value.
+pub(super) fn embeds(shape: &Shape) -> bool {
+    match shape {
+        Shape::Struct(of) => of.embeds,
+        Shape::List(list) => embeds(&list.items),
+        Shape::Map(map) => embeds(&map.values),
+        _ => false,
+    }
 }
 
 /// Drops what the schema does not know, and returns where it stood, in order: `spec.parts[0].x`. The texts of warnings and
@@ -39,8 +98,8 @@ fn prune_object(value: &mut Value, of: &Type, path: &str, found: &mut Vec<String
     map.retain(|name, value| {
         let place = || format!("{path}{separator}{name}");
         match of.field(name) {
-            // The object's own metadata has another way: see `coerce`.
-            Some(field) if path.is_empty() && is_metadata(field) => true,
+            // An object's metadata has another way: see `coerce`.
+            Some(field) if is_metadata(field) => true,
             Some(field) => {
                 prune_shape(value, &field.shape, &place(), found);
                 true

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::at::{At, Report};
 use super::formats::{self, Faults};
-use super::{TextFormat, hooks, internal, meta};
+use super::{TextFormat, hooks, internal, meta, quote};
 use crate::ObjectExt;
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
@@ -366,23 +366,50 @@ fn stored_versions(stored: At<'_>, versions: At<'_>) {
 
 /// Groups of the Kubernetes community need its approval, which an annotation links to.
 fn approval(definition: At<'_>, old: Option<At<'_>>) {
-    let group = definition.at("spec").at("group").text();
-    let is_protected = |domain: &str| group == domain || group.ends_with(&format!(".{domain}"));
+    let Some((reason, message)) = approval_of(definition.value) else { return };
     let note = definition.at("metadata").at("annotations").key(APPROVAL);
-    if !is_protected("k8s.io") && !is_protected("kubernetes.io") {
-        return;
-    }
-    let state = |text: &str| match text {
-        "" => 0,
-        text if text.starts_with("unapproved") => 1,
-        text if text.starts_with("https://") || text.starts_with("http://") => 2,
-        _ => 3,
-    };
-    let was = old.map(|old| state(old.at("metadata").at("annotations").key(APPROVAL).text()));
-    match state(note.text()) {
-        new if was == Some(new) => {}
-        0 => note.required(&format!("protected groups must have approval annotation {APPROVAL:?}, see https://github.com/kubernetes/enhancements/pull/1111")),
-        3 => note.invalid(&format!("protected groups must have approval annotation {APPROVAL:?} with either a URL or a reason starting with \"unapproved\", see https://github.com/kubernetes/enhancements/pull/1111")),
+    match reason {
+        _ if old.and_then(|old| approval_of(old.value)).is_some_and(|(was, _)| was == reason) => {}
+        "MissingAnnotation" => note.required(&message),
+        "InvalidAnnotation" => note.invalid(&message),
         _ => {}
+    }
+}
+
+/// For a definition in one of Kubernetes' own groups: the reason and message of the condition that tells of its approval.
+pub fn approval_of(definition: &Value) -> Option<(&'static str, String)> {
+    const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
+    let group = definition.text("/spec/group");
+    let is_protected = |domain: &str| group == domain || group.ends_with(&format!(".{domain}"));
+    if !is_protected("k8s.io") && !is_protected("kubernetes.io") {
+        return None;
+    }
+    let needed = format!("protected groups must have approval annotation {APPROVAL:?}");
+    Some(match definition.annotation(APPROVAL).unwrap_or("") {
+        "" => ("MissingAnnotation", format!("{needed}, {SEE}")),
+        text if text.starts_with("unapproved") => ("UnapprovedAnnotation", format!("not approved: {}", quote(text))),
+        text if text.starts_with("https://") || text.starts_with("http://") => {
+            ("ApprovedAnnotation", format!("approved in {text}"))
+        }
+        _ => {
+            ("InvalidAnnotation", format!("{needed} with either a URL or a reason starting with \"unapproved\", {SEE}"))
+        }
+    })
+}
+
+/// What keeps a definition from before `apiextensions.k8s.io/v1` from being structural.
+pub fn violations_of_structure(definition: &Value) -> Option<String> {
+    let report = Report::default();
+    let spec = report.root(definition).at("spec");
+    if spec.at("preserveUnknownFields").flag() {
+        spec.at("preserveUnknownFields").invalid("must be false");
+    }
+    let schemas = spec.at("versions").items().map(|version| version.at("schema").at("openAPIV3Schema"));
+    schemas.filter(|schema| schema.is_set()).for_each(structure::structural);
+    let told: Vec<String> = report.take().iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
+    match told.as_slice() {
+        [] => None,
+        [one] => Some(one.clone()),
+        all => Some(format!("[{}]", all.join(", "))),
     }
 }

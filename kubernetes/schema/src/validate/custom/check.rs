@@ -86,7 +86,7 @@ impl Rules {
     /// Nothing is said of a value that is as it was.
     fn changed(&self, path: &str, value: &Value, old: Option<&Value>, is_root: bool) -> Outcome {
         let mut outcome = self.value(path, value, old, is_root);
-        if !outcome.faults.is_empty() && old == Some(value) {
+        if !outcome.faults.is_empty() && !is_root && old.is_some_and(|old| self.is_same(value, old)) {
             outcome.faults.clear();
         }
         outcome

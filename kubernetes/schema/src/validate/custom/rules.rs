@@ -146,6 +146,24 @@ impl Rules {
         let is_same = |old: &&Value| self.list_keys.iter().all(|key| old.get(key) == item.get(key));
         old.as_array()?.iter().find(is_same)
     }
+
+    /// Whether a value is as it was, but for the order of lists that are maps.
+    pub fn is_same(&self, value: &Value, old: &Value) -> bool {
+        match (value, old) {
+            _ if value == old => true,
+            (Value::Array(items), Value::Array(before)) if items.len() == before.len() => items.iter().all(|item| {
+                let known = self.items.as_ref().zip(self.same_item(item, old));
+                known.is_some_and(|(rules, old)| rules.is_same(item, old))
+            }),
+            (Value::Object(fields), Value::Object(before)) if fields.len() == before.len() => {
+                fields.iter().all(|(name, value)| {
+                    let rules = self.properties.get(name).or(self.additional.as_deref());
+                    before.get(name).is_some_and(|old| rules.map_or(value == old, |rules| rules.is_same(value, old)))
+                })
+            }
+            _ => false,
+        }
+    }
 }
 
 impl Rule {

@@ -55,9 +55,7 @@ pub fn schema(schema: At<'_>, has_status: bool) {
     let before = schema.count();
     let is_readable = is_readable(schema.value);
     if is_readable {
-        structure(schema, Level::Root);
-        alternatives_complete(schema, schema);
-        schema.sort(before);
+        structural(schema);
         if schema.count() == before {
             default_values(schema, false);
         }
@@ -66,6 +64,14 @@ pub fn schema(schema: At<'_>, has_status: bool) {
     if !is_readable && schema.count() == before {
         schema.invalid_as("", "OpenAPIV3Schema 'schema' is not supported");
     }
+}
+
+/// Whether a schema says of each field what it is.
+pub fn structural(schema: At<'_>) {
+    let before = schema.count();
+    structure(schema, Level::Root);
+    alternatives_complete(schema, schema);
+    schema.sort(before);
 }
 
 /// Whether there are only fields that the rules for the structure know. [`details`] refuses the others, but for `$schema`.
