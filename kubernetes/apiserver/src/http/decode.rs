@@ -1,6 +1,9 @@
 //! Objects in a request's body.
 
-use schema::{DecodeError, Decoded, Encoding, Object, ObjectExt, Strictness, TypeRef, builtin, codec::decode_untyped};
+use schema::{
+    DecodeError, Decoded, Encoding, Object, ObjectExt, Strictness, TypeRef, builtin,
+    codec::{decode_untyped, joined},
+};
 
 use super::{Asked, negotiate::Media};
 use crate::{Status, catalog::Resource, custom};
@@ -24,8 +27,7 @@ pub fn object(asked: &Asked, body: &[u8], resource: &Resource, checks: Strictnes
     let refused = |error: DecodeError| Status::bad_request(error.message(&resource.kind, body));
     // Doubled fields are told together with unknown ones.
     let is_strict = checks == Strictness::Strict;
-    let first = if is_strict { Strictness::Warn } else { checks };
-    let mut decoded = decode_untyped(body, encoding, first).map_err(refused)?;
+    let mut decoded = decode_untyped(body, encoding, checks.collecting()).map_err(refused)?;
     if decoded.object.text("/kind").is_empty() {
         let why = format!("Object 'Kind' is missing in '{}'", String::from_utf8_lossy(body));
         return Err(refused(DecodeError::Unreadable(why)));
@@ -35,14 +37,13 @@ pub fn object(asked: &Asked, body: &[u8], resource: &Resource, checks: Strictnes
         let why = format!("the API version in the data ({given}) does not match the expected API version ({expected})");
         return Err(Status::bad_request(why));
     }
-    let unknown = custom::fit(&mut decoded.object, resource).map_err(Status::bad_request)?;
+    let unfit = |text: String| {
+        refused(DecodeError::Unfit { kind: resource.kind.to_string(), version: resource.version.to_string(), text })
+    };
+    let unknown = custom::fit(&mut decoded.object, resource).map_err(unfit)?;
     decoded.warnings.extend(unknown.into_iter().filter(|_| checks != Strictness::Ignore));
     if is_strict && !decoded.warnings.is_empty() {
-        return Err(refused(DecodeError::Unfit {
-            kind: resource.kind.to_string(),
-            version: resource.version.to_string(),
-            text: format!("strict decoding error: {}", decoded.warnings.join(", ")),
-        }));
+        return Err(unfit(format!("strict decoding error: {}", joined(&decoded.warnings))));
     }
     Ok(kept(asked, decoded))
 }

@@ -51,6 +51,10 @@ pub struct Notes {
     pub body: Mutex<bytes::Bytes>,
     /// How long admission has taken.
     pub admission: Mutex<Duration>,
+    /// When the client gets a timeout in place of an answer.
+    deadline: Option<Instant>,
+    /// Fields that a patch has twice.
+    doubled: Mutex<Vec<String>>,
     conversions: Mutex<versions::Conversions>,
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use schema::{
     Encoding, Object, ObjectExt, Strictness,
     apply::{self, ApplyError},
-    codec::{self, decode_untyped},
+    codec::{self, decode_untyped, joined},
     patch::{PatchError, apply_json_patch, apply_merge_patch, apply_strategic_patch, unknown_patch_fields},
     time,
 };
@@ -41,10 +41,25 @@ impl Patch {
             let patch: Value = serde_json::from_slice(body).map_err(|error| refused(&error))?;
             return Ok(Patch::Json(patch));
         }
-        let decoded = decode_untyped(body, encoding, call.options.field_validation).map_err(|error| {
+        // Doubled fields are told together with unknown ones.
+        let checks = call.options.field_validation;
+        let decoded = decode_untyped(body, encoding, checks.collecting()).map_err(|error| {
             if kind == APPLY { Status::bad_request(format!("error decoding YAML: {error}")) } else { refused(&error) }
         })?;
-        decoded.warnings.into_iter().for_each(|warning| call.notes.warn(warning));
+        match checks {
+            Strictness::Strict if kind == APPLY && !decoded.warnings.is_empty() => {
+                let why = joined(&decoded.warnings);
+                return Err(Status::bad_request(format!(
+                    "error strict decoding YAML: error converting YAML to JSON: {why}"
+                )));
+            }
+            // A scale has no later step that would tell of them.
+            Strictness::Strict if call.subresource == "scale" && !decoded.warnings.is_empty() => {
+                return Err(refused(&format!("strict decoding error: {}", joined(&decoded.warnings))));
+            }
+            Strictness::Strict => *call.notes.doubled.lock() = decoded.warnings,
+            _ => decoded.warnings.into_iter().for_each(|warning| call.notes.warn(warning)),
+        }
         Ok(match kind {
             APPLY => Patch::Apply(decoded.object),
             STRATEGIC => Patch::Strategic(decoded.object),
@@ -114,7 +129,7 @@ impl Call<'_> {
         let checks = self.options.field_validation;
         let mut complaints = match patch {
             Patch::Json(patch) if checks != Strictness::Ignore => unknown_patch_fields(patch),
-            _ => Vec::new(),
+            _ => self.notes.doubled.lock().clone(),
         };
         let text = Bytes::from(object.to_string());
         *self.notes.body.lock() = text.clone();
@@ -122,7 +137,7 @@ impl Call<'_> {
             |why: &str| Status::invalid("", "", "", &[Cause::invalid("patch", &*String::from_utf8_lossy(&text), why)]);
         let mut object = object;
         if self.resource.built_in.is_some() {
-            let decoded = codec::decode(&text, &self.resource.schema, Encoding::Json, checks)
+            let decoded = codec::decode(&text, &self.resource.schema, Encoding::Json, checks.collecting())
                 .map_err(|error| invalid(&error.to_string()))?;
             complaints.extend(decoded.warnings);
             object = decoded.object;

@@ -41,7 +41,7 @@ impl DecodeError {
 
     /// Unknown or doubled fields where they are forbidden.
     pub(super) fn strict(object: &Value, complaints: Vec<String>) -> DecodeError {
-        let text = format!("strict decoding error: {}", complaints.join(", "));
+        let text = format!("strict decoding error: {}", joined(&complaints));
         unfit(object.text("/kind"), object.text("/apiVersion"), text)
     }
 
@@ -60,6 +60,13 @@ impl DecodeError {
         let or = |given: String, own: &str| if given.is_empty() { own.to_owned() } else { given };
         unfit(&or(kind, of.short_name()), &or(api_version, of.api_version()), text)
     }
+}
+
+/// Complaints as one text. Those about lines of YAML come first, and stand together.
+pub fn joined(complaints: &[String]) -> String {
+    let (lines, others) = complaints.split_at(complaints.iter().take_while(|text| text.starts_with("line ")).count());
+    let lines = (!lines.is_empty()).then(|| format!("yaml: unmarshal errors:\n  {}", lines.join("\n  ")));
+    lines.iter().chain(others).map(String::as_str).collect::<Vec<&str>>().join(", ")
 }
 
 fn unfit(kind: &str, api_version: &str, text: String) -> DecodeError {
@@ -94,7 +101,7 @@ fn check(kind: &str, api_version: &str, of: &Type) -> Result<(), DecodeError> {
     if !of.is_kind || of.name.starts_with("meta/") {
         return Ok(());
     }
-    let is_own_version = api_version.is_empty() || api_version == of.api_version();
+    let is_own_version = api_version.is_empty() || api_version.trim_start_matches('/') == of.api_version();
     if is_own_version && (kind.is_empty() || kind == of.short_name()) {
         return Ok(());
     }

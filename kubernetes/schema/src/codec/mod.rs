@@ -17,7 +17,7 @@ use crate::object::Object;
 use crate::types::Type;
 
 pub use empty::{is_empty, normalize};
-pub use error::DecodeError;
+pub use error::{DecodeError, joined};
 pub use protobuf::transcode::{transcode, transcode_item};
 pub use protobuf::{
     PREFIX, around_protobuf_items, encode_protobuf, encode_protobuf_item, encode_protobuf_unknown, encode_watch_event,
@@ -50,6 +50,13 @@ pub enum Strictness {
     Strict,
 }
 
+impl Strictness {
+    /// For a first step, whose complaints are told together with those of the next.
+    pub fn collecting(self) -> Strictness {
+        if self == Strictness::Strict { Strictness::Warn } else { self }
+    }
+}
+
 /// An object that was read, and what a client is to be warned of.
 #[derive(Debug, Default, PartialEq)]
 pub struct Decoded {
@@ -70,7 +77,10 @@ pub fn decode(bytes: &[u8], of: &Type, encoding: Encoding, strictness: Strictnes
         error::check_kind(&object, of)?;
         if let Some(map) = object.as_object_mut() {
             map.entry("kind").or_insert_with(|| of.short_name().into());
-            map.entry("apiVersion").or_insert_with(|| of.api_version().into());
+            // `/v1` is `v1`.
+            if map.get("apiVersion").and_then(|given| given.as_str()).is_none_or(|given| given.starts_with('/')) {
+                map.insert("apiVersion".to_owned(), of.api_version().into());
+            }
         }
     }
     finish(object, complaints, strictness)

@@ -1,6 +1,9 @@
 //! YAML bodies: what they say as JSON is read like any other JSON, as Kubernetes does it.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
+use serde_saphyr::granit_parser::{Event, Parser};
 use serde_saphyr::options::DuplicateKeyPolicy;
 
 use super::error::DecodeError;
@@ -9,6 +12,8 @@ use crate::types::Type;
 
 /// Values in a document, those that aliases repeat included: as many as fit into a body of 3 MiB.
 const NODES_MAX: usize = 3 << 19;
+/// Doubled keys that are named.
+const DOUBLED_MAX: usize = 100;
 
 /// The object as YAML.
 pub fn encode_yaml(object: &Value, of: &Type) -> String {
@@ -30,8 +35,8 @@ pub(super) fn read_untyped(bytes: &[u8], is_strict: bool) -> Result<(Value, Vec<
     Ok((object, doubled.into_iter().chain(complaints).collect()))
 }
 
-/// The same as JSON, and the first doubled key.
-fn to_json(bytes: &[u8], is_strict: bool) -> Result<(Vec<u8>, Option<String>), DecodeError> {
+/// The same as JSON, and its doubled keys.
+fn to_json(bytes: &[u8], is_strict: bool) -> Result<(Vec<u8>, Vec<String>), DecodeError> {
     let written = |value: &Value| {
         let mut json = Vec::with_capacity(bytes.len() * 2);
         write::write_value(value, &mut json);
@@ -41,7 +46,7 @@ fn to_json(bytes: &[u8], is_strict: bool) -> Result<(Vec<u8>, Option<String>), D
     if let Ok((value, complaints)) = json::read_untyped(bytes, true)
         && complaints.is_empty()
     {
-        return Ok((written(&value), None));
+        return Ok((written(&value), Vec::new()));
     }
     let parse = |policy: DuplicateKeyPolicy| {
         let mut options = serde_saphyr::options! {
@@ -58,21 +63,47 @@ fn to_json(bytes: &[u8], is_strict: bool) -> Result<(Vec<u8>, Option<String>), D
         let line = error.location().map_or(0, |location| location.line());
         DecodeError::Unreadable(format!("error converting YAML to JSON: yaml: line {line}: {error}"))
     };
-    let mut doubled = None;
-    let value = match parse(DuplicateKeyPolicy::Error) {
-        Err(serde_saphyr::Error::DuplicateMappingKey { key, location }) => {
-            if is_strict {
-                doubled = Some(format!(
-                    "error converting YAML to JSON: yaml: unmarshal errors:\n  line {}: key {:?} already set in map",
-                    location.line(),
-                    key.unwrap_or_default()
-                ));
-            }
-            parse(DuplicateKeyPolicy::LastWins).map_err(unreadable)?
+    match parse(DuplicateKeyPolicy::Error) {
+        Err(serde_saphyr::Error::DuplicateMappingKey { .. }) => {
+            let value = parse(DuplicateKeyPolicy::LastWins).map_err(unreadable)?;
+            let doubled = if is_strict { doubled_keys(&String::from_utf8_lossy(bytes)) } else { Vec::new() };
+            Ok((written(&value), doubled))
         }
-        other => other.map_err(unreadable)?,
-    };
-    Ok((written(&value), doubled))
+        other => Ok((written(&other.map_err(unreadable)?), Vec::new())),
+    }
+}
+
+/// A mapping that is being read.
+#[derive(Default)]
+struct Mapping {
+    keys: HashSet<String>,
+    is_at_value: bool,
+}
+
+fn doubled_keys(text: &str) -> Vec<String> {
+    // `None` stands for a sequence.
+    let (mut open, mut doubled): (Vec<Option<Mapping>>, Vec<String>) = Default::default();
+    for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
+        let is_node =
+            matches!(event, Event::Scalar(..) | Event::Alias(..) | Event::MappingStart(..) | Event::SequenceStart(..));
+        if let Some(Some(mapping)) = open.last_mut().filter(|_| is_node) {
+            if let Event::Scalar(key, ..) = &event
+                && !mapping.is_at_value
+                && !mapping.keys.insert(key.to_string())
+                && doubled.len() < DOUBLED_MAX
+            {
+                doubled.push(format!("line {}: key {key:?} already set in map", span.start.line()));
+            }
+            mapping.is_at_value = !mapping.is_at_value;
+        }
+        match event {
+            Event::MappingStart(..) => open.push(Some(Mapping::default())),
+            Event::SequenceStart(..) => open.push(None),
+            Event::MappingEnd | Event::SequenceEnd => drop(open.pop()),
+            _ => {}
+        }
+    }
+    doubled
 }
 
 #[cfg(test)]
@@ -85,7 +116,7 @@ mod tests {
 
     #[test]
     fn yaml_is_read_like_json() {
-        let text = b"kind: Secret\nmetadata:\n  name: a\n  nam: b\ndata:\n  a: YQ==\n  a: Yg==\n";
+        let text = b"kind: Secret\nmetadata:\n  name: b\n  name: a\n  nam: b\ndata:\n  a: YQ==\n  a: Yg==\n";
         let secret = builtin("core/v1.Secret").unwrap();
         let read = decode(text, &secret, Encoding::Yaml, Strictness::Warn).unwrap();
         assert_eq!(
@@ -95,7 +126,8 @@ mod tests {
         assert_eq!(
             read.warnings,
             [
-                "error converting YAML to JSON: yaml: unmarshal errors:\n  line 7: key \"a\" already set in map",
+                "line 4: key \"name\" already set in map",
+                "line 8: key \"a\" already set in map",
                 "unknown field \"metadata.nam\""
             ]
         );
