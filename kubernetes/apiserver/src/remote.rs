@@ -181,9 +181,15 @@ impl Remote {
         self.ask(Method::POST, &self.url, body, timeout).await.map_err(|failure| failure.why)
     }
 
-    /// Sends an object once, and the server is told how long it may take.
-    pub async fn post_within(&self, object: &Value, timeout: Duration) -> Result<Value, String> {
-        let url = format!("{}?timeout={}s", self.url, timeout.as_secs());
+    /// Sends an object once, and the server is told how long it may take. `left`: until the client is no longer answered.
+    pub async fn post_within(
+        &self,
+        object: &Value,
+        timeout: Duration,
+        left: Option<Duration>,
+    ) -> Result<Value, String> {
+        let seconds = left.unwrap_or(timeout).min(timeout).as_secs_f64().ceil();
+        let url = format!("{}?timeout={seconds}s", self.url);
         let answer = self.ask(Method::POST, &url, Bytes::from(object.to_string()), timeout).await;
         answer.map_err(|failure| failure.why)
     }

@@ -30,6 +30,7 @@ use crate::{Object, ObjectExt};
 use compare::{Comparison, compare};
 pub use conflict::Conflict;
 use form::Form;
+pub use managers::fault;
 use managers::{Managers, Who};
 use set::Set;
 
@@ -118,7 +119,7 @@ pub fn record(write: &Write<'_>, live: Option<&Object>, new: &mut Object) {
     let managers = match sent {
         Some(sent) if is_reset(&sent) => Managers::default(),
         Some(sent) if stored != Some(&sent) => match Managers::read(&sent) {
-            Some(managers) if !managers.is_empty() => managers,
+            Some(managers) if !managers.is_empty() => managers.unique(),
             _ => stored.and_then(Managers::read).unwrap_or_default(),
         },
         _ => stored.and_then(Managers::read).unwrap_or_default(),

@@ -1,4 +1,4 @@
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use schema::{Object, ObjectExt};
 
@@ -37,7 +37,7 @@ pub struct Attributes {
     /// Empty for the resource itself.
     pub subresource: String,
     pub namespace: String,
-    /// Empty when it will be generated.
+    /// Empty when it will be generated, and where a whole collection is deleted.
     pub name: String,
     /// What is to be stored (or, for a subresource, what was sent: a `Binding`, a `Scale`, `PodExecOptions`); null for a
     /// delete.
@@ -47,6 +47,8 @@ pub struct Attributes {
     /// `CreateOptions` and the like, as sent.
     pub options: Object,
     pub dry_run: bool,
+    /// When the client gets a timeout in place of an answer.
+    pub deadline: Option<Instant>,
     /// Plugins add what the client shall read in `Warning` headers.
     pub warnings: Vec<String>,
     /// Plugins add what the audit log shall know.
@@ -71,6 +73,7 @@ impl Attributes {
             old_object: None,
             options: serde_json::json!({}),
             dry_run: false,
+            deadline: None,
             warnings: Vec::new(),
             annotations: BTreeMap::new(),
         }

@@ -31,6 +31,7 @@ use std::sync::Arc;
 
 pub use attributes::{Attributes, Operation};
 pub(crate) use pod_security::template;
+pub use webhooks::PATCH_ANNOTATION;
 
 use self::{
     cluster::Cluster,
@@ -91,6 +92,10 @@ impl Admission {
             self.extend(attributes, &mut turns, &mut rounds).await?;
         }
         rbac::check_escalation(&self.authorizer, attributes).await
+    }
+
+    pub fn has_mutating_webhooks(&self) -> bool {
+        self.webhooks.has_mutating()
     }
 
     /// What users have added to the chain.

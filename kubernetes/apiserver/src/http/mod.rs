@@ -169,7 +169,8 @@ pub async fn serve(
         debug!(user = user.name, path = target.info.path, reason = decision.reason, "refused");
         return Err(action.forbidden(&user, &decision.reason));
     }
-    let asked = Asked { parts, target, query, user, notes: Notes::default() };
+    let deadline = if is_endless { None } else { Some(Instant::now() + patience(server, &query)?) };
+    let asked = Asked { parts, target, query, user, notes: Notes::until(deadline.map(Instant::into_std)) };
     let answering = async {
         let info = &asked.target.info;
         let remote = if info.is_resource { server.registry.remote(&info.group, &info.version) } else { None };
@@ -194,7 +195,17 @@ pub async fn serve(
     let began = Instant::now();
     let labels = labels(server, &asked.parts, &asked.target);
     let is_write = !matches!(asked.parts.method, http::Method::GET | http::Method::HEAD);
-    let mut response = if is_endless {
+    let mut response = if let Some(deadline) = deadline {
+        let _running = server.metrics.begin(is_write);
+        match tokio::time::timeout_at(deadline, answering).await {
+            Ok(response) => response,
+            Err(_) => {
+                server.metrics.terminated(&labels, 504);
+                let status = Status::timeout("request did not complete within the allotted timeout", 0);
+                refusal(&status, &Accepted::json())
+            }
+        }
+    } else {
         let watching = server.metrics.watching(&labels);
         answering.await.map(|body| {
             let counted = body.map_frame(move |frame| {
@@ -204,16 +215,6 @@ pub async fn serve(
             });
             counted.boxed_unsync()
         })
-    } else {
-        let _running = server.metrics.begin(is_write);
-        match tokio::time::timeout(patience(server, &asked.query)?, answering).await {
-            Ok(response) => response,
-            Err(_) => {
-                server.metrics.terminated(&labels, 504);
-                let status = Status::timeout("request did not complete within the allotted timeout", 0);
-                refusal(&status, &Accepted::json())
-            }
-        }
     };
     remarks.annotate(&asked.notes.annotations.lock());
     let is_dry_run = asked.query.find("dryRun").is_some();

@@ -109,6 +109,8 @@ fn resource_verb(method: &Method) -> Option<Verb> {
         Method::PUT => Verb::Update,
         Method::PATCH => Verb::Patch,
         Method::DELETE => Verb::Delete,
+        // Only a proxy takes it.
+        Method::OPTIONS => Verb::Options,
         _ => return None,
     })
 }

@@ -140,6 +140,8 @@ pub const NOT_OLDER: &str = "NotOlderThan";
 #[derive(Debug, Clone, Default)]
 pub struct WriteOptions {
     pub is_patch: bool,
+    pub is_apply: bool,
+    pub is_for_collection: bool,
     pub dry_run: bool,
     pub field_manager: String,
     pub field_validation: Strictness,
@@ -191,6 +193,8 @@ impl WriteOptions {
             .collect();
         Ok(WriteOptions {
             is_patch: kind == "PatchOptions",
+            is_apply,
+            is_for_collection: false,
             dry_run: !dry_run.is_empty(),
             field_manager,
             field_validation,

@@ -293,11 +293,16 @@ impl<'a> Request<'a> {
         let encoder = self.encoder(false)?;
         let list_options = ListOptions::read(&self.asked.query, false)?;
         let (options, write_options) = self.delete_options(body).await?;
+        let write_options = WriteOptions { is_for_collection: true, ..write_options };
         let (selection, prefix) = self.selection(&list_options)?;
         let registry = &self.server.registry;
         let mut listing = read::list(registry, self.resource, &prefix, selection, &list_options).await?;
         let (call, mut deleted) = (self.call(&write_options), Vec::new());
-        while let Some(items) = listing.next().await? {
+        while let Some(mut items) = listing.next().await? {
+            items.retain(|item| {
+                let key = String::from_utf8_lossy(&item.key);
+                !write::is_permanent(self.resource, key.rsplit('/').next().unwrap_or(""))
+            });
             let deletes = stream::iter(items).map(|item| delete_listed(call, &options, item));
             deleted.extend(deletes.buffered(DELETED_AT_ONCE).try_collect::<Vec<Stored>>().await?);
         }

@@ -33,7 +33,8 @@ pub fn check(target: &Target, resource: &Resource) -> Result<(), Status> {
     };
     let is_for_collections = info.subresource.is_empty() && matches!(info.verb, Verb::Create | Verb::DeleteCollection);
     let fits = is_read_of_many || is_in_scope && is_for_collections == info.name.is_empty();
-    if !fits || !verbs.iter().any(|verb| verb == info.verb.as_str()) {
+    let is_passed_on = info.subresource == "proxy";
+    if !fits || !is_passed_on && !verbs.iter().any(|verb| verb == info.verb.as_str()) {
         return Err(method_not_allowed());
     }
     let why = match info.name.as_str() {

@@ -404,15 +404,15 @@ pub fn failure(error: client::Error) -> Status {
         client::Error::Timeout | client::Error::Unreachable(_) => {
             Status::timeout("request did not complete within the allotted timeout", 0)
         }
-        client::Error::Etcd(EtcdError::RequestTooLarge) | client::Error::TooLarge { .. } => too_large(&error),
+        client::Error::Etcd(EtcdError::RequestTooLarge) | client::Error::TooLarge { .. } => too_large(),
         // Said by gRPC, before etcd looks at the request.
-        client::Error::Rpc { message, .. } if message.contains("message larger than max") => too_large(&error),
+        client::Error::Rpc { message, .. } if message.contains("message larger than max") => too_large(),
         _ => Status::new(500, "", error.to_string()),
     }
 }
 
-fn too_large(error: &client::Error) -> Status {
-    Status::new(413, "RequestEntityTooLarge", format!("Request entity too large: {error}"))
+pub fn too_large() -> Status {
+    Status::new(500, "", "etcdserver: request is too large")
 }
 
 pub fn expired() -> Status {

@@ -7,6 +7,7 @@ mod proxy;
 mod scale;
 
 use http::Response;
+use schema::ObjectExt;
 
 use crate::{
     Status, Verb,
@@ -18,7 +19,7 @@ use crate::{
         resources::Request,
     },
     storage::At,
-    write::{self, Change},
+    write::{self, Call, Change},
 };
 
 pub async fn serve(request: &Request<'_>, subresource: &Subresource, body: Body) -> Result<Response<Body>, Status> {
@@ -64,8 +65,10 @@ pub async fn create_virtual(request: &Request<'_>, body: Body) -> Result<Respons
     let bytes = body::read(body).await?;
     let mut object = decode::object(request.asked, &bytes, resource, schema::Strictness::Warn)?;
     let options = request.options("CreateOptions", false)?;
-    request.call(&options).record(None, &mut object);
-    let object = request.call(&options).admit_create(object).await?;
+    let name = object.name().to_owned();
+    let call = Call { name: &name, ..request.call(&options) };
+    call.record(None, &mut object);
+    let object = call.admit_create(object).await?;
     let user = &request.asked.user;
     let mut answer = match resource.group.as_ref() {
         "authentication.k8s.io" => server.authenticator.review(user, &resource.plural, object).await?,

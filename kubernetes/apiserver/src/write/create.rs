@@ -89,9 +89,9 @@ async fn store(call: &Call<'_>, object: Object) -> Result<Written, Status> {
             found => found,
         }
     } else {
-        match storage.create(&key, value.clone(), call.ttl_seconds()).await? {
-            Outcome::Done(revision) => return Ok(Written { item: Item { value, revision }, created: true }),
-            Outcome::Lost(found) => found,
+        match call.fitted(value, |value| storage.create(&key, value, call.ttl_seconds())).await? {
+            (Outcome::Done(revision), value) => return Ok(Written { item: Item { value, revision }, created: true }),
+            (Outcome::Lost(found), _) => found,
         }
     };
     let mut status = Status::already_exists(&resource.group, &resource.plural, call.name);

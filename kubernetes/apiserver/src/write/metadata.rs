@@ -64,6 +64,20 @@ pub fn dedup_owners(object: &mut Object, notes: &Notes, when: &str) {
     }
 }
 
+/// Puts `managedFields` back as they were `before` admission, if they can no longer be read.
+pub fn restore_spoiled_owners(object: &mut Object, before: Value, notes: &Notes) {
+    let Some(why) = object.pointer("/metadata/managedFields").and_then(schema::apply::fault) else { return };
+    if before.is_null() {
+        remove(object, "metadata.managedFields")
+    } else {
+        put(object, "metadata.managedFields", before)
+    }
+    notes.warn(format!(
+        ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated mutating \
+         admission controller; please fix your requests: {why}"
+    ));
+}
+
 /// Gives the object its identity.
 pub fn fill(object: &mut Object) {
     let metadata = of(object);

@@ -20,8 +20,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 pub use create::create;
-pub use delete::{DeleteOptions, Deleted, delete};
+pub use delete::{DeleteOptions, Deleted, delete, is_permanent};
 use parking_lot::Mutex;
 pub use patch::Patch;
 use schema::Object;
@@ -34,6 +35,7 @@ use crate::{
     http::query::WriteOptions,
     metrics::steps,
     registry::{Item, Registry},
+    storage::{At, Outcome, too_large},
 };
 
 /// Who stands before the store. What the server itself writes passes nobody.
@@ -48,7 +50,7 @@ pub struct Notes {
     pub warnings: Mutex<Vec<String>>,
     pub annotations: Mutex<BTreeMap<String, String>>,
     /// The object that the client has sent, or that its patch has made.
-    pub body: Mutex<bytes::Bytes>,
+    pub body: Mutex<Bytes>,
     /// How long admission has taken.
     pub admission: Mutex<Duration>,
     /// When the client gets a timeout in place of an answer.
@@ -59,6 +61,10 @@ pub struct Notes {
 }
 
 impl Notes {
+    pub fn until(deadline: Option<Instant>) -> Notes {
+        Notes { deadline, ..Notes::default() }
+    }
+
     pub fn warn(&self, warning: impl Into<String>) {
         let (mut warnings, warning) = (self.warnings.lock(), warning.into());
         if !warnings.contains(&warning) {
@@ -132,11 +138,12 @@ impl Call<'_> {
             resource: self.resource.plural.to_string(),
             subresource: self.subresource.to_owned(),
             namespace: self.namespace.to_owned(),
-            name: self.name.to_owned(),
+            name: if self.options.is_for_collection { "" } else { self.name }.to_owned(),
             object,
             old_object: old,
             options: if operation == Operation::Connect { Object::Null } else { options },
             dry_run: self.options.dry_run,
+            deadline: self.notes.deadline,
             warnings: Vec::new(),
             annotations: BTreeMap::new(),
         }
@@ -167,11 +174,17 @@ impl Call<'_> {
         if !self.options.is_patch {
             metadata::dedup_owners(&mut attributes.object, self.notes, "");
         }
+        // Only what comes from elsewhere can spoil them.
+        let owners =
+            guard.admission.has_mutating_webhooks().then(|| attributes.object["metadata"]["managedFields"].clone());
         let began = Instant::now();
         let judged = guard.admission.mutate(&mut attributes).await;
         steps::admission(true, &attributes, began, judged.is_err());
         self.keep_notes(&mut attributes, began);
         judged?;
+        if let Some(before) = owners {
+            metadata::restore_spoiled_owners(&mut attributes.object, before, self.notes);
+        }
         metadata::dedup_owners(&mut attributes.object, self.notes, " after mutating admission happens");
         if self.resource.custom.is_some() && attributes.object["kind"] == *self.resource.kind {
             // A webhook may have added what the definition does not have.
@@ -205,6 +218,30 @@ impl Call<'_> {
         *self.notes.admission.lock() += began.elapsed();
         attributes.warnings.drain(..).for_each(|warning| self.notes.warn(warning));
         self.notes.annotations.lock().append(&mut attributes.annotations);
+    }
+
+    /// Stores a value. One that is too large with the owners of its fields goes without them, unless it was applied.
+    async fn fitted<F>(&self, value: Bytes, store: impl Fn(Bytes) -> F) -> Result<(Outcome, Bytes), Status>
+    where
+        F: Future<Output = Result<Outcome, Status>>,
+    {
+        let status = match store(value.clone()).await {
+            Err(status) if !self.options.is_apply && status.message == too_large().message => status,
+            outcome => return self.as_read(outcome?, value).await,
+        };
+        let mut object = self.resource.decode(&value, 0)?;
+        metadata::of(&mut object).remove("managedFields").ok_or(status)?;
+        let value = self.resource.encode(&mut object);
+        self.as_read(store(value.clone()).await?, value).await
+    }
+
+    /// A write is answered with what a read would show: a webhook need not convert back to the same.
+    async fn as_read(&self, outcome: Outcome, value: Bytes) -> Result<(Outcome, Bytes), Status> {
+        let conversion = self.resource.custom.as_ref().and_then(|custom| custom.conversion.as_ref());
+        let (Outcome::Done(revision), Some(_)) = (&outcome, conversion) else { return Ok((outcome, value)) };
+        let namespace = if self.resource.namespaced { self.namespace } else { "" };
+        let read = Box::pin(self.registry.get(self.resource, namespace, self.name, At::Exactly(*revision))).await?;
+        Ok((outcome, read.value))
     }
 
     fn ttl_seconds(&self) -> i64 {

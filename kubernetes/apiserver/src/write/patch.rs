@@ -156,11 +156,14 @@ impl Call<'_> {
     pub fn record(&self, old: Option<&Object>, new: &mut Object) {
         let body = self.notes.body.lock().clone();
         let has_empty_list = body.windows(2).any(|pair| pair == b"[]");
-        let Some(body) = has_empty_list.then(|| serde_json::from_slice(&body).ok()).flatten() else {
+        let Some(body) = has_empty_list.then(|| serde_json::from_slice::<Value>(&body).ok()).flatten() else {
             return self.owning(|write| apply::record(write, old, new));
         };
         let mut as_sent = new.clone();
         sent::restore(&body, &mut as_sent, &self.resource.schema, |field| field.is_shown);
+        if body["metadata"]["managedFields"] == json!([]) {
+            metadata::copy(&body, &mut as_sent, "metadata.managedFields");
+        }
         self.owning(|write| apply::record(write, old, &mut as_sent));
         metadata::copy(&as_sent, new, "metadata.managedFields");
     }

@@ -205,7 +205,8 @@ async fn store(call: &Call<'_>, stored: &Stored, owned: Arc<Object>, mut new: Ob
     let is_dying = new.is_deleted();
     // While the processor's caches still have them, and for the next request to use.
     drop((owned, new));
-    match storage.replace(stored, value.clone(), call.ttl_seconds()).await? {
+    let (outcome, value) = call.fitted(value, |value| storage.replace(stored, value, call.ttl_seconds())).await?;
+    match outcome {
         Outcome::Done(revision) => {
             // The next update of a dying object may remove it, which has no revision of its own to tell it by.
             if !is_dying {

@@ -15,6 +15,7 @@ fn convert(request: Request<Bytes>) -> Response<String> {
     let (from, to) = if version == "a.example/v2" { ("size", "count") } else { ("count", "size") };
     for object in asked["objects"].as_array_mut().unwrap() {
         object["apiVersion"] = version.clone();
+        object["metadata"]["annotations"]["converted-to"] = version.clone();
         if let Some(value) = object.as_object_mut().unwrap().remove(from) {
             object[to] = value;
         }
@@ -49,7 +50,9 @@ async fn a_field_is_owned_under_its_name_in_each_version() {
     assert_eq!(apply("old", "v1", "size: 1").await.0, 201);
     let (code, conflict) = apply("new", "v2", "count: 2").await;
     assert_eq!((code, conflict.text("/details/causes/0/field")), (409, ".size"));
-    assert_eq!(apply("new&force=true", "v2", "count: 2").await.1["count"], 2);
+    let forced = apply("new&force=true", "v2", "count: 2").await.1;
+    assert_eq!((forced.int("/count"), forced.annotation("converted-to")), (Some(2), Some("a.example/v2")));
+    assert_eq!(server.get("/apis/a.example/v2/things/a").await.1, forced, "a write shows what a read does");
     assert_eq!(apply("old", "v1", "other: 1").await.1["size"], 2, "it is no longer this manager's to remove");
     let (code, released) = apply("new", "v1", "other: 1").await;
     assert_eq!((code, released.int("/size")), (200, None));

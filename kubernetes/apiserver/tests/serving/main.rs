@@ -1,5 +1,6 @@
 //! What a script of single requests cannot show: long lists, pressure, several servers, settings.
 
+mod admission;
 mod aggregation;
 mod backend;
 #[path = "../common/mod.rs"]
@@ -10,6 +11,7 @@ mod definitions;
 mod guards;
 mod lists;
 mod operations;
+mod owners;
 mod plugins;
 mod pressure;
 mod rights;

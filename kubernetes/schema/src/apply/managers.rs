@@ -1,5 +1,7 @@
 //! The owners of an object's fields, as `metadata.managedFields` lists them.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value, json};
 
 use super::Write;
@@ -42,19 +44,31 @@ pub struct Entry {
 #[derive(Clone, Debug, Default)]
 pub struct Managers(Vec<Entry>);
 
+/// Why a list of owners cannot be read.
+pub fn fault(list: &Value) -> Option<&'static str> {
+    list.as_array()?.iter().find_map(entry_fault)
+}
+
+fn entry_fault(entry: &Value) -> Option<&'static str> {
+    if !matches!(entry.text("/operation"), "Apply" | "Update") {
+        Some("operation must be `Apply` or `Update`")
+    } else if entry.text("/apiVersion").is_empty() {
+        Some("apiVersion must not be empty")
+    } else if entry.text("/fieldsType") != "FieldsV1" {
+        Some("fieldsType must be FieldsV1")
+    } else {
+        None
+    }
+}
+
 impl Managers {
     /// `None` if an entry is none that a server writes.
     pub fn read(list: &Value) -> Option<Managers> {
         let entry = |entry: &Value| {
-            let is_applied = match entry.text("/operation") {
-                "Apply" => true,
-                "Update" => false,
-                _ => return None,
-            };
-            let api_version = entry.text("/apiVersion");
-            if api_version.is_empty() || entry.text("/fieldsType") != "FieldsV1" {
+            if entry_fault(entry).is_some() {
                 return None;
             }
+            let (is_applied, api_version) = (entry["operation"] == "Apply", entry.text("/apiVersion"));
             Some(Entry {
                 who: Who {
                     manager: entry.text("/manager").to_owned(),
@@ -67,6 +81,15 @@ impl Managers {
             })
         };
         list.as_array()?.iter().map(entry).collect::<Option<Vec<Entry>>>().map(Managers)
+    }
+
+    /// A client may have given two entries one owner. The later one stays.
+    pub fn unique(self) -> Managers {
+        let key = |Who { manager, is_applied, api_version, subresource }: Who| {
+            (manager, subresource, (!is_applied).then_some(api_version))
+        };
+        let by_owner: BTreeMap<_, Entry> = self.0.into_iter().map(|entry| (key(entry.who.clone()), entry)).collect();
+        Managers(by_owner.into_values().collect())
     }
 
     pub fn write_to(mut self, object: &mut Object) {

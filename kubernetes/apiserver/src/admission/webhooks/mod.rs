@@ -29,6 +29,9 @@ use crate::{
     mirror::{Mirror, Objects},
 };
 
+/// What the keys of audit annotations with a webhook's patch begin with.
+pub const PATCH_ANNOTATION: &str = "patch.webhook.admission.k8s.io/";
+
 pub struct Webhooks {
     mutating: Objects<Hooks>,
     validating: Objects<Hooks>,
@@ -69,6 +72,10 @@ impl Webhooks {
         Self { mutating: of("mutatingwebhookconfigurations"), validating: of("validatingwebhookconfigurations") }
     }
 
+    pub fn has_mutating(&self) -> bool {
+        self.mutating.read().list("").next().is_some()
+    }
+
     pub async fn mutate(
         &self,
         cluster: &Cluster,
@@ -88,9 +95,15 @@ impl Webhooks {
         for (at, hook) in hooks.iter().enumerate() {
             let form = wants(hook, cluster, attributes).await?;
             let Some(form) = form.filter(|_| !rounds.is_second || rounds.again.contains(&hook.id)) else { continue };
+            let place = format!("round_{}_index_{at}", u8::from(rounds.is_second));
             let answer = ask(hook, &form, cluster, attributes, true).await;
             let changed = match take(hook, attributes, answer) {
-                Ok(Some(patch)) => change(hook, &form, cluster, attributes, &patch).await?,
+                Ok(Some(patch)) => {
+                    let changed = change(hook, &form, cluster, attributes, &patch).await?;
+                    let told = note(hook, &format!(r#""patch":{patch},"patchType":"JSONPatch""#));
+                    attributes.annotations.insert(format!("{PATCH_ANNOTATION}{place}"), told);
+                    changed
+                }
                 Ok(None) => false,
                 Err(Failure::Status(status)) => return Err(status),
                 Err(Failure::Call(error)) => {
@@ -98,10 +111,8 @@ impl Webhooks {
                     false
                 }
             };
-            let round = u8::from(rounds.is_second);
-            let note = json!({"configuration": hook.configuration, "webhook": hook.name, "mutated": changed});
-            let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{at}");
-            attributes.annotations.insert(key, note.to_string());
+            let told = note(hook, &format!(r#""mutated":{changed}"#));
+            attributes.annotations.insert(format!("mutation.webhook.admission.k8s.io/{place}"), told);
             if changed {
                 rounds.again.extend(rounds.asked.drain());
                 rounds.is_changed = true;
@@ -141,6 +152,11 @@ impl Webhooks {
         }
         result
     }
+}
+
+/// For the audit log. `more`: further members of the JSON object, whose order is fixed.
+fn note(hook: &Hook, more: &str) -> String {
+    format!(r#"{{"configuration":{},"webhook":{},{more}}}"#, json!(hook.configuration), json!(hook.name))
 }
 
 /// In which form a webhook wants to see the write, if it does.
@@ -199,7 +215,8 @@ async fn call(
         .remote(&cluster.view, credentials)
         .map_err(|error| Failure::Call(format!("could not get REST client: {error}")))?;
     let shown = form.of(cluster, attributes).await.map_err(Failure::Status)?;
-    let review = remote.post_within(&review::request(&shown, attributes, &uid, version), hook.timeout).await;
+    let left = attributes.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+    let review = remote.post_within(&review::request(&shown, attributes, &uid, version), hook.timeout, left).await;
     let review = review.map_err(|error| Failure::Call(format!("failed to call webhook: {error}")))?;
     let answer = review::answer(&review, &uid, version, is_mutating);
     answer.map_err(|error| Failure::Call(format!("received invalid webhook response: {error}")))
