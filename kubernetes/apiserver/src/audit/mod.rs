@@ -94,6 +94,13 @@ impl Auditor {
         futures::future::join_all(admitted).await.into_iter().all(|is_admitted| is_admitted)
     }
 
+    /// Writes a request's last event down before it is answered.
+    pub async fn conclude(&self, decision: &Decision, event: Value) {
+        if let Some(event) = staged(decision, event, "ResponseComplete") {
+            futures::future::join_all(self.sinks.iter().map(|sink| sink.conclude(event.clone()))).await;
+        }
+    }
+
     /// Writes a later event down.
     pub fn tell(&self, decision: &Decision, event: Value, stage: &str) {
         if let Some(event) = staged(decision, event, stage) {

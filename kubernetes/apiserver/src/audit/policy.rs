@@ -96,7 +96,9 @@ fn is_about(rule: &Value, user: &User, info: &RequestInfo) -> bool {
         let is_named = of.items("/resources").is_empty()
             || texts(of, "resources").any(|name| name == "*" || name == full || name == all_parts || name == any_part);
         let names = of.items("/resourceNames");
-        of.text("/group") == info.group && is_named && (names.is_empty() || names.iter().any(|name| *name == info.name))
+        [info.group.as_str(), "*"].contains(&of.text("/group"))
+            && is_named
+            && (names.is_empty() || names.iter().any(|name| *name == info.name))
     };
     allows(rule, "namespaces", &info.namespace) && (resources.is_empty() || resources.iter().any(is_resource))
 }

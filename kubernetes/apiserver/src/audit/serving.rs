@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 use super::{Decision, Level, event, shown};
 use crate::{
     PeerAddress, PeerCertificates, Status, User,
+    admission::PATCH_ANNOTATION,
     authorization::Decision as Access,
+    authorization::Impersonated,
     http::{
         Known,
         body::{self, Body},
@@ -27,12 +29,12 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct Remarks {
     annotations: Mutex<BTreeMap<String, String>>,
-    impersonated: Mutex<Option<Arc<User>>>,
+    impersonated: Mutex<Option<Impersonated>>,
 }
 
 impl Remarks {
-    pub fn impersonated(&self, user: &Arc<User>) {
-        *self.impersonated.lock() = Some(user.clone());
+    pub fn impersonated(&self, other: &Impersonated) {
+        *self.impersonated.lock() = Some(other.clone());
     }
 
     pub fn decided(&self, decision: &Access) {
@@ -46,11 +48,16 @@ impl Remarks {
         self.annotations.lock().extend(annotations.iter().map(|(key, value)| (key.clone(), value.clone())));
     }
 
-    fn put_into(&self, event: &mut Value) {
-        if let Some(user) = &*self.impersonated.lock() {
+    fn put_into(&self, event: &mut Value, level: Level) {
+        if let Some(Impersonated { user, constraint }) = &*self.impersonated.lock() {
             event["impersonatedUser"] = super::user_info(user);
+            if let Some(mode) = constraint {
+                event["authenticationMetadata"] = json!({"impersonationConstraint": format!("impersonate:{mode}")});
+            }
         }
-        let annotations = self.annotations.lock();
+        let mut annotations = self.annotations.lock();
+        // A patch shows parts of the object.
+        annotations.retain(|key, _| level >= Level::Request || !key.starts_with(PATCH_ANNOTATION));
         if !annotations.is_empty() {
             event["annotations"] = json!(*annotations);
         }
@@ -73,6 +80,11 @@ fn sources(parts: &Parts) -> Vec<String> {
     sources
 }
 
+/// In HTTP/2 the request's URI has the host, too.
+fn path_and_query(parts: &Parts) -> &str {
+    parts.uri.path_and_query().map_or("/", |uri| uri.as_str())
+}
+
 fn agent(headers: &HeaderMap) -> &str {
     headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("")
 }
@@ -87,8 +99,8 @@ struct Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        if let Some(audit) = &self.server.audit {
-            self.remarks.put_into(&mut self.event);
+        if let Some(audit) = self.server.audit.as_ref().filter(|_| !self.event.is_null()) {
+            self.remarks.put_into(&mut self.event, self.decision.level);
             audit.tell(&self.decision, std::mem::take(&mut self.event), "ResponseComplete");
         }
     }
@@ -129,8 +141,8 @@ pub async fn audited(
     let Some((audit, decision)) = audit.filter(|(_, decision)| decision.level != Level::None) else {
         return serve(server, known, body, &remarks).await.unwrap_or_else(|status| refusal(&status, accepted));
     };
-    let (id, uri) = (id.to_str().unwrap_or(""), parts.uri.to_string());
-    let mut event = event(&decision, id, &uri, agent(&parts.headers), user, &target.info);
+    let (id, uri) = (id.to_str().unwrap_or(""), path_and_query(parts));
+    let mut event = event(&decision, id, uri, agent(&parts.headers), user, &target.info);
     event["sourceIPs"] = sources(parts).into();
     if !audit.admit(&decision, event.clone(), "RequestReceived").await {
         return refusal(&Status::internal("failed to store audit event"), accepted);
@@ -162,7 +174,7 @@ pub async fn audited(
     let code = response.status().as_u16();
     if is_endless && code < 400 {
         event["responseStatus"] = status(code, &Value::Null);
-        remarks.put_into(event);
+        remarks.put_into(event, decision.level);
         audit.tell(decision, event.clone(), "ResponseStarted");
         return response.map(|body| {
             let told = body.map_frame(move |frame| {
@@ -184,6 +196,8 @@ pub async fn audited(
     } else {
         event["responseStatus"] = status(code, &Value::Null);
     }
+    remarks.put_into(event, decision.level);
+    audit.conclude(decision, event.take()).await;
     response
 }
 
@@ -206,8 +220,8 @@ pub async fn unauthorized(server: &Server, id: &HeaderValue, parts: &Parts, targ
         [] => "Authentication failed, no credentials provided".to_owned(),
         methods => format!("Authentication failed, attempted: {}", methods.join(", ")),
     };
-    let (id, uri) = (id.to_str().unwrap_or(""), parts.uri.to_string());
-    let mut event = event(&decision, id, &uri, agent(&parts.headers), &nobody, &target.info);
+    let (id, uri) = (id.to_str().unwrap_or(""), path_and_query(parts));
+    let mut event = event(&decision, id, uri, agent(&parts.headers), &nobody, &target.info);
     event["sourceIPs"] = sources(parts).into();
     event["responseStatus"] = json!({"metadata": {}, "code": refused.code, "message": message});
     audit.admit(&decision, event, "ResponseStarted").await;

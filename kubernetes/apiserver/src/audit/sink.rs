@@ -23,7 +23,7 @@ const BATCH: usize = 400;
 pub enum Mode {
     /// They are lost, and that is said.
     Batch,
-    /// New requests wait.
+    /// New requests wait, and each answer until its event is written.
     #[default]
     Blocking,
     /// A request also waits until its arrival is written down, and fails if that does.
@@ -88,9 +88,24 @@ impl Sink {
         !is_strict || hears.await.is_ok()
     }
 
+    /// Before an answer goes out: a client that has it finds its request in the log.
+    pub async fn conclude(&self, event: Arc<Value>) {
+        if self.mode == Mode::Batch {
+            return self.tell(event);
+        }
+        let (written, hears) = oneshot::channel();
+        self.push((event, Some(written)));
+        // The request has had its effect, whether this is written or not.
+        drop(hears.await);
+    }
+
     /// Of a request that was admitted. It does not wait: there are only as many of these as requests had begun.
     pub fn tell(&self, event: Arc<Value>) {
-        let Err(TrySendError::Full(entry)) = self.entries.try_send((event, None)) else { return };
+        self.push((event, None));
+    }
+
+    fn push(&self, entry: Entry) {
+        let Err(TrySendError::Full(entry)) = self.entries.try_send(entry) else { return };
         if self.mode == Mode::Batch {
             return warn!("the audit log does not keep up: an event is lost");
         }

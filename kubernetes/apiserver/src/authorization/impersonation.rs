@@ -27,6 +27,14 @@ enum Mode {
     Legacy,
 }
 
+/// Whom somebody acts as.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Impersonated {
+    pub user: Arc<User>,
+    /// The narrow right that allows it, if it is one: `user-info`.
+    pub constraint: Option<&'static str>,
+}
+
 impl Mode {
     const ALL: [Mode; 5] =
         [Mode::AssociatedNode, Mode::ArbitraryNode, Mode::ServiceAccount, Mode::UserInfo, Mode::Legacy];
@@ -65,12 +73,15 @@ impl Authorizer {
         user: &User,
         info: &RequestInfo,
         headers: &HeaderMap,
-    ) -> Result<Option<Arc<User>>, Status> {
+    ) -> Result<Option<Impersonated>, Status> {
         let Some(wanted) = wanted(headers)? else { return Ok(None) };
         let mut first: Option<Status> = None;
         for mode in Mode::ALL.into_iter().filter(|mode| mode.applies(user, &wanted)) {
             match self.impersonate_by(mode, user, &wanted, info).await {
-                Ok(user) => return Ok(Some(Arc::new(user))),
+                Ok(user) => {
+                    let constraint = (mode != Mode::Legacy).then(|| mode.name());
+                    return Ok(Some(Impersonated { user: Arc::new(user), constraint }));
+                }
                 Err(status) => first = first.or(Some(status)),
             }
         }
@@ -208,7 +219,8 @@ fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
     if user.uid.is_empty() && user.groups.is_empty() && user.extra.is_empty() {
         return Ok(None);
     }
-    Err(Status::bad_request(format!("requested {user:?} without impersonating a user name")))
+    let asked = format!("the uid {:?}, groups {:?} and extra fields {:?}", user.uid, user.groups, user.extra);
+    Err(Status::bad_request(format!("requested {asked} without impersonating a user name")))
 }
 
 /// Lower-case letters, digits, and dashes between them.

@@ -22,6 +22,7 @@ use crate::{
     AuthorizationMode, User, View,
     config::file::{Followed, read},
 };
+pub use impersonation::Impersonated;
 
 /// Decides whether a user may do something.
 pub struct Authorizer {

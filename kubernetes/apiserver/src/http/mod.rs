@@ -141,7 +141,7 @@ pub async fn serve(
     let (parts, target, query, mut user) = known;
     if let Some(other) = server.guard.authorizer.impersonate(&user, &target.info, &parts.headers).await? {
         remarks.impersonated(&other);
-        user = other;
+        user = other.user;
     }
     let is_endless = is_long_running(&target);
     let seat = if is_endless {

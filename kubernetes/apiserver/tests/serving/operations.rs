@@ -85,15 +85,19 @@ async fn the_audit_log_shows_protobuf_as_objects_one_event_a_line() {
     let server = Server::start(|config| config.audit = Some(audit)).await;
     let object = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"a": "\"}\n{"}});
     let body = codec::encode_protobuf(&object, &schema::builtin("core/v1.ConfigMap").unwrap());
-    let request = Request::post(MAPS).header("content-type", PROTOBUF).header("accept", PROTOBUF);
+    // With the host, as in HTTP/2.
+    let request =
+        Request::post(format!("https://a.example{MAPS}")).header("content-type", PROTOBUF).header("accept", PROTOBUF);
     assert_eq!(server.send(request.body(api_client::body(body)).unwrap()).await.status(), 201);
+    let event: Value =
+        serde_json::from_str(&std::fs::read_to_string(&log).unwrap()).expect("it is there with the answer");
     // A client that does not wait for its answer.
     assert!(futures::poll!(Box::pin(server.post(MAPS, &named("b")))).is_pending());
     server.handle.stop().await;
     let text = std::fs::read_to_string(&log).unwrap();
     let left: Value = serde_json::from_str(text.lines().nth(1).unwrap()).unwrap();
     assert_eq!((left["requestObject"].name(), left.int("/responseStatus/code")), ("b", Some(504)));
-    let event: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
+    assert_eq!(event["requestURI"], MAPS);
     assert_eq!([&event["requestObject"]["data"], &event["responseObject"]["data"]], [&object["data"]; 2]);
     assert_eq!(log.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 }

@@ -129,7 +129,7 @@ async fn one_acts_as_another_with_the_old_right_or_a_narrow_one() {
     assert_eq!(authorizer.impersonate(&user("alice", &[]), &info, &headers).await, Ok(None));
     headers.insert("impersonate-user", HeaderValue::from_static("carol"));
     for name in ["alice", "bob"] {
-        let acting = authorizer.impersonate(&user(name, &[]), &info, &headers).await.unwrap().unwrap();
+        let acting = authorizer.impersonate(&user(name, &[]), &info, &headers).await.unwrap().unwrap().user;
         assert_eq!((acting.name.as_str(), acting.groups.join(" ")), ("carol", "system:authenticated".to_owned()));
     }
     info.verb = Verb::Create;
