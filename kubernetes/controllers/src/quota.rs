@@ -21,6 +21,8 @@ use crate::{Controller, Plan, Planned, Question, Stop, View, Watch, Write, disco
 
 /// What no watch tells is counted again after this time.
 const EVERY: Duration = Duration::from_secs(300);
+/// The same for a quota of resources that nobody follows.
+const EVERY_UNFOLLOWED: Duration = Duration::from_secs(30);
 
 const FOLLOWED: [&Resource; 11] = [
     &PODS,
@@ -41,7 +43,7 @@ pub struct ResourceQuotas;
 impl Controller for ResourceQuotas {
     fn watches(&self) -> Vec<Watch> {
         let followed = FOLLOWED.iter().map(|resource| Watch::new(resource, quotas_of));
-        followed.chain([Watch::each(&RESOURCE_QUOTAS)]).collect()
+        followed.chain([Watch::new(&RESOURCE_QUOTAS, unless_charged)]).collect()
     }
 
     fn plan(&self, key: &Key, view: &dyn View, now: OffsetDateTime) -> Planned {
@@ -71,7 +73,7 @@ impl Controller for ResourceQuotas {
         let used: Map<String, Value> =
             hard.keys().filter_map(|name| Some((name.clone(), used.get(name)?.to_string().into()))).collect();
         let mut plan = Plan::none();
-        plan.again_in(EVERY);
+        plan.again_in(if unknown.is_empty() { EVERY } else { EVERY_UNFOLLOWED });
         if quota["status"]["hard"].as_object() != Some(&hard) || quota["status"]["used"].as_object() != Some(&used) {
             let mut next = (*quota).clone();
             next["status"]["hard"] = hard.into();
@@ -80,6 +82,16 @@ impl Controller for ResourceQuotas {
         }
         Ok(plan)
     }
+}
+
+fn unless_charged(change: &Change, _: &dyn View) -> Vec<Key> {
+    let is_charged = change.old.as_ref().zip(change.new.as_ref()).is_some_and(|(old, new)| is_only_charged(old, new));
+    if is_charged { Vec::new() } else { vec![change.key()] }
+}
+
+/// Admission charges a quota before the object is stored. To count then would take the charge back.
+fn is_only_charged(old: &Object, new: &Object) -> bool {
+    old["spec"] == new["spec"] && new["spec"]["hard"] == new["status"]["hard"]
 }
 
 /// The quotas of a namespace where something uses less, or other things, than before.
@@ -133,4 +145,18 @@ fn count_others(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_charge_is_no_reason_to_count_and_a_new_limit_is() {
+        let quota = |wanted: &str, used: &str| json!({"spec": {"hard": {"pods": wanted}}, "status": {"hard": {"pods": "1"}, "used": {"pods": used}}});
+        assert!(is_only_charged(&quota("1", "0"), &quota("1", "1")));
+        assert!(!is_only_charged(&quota("1", "0"), &quota("2", "0")));
+    }
 }
