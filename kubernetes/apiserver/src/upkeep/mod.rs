@@ -46,7 +46,9 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
         let (inside, identity) = (renewing.clone(), identity.clone());
         async move { identity.renew(&inside).await }
     });
-    identity::sweep(&inside).await?;
+    if let Err(status) = identity::sweep(&inside).await {
+        warn!(%status, "the leases of servers that are gone stay for now");
+    }
     let sweeping = inside.clone();
     every(registry, tasks, identity::SWEEP, move || {
         let inside = sweeping.clone();
