@@ -1,5 +1,6 @@
 //! What authorization and admission see of subresources, and their settings.
 
+use http::Method;
 use schema::ObjectExt;
 use serde_json::json;
 
@@ -155,4 +156,15 @@ async fn what_the_cluster_itself_relies_on_stays() {
         soon(async || server.merge(&path, &json!({"metadata": {"labels": {"a": "b"}}})).await.0 == 200).await;
         assert_eq!(server.merge(&path, &json!({"spec": spec})).await.0, 422, "{path}");
     }
+}
+
+#[tokio::test]
+async fn deleting_all_priority_classes_leaves_those_of_the_system() {
+    let server = Server::start(|_| {}).await;
+    let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
+    server.create(classes, &json!({"metadata": {"name": "z"}, "value": 1})).await;
+    assert_eq!(server.ask(Method::DELETE, classes, "", "").await.0, 200);
+    let left = server.get(classes).await.1;
+    let names: Vec<&str> = left.items("/items").iter().map(ObjectExt::name).collect();
+    assert_eq!(names, ["system-cluster-critical", "system-node-critical"]);
 }
