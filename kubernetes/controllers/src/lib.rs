@@ -58,6 +58,7 @@ use api_client::{Client, EventRecorder, Kind, LeaderLease, resource::LEASES};
 use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 
+pub use certificates::CertificateOptions;
 pub use runner::{
     Action, Controller, Counter, Event, Outcome, Plan, Planned, Question, Step, Stop, Then, View, Watch, Write,
     by_controller,
@@ -83,6 +84,7 @@ pub struct Options {
     pub root_ca: Option<String>,
     /// Certificate and key (PEM) that sign certificate requests.
     pub signer: Option<(String, String)>,
+    pub certificates: CertificateOptions,
     pub clock: fn() -> OffsetDateTime,
 }
 
@@ -97,6 +99,7 @@ impl Options {
             allocate_node_cidrs: false,
             root_ca: None,
             signer: None,
+            certificates: CertificateOptions::default(),
             clock: OffsetDateTime::now_utc,
         }
     }

@@ -78,10 +78,12 @@ pub const ALL: &[Entry] = &[
         Some(Box::new(ClaimProtection))
     }),
     entry("persistentvolume-protection-controller", "pv-protection-controller", |_| Some(Box::new(VolumeProtection))),
-    entry("certificatesigningrequest-approving-controller", "certificate-controller", |_| Some(Box::new(Approver))),
+    entry("certificatesigningrequest-approving-controller", "certificate-controller", |options| {
+        Some(Box::new(Approver(options.certificates.clone())))
+    }),
     entry("certificatesigningrequest-signing-controller", "certificate-controller", |options| {
         let (certificate, key) = options.signer.as_ref()?;
-        match Signer::new(certificate, key) {
+        match Signer::new(certificate, key, options.certificates.signing_duration) {
             Ok(signer) => Some(Box::new(signer)),
             Err(error) => {
                 tracing::error!(%error, "the authority that signs certificates cannot be used");
@@ -97,7 +99,10 @@ pub const ALL: &[Entry] = &[
     entry("legacy-serviceaccount-token-cleaner-controller", "legacy-service-account-token-cleaner", |_| {
         Some(Box::new(LegacyTokens))
     }),
-    on_request("kubelet-serving-approving-controller", "certificate-controller", |_| Some(Box::new(ServingApprover))),
+    on_request("kubelet-serving-approving-controller", "certificate-controller", |options| {
+        let cluster_cidrs = options.cluster_cidrs.clone();
+        Some(Box::new(ServingApprover { options: options.certificates.clone(), cluster_cidrs }))
+    }),
     on_request("bootstrap-signer-controller", "bootstrap-signer", |_| Some(Box::new(BootstrapSigner))),
     on_request("token-cleaner-controller", "token-cleaner", |_| Some(Box::new(TokenCleaner))),
     entry("resourcequota-controller", "resourcequota-controller", |_| Some(Box::new(ResourceQuotas))),

@@ -1,0 +1,201 @@
+use std::sync::Arc;
+
+use api_client::{
+    Error, Key, Resource,
+    resource::{CERTIFICATE_SIGNING_REQUESTS, ENDPOINTS, NODES, SERVICE_CIDRS},
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, SanType};
+use schema::{Object, ObjectExt};
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+
+use super::{request::*, *};
+use crate::{Action, Controller, Plan, Question, Step, Stop, View};
+
+const NOW: i64 = 1_800_000_000;
+const TOKEN_USER: &str = "system:bootstrap:abcdef";
+
+/// Cached objects. Every access review is allowed.
+#[derive(Default, Clone)]
+struct Cached(Vec<(Resource, Object)>);
+
+impl View for Cached {
+    fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<Object>> {
+        self.list(resource, namespace).into_iter().find(|object| object.name() == name)
+    }
+
+    fn list(&self, resource: &Resource, _: &str) -> Vec<Arc<Object>> {
+        self.0.iter().filter(|(of, _)| of == resource).map(|(_, object)| Arc::new(object.clone())).collect()
+    }
+
+    fn find(&self, _: &Resource, _: fn(&Object) -> Vec<String>, _: &str) -> Vec<Arc<Object>> {
+        unreachable!("these controllers use no index")
+    }
+
+    fn ask(&self, _: Question) -> Result<Arc<Result<Value, Error>>, Stop> {
+        Ok(Arc::new(Ok(json!({"status": {"allowed": true}}))))
+    }
+}
+
+impl Cached {
+    fn with_node(mut self, name: &str, addresses: &[&str]) -> Self {
+        let addresses: Vec<Value> = addresses.iter().map(|address| json!({"address": address})).collect();
+        self.0.push((NODES, json!({"metadata": {"name": name}, "status": {"addresses": addresses}})));
+        self
+    }
+
+    fn plan(&self, controller: &dyn Controller, request: Object) -> Plan {
+        let mut view = self.clone();
+        view.0.push((CERTIFICATE_SIGNING_REQUESTS, request));
+        controller.plan(&Key::new("", "csr"), &view, OffsetDateTime::from_unix_timestamp(NOW).unwrap()).unwrap()
+    }
+
+    /// `Ok` if the request is approved, else the warning.
+    fn approval(&self, controller: &dyn Controller, request: Object) -> Result<(), String> {
+        let plan = self.plan(controller, request);
+        if plan.steps.is_empty() { Err(plan.events[0].message.clone()) } else { Ok(()) }
+    }
+}
+
+/// A request for up to two groups and two common names; rcgen takes a custom type as a further attribute.
+fn pem(groups: &[&str], names: &[&str], hosts: &[SanType]) -> String {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    for (values, kind, number) in [(groups, DnType::OrganizationName, 10), (names, DnType::CommonName, 3)] {
+        for (value, kind) in values.iter().zip([kind, DnType::CustomDnType(vec![2, 5, 4, number])]) {
+            params.distinguished_name.push(kind, *value);
+        }
+    }
+    params.subject_alt_names = hosts.to_vec();
+    params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()
+}
+
+fn csr(signer: &str, user: &str, pem: &str) -> Object {
+    let auth = if signer == NODE_SERVING { "server auth" } else { "client auth" };
+    json!({"metadata": {"name": "csr"}, "spec": {
+        "signerName": signer, "username": user, "groups": [NODES_GROUP],
+        "usages": ["digital signature", auth], "request": BASE64_STANDARD.encode(pem),
+    }})
+}
+
+fn client_csr(user: &str, node: &str) -> Object {
+    csr(NODE_CLIENT, user, &pem(&[NODES_GROUP], &[&format!("system:node:{node}")], &[]))
+}
+
+/// The subject and the end of the certificate that an approved request gets, or why it fails.
+fn signed(mut request: Object) -> Result<(String, i64), String> {
+    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let longest = CertificateOptions::default().signing_duration;
+    let signer = Signer::new(&params.self_signed(&key).unwrap().pem(), &key.serialize_pem(), longest).unwrap();
+    request["status"] = json!({"conditions": [{"type": "Approved", "status": "True"}]});
+    let plan = Cached::default().plan(&signer, request);
+    let [Step::One(write)] = plan.steps.as_slice() else { panic!("one write is planned") };
+    let Action::UpdateStatus(written) = &write.action else { panic!("the status is written") };
+    if let Some(failed) = written.condition("Failed") {
+        assert_eq!(written.text("/status/certificate"), "");
+        return Err(failed.text("/message").to_owned());
+    }
+    let pem = BASE64_STANDARD.decode(written.text("/status/certificate")).unwrap();
+    let (_, block) = x509_parser::pem::parse_x509_pem(&pem).unwrap();
+    let certificate = block.parse_x509().unwrap();
+    Ok((certificate.subject().to_string(), certificate.validity().not_after.timestamp()))
+}
+
+#[test]
+fn the_certificate_has_the_checked_subject_and_the_requested_validity() {
+    let mut request = client_csr(TOKEN_USER, "a");
+    assert_eq!(signed(request.clone()).unwrap().1, NOW + 365 * 86_400 - 300);
+    request["spec"]["expirationSeconds"] = 3600.into();
+    assert_eq!(signed(request.clone()), Ok(("O=system:nodes, CN=system:node:a".into(), NOW + 3600)));
+    request["spec"]["usages"] = json!(["client auth"]);
+    assert_eq!(signed(request).unwrap_err(), "usages did not match [client auth digital signature key encipherment]");
+    assert_eq!(signed(csr(CLIENT, "u", &pem(&["a", "b"], &["u"], &[]))).unwrap().0, "O=a, O=b, CN=u");
+}
+
+#[test]
+fn a_node_request_yields_no_other_identity() {
+    let own = pem(&[NODES_GROUP], &["system:node:a"], &[]);
+    for text in [
+        format!(" {}{own}", pem(&["system:masters"], &["other"], &[])),
+        pem(&[NODES_GROUP], &["system:node:a", "someone"], &[]),
+        pem(&[NODES_GROUP, "system:masters"], &["system:node:a"], &[]),
+        pem(&[NODES_GROUP], &["system:node:a"], &[SanType::DnsName("kubernetes".try_into().unwrap())]),
+    ] {
+        let request = csr(NODE_CLIENT, TOKEN_USER, &text);
+        Cached::default().approval(&Approver(CertificateOptions::default()), request.clone()).unwrap_err();
+        signed(request).unwrap_err();
+    }
+    let last_counts = csr(NODE_CLIENT, TOKEN_USER, &pem(&[NODES_GROUP], &["someone", "system:node:a"], &[]));
+    assert_eq!(signed(last_counts).unwrap().0, "O=system:nodes, CN=system:node:a");
+}
+
+#[test]
+fn a_token_cannot_take_over_a_protected_node() {
+    let cluster = Cached::default().with_node("worker", &[]);
+    let stock = CertificateOptions::default();
+    assert_eq!(cluster.approval(&Approver(stock.clone()), client_csr(TOKEN_USER, "worker")), Ok(()));
+    let reserved_node_names = vec!["first".into()];
+    let approver = Approver(CertificateOptions { protect_existing_nodes: true, reserved_node_names, ..stock });
+    let approval = |user: &str, node: &str| cluster.approval(&approver, client_csr(user, node));
+    assert!(approval(TOKEN_USER, "worker").unwrap_err().contains("delete that Node first"));
+    assert!(approval(TOKEN_USER, "first").unwrap_err().contains("reserved"));
+    assert_eq!(approval(TOKEN_USER, "new"), Ok(()));
+    assert_eq!(approval("system:node:worker", "worker"), Ok(()), "a node renews its own certificate");
+}
+
+fn cluster() -> Cached {
+    let endpoints = json!({"metadata": {"name": "kubernetes"}, "subsets": [{"addresses": [{"ip": "192.0.2.1"}]}]});
+    let mut cluster = Cached::default().with_node("other", &["192.0.2.2", "alias"]);
+    cluster.0[0].1["spec"] = json!({"podCIDRs": ["10.1.0.0/24"]});
+    cluster
+        .0
+        .extend([(ENDPOINTS, endpoints), (SERVICE_CIDRS, json!({"spec": {"cidrs": ["10.96.0.0/12", "fd00::/108"]}}))]);
+    cluster
+}
+
+/// A node of this name claims `host` in its status, and asks for a certificate for it.
+fn serving(cluster: Cached, node: &str, host: &str, name: SanType) -> Result<(), String> {
+    let api_server_hosts = ["API.example.com", "*.lb.example.com", "198.51.100.1"].map(str::to_owned).into();
+    let options = CertificateOptions { api_server_hosts, ..CertificateOptions::default() };
+    let approver = ServingApprover { options, cluster_cidrs: vec!["10.244.0.0/16".into()] };
+    let user = format!("system:node:{node}");
+    let request = csr(NODE_SERVING, &user, &pem(&[NODES_GROUP], &[&user], &[name]));
+    cluster.with_node(node, &[host]).approval(&approver, request)
+}
+
+#[test]
+fn a_serving_certificate_has_no_address_of_something_else() {
+    let approval = |host: &str| serving(cluster(), "a", host, SanType::IpAddress(host.parse().unwrap()));
+    assert_eq!([approval("192.0.2.3"), approval("2001:db8::3")], [Ok(()), Ok(())]);
+    for (hosts, cause) in [
+        ("127.0.0.1 127.1.2.3 ::1 ::ffff:127.0.0.1 0.0.0.0 :: 169.254.169.254 fe80::1 224.0.0.1", "global unicast"),
+        ("10.96.0.1 ::ffff:10.96.0.1 fd00::1", "service range"),
+        ("10.244.3.4 10.1.0.7", "pod range"),
+        ("192.0.2.1 198.51.100.1", "API server"),
+        ("192.0.2.2", "another node"),
+    ] {
+        for host in hosts.split(' ') {
+            assert!(approval(host).is_err_and(|warning| warning.contains(cause)), "{host}");
+        }
+    }
+    let address = || SanType::IpAddress("192.0.2.3".parse().unwrap());
+    assert!(serving(cluster(), "a", "192.0.2.4", address()).unwrap_err().contains("not among"));
+    assert!(serving(Cached::default(), "a", "192.0.2.3", address()).unwrap_err().contains("not known yet"));
+}
+
+#[test]
+fn a_serving_certificate_has_no_name_of_something_else() {
+    let approval = |node: &str, name: &str| serving(cluster(), node, name, SanType::DnsName(name.try_into().unwrap()));
+    for name in ["a", "kubernetes-worker-1", "a.example.com"] {
+        assert_eq!(approval(name, name), Ok(()), "{name}");
+    }
+    let names = "kubernetes kubernetes.default kubernetes.default.svc metrics.kube-system.svc web.default.svc.elsewhere \
+                 a.cluster.local localhost a.localhost api.example.com one.lb.example.com alias 10.96.0.1";
+    for name in names.split(' ') {
+        assert!(approval(name, name).is_err(), "{name}");
+    }
+    assert!(approval("a", "other").is_err());
+    assert!(approval("system:node:other", "other").is_err());
+}
