@@ -27,6 +27,7 @@ mod server;
 mod shutdown;
 mod stats;
 mod time;
+mod tree;
 mod volume;
 
 use futures::future::BoxFuture;
@@ -43,6 +44,7 @@ use tracing::{info, warn};
 pub use alone::{connect, renewed, run_alone};
 pub use options::{BadOption, FLAGS, Options};
 pub use reset::remove_all;
+pub use tree::{empty_directory, remove_tree};
 
 /// Pods that are told to end, on their way to their workers.
 const ORDERS: usize = 64;

@@ -1,8 +1,6 @@
 //! Takes everything off the node that a kubelet has put there.
 
 use futures::future::BoxFuture;
-use std::{fs, io, path::Path};
-
 use tracing::{info, warn};
 
 use crate::{Error, Options, runtime::Runtime, volume};
@@ -28,21 +26,8 @@ pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
             volume::forget(options, &uid)?;
         }
         for folder in [&options.root_dir, &options.pod_logs_dir, &options.container_logs_dir] {
-            empty(folder)?;
+            crate::empty_directory(folder)?;
         }
         Ok(())
     })
-}
-
-/// The folder itself may be a mount.
-fn empty(folder: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
-    }
-    Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! A step that is cut off (the pod is to end, the kubelet dies) needs no undoing, because the next look shows what it did.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use api_client::{DeleteOptions, Kind, resource::PODS};
 use rand::Rng;
@@ -395,7 +395,9 @@ impl Worker {
         self.host.shown.remove(pod.uid());
         self.host.share_processors();
         self.host.metrics.forget(pod);
-        let _ = fs::remove_dir_all(config::log_directory(&self.host.options, pod));
+        if let Err(error) = crate::remove_tree(&config::log_directory(&self.host.options, pod)) {
+            warn!(%error, pod = pod.name(), namespace = pod.namespace(), "the pod's logs stay");
+        }
         info!(pod = pod.name(), namespace = pod.namespace(), "pod removed");
         true
     }

@@ -6,6 +6,8 @@ use std::{
     path::Path,
 };
 
+use rustix::fs::{Mode, OFlags};
+
 use super::{cri, labels};
 
 const LONGEST: u64 = 4096;
@@ -33,8 +35,9 @@ pub fn termination_message(status: &cri::ContainerStatus) -> String {
 }
 
 fn read_start(path: &Path) -> Option<String> {
-    let mut bytes = Vec::new();
-    File::open(path).ok()?.take(LONGEST).read_to_end(&mut bytes).ok()?;
+    // A volume mounted at the message's path makes this a file of the pod's choice.
+    let file = rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    let bytes = crate::tree::read_regular(file, LONGEST).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -95,6 +98,8 @@ mod tests {
         std::fs::write(&file, "").unwrap();
         assert_eq!(termination_message(&status), "no config\n");
         status.exit_code = 0;
+        assert_eq!(termination_message(&status), "");
+        status.mounts[0].host_path = "/dev/zero".into();
         assert_eq!(termination_message(&status), "");
     }
 }

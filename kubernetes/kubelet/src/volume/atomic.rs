@@ -69,7 +69,7 @@ pub fn write(folder: &Path, files: &Files, group: Option<u32>) -> io::Result<()>
         }
     }
     if let Some(old) = old {
-        fs::remove_dir_all(folder.join(old))?;
+        crate::remove_tree(&folder.join(old))?;
     }
     Ok(())
 }

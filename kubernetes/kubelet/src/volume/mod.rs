@@ -211,21 +211,14 @@ pub fn unmount_all(options: &Options, uid: &str) -> io::Result<()> {
     if let Some(left) = system::mounts_below(&folder)?.first() {
         return Err(io::Error::other(format!("{} is still mounted", left.display())));
     }
-    remove(&folder.join("volumes"))?;
-    remove(&folder.join("volume-subpaths"))
-}
-
-fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    crate::remove_tree(&folder.join("volumes"))?;
+    crate::remove_tree(&folder.join("volume-subpaths"))
 }
 
 /// Removes the last traces of a pod.
 pub fn forget(options: &Options, uid: &str) -> io::Result<()> {
     unmount_all(options, uid)?;
-    remove(&pod_directory(options, uid))
+    crate::remove_tree(&pod_directory(options, uid))
 }
 
 /// Pods that have left something on the node.

@@ -1,0 +1,92 @@
+//! Opens and reads files below a directory without leaving it.
+
+use std::{
+    fs::File,
+    io::{self, Read},
+    os::fd::{AsFd, AsRawFd, OwnedFd},
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{FileType, Mode, OFlags, ResolveFlags},
+    io::Errno,
+};
+
+use super::at;
+
+/// The kernel gives up on a path with `..` in it when anything on the machine is renamed or mounted at the same time.
+const ATTEMPTS: usize = 64;
+
+/// An `O_PATH` descriptor of a directory whose path is trusted: links in it are followed.
+pub fn open_directory(path: &Path) -> io::Result<OwnedFd> {
+    rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).map_err(at(path))
+}
+
+/// An `O_PATH` descriptor of `path` below `directory`. Links are followed only while they stay below it.
+pub fn open_beneath(directory: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    for _ in 0..ATTEMPTS {
+        match rustix::fs::openat2(&directory, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve) {
+            Err(Errno::AGAIN) => {}
+            Err(Errno::XDEV) => return Err(io::Error::new(io::ErrorKind::InvalidInput, "it leads out of the volume")),
+            opened => return Ok(opened?),
+        }
+    }
+    Err(Errno::AGAIN.into())
+}
+
+/// A path that names exactly the file of this descriptor, for system calls that take no `O_PATH` descriptor.
+pub fn proc_path(file: impl AsFd) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_fd().as_raw_fd()).into()
+}
+
+/// The first `limit` bytes of the regular file at `path` below `directory`. An error names only `path`, so that it can
+/// be shown to the pod's owner.
+pub fn read_file(directory: &Path, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+    let directory = open_directory(directory)?;
+    open_beneath(directory, path).and_then(|file| read_regular(file, limit)).map_err(at(path))
+}
+
+/// The first `limit` bytes behind an `O_PATH` descriptor. Only a regular file is opened: a FIFO would block, and a
+/// device node made by a pod would be read with root's permissions.
+pub fn read_regular(file: impl AsFd, limit: u64) -> io::Result<Vec<u8>> {
+    if FileType::from_raw_mode(rustix::fs::fstat(&file)?.st_mode) != FileType::RegularFile {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
+    }
+    // Without NONBLOCK, a lease that the pod holds on the file would delay the call.
+    let opened =
+        rustix::fs::open(proc_path(&file), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
+    let mut bytes = Vec::new();
+    File::from(opened).take(limit).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::symlink};
+
+    use super::*;
+
+    #[test]
+    fn only_regular_files_below_the_directory_are_read() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (volume, outside) = (temporary.path().join("volume"), temporary.path().join("outside"));
+        fs::create_dir_all(volume.join("d")).unwrap();
+        fs::write(&outside, "host").unwrap();
+        fs::write(volume.join("d/file"), "content").unwrap();
+        symlink("d/../d/file", volume.join("inner")).unwrap();
+        symlink(&outside, volume.join("absolute")).unwrap();
+        symlink("../outside", volume.join("relative")).unwrap();
+        rustix::fs::mknodat(rustix::fs::CWD, volume.join("fifo"), FileType::Fifo, Mode::RWXU, 0).unwrap();
+
+        let read = |path: &str| read_file(&volume, Path::new(path), 4);
+        assert_eq!(read("inner").unwrap(), b"cont");
+        assert_eq!(read("missing").unwrap_err().kind(), io::ErrorKind::NotFound);
+        for path in ["absolute", "relative", "../outside", outside.to_str().unwrap()] {
+            assert_eq!(read(path).unwrap_err().to_string(), format!("{path}: it leads out of the volume"));
+        }
+        for path in ["fifo", "d"] {
+            assert_eq!(read(path).unwrap_err().to_string(), format!("{path}: not a regular file"));
+        }
+    }
+}
