@@ -18,6 +18,7 @@ const RETRY_EVERY: Duration = Duration::from_millis(100);
 pub struct Queue<K> {
     state: Mutex<State<K>>,
     changed: Notify,
+    max_backoff: Duration,
 }
 
 struct State<K> {
@@ -47,11 +48,17 @@ impl<K: Clone + Eq + Hash + Ord> Default for Queue<K> {
                 closed: false,
             }),
             changed: Notify::new(),
+            max_backoff: LONGEST_RETRY,
         }
     }
 }
 
 impl<K: Clone + Eq + Hash + Ord> Queue<K> {
+    /// A queue in which the backoff of one key grows to `max_backoff` instead of 1000 s.
+    pub fn with_max_backoff(max_backoff: Duration) -> Self {
+        Self { max_backoff, ..Self::default() }
+    }
+
     pub fn add(&self, key: K) {
         self.state.lock().want(key);
         self.changed.notify_one();
@@ -70,7 +77,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
     pub fn retry(&self, key: K) {
         let mut state = self.state.lock();
         let failures = state.failures.entry(key.clone()).or_default();
-        let own = FIRST_RETRY.saturating_mul(1u32.checked_shl(*failures).unwrap_or(u32::MAX)).min(LONGEST_RETRY);
+        let own = FIRST_RETRY.saturating_mul(1u32.checked_shl(*failures).unwrap_or(u32::MAX)).min(self.max_backoff);
         *failures = (*failures + 1).min(31);
         let now = Instant::now();
         state.retries_paid = state.retries_paid.max(now) + RETRY_EVERY;
@@ -214,6 +221,20 @@ mod tests {
         assert_eq!(queue.failures(&"a"), 0);
         assert_eq!(queue.next().await, Some("slow"));
         assert_eq!(start.elapsed(), Duration::from_secs(30));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn backoff_stops_growing_at_the_maximum() {
+        for (queue, seconds) in [(Queue::with_max_backoff(Duration::from_secs(60)), 60), (Queue::default(), 1000)] {
+            let mut last = Duration::ZERO;
+            for _ in 0..40 {
+                let before = Instant::now();
+                queue.retry("a");
+                queue.done(&queue.next().await.unwrap());
+                last = before.elapsed();
+            }
+            assert_eq!(last, Duration::from_secs(seconds));
+        }
     }
 
     #[tokio::test(start_paused = true)]
