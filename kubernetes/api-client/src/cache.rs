@@ -98,20 +98,22 @@ impl Cache {
         self.wait(0).await;
     }
 
-    /// Waits until the cache shows what was written at this revision.
+    /// Waits until the cache shows what was written at this revision, or until it has loaded a list that began after
+    /// this call: a restored store may not reach the revision for a long time.
     pub async fn reached(&self, resource_version: &str) {
         self.wait(resource_version.parse().unwrap_or(0)).await;
     }
 
     async fn wait(&self, revision: u64) {
-        let mut seen = self.seen.revision.subscribe();
+        let mut progress = self.seen.progress.subscribe();
+        let begun = progress.borrow().lists_begun;
         // The sender lives as long as `self`.
-        let _ = seen.wait_for(|seen| seen.is_some_and(|seen| seen >= revision)).await;
+        let _ = progress.wait_for(|now| now.revision >= Some(revision) || now.list_loaded > begun).await;
     }
 
-    /// The newest revision seen, 0 before the first list.
+    /// The revision that the cache shows, 0 before the first list. It goes down when the store was restored.
     pub fn revision(&self) -> u64 {
-        self.seen.revision.borrow().unwrap_or(0)
+        self.seen.progress.borrow().revision.unwrap_or(0)
     }
 
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<Object>> {
@@ -196,7 +198,16 @@ impl Index {
 #[derive(Default)]
 pub(crate) struct Seen {
     state: Mutex<State>,
-    revision: watch::Sender<Option<u64>>,
+    progress: watch::Sender<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// `None` before the first list.
+    revision: Option<u64>,
+    lists_begun: u64,
+    /// The value of `lists_begun` for the list that the cache is based on.
+    list_loaded: u64,
 }
 
 #[derive(Default)]
@@ -207,23 +218,41 @@ struct State {
 }
 
 impl Seen {
+    pub fn begin_list(&self) {
+        self.progress.send_modify(|progress| progress.lists_begun += 1);
+    }
+
     /// A whole list: what it lacks is gone.
     pub fn replace(&self, items: Vec<Object>, revision: &str) {
         let mut state = self.state.lock();
         let mut gone = std::mem::take(&mut state.objects);
         let mut changes = Vec::new();
         for item in items {
-            let item = Arc::new(trimmed(item));
-            let old = gone.remove(&Key::of(&item));
-            state.objects.insert(Key::of(&item), item.clone());
-            if old.as_ref().is_none_or(|old| old.resource_version() != item.resource_version()) {
-                changes.push(Change { old, new: Some(item) });
-            }
+            let (key, item) = (Key::of(&item), Arc::new(trimmed(item)));
+            let old = match gone.remove(&key) {
+                // Compared by content, because a restored store gives the same revisions to other writes. The old
+                // allocation is kept, since indexes and subscribers share it.
+                Some(old) if old == item => {
+                    state.objects.insert(key, old);
+                    continue;
+                }
+                // Deleted and created again: reported as a watch would have reported it.
+                Some(old) if old.uid() != item.uid() => {
+                    changes.push(Change { old: Some(old), new: None });
+                    None
+                }
+                old => old,
+            };
+            state.objects.insert(key, item.clone());
+            changes.push(Change { old, new: Some(item) });
         }
         changes.extend(gone.into_values().map(|old| Change { old: Some(old), new: None }));
         changes.into_iter().for_each(|change| state.tell(change));
         drop(state);
-        self.saw(revision);
+        self.progress.send_modify(|progress| {
+            progress.revision = Some(revision.parse().unwrap_or(0));
+            progress.list_loaded = progress.lists_begun;
+        });
     }
 
     pub fn put(&self, object: Object) {
@@ -249,7 +278,7 @@ impl Seen {
 
     pub fn saw(&self, revision: &str) {
         let revision = revision.parse().unwrap_or(0);
-        self.revision.send_modify(|seen| *seen = Some(seen.unwrap_or(0).max(revision)));
+        self.progress.send_modify(|progress| progress.revision = progress.revision.max(Some(revision)));
     }
 }
 

@@ -1,22 +1,16 @@
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
-use hyper_util::{
-    client::legacy::{Client as HttpClient, connect::HttpConnector},
-    rt::{TokioExecutor, TokioTimer},
-};
-use parking_lot::Mutex;
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rand::Rng;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tower::{ServiceExt, util::BoxCloneSyncService};
 
-use crate::{BoxError, Error, Resource};
+use crate::{BoxError, ClientConfig, Error, Resource, Token, Watcher};
 
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 pub type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
@@ -45,42 +39,6 @@ pub struct Trust {
     pub authorities: Option<Vec<u8>>,
     /// Certificate chain and key.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
-}
-
-#[derive(Clone)]
-pub enum Token {
-    Fixed(String),
-    /// Read again each minute, as its issuer renews it.
-    File(Arc<TokenFile>),
-}
-
-pub struct TokenFile {
-    path: PathBuf,
-    last: Mutex<Option<(Instant, String)>>,
-}
-
-impl Token {
-    pub fn file(path: PathBuf) -> Self {
-        Self::File(Arc::new(TokenFile { path, last: Mutex::new(None) }))
-    }
-
-    pub fn text(&self) -> Result<String, Error> {
-        let file = match self {
-            Self::Fixed(token) => return Ok(token.clone()),
-            Self::File(file) => file,
-        };
-        let mut last = file.last.lock();
-        if let Some((read, token)) = &*last
-            && read.elapsed() < Duration::from_secs(60)
-        {
-            return Ok(token.clone());
-        }
-        let token = std::fs::read_to_string(&file.path)
-            .map_err(|error| Error::Config(format!("token file {}: {error}", file.path.display())))?;
-        let token = token.trim().to_owned();
-        *last = Some((Instant::now(), token.clone()));
-        Ok(token)
-    }
 }
 
 /// What a list or watch selects.
@@ -182,7 +140,8 @@ impl DeleteOptions {
 #[derive(Clone)]
 pub struct Client {
     service: Service,
-    server: Arc<str>,
+    /// `None` for a server in the same process.
+    config: Option<Arc<ClientConfig>>,
     token: Option<Token>,
     user_agent: HeaderValue,
     accept: HeaderValue,
@@ -191,45 +150,25 @@ pub struct Client {
 impl Client {
     /// `server` as in a kubeconfig: `https://10.0.0.1:6443`.
     pub fn connect(server: &str, trust: &Trust, token: Option<Token>) -> Result<Self, Error> {
-        let mut http = HttpConnector::new();
-        http.set_nodelay(true);
-        http.set_connect_timeout(Some(Duration::from_secs(30)));
-        http.enforce_http(false);
-        let connector = hyper_rustls::HttpsConnectorBuilder::new()
-            .with_tls_config(tls(trust)?)
-            .https_or_http()
-            .enable_all_versions()
-            .wrap_connector(http);
-        let client = HttpClient::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .timer(TokioTimer::new())
-            .http2_keep_alive_interval(Duration::from_secs(30))
-            .http2_keep_alive_timeout(Duration::from_secs(15))
-            .build::<_, Body>(connector);
-        let service = tower::service_fn(move |request: Request<Body>| {
-            let client = client.clone();
-            async move {
-                let response = client.request(request).await?;
-                Ok::<_, BoxError>(response.map(|body| body.map_err(BoxError::from).boxed_unsync()))
-            }
-        });
-        let server = server.trim_end_matches('/');
-        if !server.starts_with("https://") && !server.starts_with("http://") {
-            return Err(Error::Config(format!("server {server:?} is no http:// or https:// address")));
-        }
-        Ok(Self { service: BoxCloneSyncService::new(service), server: server.into(), token, ..Self::over_nothing() })
+        ClientConfig { server: server.to_owned(), trust: trust.clone(), token, ..ClientConfig::default() }.connect()
+    }
+
+    pub(crate) fn remote(service: Service, config: Arc<ClientConfig>) -> Self {
+        Self { token: config.token.clone(), config: Some(config), ..Self::over(service) }
+    }
+
+    /// A client of the same server without certificate, token or impersonation, on connections of its own.
+    pub fn anonymous(&self) -> Result<Self, Error> {
+        let in_process = || Error::Config("a client in the API server's process cannot drop its identity".into());
+        let client = self.config.as_ref().ok_or_else(in_process)?.without_credentials().connect()?;
+        Ok(Self { user_agent: self.user_agent.clone(), accept: self.accept.clone(), ..client })
     }
 
     /// A client of an API server in the same process. The service says who calls, or `with_token` does.
     pub fn over(service: Service) -> Self {
-        Self { service, ..Self::over_nothing() }
-    }
-
-    fn over_nothing() -> Self {
-        let nothing = tower::service_fn(|_| async { Err::<Response<Body>, _>(BoxError::from("no connection")) });
         Self {
-            service: BoxCloneSyncService::new(nothing),
-            server: "".into(),
+            service,
+            config: None,
             token: None,
             user_agent: HeaderValue::from_static(concat!("rudder/", env!("CARGO_PKG_VERSION"))),
             accept: JSON,
@@ -259,18 +198,26 @@ impl Client {
         self.ask(Method::GET, &resource.path(namespace, name), None).await
     }
 
+    /// All pages of a list, as of one revision.
     pub async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Error> {
         let mut items = Vec::new();
         let mut next = String::new();
+        let mut is_paged = true;
         loop {
-            let paging = [("limit", PAGE), ("continue", next.as_str())];
-            let path = selection.path(resource, if next.is_empty() { &paging[..1] } else { &paging });
-            let mut page = self.ask(Method::GET, &path, None).await?;
-            let found = match page["items"].take() {
-                Value::Array(found) => found,
-                _ => Vec::new(),
+            let mut query = Vec::new();
+            query.extend(is_paged.then_some(("limit", PAGE)));
+            query.extend((!next.is_empty()).then_some(("continue", next.as_str())));
+            let mut page = match self.ask(Method::GET, &selection.path(resource, &query), None).await {
+                // The revision was compacted between two pages. Paging again could fail the same way for ever.
+                Err(error) if error.is_gone() && is_paged && !next.is_empty() => {
+                    (items, next, is_paged) = (Vec::new(), String::new(), false);
+                    continue;
+                }
+                page => page?,
             };
-            items.extend(found.into_iter().map(|item| typed(item, resource)));
+            if let Some(Value::Array(found)) = page.get_mut("items").map(Value::take) {
+                items.extend(found.into_iter().map(|item| typed(item, resource)));
+            }
             next = page.text("/metadata/continue").to_owned();
             if next.is_empty() {
                 return Ok(List { items, resource_version: page.resource_version().to_owned() });
@@ -360,21 +307,31 @@ impl Client {
         self.ask(Method::DELETE, &path, Some(&options.document())).await.map(drop)
     }
 
-    /// Changes after `resource_version`, with bookmarks. The server ends it after some minutes.
+    /// Changes after `resource_version`, with bookmarks. The server is asked to end it after 5 to 10 minutes;
+    /// if it does not, the watch ends with an error.
     pub async fn watch(
         &self,
         resource: &Resource,
         selection: &Selection,
         resource_version: &str,
     ) -> Result<Watcher, Error> {
-        let watch = [("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", resource_version)];
-        let path = selection.path(resource, &watch);
-        let request = Request::get(path).body(body(Bytes::new()));
-        let response = self.send(request.map_err(transport)?).await?;
-        if !response.status().is_success() {
-            return Err(refusal(response).await);
-        }
-        Ok(Watcher { body: response.into_body(), read: BytesMut::new(), searched: 0 })
+        let seconds: u64 = rand::rng().random_range(300..600);
+        let timeout = Instant::now() + Duration::from_secs(seconds);
+        let query = [
+            ("watch", "true"),
+            ("allowWatchBookmarks", "true"),
+            ("timeoutSeconds", &seconds.to_string()),
+            ("resourceVersion", resource_version),
+        ];
+        let request = Request::get(selection.path(resource, &query)).body(body(Bytes::new()));
+        let opened = async {
+            let response = self.send(request.map_err(transport)?).await?;
+            if !response.status().is_success() {
+                return Err(refusal(response).await);
+            }
+            Ok(Watcher::new(response.into_body(), timeout))
+        };
+        tokio::time::timeout(ANSWER, opened).await.map_err(transport)?
     }
 
     /// Any request with a JSON body or none, and its JSON answer.
@@ -404,25 +361,23 @@ impl Client {
 
     /// A request as it is, its address a path. Adds who asks.
     pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, Error> {
-        if !self.server.is_empty() {
-            let uri = format!("{}{}", self.server, request.uri());
+        if let Some(config) = &self.config {
+            let uri = format!("{}{}", config.server, request.uri());
             *request.uri_mut() = uri.parse().map_err(transport)?;
+            request.headers_mut().extend(config.headers.clone());
         }
         let headers = request.headers_mut();
         headers.entry(header::ACCEPT).or_insert_with(|| self.accept.clone());
         headers.insert(header::USER_AGENT, self.user_agent.clone());
         if let Some(token) = &self.token {
-            let mut value = HeaderValue::from_str(&format!("Bearer {}", token.text()?))
-                .map_err(|_| Error::Config("the token holds characters that no token has".into()))?;
-            value.set_sensitive(true);
-            headers.insert(header::AUTHORIZATION, value);
+            headers.insert(header::AUTHORIZATION, token.header()?);
         }
         let answer: BoxFuture<'static, _> = Box::pin(self.service.clone().oneshot(request));
         answer.await.map_err(Error::Transport)
     }
 }
 
-fn transport(error: impl Into<BoxError>) -> Error {
+pub(crate) fn transport(error: impl Into<BoxError>) -> Error {
     Error::Transport(error.into())
 }
 
@@ -454,88 +409,12 @@ fn typed(mut item: Object, resource: &Resource) -> Object {
     item
 }
 
-fn tls(trust: &Trust) -> Result<ClientConfig, Error> {
-    let bad = |what: &str, error: &dyn std::fmt::Display| Error::Config(format!("{what}: {error}"));
-    let mut roots = RootCertStore::empty();
-    match &trust.authorities {
-        Some(pem) => {
-            for certificate in CertificateDer::pem_slice_iter(pem) {
-                let certificate = certificate.map_err(|error| bad("certificate authority", &error))?;
-                roots.add(certificate).map_err(|error| bad("certificate authority", &error))?;
-            }
-            if roots.is_empty() {
-                return Err(Error::Config("certificate authority: no certificate in it".into()));
-            }
-        }
-        None => {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| bad("TLS", &error))?
-        .with_root_certificates(roots);
-    let Some((chain, key)) = &trust.identity else { return Ok(builder.with_no_client_auth()) };
-    let chain = CertificateDer::pem_slice_iter(chain)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| bad("client certificate", &error))?;
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| bad("client key", &error))?;
-    builder.with_client_auth_cert(chain, key).map_err(|error| bad("client certificate", &error))
-}
-
-#[derive(Debug)]
-pub enum WatchEvent {
-    Added(Object),
-    Modified(Object),
-    Deleted(Object),
-    /// Nothing more came up to this revision.
-    Bookmark(String),
-}
-
-pub struct Watcher {
-    body: Body,
-    read: BytesMut,
-    /// Bytes of `read` that hold no line end.
-    searched: usize,
-}
-
-impl Watcher {
-    /// The next change, `None` when the server has ended the watch.
-    pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
-        loop {
-            if let Some(end) = self.read[self.searched..].iter().position(|byte| *byte == b'\n') {
-                let line = self.read.split_to(self.searched + end + 1);
-                self.searched = 0;
-                return Some(event(&line));
-            }
-            self.searched = self.read.len();
-            match self.body.frame().await? {
-                Ok(frame) => self.read.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
-                Err(error) => return Some(Err(Error::Transport(error))),
-            }
-        }
-    }
-}
-
-fn event(line: &[u8]) -> Result<WatchEvent, Error> {
-    let mut event: Value = serde_json::from_slice(line).map_err(transport)?;
-    let object = event["object"].take();
-    match event.text("/type") {
-        "ADDED" => Ok(WatchEvent::Added(object)),
-        "MODIFIED" => Ok(WatchEvent::Modified(object)),
-        "DELETED" => Ok(WatchEvent::Deleted(object)),
-        "BOOKMARK" => Ok(WatchEvent::Bookmark(object.resource_version().to_owned())),
-        "ERROR" => Err(Error::from_status(500, object)),
-        other => Err(transport(format!("a watch event of type {other:?}"))),
-    }
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
+    use crate::WatchEvent;
 
     /// A client whose requests come out of the channel, each answered with its own body.
     pub fn recorder() -> (Client, mpsc::UnboundedReceiver<(Method, String, Value)>) {

@@ -8,11 +8,17 @@ pub enum Error {
     #[error("{message}")]
     Status { code: u16, reason: String, message: String, status: Box<Object> },
     /// No whole answer came. A write may have happened.
-    #[error("the API server did not answer: {0}")]
+    #[error("the API server did not answer: {}", with_causes(.0.as_ref()))]
     Transport(#[source] BoxError),
     /// A certificate, key, token or kubeconfig that cannot be used.
     #[error("{0}")]
     Config(String),
+}
+
+/// hyper's own message is only "client error (Connect)"; the reason is in its sources.
+fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let chain = std::iter::successors(Some(error), |error| error.source());
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 impl Error {

@@ -1,122 +1,95 @@
-//! Keeps a cache equal to the API server: a list, then watches that go on from each other.
+//! Keeps a cache equal to the API server: a list, then watches that continue each other.
+//!
+//! Only a watch that ran until its timeout is continued. After any other end the server may have been restarted on a
+//! restored store, where the old revision means something else, so the cache lists again.
 
 use std::{sync::Arc, time::Duration};
 
 use rand::Rng;
 use schema::ObjectExt;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::{Client, Error, Resource, Selection, WatchEvent, cache::Seen};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const FIRST_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// A watch that lasts this long resets the backoff. A successful list does not: its watch may fail at once each time.
+const STABLE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn follow(client: Client, resource: Resource, selection: Selection, seen: Arc<Seen>) {
-    let mut outage = Outage::default();
+    let mut follower = Follower { client, resource, selection, seen, failures: 0, warned: false };
     loop {
-        match client.list(&resource, &selection).await {
-            Ok(list) => {
-                outage.over(&resource);
-                seen.replace(list.items, &list.resource_version);
-                watch(&client, &resource, &selection, &seen, list.resource_version, &mut outage).await;
-            }
-            Err(error) => outage.pause(&resource, &error).await,
-        }
+        let Err(error) = follower.list_and_watch().await;
+        follower.back_off(&error).await;
     }
 }
 
-/// Returns when only a new list helps.
-async fn watch(
-    client: &Client,
-    resource: &Resource,
-    selection: &Selection,
-    seen: &Seen,
-    mut revision: String,
-    outage: &mut Outage,
-) {
-    loop {
-        let mut watcher = match client.watch(resource, selection, &revision).await {
-            Ok(watcher) => watcher,
-            Err(error) if error.is_gone() => return,
-            Err(error) => {
-                outage.pause(resource, &error).await;
-                continue;
-            }
-        };
-        while let Some(event) = watcher.next().await {
-            match event {
-                Ok(WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
-                    revision = object.resource_version().to_owned();
-                    seen.put(object);
-                }
-                Ok(WatchEvent::Deleted(object)) => {
-                    revision = object.resource_version().to_owned();
-                    seen.remove(object);
-                }
-                Ok(WatchEvent::Bookmark(reached)) => {
-                    seen.saw(&reached);
-                    revision = reached;
-                }
-                Err(error) if error.is_gone() => return,
-                Err(error) => {
-                    outage.pause(resource, &error).await;
-                    break;
-                }
-            }
-            outage.over(resource);
-        }
-        // A server that is stopping ends each watch at once.
-        tokio::time::sleep(FIRST_PAUSE).await;
-    }
-}
-
-/// Says once that the server does not answer, and once that it does again.
-#[derive(Default)]
-struct Outage {
+struct Follower {
+    client: Client,
+    resource: Resource,
+    selection: Selection,
+    seen: Arc<Seen>,
     failures: u32,
+    /// An outage is logged once, and so is its end.
+    warned: bool,
 }
 
-impl Outage {
-    async fn pause(&mut self, resource: &Resource, error: &Error) {
-        if self.failures == 3 {
-            warn!(resource = %resource.plural, %error, "cannot follow the API server, trying on");
+impl Follower {
+    async fn list_and_watch(&mut self) -> Result<std::convert::Infallible, Error> {
+        self.seen.begin_list();
+        let list = self.client.list(&self.resource, &self.selection).await?;
+        self.seen.replace(list.items, &list.resource_version);
+        let mut revision = list.resource_version;
+        loop {
+            let began = Instant::now();
+            let ended = self.watch(&mut revision).await;
+            if began.elapsed() >= STABLE {
+                self.failures = 0;
+            }
+            match ended {
+                Ok(()) => {}
+                // A list would add to the load of a server that asks for less.
+                Err(error) if error.code() == Some(429) => self.back_off(&error).await,
+                Err(error) => return Err(error),
+            }
         }
-        let pause = FIRST_PAUSE.saturating_mul(1 << self.failures.min(10)).min(LONGEST_PAUSE);
+    }
+
+    /// `Ok` if the watch ran until its timeout.
+    async fn watch(&mut self, revision: &mut String) -> Result<(), Error> {
+        let mut watcher = self.client.watch(&self.resource, &self.selection, revision).await?;
+        while let Some(event) = watcher.next().await {
+            match event? {
+                WatchEvent::Added(object) | WatchEvent::Modified(object) => {
+                    object.resource_version().clone_into(revision);
+                    self.seen.put(object);
+                }
+                WatchEvent::Deleted(object) => {
+                    object.resource_version().clone_into(revision);
+                    self.seen.remove(object);
+                }
+                WatchEvent::Bookmark(reached) => {
+                    self.seen.saw(&reached);
+                    *revision = reached;
+                }
+            }
+            if std::mem::take(&mut self.warned) {
+                info!(resource = %self.resource.plural, "watching the API server again");
+            }
+        }
+        if watcher.reached_timeout() { Ok(()) } else { Err(Error::Transport("the watch was closed early".into())) }
+    }
+
+    async fn back_off(&mut self, error: &Error) {
+        if self.failures >= 3 && !std::mem::replace(&mut self.warned, true) {
+            warn!(resource = %self.resource.plural, %error, "cannot list and watch, retrying");
+        }
+        let backoff = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(10));
+        let backoff = backoff.max(error.retry_after().unwrap_or_default()).min(MAX_BACKOFF);
         self.failures = self.failures.saturating_add(1);
-        // Not all clients come back at the same moment.
-        let spread = rand::rng().random_range(1.0..1.5);
-        tokio::time::sleep(pause.mul_f64(spread)).await;
-    }
-
-    fn over(&mut self, resource: &Resource) {
-        if self.failures > 3 {
-            info!(resource = %resource.plural, "following the API server again");
-        }
-        self.failures = 0;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
-
-    use http::{Request, Response};
-
-    use super::*;
-    use crate::{Body, BoxError, Cache, Service, body, resource::PODS};
-
-    #[tokio::test(start_paused = true)]
-    async fn a_server_that_ends_each_watch_at_once_is_not_flooded() {
-        let asked = Arc::new(AtomicU32::new(0));
-        let counted = asked.clone();
-        let server = tower::service_fn(move |request: Request<Body>| {
-            counted.fetch_add(1, Ordering::Relaxed);
-            let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
-            let list = r#"{"metadata": {"resourceVersion": "5"}, "items": []}"#;
-            async move { Ok::<_, BoxError>(Response::new(body(if is_watch { "" } else { list }))) }
-        });
-        let _cache = Cache::start(Client::over(Service::new(server)), PODS, Selection::all());
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!((2..30).contains(&asked.load(Ordering::Relaxed)), "{asked:?}");
+        // Jitter, so that the clients of a restarted server do not all list at once.
+        let jitter = rand::rng().random_range(1.0..1.5);
+        tokio::time::sleep(backoff.mul_f64(jitter)).await;
     }
 }

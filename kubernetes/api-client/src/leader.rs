@@ -2,22 +2,76 @@
 
 use std::time::Duration;
 
+use rand::Rng;
 use schema::{Object, ObjectExt};
 use serde_json::json;
 use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::{Client, Error, resource::LEASES};
+use crate::{Client, Error, client::transport, resource::LEASES};
 
-/// The stock times: a lease that is not renewed for so long is free.
-const DURATION: Duration = Duration::from_secs(15);
-/// Its holder stops working after so long without a renewal.
-const DEADLINE: Duration = Duration::from_secs(10);
-const PERIOD: Duration = Duration::from_secs(2);
+/// Waits between attempts to acquire a lease are up to this much longer than the retry period.
+const JITTER: f64 = 1.2;
 
 const MICRO_TIME: &[BorrowedFormatItem<'_>] =
     format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:6]Z");
+
+/// An identity that no other process has, even in another container with the same host name and process id.
+pub fn unique_identity(hostname: &str) -> String {
+    format!("{hostname}_{}", uuid::Uuid::new_v4())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseTimings {
+    lease_duration: Duration,
+    renew_deadline: Duration,
+    retry_period: Duration,
+}
+
+impl Default for LeaseTimings {
+    fn default() -> Self {
+        let [lease_duration, renew_deadline, retry_period] = [15, 10, 2].map(Duration::from_secs);
+        Self { lease_duration, renew_deadline, retry_period }
+    }
+}
+
+impl LeaseTimings {
+    /// Refuses timings with which two processes could lead at once, or a leader could not renew.
+    pub fn new(lease_duration: Duration, renew_deadline: Duration, retry_period: Duration) -> Result<Self, Error> {
+        let reason = if retry_period.is_zero() {
+            "--leader-elect-retry-period must be greater than zero"
+        } else if lease_duration.as_secs() >= i32::MAX as u64 {
+            "--leader-elect-lease-duration is too long"
+        } else if lease_duration <= renew_deadline {
+            "--leader-elect-lease-duration must be greater than --leader-elect-renew-deadline"
+        } else if renew_deadline.as_secs_f64() <= retry_period.as_secs_f64() * JITTER {
+            "--leader-elect-renew-deadline must be greater than 1.2 times --leader-elect-retry-period"
+        } else {
+            return Ok(Self { lease_duration, renew_deadline, retry_period });
+        };
+        Err(Error::Config(reason.into()))
+    }
+
+    /// A lease that is not renewed for this long may be taken by another process.
+    pub fn lease_duration(&self) -> Duration {
+        self.lease_duration
+    }
+
+    /// The leader gives up after this long without a renewal.
+    pub fn renew_deadline(&self) -> Duration {
+        self.renew_deadline
+    }
+
+    pub fn retry_period(&self) -> Duration {
+        self.retry_period
+    }
+
+    /// Rounded up: other processes must not wait less than the leader expects.
+    fn lease_seconds(&self) -> u64 {
+        self.lease_duration.as_secs() + u64::from(self.lease_duration.subsec_nanos() > 0)
+    }
+}
 
 pub struct LeaderLease {
     client: Client,
@@ -26,73 +80,101 @@ pub struct LeaderLease {
     identity: String,
     /// What was seen last, and when, by the own clock: clocks of machines differ.
     seen: Option<(Object, Instant)>,
+    timings: LeaseTimings,
+    /// When the last successful renewal began. Others may start counting as soon as its write is stored.
+    renewed: Instant,
 }
 
 impl LeaderLease {
-    /// `identity` must be this process's alone.
+    /// `identity` must be this process's alone: see [`unique_identity`].
     pub fn new(client: Client, namespace: &str, name: &str, identity: &str) -> Self {
-        Self { client, namespace: namespace.into(), name: name.into(), identity: identity.into(), seen: None }
+        Self {
+            client,
+            namespace: namespace.into(),
+            name: name.into(),
+            identity: identity.into(),
+            seen: None,
+            timings: LeaseTimings::default(),
+            renewed: Instant::now(),
+        }
+    }
+
+    pub fn with_timings(self, timings: LeaseTimings) -> Self {
+        Self { timings, ..self }
     }
 
     /// Waits until the lease is this process's.
     pub async fn acquire(&mut self) {
         let mut said = false;
         loop {
-            match self.renew().await {
+            match self.renew_before(Instant::now() + self.timings.renew_deadline).await {
                 Ok(true) => {
                     info!(lease = %self.name, "leading");
                     return;
                 }
                 Ok(false) => {}
+                // Another candidate was faster.
+                Err(error) if error.is_conflict() || error.is_already_exists() => {}
                 Err(error) if !said => {
                     said = true;
                     warn!(lease = %self.name, %error, "cannot get the lease, trying on");
                 }
                 Err(_) => {}
             }
-            tokio::time::sleep(PERIOD).await;
+            let jitter = rand::rng().random_range(1.0..JITTER);
+            tokio::time::sleep(self.timings.retry_period.mul_f64(jitter)).await;
         }
     }
 
-    /// Renews until the lease is lost; then all work must stop.
+    /// Renews until another process holds the lease or the renew deadline passes; then all work must stop.
     pub async fn hold(&mut self) {
-        let mut renewed = Instant::now();
+        let mut failure = None;
         loop {
-            tokio::time::sleep(PERIOD).await;
-            let left = DEADLINE.saturating_sub(renewed.elapsed());
-            let failure = match tokio::time::timeout(left, self.renew()).await {
-                Ok(Ok(true)) => {
-                    renewed = Instant::now();
-                    continue;
-                }
-                Ok(Ok(false)) => {
+            let deadline = self.renewed + self.timings.renew_deadline;
+            tokio::time::sleep_until(deadline.min(Instant::now() + self.timings.retry_period)).await;
+            if Instant::now() >= deadline {
+                warn!(lease = %self.name, error = failure, "lease lost: not renewed before the deadline");
+                return;
+            }
+            failure = match self.renew_before(deadline).await {
+                Ok(true) => None,
+                Ok(false) => {
                     warn!(lease = %self.name, "another one leads now");
                     return;
                 }
-                Ok(Err(error)) => error.to_string(),
-                Err(late) => late.to_string(),
+                Err(error) => Some(error.to_string()),
             };
-            if renewed.elapsed() >= DEADLINE {
-                warn!(lease = %self.name, error = failure, "lease lost");
-                return;
-            }
         }
     }
 
-    /// Lets another one take over at once.
-    pub async fn release(mut self) {
-        let Some((mut lease, _)) = self.seen.take() else { return };
-        if lease.text("/spec/holderIdentity") != self.identity {
-            return;
-        }
-        lease["spec"]["holderIdentity"] = "".into();
-        lease["spec"]["leaseDurationSeconds"] = 1.into();
-        if let Err(error) = self.client.update(&LEASES, &lease).await {
+    /// Lets another one take over at once. All work must have stopped.
+    pub async fn release(self) {
+        let released = async {
+            // Read again: a renewal that was cancelled may have been stored all the same.
+            let mut lease = self.client.get(&LEASES, &self.namespace, &self.name).await?;
+            if lease.text("/spec/holderIdentity") == self.identity {
+                lease["spec"]["holderIdentity"] = "".into();
+                lease["spec"]["leaseDurationSeconds"] = 1.into();
+                self.client.update(&LEASES, &lease).await?;
+            }
+            Ok(())
+        };
+        let released = tokio::time::timeout(self.timings.renew_deadline, released).await;
+        if let Err(error) = released.unwrap_or_else(|late| Err(transport(late))) {
             info!(lease = %self.name, %error, "lease not released, it runs out by itself");
         }
     }
 
-    /// Whether the lease is this process's.
+    async fn renew_before(&mut self, deadline: Instant) -> Result<bool, Error> {
+        let began = Instant::now();
+        let is_mine = tokio::time::timeout_at(deadline, self.renew()).await.map_err(transport)??;
+        if is_mine {
+            self.renewed = began;
+        }
+        Ok(is_mine)
+    }
+
+    /// Takes or renews the lease. False if another process holds it.
     async fn renew(&mut self) -> Result<bool, Error> {
         let now = OffsetDateTime::now_utc().format(MICRO_TIME).unwrap_or_default();
         let current = match self.client.get(&LEASES, &self.namespace, &self.name).await {
@@ -104,7 +186,7 @@ impl LeaderLease {
                     "metadata": {"namespace": self.namespace, "name": self.name},
                     "spec": {
                         "holderIdentity": self.identity,
-                        "leaseDurationSeconds": DURATION.as_secs(),
+                        "leaseDurationSeconds": self.timings.lease_seconds(),
                         "acquireTime": now,
                         "renewTime": now,
                         "leaseTransitions": 0,
@@ -131,20 +213,13 @@ impl LeaderLease {
             next["spec"]["leaseTransitions"] = (next.int("/spec/leaseTransitions").unwrap_or(0) + 1).into();
         }
         next["spec"]["holderIdentity"] = self.identity.as_str().into();
-        next["spec"]["leaseDurationSeconds"] = DURATION.as_secs().into();
+        next["spec"]["leaseDurationSeconds"] = self.timings.lease_seconds().into();
         next["spec"]["renewTime"] = now.into();
         self.settle(self.client.update(&LEASES, &next).await)
     }
 
     fn settle(&mut self, written: Result<Object, Error>) -> Result<bool, Error> {
-        match written {
-            Ok(lease) => {
-                self.seen = Some((lease, Instant::now()));
-                Ok(true)
-            }
-            // Another one was faster; the next look says who.
-            Err(error) if error.is_conflict() || error.is_already_exists() => Ok(false),
-            Err(error) => Err(error),
-        }
+        self.seen = Some((written?, Instant::now()));
+        Ok(true)
     }
 }

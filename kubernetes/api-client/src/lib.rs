@@ -3,6 +3,7 @@
 
 mod cache;
 mod client;
+mod connect;
 mod error;
 mod events;
 mod follow;
@@ -10,14 +11,18 @@ mod kubeconfig;
 mod leader;
 mod queue;
 pub mod resource;
+mod tls;
+mod token;
+mod watcher;
 
 pub use cache::{Cache, Caches, Change, Index, Key};
-pub use client::{
-    Body, Client, DeleteOptions, List, Patch, Selection, Service, Token, Trust, WatchEvent, Watcher, body,
-};
+pub use client::{Body, Client, DeleteOptions, List, Patch, Selection, Service, Trust, body};
+pub use connect::ClientConfig;
 pub use error::{BoxError, Error};
 pub use events::{EventRecorder, Kind};
 pub use kubeconfig::{Kubeconfig, User};
-pub use leader::LeaderLease;
+pub use leader::{LeaderLease, LeaseTimings, unique_identity};
 pub use queue::Queue;
 pub use resource::Resource;
+pub use token::Token;
+pub use watcher::{WatchEvent, Watcher};

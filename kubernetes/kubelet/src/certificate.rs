@@ -163,17 +163,13 @@ fn keep(options: &Options, purpose: Purpose, chain: &str, key: &str) -> io::Resu
 
 /// The node's own kubeconfig, made of the one that it began with.
 pub fn write_kubeconfig(options: &Options, first: &Path, own: &Path) -> Result<(), BoxError> {
-    let first: Object = serde_saphyr::from_str(&fs::read_to_string(first)?)?;
-    let context = first.items("/contexts").iter().find(|context| context["name"] == first["current-context"]);
-    let cluster = context.map_or("", |context| context.text("/context/cluster"));
-    let cluster = first.items("/clusters").iter().find(|known| known["name"] == cluster);
-    let cluster = cluster.ok_or("the bootstrap kubeconfig names no cluster")?;
+    let cluster = api_client::Kubeconfig::current_cluster(first)?;
     let file = Purpose::Client.file(options);
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
         "current-context": "default-context",
-        "clusters": [{"name": "default-cluster", "cluster": cluster["cluster"]}],
+        "clusters": [{"name": "default-cluster", "cluster": cluster}],
         "users": [{"name": "default-auth", "user": {"client-certificate": file, "client-key": file}}],
         "contexts": [{
             "name": "default-context",

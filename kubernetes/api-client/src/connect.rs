@@ -1,0 +1,205 @@
+//! Connections to an API server: TCP, an optional proxy, TLS, and the detection of dead connections.
+
+use std::{sync::Arc, time::Duration};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use http::{HeaderMap, HeaderValue, Request, Uri};
+use http_body_util::BodyExt;
+use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder, MaybeHttpsStream};
+use hyper_util::{
+    client::legacy::{
+        Client as HttpClient,
+        connect::{
+            HttpConnector,
+            proxy::{SocksV5, Tunnel},
+        },
+    },
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+};
+use percent_encoding::percent_decode_str;
+use rustls_pki_types::ServerName;
+use tokio::net::TcpStream;
+use tower::{ServiceExt, util::BoxCloneSyncService};
+
+use crate::{Body, BoxError, Client, Error, Service, Token, Trust, tls};
+
+/// For TCP, the proxy and the TLS handshake together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// A silent connection is probed after this time, and closed if the probe is not answered within `PROBE_TIMEOUT`.
+/// The sum stays well below the 50 s after which a silent node counts as unreachable.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Opens a byte stream to the server, directly or through a proxy.
+type Dialer = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
+
+/// Everything that is needed to connect to an API server.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct ClientConfig {
+    /// `https://10.0.0.1:6443`. A path becomes the prefix of all requests.
+    pub server: String,
+    pub trust: Trust,
+    pub insecure_skip_tls_verify: bool,
+    /// The name that the server's certificate must have, instead of the host of `server`.
+    pub tls_server_name: Option<String>,
+    /// An `http://`, `https://` or `socks5://` URL.
+    pub proxy_url: Option<String>,
+    pub token: Option<Token>,
+    /// Sent with every request: basic authentication and impersonation.
+    pub headers: HeaderMap,
+}
+
+impl ClientConfig {
+    /// Checks the settings. The first request opens the first connection.
+    pub fn connect(self) -> Result<Client, Error> {
+        let server = server_url(&self.server).map_err(Error::Config)?;
+        let service = self.service().map_err(Error::Config)?;
+        Ok(Client::remote(service, Arc::new(Self { server, ..self })))
+    }
+
+    pub(crate) fn without_credentials(&self) -> Self {
+        let trust = Trust { authorities: self.trust.authorities.clone(), identity: None };
+        Self { trust, token: None, headers: HeaderMap::new(), ..self.clone() }
+    }
+
+    fn service(&self) -> Result<Service, String> {
+        let mut builder = HttpsConnectorBuilder::new()
+            .with_tls_config(tls::config(&self.trust, self.insecure_skip_tls_verify)?)
+            .https_or_http();
+        if let Some(name) = &self.tls_server_name {
+            let name = ServerName::try_from(name.clone())
+                .map_err(|_| format!("tls-server-name {name:?} is not a DNS name or an IP address"))?;
+            builder = builder.with_server_name_resolver(FixedServerNameResolver::new(name));
+        }
+        let dialer = match &self.proxy_url {
+            Some(url) => through_proxy(url)?,
+            None => Dialer::new(tcp().map_response(MaybeHttpsStream::Http).map_err(BoxError::from)),
+        };
+        let connector = builder.enable_all_versions().wrap_connector(dialer).map_future(|connecting| {
+            Box::pin(async move {
+                let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+                connected.unwrap_or_else(|_| Err(BoxError::from("timed out while connecting")))
+            })
+        });
+        let client = HttpClient::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .timer(TokioTimer::new())
+            .http2_keep_alive_interval(PROBE_INTERVAL)
+            .http2_keep_alive_timeout(PROBE_TIMEOUT)
+            .http2_keep_alive_while_idle(true)
+            .build::<_, Body>(connector);
+        Ok(Service::new(tower::service_fn(move |request: Request<Body>| {
+            let response = client.request(request);
+            async move { Ok::<_, BoxError>(response.await?.map(|body| body.map_err(BoxError::from).boxed_unsync())) }
+        })))
+    }
+}
+
+/// HTTP/1 has no pings, so TCP probes too. The user timeout covers data that is never acknowledged, as after this
+/// machine's address has changed.
+fn tcp() -> HttpConnector {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    // Divided among the host's addresses, so that a dead one leaves time for the next.
+    tcp.set_connect_timeout(Some(CONNECT_TIMEOUT / 2));
+    tcp.set_keepalive(Some(PROBE_INTERVAL));
+    tcp.set_keepalive_interval(Some(PROBE_TIMEOUT / 3));
+    tcp.set_keepalive_retries(Some(3));
+    #[cfg(target_os = "linux")]
+    tcp.set_tcp_user_timeout(Some(PROBE_INTERVAL + PROBE_TIMEOUT));
+    tcp
+}
+
+fn through_proxy(url: &str) -> Result<Dialer, String> {
+    // The URL may hold a password, so errors do not repeat it.
+    let invalid = || "proxy-url is not an http://, https:// or socks5:// URL".to_owned();
+    let url: Uri = url.parse().map_err(|_| invalid())?;
+    let scheme = url.scheme_str().unwrap_or("").to_ascii_lowercase();
+    let (transport, default_port) = match scheme.as_str() {
+        "http" => ("http", 80),
+        "https" => ("https", 443),
+        "socks5" => ("http", 1080),
+        _ => return Err(invalid()),
+    };
+    let host = url.host().filter(|host| !host.is_empty() && has_valid_port(&url)).ok_or_else(invalid)?;
+    let proxy = format!("{transport}://{host}:{}", url.port_u16().unwrap_or(default_port));
+    let proxy: Uri = proxy.parse().map_err(|_| invalid())?;
+    let login = url.authority().and_then(|authority| authority.as_str().rsplit_once('@')).map(|(login, _)| {
+        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        [user, password].map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned())
+    });
+
+    let tls = tls::config(&Trust::default(), false)?;
+    let to_proxy = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
+    let to_proxy = to_proxy.wrap_connector(tcp());
+    let dialer = if scheme == "socks5" {
+        let mut socks = SocksV5::new(proxy, to_proxy);
+        if let Some([user, password]) = login {
+            socks = socks.with_auth(user, password);
+        }
+        Dialer::new(socks.map_err(BoxError::from))
+    } else {
+        let mut tunnel = Tunnel::new(proxy, to_proxy);
+        if let Some([user, password]) = login {
+            tunnel = tunnel.with_auth(basic_auth(&user, &password));
+        }
+        Dialer::new(tunnel.map_err(BoxError::from))
+    };
+    // Both connectors take a missing port for 443, whatever the scheme.
+    Ok(Dialer::new(dialer.map_request(|server: Uri| match (server.scheme_str(), server.host(), server.port()) {
+        (Some("http"), Some(host), None) => format!("http://{host}:80").parse().unwrap_or_else(|_| server.clone()),
+        _ => server.clone(),
+    })))
+}
+
+pub(crate) fn basic_auth(user: &str, password: &str) -> HeaderValue {
+    let value = format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}")));
+    let mut value = HeaderValue::try_from(value).expect("base64 is valid in a header");
+    value.set_sensitive(true);
+    value
+}
+
+/// The URL to which request paths are appended: without query, fragment and trailing slash.
+fn server_url(server: &str) -> Result<String, String> {
+    let invalid = || format!("server {server:?} is not a URL like https://HOST:PORT");
+    let url: Uri = server.parse().map_err(|_| invalid())?;
+    let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
+        return Err(invalid());
+    };
+    if authority.as_str().contains('@') {
+        return Err("a user name in the server's URL is not supported; use username and password".into());
+    }
+    if authority.host().is_empty() || !has_valid_port(&url) {
+        return Err(invalid());
+    }
+    Ok(format!("{scheme}://{authority}{}", url.path().trim_end_matches('/')))
+}
+
+/// `Uri` accepts any text after the colon, and then reports no port.
+fn has_valid_port(url: &Uri) -> bool {
+    let authority = url.authority().map_or("", |authority| authority.as_str().trim_end_matches(':'));
+    url.port_u16().is_some() || url.host().is_some_and(|host| authority.ends_with(host))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_urls() {
+        for (given, used) in [
+            ("https://a:6443/", "https://a:6443"),
+            ("HTTPS://a", "https://a"),
+            ("https://[::1]:6443", "https://[::1]:6443"),
+            ("https://a/k8s/clusters/c-1/?x=1#y", "https://a/k8s/clusters/c-1"),
+        ] {
+            assert_eq!(server_url(given).as_deref(), Ok(used));
+        }
+        for bad in ["", "a:6443", "10.0.0.1", "ftp://a", "https://", "https://a:99999", "https://a:x", "https://a b"] {
+            assert_eq!(server_url(bad), Err(format!("server {bad:?} is not a URL like https://HOST:PORT")));
+        }
+        assert!(!server_url("https://me:secret@a").unwrap_err().contains("secret"));
+    }
+}

@@ -1,0 +1,219 @@
+//! Kubeconfig files. Each gives the result that client-go gives, or an error that names the file and the cause.
+
+mod document;
+
+use std::path::Path;
+
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use tracing::warn;
+
+use crate::{Client, ClientConfig, Error, Token, Trust, connect::basic_auth};
+use document::Section;
+pub(crate) use document::read_text;
+
+/// What is escaped in the key of an `Impersonate-Extra-` header.
+const EXTRA_KEY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+
+fn in_file(path: &Path, reason: impl std::fmt::Display) -> Error {
+    Error::Config(format!("kubeconfig {}: {reason}", path.display()))
+}
+
+fn with_file<T>(path: &Path, read: impl FnOnce(&Section<'_>) -> Result<T, String>) -> Result<T, Error> {
+    let run = || {
+        let document = document::parse(&read_text(path)?)?;
+        let path = std::path::absolute(path).map_err(|error| error.to_string())?;
+        read(&Section::root(&document, path.parent().unwrap_or(&path))?)
+    };
+    run().map_err(|reason| in_file(path, reason))
+}
+
+impl Client {
+    /// By the file's current context.
+    pub fn from_kubeconfig(path: &Path) -> Result<Self, Error> {
+        ClientConfig::from_kubeconfig(path)?.connect().map_err(|error| in_file(path, error))
+    }
+}
+
+impl ClientConfig {
+    /// By the file's current context.
+    pub fn from_kubeconfig(path: &Path) -> Result<Self, Error> {
+        let config = with_file(path, client_config)?;
+        let is_plain = config.server.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http://"));
+        if !is_plain {
+            return Ok(config);
+        }
+        // client-go sends no credentials without TLS.
+        let mut headers = config.headers;
+        if headers.remove(header::AUTHORIZATION).is_some() || config.token.is_some() {
+            warn!(kubeconfig = %path.display(), "credentials are not sent to an http:// server");
+        }
+        Ok(Self { server: config.server, proxy_url: config.proxy_url, headers, ..Self::default() })
+    }
+}
+
+/// The cluster and the user of the current context. Names that are not set select entries without a name.
+fn current<'a>(root: &Section<'a>) -> Result<(Section<'a>, Option<Section<'a>>), String> {
+    let name = root.string("current-context")?;
+    let (cluster, user) = match (root.entry("context", name.unwrap_or(""))?, name) {
+        (Some(context), _) => (context.string("cluster")?, context.string("user")?),
+        (None, Some(name)) => return Err(format!("context {name:?} is missing")),
+        (None, None) => (None, None),
+    };
+    let cluster = root.entry("cluster", cluster.unwrap_or(""))?.ok_or_else(|| match (cluster, name) {
+        (Some(cluster), _) => format!("cluster {cluster:?} is missing"),
+        (None, Some(name)) => format!("context {name:?} names no cluster"),
+        (None, None) => "current-context is not set".to_owned(),
+    })?;
+    match (root.entry("user", user.unwrap_or(""))?, user) {
+        (None, Some(user)) => Err(format!("user {user:?} is missing")),
+        (user, _) => Ok((cluster, user)),
+    }
+}
+
+fn client_config(root: &Section<'_>) -> Result<ClientConfig, String> {
+    let (cluster, user) = current(root)?;
+    let mut config = ClientConfig {
+        server: cluster.string("server")?.ok_or_else(|| cluster.error("server is not set"))?.to_owned(),
+        trust: Trust { authorities: cluster.pem("certificate-authority")?, identity: None },
+        insecure_skip_tls_verify: cluster.flag("insecure-skip-tls-verify")?,
+        tls_server_name: cluster.string("tls-server-name")?.map(str::to_owned),
+        proxy_url: cluster.string("proxy-url")?.map(str::to_owned),
+        ..ClientConfig::default()
+    };
+    if let Some(user) = user {
+        User { identity: config.trust.identity, token: config.token } = User::read(&user)?;
+        config.headers = headers(&user)?;
+        if config.token.is_some() && config.headers.contains_key(header::AUTHORIZATION) {
+            return Err(user.error("a token cannot be combined with username and password"));
+        }
+    }
+    Ok(config)
+}
+
+/// Basic authentication and impersonation.
+fn headers(user: &Section<'_>) -> Result<HeaderMap, String> {
+    let mut wanted = Vec::new();
+    wanted.extend(user.string("as-uid")?.map(|uid| ("impersonate-uid".to_owned(), uid)));
+    let groups = user.strings("as-groups", &user.fields["as-groups"])?;
+    wanted.extend(groups.into_iter().map(|group| ("impersonate-group".to_owned(), group)));
+    match &user.fields["as-user-extra"] {
+        Value::Null => {}
+        Value::Object(extra) => {
+            for (key, values) in extra {
+                let name = format!("impersonate-extra-{}", utf8_percent_encode(key, EXTRA_KEY));
+                let values = user.strings(&format!("as-user-extra {key:?}"), values)?;
+                wanted.extend(values.into_iter().map(|value| (name.clone(), value)));
+            }
+        }
+        _ => return Err(user.error("as-user-extra must be a mapping")),
+    }
+    match user.string("as")? {
+        Some(name) => wanted.push(("impersonate-user".to_owned(), name)),
+        None if wanted.is_empty() => {}
+        None => return Err(user.error("as-uid, as-groups and as-user-extra need a user name in \"as\"")),
+    }
+
+    let mut headers = HeaderMap::new();
+    for (name, value) in wanted {
+        let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes())) else {
+            return Err(user.error(format!("cannot impersonate {value:?}: it is not valid in an HTTP header")));
+        };
+        headers.append(name, value);
+    }
+    match (user.string("username")?, user.string("password")?) {
+        (Some(name), password) => drop(headers.insert(header::AUTHORIZATION, basic_auth(name, password.unwrap_or("")))),
+        (None, Some(_)) => return Err(user.error("password needs a username")),
+        (None, None) => {}
+    }
+    Ok(headers)
+}
+
+/// The part of a kubeconfig that the API server's webhook clients support. [`ClientConfig`] has all of it.
+pub struct Kubeconfig {
+    pub server: String,
+    pub trust: Trust,
+    /// `insecure-skip-tls-verify`.
+    pub trusts_anyone: bool,
+    pub token: Option<Token>,
+}
+
+const NO_HEADERS: &str = "username, password and impersonation are not supported for webhooks";
+
+impl Kubeconfig {
+    /// Refuses a file with settings that this type cannot hold.
+    pub fn read(path: &Path) -> Result<Self, Error> {
+        let config = ClientConfig::from_kubeconfig(path)?;
+        if config.tls_server_name.is_some() || config.proxy_url.is_some() {
+            return Err(in_file(path, "tls-server-name and proxy-url are not supported for webhooks"));
+        }
+        if !config.headers.is_empty() {
+            return Err(in_file(path, NO_HEADERS));
+        }
+        let ClientConfig { server, trust, insecure_skip_tls_verify: trusts_anyone, token, .. } = config;
+        Ok(Self { server, trust, trusts_anyone, token })
+    }
+
+    /// The current context's cluster, with its path made absolute so that it can be written into another file.
+    pub fn current_cluster(path: &Path) -> Result<Value, Error> {
+        with_file(path, |root| {
+            let (cluster, _) = current(root)?;
+            let mut fields = cluster.fields.clone();
+            if let Some(file) = cluster.string("certificate-authority")? {
+                fields["certificate-authority"] = cluster.directory.join(file).to_string_lossy().into();
+            }
+            Ok(fields)
+        })
+    }
+}
+
+/// How a client proves who it is.
+pub struct User {
+    /// Certificates and key, in PEM.
+    pub identity: Option<(Vec<u8>, Vec<u8>)>,
+    pub token: Option<Token>,
+}
+
+impl User {
+    /// All of a file with their names; that of the current context again at the end, as `*`.
+    pub fn all(path: &Path) -> Result<Vec<(String, User)>, Error> {
+        with_file(path, |root| {
+            let mut users = root.entries("user")?;
+            if let Some(context) = root.entry("context", root.string("current-context")?.unwrap_or(""))? {
+                users.extend(root.entry("user", context.string("user")?.unwrap_or(""))?.map(|user| ("*", user)));
+            }
+            let read = |(name, user): (&str, Section<'_>)| {
+                if !headers(&user)?.is_empty() {
+                    return Err(user.error(NO_HEADERS));
+                }
+                Ok((name.to_owned(), User::read(&user)?))
+            };
+            users.into_iter().map(read).collect()
+        })
+    }
+
+    fn read(user: &Section<'_>) -> Result<User, String> {
+        if let Some(plugin) = ["exec", "auth-provider"].iter().find(|plugin| !user.fields[**plugin].is_null()) {
+            return Err(user.error(format!("{plugin} plugins are not supported; use a certificate or a token")));
+        }
+        let identity = match (user.pem("client-certificate")?, user.pem("client-key")?) {
+            (Some(chain), Some(key)) => Some((chain, key)),
+            (None, None) => None,
+            (Some(_), None) => return Err(user.error("client-certificate needs a client-key")),
+            (None, Some(_)) => return Err(user.error("client-key needs a client-certificate")),
+        };
+        let inline = match user.string("token")? {
+            Some("REDACTED") => return Err(user.error("token is redacted; export it with `kubectl config view --raw`")),
+            token => token.map(|token| token.trim().to_owned()),
+        };
+        let token = match user.string("tokenFile")? {
+            Some(file) => Some(Token::file_or(user.directory.join(file), inline)),
+            None => inline.map(Token::Fixed),
+        };
+        if let Some(token) = &token {
+            token.header().map_err(|error| user.error(error))?;
+        }
+        Ok(User { identity, token })
+    }
+}

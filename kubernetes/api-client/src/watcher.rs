@@ -1,0 +1,77 @@
+//! The response of a watch, read event by event.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use http_body_util::BodyExt;
+use schema::{Object, ObjectExt};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::{Body, Error, client::transport};
+
+/// How far from the requested timeout a server may end a watch.
+const TOLERANCE: Duration = Duration::from_secs(15);
+
+#[derive(Debug)]
+pub enum WatchEvent {
+    Added(Object),
+    Modified(Object),
+    Deleted(Object),
+    /// Nothing more came up to this revision.
+    Bookmark(String),
+}
+
+pub struct Watcher {
+    body: Body,
+    read: BytesMut,
+    /// Bytes of `read` that hold no line end.
+    searched: usize,
+    /// When the server was asked to end the watch.
+    timeout: Instant,
+}
+
+impl Watcher {
+    pub(crate) fn new(body: Body, timeout: Instant) -> Self {
+        Self { body, read: BytesMut::new(), searched: 0, timeout }
+    }
+
+    /// Whether a watch that has just ended did so as requested.
+    pub(crate) fn reached_timeout(&self) -> bool {
+        Instant::now() + TOLERANCE >= self.timeout
+    }
+
+    /// The next change, `None` when the server has ended the watch.
+    pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
+        loop {
+            if let Some(end) = self.read[self.searched..].iter().position(|byte| *byte == b'\n') {
+                let line = self.read.split_to(self.searched + end + 1);
+                self.searched = 0;
+                return Some(event(&line));
+            }
+            self.searched = self.read.len();
+            // A proxy can keep a connection alive although the server behind it is gone.
+            let Ok(frame) = tokio::time::timeout_at(self.timeout + TOLERANCE, self.body.frame()).await else {
+                return Some(Err(transport("the watch did not end at its timeout")));
+            };
+            match frame? {
+                Ok(frame) => self.read.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
+                Err(error) => return Some(Err(Error::Transport(error))),
+            }
+        }
+    }
+}
+
+fn event(line: &[u8]) -> Result<WatchEvent, Error> {
+    let mut event: Value = serde_json::from_slice(line).map_err(transport)?;
+    let object = event.get_mut("object").map(Value::take).filter(Value::is_object);
+    let object = object.ok_or_else(|| transport("a watch event without an object"))?;
+    match event.text("/type") {
+        "ADDED" => Ok(WatchEvent::Added(object)),
+        "MODIFIED" => Ok(WatchEvent::Modified(object)),
+        "DELETED" => Ok(WatchEvent::Deleted(object)),
+        "BOOKMARK" => Ok(WatchEvent::Bookmark(object.resource_version().to_owned())),
+        "ERROR" => Err(Error::from_status(500, object)),
+        other => Err(transport(format!("a watch event of type {other:?}"))),
+    }
+}

@@ -1,0 +1,205 @@
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use api_client::{Body, BoxError, Cache, Client, Selection, body, resource::PODS};
+use bytes::Bytes;
+use futures::{StreamExt, channel::mpsc::unbounded};
+use http::Response;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use schema::ObjectExt;
+use serde_json::{Value, json};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{client, ok, status};
+
+/// A request that waits for the test to respond.
+struct Call {
+    query: HashMap<String, String>,
+    response: oneshot::Sender<Response<Body>>,
+}
+
+impl Call {
+    fn respond(self, response: Response<Body>) {
+        self.response.send(response).unwrap();
+    }
+
+    /// Responds with a body that stays open as long as the result lives.
+    fn stream(self) -> futures::channel::mpsc::UnboundedSender<Result<Bytes, BoxError>> {
+        let (sender, chunks) = unbounded::<Result<Bytes, BoxError>>();
+        self.respond(Response::new(StreamBody::new(chunks.map(|chunk| chunk.map(Frame::data))).boxed_unsync()));
+        sender
+    }
+}
+
+struct Server(mpsc::UnboundedReceiver<Call>);
+
+impl Server {
+    fn start() -> (Self, Client) {
+        let (calls, received) = mpsc::unbounded_channel();
+        let client = client(move |request| {
+            let query = form_urlencoded::parse(request.uri().query().unwrap_or("").as_bytes()).into_owned().collect();
+            let (response, responded) = oneshot::channel();
+            let _ = calls.send(Call { query, response });
+            async move { Ok(responded.await?) }
+        });
+        (Self(received), client)
+    }
+
+    /// A cache that has listed `items` at revision 100.
+    async fn with_cache(items: &[Value]) -> (Self, Arc<Cache>) {
+        let (mut server, client) = Self::start();
+        let cache = Cache::start(client, PODS, Selection::all());
+        server.list().await.respond(list(100, items));
+        cache.synced().await;
+        (server, Arc::new(cache))
+    }
+
+    async fn next(&mut self, is_watch: bool) -> Call {
+        let call = timeout(Duration::from_secs(3600), self.0.recv()).await.expect("no request came").unwrap();
+        assert_eq!(call.query.contains_key("watch"), is_watch, "{:?}", call.query);
+        call
+    }
+
+    async fn list(&mut self) -> Call {
+        self.next(false).await
+    }
+
+    async fn watch(&mut self) -> Call {
+        self.next(true).await
+    }
+}
+
+fn pod(name: &str, uid: &str, revision: u64) -> Value {
+    json!({"metadata": {"namespace": "a", "name": name, "uid": uid, "resourceVersion": revision.to_string()}})
+}
+
+fn list(revision: u64, items: &[Value]) -> Response<Body> {
+    ok(&json!({"metadata": {"resourceVersion": revision.to_string()}, "items": items}))
+}
+
+fn event(kind: &str, object: &Value) -> Bytes {
+    format!("{}\n", json!({"type": kind, "object": object})).into()
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_break_leads_to_a_new_list() {
+    let breaks: [fn(Call); 10] = [
+        drop,
+        |call| call.respond(status(403)),
+        |call| call.respond(status(410)),
+        |call| call.respond(status(504)),
+        |call| call.respond(Response::new(body(event("ERROR", &json!({"code": 500}))))),
+        |call| call.respond(Response::new(body("<html>\n"))),
+        |call| call.respond(Response::new(body("[]\n"))),
+        |call| call.respond(Response::new(body("{\"type\":\"ADD"))),
+        |call| call.respond(Response::new(body(""))),
+        |call| call.stream().unbounded_send(Err("connection reset".into())).unwrap(),
+    ];
+    for end in breaks {
+        let (mut server, cache) = Server::with_cache(&[pod("old", "1", 90)]).await;
+        end(server.watch().await);
+        server.list().await.respond(list(50, &[pod("restored", "2", 40)]));
+        assert_eq!(server.watch().await.query["resourceVersion"], "50");
+        assert_eq!(cache.list("").iter().map(|pod| pod.name()).collect::<Vec<_>>(), ["restored"]);
+        assert_eq!(cache.revision(), 50);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_is_continued_after_its_timeout_and_after_429() {
+    let (mut server, _cache) = Server::with_cache(&[]).await;
+    let call = server.watch().await;
+    let seconds = call.query["timeoutSeconds"].parse().unwrap();
+    let stream = call.stream();
+    stream.unbounded_send(Ok(event("ADDED", &pod("x", "1", 101)))).unwrap();
+    sleep(Duration::from_secs(seconds)).await;
+    drop(stream);
+    server.watch().await.respond(status(429));
+    assert_eq!(server.watch().await.query["resourceVersion"], "101");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_hangs_is_given_up() {
+    let (mut server, _cache) = Server::with_cache(&[]).await;
+    let _without_response = server.watch().await;
+    server.list().await.respond(list(100, &[]));
+    let _without_end = server.watch().await.stream();
+    let began = Instant::now();
+    server.list().await;
+    assert!((300..620).contains(&began.elapsed().as_secs()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn lists_back_off_while_watches_fail_at_once() {
+    let (mut server, _cache) = Server::with_cache(&[]).await;
+    let began = Instant::now();
+    for _ in 0..20 {
+        server.watch().await.respond(status(410));
+        server.list().await.respond(list(100, &[]));
+    }
+    assert!((120..210).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+
+    let stream = server.watch().await.stream();
+    sleep(Duration::from_secs(60)).await;
+    drop(stream);
+    let began = Instant::now();
+    server.list().await;
+    assert!(began.elapsed() < Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_of_a_restored_store_reports_what_differs() {
+    let before = [pod("edited", "1", 10), pod("recreated", "2", 20), pod("same", "3", 30)];
+    let (mut server, cache) = Server::with_cache(&before).await;
+    let same = cache.get("a", "same").unwrap();
+    let mut changes = cache.subscribe();
+    while changes.try_recv().is_ok() {}
+    let lost_write = tokio::spawn({
+        let cache = cache.clone();
+        async move { cache.reached("101").await }
+    });
+
+    drop(server.watch().await);
+    let mut after = [pod("edited", "1", 10), pod("recreated", "4", 20), pod("same", "3", 30)];
+    after[0]["spec"] = json!({"nodeName": "n"});
+    server.list().await.respond(list(50, &after));
+    let stream = server.watch().await.stream();
+
+    let reported = std::iter::from_fn(|| changes.try_recv().ok());
+    let reported = reported.map(|it| (it.object().uid().to_owned(), it.old.is_some(), it.new.is_some()));
+    let expected = [("1".into(), true, true), ("2".into(), true, false), ("4".into(), false, true)];
+    assert_eq!(reported.collect::<Vec<_>>(), expected);
+    assert!(Arc::ptr_eq(&same, &cache.get("a", "same").unwrap()));
+    timeout(Duration::from_secs(1), lost_write).await.unwrap().unwrap();
+
+    // A new write has a lower revision than the cache once had, and must still be waited for.
+    assert!(timeout(Duration::from_secs(1), cache.reached("51")).await.is_err());
+    stream.unbounded_send(Ok(event("ADDED", &pod("new", "5", 51)))).unwrap();
+    cache.reached("51").await;
+    assert!(cache.get("a", "new").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_follows_continue_and_starts_over_when_it_expires() {
+    let page = |name: &str, next: &str| ok(&json!({"metadata": {"continue": next}, "items": [pod(name, "1", 1)]}));
+    for (expires, expected) in [(false, &["x", "y"][..]), (true, &["z"])] {
+        let (mut server, client) = Server::start();
+        let listing = tokio::spawn(async move { client.list(&PODS, &Selection::all()).await });
+        server.list().await.respond(page("x", "next"));
+        let second = server.list().await;
+        assert_eq!(second.query["continue"], "next");
+        if expires {
+            second.respond(status(410));
+            let whole = server.list().await;
+            assert!(whole.query.is_empty());
+            whole.respond(page("z", ""));
+        } else {
+            second.respond(page("y", ""));
+        }
+        let items = listing.await.unwrap().unwrap().items;
+        assert_eq!(items.iter().map(ObjectExt::name).collect::<Vec<_>>(), expected);
+    }
+}
