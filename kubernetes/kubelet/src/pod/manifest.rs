@@ -1,20 +1,21 @@
 //! Static pods: those that stand in files of this node. Nobody but the kubelet knows them first.
 
+mod decode;
+
 use std::{
-    fs, io,
+    collections::HashMap,
+    fs,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures::StreamExt;
 use inotify::{Inotify, WatchMask};
 use schema::{Object, ObjectExt};
-use serde_json::json;
 use tokio::sync::watch;
 use tracing::warn;
-
-use super::{environment, spec};
 
 pub const SOURCE: &str = "kubernetes.io/config.source";
 pub const HASH: &str = "kubernetes.io/config.hash";
@@ -23,6 +24,8 @@ pub const HASH: &str = "kubernetes.io/config.hash";
 const AGAIN: Duration = Duration::from_secs(20);
 /// An editor may write a file in steps.
 const SETTLED: Duration = Duration::from_millis(20);
+/// Bytes.
+const MAX_SIZE: u64 = 10 << 20;
 
 pub fn is_static(pod: &Object) -> bool {
     pod.annotation(SOURCE).is_some_and(|source| source != "api")
@@ -30,17 +33,16 @@ pub fn is_static(pod: &Object) -> bool {
 
 /// Tells of all pods in the folder or file, now and whenever they change. Runs until the caller drops it.
 pub async fn follow(path: PathBuf, node: String, pods: watch::Sender<Option<Vec<Arc<Object>>>>) {
-    let mut complained = None;
+    let (mut manifests, mut reported) = (Manifests::default(), Vec::new());
     loop {
         // It is watched before it is read, so that nothing is missed.
         let news = watched(&path);
-        match read(&path, &node) {
+        match manifests.read(&path, &node, Instant::now()) {
             Ok((found, faults)) => {
-                let faults = faults.join("; ");
-                if !faults.is_empty() && complained.as_ref() != Some(&faults) {
-                    warn!(faults, "static pods that are not valid");
+                for fault in faults.iter().filter(|fault| !reported.contains(*fault)) {
+                    warn!("static pod manifest {fault}");
                 }
-                complained = Some(faults);
+                reported = faults;
                 pods.send_if_modified(|pods| {
                     let new = pods.as_ref() != Some(&found);
                     *pods = Some(found);
@@ -65,110 +67,70 @@ fn watched(path: &Path) -> io::Result<inotify::EventStream<[u8; 1024]>> {
     inotify.into_event_stream([0; 1024])
 }
 
-/// The good ones, and what is wrong with the others. A folder that is not there has none.
-fn read(path: &Path, node: &str) -> io::Result<(Vec<Arc<Object>>, Vec<String>)> {
-    let mut files = match fs::metadata(path) {
+/// By file: its last valid pod, and since when the file has been invalid.
+#[derive(Default)]
+struct Manifests(HashMap<PathBuf, (Arc<Object>, Option<Instant>)>);
+
+impl Manifests {
+    /// The pods, and errors and warnings that each begin with a file's path. A directory that is not there has no pods.
+    fn read(&mut self, path: &Path, node: &str, now: Instant) -> io::Result<(Vec<Arc<Object>>, Vec<String>)> {
+        let files = files(path)?;
+        self.0.retain(|file, _| files.contains(file));
+        let (mut pods, mut faults): (Vec<(&Path, Arc<Object>)>, _) = Default::default();
+        for file in &files {
+            let mut fault = |text: String| Vec::push(&mut faults, format!("{}: {text}", file.display()));
+            match contents(file).and_then(|bytes| decode::pod(&bytes, file, node)) {
+                Ok((pod, warnings)) => {
+                    warnings.into_iter().for_each(&mut fault);
+                    self.0.insert(file.clone(), (Arc::new(pod), None));
+                }
+                Err(error) => {
+                    fault(error.to_string());
+                    // As upstream, the pod survives a file that is being written, but not one that stays invalid, unless
+                    // that file is the whole path.
+                    let since = self.0.get_mut(file).map(|(_, since)| *since.get_or_insert(now));
+                    if file != path && since.is_some_and(|since| now >= since + AGAIN) {
+                        self.0.remove(file);
+                    }
+                }
+            }
+            let Some((pod, _)) = self.0.get(file) else { continue };
+            let same = |other: &Object| {
+                (other.namespace(), other.name()) == (pod.namespace(), pod.name()) || other.uid() == pod.uid()
+            };
+            match pods.iter().find(|(_, other)| same(other)) {
+                Some((first, _)) => {
+                    fault(format!("ignored, because {} has a pod of the same name or uid", first.display()))
+                }
+                None => pods.push((file, pod.clone())),
+            }
+        }
+        Ok((pods.into_iter().map(|(_, pod)| pod).collect(), faults))
+    }
+}
+
+/// Sorted by name, without hidden files.
+fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::metadata(path) {
         Ok(found) if found.is_dir() => {
-            let entries = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-            let hidden = |path: &PathBuf| path.file_name().is_none_or(|name| name.as_encoded_bytes().starts_with(b"."));
-            entries.into_iter().filter(|path| path.is_file() && !hidden(path)).collect()
+            let mut files = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+            files.retain(|file| file.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b".")));
+            files.sort();
+            Ok(files)
         }
-        Ok(_) => vec![path.to_owned()],
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(error) => return Err(error),
-    };
-    files.sort();
-    let (mut pods, mut faults) = (Vec::new(), Vec::new());
-    for file in files {
-        let text = fs::read_to_string(&file).map_err(|error| error.to_string());
-        match text.and_then(|text| pod(&text, &file, node)) {
-            Ok(pod) => pods.push(Arc::new(pod)),
-            Err(why) => faults.push(format!("{}: {why}", file.display())),
-        }
+        Ok(_) => Ok(vec![path.to_owned()]),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
     }
-    Ok((pods, faults))
 }
 
-fn pod(text: &str, file: &Path, node: &str) -> Result<Object, String> {
-    let mut pod: Object = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
-    if pod["kind"] != "Pod" || pod["apiVersion"] != "v1" {
-        return Err("invalid pod: kind Pod of v1 is wanted".into());
+fn contents(file: &Path) -> Result<Vec<u8>, decode::Error> {
+    if !fs::metadata(file)?.is_file() {
+        return Err(decode::Error::NotFile);
     }
-    if pod.name().is_empty() {
-        return Err("invalid pod: name is needed for the pod".into());
-    }
-    if pod.items("/spec/containers").is_empty() {
-        return Err("invalid pod: spec.containers: Required value".into());
-    }
-    if let Some(what) = needs(&pod) {
-        return Err(format!("static pods may not reference {what}"));
-    }
-    let uid = match pod.uid() {
-        "" => hash(&format!("{pod}host:{node}file:{}", file.display())),
-        uid => uid.to_owned(),
-    };
-    let namespace = match pod.namespace() {
-        "" => "default",
-        namespace => namespace,
-    };
-    pod["metadata"]["namespace"] = namespace.into();
-    pod["metadata"]["name"] = format!("{}-{}", pod.name(), node.to_lowercase()).into();
-    pod["metadata"]["uid"] = uid.as_str().into();
-    pod["metadata"]["annotations"][HASH] = uid.into();
-    pod["metadata"]["annotations"][SOURCE] = "file".into();
-    pod["spec"]["nodeName"] = node.into();
-    // The node's troubles do not drive them away.
-    let everything = json!({"operator": "Exists", "effect": "NoExecute"});
-    match pod["spec"]["tolerations"].as_array_mut() {
-        Some(tolerations) if tolerations.contains(&everything) => {}
-        Some(tolerations) => tolerations.push(everything),
-        None => pod["spec"]["tolerations"] = json!([everything]),
-    }
-    pod["status"] = json!({"phase": "Pending"});
-    if let Some(kind) = schema::builtin("core/v1.Pod") {
-        schema::defaults::apply(&mut pod, &kind, schema::time::now());
-    }
-    Ok(pod)
-}
-
-/// What only the API server could give.
-fn needs(pod: &Object) -> Option<&'static str> {
-    if !pod.text("/spec/serviceAccountName").is_empty() {
-        return Some("serviceaccounts");
-    }
-    let (config_maps, secrets): (Vec<_>, Vec<_>) =
-        spec::containers(pod).map(|(_, container)| environment::references(container)).unzip();
-    if !pod.items("/spec/imagePullSecrets").is_empty() || !secrets.concat().is_empty() {
-        return Some("secrets");
-    }
-    if !config_maps.concat().is_empty() {
-        return Some("configmaps");
-    }
-    if !pod.items("/spec/resourceClaims").is_empty() {
-        return Some("resourceclaims");
-    }
-    let volumes = pod.items("/spec/volumes");
-    let sources = volumes.iter().flat_map(|volume| volume.items("/projected/sources"));
-    let kinds = [
-        ("configMap", "configmaps"),
-        ("secret", "secrets"),
-        ("persistentVolumeClaim", "persistentvolumeclaims"),
-        ("ephemeral", "persistentvolumeclaims"),
-        ("csi", "csidrivers"),
-        ("serviceAccountToken", "serviceaccounts"),
-        ("clusterTrustBundle", "clustertrustbundles"),
-        ("podCertificate", "podcertificates"),
-    ];
-    let mut all = volumes.iter().chain(sources);
-    all.find_map(|source| kinds.iter().find(|(kind, _)| source.get(*kind).is_some()).map(|(_, what)| *what))
-}
-
-/// FNV-1a in 128 bits, in hexadecimal digits.
-fn hash(text: &str) -> String {
-    const START: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
-    const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
-    let hash = text.bytes().fold(START, |hash, byte| (hash ^ u128::from(byte)).wrapping_mul(PRIME));
-    format!("{hash:032x}")
+    let mut bytes = Vec::new();
+    let length = fs::File::open(file)?.take(MAX_SIZE + 1).read_to_end(&mut bytes)?;
+    if length as u64 > MAX_SIZE { Err(decode::Error::TooLarge) } else { Ok(bytes) }
 }
 
 #[cfg(test)]
@@ -177,21 +139,53 @@ mod tests {
 
     const POD: &str = "kind: Pod\napiVersion: v1\nmetadata: {name: web}\nspec: {containers: [{name: c, image: i}]}\n";
 
+    fn read(path: &Path, node: &str) -> io::Result<(Vec<Arc<Object>>, Vec<String>)> {
+        Manifests::default().read(path, node, Instant::now())
+    }
+
+    #[test]
+    fn a_backup_copy_is_named_and_does_not_win() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("a.yaml"), POD.replace("image: i", "image: new")).unwrap();
+        fs::write(directory.path().join("a.yaml.bak"), POD).unwrap();
+        let (pods, faults) = read(directory.path(), "n").unwrap();
+        assert_eq!((pods.len(), pods[0].text("/spec/containers/0/image")), (1, "new"));
+        assert!(faults[0].contains("a.yaml.bak: ignored") && faults[0].contains("a.yaml has"), "{faults:?}");
+    }
+
+    #[test]
+    fn a_pod_outlasts_an_invalid_manifest_for_a_while() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, start) = (directory.path().join("a.yaml"), Instant::now());
+        for (path, in_the_end) in [(directory.path(), 0), (file.as_path(), 1)] {
+            let mut manifests = Manifests::default();
+            let mut count =
+                |time| manifests.read(path, "n", time).map(|(pods, faults)| (pods.len(), faults.len())).unwrap();
+            fs::write(&file, POD).unwrap();
+            assert_eq!(count(start), (1, 0));
+            fs::write(&file, "").unwrap();
+            assert_eq!(
+                [count(start), count(start + AGAIN / 2), count(start + AGAIN)],
+                [(1, 1), (1, 1), (in_the_end, 1)]
+            );
+        }
+    }
+
     #[test]
     fn files_become_pods_of_this_node() {
         let folder = tempfile::tempdir().unwrap();
-        assert_eq!(read(&folder.path().join("none"), "N1").unwrap().0.len(), 0);
+        assert_eq!(read(&folder.path().join("none"), "n1").unwrap().0.len(), 0);
         fs::write(folder.path().join("a.yaml"), POD).unwrap();
         fs::write(folder.path().join(".a.yaml.swp"), "x").unwrap();
-        let (pods, faults) = read(folder.path(), "N1").unwrap();
+        let (pods, faults) = read(folder.path(), "n1").unwrap();
         assert_eq!(faults, Vec::<String>::new());
         assert_eq!((pods[0].name(), pods[0].namespace(), pods[0].uid().len()), ("web-n1", "default", 32));
         assert!(is_static(&pods[0]));
-        assert_eq!(pods, read(folder.path(), "N1").unwrap().0);
+        assert_eq!(pods, read(folder.path(), "n1").unwrap().0);
 
         let secret = POD.replace("image: i", "image: i, envFrom: [{secretRef: {name: s}}]");
         fs::write(folder.path().join("b.yaml"), secret).unwrap();
-        let (pods, faults) = read(folder.path(), "N1").unwrap();
+        let (pods, faults) = read(folder.path(), "n1").unwrap();
         assert_eq!(pods.len(), 1);
         assert!(faults[0].ends_with("b.yaml: static pods may not reference secrets"));
     }
