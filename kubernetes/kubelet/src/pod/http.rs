@@ -1,11 +1,12 @@
 //! HTTP requests to containers: probes and hooks.
 
-use std::sync::Arc;
+use std::{fmt::Display, sync::Arc};
 
 use bytes::Bytes;
-use http::{Request, StatusCode, header};
+use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::{
     ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -17,6 +18,8 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
+use url::{Position, Url};
 
 use super::probe::dialed;
 use api_client::BoxError;
@@ -30,38 +33,61 @@ pub struct Answer {
     pub body: String,
 }
 
-/// An `httpGet` of a probe or hook. Redirects on the same host are followed; one to another host is the answer.
+/// An `httpGet` of a probe or hook. The request comes from the node's network and the response from the container, so
+/// a redirect is followed only on the same host. A redirect to another host is the response.
 pub async fn get(action: &Object, container: &Object, address: &str, agent: &str) -> Result<Answer, BoxError> {
     let host = match action.text("/host") {
+        "" if address.is_empty() => return Err("the pod has no IP address".into()),
         "" => address,
         host => host,
     };
     let mut port = port(&action["port"], container)?;
     let mut secure = action.text("/scheme") == "HTTPS";
     let mut path = path(action);
+    let mut headers = headers(action, agent)?;
     for _ in 0..REDIRECTS {
-        let answered = once(action, host, port, secure, &path, agent).await;
-        let (answer, location) =
-            answered.map_err(|error| format!("Get \"{}\": {error}", address_of(secure, host, port, &path)))?;
-        let Some(location) = location.filter(|_| answer.status.is_redirection()) else { return Ok(answer) };
-        let to: http::Uri = location.parse()?;
-        if to.host().is_some_and(|to| to.trim_matches(['[', ']']) != host) {
+        let current = address_of(secure, host, port, &path);
+        let failed = |error: &dyn Display| format!("Get \"{current}\": {error}");
+        let (answer, location) = once(&headers, host, port, secure, &path).await.map_err(|error| failed(&error))?;
+        let redirects = matches!(answer.status.as_u16(), 301..=303 | 307 | 308);
+        let Some(location) = location.filter(|_| redirects) else { return Ok(answer) };
+        let from = Url::parse(&current).map_err(|error| failed(&error))?;
+        let to = from.join(&location).map_err(|error| failed(&format_args!("bad Location header: {error}")))?;
+        if to.host() != from.host() {
             return Ok(answer);
         }
-        if to.host().is_some() {
-            secure = to.scheme_str() == Some("https");
-            port = to.port_u16().unwrap_or(if secure { 443 } else { 80 });
+        if !matches!(to.scheme(), "http" | "https") {
+            return Err(failed(&"redirect to an unsupported protocol").into());
         }
-        path = to.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
+        if Url::parse(&location).is_ok() {
+            // A custom Host header survives only relative redirects.
+            headers.remove(header::HOST);
+        }
+        (secure, port) = (to.scheme() == "https", to.port_or_known_default().unwrap_or(port));
+        path = to[Position::BeforePath..Position::AfterQuery].to_owned();
     }
     Err("stopped after 10 redirects".into())
 }
 
+/// The request target: no fragment, and escaped where a request line needs it.
 fn path(action: &Object) -> String {
-    match action.text("/path") {
-        path if path.starts_with('/') => path.to_owned(),
-        path => format!("/{path}"),
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    let path = action.text("/path").split('#').next().unwrap_or_default();
+    format!("/{}", utf8_percent_encode(path.strip_prefix('/').unwrap_or(path), ESCAPED))
+}
+
+fn headers(action: &Object, agent: &str) -> Result<HeaderMap, BoxError> {
+    let mut headers = HeaderMap::new();
+    for given in action.items("/httpHeaders") {
+        headers.append(given.text("/name").parse::<header::HeaderName>()?, given.text("/value").parse()?);
     }
+    // An empty value removes the default.
+    for (name, default) in [(header::USER_AGENT, agent), (header::ACCEPT, "*/*")] {
+        if headers.entry(&name).or_insert(default.parse()?).is_empty() {
+            headers.remove(name);
+        }
+    }
+    Ok(headers)
 }
 
 /// Host and port as in a URL.
@@ -100,27 +126,16 @@ pub fn port(port: &Object, container: &Object) -> Result<u16, BoxError> {
 }
 
 async fn once(
-    action: &Object,
+    headers: &HeaderMap,
     host: &str,
     port: u16,
     secure: bool,
     path: &str,
-    agent: &str,
 ) -> Result<(Answer, Option<String>), BoxError> {
     let stream = TcpStream::connect((host, port)).await.map_err(|error| dialed(host, port, &error))?;
-    let name = join(host, port);
-    let mut request = Request::get(path).header(header::ACCEPT, "*/*").body(Empty::<Bytes>::new())?;
-    let headers = request.headers_mut();
-    headers.insert(header::USER_AGENT, agent.parse()?);
-    headers.insert(header::HOST, name.parse()?);
-    for given in action.items("/httpHeaders") {
-        let key: header::HeaderName = given.text("/name").parse()?;
-        if [header::HOST, header::USER_AGENT, header::ACCEPT].contains(&key) {
-            headers.insert(key, given.text("/value").parse()?);
-        } else {
-            headers.append(key, given.text("/value").parse()?);
-        }
-    }
+    let mut request = Request::get(path).body(Empty::<Bytes>::new())?;
+    request.headers_mut().clone_from(headers);
+    request.headers_mut().entry(header::HOST).or_insert(join(host, port).parse()?);
     if !secure {
         return exchange(stream, request).await;
     }
@@ -133,7 +148,8 @@ async fn exchange(
     request: Request<Empty<Bytes>>,
 ) -> Result<(Answer, Option<String>), BoxError> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let connection = tokio::spawn(connection);
+    // Also ends when a probe times out, so a server that never answers cannot pile up connections.
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let answer = async {
         let response = sender.send_request(request).await?;
         let status = response.status();
@@ -151,9 +167,7 @@ async fn exchange(
         let body = String::from_utf8_lossy(&kept).into_owned();
         Ok((Answer { status, body }, location))
     };
-    let answer = answer.await;
-    connection.abort();
-    answer
+    answer.await
 }
 
 fn anyone() -> Result<Arc<ClientConfig>, BoxError> {
@@ -198,5 +212,61 @@ impl ServerCertVerifier for Anyone {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    /// Requests `path` from a server that redirects once. Returns the final status or error, and the paths that it saw.
+    async fn redirected(path: &str, code: u16, location: &str) -> (Result<u16, String>, Vec<String>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let location = location.replace("PORT", &port.to_string());
+        let mut seen = Vec::new();
+        let serve = async {
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut lines = BufReader::new(&mut stream).lines();
+                seen.push(lines.next_line().await.unwrap().unwrap().split(' ').nth(1).unwrap().to_owned());
+                while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+                let code = if seen.len() == 1 { code } else { 200 };
+                let response = format!("HTTP/1.1 {code} X\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        };
+        let action = json!({"port": port, "path": path});
+        let answer = tokio::select! {
+            answer = get(&action, &Object::Null, "127.0.0.1", "test") => answer,
+            () = serve => unreachable!(),
+        };
+        (answer.map(|answer| answer.status.as_u16()).map_err(|error| error.to_string()), seen)
+    }
+
+    #[tokio::test]
+    async fn redirects_stay_on_the_host() {
+        for (location, followed) in [("/b?c", "/b?c"), ("b", "/a/b"), ("../b", "/b"), ("//127.0.0.1:PORT/b", "/b")] {
+            assert_eq!(redirected("a/x", 302, location).await, (Ok(200), vec!["/a/x".into(), followed.into()]));
+        }
+        // Another name for the test's own server counts as another host.
+        for location in ["http://localhost:PORT/b", "//localhost:PORT/b", "http://127.0.0.1@localhost:PORT/b"] {
+            assert_eq!(redirected("/", 302, location).await, (Ok(302), vec!["/".into()]), "{location}");
+        }
+        assert_eq!(redirected("/a b?c#d", 304, "/b").await, (Ok(304), vec!["/a%20b?c".into()]));
+        assert!(redirected("/", 302, "ftp://127.0.0.1:PORT/").await.0.unwrap_err().contains("unsupported protocol"));
+    }
+
+    #[test]
+    fn headers_replace_or_remove_the_defaults() {
+        let given = json!({"httpHeaders": [{"name": "accept", "value": ""}, {"name": "User-Agent", "value": "mine"}]});
+        let headers = headers(&given, "default").unwrap();
+        assert_eq!((headers.len(), headers[header::USER_AGENT].to_str().unwrap()), (1, "mine"));
     }
 }

@@ -144,7 +144,8 @@ impl Probes {
             return;
         }
         let own = observed.sandboxes.first().and_then(|sandbox| sandbox.addresses.first());
-        let address = own.filter(|_| !spec::is_host_network(pod)).or(host.node_addresses.first());
+        // A pod whose sandbox has died has no address. Its probes must not go to the node's instead.
+        let address = if spec::is_host_network(pod) { host.node_addresses.first() } else { own };
         let probe = Probe {
             host: host.clone(),
             pod: pod.clone(),
