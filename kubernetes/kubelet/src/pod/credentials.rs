@@ -1,93 +1,216 @@
-//! With whose name an image is pulled.
+//! Registry credentials for an image: from the pod's `imagePullSecrets` and from the node's Docker configuration.
 
-use api_client::resource::SECRETS;
-use base64::{Engine, prelude::BASE64_STANDARD};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use api_client::Kind;
+use base64::{
+    Engine,
+    prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD},
+};
 use schema::{Object, ObjectExt};
+use tracing::{debug, warn};
 
+use super::storage;
 use crate::{host::Host, runtime::cri::AuthConfig};
 
 const HUB: &str = "docker.io";
+const SECRET_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What to try, in turn. Nobody's name only if none fits.
-pub async fn for_image(host: &Host, pod: &Object, image: &str) -> Vec<Option<AuthConfig>> {
-    let mut fitting = Vec::new();
-    for reference in pod.items("/spec/imagePullSecrets") {
-        match host.client.get(&SECRETS, pod.namespace(), reference.text("/name")).await {
-            Ok(secret) => fitting.extend(of_secret(&secret, image)),
+/// Credentials from one of the pod's secrets.
+pub struct FromSecret {
+    pub name: String,
+    pub uid: String,
+    pub auth: AuthConfig,
+}
+
+/// What a pod's `imagePullSecrets` hold for one repository.
+#[derive(Default)]
+pub struct OfPod {
+    /// The most specific entry first.
+    pub matching: Vec<FromSecret>,
+    /// Secrets that could not be read because the API server did not answer.
+    pub unreachable: Vec<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ConfigError {
+    // serde_json's own message may quote the document, which holds passwords.
+    #[error("not valid JSON (line {0})")]
+    Json(usize),
+    #[error("the auth field of {0} is not base64 of user:password")]
+    Auth(String),
+    #[error("it has neither a .dockerconfigjson nor a .dockercfg key")]
+    NoKey,
+}
+
+/// `repository` is in the form that [`repository`] returns.
+pub async fn of_pod(host: &Host, pod: &Object, repository: &str) -> OfPod {
+    let (mut matching, mut unreachable, mut missing) = (Vec::new(), Vec::new(), Vec::new());
+    let warn = |message| host.events.event(pod, Kind::Warning, "FailedToRetrieveImagePullSecret", message);
+    // Charts often render an entry without a name.
+    let names = pod.items("/spec/imagePullSecrets").iter().map(|entry| entry.text("/name"));
+    for name in names.filter(|name| !name.is_empty()) {
+        let fetched = tokio::time::timeout(SECRET_TIMEOUT, storage::fetch(host, pod.namespace(), &[], &[name])).await;
+        let secret = match fetched.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
+            Ok(mut sources) => sources.secrets.remove(name).flatten(),
             Err(error) => {
-                let name = reference.text("/name");
-                let message = format!(
-                    "Unable to retrieve some image pull secrets ({name}); attempting to pull the image may not succeed."
-                );
-                host.events.event(pod, api_client::Kind::Warning, "FailedToRetrieveImagePullSecret", message);
-                tracing::debug!(%error, secret = name, "image pull secret");
+                debug!(%error, secret = name, "image pull secret not read");
+                unreachable.push(name.to_owned());
+                None
+            }
+        };
+        let Some(secret) = secret else {
+            missing.push(name);
+            continue;
+        };
+        match of_secret(&secret, repository) {
+            Ok(found) => matching.extend(
+                found
+                    .into_iter()
+                    .map(|(key, auth)| (key, FromSecret { name: name.to_owned(), uid: secret.uid().to_owned(), auth })),
+            ),
+            Err(error) => warn(format!("Image pull secret {name} cannot be used: {error}")),
+        }
+    }
+    if !missing.is_empty() {
+        let names = missing.join(", ");
+        warn(format!(
+            "Unable to retrieve some image pull secrets ({names}); attempting to pull the image may not succeed."
+        ));
+    }
+    OfPod { matching: most_specific_first(matching), unreachable }
+}
+
+/// Credentials that every pod on the node may use. The first valid file counts.
+pub fn of_node(root_dir: &Path, repository: &str) -> Vec<AuthConfig> {
+    let homes: Vec<PathBuf> = std::env::var_os("HOME").map(PathBuf::from).into_iter().chain(["/".into()]).collect();
+    let current = homes.iter().map(|home| (home.join(".docker/config.json"), true));
+    let legacy = homes.iter().map(|home| (home.join(".dockercfg"), false));
+    let files = [(root_dir.join("config.json"), true)].into_iter().chain(current);
+    for (file, nested) in files.chain([(root_dir.join(".dockercfg"), false)]).chain(legacy) {
+        let error = match fs::read(&file).map(|bytes| entries(&bytes, nested, repository)) {
+            Ok(Ok(found)) => return most_specific_first(found),
+            Ok(Err(error)) => error.to_string(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) => error.to_string(),
+        };
+        warn!(file = %file.display(), error, "registry credentials cannot be read");
+    }
+    Vec::new()
+}
+
+/// In descending order a longer path comes before its prefix, and a name before a wildcard.
+fn most_specific_first<T>(mut entries: Vec<(String, T)>) -> Vec<T> {
+    entries.sort_by(|(one, _), (other, _)| other.cmp(one));
+    entries.into_iter().map(|(_, entry)| entry).collect()
+}
+
+fn of_secret(secret: &Object, repository: &str) -> Result<Vec<(String, AuthConfig)>, ConfigError> {
+    let data = |key: &str| BASE64_STANDARD.decode(secret["data"][key].as_str()?).ok();
+    match (data(".dockerconfigjson"), data(".dockercfg")) {
+        (Some(bytes), _) => entries(&bytes, true, repository),
+        (None, Some(bytes)) => entries(&bytes, false, repository),
+        (None, None) => Err(ConfigError::NoKey),
+    }
+}
+
+/// The entries that match, with their normalized keys. `nested`: they are below `auths`, as in `config.json`.
+fn entries(bytes: &[u8], nested: bool, repository: &str) -> Result<Vec<(String, AuthConfig)>, ConfigError> {
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    let config: Object = serde_json::from_slice(bytes).map_err(|error| ConfigError::Json(error.line()))?;
+    let registries = if nested { field(&config, "auths") } else { Some(&config) };
+    let mut found = Vec::new();
+    for (server, entry) in registries.and_then(Object::as_object).into_iter().flatten() {
+        let key = normalized(server);
+        if matches(&key, repository) {
+            let auth = auth(entry).ok_or_else(|| ConfigError::Auth(server.clone()))?;
+            // An entry is empty when Docker keeps the password in a credential helper.
+            if auth != AuthConfig::default() {
+                found.push((key, auth));
             }
         }
     }
-    // The more exact entry first.
-    fitting.sort_by_key(|(entry, _)| std::cmp::Reverse(entry.len()));
-    let mut tries: Vec<Option<AuthConfig>> = fitting.into_iter().map(|(_, auth)| Some(auth)).collect();
-    if tries.is_empty() {
-        tries.push(None);
+    Ok(found)
+}
+
+/// Go's JSON decoder ignores the case of field names, and some generators write `Username`.
+fn field<'a>(object: &'a Object, name: &str) -> Option<&'a Object> {
+    object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
+/// `server_address` stays empty: containerd drops the credentials unless it is a URL with exactly the host that it
+/// contacts, which rules out `host:port`, Docker Hub, wildcards and mirrors.
+fn auth(entry: &Object) -> Option<AuthConfig> {
+    let text = |name: &str| field(entry, name).and_then(Object::as_str).unwrap_or_default().to_owned();
+    let (mut username, mut password) = (text("username"), text("password"));
+    // `base64` wraps its output, and padding is optional.
+    let encoded = text("auth").replace(['\r', '\n', '='], "");
+    if !encoded.is_empty() {
+        let decoded = String::from_utf8(BASE64_STANDARD_NO_PAD.decode(encoded).ok()?).ok()?;
+        let (name, secret) = decoded.split_once(':')?;
+        (username, password) = (name.to_owned(), secret.to_owned());
     }
-    tries
-}
-
-fn of_secret(secret: &Object, image: &str) -> Vec<(String, AuthConfig)> {
-    let read = |key: &str| {
-        let data = BASE64_STANDARD.decode(secret["data"][key].as_str()?).ok()?;
-        serde_json::from_slice::<Object>(&data).ok()
-    };
-    let entries = read(".dockerconfigjson").map(|config| config["auths"].clone()).or_else(|| read(".dockercfg"));
-    let Some(Object::Object(entries)) = entries else { return Vec::new() };
-    let matching = entries.iter().filter(|(entry, _)| fits(entry, image));
-    matching.map(|(entry, account)| (entry.clone(), auth(entry, account))).collect()
-}
-
-fn auth(server: &str, account: &Object) -> AuthConfig {
-    let mut auth = AuthConfig {
-        username: account.text("/username").to_owned(),
-        password: account.text("/password").to_owned(),
-        server_address: server.to_owned(),
-        identity_token: account.text("/identitytoken").to_owned(),
-        registry_token: account.text("/registrytoken").to_owned(),
-        ..Default::default()
-    };
-    let joined = BASE64_STANDARD.decode(account.text("/auth")).ok().and_then(|joined| String::from_utf8(joined).ok());
-    if auth.username.is_empty()
-        && let Some((name, password)) = joined.as_deref().and_then(|joined| joined.split_once(':'))
-    {
-        (auth.username, auth.password) = (name.to_owned(), password.to_owned());
+    let identity_token = text("identitytoken");
+    if password.is_empty() && !identity_token.is_empty() {
+        // containerd looks at the token only when there is no user name.
+        username.clear();
     }
-    auth
+    Some(AuthConfig { username, password, identity_token, registry_token: text("registrytoken"), ..Default::default() })
 }
 
-/// Whether an entry like `https://index.docker.io/v1/`, `*.example.com` or `example.com/team` speaks of this image.
-fn fits(entry: &str, image: &str) -> bool {
-    let entry = entry.trim_start_matches("https://").trim_start_matches("http://");
-    let entry = entry.trim_end_matches('/').trim_end_matches("/v1").trim_end_matches("/v2");
-    let (host, path) = entry.split_once('/').unwrap_or((entry, ""));
-    let first = image.split('/').next().unwrap_or_default();
-    let named = image.contains('/') && (first.contains(['.', ':']) || first == "localhost");
-    let (image_host, image_path) = if named { image.split_once('/').unwrap_or_default() } else { (HUB, image) };
-    let host = if host == "index.docker.io" || host == "registry-1.docker.io" { HUB } else { host };
-    let (mut wanted, mut given) = (host.split('.'), image_host.split('.'));
-    let same_host = loop {
-        match (wanted.next(), given.next()) {
-            (None, None) => break true,
-            (Some(wanted), Some(given)) if matches_part(wanted, given) => {}
-            _ => break false,
-        }
-    };
-    same_host && (path.is_empty() || image_path == path || image_path.starts_with(&format!("{path}/")))
-}
-
-/// `*` stands for any text within one part of the name.
-fn matches_part(pattern: &str, part: &str) -> bool {
-    match pattern.split_once('*') {
-        None => pattern == part,
-        Some((start, end)) => part.len() >= start.len() + end.len() && part.starts_with(start) && part.ends_with(end),
+/// `host[:port]/path` of an image, without tag and digest: `nginx:1` is `docker.io/library/nginx`.
+pub fn repository(image: &str) -> String {
+    let name = image.split_once('@').map_or(image, |(name, _)| name);
+    let name = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
+    let is_host = |first: &str| first.contains(['.', ':']) || first == "localhost" || first != first.to_lowercase();
+    let (host, path) = name.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or((HUB, name));
+    match canonical_host(host) {
+        host if host == HUB && !path.contains('/') => format!("{HUB}/library/{path}"),
+        host => format!("{host}/{path}"),
     }
+}
+
+fn canonical_host(host: &str) -> String {
+    let host = host.to_lowercase();
+    if matches!(host.as_str(), "index.docker.io" | "registry-1.docker.io") { HUB.to_owned() } else { host }
+}
+
+/// `host[:port]/path` of a key such as `https://index.docker.io/v1/`, `*.example.com` or `example.com/team`.
+fn normalized(server: &str) -> String {
+    let server = server.trim_start_matches("https://").trim_start_matches("http://");
+    let (host, path) = server.split_once('/').unwrap_or((server, ""));
+    // The registry API's version is not part of a repository's name.
+    let path = match path.split_once('/').unwrap_or((path, "")) {
+        ("v1" | "v2", rest) => rest,
+        _ => path,
+    };
+    format!("{}/{path}", canonical_host(host))
+}
+
+fn matches(key: &str, repository: &str) -> bool {
+    fn split(name: &str) -> (Vec<&str>, &str, &str) {
+        let (authority, path) = name.split_once('/').unwrap_or((name, ""));
+        let with_port = authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
+        let (host, port) = with_port.unwrap_or((authority, ""));
+        (host.split('.').collect(), port, path)
+    }
+    let ((patterns, key_port, prefix), (labels, port, path)) = (split(key), split(repository));
+    key_port == port
+        && format!("{path}/").starts_with(prefix)
+        && patterns.len() == labels.len()
+        && patterns.iter().zip(labels).all(|(pattern, label)| matches_label(pattern, label))
+}
+
+/// `*` stands for any text within one label of a host name.
+fn matches_label(pattern: &str, label: &str) -> bool {
+    let Some((start, rest)) = pattern.split_once('*') else { return pattern == label };
+    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = label.strip_prefix(start).and_then(|label| label.strip_suffix(end));
+    inner.is_some_and(|inner| middle.split('*').try_fold(inner, |left, part| Some(left.split_once(part)?.1)).is_some())
 }
 
 #[cfg(test)]
@@ -97,15 +220,64 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_of_a_secret() {
-        assert!(fits("https://index.docker.io/v1/", "nginx:1"));
-        assert!(fits("*.example.com", "eu.example.com/a"));
-        assert!(!fits("*.example.com", "example.com/a") && !fits("example.com", "example.com.evil/a"));
-        assert!(fits("example.com/team", "example.com/team/app") && !fits("example.com/team", "example.com/teams/app"));
+    fn keys_match_their_images() {
+        for (key, image, expected) in [
+            ("https://index.docker.io/v1/", "nginx:1", true),
+            ("docker.io", "me/app", true),
+            ("registry-1.docker.io", "index.docker.io/me/app", true),
+            ("docker.io/library/nginx", "nginx:1", true),
+            ("https://index.docker.io/v1/", "localhost/app", false),
+            ("ghcr.io", "ghcr.io/me/app@sha256:0123", true),
+            ("GHCR.io/", "ghcr.io/me/app", true),
+            ("10.0.0.5:5000", "10.0.0.5:5000/app:1", true),
+            ("[fd00::5]:5000", "[fd00::5]:5000/app", true),
+            ("http://reg.example:5000/v2/", "reg.example:5000/app", true),
+            ("https://reg.example/v2/team", "reg.example/team/app", true),
+            ("reg.example/team/app", "reg.example/team/app:1", true),
+            ("reg.example/team/", "reg.example/teams/app", false),
+            ("reg.example", "reg.example:5000/app", false),
+            ("reg.*", "reg.example:5000/app", false),
+            ("reg.example", "reg.example.evil/app", false),
+            ("*.example.com", "eu.example.com/a", true),
+            ("*-docker*.pkg.dev", "eu-docker2.pkg.dev/a", true),
+            ("*.example.com", "example.com/a", false),
+        ] {
+            assert_eq!(matches(&normalized(key), &repository(image)), expected, "{key} for {image}");
+        }
+    }
 
-        let config = json!({"auths": {"example.com": {"auth": BASE64_STANDARD.encode("me:a:b")}}}).to_string();
-        let secret = json!({"data": {".dockerconfigjson": BASE64_STANDARD.encode(config)}});
-        let found = of_secret(&secret, "example.com/x");
-        assert_eq!((found[0].1.username.as_str(), found[0].1.password.as_str()), ("me", "a:b"));
+    fn logins(key: &str, config: &str) -> Result<Vec<String>, String> {
+        let secret = json!({"data": {key: BASE64_STANDARD.encode(config)}});
+        let found = most_specific_first(of_secret(&secret, "r.example/team/app").map_err(|error| error.to_string())?);
+        assert!(found.iter().all(|auth| auth.server_address.is_empty()));
+        Ok(found.iter().map(|auth| format!("{} {}", auth.username, auth.password)).collect())
+    }
+
+    #[test]
+    fn forms_of_an_entry() {
+        for entry in [
+            json!({"username": "me", "password": "a:bc"}),
+            json!({"Username": "me", "Password": "a:bc"}),
+            json!({"auth": "bWU6YTpiYw=="}),
+            json!({"auth": "bWU6YTpiYw"}),
+            json!({"auth": "bWU6\nYTpiYw==\n", "username": "old", "password": "old"}),
+        ] {
+            let legacy = json!({"r.example": entry});
+            assert_eq!(logins(".dockercfg", &legacy.to_string()).unwrap(), ["me a:bc"], "{entry}");
+            let current = format!("\u{feff}{}", json!({"auths": legacy}));
+            assert_eq!(logins(".dockerconfigjson", &current).unwrap(), ["me a:bc"], "{entry}");
+        }
+        let user = |name: &str| json!({"username": name, "password": "p"});
+        let all =
+            json!({"*.example": user("c"), "https://r.example": user("b"), "r.example/team": user("a"), "r.*": {}});
+        assert_eq!(logins(".dockercfg", &all.to_string()).unwrap(), ["a p", "b p", "c p"]);
+    }
+
+    #[test]
+    fn errors_name_the_cause_but_no_password() {
+        assert_eq!(logins(".dockercfg", "{\nsecret").unwrap_err(), "not valid JSON (line 2)");
+        let error = logins(".dockercfg", r#"{"r.example": {"auth": "me:secret"}}"#).unwrap_err();
+        assert_eq!(error, "the auth field of r.example is not base64 of user:password");
+        assert!(logins("config.json", "{}").unwrap_err().contains(".dockerconfigjson"));
     }
 }

@@ -6,6 +6,7 @@ use tonic::Status;
 use super::{
     credentials,
     memory::{Backoff, Memory, Trouble},
+    pull_records::{self, Pull, Records},
     worker::part,
 };
 use crate::{
@@ -40,7 +41,7 @@ pub async fn ensure(
     };
     let policy = container.text("/imagePullPolicy");
     if policy != "Always" {
-        match host.runtime.image(&full).await {
+        match usable(host, pod, &full).await {
             Ok(Some(found)) => {
                 let text =
                     format!("Container image \"{image}\" already present on machine and can be accessed by the pod");
@@ -53,8 +54,8 @@ pub async fn ensure(
                 return Err(Trouble { reason: "ErrImageNeverPull", message, retry });
             }
             Ok(None) => {}
-            Err(status) => {
-                let message = format!("Failed to inspect image \"\": {}", rpc_text(&status));
+            Err(error) => {
+                let message = format!("Failed to inspect image \"{image}\": {error}");
                 say(Kind::Warning, "InspectFailed", message.clone());
                 return Err(Trouble { reason: "ImageInspectError", message, retry });
             }
@@ -87,6 +88,19 @@ pub async fn ensure(
     }
 }
 
+/// The image, if it is on the node and this pod may use it without asking the registry.
+async fn usable(host: &Host, pod: &Object, image: &str) -> Result<Option<cri::Image>, String> {
+    let Some(found) = host.runtime.image(image).await.map_err(|status| rpc_text(&status))? else { return Ok(None) };
+    if host.options.document["imagePullCredentialsVerificationPolicy"] == "NeverVerify" {
+        return Ok(Some(found));
+    }
+    let records = Records::read(&host.options.root_dir).map_err(|error| error.to_string())?;
+    let repository = credentials::repository(image);
+    let allowed = records.is_open(&found, &repository)
+        || records.admits(&found, &repository, pod.namespace(), &credentials::of_pod(host, pod, &repository).await);
+    Ok(allowed.then_some(found))
+}
+
 async fn pull(
     host: &Host,
     pod: &Object,
@@ -94,24 +108,66 @@ async fn pull(
     sandbox: &cri::PodSandboxConfig,
 ) -> Result<(cri::Image, String), Status> {
     let asked = Time::now();
+    let secrets = credentials::of_pod(host, pod, &credentials::repository(image)).await.matching;
     // One at a time: two pulls of the same layers would only take each other's bandwidth.
     let _turn = host.pulls.acquire().await;
     let begun = Time::now();
-    let mut refused = None;
-    for auth in credentials::for_image(host, pod, image).await {
+    let found = pull_with_any(host, pod, image, &secrets, sandbox).await?;
+    let now = Time::now();
+    let (pulled, waited) = (duration_text(now.since(begun)), duration_text(now.since(asked)));
+    let text = format!("{pulled} ({waited} including waiting). Image size: {} bytes.", found.size);
+    Ok((found, text))
+}
+
+/// Tries the pod's secrets, then the node's credentials, and records which pods may use the image.
+async fn pull_with_any(
+    host: &Host,
+    pod: &Object,
+    image: &str,
+    secrets: &[credentials::FromSecret],
+    sandbox: &cri::PodSandboxConfig,
+) -> Result<cri::Image, Status> {
+    let (root_dir, repository) = (&host.options.root_dir, credentials::repository(image));
+    let unrecorded = |error: pull_records::Error| Status::internal(format!("cannot record the pull: {error}"));
+    let mut first_error = None;
+    if !secrets.is_empty() {
+        let mut images = host.runtime.images().await?;
+        images.retain(|image| pull_records::repositories(image).any(|other| other == repository));
+        let present = images.into_iter().map(|image| image.id).collect();
+        let pull = Pull { repository: repository.clone(), present, begun: Time::now().0 };
+        Records::update(root_dir, |records| records.begin(&pull)).map_err(unrecorded)?;
+        for secret in secrets {
+            match host.runtime.pull_image(image, Some(secret.auth.clone()), Some(sandbox.clone())).await {
+                Ok(reference) => {
+                    let found = pulled(host, &reference).await?;
+                    let recorded = Records::update(root_dir, |records| {
+                        records.end(&pull);
+                        records.pulled_with(&pull, &found, pod.namespace(), secret);
+                    });
+                    return recorded.map(|()| found).map_err(unrecorded);
+                }
+                Err(status) => first_error = first_error.or(Some(status)),
+            }
+        }
+        Records::update(root_dir, |records| records.end(&pull)).map_err(unrecorded)?;
+    }
+    // An expired `docker login` on the node must not block public images.
+    let anonymous = secrets.is_empty().then_some(None);
+    for auth in credentials::of_node(root_dir, &repository).into_iter().map(Some).chain(anonymous) {
         match host.runtime.pull_image(image, auth, Some(sandbox.clone())).await {
             Ok(reference) => {
-                let found = host.runtime.image(&reference).await?;
-                let found = found.ok_or_else(|| Status::not_found("the image is gone right after its pull"))?;
-                let now = Time::now();
-                let (pulled, waited) = (duration_text(now.since(begun)), duration_text(now.since(asked)));
-                let text = format!("{pulled} ({waited} including waiting). Image size: {} bytes.", found.size);
-                return Ok((found, text));
+                let found = pulled(host, &reference).await?;
+                Records::update(root_dir, |records| records.pulled_openly(&found, &repository)).map_err(unrecorded)?;
+                return Ok(found);
             }
-            Err(status) => refused = Some(status),
+            Err(status) => first_error = first_error.or(Some(status)),
         }
     }
-    Err(refused.unwrap_or_else(|| Status::internal("no way to pull was tried")))
+    Err(first_error.unwrap_or_else(|| Status::internal("no way to pull was tried")))
+}
+
+async fn pulled(host: &Host, reference: &str) -> Result<cri::Image, Status> {
+    host.runtime.image(reference).await?.ok_or_else(|| Status::not_found("the image is gone right after its pull"))
 }
 
 /// An error of the runtime as Go prints it.

@@ -32,6 +32,7 @@ mod mirror;
 pub mod observed;
 mod plan;
 mod probe;
+pub mod pull_records;
 mod report;
 mod resize;
 pub mod resources;

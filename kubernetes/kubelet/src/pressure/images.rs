@@ -9,7 +9,7 @@ use api_client::Kind;
 use tonic::Status;
 use tracing::{info, warn};
 
-use crate::{host::Host, node, runtime::cri, time::Time};
+use crate::{host::Host, node, pod::pull_records::Records, runtime::cri, time::Time};
 
 #[derive(Clone, Copy, Debug)]
 struct Age {
@@ -51,6 +51,9 @@ impl Images {
     pub async fn remove(&mut self, host: &Host, wanted: i64) -> Result<i64, Status> {
         let now = Time::now();
         let images = host.runtime.images().await?;
+        if let Err(error) = Records::update(&host.options.root_dir, |records| records.prune(&images, now)) {
+            warn!(%error, "records of removed images stay");
+        }
         let mut used: HashSet<String> = HashSet::new();
         for container in host.runtime.containers(None).await? {
             used.insert(container.image_ref);

@@ -1,0 +1,227 @@
+//! Which pods may use an image that was pulled with a pod's secret. Without this, a private image would be open to every
+//! pod on the node once one of them has pulled it.
+//!
+//! An image without a record is open to all: it is public, was imported, or was pulled with the node's credentials.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::credentials::{FromSecret, OfPod, repository};
+use crate::{runtime::cri, time::Time};
+
+const FILE: &str = "image-pulls.json";
+/// Secrets per repository of an image. A pod whose secret was dropped from the list pulls again.
+const MAX_GRANTS: usize = 100;
+const LONGEST_PULL: Duration = Duration::from_secs(24 * 3600);
+
+/// Serializes changes of the file.
+static WRITING: Mutex<()> = Mutex::new(());
+
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {source}", path.display())]
+pub struct Error {
+    path: PathBuf,
+    source: io::Error,
+}
+
+#[derive(Clone, Default, PartialEq, Deserialize, Serialize)]
+pub struct Records {
+    /// By image id.
+    images: BTreeMap<String, Record>,
+    /// Pulls with a secret whose result is not recorded yet. They protect the image if the kubelet dies in between.
+    pending: Vec<Pull>,
+}
+
+#[derive(Clone, Default, PartialEq, Deserialize, Serialize)]
+struct Record {
+    /// Nanoseconds since 1970.
+    created: i64,
+    /// Repositories from which the image was available without a pod's secret.
+    open: BTreeSet<String>,
+    /// By repository.
+    grants: BTreeMap<String, Vec<Grant>>,
+}
+
+/// A secret that the registry accepted.
+#[derive(Clone, PartialEq, Deserialize, Serialize)]
+struct Grant {
+    namespace: String,
+    name: String,
+    uid: String,
+    hash: String,
+}
+
+#[derive(Clone, PartialEq, Deserialize, Serialize)]
+pub struct Pull {
+    pub repository: String,
+    /// Ids of the repository's images that were on the node before the pull.
+    pub present: BTreeSet<String>,
+    /// Nanoseconds since 1970.
+    pub begun: i64,
+}
+
+impl Pull {
+    fn may_have_brought(&self, image: &cri::Image) -> bool {
+        !self.present.contains(&image.id) && repositories(image).any(|own| own == self.repository)
+    }
+}
+
+pub fn repositories(image: &cri::Image) -> impl Iterator<Item = String> {
+    image.repo_tags.iter().chain(&image.repo_digests).map(|name| repository(name))
+}
+
+fn hash(auth: &cri::AuthConfig) -> String {
+    BASE64_STANDARD.encode(Sha256::digest(prost::Message::encode_to_vec(auth)))
+}
+
+impl Records {
+    pub fn read(root_dir: &Path) -> Result<Self, Error> {
+        let path = root_dir.join(FILE);
+        match fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            read => read.map_err(|source| Error { path, source }),
+        }
+    }
+
+    pub fn update(root_dir: &Path, change: impl FnOnce(&mut Self)) -> Result<(), Error> {
+        let _writing = WRITING.lock();
+        let old = Self::read(root_dir)?;
+        let mut new = old.clone();
+        change(&mut new);
+        if new == old {
+            return Ok(());
+        }
+        let (path, temporary) = (root_dir.join(FILE), root_dir.join(format!("{FILE}.new")));
+        let write = || {
+            let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+            file.write_all(&serde_json::to_vec(&new)?)?;
+            file.sync_all()?;
+            fs::rename(&temporary, &path)?;
+            fs::File::open(root_dir)?.sync_all()
+        };
+        write().map_err(|source| Error { path, source })
+    }
+
+    /// Whether any pod may use the image under this name.
+    pub fn is_open(&self, image: &cri::Image, repository: &str) -> bool {
+        if let Some(record) = self.images.get(&image.id) {
+            return record.open.contains(repository);
+        }
+        !self.pending.iter().any(|pull| pull.may_have_brought(image))
+    }
+
+    /// Whether the pod has a secret, or the same credentials as a secret, with which the image was pulled.
+    pub fn admits(&self, image: &cri::Image, repository: &str, namespace: &str, secrets: &OfPod) -> bool {
+        let grants = self.images.get(&image.id).and_then(|record| record.grants.get(repository));
+        grants.into_iter().flatten().any(|grant| {
+            // Containers must restart while the API server is down, so then the secret's name has to do.
+            (grant.namespace == namespace && secrets.unreachable.contains(&grant.name))
+                || secrets.matching.iter().any(|secret| secret.uid == grant.uid || hash(&secret.auth) == grant.hash)
+        })
+    }
+
+    pub fn begin(&mut self, pull: &Pull) {
+        self.pending.push(pull.clone());
+    }
+
+    pub fn end(&mut self, pull: &Pull) {
+        if let Some(index) = self.pending.iter().position(|pending| pending == pull) {
+            self.pending.remove(index);
+        }
+    }
+
+    pub fn pulled_with(&mut self, pull: &Pull, image: &cri::Image, namespace: &str, secret: &FromSecret) {
+        if pull.present.contains(&image.id) && self.is_open(image, &pull.repository) {
+            return;
+        }
+        let others = repositories(image).filter(|other| *other != pull.repository);
+        let open = others.filter(|other| self.pending.iter().all(|pending| pending.repository != *other)).collect();
+        let new = Record { created: Time::now().0, open, ..Record::default() };
+        let record = self.images.entry(image.id.clone()).or_insert(new);
+        let grants = record.grants.entry(pull.repository.clone()).or_default();
+        let (name, uid) = (secret.name.clone(), secret.uid.clone());
+        let grant = Grant { namespace: namespace.to_owned(), name, uid, hash: hash(&secret.auth) };
+        grants.retain(|old| *old != grant);
+        grants.insert(0, grant);
+        grants.truncate(MAX_GRANTS);
+    }
+
+    pub fn pulled_openly(&mut self, image: &cri::Image, repository: &str) {
+        if !self.is_open(image, repository) {
+            let new = Record { created: Time::now().0, ..Record::default() };
+            self.images.entry(image.id.clone()).or_insert(new).open.insert(repository.to_owned());
+        }
+    }
+
+    /// Forgets images that the runtime did not have at the time `listed`, and pulls that were interrupted long ago.
+    pub fn prune(&mut self, images: &[cri::Image], listed: Time) {
+        for pull in self.pending.extract_if(.., |pull| listed.since(Time(pull.begun)) > LONGEST_PULL) {
+            for image in images.iter().filter(|image| pull.may_have_brought(image)) {
+                self.images.entry(image.id.clone()).or_default();
+            }
+        }
+        self.images.retain(|id, record| record.created >= listed.0 || images.iter().any(|image| image.id == *id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PRIVATE: &str = "r.example/app";
+
+    fn image() -> cri::Image {
+        cri::Image { id: "sha256:1".into(), repo_tags: vec![format!("{PRIVATE}:1")], ..Default::default() }
+    }
+
+    fn secret(uid: &str, password: &str) -> FromSecret {
+        let auth = cri::AuthConfig { username: "me".into(), password: password.into(), ..Default::default() };
+        FromSecret { name: "s".into(), uid: uid.into(), auth }
+    }
+
+    #[test]
+    fn a_private_image_needs_the_secret_or_its_credentials() {
+        let root = tempfile::tempdir().unwrap();
+        let pull = Pull { repository: PRIVATE.into(), present: BTreeSet::new(), begun: 0 };
+        let after = |change: &dyn Fn(&mut Records)| {
+            Records::update(root.path(), change).unwrap();
+            Records::read(root.path()).unwrap()
+        };
+        assert!(after(&|_| {}).is_open(&image(), PRIVATE));
+        assert!(!after(&|records| records.begin(&pull)).is_open(&image(), PRIVATE));
+        let records = after(&|records| {
+            records.end(&pull);
+            records.pulled_with(&pull, &image(), "a", &secret("u", "right"));
+        });
+        assert!(!records.is_open(&image(), PRIVATE) && !records.is_open(&image(), &repository("sha256:1")));
+        let with =
+            |secret| records.admits(&image(), PRIVATE, "b", &OfPod { matching: vec![secret], ..OfPod::default() });
+        assert!(with(secret("u", "rotated")) && with(secret("other", "right")) && !with(secret("other", "wrong")));
+        let offline = OfPod { unreachable: vec!["s".into()], ..OfPod::default() };
+        assert!(records.admits(&image(), PRIVATE, "a", &offline) && !records.admits(&image(), PRIVATE, "b", &offline));
+
+        assert!(!after(&|records| records.prune(&[], Time(1))).is_open(&image(), PRIVATE));
+        assert!(after(&|records| records.pulled_openly(&image(), PRIVATE)).is_open(&image(), PRIVATE));
+        assert!(after(&|records| records.prune(&[], Time(i64::MAX))).images.is_empty());
+    }
+
+    #[test]
+    fn a_pull_does_not_take_an_imported_image_from_other_pods() {
+        let mut records = Records::default();
+        let pull = Pull { repository: PRIVATE.into(), present: BTreeSet::from([image().id]), begun: 0 };
+        records.begin(&pull);
+        records.pulled_with(&pull, &image(), "a", &secret("u", "right"));
+        assert!(records.is_open(&image(), PRIVATE));
+    }
+}
