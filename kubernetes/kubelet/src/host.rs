@@ -11,7 +11,10 @@ use tracing::debug;
 use crate::{
     Options,
     cgroup::Cgroups,
-    node::machine::{Disk, Machine, disk},
+    node::{
+        machine::{Disk, Machine, disk},
+        own_labels,
+    },
     pod::{
         Order, Shown,
         admission::Admitted,
@@ -19,7 +22,7 @@ use crate::{
         resources::{self, Amounts, Qos},
         spec,
     },
-    runtime::Runtime,
+    runtime::{Runtime, cri},
     stats::{Meter, Metrics},
     time::Time,
 };
@@ -71,13 +74,16 @@ impl Host {
         Ok(found.text("/handler").to_owned())
     }
 
+    /// What the runtime supports for pods with this handler. A runtime that does not say supports nothing.
+    pub async fn handler_features(&self, handler: &str) -> Result<cri::RuntimeHandlerFeatures, String> {
+        let status = self.runtime.status().await.map_err(|status| status.message().to_owned())?;
+        let known = status.runtime_handlers.into_iter().find(|known| known.name == handler);
+        Ok(known.and_then(|known| known.features).unwrap_or_default())
+    }
+
     /// Whether the runtime can give a pod users of its own.
     pub async fn check_own_users(&self, handler: &str) -> Result<(), String> {
-        let status = self.runtime.status().await.map_err(|status| status.message().to_owned())?;
-        let able = status.runtime_handlers.iter().any(|known| {
-            known.name == handler && known.features.as_ref().is_some_and(|features| features.user_namespaces)
-        });
-        match (able, handler) {
+        match (self.handler_features(handler).await?.user_namespaces, handler) {
             (true, _) => Ok(()),
             (false, "") => Err("can't set `spec.hostUsers: false`, runtime does not support user namespaces".into()),
             (false, name) => Err(format!(
@@ -90,7 +96,9 @@ impl Host {
     pub fn node_now(&self) -> Object {
         let allocatable = self.allocatable;
         self.node.borrow().clone().unwrap_or_else(|| {
-            json!({"metadata": {"name": self.options.node_name}, "status": {"allocatable": {
+            let mut labels = self.options.node_labels.clone();
+            labels.extend(own_labels(&self.options).into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())));
+            json!({"metadata": {"name": self.options.node_name, "labels": labels}, "status": {"allocatable": {
                 "cpu": format!("{}m", allocatable.cpu),
                 "memory": allocatable.memory.to_string(),
                 "ephemeral-storage": allocatable.storage.to_string(),

@@ -1,4 +1,6 @@
-//! A kubelet with a real containerd and no API server at all: static pods do not need one.
+//! A kubelet with a real containerd and no API server at all: static pods do not need one. Then [`pods`].
+
+mod pods;
 
 use std::{
     fs,
@@ -19,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tower::util::BoxCloneSyncService;
 
 /// What nobody should have to wait longer for, on a machine that does other things too.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 struct Node {
     options: Options,
@@ -98,10 +100,12 @@ fn ready(pods: &[Object]) -> bool {
 
 fn main() {
     test_machine::run(|| {
+        pods::configure_network();
         let mut containerd = Command::new("containerd").stderr(Stdio::null()).spawn().expect("it is installed");
         image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
         runtime.block_on(a_static_pod_lives_and_ends_with_its_manifest());
+        runtime.block_on(pods::run());
         containerd.kill().expect("it runs");
         containerd.wait().expect("it ends");
     });
@@ -140,6 +144,12 @@ spec:
     let second = node.pods(|pods| ready(pods) && pods[0].uid() != first.uid()).await.remove(0);
     assert_ne!(id(&second), id(&first));
     assert_eq!(node.text("/containerLogs/default/web-test/c").await, "again\n");
+
+    // A manifest that is moved away and back restarts its pod, also if the old one is still stopping.
+    fs::rename(&manifest, folder.join("away")).unwrap();
+    node.pods(|pods| pods.iter().all(ObjectExt::is_deleted)).await;
+    fs::rename(folder.join("away"), &manifest).unwrap();
+    node.pods(|pods| ready(pods) && id(&pods[0]) != id(&second)).await;
 
     fs::remove_file(&manifest).unwrap();
     node.pods(<[Object]>::is_empty).await;

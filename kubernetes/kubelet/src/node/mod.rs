@@ -7,7 +7,7 @@ mod status;
 
 pub use lease::keep as keep_lease;
 pub use runtime::{Health, follow as follow_runtime};
-pub use status::{Node, allocatable, keep as keep_status};
+pub use status::{Node, allocatable, keep as keep_status, own_labels};
 
 use schema::Object;
 use serde_json::json;

@@ -64,23 +64,24 @@ fn architecture() -> &'static str {
     }
 }
 
-impl Node {
-    fn labels(&self) -> Vec<(&'static str, &str)> {
-        let arch = architecture();
-        vec![
-            ("beta.kubernetes.io/arch", arch),
-            ("beta.kubernetes.io/os", "linux"),
-            ("kubernetes.io/arch", arch),
-            ("kubernetes.io/hostname", &self.options.node_name),
-            ("kubernetes.io/os", "linux"),
-        ]
-    }
+/// The labels that the kubelet keeps on its node.
+pub fn own_labels(options: &Options) -> Vec<(&'static str, &str)> {
+    let arch = architecture();
+    vec![
+        ("beta.kubernetes.io/arch", arch),
+        ("beta.kubernetes.io/os", "linux"),
+        ("kubernetes.io/arch", arch),
+        ("kubernetes.io/hostname", &options.node_name),
+        ("kubernetes.io/os", "linux"),
+    ]
+}
 
+impl Node {
     /// As the kubelet registers it.
     async fn object(&self) -> Object {
         let mut labels: Map<String, Value> =
             self.options.node_labels.iter().map(|(key, value)| (key.clone(), value.as_str().into())).collect();
-        labels.extend(self.labels().into_iter().map(|(key, value)| (key.to_owned(), value.into())));
+        labels.extend(own_labels(&self.options).into_iter().map(|(key, value)| (key.to_owned(), value.into())));
         let mut node = json!({
             "kind": "Node",
             "apiVersion": "v1",
@@ -126,7 +127,8 @@ impl Node {
         if self.port != 0 {
             status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": self.port}});
         }
-        status["declaredFeatures"] = json!(["InPlacePodVerticalScalingInitContainers"]);
+        status["declaredFeatures"] =
+            json!(["InPlacePodVerticalScalingInitContainers", "RestartAllContainersOnContainerExits"]);
         let machine = &self.machine;
         let runtime = &self.runtime_version;
         status["nodeInfo"] = json!({
@@ -306,7 +308,7 @@ async fn tell(client: &Client, node: &Node, told: Option<Time>) -> Result<(Objec
         Err(error) => return Err(error),
     };
     let mut reconciled = object.clone();
-    for (key, value) in node.labels() {
+    for (key, value) in own_labels(&node.options) {
         reconciled["metadata"]["labels"][key] = value.into();
     }
     reconciled["metadata"]["annotations"][CONTROLLED_ATTACH] = "true".into();

@@ -4,15 +4,65 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
+    time::Duration,
 };
 
+use api_client::resource::NODES;
 use parking_lot::Mutex;
 use schema::{
     Object, ObjectExt,
     taints::{NO_EXECUTE, NO_SCHEDULE, Taint, Toleration, untolerated},
 };
 
-use super::{manifest, memory::Verdict, resources, spec};
+use super::{manifest, memory::Verdict, resources, security, spec};
+use crate::host::Host;
+
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Admission cannot be decided now. A rejection is final, so it is never based on a guess.
+#[derive(Debug, thiserror::Error)]
+pub enum Undecided {
+    #[error("cannot read the node: {0}")]
+    Node(#[from] api_client::Error),
+    #[error("cannot read the node: {0}")]
+    Timeout(#[from] tokio::time::error::Elapsed),
+    #[error("cannot ask the runtime for its features: {0}")]
+    Runtime(#[from] tonic::Status),
+}
+
+/// Admits the pod, or returns why it is rejected.
+pub async fn decide(host: &Host, pod: &Object) -> Result<Option<Verdict>, Undecided> {
+    if pod.text("/spec/securityContext/supplementalGroupsPolicy") == "Strict"
+        && !host.runtime.status().await?.features.is_some_and(|features| features.supplemental_groups_policy)
+    {
+        let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
+        return Ok(Some(rejection("SupplementalGroupsPolicyNotSupported".into(), message)));
+    }
+    if security::needs_apparmor(pod) && !security::has_apparmor() {
+        return Ok(Some(rejection("AppArmor".into(), "Cannot enforce AppArmor: AppArmor is not enabled on the host")));
+    }
+    let admit = |node: &Object| {
+        let pressure = host.pressure.borrow().clone();
+        let shutting_down = *host.shutting_down.borrow();
+        let place = Place { node, pressure: &pressure, unsafe_sysctls: &host.options.unsafe_sysctls, shutting_down };
+        host.admitted.admit(pod, &place).err()
+    };
+    let Some(rejected) = admit(&host.node_now()) else { return Ok(None) };
+    // The scheduler may have seen a label, a removed taint or a resource that the cached node does not show yet.
+    let read =
+        async { Ok(tokio::time::timeout(NODE_TIMEOUT, host.client.get(&NODES, "", &host.options.node_name)).await??) };
+    match read.await {
+        Ok(node) => Ok(admit(&node)),
+        Err(Undecided::Node(error)) if error.is_not_found() => Ok(Some(rejected)),
+        // Static pods do not depend on the API server.
+        Err(_) if manifest::is_static(pod) => Ok(Some(rejected)),
+        Err(error) => Err(error),
+    }
+}
+
+fn rejection(reason: String, message: &str) -> Verdict {
+    Verdict { reason, message: format!("Pod was rejected: {message}"), refused: true, ..Verdict::default() }
+}
 
 /// What the node is like when a pod asks.
 pub struct Place<'a> {
@@ -38,12 +88,7 @@ impl Admitted {
                 admitted.insert(pod.uid().to_owned(), Arc::new(pod.clone()));
                 Ok(())
             }
-            Some((reason, message)) => Err(Verdict {
-                reason,
-                message: format!("Pod was rejected: {message}"),
-                refused: true,
-                ..Verdict::default()
-            }),
+            Some((reason, message)) => Err(rejection(reason, &message)),
         }
     }
 
@@ -77,6 +122,11 @@ fn refusal(pod: &Object, place: &Place, others: &[Arc<Object>]) -> Option<(Strin
             let text = "Failed to admit pod as the OS field doesn't match node OS";
             other.then(|| ("PodOSNotSupported".into(), text.into()))
         })
+        .or_else(|| {
+            let other = pod.label("kubernetes.io/os").is_some_and(|name| name != "linux");
+            let text = "the pod's kubernetes.io/os label differs from the node's";
+            other.then(|| ("PodOSSelectorNodeLabelDoesNotMatch".into(), text.into()))
+        })
         .or_else(|| fits(pod, place.node, others))
         .or_else(|| {
             let free = selected(pod, place.node);
@@ -84,7 +134,7 @@ fn refusal(pod: &Object, place: &Place, others: &[Arc<Object>]) -> Option<(Strin
         })
         .or_else(|| {
             let taken: BTreeSet<_> = others.iter().flat_map(|other| ports(other)).collect();
-            let free = ports(pod).is_disjoint(&taken);
+            let free = !ports(pod).iter().any(|port| taken.iter().any(|other| collide(port, other)));
             if free { None } else { failed("NodePorts", "node(s) didn't have free ports for the requested pod ports") }
         })
         .or_else(|| {
@@ -133,10 +183,9 @@ fn sysctls(pod: &Object, unsafe_ones: &[String]) -> Option<(String, String)> {
         SAFE.contains(&name) || unsafe_ones.iter().any(listed)
     };
     for sysctl in pod.items("/spec/securityContext/sysctls") {
-        // Slashes may stand for dots.
-        let name = sysctl.text("/name").replace('/', ".");
+        let name = security::sysctl_name(sysctl.text("/name"));
         let shared = (name.starts_with("net.") && spec::is_host_network(pod))
-            || (name.starts_with("kernel.") && pod.flag("/spec/hostIPC"));
+            || ((name.starts_with("kernel.") || name.starts_with("fs.mqueue.")) && pod.flag("/spec/hostIPC"));
         let why = if shared {
             "not allowed with host net or host ipc enabled"
         } else if !may(&name) {
@@ -170,8 +219,8 @@ pub fn fits(pod: &Object, node: &Object, others: &[Arc<Object>]) -> Option<(Stri
     let names: BTreeSet<&String> = containers.chain(own).flatten().map(|(name, _)| name).collect();
     names.into_iter().find_map(|resource| {
         let requested = resources::total(pod, "requests", resource);
-        // What the node does not know is nothing of this node's.
-        let capacity = allocatable(resource)?;
+        // An extended resource that the node does not list is managed elsewhere in the cluster. Huge pages never are.
+        let capacity = allocatable(resource).or_else(|| resource.starts_with("hugepages-").then_some(0))?;
         let used = others.iter().map(|other| resources::total(other, "requests", resource)).sum();
         if requested == 0 { None } else { lacks(resource, requested, used, capacity) }
     })
@@ -207,6 +256,12 @@ fn meets(requirement: &Object, value: Option<&str>) -> bool {
         "Lt" => number(value).zip(number(values.next())).is_some_and(|(value, most)| value < most),
         _ => false,
     }
+}
+
+/// A port without an address, or with the wildcard address, is taken on all addresses.
+fn collide(one: &(String, String, i64), other: &(String, String, i64)) -> bool {
+    let any = |address: &str| matches!(address, "" | "0.0.0.0");
+    (&one.0, one.2) == (&other.0, other.2) && (one.1 == other.1 || any(&one.1) || any(&other.1))
 }
 
 /// Protocol, address and number of the node's ports that a pod takes.
@@ -270,5 +325,18 @@ mod tests {
         assert_eq!(refusal(&pod("a", "1", json!({})), &short, &[]), None);
         let text = "The node had condition: [MemoryPressure]. ";
         assert_eq!(refusal(&pod("a", "0", json!({})), &short, &[]), Some(("Evicted".into(), text.into())));
+    }
+
+    #[test]
+    fn host_ports_collide_through_the_wildcard_address() {
+        let with = |ip: &str| json!({"spec": {"containers": [{"ports": [{"hostPort": 80, "hostIP": ip}]}]}});
+        let collides = |one, other| refusal(&with(one), &place(&json!({})), &[Arc::new(with(other))]).is_some();
+        assert!(collides("", "10.0.0.1") && collides("10.0.0.1", "0.0.0.0") && !collides("10.0.0.1", "10.0.0.2"));
+    }
+
+    #[test]
+    fn huge_pages_of_an_unlisted_size_do_not_fit() {
+        let pod = json!({"spec": {"containers": [{"resources": {"requests": {"hugepages-32Mi": "32Mi"}}}]}});
+        assert_eq!(fits(&pod, &json!({}), &[]).unwrap().0, "OutOfhugepages-32Mi");
     }
 }

@@ -5,12 +5,13 @@ use serde_json::{Value, json};
 
 use super::{
     memory::Memory,
+    restart_all,
     spec::{self, Role},
 };
 use crate::time::Time;
 
 /// Those that go when the kubelet does not set them any more.
-pub const OWN: [&str; 7] = [
+pub const OWN: [&str; 8] = [
     "PodReadyToStartContainers",
     "Initialized",
     "Ready",
@@ -18,6 +19,7 @@ pub const OWN: [&str; 7] = [
     "PodScheduled",
     "PodResizePending",
     "PodResizeInProgress",
+    "AllContainersRestarting",
 ];
 
 /// Status, reason, message.
@@ -47,6 +49,17 @@ pub fn of_pod(
         disruption.map(|verdict| ("DisruptionTarget", (true, "TerminationByKubelet", verdict.message.clone())));
     let resize = memory.resize.iter().map(|(kind, reason, message)| (*kind, (true, *reason, message.clone())));
     all.into_iter().chain(disruption).chain(resize).map(|(kind, verdict)| condition(pod, kind, verdict, now)).collect()
+}
+
+/// Only pods with a `RestartAllContainers` rule have this condition.
+pub fn all_restarting(pod: &Object, restarting: bool, now: Time) -> Option<Value> {
+    let (reason, message) = if restarting {
+        ("RestartAllContainersStarted", "a container's exit matched a restart rule")
+    } else {
+        ("", "")
+    };
+    restart_all::has_rule(pod)
+        .then(|| condition(pod, "AllContainersRestarting", (restarting, reason, message.into()), now))
 }
 
 fn condition(pod: &Object, kind: &str, (is, reason, message): Verdict, now: Time) -> Value {

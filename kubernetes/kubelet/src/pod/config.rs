@@ -41,6 +41,7 @@ pub fn sandbox(
     let host_network = spec::is_host_network(pod);
     let hostname = if host_network { String::new() } else { hosts::kernel_name(pod, &options.cluster_domain)? };
     let sysctls = pod.items("/spec/securityContext/sysctls").iter();
+    let (resources, overhead) = resources::of_sandbox(pod);
     Ok(cri::PodSandboxConfig {
         metadata: Some(cri::PodSandboxMetadata {
             name: pod.name().to_owned(),
@@ -57,8 +58,11 @@ pub fn sandbox(
         linux: Some(cri::LinuxPodSandboxConfig {
             cgroup_parent,
             security_context: Some(security::of_sandbox(pod, users)),
-            sysctls: sysctls.map(|sysctl| (sysctl.text("/name").into(), sysctl.text("/value").into())).collect(),
-            ..Default::default()
+            sysctls: sysctls
+                .map(|sysctl| (security::sysctl_name(sysctl.text("/name")), sysctl.text("/value").into()))
+                .collect(),
+            overhead: Some(overhead),
+            resources: Some(resources),
         }),
     })
 }
@@ -137,9 +141,46 @@ pub fn container(making: Making) -> Result<cri::ContainerConfig, String> {
             resources: Some(resources::of_container(pod, container, making.machine_memory)),
             security_context: Some(security),
         }),
-        stop_signal: cri::Signal::from_str_name(container.text("/lifecycle/stopSignal")).unwrap_or_default().into(),
+        stop_signal: stop_signal(container)?.into(),
         ..Default::default()
     })
+}
+
+fn stop_signal(container: &Object) -> Result<cri::Signal, String> {
+    match container.text("/lifecycle/stopSignal") {
+        "" => Ok(cri::Signal::RuntimeDefault),
+        name => cri::Signal::from_str_name(&name.replace('+', "PLUS").replace('-', "MINUS"))
+            .ok_or_else(|| format!("unknown stopSignal {name}")),
+    }
+}
+
+/// Whether a volume mount asks for its submounts to be read-only too.
+pub fn wants_recursive_read_only(mount: &Object) -> bool {
+    matches!(mount.text("/recursiveReadOnly"), "Enabled" | "IfPossible")
+}
+
+/// Sets `recursiveReadOnly` as far as the runtime supports it. A runtime that does not would ignore the field.
+pub fn set_recursive_read_only(container: &Object, mounts: &mut [cri::Mount], supported: bool) -> Result<(), String> {
+    for wanted in container.items("/volumeMounts").iter().filter(|mount| wants_recursive_read_only(mount)) {
+        if !supported && wanted["recursiveReadOnly"] == "Enabled" {
+            let name = wanted.text("/name");
+            return Err(format!(
+                "volume \"{name}\" requested recursiveReadOnly, which the container runtime does not support"
+            ));
+        }
+        let path = mount_path(wanted);
+        for mount in mounts.iter_mut().filter(|mount| mount.container_path == path) {
+            mount.recursive_read_only = supported;
+        }
+    }
+    Ok(())
+}
+
+pub fn mount_path(mount: &Object) -> String {
+    match mount.text("/mountPath") {
+        path if path.starts_with('/') => path.to_owned(),
+        path => format!("/{path}"),
+    }
 }
 
 /// Files of the node's users appear as those of the pod's own.
@@ -155,10 +196,7 @@ fn mapped(mut mounts: Vec<cri::Mount>, users: Option<&cri::UserNamespace>) -> Ve
 /// A mount of the container at its place on the node.
 pub fn mount(mount: &Object, host_path: &Path, read_only: bool) -> cri::Mount {
     cri::Mount {
-        container_path: match mount.text("/mountPath") {
-            path if path.starts_with('/') => path.to_owned(),
-            path => format!("/{path}"),
-        },
+        container_path: mount_path(mount),
         host_path: text(host_path),
         readonly: read_only || mount.flag("/readOnly"),
         propagation: match mount.text("/mountPropagation") {
@@ -167,7 +205,6 @@ pub fn mount(mount: &Object, host_path: &Path, read_only: bool) -> cri::Mount {
             _ => MountPropagation::PropagationPrivate,
         }
         .into(),
-        recursive_read_only: mount.text("/recursiveReadOnly") == "Enabled",
         ..Default::default()
     }
 }
@@ -206,5 +243,17 @@ mod tests {
         assert_eq!((made.command, made.args), (vec!["sh".into(), "1".into()], vec!["$(B)".into()]));
         assert_eq!(made.log_path, "c/3.log");
         assert_eq!(made.annotations[labels::RESTART_COUNT], "3");
+    }
+
+    #[test]
+    fn recursive_read_only_depends_on_the_runtime() {
+        let with = |mode: &str, supported| {
+            let container = json!({"volumeMounts": [{"name": "v", "mountPath": "v", "recursiveReadOnly": mode}]});
+            let mut mounts = [cri::Mount { container_path: "/v".into(), ..Default::default() }];
+            set_recursive_read_only(&container, &mut mounts, supported).map(|()| mounts[0].recursive_read_only)
+        };
+        assert_eq!([with("Enabled", true), with("IfPossible", true)], [Ok(true), Ok(true)]);
+        assert_eq!([with("Disabled", true), with("IfPossible", false)], [Ok(false), Ok(false)]);
+        assert!(with("Enabled", false).unwrap_err().contains("recursiveReadOnly"));
     }
 }

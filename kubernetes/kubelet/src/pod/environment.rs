@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    path::PathBuf,
     sync::Arc,
 };
 
@@ -9,6 +10,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use schema::{Object, ObjectExt};
 
 use super::{
+    env_file,
     expansion::expand,
     fields::{Facts, field, resource},
 };
@@ -18,6 +20,8 @@ use super::{
 pub struct Sources {
     pub config_maps: HashMap<String, Option<Arc<Object>>>,
     pub secrets: HashMap<String, Option<Arc<Object>>>,
+    /// The directories of the pod's volumes, for `fileKeyRef`.
+    pub volumes: HashMap<String, PathBuf>,
 }
 
 /// The names of the config maps and secrets that [`variables`] will ask for.
@@ -83,6 +87,16 @@ fn value_from(
     }
     if let Some(reference) = from.get("resourceFieldRef") {
         return resource(pod, Some(container), reference, facts).map(Some);
+    }
+    if let Some(reference) = from.get("fileKeyRef") {
+        let (volume, path, key) = (reference.text("/volumeName"), reference.text("/path"), reference.text("/key"));
+        let directory = sources.volumes.get(volume).ok_or_else(|| format!("fileKeyRef: no volume \"{volume}\""))?;
+        return match env_file::read(directory, path, key) {
+            Ok(None) if !reference.flag("/optional") => {
+                Err(format!("couldn't find key {key} in file \"{path}\" of volume \"{volume}\""))
+            }
+            read => read.map_err(|error| format!("env file \"{path}\" of volume \"{volume}\": {error}")),
+        };
     }
     for (reference, kind) in [("configMapKeyRef", Kind::ConfigMap), ("secretKeyRef", Kind::Secret)] {
         let Some(reference) = from.get(reference) else { continue };

@@ -89,7 +89,10 @@ pub fn resource(pod: &Object, own: Option<&Object>, reference: &Object, facts: &
     // In thousandths, as CPU is counted; the others in whole units.
     let amount = |list: &str| resources::amount(container, list, resource);
     let value = match list {
-        "limits" => amount(list).filter(|amount| *amount != 0).or_else(|| facts.allocatable.get(resource)),
+        "limits" => {
+            let limits = [amount(list), resources::amount(&pod["spec"], list, resource)];
+            limits.into_iter().flatten().find(|limit| *limit != 0).or_else(|| facts.allocatable.get(resource))
+        }
         _ => amount(list),
     };
     let unit = if resource == "cpu" { 1000 } else { 1 };
@@ -123,5 +126,9 @@ mod tests {
         assert_eq!(number("limits.cpu", "1m"), "1500");
         assert_eq!(number("requests.memory", "1Mi"), "100");
         assert_eq!(number("limits.memory", "1Gi"), "8");
+
+        let pod = json!({"spec": {"resources": {"limits": {"memory": "2Gi"}}}});
+        let reference = json!({"resource": "limits.memory", "divisor": "1Gi"});
+        assert_eq!(resource(&pod, Some(&container), &reference, &facts).unwrap(), "2");
     }
 }

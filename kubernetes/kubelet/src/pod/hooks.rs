@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use schema::{Object, ObjectExt};
 
-use super::{http, spec};
+use super::{http, spec, support};
 use crate::{host::Host, runtime::cri};
 
 /// No hook runs longer, whatever its pod's grace.
@@ -21,6 +21,7 @@ pub async fn run(
 ) -> Result<(), String> {
     let (name, full) = (container.text("/name"), spec::full_name(pod));
     let about = format!("for Container \"{name}\" in Pod \"{full}\" failed - error:");
+    support::check_hook(handler).map_err(|error| error.to_string())?;
     if let Some(exec) = handler.get("exec") {
         let command: Vec<String> =
             exec.items("/command").iter().filter_map(|word| Some(word.as_str()?.into())).collect();
@@ -33,7 +34,8 @@ pub async fn run(
         return Err(format!("Exec lifecycle hook ([{shown}]) {about} {}, message: {:?}", failed.0, failed.1));
     }
     if let Some(action) = handler.get("httpGet") {
-        let address = address.unwrap_or_default();
+        let node = host.node_addresses.first().map(String::as_str);
+        let address = if spec::is_host_network(pod) { node } else { address }.unwrap_or_default();
         let agent = concat!("kube-lifecycle/", env!("CARGO_PKG_VERSION"));
         // Any answer counts.
         let answer = http::get(action, container, address, agent).await;

@@ -23,6 +23,11 @@ pub struct Memory {
     pub restarts: HashMap<String, Backoff>,
     /// Ids of containers that were ended because their definition changed: they start again whatever the policy.
     pub replaced: HashSet<String>,
+    /// Ids of containers that a `RestartAllContainers` rule replaces.
+    pub outdated: HashSet<String>,
+    /// Ids of sandboxes that this kubelet has stopped. The runtime shows a sandbox that died the same way, but that one
+    /// holds its address and host ports until it is stopped.
+    pub stopped: HashSet<String>,
     /// By image: how long after a failed pull the next one has to wait, and what the last one said.
     pub pulls: HashMap<String, (Backoff, String)>,
     /// What containers may use, as far as it was given to them. None: not looked at yet.

@@ -7,19 +7,24 @@
 //! | `roster` | which pods there are |
 //! | `manifest`, `mirror`, `left_behind` | those that do not come from the API |
 //! | `admission` | which of them may begin |
+//! | `support` | the fields that are refused |
 //! | `worker` | does the steps |
 //! | `start`, `stop`, `hooks`, `image`, `storage` | the longer steps |
 //! | `config`, `environment`, `fields`, `dns`, `hosts`, `security`, `resources` | from a pod's spec to the runtime's words |
-//! | `status`, `lost`, `conditions`, `report` | from what there is to the API |
+//! | `credentials`, `pull_records` | who may pull and use an image |
+//! | `garbage` | removes dead containers, old sandboxes and logs |
+//! | `monitor`, `status`, `lost`, `conditions`, `report` | from what there is to the API |
 
 pub mod admission;
 mod conditions;
 pub mod config;
 mod credentials;
 mod dns;
+mod env_file;
 pub mod environment;
 mod expansion;
 pub mod fields;
+pub mod garbage;
 mod hooks;
 mod hosts;
 mod http;
@@ -29,6 +34,7 @@ mod lost;
 mod manifest;
 mod memory;
 mod mirror;
+mod monitor;
 pub mod observed;
 mod plan;
 mod probe;
@@ -36,6 +42,7 @@ pub mod pull_records;
 mod report;
 mod resize;
 pub mod resources;
+mod restart_all;
 mod roster;
 mod security;
 mod shown;
@@ -44,6 +51,7 @@ mod start;
 mod status;
 mod stop;
 mod storage;
+mod support;
 mod users;
 mod worker;
 

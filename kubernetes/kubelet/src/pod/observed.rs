@@ -50,8 +50,16 @@ pub struct Container {
     pub image: String,
     pub image_ref: String,
     pub log_path: String,
+    /// Paths in the container whose submounts are read-only too.
+    pub recursive_read_only: Vec<String>,
     /// User, group and further groups, where the runtime tells them.
     pub user: Option<(i64, i64, Vec<i64>)>,
+}
+
+impl Container {
+    pub fn may_run(&self) -> bool {
+        matches!(self.state, State::Running | State::Unknown)
+    }
 }
 
 impl Observed {
@@ -80,7 +88,6 @@ impl Observed {
 
     /// Whether anything of the pod still runs or may run.
     pub fn is_alive(&self) -> bool {
-        let running = |container: &Container| matches!(container.state, State::Running | State::Unknown);
-        self.sandboxes.iter().any(|sandbox| sandbox.ready) || self.containers.iter().any(running)
+        self.sandboxes.iter().any(|sandbox| sandbox.ready) || self.containers.iter().any(Container::may_run)
     }
 }

@@ -37,6 +37,8 @@ pub enum Step {
         again: bool,
     },
     UnmountVolumes,
+    /// Removes the containers, sandboxes and logs of an evicted pod, whose object stays.
+    Purge,
     /// Nothing is left on the node but logs: the API server may forget the pod.
     Finish,
 }
@@ -46,6 +48,7 @@ pub enum StopReason {
     Changed,
     LivenessProbe,
     StartupProbe,
+    RestartAll,
     Unknown,
 }
 
@@ -61,8 +64,17 @@ pub fn next(pod: &Object, observed: &Observed, memory: &Memory, now: Time) -> St
         return retry.map_or(Step::MountVolumes, |retry| Step::Wait(Some(retry)));
     }
     let Some(sandbox) = observed.usable_sandbox(spec::is_host_network(pod)) else {
-        return sandbox(pod, observed, retry);
+        return sandbox(pod, observed, memory, retry);
     };
+    // Newest first, so that sidecars outlive the containers they serve.
+    if let Some(outdated) = observed.containers.iter().find(|one| one.may_run() && memory.outdated.contains(&one.id)) {
+        return Step::Stop {
+            id: outdated.id.clone(),
+            container: outdated.name.clone(),
+            message: format!("Stopping container {} to restart all containers", outdated.name),
+            because: StopReason::RestartAll,
+        };
+    }
 
     let wake = Cell::new(deadline_at(pod));
     let start = |container: &Object, last: Option<&Container>| {
@@ -83,7 +95,9 @@ pub fn next(pod: &Object, observed: &Observed, memory: &Memory, now: Time) -> St
     }
 
     // In this sandbox; a new one starts from the first init container.
-    let here = |name: &str| observed.latest(name).filter(|container| container.sandbox == sandbox.id);
+    let here = |name: &str| {
+        observed.latest(name).filter(|one| one.sandbox == sandbox.id && !memory.outdated.contains(&one.id))
+    };
     let inits = pod.items("/spec/initContainers");
     let begun = pod.items("/spec/containers").iter().any(|container| here(container.text("/name")).is_some());
     // Init containers that are done may have been removed.
@@ -115,6 +129,8 @@ pub fn next(pod: &Object, observed: &Observed, memory: &Memory, now: Time) -> St
                 }
                 start(container, Some(last))
             }
+            // An init container that keeps restarting the whole pod backs off like any other.
+            None => start(container, observed.latest(name).filter(|last| memory.outdated.contains(&last.id))),
             last => start(container, last),
         };
         match step {
@@ -151,15 +167,22 @@ pub fn next(pod: &Object, observed: &Observed, memory: &Memory, now: Time) -> St
 
 fn end(pod: &Object, observed: &Observed, memory: &Memory) -> Step {
     let over = pod.is_deleted() || memory.verdict.is_some() || spec::is_finished(pod);
-    if observed.is_alive() {
+    if needs_stop(observed, memory) {
         Step::StopPod { again: false }
     } else if over && memory.volumes != Volumes::Gone {
         Step::UnmountVolumes
     } else if pod.is_deleted() {
         Step::Finish
+    } else if spec::is_evicted(pod) && !observed.is_new() {
+        Step::Purge
     } else {
         Step::Wait(None)
     }
+}
+
+/// Whether anything of the pod runs, or a sandbox may still hold its address.
+fn needs_stop(observed: &Observed, memory: &Memory) -> bool {
+    observed.is_alive() || observed.sandboxes.iter().any(|sandbox| !memory.stopped.contains(&sandbox.id))
 }
 
 fn deadline_at(pod: &Object) -> Option<Time> {
@@ -178,18 +201,21 @@ fn deadline(pod: &Object, now: Time) -> Option<Step> {
 }
 
 /// There is no sandbox that can be used.
-fn sandbox(pod: &Object, observed: &Observed, retry: Option<Time>) -> Step {
+fn sandbox(pod: &Object, observed: &Observed, memory: &Memory, retry: Option<Time>) -> Step {
     let ran_before = !observed.sandboxes.is_empty() && !observed.containers.is_empty();
     let containers = pod.items("/spec/containers");
-    let done = |container: &&Object| {
-        let last = observed.latest(container.text("/name"));
-        last.is_some_and(|last| last.state == State::Exited && !spec::restarts(pod, container, last.exit_code))
+    // None: the container has not exited.
+    let restarts = |container: &Object| {
+        let last = observed.latest(container.text("/name")).filter(|last| last.state == State::Exited)?;
+        Some(starts_again(pod, container, last, memory))
     };
-    let all_done = containers.iter().filter(done).count() == containers.len();
-    if ran_before && (all_done || pod.text("/spec/restartPolicy") == "Never") {
-        return end(pod, observed, &Memory { volumes: Volumes::Mounted, ..Memory::default() });
+    let all_done = containers.iter().all(|container| restarts(container) == Some(false));
+    // A container's own policy and rules take precedence over the pod's.
+    let never = pod.text("/spec/restartPolicy") == "Never" && containers.iter().all(|one| restarts(one) != Some(true));
+    if ran_before && (all_done || never) {
+        return end(pod, observed, memory);
     }
-    if observed.is_alive() {
+    if needs_stop(observed, memory) {
         return Step::StopPod { again: true };
     }
     match retry {
@@ -200,17 +226,11 @@ fn sandbox(pod: &Object, observed: &Observed, retry: Option<Time>) -> Step {
     }
 }
 
-/// Ended containers that nobody asks about any more: all but the last of each name.
-pub fn surplus(observed: &Observed) -> Vec<&Container> {
-    let ended = |container: &&Container| container.state == State::Exited;
-    let ended: Vec<&Container> = observed.containers.iter().filter(ended).collect();
-    let newer = |index: usize| ended[..index].iter().any(|other| other.name == ended[index].name);
-    (0..ended.len()).filter(|index| newer(*index)).map(|index| ended[index]).collect()
-}
-
 /// Whether this exit is followed by a new start.
 pub fn starts_again(pod: &Object, container: &Object, last: &Container, memory: &Memory) -> bool {
-    memory.replaced.contains(&last.id) || spec::restarts(pod, container, last.exit_code)
+    memory.replaced.contains(&last.id)
+        || memory.outdated.contains(&last.id)
+        || spec::restarts(pod, container, last.exit_code)
 }
 
 /// When a container may start, in view of what went wrong before. What lies in the future, or further in it than anything

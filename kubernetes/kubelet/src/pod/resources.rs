@@ -1,5 +1,7 @@
 //! What containers ask for and may use, as the kernel counts it.
 
+use std::{collections::HashMap, path::Path};
+
 use schema::{Object, ObjectExt, Quantity};
 
 use super::spec;
@@ -153,6 +155,30 @@ pub fn of_container(pod: &Object, container: &Object, machine_memory: i64) -> cr
     }
 }
 
+/// The pod's resources and its overhead, from which runtimes such as Kata size a virtual machine.
+pub fn of_sandbox(pod: &Object) -> (cri::LinuxContainerResources, cri::LinuxContainerResources) {
+    let of = |request, limit, memory| cri::LinuxContainerResources {
+        cpu_shares: shares(request),
+        cpu_quota: quota(limit),
+        cpu_period: PERIOD,
+        memory_limit_in_bytes: memory,
+        ..Default::default()
+    };
+    let overhead = |resource| pod["spec"]["overhead"][resource].as_str().and_then(|text| parse(resource, text));
+    let own = |list, resource| total(pod, list, resource) - overhead(resource).unwrap_or(0);
+    let (cpu, memory) = (overhead("cpu").unwrap_or(0), overhead("memory").unwrap_or(0));
+    let overhead = if cpu == 0 && memory == 0 { cri::LinuxContainerResources::default() } else { of(cpu, cpu, memory) };
+    (of(own("requests", "cpu"), own("limits", "cpu"), own("limits", "memory")), overhead)
+}
+
+/// Settings of cgroup v2 for a container: an OOM kill ends all of its processes, and it does not swap. runc fails on a
+/// setting that the kernel lacks, so only those that exist in `pod_cgroup` are returned.
+pub fn memory_controls(pod_cgroup: &Path) -> HashMap<String, String> {
+    let controls = [("memory.oom.group", "1"), ("memory.swap.max", "0")];
+    let known = controls.into_iter().filter(|(file, _)| pod_cgroup.join(file).exists());
+    known.map(|(file, value)| (file.to_owned(), value.to_owned())).collect()
+}
+
 /// Who dies first when memory is short.
 fn oom_score(pod: &Object, container: &Object, machine_memory: i64) -> i64 {
     const GUARANTEED: i64 = -997;
@@ -203,5 +229,15 @@ mod tests {
         assert_eq!((made(&burstable).oom_score_adj, made(&burstable).cpu_quota), (750, 0));
         assert_eq!(Qos::of(&best_effort), Qos::BestEffort);
         assert_eq!((made(&best_effort).oom_score_adj, made(&best_effort).cpu_shares), (1000, 2));
+    }
+
+    #[test]
+    fn memory_controls_are_those_that_the_kernel_has() {
+        let cgroup = tempfile::tempdir().unwrap();
+        assert!(memory_controls(cgroup.path()).is_empty());
+        std::fs::write(cgroup.path().join("memory.oom.group"), "0").unwrap();
+        assert_eq!(memory_controls(cgroup.path()), HashMap::from([("memory.oom.group".into(), "1".into())]));
+        std::fs::write(cgroup.path().join("memory.swap.max"), "max").unwrap();
+        assert_eq!(memory_controls(cgroup.path())["memory.swap.max"], "0");
     }
 }

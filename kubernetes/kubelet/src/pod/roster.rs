@@ -1,6 +1,10 @@
 //! Which pods there are to run, from the API and from files, and one worker for each.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api_client::{Cache, Change};
 use schema::{Object, ObjectExt};
@@ -11,12 +15,19 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{
-    deleted, left_behind, manifest,
+    deleted, garbage, left_behind, manifest,
     memory::Verdict,
     mirror,
     worker::{Signals, Worker},
 };
-use crate::{host::Host, runtime::Events};
+use crate::{
+    host::Host,
+    runtime::{Events, labels},
+};
+
+/// How often sandboxes and logs without a pod are looked for.
+const COLLECTION: Duration = Duration::from_secs(60);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// That a pod has to end, by its uid.
 pub type Order = (String, Verdict);
@@ -33,6 +44,15 @@ type Name = (String, String);
 
 fn name(pod: &Object) -> Name {
     (pod.namespace().to_owned(), pod.name().to_owned())
+}
+
+/// Anyone who creates a pod can annotate it as static, which would exempt it from eviction and taints.
+fn from_api(pod: &Arc<Object>) -> Arc<Object> {
+    let mut pod = pod.clone();
+    if manifest::is_static(&pod) {
+        Arc::make_mut(&mut pod)["metadata"]["annotations"][manifest::SOURCE] = "api".into();
+    }
+    pod
 }
 
 struct Roster {
@@ -70,6 +90,8 @@ pub async fn run(host: Arc<Host>, cache: Arc<Cache>, mut orders: mpsc::Receiver<
     };
     let following = async {
         let (mut listed, mut tidied) = (false, false);
+        let mut collection = tokio::time::interval(COLLECTION);
+        collection.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             if listed && !tidied && roster.manifests.is_some() {
                 roster.end_unwanted().await;
@@ -77,6 +99,7 @@ pub async fn run(host: Arc<Host>, cache: Arc<Cache>, mut orders: mpsc::Receiver<
             }
             tokio::select! {
                 () = cache.synced(), if !listed => listed = true,
+                _ = collection.tick(), if tidied => roster.collect_orphans().await,
                 Some(change) = changes.recv() => roster.follow(&change),
                 Ok(()) = manifests.changed() => {
                     let found = manifests.borrow_and_update().clone().unwrap_or_default();
@@ -116,10 +139,10 @@ impl Roster {
         if let Some(old) = change.old.as_ref().filter(|old| new_uid != Some(old.uid()))
             && self.pods.contains_key(old.uid())
         {
-            self.want(Arc::new(deleted(Object::clone(old))));
+            self.want(Arc::new(deleted(Object::clone(&from_api(old)))));
         }
         if let Some(new) = &change.new {
-            self.want(new.clone());
+            self.want(from_api(new));
         }
     }
 
@@ -151,11 +174,12 @@ impl Roster {
         for pod in found {
             let before = self.pods.values().any(|other| {
                 let other = other.wanted.borrow();
-                name(&other) == name(&pod) && other.uid() != pod.uid()
+                // A manifest that is moved away and back has the same uid as the pod that is still stopping.
+                name(&other) == name(&pod) && (other.uid() != pod.uid() || other.is_deleted())
             });
             if before {
                 self.waiting.insert(name(&pod), pod);
-            } else if !self.pods.contains_key(pod.uid()) {
+            } else if self.pods.get(pod.uid()).is_none_or(|known| *known.wanted.borrow() != pod) {
                 self.want(pod);
             }
         }
@@ -195,11 +219,29 @@ impl Roster {
         self.follow_mirrors();
     }
 
+    /// Uids of the pods that somebody wants, or that a worker is ending.
+    fn known(&self) -> HashSet<String> {
+        let listed = self.cache.list("");
+        let mut known = left_behind::wanted(listed.iter().chain(self.manifests.iter().flatten()).map(Arc::as_ref));
+        known.extend(self.pods.keys().cloned());
+        known
+    }
+
+    /// A sandbox outlives its worker if its removal failed, or if its creation was interrupted and completed later.
+    async fn collect_orphans(&mut self) {
+        let Ok(Ok(sandboxes)) = tokio::time::timeout(LIST_TIMEOUT, self.host.runtime.sandboxes(None)).await else {
+            return;
+        };
+        let known = self.known();
+        if sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(labels::POD_UID)).any(|uid| !known.contains(uid)) {
+            self.end_unwanted().await;
+        }
+        garbage::remove_orphaned_logs(&self.host.options, &self.known());
+    }
+
     /// Ends pods that the API and the files have forgotten while nobody looked.
     async fn end_unwanted(&mut self) {
-        let listed = self.cache.list("");
-        let manifests = self.manifests.iter().flatten();
-        let known = left_behind::wanted(listed.iter().chain(manifests).map(Arc::as_ref));
+        let known = self.known();
         for pod in left_behind::find(&self.host, &known).await {
             info!(pod = pod.name(), namespace = pod.namespace(), "ending a pod that nobody wants");
             self.want(Arc::new(pod));

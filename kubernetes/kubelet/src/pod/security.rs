@@ -1,6 +1,9 @@
 //! With which rights a container runs.
 
+use std::{fs, sync::LazyLock};
+
 use schema::{Object, ObjectExt};
+use serde_json::json;
 
 use super::spec;
 use crate::{
@@ -23,6 +26,43 @@ const MASKED: [&str; 12] = [
     "/sys/devices/virtual/powercap",
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+
+const APPARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
+
+/// Thermal throttling counters are a side channel between containers. Only some CPUs have them.
+static ALL_MASKED: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let cpus = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
+    let counters = cpus.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
+    MASKED.map(str::to_owned).into_iter().chain(counters.map(|path| path.to_string_lossy().into_owned())).collect()
+});
+
+/// The container's field, else the deprecated annotation for it, else the pod's field.
+fn apparmor(pod: &Object, container: &Object) -> Option<Object> {
+    let field =
+        |owner: &Object| owner.pointer("/securityContext/appArmorProfile").filter(|set| !set.is_null()).cloned();
+    let annotated = || match pod.annotation(&format!("{APPARMOR_ANNOTATION}{}", container.text("/name")))? {
+        "runtime/default" => Some(json!({"type": "RuntimeDefault"})),
+        "unconfined" => Some(json!({"type": "Unconfined"})),
+        other => Some(json!({"type": "Localhost", "localhostProfile": other.strip_prefix("localhost/")?})),
+    };
+    field(container).or_else(annotated).or_else(|| field(&pod["spec"]))
+}
+
+pub fn needs_apparmor(pod: &Object) -> bool {
+    spec::containers(pod).filter_map(|(_, container)| apparmor(pod, container)).any(|set| set["type"] != "Unconfined")
+}
+
+pub fn has_apparmor() -> bool {
+    fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|enabled| enabled.starts_with(b"Y"))
+}
+
+/// A sysctl's name with dots as separators. In a name with slashes, a dot is part of an interface's name.
+pub fn sysctl_name(name: &str) -> String {
+    if name.chars().find(|character| matches!(character, '.' | '/')) != Some('/') {
+        return name.to_owned();
+    }
+    name.split('/').map(|part| part.replace('.', "/")).collect::<Vec<_>>().join(".")
+}
 
 /// The container's own setting, else the pod's.
 fn setting<'a>(pod: &'a Object, container: &'a Object, name: &str) -> Option<&'a Object> {
@@ -106,8 +146,6 @@ pub fn of_container(
         check_non_root(pod, container, user.as_ref(), image)?;
     }
     let unmasked = own("procMount").is_some_and(|mount| mount == "Unmasked");
-    let paths =
-        |paths: &[&str]| if unmasked { Vec::new() } else { paths.iter().map(|path| (*path).to_owned()).collect() };
     let fallback = if options.seccomp_default { ProfileType::RuntimeDefault } else { ProfileType::Unconfined };
     Ok(cri::LinuxContainerSecurityContext {
         capabilities: own("capabilities").map(|_| cri::Capability {
@@ -125,14 +163,14 @@ pub fn of_container(
         supplemental_groups: groups(pod),
         supplemental_groups_policy: groups_policy(pod),
         no_new_privs: flag("allowPrivilegeEscalation") == Some(false),
-        masked_paths: paths(&MASKED),
-        readonly_paths: paths(&READ_ONLY),
+        masked_paths: if unmasked { Vec::new() } else { ALL_MASKED.clone() },
+        readonly_paths: if unmasked { Vec::new() } else { READ_ONLY.map(str::to_owned).into() },
         seccomp: Some(profile(set("seccompProfile"), fallback, |name| {
             options.root_dir.join("seccomp").join(name).to_string_lossy().into_owned()
         })?),
-        apparmor: match set("appArmorProfile") {
+        apparmor: match apparmor(pod, container) {
             None => None,
-            profile_set => Some(profile(profile_set, ProfileType::RuntimeDefault, str::to_owned)?),
+            Some(set) => Some(profile(Some(&set), ProfileType::RuntimeDefault, str::to_owned)?),
         },
     })
 }
@@ -179,8 +217,6 @@ fn check_non_root(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -208,5 +244,28 @@ mod tests {
         let container = json!({"name": "c", "securityContext": {"runAsNonRoot": true}});
         let refused = of_container(&pod, &container, &image, &options, None).unwrap_err();
         assert_eq!(refused, "container has runAsNonRoot and image will run as root (pod: \"p_n(u)\", container: c)");
+    }
+
+    #[test]
+    fn an_apparmor_annotation_ranks_between_the_fields() {
+        let pod = json!({
+            "metadata": {"annotations": {format!("{APPARMOR_ANNOTATION}c"): "localhost/strict"}},
+            "spec": {"securityContext": {"appArmorProfile": {"type": "Unconfined"}}, "containers": [{"name": "c"}]},
+        });
+        let of = |container| {
+            let made = of_container(&pod, &container, &cri::Image::default(), &Options::default(), None).unwrap();
+            made.apparmor.map(|profile| (profile.profile_type(), profile.localhost_ref)).unwrap()
+        };
+        assert_eq!(of(json!({"name": "c"})), (ProfileType::Localhost, "strict".into()));
+        assert_eq!(of(json!({"name": "d"})).0, ProfileType::Unconfined);
+        let own = json!({"name": "c", "securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}});
+        assert_eq!(of(own).0, ProfileType::RuntimeDefault);
+        assert!(needs_apparmor(&pod));
+    }
+
+    #[test]
+    fn sysctl_names_with_slashes() {
+        assert_eq!(sysctl_name("net/ipv4/conf/eth0.100/rp_filter"), "net.ipv4.conf.eth0/100.rp_filter");
+        assert_eq!(sysctl_name("net.ipv4.conf.eth0/100.rp_filter"), "net.ipv4.conf.eth0/100.rp_filter");
     }
 }

@@ -46,19 +46,19 @@ pub fn full_name(pod: &Object) -> String {
     format!("{}_{}({})", pod.name(), pod.namespace(), pod.uid())
 }
 
+/// The action of the container's first restart rule that matches this exit code.
+pub fn rule_action(container: &Object, exit_code: i32) -> Option<&str> {
+    let matching = container.items("/restartPolicyRules").iter().find(|rule| {
+        let listed = rule.items("/exitCodes/values").iter().any(|value| value.as_i64() == Some(exit_code.into()));
+        rule["exitCodes"]["operator"] == if listed { "In" } else { "NotIn" }
+    });
+    matching.map(|rule| rule.text("/action"))
+}
+
 /// Whether a container starts again after this exit: its own rules first, then its policy, then the pod's.
 pub fn restarts(pod: &Object, container: &Object, exit_code: i32) -> bool {
-    for rule in container.items("/restartPolicyRules") {
-        let values = rule.items("/exitCodes/values");
-        let listed = values.iter().any(|value| value.as_i64() == Some(exit_code.into()));
-        let applies = match rule.text("/exitCodes/operator") {
-            "In" => listed,
-            "NotIn" => !listed,
-            _ => false,
-        };
-        if applies && rule["action"] == "Restart" {
-            return true;
-        }
+    if rule_action(container, exit_code).is_some() {
+        return true;
     }
     match container["restartPolicy"].as_str().unwrap_or_else(|| pod.text("/spec/restartPolicy")) {
         "Never" => false,
@@ -69,5 +69,13 @@ pub fn restarts(pod: &Object, container: &Object, exit_code: i32) -> bool {
 
 /// Whether the pod is over for good as the API has it.
 pub fn is_finished(pod: &Object) -> bool {
-    matches!(pod.text("/status/phase"), "Succeeded" | "Failed")
+    is_terminal(pod.text("/status/phase"))
+}
+
+pub fn is_terminal(phase: &str) -> bool {
+    matches!(phase, "Succeeded" | "Failed")
+}
+
+pub fn is_evicted(pod: &Object) -> bool {
+    pod["status"]["phase"] == "Failed" && pod["status"]["reason"] == "Evicted"
 }

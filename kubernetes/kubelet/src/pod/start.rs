@@ -10,8 +10,9 @@ use super::{
     dns, environment, hooks, hosts, image, manifest,
     memory::{Backoff, Memory, Trouble},
     observed::{Container, Observed},
+    resources,
     spec::{self, Role},
-    storage, users,
+    storage, support, users,
     worker::part,
 };
 use crate::{
@@ -90,6 +91,8 @@ pub async fn container(host: &Host, place: &Place<'_>, name: &str, memory: &mut 
         trouble(reason, message)
     };
 
+    support::check_container(pod, container)
+        .map_err(|error| failed("CreateContainerConfigError", error.to_string()))?;
     let last = observed.latest(name);
     if let Some(last) = last.filter(|last| last.finished != Time(0) && role != Role::Ephemeral) {
         let next = Backoff::next(memory.restarts.get(name), last.finished, Time::now());
@@ -112,8 +115,10 @@ pub async fn container(host: &Host, place: &Place<'_>, name: &str, memory: &mut 
     fs::create_dir_all(&logs).map_err(|error| failed("CreateContainerConfigError", error.to_string()))?;
     let log = Path::new(&sandbox_config.log_directory).join(&config.log_path);
 
+    let signal = config.stop_signal;
     let created = host.runtime.create_container(&sandbox.id, config, sandbox_config).await;
     let id = created.map_err(|status| failed("CreateContainerError", status.message().to_owned()))?;
+    check_stop_signal(host, &id, signal).await.map_err(|error| failed("CreateContainerConfigError", error))?;
     host.events.event_at(pod, &part, Kind::Normal, "Created", "Container created");
     let started = host.runtime.start_container(&id).await;
     started.map_err(|status| failed("RunContainerError", status.message().to_owned()))?;
@@ -121,7 +126,7 @@ pub async fn container(host: &Host, place: &Place<'_>, name: &str, memory: &mut 
     host.link_log(pod, name, &id, &log);
 
     if let Some(handler) = container.pointer("/lifecycle/postStart") {
-        let address = sandbox.addresses.first().or(host.node_addresses.first()).map(String::as_str);
+        let address = sandbox.addresses.first().map(String::as_str);
         if let Err(error) = hooks::run(host, pod, container, &id, address, handler).await {
             host.events.event_at(pod, &part, Kind::Warning, "FailedPostStartHook", "PostStartHook failed");
             let because = super::plan::StopReason::Unknown;
@@ -133,6 +138,16 @@ pub async fn container(host: &Host, place: &Place<'_>, name: &str, memory: &mut 
         }
     }
     Ok(())
+}
+
+/// A runtime does not announce support for `stopSignal`; one that has it shows the signal in the container's status.
+async fn check_stop_signal(host: &Host, id: &str, signal: i32) -> Result<(), String> {
+    let text = |status| image::rpc_text(&status);
+    if signal == 0 || host.runtime.container_status(id).await.map_err(text)?.stop_signal == signal {
+        return Ok(());
+    }
+    host.runtime.remove_container(id).await.map_err(text)?;
+    Err("lifecycle.stopSignal is not supported by the container runtime".into())
 }
 
 /// A runtime that forgot its containers would write over their logs.
@@ -153,7 +168,8 @@ async fn config(
     let Place { pod, observed, volumes } = place;
     let addresses = if spec::is_host_network(pod) { &host.node_addresses } else { addresses };
     let (config_maps, secrets) = environment::references(container);
-    let sources = storage::fetch(host, pod.namespace(), &config_maps, &secrets).await?;
+    let mut sources = storage::fetch(host, pod.namespace(), &config_maps, &secrets).await?;
+    sources.volumes = volumes.iter().map(|(name, mounted)| (name.clone(), mounted.path.clone())).collect();
     // A static pod may be the API server.
     if !manifest::is_static(pod) {
         host.services.synced().await;
@@ -161,10 +177,17 @@ async fn config(
     let links = pod.pointer("/spec/enableServiceLinks").is_none_or(|links| links != false);
     let services = environment::of_services(&host.services.list(""), pod.namespace(), links);
     let variables = environment::variables(pod, container, &services, &sources, &host.facts(addresses.to_vec()))?;
-    let mounts = mounts(host, pod, container, volumes, &variables, addresses)?;
+    let mut mounts = mounts(host, pod, container, volumes, &variables, addresses)?;
+    if container.items("/volumeMounts").iter().any(config::wants_recursive_read_only) {
+        let features = host.handler_features(&host.runtime_handler(pod).await?).await?;
+        config::set_recursive_read_only(container, &mut mounts, features.recursive_read_only_mounts)?;
+    }
     let target = container.text("/targetContainerName");
-    let target: Option<&Container> = observed.latest(target).filter(|_| !target.is_empty());
-    config::container(Making {
+    let target: Option<&Container> = match target {
+        "" => None,
+        name => Some(observed.latest(name).ok_or_else(|| format!("target container {name} has not been created"))?),
+    };
+    let mut config = config::container(Making {
         pod,
         container,
         restarts,
@@ -174,7 +197,11 @@ async fn config(
         target: target.map(|target| target.id.clone()),
         machine_memory: host.machine.memory,
         options: &host.options,
-    })
+    })?;
+    if let Some(limits) = config.linux.as_mut().and_then(|linux| linux.resources.as_mut()) {
+        limits.unified = resources::memory_controls(&Path::new("/sys/fs/cgroup").join(host.cgroups.of_pod(pod)));
+    }
+    Ok(config)
 }
 
 fn mounts(

@@ -4,7 +4,7 @@ use schema::{Object, ObjectExt};
 use serde_json::{Map, Value, json};
 
 use super::{
-    conditions, lost,
+    conditions, config, lost,
     memory::{Backoff, Memory, Verdict},
     observed::{Container, Observed, State},
     plan,
@@ -35,7 +35,9 @@ pub fn of_pod(pod: &Object, observed: &Observed, memory: &Memory, node_addresses
         lost::end(pod, &mut init, &mut regular);
     }
     // Ended only to begin anew with another definition.
-    let replaced = |name: &str| observed.latest(name).is_some_and(|latest| memory.replaced.contains(&latest.id));
+    let replaced = |name: &str| {
+        observed.latest(name).is_some_and(|one| memory.replaced.contains(&one.id) || memory.outdated.contains(&one.id))
+    };
     let mut phase = phase(pod, &init, &regular, replaced, ended);
     let (mut reason, mut message) = (pod.text("/status/reason"), pod.text("/status/message"));
     // Once over, always over.
@@ -43,6 +45,19 @@ pub fn of_pod(pod: &Object, observed: &Observed, memory: &Memory, node_addresses
         phase = pod.text("/status/phase");
     } else if let Some(verdict) = &memory.verdict {
         (phase, reason, message) = ("Failed", &verdict.reason, &verdict.message);
+    }
+    let sandbox = observed.usable_sandbox(spec::is_host_network(pod)).is_some();
+    let mut conditions = conditions::of_pod(pod, phase, &init, &regular, sandbox, memory, now);
+    let restarting = observed.containers.iter().any(|one| one.may_run() && memory.outdated.contains(&one.id));
+    conditions.extend(conditions::all_restarting(pod, restarting, now));
+    // Controllers replace a pod as soon as its phase is terminal, and the two must not write to one volume together. The
+    // pod is already not ready. After a verdict a start may have been interrupted, which only the sandbox's stop settles.
+    let stopping =
+        if memory.verdict.is_some() { observed.is_alive() } else { observed.containers.iter().any(Container::may_run) };
+    if stopping && spec::is_terminal(phase) && !spec::is_finished(pod) {
+        phase = if pod["status"]["phase"] == "Running" { "Running" } else { "Pending" };
+        (reason, message) = (pod.text("/status/reason"), pod.text("/status/message"));
+        conditions.retain(|condition| condition["type"] != "DisruptionTarget");
     }
     let mut status = Map::new();
     let mut put = |key: &str, value: Value| {
@@ -63,8 +78,7 @@ pub fn of_pod(pod: &Object, observed: &Observed, memory: &Memory, node_addresses
     put("podIP", addresses.first().cloned().unwrap_or_default().into());
     put("podIPs", ips(&addresses));
 
-    let sandbox = observed.usable_sandbox(spec::is_host_network(pod)).is_some();
-    put("conditions", conditions::of_pod(pod, phase, &init, &regular, sandbox, memory, now).into());
+    put("conditions", conditions.into());
     put("containerStatuses", regular.into());
     put("initContainerStatuses", init.into());
     put("ephemeralContainerStatuses", ephemeral.into());
@@ -142,7 +156,7 @@ fn container_status(
         }
         status["state"] = json!({"waiting": waiting(name, memory).unwrap_or(json!({"reason": first}))});
         status["started"] = false.into();
-        mounts(container, &mut status);
+        mounts(container, &[], &mut status);
         return status;
     };
 
@@ -190,7 +204,7 @@ fn container_status(
     if let Some((uid, gid, groups)) = &latest.user {
         status["user"] = json!({"linux": {"uid": uid, "gid": gid, "supplementalGroups": groups}});
     }
-    mounts(container, &mut status);
+    mounts(container, &latest.recursive_read_only, &mut status);
     status
 }
 
@@ -247,12 +261,13 @@ fn state(container: &Container) -> Value {
     }
 }
 
-fn mounts(container: &Object, status: &mut Value) {
+fn mounts(container: &Object, recursive_read_only: &[String], status: &mut Value) {
     let mounts = container.items("/volumeMounts").iter().map(|mount| {
         let mut shown = json!({"name": mount["name"], "mountPath": mount["mountPath"]});
         if mount.flag("/readOnly") {
             shown["readOnly"] = true.into();
-            shown["recursiveReadOnly"] = "Disabled".into();
+            let recursive = recursive_read_only.contains(&config::mount_path(mount));
+            shown["recursiveReadOnly"] = if recursive { "Enabled" } else { "Disabled" }.into();
         }
         shown
     });
@@ -286,7 +301,9 @@ fn phase(
             }
             Some(_) if sidecar => {}
             Some(0) => {}
-            Some(code) if !spec::restarts(pod, container, code) => return "Failed",
+            Some(code) if !spec::restarts(pod, container, code) && !replaced(container.text("/name")) => {
+                return "Failed";
+            }
             Some(_) => {}
             None => initializing |= !(sidecar && begun),
         }

@@ -1,6 +1,9 @@
 //! How containers end: hook, signal, and the end of their patience.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
 
 use api_client::Kind;
 use futures::future::join_all;
@@ -10,7 +13,7 @@ use tonic::Status;
 
 use super::{
     hooks,
-    observed::{Container, Observed, State},
+    observed::{Container, Observed},
     plan::StopReason,
     spec::{self, Role},
     worker::part,
@@ -34,6 +37,7 @@ fn grace_after(pod: &Object, container: &Object, because: StopReason) -> i64 {
     let probe = match because {
         StopReason::LivenessProbe => container.int("/livenessProbe/terminationGracePeriodSeconds"),
         StopReason::StartupProbe => container.int("/startupProbe/terminationGracePeriodSeconds"),
+        StopReason::RestartAll => Some(0),
         StopReason::Changed | StopReason::Unknown => None,
     };
     probe.filter(|_| !pod.is_deleted()).unwrap_or_else(|| pod_grace(pod))
@@ -54,7 +58,7 @@ pub async fn container(
     host.events.event_at(pod, &part(pod, name), Kind::Normal, "Killing", message);
     let grace = grace_after(pod, spec, because);
     let left = pre_stop(host, pod, spec, id, address, grace, Instant::now()).await;
-    host.runtime.stop_container(id, left).await
+    host.runtime.stop_container(id, if because == StopReason::RestartAll { Duration::ZERO } else { left }).await
 }
 
 /// Runs the hook if there is one and time for it, and gives what is left of the time.
@@ -83,10 +87,16 @@ async fn pre_stop(
 }
 
 /// All containers at once, but sidecars' signals come after the regular containers have gone, the last sidecar first.
-/// Then the sandbox.
-pub async fn all(host: &Host, pod: &Object, observed: &Observed, grace: i64, begun: &mut Begun) -> Result<(), Status> {
-    let alive = |container: &&Container| matches!(container.state, State::Running | State::Unknown);
-    let running: Vec<&Container> = observed.containers.iter().filter(alive).collect();
+/// Then the sandboxes, dead ones too: only stopping a sandbox releases its address. Their ids are added to `stopped`.
+pub async fn all(
+    host: &Host,
+    pod: &Object,
+    observed: &Observed,
+    grace: i64,
+    begun: &mut Begun,
+    stopped: &mut HashSet<String>,
+) -> Result<(), Status> {
+    let running: Vec<&Container> = observed.containers.iter().filter(|container| container.may_run()).collect();
     let address = observed.sandboxes.first().and_then(|sandbox| sandbox.addresses.first()).map(String::as_str);
     let sidecars: Vec<&str> = spec::containers(pod)
         .filter(|(role, _)| *role == Role::Sidecar)
@@ -130,8 +140,11 @@ pub async fn all(host: &Host, pod: &Object, observed: &Observed, grace: i64, beg
     for stopped in join_all(stops).await {
         stopped?;
     }
-    for sandbox in observed.sandboxes.iter().filter(|sandbox| sandbox.ready) {
-        host.runtime.stop_sandbox(&sandbox.id).await?;
+    for sandbox in &observed.sandboxes {
+        if sandbox.ready || !stopped.contains(&sandbox.id) {
+            host.runtime.stop_sandbox(&sandbox.id).await?;
+            stopped.insert(sandbox.id.clone());
+        }
     }
     Ok(())
 }

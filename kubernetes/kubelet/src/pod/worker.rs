@@ -2,7 +2,7 @@
 //!
 //! A step that is cut off (the pod is to end, the kubelet dies) needs no undoing, because the next look shows what it did.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use api_client::{DeleteOptions, Kind, resource::PODS};
 use rand::Rng;
@@ -12,19 +12,19 @@ use tonic::Status;
 use tracing::{debug, info, warn};
 
 use super::{
-    admission::Place,
-    conditions::OWN,
-    config, manifest,
+    admission, garbage, manifest,
     memory::{Memory, Trouble, Verdict, Volumes},
-    observed::{Container, Observed},
+    monitor::{Monitor, StepStart},
+    observed::Observed,
     plan::{self, Step, StopReason},
-    probe::Probes,
     report::Reporter,
-    resize, spec, start, status, stop,
+    resize, restart_all, spec, start, stop,
     storage::Storage,
 };
-use crate::{host::Host, runtime::Observer, time::Time, volume};
+use crate::{host::Host, time::Time, volume};
 
+/// Before the runtime is asked again to remove what it could not remove.
+const REMOVE_RETRY: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
 /// Each is twice the one before.
 const MOUNT_PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(122));
@@ -64,12 +64,10 @@ pub struct Worker {
     made: Option<Time>,
     memory: Memory,
     storage: Storage,
-    observer: Observer,
-    reporter: Reporter,
-    /// What was told last. It is newer than what the API shows.
-    status: Option<Object>,
+    mirror: Arc<Notify>,
+    /// Whether the cgroup of the finished pod is gone.
+    cgroup_removed: bool,
     begun: stop::Begun,
-    probes: Probes,
     resync: Time,
     /// Before volumes that could not be mounted are tried again.
     mount_pause: Duration,
@@ -78,15 +76,12 @@ pub struct Worker {
 impl Worker {
     pub fn new(host: Arc<Host>, signals: Signals) -> Self {
         let Signals { wanted, verdicts, nudged, mirror } = signals;
-        let pod = wanted.borrow().clone();
         Self {
             memory: Memory { since: host.began, ..Memory::default() },
             storage: Storage::default(),
-            observer: Observer::new(host.runtime.clone(), &host.runtime_name, pod.uid()),
-            reporter: Reporter::new(&host, &pod, mirror),
-            status: None,
+            mirror,
+            cgroup_removed: false,
             begun: stop::Begun::new(),
-            probes: Probes::new(nudged.clone()),
             resync: Time::now(),
             mount_pause: MOUNT_PAUSES.0,
             host,
@@ -100,9 +95,10 @@ impl Worker {
 
     /// Returns when nothing of the pod is left.
     pub async fn run(mut self) {
+        let mut monitor = Monitor::new(self.host.clone(), &self.current(), self.nudged.clone(), self.mirror.clone());
         loop {
-            let pod = self.current();
-            let observed = match self.observer.observe().await {
+            let pod = monitor.with_status(self.current());
+            let observed = match monitor.observe().await {
                 Ok(observed) => observed,
                 Err(status) => {
                     // That the runtime is away is said once, for the node.
@@ -111,40 +107,47 @@ impl Worker {
                     continue;
                 }
             };
-            self.judge(&pod, &observed);
+            if let Err(error) = self.judge(&pod, &observed).await {
+                debug!(%error, pod = pod.name(), "admission is postponed");
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
             let pod = resize::follow(&self.host, pod, &observed, &mut self.memory).await;
-            self.probes.follow(&self.host, &pod, &observed);
-            self.memory.health = self.probes.health();
             let now = Time::now();
-            let status = status::of_pod(&pod, &observed, &self.memory, &self.host.node_addresses, now);
+            self.memory.outdated = restart_all::outdated(&pod, &observed, now);
+            let status = monitor.status(&pod, &observed, &mut self.memory, now);
             if status["phase"] == "Running"
                 && let Some(made) = self.made.take()
             {
                 self.host.metrics.started(now.since(made));
             }
-            self.tell_back_off(&pod, &status);
-            let held = self.reporter.held(&pod, &observed, &status, now);
-            if held.is_none() {
-                self.reporter.set(status.clone());
-            }
-            self.status = Some(status);
-            self.host.shown.set(&self.with_status(pod.clone()));
+            let held = monitor.publish(&pod, &observed, status, now);
+            // The phase may have just become terminal.
+            let pod = monitor.with_status(pod);
 
             match plan::next(&pod, &observed, &self.memory, now) {
                 Step::Wait(until) => {
-                    self.tidy(&observed).await;
+                    self.tidy(&pod, &observed).await;
                     self.wait(&pod, [until, held].into_iter().flatten().min()).await;
                 }
                 Step::Finish => {
-                    if self.finish(&pod, &observed).await {
+                    if self.finish(&pod, &observed, &mut monitor.reporter).await {
                         return;
                     }
                 }
                 step => {
                     let (mut wanted, mut verdicts) = (self.wanted.clone(), self.verdicts.clone());
                     let ending = self.memory.verdict.is_some();
+                    let start = StepStart {
+                        pod: &pod,
+                        observed: &observed,
+                        memory: self.memory.clone(),
+                        starting: if let Step::Start { container } = &step { Some(container.clone()) } else { None },
+                        wanted: self.wanted.clone(),
+                    };
                     tokio::select! {
                         () = self.take(step, &pod, &observed) => {}
+                        () = monitor.follow_step(start) => {}
                         () = cut_off(&mut wanted, &pod) => {}
                         Ok(_) = verdicts.wait_for(Option::is_some), if !ending => {}
                     }
@@ -154,7 +157,7 @@ impl Worker {
     }
 
     /// Takes the verdicts of others, and one of its own before anything of the pod is made.
-    fn judge(&mut self, pod: &Object, observed: &Observed) {
+    async fn judge(&mut self, pod: &Object, observed: &Observed) -> Result<(), admission::Undecided> {
         if self.memory.verdict.is_none() {
             self.memory.verdict.clone_from(&self.verdicts.borrow_and_update());
         }
@@ -162,15 +165,8 @@ impl Worker {
         if over {
             self.host.admitted.remove(pod.uid());
         } else if !self.judged && (observed.is_new() && !pod.is_deleted()) {
-            let node = self.host.node_now();
-            let place = Place {
-                node: &node,
-                pressure: &self.host.pressure.borrow().clone(),
-                unsafe_sysctls: &self.host.options.unsafe_sysctls,
-                shutting_down: *self.host.shutting_down.borrow(),
-            };
             self.made = Some(Time::parse(pod.text("/metadata/creationTimestamp"))).filter(|made| *made != Time(0));
-            if let Err(verdict) = self.host.admitted.admit(pod, &place) {
+            if let Some(verdict) = admission::decide(&self.host, pod).await? {
                 let message = verdict.message.trim_start_matches("Pod was rejected: ");
                 self.host.events.event(pod, Kind::Warning, &verdict.reason, message);
                 self.memory.verdict = Some(verdict);
@@ -179,54 +175,26 @@ impl Worker {
             self.host.admitted.put(pod);
         }
         self.judged = true;
+        Ok(())
     }
 
-    /// Once for each failure that has to be waited after.
-    fn tell_back_off(&self, pod: &Object, status: &Object) {
-        let waits = |status: &Object, name: &str| {
-            let statuses = status.items("/containerStatuses").iter().chain(status.items("/initContainerStatuses"));
-            statuses
-                .into_iter()
-                .any(|own| own["name"] == name && own["state"]["waiting"]["reason"] == "CrashLoopBackOff")
-        };
-        for (_, container) in spec::containers(pod) {
-            let name = container.text("/name");
-            if waits(status, name) && !self.status.as_ref().is_some_and(|last| waits(last, name)) {
-                let text = format!("Back-off restarting failed container {name} in pod {}", spec::full_name(pod));
-                self.host.events.event_at(pod, &part(pod, name), Kind::Warning, "BackOff", text);
-            }
+    async fn tidy(&mut self, pod: &Object, observed: &Observed) {
+        garbage::collect(&self.host, pod, observed, &mut self.memory).await;
+        if spec::is_finished(pod) && !self.cgroup_removed {
+            self.remove_cgroup(pod);
+            self.host.share_processors();
         }
     }
 
-    /// Removes ended containers that have a successor which has ended too.
-    async fn tidy(&self, observed: &Observed) {
-        for container in plan::surplus(observed) {
-            remove_container(&self.host, container).await;
+    fn remove_cgroup(&mut self, pod: &Object) {
+        match self.host.cgroups.remove_pod(pod) {
+            Ok(()) => self.cgroup_removed = true,
+            Err(error) => warn!(%error, pod = pod.name(), "the pod's control group stays"),
         }
     }
 
     fn current(&mut self) -> Object {
-        let pod = Object::clone(&self.wanted.borrow_and_update());
-        self.with_status(pod)
-    }
-
-    /// The pod from the API with our newest status in it.
-    fn with_status(&self, mut pod: Object) -> Object {
-        if let Some(own) = &self.status
-            && !spec::is_finished(&pod)
-        {
-            let mut status = own.clone();
-            let others = pod.items("/status/conditions").iter().filter(|condition| {
-                let is = |kind: &str| condition["type"] == kind;
-                !OWN.iter().any(|own| is(own)) && !own.items("/conditions").iter().any(|own| is(own.text("/type")))
-            });
-            let others: Vec<Object> = others.cloned().collect();
-            if let Some(conditions) = status["conditions"].as_array_mut() {
-                conditions.extend(others);
-            }
-            pod["status"] = status;
-        }
-        pod
+        Object::clone(&self.wanted.borrow_and_update())
     }
 
     async fn wait(&mut self, pod: &Object, until: Option<Time>) {
@@ -289,7 +257,18 @@ impl Worker {
                 }
                 let given = self.memory.verdict.as_ref().and_then(|verdict| verdict.grace);
                 let grace = given.unwrap_or_else(|| stop::pod_grace(pod));
-                stop::all(&self.host, pod, observed, grace, &mut self.begun).await
+                let stopped = stop::all(&self.host, pod, observed, grace, &mut self.begun, &mut self.memory.stopped);
+                stopped.await.inspect_err(|status| {
+                    let message = format!("error killing pod: {}", status.message());
+                    self.host.events.event(pod, Kind::Warning, "FailedKillPod", message);
+                })
+            }
+            Step::Purge => {
+                garbage::remove_logs(&self.host.options, pod);
+                if !garbage::remove_from_runtime(&self.host, observed).await {
+                    tokio::time::sleep(REMOVE_RETRY).await;
+                }
+                Ok(())
             }
             Step::UnmountVolumes => {
                 self.unmount(pod).await;
@@ -369,13 +348,11 @@ impl Worker {
     }
 
     /// Tells the API server that the pod is gone, and removes its last traces. False: not yet.
-    async fn finish(&mut self, pod: &Object, observed: &Observed) -> bool {
+    async fn finish(&mut self, pod: &Object, observed: &Observed, reporter: &mut Reporter) -> bool {
         // A manifest's change must not wait for the API server: it may be the API server's own.
-        let known = !manifest::is_static(pod) && self.reporter.written().await;
+        let known = !manifest::is_static(pod) && reporter.written().await;
         // Whoever sees that the pod is gone may count on what it had.
-        if let Err(error) = self.host.cgroups.remove_pod(pod) {
-            warn!(%error, pod = pod.name(), "the pod's control group stays");
-        }
+        self.remove_cgroup(pod);
         self.host.admitted.remove(pod.uid());
         if known {
             let options =
@@ -395,33 +372,15 @@ impl Worker {
         self.host.shown.remove(pod.uid());
         self.host.share_processors();
         self.host.metrics.forget(pod);
-        if let Err(error) = crate::remove_tree(&config::log_directory(&self.host.options, pod)) {
-            warn!(%error, pod = pod.name(), namespace = pod.namespace(), "the pod's logs stay");
-        }
+        garbage::remove_logs(&self.host.options, pod);
         info!(pod = pod.name(), namespace = pod.namespace(), "pod removed");
         true
     }
 }
 
-async fn remove_container(host: &Host, container: &Container) {
-    if let Err(status) = host.runtime.remove_container(&container.id).await {
-        warn!(error = %status.message(), container = container.id, "container not removed");
-        return;
-    }
-    host.unlink_log(&container.id);
-    crate::log::remove(Path::new(&container.log_path));
-}
-
-/// Removes what has ended from the runtime, and the pod's folder.
+/// Removes what has ended from the runtime, and the pod's directory. The roster finds what stays, and tries again.
 pub async fn remove(host: &Host, uid: &str, observed: &Observed) {
-    for container in &observed.containers {
-        remove_container(host, container).await;
-    }
-    for sandbox in &observed.sandboxes {
-        if let Err(status) = host.runtime.remove_sandbox(&sandbox.id).await {
-            warn!(error = %status.message(), sandbox = sandbox.id, "sandbox not removed");
-        }
-    }
+    garbage::remove_from_runtime(host, observed).await;
     if let Err(error) = volume::forget(&host.options, uid) {
         warn!(%error, uid, "the pod's folder stays");
     }

@@ -7,7 +7,7 @@ mod images;
 mod plan;
 mod threshold;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use api_client::Kind;
 use schema::ObjectExt;
@@ -20,11 +20,13 @@ use crate::{
         self,
         machine::{disk, memory},
     },
+    pod::{garbage, spec},
+    runtime::labels,
     stats::{PodUsage, Snapshot},
     time::Time,
 };
 use images::Images;
-use plan::{Left, Observed, State};
+use plan::{Dead, Left, Observed, State};
 pub use threshold::{Signal, Thresholds};
 
 const LOOK: Duration = Duration::from_secs(10);
@@ -38,36 +40,51 @@ const LEAVING: Duration = Duration::from_secs(30);
 pub async fn relieve(host: Arc<Host>, conditions: watch::Sender<Vec<&'static str>>) {
     let (mut state, mut images) = (State::default(), Images::default());
     let mut images_at = Instant::now() + IMAGES;
+    let mut disk_short_since = None;
     loop {
         pause(&host.options.pressure).await;
         if Instant::now() >= images_at {
             images.keep_room(&host).await;
             images_at = Instant::now() + IMAGES;
         }
+        let measured = Instant::now();
         let snapshot = Snapshot::take(&host).await;
         let left = observe(&host, &snapshot).await;
         let (now, first) = state.next(&host.options.pressure, &left, snapshot.time);
         conditions.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);
-        for usage in &snapshot.pods {
+        for usage in snapshot.pods.iter().filter(|usage| !spec::is_finished(&usage.pod)) {
             if let Some(verdict) = plan::beyond_limit(usage) {
                 evict(&host, usage, verdict, "ephemeralpodfs.limit").await;
             }
+        }
+        let on_disk = first.is_some_and(|threshold| threshold.signal.condition() == "DiskPressure");
+        if !on_disk {
+            disk_short_since = None;
         }
         let Some(threshold) = first else { continue };
         let resource = threshold.signal.resource();
         warn!(resource, "the node is short of it");
         let text = format!("Attempting to reclaim {resource}");
         host.events.event(&node::reference(&host.options.node_name), Kind::Warning, "EvictionThresholdMet", text);
-        if threshold.signal.condition() == "DiskPressure" {
+        let mut dead = HashMap::new();
+        if on_disk {
+            garbage::reclaim(&host).await;
             if let Err(status) = images.remove(&host, i64::MAX).await {
                 warn!(error = status.message(), "unused images stay");
+            }
+            // The runtime frees space in the background and measures containers every ten seconds. Figures from before the
+            // disk filled up would point at the wrong pod.
+            host.meter.forget_volumes();
+            if measured < *disk_short_since.get_or_insert_with(Instant::now) + LOOK {
+                continue;
             }
             let left = observe(&host, &snapshot).await;
             if state.next(&host.options.pressure, &left, Time::now()).1.is_none() {
                 continue;
             }
+            dead = dead_layers(&host, &snapshot).await;
         }
-        match plan::victim(threshold.signal, &snapshot.pods) {
+        match plan::victim(threshold.signal, &snapshot.pods, &dead) {
             Some(usage) => {
                 let verdict =
                     plan::verdict(&threshold, left[&threshold.signal], usage, host.options.pressure.pod_grace);
@@ -114,17 +131,33 @@ async fn observe(host: &Host, snapshot: &Snapshot) -> Observed {
     left
 }
 
+/// By pod uid: the writable layers of exited containers. A pod that crashed on a full disk has its data there.
+async fn dead_layers(host: &Host, snapshot: &Snapshot) -> HashMap<String, Dead> {
+    let mut dead: HashMap<String, Dead> = HashMap::new();
+    for stats in host.runtime.container_stats().await.unwrap_or_default() {
+        let Some((mut container, layer)) = stats.attributes.zip(stats.writable_layer) else { continue };
+        let counted = snapshot.pods.iter().flat_map(|pod| &pod.containers).any(|running| running.id == container.id);
+        if let Some(uid) = container.labels.remove(labels::POD_UID).filter(|_| !counted) {
+            let sum = dead.entry(uid).or_default();
+            sum.bytes += layer.used_bytes.map_or(0, |bytes| bytes.value);
+            sum.files += layer.inodes_used.map_or(0, |files| files.value);
+        }
+    }
+    dead
+}
+
 async fn evict(host: &Host, usage: &PodUsage, verdict: crate::pod::Verdict, signal: &str) {
     let pod = &usage.pod;
     info!(pod = pod.name(), namespace = pod.namespace(), why = verdict.message, "evicting a pod");
     host.events.event(pod, Kind::Warning, "Evicted", verdict.message.clone());
     host.metrics.evicted(signal);
-    let Some(mut shown) = host.shown.find(pod.namespace(), pod.name()) else { return };
     if host.orders.send((pod.uid().to_owned(), verdict)).await.is_ok() {
-        let gone = shown.wait_for(|pod| {
-            let statuses = pod.items("/status/containerStatuses");
-            !statuses.iter().any(|status| status["state"].get("running").is_some())
-        });
-        let _ = tokio::time::timeout(LEAVING, gone).await;
+        // The sandbox is the last thing that an evicted pod gives up, after its volumes, logs and containers.
+        let freed = async {
+            while !host.runtime.sandboxes(Some(pod.uid())).await.is_ok_and(|left| left.is_empty()) {
+                tokio::time::sleep(GLANCE).await;
+            }
+        };
+        let _ = tokio::time::timeout(LEAVING, freed).await;
     }
 }

@@ -1,6 +1,10 @@
 //! From what is left on the node to what is done about it.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
 
 use schema::{Format, Object, ObjectExt, Quantity};
 
@@ -57,24 +61,33 @@ impl State {
     }
 }
 
+/// What a pod's exited containers hold on the disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Dead {
+    pub bytes: u64,
+    pub files: u64,
+}
+
 /// What a pod uses of the thing that is short, and how much it asked for.
-fn use_of(signal: Signal, usage: &PodUsage) -> (i64, i64) {
+fn use_of(signal: Signal, usage: &PodUsage, dead: Dead) -> (i64, i64) {
     let whole = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let request = |resource| resources::total(&usage.pod, "requests", resource);
     match signal {
         Signal::Memory => (whole(usage.measured.usage.working_set), request("memory")),
-        Signal::NodeDisk | Signal::ImageDisk => (whole(usage.storage().bytes), request("ephemeral-storage")),
-        Signal::NodeInodes | Signal::ImageInodes => (whole(usage.storage().files), 0),
+        Signal::NodeDisk | Signal::ImageDisk => {
+            (whole(usage.storage().bytes + dead.bytes), request("ephemeral-storage"))
+        }
+        Signal::NodeInodes | Signal::ImageInodes => (whole(usage.storage().files + dead.files), 0),
         Signal::Processes => (whole(usage.measured.usage.processes), 0),
     }
 }
 
 /// Who has to go: those above what they asked for, then the less important, then the largest.
-pub fn victim(signal: Signal, pods: &[PodUsage]) -> Option<&PodUsage> {
+pub fn victim<'a>(signal: Signal, pods: &'a [PodUsage], dead: &HashMap<String, Dead>) -> Option<&'a PodUsage> {
     let may =
         |usage: &&PodUsage| !spec::is_critical(&usage.pod) && !spec::is_finished(&usage.pod) && !usage.pod.is_deleted();
     pods.iter().filter(may).min_by_key(|usage| {
-        let (used, asked) = use_of(signal, usage);
+        let (used, asked) = use_of(signal, usage, dead.get(usage.pod.uid()).copied().unwrap_or_default());
         (used <= asked, usage.pod.int("/spec/priority").unwrap_or(0), Reverse(used - asked))
     })
 }
@@ -152,7 +165,8 @@ mod tests {
 
     fn pod(name: &str, priority: i64, request: &str, used: u64) -> PodUsage {
         let containers = json!([{"name": "c", "resources": {"requests": {"memory": request}}}]);
-        let pod = json!({"metadata": {"name": name}, "spec": {"priority": priority, "containers": containers}});
+        let pod =
+            json!({"metadata": {"name": name, "uid": name}, "spec": {"priority": priority, "containers": containers}});
         PodUsage::of_memory(Arc::new(pod), used)
     }
 
@@ -180,7 +194,8 @@ mod tests {
 
     #[test]
     fn who_goes_first() {
-        let first = |pods: &[PodUsage]| victim(Signal::Memory, pods).map(|usage| usage.pod.name().to_owned());
+        let first =
+            |pods: &[PodUsage]| victim(Signal::Memory, pods, &HashMap::new()).map(|usage| usage.pod.name().to_owned());
         let modest = pod("modest", 0, "1Gi", 1 << 29);
         let (small, large) = (pod("small", 0, "0", 1 << 20), pod("large", 0, "0", 1 << 25));
         let (important, system) = (pod("important", 100, "0", 1 << 29), pod("system", 2_000_000_001, "0", 1 << 30));
@@ -196,5 +211,13 @@ mod tests {
         let text = "The node was low on resource: memory. Threshold quantity: 100Mi, available: 1Mi. \
                     Container c was using 3Mi, request is 1Mi, has larger consumption of memory. ";
         assert_eq!(verdict(&threshold, left, &usage, 0).message, text);
+    }
+
+    #[test]
+    fn exited_containers_count_towards_disk_usage() {
+        let mut pods = [pod("idle", 0, "0", 0), pod("crashed", 0, "0", 0)];
+        pods[0].containers[0].root.bytes = 4096;
+        let dead = HashMap::from([("crashed".to_owned(), Dead { bytes: 1 << 30, files: 1 })]);
+        assert_eq!(victim(Signal::NodeDisk, &pods, &dead).unwrap().pod.name(), "crashed");
     }
 }

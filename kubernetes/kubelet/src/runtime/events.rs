@@ -111,14 +111,17 @@ impl Runtime {
     async fn ended(&self, id: &str) -> Option<String> {
         let (begun, mut pause) = (Instant::now(), Duration::from_millis(2));
         loop {
-            let Some(container) = self.container(id).await.ok()? else {
+            let (running, mut labels) = if let Some(container) = self.container(id).await.ok()? {
+                (container.state() == cri::ContainerState::ContainerRunning, container.labels)
+            } else {
                 let filter = cri::PodSandboxFilter { id: id.to_owned(), ..Default::default() };
                 let request = cri::ListPodSandboxRequest { filter: Some(filter) };
                 let sandboxes = self.runtime.clone().list_pod_sandbox(request).await.ok()?.into_inner().items;
-                return sandboxes.into_iter().next()?.labels.remove(labels::POD_UID);
+                let sandbox = sandboxes.into_iter().next()?;
+                (sandbox.state() == cri::PodSandboxState::SandboxReady, sandbox.labels)
             };
-            if container.state() != cri::ContainerState::ContainerRunning || begun.elapsed() > SHOWN {
-                return container.labels.get(labels::POD_UID).cloned();
+            if !running || begun.elapsed() > SHOWN {
+                return labels.remove(labels::POD_UID);
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LOOK);

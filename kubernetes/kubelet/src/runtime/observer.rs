@@ -90,6 +90,7 @@ impl Observer {
         };
         let annotation = |key: &str| status.annotations.get(key).cloned().unwrap_or_default();
         let attempt = status.metadata.as_ref().map_or(0, |metadata| metadata.attempt);
+        let recursive = status.mounts.iter().filter(|mount| mount.recursive_read_only);
         let container = Container {
             id: listed.id.clone(),
             reference: format!("{}://{}", self.runtime_name, listed.id),
@@ -107,6 +108,7 @@ impl Observer {
             image: status.image.as_ref().map(|image| image.image.clone()).unwrap_or_default(),
             image_ref: status.image_ref.clone(),
             log_path: status.log_path.clone(),
+            recursive_read_only: recursive.map(|mount| mount.container_path.clone()).collect(),
             user: status.user.and_then(|user| user.linux).map(|user| (user.uid, user.gid, user.supplemental_groups)),
         };
         self.containers.insert(listed.id, container.clone());

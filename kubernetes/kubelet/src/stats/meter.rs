@@ -166,6 +166,11 @@ impl Snapshot {
 }
 
 impl Meter {
+    /// Makes the next snapshot count the volumes again.
+    pub fn forget_volumes(&self) {
+        self.volumes.lock().clear();
+    }
+
     fn measured(&self, group: &str, usage: Usage, now: Time) -> Measured {
         let mut rates = self.rates.lock();
         let last = rates.get(group).copied();

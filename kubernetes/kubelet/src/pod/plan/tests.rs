@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pod::{observed::Sandbox, status};
+use crate::pod::{garbage::surplus, observed::Sandbox, restart_all, status};
 
 struct World {
     pod: Object,
@@ -32,6 +32,7 @@ impl World {
         let mut steps = Vec::new();
         loop {
             assert!(steps.len() < 50, "it never waits: {steps:?}");
+            self.memory.outdated = restart_all::outdated(&self.pod, &self.observed, self.now);
             self.pod["status"] = status::of_pod(&self.pod, &self.observed, &self.memory, &[], self.now);
             let step = next(&self.pod, &self.observed, &self.memory, self.now);
             steps.push(match &step {
@@ -47,6 +48,7 @@ impl World {
                 Step::Stop { message, .. } => message.clone(),
                 Step::StopPod { again } => if *again { "stop all, go on" } else { "stop all" }.into(),
                 Step::UnmountVolumes => "unmount".into(),
+                Step::Purge => "purge".into(),
                 Step::Finish => {
                     steps.push("finish".into());
                     return steps;
@@ -86,6 +88,7 @@ impl World {
                     sandbox: self.observed.sandboxes[0].id.clone(),
                     hash: labels::hash(spec),
                     state: State::Running,
+                    created: self.now,
                     started: self.now,
                     name,
                     restarts,
@@ -104,7 +107,9 @@ impl World {
                     (container.state, container.exit_code, container.finished) = (State::Exited, 137, self.now);
                 }
                 self.observed.sandboxes.iter_mut().for_each(|sandbox| sandbox.ready = false);
+                self.memory.stopped.extend(self.observed.sandboxes.iter().map(|sandbox| sandbox.id.clone()));
             }
+            Step::Purge => self.observed = Observed::default(),
             Step::Wait(_) | Step::Finish => {}
         }
     }
@@ -112,6 +117,7 @@ impl World {
     fn exit(&mut self, name: &str, code: i32) {
         let latest = self.observed.containers.iter_mut().find(|container| container.name == name).unwrap();
         (latest.state, latest.exit_code, latest.finished) = (State::Exited, code, self.now);
+        self.now = self.now + Duration::from_millis(1);
     }
 
     fn pass(&mut self, seconds: u64) {
@@ -166,7 +172,7 @@ fn restarts_come_later_each_time() {
     for seconds in [10, 20, 40, 80, 160, 300, 300] {
         world.exit("c", 1);
         world.pass(1);
-        assert_eq!(world.run(), [format!("wait {}", seconds - 1)]);
+        assert_eq!(world.run(), [format!("wait {}", seconds - 2)]);
         assert_eq!(world.phase(), "Running");
         assert_eq!(world.pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"], "CrashLoopBackOff");
         world.pass(seconds);
@@ -254,6 +260,66 @@ fn only_the_last_end_of_each_container_is_kept() {
         world.pass(1000);
         world.run();
     }
-    let ids: Vec<&str> = surplus(&world.observed).iter().map(|container| container.id.as_str()).collect();
+    let ids: Vec<&str> = surplus(&world.pod, &world.observed).iter().map(|container| container.id.as_str()).collect();
     assert_eq!(ids, ["c1", "c0"]);
+}
+
+#[test]
+fn after_a_reboot_the_dead_sandbox_is_stopped_first() {
+    let own_policy = json!({"name": "c", "restartPolicy": "Always"});
+    for (policy, container, steps) in [
+        ("Always", json!({"name": "c"}), &["mount", "stop all, go on", "sandbox 1", "start c"][..]),
+        ("Never", own_policy, &["mount", "stop all, go on", "sandbox 1", "start c"]),
+        ("Never", json!({"name": "c"}), &["stop all", "unmount"]),
+    ] {
+        let mut world = World::new(json!({"restartPolicy": policy, "containers": [container]}));
+        world.run();
+        world.exit("c", 255);
+        world.observed.sandboxes[0].ready = false;
+        world.memory = Memory::default();
+        assert_eq!(world.run(), steps);
+    }
+}
+
+#[test]
+fn a_pod_fails_only_when_its_containers_have_ended() {
+    let mut world = World::new(json!({"containers": [{"name": "c"}]}));
+    world.run();
+    world.memory.verdict = Some(Verdict { reason: "Evicted".into(), disrupted: true, ..Verdict::default() });
+    world.pod["status"] = status::of_pod(&world.pod, &world.observed, &world.memory, &[], world.now);
+    assert_eq!((world.pod.text("/status/phase"), world.pod.is_condition_true("Ready")), ("Running", false));
+    assert_eq!(world.run(), ["stop all", "unmount", "purge"]);
+    assert!(spec::is_evicted(&world.pod) && world.pod.is_condition_true("DisruptionTarget"));
+    assert_eq!(world.pod.int("/status/containerStatuses/0/state/terminated/exitCode"), Some(137));
+
+    let init = json!([{"name": "s", "restartPolicy": "Always"}, {"name": "i"}]);
+    let mut world =
+        World::new(json!({"restartPolicy": "Never", "initContainers": init, "containers": [{"name": "c"}]}));
+    world.run();
+    world.exit("i", 1);
+    assert_eq!(world.phase(), "Pending");
+    assert_eq!(world.run(), ["stop all", "unmount"]);
+    assert_eq!(world.phase(), "Failed");
+}
+
+#[test]
+fn a_rule_restarts_all_containers_in_the_same_sandbox() {
+    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
+    let containers = json!([{"name": "c", "restartPolicy": "Never", "restartPolicyRules": rules}, {"name": "d"}]);
+    let mut world =
+        World::new(json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": containers}));
+    world.run();
+    world.exit("i", 0);
+    world.run();
+    world.exit("c", 42);
+    assert_eq!(world.run(), ["Stopping container d to restart all containers", "start i"]);
+    assert_eq!(world.phase(), "Pending");
+    world.exit("i", 0);
+    world.memory = Memory::default();
+    assert_eq!(world.run(), ["mount", "start c", "start d"]);
+    world.exit("c", 0);
+    assert_eq!(world.run(), Vec::<String>::new());
+    world.exit("d", 0);
+    assert_eq!(world.run(), ["stop all", "unmount"]);
+    assert_eq!(world.phase(), "Succeeded");
 }

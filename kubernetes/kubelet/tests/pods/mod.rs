@@ -1,0 +1,239 @@
+//! Pods from an API server, on a kubelet with a real containerd and pod network.
+
+mod api;
+mod registry;
+
+use std::{fs, net::Ipv4Addr, path::Path, process::Command, time::Duration};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use kubelet::Options;
+use schema::{Object, ObjectExt};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use api::Api;
+
+const PATIENCE: Duration = Duration::from_secs(180);
+const ROOT: &str = "/run/pods";
+const FIRST: &str = "/status/containerStatuses/0";
+
+/// containerd reads it when it starts.
+pub fn configure_network() {
+    let ipam = json!({"type": "host-local", "ranges": [[{"subnet": "10.244.0.0/24"}]]});
+    let network = json!({"cniVersion": "0.4.0", "name": "test", "plugins": [{"type": "bridge", "ipam": ipam}]});
+    fs::create_dir_all("/etc/cni/net.d").unwrap();
+    fs::write("/etc/cni/net.d/test.conflist", network.to_string()).unwrap();
+}
+
+pub async fn run() {
+    let (api, root, stop) = (Api::default(), Path::new(ROOT), CancellationToken::new());
+    let options = Options {
+        node_name: "test".into(),
+        node_ips: vec![test_machine::ADDRESS.parse().unwrap()],
+        root_dir: root.join("kubelet"),
+        pod_logs_dir: root.join("logs"),
+        container_logs_dir: root.join("containers"),
+        port: 0,
+        healthz_port: 0,
+        ..Options::default()
+    };
+    let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
+    tokio::join!(
+        a_dead_sandbox_gives_back_its_address(&api),
+        a_private_image_needs_credentials(&api),
+        a_pod_follows_a_new_node_label(&api),
+        an_evicted_pod_fails_last_and_leaves_nothing(&api),
+        readiness_is_reported_during_a_hook(&api),
+        a_rule_restarts_all_containers_with_a_new_env_file(&api),
+        what_the_node_lacks_is_refused(&api),
+    );
+    stop.cancel();
+    running.await.unwrap().unwrap();
+}
+
+fn uid(name: &str) -> String {
+    format!("uid-{name}")
+}
+
+/// Containers get the test image and a long sleep, and the pod the node's network, unless `spec` says otherwise.
+fn create(api: &Api, name: &str, mut spec: Object) {
+    let default = |object: &mut Object, key: &str, value: Object| {
+        object.as_object_mut().unwrap().entry(key).or_insert(value);
+    };
+    default(&mut spec, "containers", json!([{"name": "c"}]));
+    default(&mut spec, "hostNetwork", true.into());
+    default(&mut spec, "terminationGracePeriodSeconds", 1.into());
+    for list in ["containers", "initContainers"] {
+        for container in spec.get_mut(list).and_then(Object::as_array_mut).into_iter().flatten() {
+            default(container, "image", "busybox:test".into());
+            default(container, "command", json!(["sleep", "1000"]));
+        }
+    }
+    let mut pod = json!({"metadata": {"namespace": "default", "uid": uid(name)}, "spec": spec});
+    schema::defaults::apply(&mut pod, &schema::builtin("core/v1.Pod").unwrap(), schema::time::now());
+    api.change("pods", name, |new| *new = pod);
+}
+
+async fn until(what: &str, holds: impl Fn() -> bool) {
+    let end = tokio::time::Instant::now() + PATIENCE;
+    while !holds() {
+        assert!(tokio::time::Instant::now() < end, "timed out: {what}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn pod(api: &Api, name: &str, wanted: impl Fn(&Object) -> bool) -> Object {
+    let end = tokio::time::Instant::now() + PATIENCE;
+    loop {
+        let pod = api.get("pods", name).unwrap();
+        if wanted(&pod) {
+            return pod;
+        }
+        assert!(tokio::time::Instant::now() < end, "timed out: {name} is {:#}", pod["status"]);
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// `Running`, the reason why the pod was rejected, or the reason and message of its first container's failure to start.
+async fn outcome(api: &Api, name: &str) -> String {
+    let waiting = |pod: &Object, field: &str| pod.text(&format!("{FIRST}/state/waiting/{field}")).to_owned();
+    let failed = |pod: &Object| !matches!(waiting(pod, "reason").as_str(), "" | "ContainerCreating");
+    let pod = pod(api, name, |pod| matches!(pod.text("/status/phase"), "Running" | "Failed") || failed(pod)).await;
+    match pod.text("/status/phase") {
+        "Running" => "Running".into(),
+        "Failed" => pod.text("/status/reason").into(),
+        _ => format!("{}: {}", waiting(&pod, "reason"), waiting(&pod, "message")),
+    }
+}
+
+fn ctr(arguments: &[&str]) -> String {
+    let output = Command::new("ctr").args(["-n", "k8s.io"]).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Ids of the pod's objects of the kind `sandbox` or `container`.
+fn in_runtime(name: &str, kind: &str) -> Vec<String> {
+    let filter = format!("labels.\"io.kubernetes.pod.name\"=={name},labels.\"io.cri-containerd.kind\"=={kind}");
+    ctr(&["containers", "ls", "-q", &filter]).lines().map(str::to_owned).collect()
+}
+
+async fn a_dead_sandbox_gives_back_its_address(api: &Api) {
+    let leases = || {
+        let files = fs::read_dir("/var/lib/cni/networks/test").unwrap().map(|file| file.unwrap().file_name());
+        files.filter_map(|name| name.into_string().ok()).filter(|name| name.parse::<Ipv4Addr>().is_ok()).collect()
+    };
+    create(api, "networked", json!({"hostNetwork": false}));
+    for restarts in 0..3 {
+        let ready = |pod: &Object| {
+            pod.int(&format!("{FIRST}/restartCount")) == Some(restarts) && pod.is_condition_true("Ready")
+        };
+        let address = pod(api, "networked", ready).await.text("/status/podIP").to_owned();
+        let held: Vec<String> = leases();
+        assert_eq!(held, [address.as_str()]);
+        if restarts < 2 {
+            let lease = fs::read_to_string(format!("/var/lib/cni/networks/test/{address}")).unwrap();
+            ctr(&["tasks", "kill", "-s", "KILL", lease.lines().next().unwrap()]);
+        }
+    }
+    // The sandbox before the current one holds the container that `logs --previous` shows.
+    until("old sandboxes are removed", || in_runtime("networked", "sandbox").len() == 2).await;
+    assert_eq!(in_runtime("networked", "container").len(), 2);
+}
+
+async fn a_private_image_needs_credentials(api: &Api) {
+    let server = registry::start().await;
+    let config = |key: &str| json!({"auths": {key: {"auth": registry::AUTH}}}).to_string();
+    api.change("secrets", "login", |secret| {
+        let data = json!({".dockerconfigjson": BASE64_STANDARD.encode(config(&server))});
+        *secret = json!({"metadata": {"namespace": "default", "uid": "login"}, "data": data});
+    });
+    let start = async |name: &str, repository: &str, policy: &str, secrets: Object| {
+        let container = json!({"name": "c", "image": format!("{server}/{repository}:1"), "imagePullPolicy": policy});
+        create(api, name, json!({"containers": [container], "imagePullSecrets": secrets}));
+        outcome(api, name).await
+    };
+    assert_eq!(start("owner", "app", "IfNotPresent", json!([{"name": "login"}])).await, "Running");
+    assert_eq!(start("sibling", "app", "Never", json!([{"name": "login"}])).await, "Running");
+    let stranger = start("stranger", "app", "IfNotPresent", json!([])).await;
+    assert!(stranger.contains("ErrImagePull"), "{stranger}");
+
+    fs::write(Path::new(ROOT).join("kubelet/config.json"), config(&format!("{server}/base"))).unwrap();
+    assert_eq!(start("of-node", "base", "IfNotPresent", json!([])).await, "Running");
+}
+
+async fn a_pod_follows_a_new_node_label(api: &Api) {
+    until("the node registers", || api.get("nodes", "test").is_some()).await;
+    api.change("nodes", "test", |node| node["metadata"]["labels"]["disk"] = "ssd".into());
+    create(api, "selective", json!({"nodeSelector": {"disk": "ssd"}}));
+    create(api, "misplaced", json!({"nodeSelector": {"disk": "hdd"}}));
+    assert_eq!([outcome(api, "selective").await, outcome(api, "misplaced").await], ["Running", "NodeAffinity"]);
+}
+
+async fn an_evicted_pod_fails_last_and_leaves_nothing(api: &Api) {
+    let command = json!(["sh", "-c", "cat /bin/busybox >/big; sleep 1000"]);
+    let resources = json!({"limits": {"ephemeral-storage": "100Ki"}});
+    create(api, "writer", json!({"containers": [{"name": "c", "command": command, "resources": resources}]}));
+    let failed = pod(api, "writer", |pod| pod["status"]["phase"] == "Failed").await;
+    let exit_code = |pod: &Object| pod.int(&format!("{FIRST}/state/terminated/exitCode"));
+    assert_eq!((failed.text("/status/reason"), exit_code(&failed)), ("Evicted", Some(137)));
+    until("the evicted pod's sandbox is removed", || in_runtime("writer", "sandbox").is_empty()).await;
+    assert!(in_runtime("writer", "container").is_empty());
+    assert!(!Path::new(ROOT).join(format!("logs/default_writer_{}", uid("writer"))).exists());
+    assert_eq!(exit_code(&api.get("pods", "writer").unwrap()), Some(137));
+}
+
+async fn readiness_is_reported_during_a_hook(api: &Api) {
+    let directory = Path::new(ROOT).join("health");
+    fs::create_dir_all(&directory).unwrap();
+    let probe = json!({"exec": {"command": ["cat", "/v/ok"]}, "periodSeconds": 1, "timeoutSeconds": 60});
+    let probed = json!({"name": "a", "readinessProbe": probe, "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let hooked = json!({"name": "b", "lifecycle": {"postStart": {"sleep": {"seconds": 1000}}}});
+    let volumes = json!([{"name": "v", "hostPath": {"path": directory}}]);
+    create(api, "hooked", json!({"containers": [probed, hooked], "volumes": volumes}));
+    until("the hook's container is created", || in_runtime("hooked", "container").len() == 2).await;
+    fs::write(directory.join("ok"), "").unwrap();
+    pod(api, "hooked", |pod| pod.flag(&format!("{FIRST}/ready"))).await;
+    fs::remove_file(directory.join("ok")).unwrap();
+    let pod = pod(api, "hooked", |pod| !pod.flag(&format!("{FIRST}/ready"))).await;
+    assert_eq!(pod.text("/status/containerStatuses/1/state/waiting/reason"), "ContainerCreating");
+}
+
+async fn a_rule_restarts_all_containers_with_a_new_env_file(api: &Api) {
+    let write = "if [ -e /v/env ]; then code=0; else code=42; fi; echo \"CODE='$code'\" >/v/env";
+    let init = json!({"name": "i", "command": ["sh", "-c", write], "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let exiting = json!({
+        "name": "c",
+        "command": ["sh", "-c", "exit ${CODE:-1}"],
+        "env": [{"name": "CODE", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "env", "key": "CODE"}}}],
+        "restartPolicy": "Never",
+        "restartPolicyRules": [{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}],
+    });
+    let volumes = json!([{"name": "v", "emptyDir": {}}]);
+    let spec = json!({"restartPolicy": "Never", "initContainers": [init], "containers": [exiting], "volumes": volumes});
+    create(api, "again", spec);
+    let pod = pod(api, "again", |pod| matches!(pod.text("/status/phase"), "Succeeded" | "Failed")).await;
+    let restarts =
+        ["containerStatuses", "initContainerStatuses"].map(|list| pod.int(&format!("/status/{list}/0/restartCount")));
+    assert_eq!((pod.text("/status/phase"), restarts), ("Succeeded", [Some(1), Some(1)]));
+    assert_eq!(in_runtime("again", "sandbox").len(), 1);
+}
+
+async fn what_the_node_lacks_is_refused(api: &Api) {
+    create(api, "claiming", json!({"resourceClaims": [{"name": "gpu", "resourceClaimName": "none"}]}));
+    assert!(outcome(api, "claiming").await.starts_with("CreateContainerConfigError: resourceClaims are not supported"));
+
+    // containerd has these since 2.0.
+    let version = ctr(&["version"]);
+    let old = version
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("Version:"))
+        .any(|number| number.trim().trim_start_matches('v').starts_with("1."));
+    create(api, "strict", json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}));
+    assert_eq!(outcome(api, "strict").await, if old { "SupplementalGroupsPolicyNotSupported" } else { "Running" });
+    let mount = json!({"name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": "Enabled"});
+    let containers = json!([{"name": "c", "volumeMounts": [mount]}]);
+    create(api, "recursive", json!({"containers": containers, "volumes": [{"name": "v", "emptyDir": {}}]}));
+    let recursive = outcome(api, "recursive").await;
+    assert!(recursive.contains(if old { "requested recursiveReadOnly" } else { "Running" }), "{recursive}");
+}
