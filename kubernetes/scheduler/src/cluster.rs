@@ -10,6 +10,7 @@ use schema::{Object, ObjectExt, Taint};
 
 use crate::{
     amounts::Amounts,
+    disks::Disk,
     pod::{Pod, Port},
     pod_affinity::Bonds,
     selector::Labels,
@@ -56,6 +57,7 @@ pub struct Node {
 pub struct Taken {
     pub amounts: Amounts,
     pub ports: Vec<Port>,
+    pub disks: Vec<Disk>,
     pub pods: usize,
 }
 
@@ -63,6 +65,7 @@ impl Taken {
     pub fn add(&mut self, pod: &Pod) {
         self.amounts.add(&pod.needs.amounts);
         self.ports.extend(pod.needs.ports.iter().cloned());
+        self.disks.extend(pod.needs.disks.iter().cloned());
         self.pods += 1;
     }
 
@@ -71,6 +74,11 @@ impl Taken {
         for port in &pod.needs.ports {
             if let Some(place) = self.ports.iter().position(|taken| taken == port) {
                 self.ports.swap_remove(place);
+            }
+        }
+        for disk in &pod.needs.disks {
+            if let Some(place) = self.disks.iter().position(|taken| taken == disk) {
+                self.disks.swap_remove(place);
             }
         }
         self.pods -= 1;
@@ -234,6 +242,12 @@ impl Cluster {
         self.nodes[slot].pods.push(pod);
         self.touch(slot);
         true
+    }
+
+    /// The pod with this key that counts on a node.
+    pub fn placed(&self, key: &Key) -> Option<(Slot, Arc<Pod>)> {
+        let slot = *self.places.get(key)?;
+        Some((slot, self.nodes[slot].pods.iter().find(|pod| pod.key == *key)?.clone()))
     }
 
     pub fn remove(&mut self, key: &Key) -> Option<(Slot, Arc<Pod>)> {

@@ -3,7 +3,6 @@
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
 use api_client::Key;
-use schema::ObjectExt;
 
 use crate::{
     cluster::{Cluster, Slot},
@@ -38,6 +37,8 @@ pub struct Decider {
     counts: Counts,
     /// Counts decisions.
     turn: u64,
+    /// Where the search for nodes starts, so that all get their turn if it stops early.
+    next_slot: Slot,
 }
 
 /// No node, but maybe room after a while.
@@ -79,6 +80,12 @@ impl Decider {
         if self.cluster.len() == 0 {
             return Err(Unfit::default().into());
         }
+        if pod.has_resource_claims {
+            let reason = "the pod has spec.resourceClaims, and dynamic resource allocation is not supported";
+            let mut unfit = Unfit::everywhere(self.cluster.len(), Plugin::DynamicResources, reason);
+            unfit.afterwards.clear();
+            return Err(unfit.into());
+        }
         if pod.needs.names.as_ref().is_some_and(Vec::is_empty) {
             let unfit = Unfit::everywhere(self.cluster.len(), Plugin::NodeAffinity, "pod affinity terms conflict");
             return Err(unfit.into());
@@ -119,8 +126,10 @@ impl Decider {
         }
         // Equal nodes take turns.
         let count = cluster.nodes().len();
-        let first = usize::try_from(self.turn).unwrap_or(0) % count;
-        let fitting: Vec<Slot> = (first..count).chain(0..first).filter(|slot| rules.fits(*slot)).collect();
+        let first = self.next_slot % count;
+        let enough = profile.nodes_to_score(cluster.len());
+        let fitting: Vec<Slot> = (first..count).chain(0..first).filter(|slot| rules.fits(*slot)).take(enough).collect();
+        self.next_slot = fitting.get(enough - 1).unwrap_or(&first) + 1;
         match fitting[..] {
             [] => return Err(explain(&rules, &self.budgets, first)),
             [slot] => {
@@ -137,7 +146,8 @@ impl Decider {
         } else {
             spread::scores(pod, &constraints, wants_labels, &fitting, cluster, sheet, counts)
         };
-        let pods = if weights.pods == 0 {
+        let has_preferences = pod.affinity.as_ref().is_some_and(|own| !own.liked.is_empty());
+        let pods = if weights.pods == 0 || profile.ignores_preferences_of_others && !has_preferences {
             Vec::new()
         } else {
             pod_affinity::scores(pod, profile.needed_weight, &fitting, cluster, counts)
@@ -160,10 +170,7 @@ impl Decider {
     pub fn take_volumes(&mut self, pod: &Pod, slot: Slot) -> Bindings {
         let volumes = PodVolumes::read(pod, &self.cluster, &self.storage).ok().flatten();
         let bindings = volumes.and_then(|volumes| volumes.bindings(slot).ok()).unwrap_or_default();
-        for volume in &bindings.volumes {
-            let claim = &volume["spec"]["claimRef"];
-            self.storage.assume(volume.name(), Key::new(claim.text("/namespace"), claim.text("/name")));
-        }
+        self.storage.assume(&bindings);
         bindings
     }
 
@@ -216,6 +223,7 @@ fn explain(rules: &Rules<'_>, budgets: &HashMap<Key, Budget>, turn: usize) -> Fa
 
 #[cfg(test)]
 mod tests {
+    use schema::ObjectExt;
     use serde_json::{Value, json};
 
     use super::*;
@@ -295,6 +303,18 @@ mod tests {
             "{}",
             unfit.message()
         );
+    }
+
+    #[test]
+    fn a_percentage_limits_the_nodes_that_are_scored_and_all_get_their_turn() {
+        let nodes: Vec<_> = (0..400).map(|number| node(&number.to_string(), "2", json!([]))).collect();
+        let mut decider = decider(&nodes);
+        let profile = Profile { percentage_to_score: 50, ..Profile::default() };
+        let mut scored = Vec::new();
+        for _ in 0..2 {
+            decider.rank(&pod("x", "1", json!({})), 0, &profile, |slot, _| scored.push(slot)).unwrap();
+        }
+        assert_eq!(scored, (0..400).collect::<Vec<_>>());
     }
 
     fn zoned(name: &str, zone: &str) -> Value {

@@ -42,6 +42,11 @@ impl Extender {
         if !config.text("/preemptVerb").is_empty() {
             return Err("extenders: preemptVerb is not supported".into());
         }
+        let is_set = |field: &&str| tls[*field] == true || tls[*field].as_str().is_some_and(|text| !text.is_empty());
+        let unsupported = ["insecure", "serverName", "certData", "keyData", "caData"].into_iter().find(is_set);
+        if let Some(field) = unsupported.filter(|_| url.starts_with("https:")) {
+            return Err(format!("extenders: tlsConfig.{field} is not supported; use caFile, certFile and keyFile"));
+        }
         let client = Client::connect(&url, &trust, None).map_err(|error| format!("extenders: {error}"))?;
         let patience = schema::time::parse_duration(config.text("/httpTimeout")).unwrap_or(0);
         let resources = config.items("/managedResources").iter().map(|resource| resource.text("/name").to_owned());

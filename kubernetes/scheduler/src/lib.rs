@@ -19,10 +19,13 @@
 mod amounts;
 mod cluster;
 mod config;
+mod config_fields;
 mod counts;
 mod decide;
+mod disks;
 mod extended;
 mod extender;
+mod features;
 mod metrics;
 mod news;
 mod node_rules;
@@ -54,7 +57,7 @@ mod writes;
 use futures::future::BoxFuture;
 use std::{path::PathBuf, time::Duration};
 
-use api_client::{Client, EventRecorder, Kind, LeaderLease, resource::LEASES};
+use api_client::{Client, EventRecorder, Key, Kind, LeaderLease, LeaseTimings, resource::LEASES};
 use tokio_util::sync::CancellationToken;
 
 pub use config::{ConfigError, FLAGS};
@@ -76,6 +79,9 @@ pub struct Options {
     pub kubeconfig: Option<PathBuf>,
     /// Whether there should be an `identity`. For who starts the scheduler, too.
     pub elects_leader: bool,
+    /// The lease that the schedulers of the same profiles compete for.
+    pub lease: Key,
+    pub lease_timings: LeaseTimings,
 }
 
 impl Default for Options {
@@ -88,18 +94,18 @@ impl Default for Options {
             longest_backoff: Duration::from_secs(10),
             kubeconfig: None,
             elects_leader: true,
+            lease: Key::new("kube-system", "kube-scheduler"),
+            lease_timings: LeaseTimings::default(),
         }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another process may lead now: this one has to end.
+    /// Another process may lead now. All work has stopped, and [`run`] may be called again.
     #[error("leader lease lost")]
     LeaseLost,
 }
-
-const LEASE: (&str, &str) = ("kube-system", "kube-scheduler");
 
 /// Schedules pods until `stop`, then writes what is decided.
 pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
@@ -108,21 +114,24 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
             work::run(client, options, stop).await;
             return Ok(());
         };
-        let mut lease = LeaderLease::new(client.clone(), LEASE.0, LEASE.1, &identity);
+        let Key { namespace, name } = options.lease.clone();
+        let mut lease =
+            LeaderLease::new(client.clone(), &namespace, &name, &identity).with_timings(options.lease_timings);
         tokio::select! {
             () = lease.acquire() => {}
             () = stop.cancelled() => return Ok(()),
         }
-        if let Ok(object) = client.get(&LEASES, LEASE.0, LEASE.1).await {
-            let events = EventRecorder::new(client.clone(), "default-scheduler", "");
-            events.event(&object, Kind::Normal, "LeaderElection", format!("{identity} became leader"));
-        }
-        let is_held = {
-            let work = work::run(client, options, stop.clone());
-            tokio::select! {
-                () = work => true,
-                () = lease.hold() => false,
+        let work = async {
+            if let Ok(object) = client.get(&LEASES, &namespace, &name).await {
+                let events = EventRecorder::new(client.clone(), "default-scheduler", "");
+                events.event(&object, Kind::Normal, "LeaderElection", format!("{identity} became leader"));
             }
+            work::run(client, options, stop).await;
+        };
+        let is_held = tokio::select! {
+            biased;
+            () = lease.hold() => false,
+            () = work => true,
         };
         if !is_held {
             return Err(Error::LeaseLost);

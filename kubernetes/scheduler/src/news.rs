@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api_client::{Cache, Change, Client, Error, Key, Resource, Selection, resource};
 use tokio::{sync::mpsc, task::JoinSet};
 
-use crate::storage::Kind;
+use crate::{pod_volumes::Bindings, storage::Kind, volume_binding};
 
 pub enum News {
     Node(Change),
@@ -25,14 +25,14 @@ pub struct Bound {
     pub uid: String,
     pub node: String,
     pub result: Result<(), Fault>,
-    /// Volumes that were taken for the pod.
-    pub volumes: Vec<String>,
+    /// What was assumed for the pod's volumes.
+    pub bindings: Bindings,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     #[error("running PreBind plugin \"VolumeBinding\": {0}")]
-    Volumes(String),
+    Volumes(volume_binding::Error),
     #[error("{0}")]
     Extender(String),
     #[error("running Bind plugin \"DefaultBinder\": {0}")]
@@ -69,6 +69,7 @@ impl Sources {
             follow(resource::CSI_DRIVERS, all(), |change| News::Storage(Kind::Driver, change)),
             follow(resource::CSI_NODES, all(), |change| News::Storage(Kind::Node, change)),
             follow(resource::CSI_STORAGE_CAPACITIES, all(), |change| News::Storage(Kind::Capacity, change)),
+            follow(resource::VOLUME_ATTACHMENTS, all(), |change| News::Storage(Kind::Attachment, change)),
             claims,
             follow(resource::PODS, unfinished, News::Pod),
         ];

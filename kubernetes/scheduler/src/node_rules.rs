@@ -6,6 +6,7 @@ use schema::{Object, ObjectExt, Taint, taints};
 
 use crate::{
     cluster::{Node, Taken},
+    features,
     plugin::Plugin,
     pod::Needs,
     profile::Profile,
@@ -52,7 +53,21 @@ pub fn reject(profile: &Profile, needs: &Needs, node: &Node, object: &Object, ta
         let reason = "node(s) didn't have free ports for the requested pod ports";
         return Some(Rejection::new(Plugin::NodePorts, false, reason));
     }
-    if holds(Plugin::NodeResourcesFit) { lacks(profile, needs, node, taken) } else { None }
+    if holds(Plugin::NodeDeclaredFeatures) && !features::are_declared(&needs.features, object) {
+        return Some(Rejection::new(
+            Plugin::NodeDeclaredFeatures,
+            true,
+            "node(s) didn't match Pod's required features",
+        ));
+    }
+    if holds(Plugin::NodeResourcesFit)
+        && let Some(rejection) = lacks(profile, needs, node, taken)
+    {
+        return Some(rejection);
+    }
+    let collides = || needs.disks.iter().any(|disk| taken.disks.iter().any(|taken| taken.collides(disk)));
+    (holds(Plugin::VolumeRestrictions) && collides())
+        .then(|| Rejection::new(Plugin::VolumeRestrictions, false, "node(s) had no available disk"))
 }
 
 pub fn is_tolerated(needs: &Needs, node: &Node) -> bool {

@@ -46,8 +46,7 @@ impl Strategy {
             };
             let (wanted, has) = (amount(&needs.amounts), node.has.get(name));
             // Nodes without GPUs are no better for a pod that wants none.
-            let is_basic = matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage");
-            if has == 0 || (wanted == 0 && !is_basic) {
+            if has == 0 || (wanted == 0 && !is_basic(name)) {
                 continue;
             }
             let used = amount(&taken.amounts).saturating_add(wanted);
@@ -70,6 +69,10 @@ impl Strategy {
     }
 }
 
+fn is_basic(resource: &str) -> bool {
+    matches!(resource, "cpu" | "memory" | "ephemeral-storage")
+}
+
 fn between(points: &[(i64, i64)], share: i64) -> i64 {
     let next = points.iter().position(|(at, _)| share <= *at);
     match next {
@@ -82,23 +85,23 @@ fn between(points: &[(i64, i64)], share: i64) -> i64 {
     }
 }
 
-/// Whether the pod brings the used shares of cpu and memory closer to each other.
-pub fn balance(needs: &Needs, node: &Node, taken: &Taken) -> i64 {
+/// Whether the pod brings the used shares of `resources` closer to each other.
+pub fn balance(resources: &[String], needs: &Needs, node: &Node, taken: &Taken) -> i64 {
     let (wanted, used) = (&needs.amounts, &taken.amounts);
-    if wanted.cpu == 0 && wanted.memory == 0 {
+    if resources.iter().all(|name| wanted.get(name) == 0) {
         return 0;
     }
-    let evenness = |cpu: i64, memory: i64| {
-        let share = |used: i64, has: i64| (used as f64 / has as f64).min(1.0);
-        let deviation = if node.has.cpu == 0 || node.has.memory == 0 {
-            0.0
-        } else {
-            ((share(cpu, node.has.cpu) - share(memory, node.has.memory)) / 2.0).abs()
+    let counted = resources.iter().filter(|name| node.has.get(name) > 0 && (is_basic(name) || wanted.get(name) > 0));
+    let count = counted.clone().count().max(1) as f64;
+    let evenness = |pods: i64| {
+        let share = |name: &String| {
+            (used.get(name).saturating_add(pods * wanted.get(name)) as f64 / node.has.get(name) as f64).min(1.0)
         };
+        let mean = counted.clone().map(share).sum::<f64>() / count;
+        let deviation = (counted.clone().map(|name| (share(name) - mean).powi(2)).sum::<f64>() / count).sqrt();
         ((1.0 - deviation) * BEST as f64) as i64
     };
-    let with = evenness(used.cpu + wanted.cpu, used.memory + wanted.memory);
-    let without = evenness(used.cpu, used.memory);
+    let (with, without) = (evenness(1), evenness(0));
     BEST / 2 + (BEST / 2 + with - without) / 2
 }
 
@@ -131,9 +134,10 @@ mod tests {
     fn free_and_even_nodes_are_better() {
         let node = Node { has: amounts(4000, 10_000), ..Node::default() };
         let needs = Needs { amounts: amounts(3000, 5000), ..Needs::default() };
+        let both = ["cpu".to_owned(), "memory".to_owned()];
         let least = |taken: &Taken| Strategy::default().score(&needs, &node, taken);
         assert_eq!(least(&Taken::default()), 37);
-        assert_eq!(balance(&needs, &node, &Taken::default()), 50 + (50 + 87 - 100) / 2);
+        assert_eq!(balance(&both, &needs, &node, &Taken::default()), 50 + (50 + 87 - 100) / 2);
         let taken = Taken { amounts: amounts(1000, 5000), ..Taken::default() };
         assert_eq!(least(&taken), 0);
         let most = Strategy { shape: Shape::Most, ..Strategy::default() };
@@ -141,7 +145,8 @@ mod tests {
         let points = Shape::Points(vec![(0, 0), (50, 100), (100, 0)]);
         let points = Strategy { shape: points, resources: vec![("cpu".into(), 1)] };
         assert_eq!(points.score(&needs, &node, &Taken::default()), 50);
-        assert_eq!(balance(&needs, &node, &taken), 50 + (50 + 100 - 87) / 2);
+        assert_eq!(balance(&both, &needs, &node, &taken), 50 + (50 + 100 - 87) / 2);
+        assert_eq!(balance(&both[..1], &needs, &node, &taken), 75);
     }
 
     #[test]

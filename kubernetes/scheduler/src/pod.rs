@@ -8,6 +8,8 @@ use serde_json::Value;
 
 use crate::{
     amounts::Amounts,
+    disks::Disk,
+    features,
     pod_affinity::Affinity,
     pod_volumes::Claim,
     selector::{Labels, NodeSelector, NodeTerm},
@@ -33,6 +35,7 @@ pub struct Pod {
     pub affinity: Option<Arc<Affinity>>,
     pub spread: Option<Arc<[Constraint]>>,
     pub claims: Vec<Claim>,
+    pub has_resource_claims: bool,
     /// Kind and name of the object that manages it.
     pub owner: Option<(String, String)>,
 }
@@ -42,6 +45,8 @@ pub struct Pod {
 pub struct Needs {
     pub amounts: Amounts,
     pub ports: Vec<Port>,
+    pub disks: Vec<Disk>,
+    pub features: Vec<&'static str>,
     pub tolerations: Vec<Toleration>,
     pub nodes: NodeSelector,
     /// The only nodes that come into question, if the pod names them.
@@ -96,6 +101,7 @@ impl Pod {
             affinity: Affinity::read(object),
             spread: Constraint::read_all(object, &labels),
             claims: Claim::read_all(object),
+            has_resource_claims: !object.items("/spec/resourceClaims").is_empty(),
             owner: object.controller().map(|owner| (owner.text("/kind").to_owned(), owner.text("/name").to_owned())),
             labels,
             needs: Arc::new(Needs::read(object)),
@@ -129,6 +135,8 @@ impl Needs {
         Self {
             amounts: Amounts::of_pod(pod),
             ports: ports.collect(),
+            disks: Disk::read_all(pod),
+            features: features::needed(pod),
             tolerations: Toleration::of_pod(pod),
             nodes: NodeSelector::of_pod(pod),
             names: NodeSelector::names(pod),

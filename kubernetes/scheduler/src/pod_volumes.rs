@@ -12,14 +12,14 @@ use schema::{Object, ObjectExt};
 use crate::{
     cluster::{Cluster, Slot},
     node_rules::Rejection,
-    plugin::Plugin,
+    plugin::{Plugin, PluginSet},
     pod::Pod,
     selector::{LabelSelector, Labels, NodeSelector},
     storage::{Storage, class_of, quantity},
     supposed::Supposed,
 };
 
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const ZONES: [&str; 4] = [
@@ -57,12 +57,16 @@ pub fn is_bound(claim: &Object) -> bool {
     !claim.text("/spec/volumeName").is_empty() && claim.annotation(BIND_COMPLETED).is_some()
 }
 
+pub fn node_affinity(volume: &Object) -> NodeSelector {
+    NodeSelector::read(&volume["spec"]["nodeAffinity"]["required"])
+}
+
 /// What must be written before the pod can be bound to a node.
 #[derive(Clone, Debug, Default)]
 pub struct Bindings {
     /// Volumes that name their claims.
     pub volumes: Vec<Object>,
-    /// Patches of claims that name the node, for those who make their volumes.
+    /// The metadata of claims whose volumes are to be provisioned, with the node as annotation.
     pub claims: Vec<Object>,
 }
 
@@ -114,9 +118,7 @@ impl<'a> PodVolumes<'a> {
             }
             if is_bound(claim) {
                 let volume = storage.volume(claim.text("/spec/volumeName"));
-                own.bound.push(
-                    volume.map(|volume| (volume, NodeSelector::read(&volume["spec"]["nodeAffinity"]["required"]))),
-                );
+                own.bound.push(volume.map(|volume| (volume, node_affinity(volume))));
                 continue;
             }
             let class = storage.class(class_of(claim));
@@ -131,43 +133,44 @@ impl<'a> PodVolumes<'a> {
         Ok(Some(own))
     }
 
-    pub fn reject(&self, slot: Slot, supposed: &Supposed<'_>) -> Option<Rejection> {
+    pub fn reject(&self, slot: Slot, supposed: &Supposed<'_>, plugins: PluginSet) -> Option<Rejection> {
         let uses = |pod: &Pod| pod.claims.iter().any(|claim| self.exclusive.contains(&&claim.key));
         let users = self.exclusive.iter().map(|key| self.cluster.users(key)).sum::<usize>() as i64;
-        if !self.exclusive.is_empty() && users + supposed.difference(uses) > 0 {
+        if plugins.contains(Plugin::VolumeRestrictions)
+            && !self.exclusive.is_empty()
+            && users + supposed.difference(uses) > 0
+        {
             let reason = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by \
                           another pod";
             return Some(Rejection::new(Plugin::VolumeRestrictions, false, reason));
         }
         let node = self.cluster.nodes()[slot].object.as_ref()?;
-        if self.is_over_limit(slot, node, supposed) {
+        if plugins.contains(Plugin::NodeVolumeLimits) && self.is_over_limit(slot, node, supposed) {
             return Some(Rejection::new(Plugin::NodeVolumeLimits, false, "node(s) exceed max volume count"));
         }
-        let reject = |reason| Some(Rejection::new(Plugin::VolumeBinding, true, reason));
+        if plugins.contains(Plugin::VolumeBinding)
+            && let Err(reason) = self.check_binding(slot, node)
+        {
+            return Some(Rejection::new(Plugin::VolumeBinding, true, reason));
+        }
+        let mut volumes = self.bound.iter().flatten();
+        if plugins.contains(Plugin::VolumeZone) && !volumes.all(|(volume, _)| is_in_zone(volume, node)) {
+            return Some(Rejection::new(Plugin::VolumeZone, true, "node(s) had no available volume zone"));
+        }
+        None
+    }
+
+    fn check_binding(&self, slot: Slot, node: &Object) -> Result<(), &'static str> {
         for volume in &self.bound {
             match volume {
-                None => return reject("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
+                None => return Err("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
                 Some((_, nodes)) if !nodes.matches(node) => {
-                    return reject("node(s) didn't match PersistentVolume's node affinity");
+                    return Err("node(s) didn't match PersistentVolume's node affinity");
                 }
                 Some(_) => {}
             }
         }
-        if let Err(reason) = self.bindings(slot) {
-            return reject(reason);
-        }
-        let in_zone = |volume: &Object| {
-            ZONES.iter().all(|label| {
-                let (Some(zones), Some(own)) = (volume.label(label), node.label(label)) else {
-                    return volume.label(label).is_none() || ZONES.iter().all(|label| node.label(label).is_none());
-                };
-                zones.split("__").any(|zone| zone == own)
-            })
-        };
-        if !self.bound.iter().flatten().all(|(volume, _)| in_zone(volume)) {
-            return Some(Rejection::new(Plugin::VolumeZone, true, "node(s) had no available volume zone"));
-        }
-        None
+        self.bindings(slot).map(drop)
     }
 
     fn is_over_limit(&self, slot: Slot, node: &Object, supposed: &Supposed<'_>) -> bool {
@@ -178,8 +181,17 @@ impl<'a> PodVolumes<'a> {
             return false;
         }
         let pods = self.cluster.nodes()[slot].pods.iter();
-        let stay = pods.filter(|pod| !supposed.gone.iter().any(|gone| gone.key == pod.key));
-        let there: HashSet<(&str, &str)> = stay.flat_map(|pod| handles(pod)).collect();
+        let (gone, stay): (Vec<_>, Vec<_>) = pods.partition(|pod| supposed.gone.iter().any(|gone| gone.key == pod.key));
+        let mut there: HashSet<(&str, &str)> = self.storage.attached(node.name()).collect();
+        // The attachments of preempted pods follow them.
+        for handle in gone.into_iter().flat_map(|pod| handles(pod)) {
+            there.remove(&handle);
+        }
+        there.extend(stay.into_iter().flat_map(|pod| handles(pod)));
+        there.extend(
+            supposed.more.iter().flat_map(|pod| &pod.claims).filter_map(|claim| self.storage.handle(&claim.key)),
+        );
+        new.retain(|handle| !there.contains(handle));
         let mut counts: HashMap<&str, i64> = HashMap::new();
         there.union(&new).for_each(|(driver, _)| *counts.entry(driver).or_default() += 1);
         new.iter()
@@ -192,11 +204,14 @@ impl<'a> PodVolumes<'a> {
         let mut bindings = Bindings::default();
         let node = self.cluster.nodes()[slot].object.as_ref().ok_or(NO_VOLUME)?;
         for claim in &self.open {
-            match claim.annotation(SELECTED_NODE) {
+            match self.storage.selected_node(claim) {
                 Some(selected) if selected != node.name() => return Err(NO_VOLUME),
                 Some(_) => {}
                 None => {
                     if let Some(volume) = self.match_volume(claim, node, &bindings.volumes) {
+                        if !node_affinity(volume).matches(node) {
+                            return Err(NO_VOLUME);
+                        }
                         bindings.volumes.push(bind(volume, claim));
                         continue;
                     }
@@ -228,9 +243,8 @@ impl<'a> PodVolumes<'a> {
         Ok(bindings)
     }
 
-    /// The smallest free volume that suits the claim and the node.
+    /// The volume that is reserved for the claim, wherever it is, or else the smallest free one that suits the node.
     fn match_volume(&self, claim: &Object, node: &Object, taken: &[Object]) -> Option<&'a Arc<Object>> {
-        let key = Key::of(claim);
         let size = |volume: &Object| quantity(&volume["spec"]["capacity"]["storage"]);
         let wanted = quantity(&claim["spec"]["resources"]["requests"]["storage"]);
         let labels = claim["spec"]["selector"].is_object().then(|| LabelSelector::read(&claim["spec"]["selector"]));
@@ -244,23 +258,33 @@ impl<'a> PodVolumes<'a> {
                 && volume.text("/spec/volumeAttributesClassName") == claim.text("/spec/volumeAttributesClassName")
                 && class_of(volume) == class_of(claim)
                 && claim.items("/spec/accessModes").iter().all(|mode| modes.contains(mode))
-                && NodeSelector::read(&volume["spec"]["nodeAffinity"]["required"]).matches(node)
-                && (volume["spec"]["claimRef"].is_object()
-                    || volume["status"]["phase"] == "Available"
-                        && labels.as_ref().is_none_or(|labels| labels.matches(&Labels::of(volume))))
         };
-        // `key` lives only here.
-        let free: Vec<&'a Arc<Object>> = {
-            let storage: &'a Storage = self.storage;
-            let names: Vec<String> =
-                storage.free_for(&key).filter(suits).map(|volume| volume.name().to_owned()).collect();
-            names.iter().filter_map(|name| storage.volume(name)).collect()
-        };
-        free.into_iter().min_by(|one, other| {
-            let is_named = |volume: &Object| volume["spec"]["claimRef"].is_null();
-            is_named(one).cmp(&is_named(other)).then_with(|| size(one).cmp(&size(other)))
-        })
+        let storage: &'a Storage = self.storage;
+        let candidates = storage.volumes().filter_map(|volume| {
+            let is_free = match storage.is_reserved_for(volume, claim) {
+                Some(false) => return None,
+                Some(true) => false,
+                None => true,
+            };
+            let is_open = || {
+                volume["status"]["phase"] == "Available"
+                    && labels.as_ref().is_none_or(|labels| labels.matches(&Labels::of(volume)))
+                    && node_affinity(volume).matches(node)
+            };
+            (suits(&volume) && (!is_free || is_open())).then_some((is_free, volume))
+        });
+        candidates.min_by_key(|(is_free, volume)| (*is_free, size(volume))).map(|(_, volume)| volume)
     }
+}
+
+/// A node without any zone label is taken for one of a cluster with a single zone.
+fn is_in_zone(volume: &Object, node: &Object) -> bool {
+    let matches = |label: &&str| {
+        let Some(zones) = volume.label(label) else { return true };
+        let own = node.label(label).or_else(|| node.label(&label.replace("failure-domain.beta.", "topology.")));
+        zones.split("__").any(|zone| Some(zone.trim()) == own)
+    };
+    ZONES.iter().all(matches) || ZONES.iter().all(|label| node.label(label).is_none())
 }
 
 fn bind(volume: &Object, claim: &Object) -> Object {
@@ -322,7 +346,7 @@ mod tests {
             Ok(volumes) => volumes.unwrap(),
             Err((_, reason)) => return vec![reason],
         };
-        let rejection = |slot| volumes.reject(slot, &Supposed::default());
+        let rejection = |slot| volumes.reject(slot, &Supposed::default(), PluginSet::all());
         (0..2).map(|slot| rejection(slot).map_or(String::new(), |rejection| rejection.reasons[0].to_string())).collect()
     }
 
@@ -353,7 +377,9 @@ mod tests {
         let bindings = PodVolumes::read(&pod, &cluster, &storage).unwrap().unwrap().bindings(1).unwrap();
         assert_eq!(bindings.volumes[0]["spec"]["claimRef"]["name"], "data");
         // Another pod's claim was faster.
-        storage.assume("disk", Key::new("n", "other"));
+        let mut other = bindings.clone();
+        other.volumes[0]["spec"]["claimRef"]["uid"] = "other".into();
+        storage.assume(&other);
         assert_eq!(reasons(&cluster, &storage, &pod), [none, none]);
     }
 

@@ -9,9 +9,6 @@ use crate::{
     cluster::Slot, node_rules::Rejection, plugin::Plugin, pod::Pod, rules::Rules, selector::LabelSelector, unfit::Unfit,
 };
 
-/// Nodes that are tried: a tenth, but so many if there are.
-const TRIED_MIN: usize = 100;
-
 /// The pods that have to go, the most important first.
 #[derive(Debug)]
 pub struct Victims {
@@ -78,7 +75,8 @@ pub fn make_room(
     turn: usize,
 ) -> Result<Victims, String> {
     let open: Vec<Slot> = rejected.iter().filter(|(_, is_final)| !is_final).map(|(slot, _)| *slot).collect();
-    let enough = (open.len() / 10).max(TRIED_MIN);
+    let (percentage, least) = rules.profile.preemption_candidates;
+    let enough = (open.len() * percentage / 100).max(least);
     let first = turn.checked_rem(open.len()).unwrap_or(0);
     let mut unfit = Unfit::new(rules.cluster.len());
     let mut found: Vec<Victims> = Vec::new();

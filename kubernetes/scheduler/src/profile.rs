@@ -1,5 +1,7 @@
 //! What one scheduler name stands for.
 
+use std::time::Duration;
+
 use crate::{
     node_scores::Strategy,
     plugin::{Plugin, PluginSet},
@@ -55,6 +57,22 @@ pub struct Profile {
     pub is_spread_stock: bool,
     /// How much a node counts whose pods need one like this near them.
     pub needed_weight: i64,
+    /// Whether a pod without preferred pod affinity gets no score from that of other pods.
+    pub ignores_preferences_of_others: bool,
+    /// The resources whose use should be even.
+    pub balanced: Vec<String>,
+    /// The share of all nodes at which the search for fitting ones stops.
+    pub percentage_to_score: usize,
+    /// On how many nodes preemption looks for victims: a percentage, but at least a number.
+    pub preemption_candidates: (usize, usize),
+    /// How long a pod waits for its volumes before it is scheduled again.
+    pub bind_timeout: Duration,
+}
+
+impl Profile {
+    pub(crate) fn nodes_to_score(&self, nodes: usize) -> usize {
+        if self.percentage_to_score >= 100 { usize::MAX } else { (nodes * self.percentage_to_score / 100).max(100) }
+    }
 }
 
 impl Default for Profile {
@@ -70,6 +88,11 @@ impl Default for Profile {
             spread: vec![Constraint::soft(HOST, 3), Constraint::soft("topology.kubernetes.io/zone", 5)],
             is_spread_stock: true,
             needed_weight: 1,
+            ignores_preferences_of_others: false,
+            balanced: vec!["cpu".into(), "memory".into()],
+            percentage_to_score: 100,
+            preemption_candidates: (10, 100),
+            bind_timeout: Duration::from_secs(600),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use api_client::Patch;
 use schema::{Object, ObjectExt};
-use serde_json::json;
+use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use crate::pod::Pod;
@@ -39,19 +39,27 @@ pub fn not_scheduled(
     if let Some(node) = nominated {
         status["nominatedNodeName"] = if node.is_empty() { json!(null) } else { node.into() };
     }
-    Some(Patch::Strategic(json!({"status": status})))
+    Some(status_patch(pod.uid(), status))
 }
 
 /// The patch that says why a pod has to go.
-pub fn displaced(scheduler: &str, now: OffsetDateTime) -> Patch {
-    Patch::Strategic(json!({"status": {"conditions": [{
-        "type": "DisruptionTarget",
-        "status": "True",
-        "reason": "PreemptionByScheduler",
-        "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
-        "lastProbeTime": null,
-        "lastTransitionTime": schema::time::format(now),
-    }]}}))
+pub fn displaced(uid: &str, scheduler: &str, now: OffsetDateTime) -> Patch {
+    status_patch(
+        uid,
+        json!({"conditions": [{
+            "type": "DisruptionTarget",
+            "status": "True",
+            "reason": "PreemptionByScheduler",
+            "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
+            "lastProbeTime": null,
+            "lastTransitionTime": schema::time::format(now),
+        }]}),
+    )
+}
+
+/// The uid keeps the patch off a later pod with the same name.
+pub fn status_patch(uid: &str, status: Value) -> Patch {
+    Patch::Strategic(json!({"metadata": {"uid": uid}, "status": status}))
 }
 
 /// Enough of a pod for an event about it.
@@ -70,8 +78,9 @@ mod tests {
     #[test]
     fn nothing_is_written_twice() {
         let now = OffsetDateTime::UNIX_EPOCH;
-        let mut pod = json!({"metadata": {"generation": 1}, "status": {}});
+        let mut pod = json!({"metadata": {"generation": 1, "uid": "1"}, "status": {}});
         let Some(Patch::Strategic(patch)) = not_scheduled(&pod, "Unschedulable", "full", None, now) else { panic!() };
+        assert_eq!(patch.uid(), "1");
         pod["status"]["conditions"] = patch["status"]["conditions"].clone();
         assert!(not_scheduled(&pod, "Unschedulable", "full", None, now).is_none());
         let later = now + time::Duration::days(1);

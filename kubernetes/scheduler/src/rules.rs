@@ -97,7 +97,7 @@ impl<'a> Rules<'a> {
     }
 
     fn reject_by_others(&self, slot: Slot, supposed: &Supposed<'_>) -> Option<Rejection> {
-        let by_volumes = self.volumes.as_ref().and_then(|volumes| volumes.reject(slot, supposed));
+        let by_volumes = self.volumes.as_ref().and_then(|volumes| volumes.reject(slot, supposed, self.profile.rules));
         by_volumes
             .or_else(|| self.spread.as_ref()?.reject(slot, supposed))
             .or_else(|| self.neighbours.as_ref()?.reject(slot, supposed))

@@ -89,7 +89,7 @@ impl Sheet {
             return;
         }
         let free = profile.strategy.score(&self.needs, node, &node.taken) * profile.weights.resources;
-        let even = balance(&self.needs, node, &node.taken) * profile.weights.balance;
+        let even = balance(&profile.balanced, &self.needs, node, &node.taken) * profile.weights.balance;
         self.own[slot] = small(free + even);
         self.taints[slot] = small(unloved_taints(&self.needs, node));
         let liked = self.needs.liked.iter().chain(&profile.liked).filter(|(_, term)| term.matches(object));

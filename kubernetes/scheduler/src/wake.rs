@@ -14,8 +14,12 @@ use crate::{
 };
 
 pub enum Cause<'a> {
-    /// A node came or changed; whether its labels did.
+    /// A node came or changed; whether its labels or taints did.
     Node(Slot, bool),
+    /// A node was deleted, and maybe a topology domain with it.
+    NodeGone,
+    /// The labels of a namespace changed.
+    Namespace,
     /// A pod came to a node, or changed its labels there.
     Came(&'a Pod),
     /// A pod left its node, or takes less of it.
@@ -24,12 +28,13 @@ pub enum Cause<'a> {
     Storage(Kind, &'a Object),
 }
 
-const BY_NODE: [Plugin; 5] = [
+const BY_NODE: [Plugin; 6] = [
     Plugin::NodeUnschedulable,
     Plugin::TaintToleration,
     Plugin::NodeAffinity,
     Plugin::NodePorts,
     Plugin::NodeResourcesFit,
+    Plugin::NodeDeclaredFeatures,
 ];
 
 const BY_VOLUMES: [Plugin; 4] =
@@ -54,7 +59,10 @@ pub fn helps(cause: &Cause<'_>, queued: &Queued, cluster: &Cluster, profile: &Pr
             let key = Key::of(claim);
             by_volumes && pod.claims.iter().any(|own| own.key == key)
         }
+        Cause::Storage(Kind::Attachment, _) => by.contains(Plugin::NodeVolumeLimits),
         Cause::Storage(..) => by_volumes,
+        Cause::NodeGone => by_affinity || by.contains(Plugin::PodTopologySpread),
+        Cause::Namespace => by_affinity,
         Cause::Node(slot, is_relabelled) => {
             on_node(*slot) || (*is_relabelled && (by_affinity || by_volumes || by.contains(Plugin::PodTopologySpread)))
         }
@@ -69,10 +77,13 @@ pub fn helps(cause: &Cause<'_>, queued: &Queued, cluster: &Cluster, profile: &Pr
             let avoids = |one: &Pod, other: &Pod| {
                 one.affinity.iter().flat_map(|own| &own.avoided).any(|term| term.pods.matches(other, cluster))
             };
+            // The first of a group that keeps together may go anywhere once the last one has left.
+            let needs =
+                || pod.affinity.iter().flat_map(|own| &own.needed).any(|term| term.pods.matches(other, cluster));
             on_node(*slot)
                 || by_volumes
                 || in_spread(other)
-                || (by_affinity && (avoids(pod, other) || avoids(other, pod)))
+                || (by_affinity && (avoids(pod, other) || avoids(other, pod) || needs()))
         }
     }
 }

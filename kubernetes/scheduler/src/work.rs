@@ -6,6 +6,7 @@ use api_client::{Cache, Change, Client, EventRecorder, Key, Kind};
 use schema::{Object, ObjectExt};
 use tokio::{
     sync::{Semaphore, mpsc},
+    task::JoinSet,
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
@@ -21,6 +22,7 @@ use crate::{
     preempt::Budget,
     queue::{PodQueue, Queued},
     selector::Labels,
+    storage::Kind as StorageKind,
     wake::{Cause, helps},
 };
 
@@ -39,6 +41,8 @@ pub struct Scheduler {
     /// Pods that have a node here but not in the API yet.
     pub binding: HashMap<Key, Queued>,
     pub writes: Arc<Semaphore>,
+    /// Bindings and other writes. They are aborted with the scheduler, so that none follows the loss of the lease.
+    pub tasks: JoinSet<()>,
     pub claims: Arc<Cache>,
     pub news: mpsc::UnboundedSender<News>,
 }
@@ -56,6 +60,7 @@ pub async fn run(client: Client, options: Options, stop: CancellationToken) {
         decider: Decider::default(),
         binding: HashMap::new(),
         writes: Arc::new(Semaphore::new(WRITES_MAX)),
+        tasks: JoinSet::new(),
         claims: sources.claims.clone(),
         news: sender,
         client,
@@ -104,7 +109,11 @@ impl Scheduler {
             News::Pod(change) => self.pod_changed(&change),
             News::Namespace(change) => {
                 let labels = change.new.as_deref().map(Labels::of);
+                let version = self.decider.cluster.namespaces_version();
                 self.decider.cluster.set_namespace(change.object().name(), labels);
+                if change.old.is_some() && version != self.decider.cluster.namespaces_version() {
+                    self.wake(&Cause::Namespace);
+                }
             }
             News::Service(change) => self.decider.workloads.service_changed(&change),
             News::Owner(kind, change) => self.decider.workloads.owner_changed(kind, &change),
@@ -116,8 +125,9 @@ impl Scheduler {
             }
             News::Storage(kind, change) => {
                 self.decider.storage.change(kind, &change);
-                if let Some(object) = &change.new {
-                    self.wake(&Cause::Storage(kind, object));
+                // Only the deletion of an attachment makes room.
+                if change.new.is_some() != (kind == StorageKind::Attachment) {
+                    self.wake(&Cause::Storage(kind, change.object()));
                 }
             }
             News::Bound(bound) => self.bound(bound),
@@ -127,6 +137,7 @@ impl Scheduler {
     fn node_changed(&mut self, change: &Change) {
         let Some(node) = &change.new else {
             self.decider.cluster.remove_node(change.object().name());
+            self.wake(&Cause::NodeGone);
             return;
         };
         let labels = |node: &Object| node["metadata"]["labels"].clone();
@@ -137,30 +148,37 @@ impl Scheduler {
                 && old["spec"] == node["spec"]
                 && old["status"]["allocatable"] == node["status"]["allocatable"]
                 && old["status"]["images"] == node["status"]["images"]
+                && old["status"]["declaredFeatures"] == node["status"]["declaredFeatures"]
         });
         if is_same && self.decider.cluster.keep_node(node) {
             return;
         }
         let slot = self.decider.cluster.set_node(node.clone());
-        self.wake(&Cause::Node(slot, is_relabelled));
+        let is_retainted = change.old.as_ref().is_some_and(|old| old["spec"]["taints"] != node["spec"]["taints"]);
+        self.wake(&Cause::Node(slot, is_relabelled || is_retainted));
     }
 
     fn pod_changed(&mut self, change: &Change) {
         let key = change.key();
-        let Some(object) = &change.new else {
+        // After a new list, a successor with the same name comes as a change of its predecessor.
+        if change.old.as_ref().is_some_and(|old| old.uid() != change.object().uid()) || change.new.is_none() {
             self.queue.remove(&key);
             self.binding.remove(&key);
             self.forget(&key);
             self.clear_nomination(&key);
-            return;
-        };
+        }
+        let Some(object) = &change.new else { return };
         let node = node_of(object);
         if !node.is_empty() {
             self.queue.remove(&key);
             self.binding.remove(&key);
             self.clear_nomination(&key);
             let pod = Arc::new(Pod::read(object));
+            let before = self.decider.cluster.placed(&key);
             if self.decider.cluster.place(pod.clone(), node) {
+                if let Some((slot, before)) = before {
+                    self.wake(&Cause::Left(slot, &before));
+                }
                 self.wake(&Cause::Came(&pod));
             }
             return;

@@ -13,11 +13,12 @@ use crate::{
     extender::Extender,
     metrics::METRICS,
     news::{Bound, Fault, News},
-    plugin::PluginSet,
+    plugin::{Plugin, PluginSet},
+    pod_volumes::Bindings,
     preempt::Victims,
     queue::Queued,
     report,
-    volume_binding::bind_volumes,
+    volume_binding::Binder,
     work::Scheduler,
 };
 
@@ -28,7 +29,15 @@ impl Scheduler {
     /// The pod counts on its node from now on.
     pub fn bind(&mut self, queued: Queued, slot: Slot) {
         let node = self.node_name(slot);
-        let bindings = self.decider.take_volumes(&queued.pod, slot);
+        let number = self.profile_of(&queued.object).unwrap_or(0);
+        let binds_volumes = self.options.profiles[number].rules.contains(Plugin::VolumeBinding);
+        let bindings = if binds_volumes { self.decider.take_volumes(&queued.pod, slot) } else { Bindings::default() };
+        let volume_binder = Binder {
+            client: self.client.clone(),
+            claims: self.claims.clone(),
+            node: self.decider.cluster.nodes()[slot].object.clone().unwrap_or_default(),
+            timeout: self.options.profiles[number].bind_timeout,
+        };
         self.decider.cluster.place(queued.pod.clone(), &node);
         let (key, uid) = (queued.pod.key.clone(), queued.pod.uid.clone());
         let binding = json!({
@@ -37,22 +46,19 @@ impl Scheduler {
             "metadata": {"namespace": key.namespace, "name": key.name, "uid": uid},
             "target": {"kind": "Node", "name": node},
         });
-        let number = self.profile_of(&queued.object).unwrap_or(0);
         let (events, about) = (self.events[number].clone(), report::reference(&queued.pod));
         let profile = self.options.profiles[number].name.clone();
         let (attempts, since, start) = (queued.attempts, queued.since, Instant::now());
         let binds = |extender: &&Extender| extender.binds() && extender.is_interested(&queued.object);
         let binder = self.options.extenders.iter().find(binds).cloned();
-        let pod = queued.pod.clone();
         self.binding.insert(key.clone(), queued);
-        let (client, news, claims) = (self.client.clone(), self.news.clone(), self.claims.clone());
-        let volumes: Vec<String> = bindings.volumes.iter().map(|volume| volume.name().to_owned()).collect();
+        let (client, news) = (self.client.clone(), self.news.clone());
         let writes = self.writes.clone();
-        tokio::spawn(async move {
+        self.spawn(async move {
             let bind = async {
                 // Volumes may take minutes; others go on meanwhile.
                 if !bindings.volumes.is_empty() || !bindings.claims.is_empty() {
-                    bind_volumes(&client, &claims, &pod, &node, &bindings).await.map_err(Fault::Volumes)?;
+                    volume_binder.bind(&bindings).await.map_err(Fault::Volumes)?;
                 }
                 let _permit = writes.acquire().await;
                 let (namespace, name) = (&key.namespace, &key.name);
@@ -70,15 +76,15 @@ impl Scheduler {
                 METRICS.scheduled(attempts, since.elapsed());
                 events.event(&about, Kind::Normal, "Scheduled", format!("Successfully assigned {key} to {node}"));
             }
-            let _ = news.send(News::Bound(Bound { key, uid, node, result, volumes }));
+            let _ = news.send(News::Bound(Bound { key, uid, node, result, bindings }));
         });
     }
 
     pub fn bound(&mut self, bound: Bound) {
-        let Bound { key, uid, node, result, volumes } = bound;
+        let Bound { key, uid, node, result, bindings } = bound;
         // The watch tells what becomes of a bound pod, and may have told it already.
         let Err(fault) = result else { return };
-        volumes.iter().for_each(|volume| self.decider.storage.forget(volume));
+        self.decider.storage.forget(&bindings);
         if self.binding.get(&key).is_none_or(|queued| queued.pod.uid != uid) {
             return;
         }
@@ -115,10 +121,10 @@ impl Scheduler {
         let lesser = hopes.filter(|(_, (on, pod))| on == node && pod.priority < queued.pod.priority);
         let lesser: Vec<Key> = lesser.map(|(key, _)| key.clone()).collect();
         for key in lesser {
-            self.decider.nominated.remove(&key);
+            let Some((_, pod)) = self.decider.nominated.remove(&key) else { continue };
             let client = self.client.clone();
             self.write(async move {
-                let patch = api_client::Patch::Merge(json!({"status": {"nominatedNodeName": null}}));
+                let patch = report::status_patch(&pod.uid, json!({"nominatedNodeName": null}));
                 if let Err(error) = client.patch_status(&resource::PODS, &key.namespace, &key.name, &patch).await {
                     info!(pod = %key, %error, "the nomination is not cleared");
                 }
@@ -127,7 +133,7 @@ impl Scheduler {
         for victim in victims.pods.iter().filter(|victim| !victim.is_ending).cloned() {
             let (client, events) = (self.client.clone(), self.events[number].clone());
             let text = format!("Preempted by pod {} on node {node}", queued.pod.uid);
-            let patch = report::displaced(&self.options.profiles[number].name, OffsetDateTime::now_utc());
+            let patch = report::displaced(&victim.uid, &self.options.profiles[number].name, OffsetDateTime::now_utc());
             self.write(async move {
                 let (namespace, name) = (&victim.key.namespace, &victim.key.name);
                 let options = DeleteOptions { uid: Some(victim.uid.clone()), ..DeleteOptions::default() };
@@ -173,12 +179,17 @@ impl Scheduler {
     }
 
     /// Counts among the writes under way, also when there are too many for a moment.
-    fn write(&self, request: impl Future<Output = ()> + Send + 'static) {
+    fn write(&mut self, request: impl Future<Output = ()> + Send + 'static) {
         let writes = self.writes.clone();
-        tokio::spawn(async move {
+        self.spawn(async move {
             let _permit = writes.acquire().await;
             request.await;
         });
+    }
+
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        while self.tasks.try_join_next().is_some() {}
+        self.tasks.spawn(task);
     }
 }
 

@@ -1,0 +1,256 @@
+//! The whole scheduler against an API server in memory, on a paused clock.
+
+mod api;
+
+use std::time::Duration;
+
+use api::Api;
+use scheduler::{Error, Options};
+use schema::ObjectExt;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+const CLAIMS: &str = "persistentvolumeclaims";
+const VOLUMES: &str = "persistentvolumes";
+const HOST: &str = "kubernetes.io/hostname";
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+fn start(api: &Api, options: Options) -> JoinHandle<Result<(), Error>> {
+    tokio::spawn(scheduler::run(api.client(), options, CancellationToken::new()))
+}
+
+/// Longer than any backoff, and much shorter than the five minutes after which every waiting pod is tried again.
+async fn settle() {
+    tokio::time::sleep(Duration::from_secs(30)).await;
+}
+
+/// Nodes with two CPUs, and the unbound claim `data` of a class with this provisioner.
+fn cluster(nodes: &[&str], provisioner: &str) -> Api {
+    let api = Api::default();
+    for name in nodes {
+        let status = json!({"allocatable": {"cpu": "2", "pods": "110"}});
+        api.put("nodes", name, json!({"metadata": {"labels": {HOST: name}}, "status": status}));
+    }
+    api.put("storageclasses", "c", json!({"provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"}));
+    api.put(CLAIMS, "data", json!({"spec": {"storageClassName": "c"}}));
+    api
+}
+
+async fn running(nodes: &[&str], provisioner: &str) -> Api {
+    let api = cluster(nodes, provisioner);
+    start(&api, Options::default());
+    settle().await;
+    api
+}
+
+fn add_user(api: &Api, name: &str) {
+    api.put("pods", name, json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]}}));
+}
+
+fn add_volume(api: &Api, name: &str, node: &str, claim: Value) {
+    let term = json!({"matchExpressions": [{"key": HOST, "operator": "In", "values": [node]}]});
+    let spec = json!({"storageClassName": "c", "claimRef": claim, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
+    let phase = if claim.is_null() { "Available" } else { "Released" };
+    api.put(VOLUMES, name, json!({"spec": spec, "status": {"phase": phase}}));
+}
+
+fn bind_claim(api: &Api, volume: &str) {
+    let metadata = json!({"annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+    api.put(CLAIMS, "data", json!({"metadata": metadata, "spec": {"volumeName": volume}}));
+}
+
+fn selected(api: &Api) -> String {
+    api.get(CLAIMS, "data").annotation(SELECTED_NODE).expect("a selected node").to_owned()
+}
+
+fn node_of(api: &Api, pod: &str) -> String {
+    api.get("pods", pod).text("/spec/nodeName").to_owned()
+}
+
+#[track_caller]
+fn assert_pending(api: &Api, pod: &str, reason: &str) {
+    let pod = api.get("pods", pod);
+    assert!(pod["spec"]["nodeName"].is_null() && pod.text("/status/conditions/0/message").contains(reason), "{pod}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_volume_does_not_go_to_a_new_claim_of_the_same_name() {
+    let api = running(&["a"], "example.com/disk").await;
+    add_volume(&api, "old", "a", json!({"namespace": "default", "name": "data", "uid": "earlier"}));
+    settle().await;
+    add_user(&api, "p");
+    settle().await;
+    assert_eq!(api.get(VOLUMES, "old")["spec"]["claimRef"]["uid"], "earlier");
+    assert_eq!(selected(&api), "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_that_share_a_new_claim_go_to_one_node() {
+    let api = running(&["a", "b", "c"], "example.com/disk").await;
+    let pods = ["1", "2", "3", "4", "5", "6"];
+    api.freeze(CLAIMS);
+    pods.iter().for_each(|pod| add_user(&api, pod));
+    settle().await;
+    let node = selected(&api);
+    add_volume(&api, "v", &node, json!({"uid": "data"}));
+    bind_claim(&api, "v");
+    api.freeze("");
+    settle().await;
+    assert_eq!(pods.map(|pod| node_of(&api, pod)), [node.as_str(); 6]);
+    assert!(pods.iter().all(|pod| api.get("pods", pod)["status"].is_null()), "each was bound at the first attempt");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_that_share_a_claim_reserve_one_static_volume() {
+    let api = running(&["a", "b"], "kubernetes.io/no-provisioner").await;
+    ["a", "b"].iter().for_each(|node| add_volume(&api, node, node, Value::Null));
+    settle().await;
+    api.freeze(VOLUMES);
+    let pods = ["1", "2", "3", "4"];
+    pods.iter().for_each(|pod| add_user(&api, pod));
+    settle().await;
+    let reserved: Vec<_> =
+        ["a", "b"].into_iter().filter(|name| api.get(VOLUMES, name)["spec"]["claimRef"].is_object()).collect();
+    assert_eq!(reserved.len(), 1);
+    bind_claim(&api, reserved[0]);
+    settle().await;
+    assert_eq!(pods.map(|pod| node_of(&api, pod)), [reserved[0]; 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_selected_node_is_not_overwritten_from_a_stale_cache() {
+    let api = running(&["a"], "example.com/disk").await;
+    api.freeze(CLAIMS);
+    api.put(CLAIMS, "data", json!({"metadata": {"annotations": {SELECTED_NODE: "b"}}}));
+    add_user(&api, "p");
+    settle().await;
+    assert_eq!(selected(&api), "b");
+    assert_pending(&api, "p", "already being provisioned on node \"b\"");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_follows_a_volume_that_was_made_on_another_node() {
+    let api = running(&["a", "b"], "example.com/disk").await;
+    add_user(&api, "p");
+    settle().await;
+    let other = if selected(&api) == "a" { "b" } else { "a" };
+    add_volume(&api, "v", other, json!({"uid": "data"}));
+    bind_claim(&api, "v");
+    settle().await;
+    assert_eq!(node_of(&api, "p"), other);
+}
+
+#[tokio::test(start_paused = true)]
+async fn attachments_count_against_a_nodes_limit_until_they_are_gone() {
+    let api = running(&["a"], "d").await;
+    api.put("csinodes", "a", json!({"spec": {"drivers": [{"name": "d", "allocatable": {"count": 1}}]}}));
+    for name in ["old", "new"] {
+        api.put(VOLUMES, name, json!({"spec": {"csi": {"driver": "d", "volumeHandle": name}}}));
+    }
+    let spec = json!({"attacher": "d", "nodeName": "a", "source": {"persistentVolumeName": "old"}});
+    api.put("volumeattachments", "old", json!({"spec": spec}));
+    bind_claim(&api, "new");
+    settle().await;
+    add_user(&api, "p");
+    settle().await;
+    assert_pending(&api, "p", "exceed max volume count");
+    api.delete("volumeattachments", "old");
+    settle().await;
+    assert_eq!(node_of(&api, "p"), "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volumes_beta_zone_label_matches_a_nodes_current_one() {
+    let api = running(&["a", "b"], "d").await;
+    for name in ["a", "b"] {
+        api.put("nodes", name, json!({"metadata": {"labels": {"topology.kubernetes.io/zone": name}}}));
+    }
+    api.put(VOLUMES, "v", json!({"metadata": {"labels": {"failure-domain.beta.kubernetes.io/zone": "b"}}}));
+    bind_claim(&api, "v");
+    settle().await;
+    add_user(&api, "p");
+    settle().await;
+    assert_eq!(node_of(&api, "p"), "b");
+}
+
+/// Among the pods `others`, by name and content, the pod with `spec` waits with `reason` until `change`.
+async fn waits_until(others: &[(&str, Value)], spec: Value, reason: &str, change: impl FnOnce(&Api)) {
+    let api = cluster(&["a", "b"], "d");
+    api.put("nodes", "b", json!({"spec": {"unschedulable": true}}));
+    for (name, pod) in others {
+        api.put("pods", name, pod.clone());
+    }
+    api.put("pods", "p", json!({"metadata": {"labels": {"app": "web"}}, "spec": spec}));
+    start(&api, Options::default());
+    settle().await;
+    assert_pending(&api, "p", reason);
+    change(&api);
+    settle().await;
+    assert_eq!(node_of(&api, "p"), "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_pod_is_tried_again_when_the_obstacle_goes() {
+    let cpu = |cpu: &str| json!([{"resources": {"requests": {"cpu": cpu}}}]);
+    let web = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"nodeName": "a", "containers": cpu("2")}});
+    let others = [("other", web)];
+    let shrink = |api: &Api| drop(api.put("pods", "other", json!({"spec": {"containers": cpu("1")}})));
+    waits_until(&others, json!({"containers": cpu("1")}), "Insufficient cpu", shrink).await;
+
+    let mut term = json!({"topologyKey": HOST, "labelSelector": {"matchLabels": {"app": "web"}}});
+    let apart = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+    let relabel = |api: &Api| drop(api.put("pods", "other", json!({"metadata": {"labels": {"app": "db"}}})));
+    waits_until(&others, apart, "anti-affinity", relabel).await;
+
+    term["maxSkew"] = 1.into();
+    term["whenUnsatisfiable"] = "DoNotSchedule".into();
+    let spread = json!({"topologySpreadConstraints": [term]});
+    waits_until(&others, spread, "topology spread", |api| api.delete("nodes", "b")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_has_one_writer_on_a_node() {
+    let disk = |read_only: bool| json!([{"iscsi": {"iqn": "iqn.2026-01.com.example", "readOnly": read_only}}]);
+    let others = [
+        ("reader", json!({"spec": {"nodeName": "a", "volumes": disk(true)}})),
+        ("writer", json!({"spec": {"nodeName": "a", "volumes": disk(false)}})),
+    ];
+    waits_until(&others, json!({"volumes": disk(true)}), "no available disk", |api| api.delete("pods", "writer")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_waits_for_a_node_that_declares_its_features() {
+    let spec = json!({"containers": [{"restartPolicyRules": [{"action": "RestartAllContainers"}]}]});
+    let status = json!({"status": {"declaredFeatures": ["RestartAllContainersOnContainerExits"]}});
+    waits_until(&[], spec, "required features", |api| drop(api.put("nodes", "a", status))).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_with_resource_claims_stays_pending() {
+    let api = running(&["a"], "d").await;
+    api.put("pods", "p", json!({"spec": {"resourceClaims": [{"name": "gpu", "resourceClaimName": "none"}]}}));
+    settle().await;
+    assert_pending(&api, "p", "spec.resourceClaims");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_bound_after_the_lease_is_lost_until_the_next_run() {
+    let api = cluster(&["a"], "example.com/disk");
+    let options = Options { identity: Some("one".into()), ..Options::default() };
+    let first = start(&api, options.clone());
+    add_user(&api, "p");
+    settle().await;
+    assert_eq!(selected(&api), "a");
+    api.put("leases", "kube-scheduler", json!({"spec": {"holderIdentity": "another"}}));
+    let end = tokio::time::timeout(Duration::from_secs(15), first).await.expect("it stops").unwrap();
+    assert!(matches!(end, Err(Error::LeaseLost)));
+
+    add_volume(&api, "v", "a", json!({"uid": "data"}));
+    bind_claim(&api, "v");
+    settle().await;
+    assert_eq!(node_of(&api, "p"), "");
+    start(&api, options);
+    settle().await;
+    assert_eq!(node_of(&api, "p"), "a");
+}
