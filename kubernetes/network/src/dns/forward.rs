@@ -1,13 +1,18 @@
 //! Names of the world outside, by the resolvers that the node itself asks.
 
 use std::{
+    collections::HashMap,
     fs,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
-use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::{
+    op::{Message, MessageType, OpCode, Query, ResponseCode},
+    rr::{Name, RecordType},
+};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use tokio::{
@@ -18,13 +23,15 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::memory::Memory;
+use super::memory::{Dnssec, Memory};
 
 /// Questions to resolvers at once; more are refused.
 const AT_ONCE: usize = 1000;
 /// How long one resolver may take, and all together.
 const ONE: Duration = Duration::from_secs(2);
 const ALL: Duration = Duration::from_secs(5);
+/// How often a resolver that has stopped responding is probed.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// How often the node's list of resolvers is looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
@@ -42,6 +49,8 @@ pub struct Forwarder {
     listed: Mutex<Listed>,
     memory: Mutex<Memory>,
     questions: Semaphore,
+    /// The resolvers whose last query failed, with the time of that failure or of the last probe.
+    failed: Arc<Mutex<HashMap<SocketAddr, Instant>>>,
 }
 
 #[derive(Default)]
@@ -53,23 +62,23 @@ struct Listed {
 
 impl Forwarder {
     pub fn new(resolvers: Resolvers, own: Vec<IpAddr>) -> Self {
-        Self { resolvers, own, listed: Mutex::default(), memory: Mutex::default(), questions: Semaphore::new(AT_ONCE) }
+        let (listed, memory, failed) = Default::default();
+        Self { resolvers, own, listed, memory, questions: Semaphore::new(AT_ONCE), failed }
     }
 
     /// What is known already.
     pub fn recall(&self, asked: &Message) -> Option<Message> {
         let query = asked.queries.first()?;
-        self.memory.lock().recall(query, secure(asked), Instant::now())
+        self.memory.lock().recall(query, Dnssec::of(asked), Instant::now())
     }
 
     /// The resolvers' answer to this query, asked as the client asked it; or the code that says why there is none.
     pub async fn ask(&self, asked: &Message, query: &Query, by_tcp: bool) -> Result<Message, ResponseCode> {
-        if let Some(answer) = self.memory.lock().recall(query, secure(asked), Instant::now()) {
+        if let Some(answer) = self.memory.lock().recall(query, Dnssec::of(asked), Instant::now()) {
             return Ok(answer);
         }
         let _permit = self.questions.try_acquire().map_err(|_| ResponseCode::Refused)?;
-        let mut resolvers = self.resolvers();
-        resolvers.shuffle(&mut rand::rng());
+        let resolvers = self.in_order();
         let mut question = Message::new(rand::random(), MessageType::Query, OpCode::Query);
         question.metadata.recursion_desired = asked.metadata.recursion_desired;
         question.metadata.checking_disabled = asked.metadata.checking_disabled;
@@ -81,16 +90,40 @@ impl Forwarder {
             for resolver in resolvers.iter().cycle().take(resolvers.len() * 2) {
                 let answer =
                     if by_tcp { by_stream(*resolver, &question).await } else { by_packet(*resolver, &question).await };
-                if let Some(answer) = answer {
-                    return Some(answer);
+                if answer.is_some() {
+                    self.failed.lock().remove(resolver);
+                    return answer;
                 }
+                self.failed.lock().insert(*resolver, Instant::now());
             }
             None
         };
         let answer = timeout(ALL, one_after_another).await.ok().flatten();
         let mut answer = answer.ok_or(ResponseCode::ServFail)?;
-        self.memory.lock().remember(query, secure(asked), &mut answer, Instant::now());
+        self.memory.lock().remember(query, Dnssec::of(asked), &mut answer, Instant::now());
         Ok(answer)
+    }
+
+    /// The resolvers in random order, those that failed last. These are probed apart from clients' queries, so that no
+    /// client waits for a dead resolver while another responds.
+    fn in_order(&self) -> Vec<SocketAddr> {
+        let mut resolvers = self.resolvers();
+        resolvers.shuffle(&mut rand::rng());
+        let mut failed = self.failed.lock();
+        failed.retain(|resolver, _| resolvers.contains(resolver));
+        resolvers.sort_by_key(|resolver| failed.contains_key(resolver));
+        for (resolver, at) in failed.iter_mut().filter(|(_, at)| at.elapsed() >= PROBE_EVERY) {
+            *at = Instant::now();
+            let (resolver, failed) = (*resolver, self.failed.clone());
+            tokio::spawn(async move {
+                let mut probe = Message::new(rand::random(), MessageType::Query, OpCode::Query);
+                probe.add_query(Query::query(Name::root(), RecordType::NS));
+                if by_packet(resolver, &probe).await.is_some() {
+                    failed.lock().remove(&resolver);
+                }
+            });
+        }
+        resolvers
     }
 
     fn resolvers(&self) -> Vec<SocketAddr> {
@@ -119,10 +152,6 @@ impl Forwarder {
         }
         listed.resolvers.clone()
     }
-}
-
-fn secure(asked: &Message) -> bool {
-    asked.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok)
 }
 
 fn name_servers(text: &str) -> Vec<SocketAddr> {

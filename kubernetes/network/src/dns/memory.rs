@@ -15,8 +15,25 @@ const HALF: usize = 5000;
 /// Nothing is believed for longer.
 const LONGEST: u32 = 30;
 
-/// With whether DNSSEC's records are wanted.
-type Question = (Name, RecordType, DNSClass, bool);
+type Question = (Name, RecordType, DNSClass, Dnssec);
+
+/// The flags of a query that change what a validating resolver responds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Dnssec {
+    records_wanted: bool,
+    checking_disabled: bool,
+    authentic_data: bool,
+}
+
+impl Dnssec {
+    pub fn of(query: &Message) -> Self {
+        Self {
+            records_wanted: query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok),
+            checking_disabled: query.metadata.checking_disabled,
+            authentic_data: query.metadata.authentic_data,
+        }
+    }
+}
 
 /// When the young half is full it becomes the old one, and what was old is forgotten.
 #[derive(Default)]
@@ -32,13 +49,13 @@ struct Remembered {
     until: Instant,
 }
 
-fn question(query: &Query, secure: bool) -> Question {
+fn question(query: &Query, secure: Dnssec) -> Question {
     (query.name().to_lowercase(), query.query_type(), query.query_class(), secure)
 }
 
 impl Memory {
     /// The answer with what is left of its records' lives.
-    pub fn recall(&mut self, query: &Query, secure: bool, now: Instant) -> Option<Message> {
+    pub fn recall(&mut self, query: &Query, secure: Dnssec, now: Instant) -> Option<Message> {
         let question = question(query, secure);
         if let Some(remembered) = self.old.remove(&question) {
             self.keep(question.clone(), remembered);
@@ -50,7 +67,7 @@ impl Memory {
         Some(answer)
     }
 
-    pub fn remember(&mut self, query: &Query, secure: bool, answer: &mut Message, now: Instant) {
+    pub fn remember(&mut self, query: &Query, secure: Dnssec, answer: &mut Message, now: Instant) {
         records(answer).for_each(|record| record.ttl = record.ttl.min(LONGEST));
         let seconds = life(answer);
         if seconds > 0 {
@@ -105,22 +122,24 @@ mod tests {
     fn records_age_and_end() {
         let (query, mut message) = answer(20);
         let (mut memory, now) = (Memory::default(), Instant::now());
-        memory.remember(&query, false, &mut message, now);
-        let later = memory.recall(&query, false, now + Duration::from_secs(5)).unwrap();
+        memory.remember(&query, Dnssec::default(), &mut message, now);
+        let later = memory.recall(&query, Dnssec::default(), now + Duration::from_secs(5)).unwrap();
         assert_eq!(later.answers[0].ttl, 15);
-        assert!(memory.recall(&query, false, now + Duration::from_secs(21)).is_none());
-        assert!(memory.recall(&query, true, now).is_none());
+        assert!(memory.recall(&query, Dnssec::default(), now + Duration::from_secs(21)).is_none());
+        let mut unchecked = Message::query();
+        unchecked.metadata.checking_disabled = true;
+        assert!(memory.recall(&query, Dnssec::of(&unchecked), now).is_none());
     }
 
     #[test]
     fn no_answer_is_believed_for_long_and_failures_not_at_all() {
         let (query, mut message) = answer(86400);
         let (mut memory, now) = (Memory::default(), Instant::now());
-        memory.remember(&query, false, &mut message, now);
+        memory.remember(&query, Dnssec::default(), &mut message, now);
         assert_eq!(message.answers[0].ttl, LONGEST);
-        assert!(memory.recall(&query, false, now + Duration::from_secs(31)).is_none());
+        assert!(memory.recall(&query, Dnssec::default(), now + Duration::from_secs(31)).is_none());
         message.metadata.response_code = ResponseCode::ServFail;
-        memory.remember(&query, true, &mut message, now);
-        assert!(memory.recall(&query, true, now).is_none());
+        memory.remember(&query, Dnssec { records_wanted: true, ..Dnssec::default() }, &mut message, now);
+        assert!(memory.recall(&query, Dnssec { records_wanted: true, ..Dnssec::default() }, now).is_none());
     }
 }
