@@ -2,6 +2,7 @@
 
 use std::{net::IpAddr, path::Path, process::Stdio};
 
+use ipnet::IpNet;
 use tokio::{io::AsyncWriteExt, process::Command};
 
 use crate::Error;
@@ -43,9 +44,45 @@ impl Family {
         }
     }
 
+    /// The option that selects the family in `ip`.
+    pub fn ip_option(self) -> &'static str {
+        match self {
+            Self::V4 => "-4",
+            Self::V6 => "-6",
+        }
+    }
+
+    /// The families that this node's kernel supports.
+    pub fn available() -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(|family| family.is_there())
+    }
+
+    /// The ranges of this family, merged so that none overlap.
+    pub fn ranges(self, ranges: &[IpNet]) -> Vec<IpNet> {
+        IpNet::aggregate(&ranges.iter().filter(|range| Self::of(range.addr()) == self).copied().collect())
+    }
+
     /// Whether this node's kernel speaks it.
     pub fn is_there(self) -> bool {
         self == Self::V4 || Path::new("/proc/net/if_inet6").exists()
+    }
+}
+
+/// The commands that delete a table in each family, whether it exists or not.
+pub fn delete_table(name: &str) -> String {
+    Family::available().map(Family::name).map(|ip| format!("table {ip} {name}\ndelete table {ip} {name}\n")).collect()
+}
+
+/// The elements of a set, without the braces.
+pub fn list(elements: impl IntoIterator<Item = impl ToString>) -> String {
+    elements.into_iter().map(|element| element.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// Deletes the tracked connections that match. None matching is no error.
+pub async fn delete_connections(filter: &[&str]) -> Result<(), Error> {
+    match run("conntrack", &[&["-D"], filter].concat(), "").await {
+        Err(Error::Refused { message, .. }) if message.contains("0 flow entries") => Ok(()),
+        other => other.map(drop),
     }
 }
 

@@ -2,29 +2,33 @@
 
 use std::{fs, io::ErrorKind, path::Path};
 
-use crate::{Error, nft, pod_network, policies, routes, services};
+use crate::{
+    Error, dns, firewall, host_ports,
+    kernel::links,
+    nft,
+    pod_network::{self, BRIDGE, cni},
+    policies, routes, services,
+};
 
-/// Pods must be gone before. What is missing already is no error; the first thing that cannot be removed is.
+/// Pods must be gone before. What is missing already is no error; the first thing that cannot be removed is. Kernel
+/// settings stay, since other programs may rely on them by now.
 pub async fn remove_all(conf_dir: &Path) -> Result<(), Error> {
-    nft::apply(&(pod_network::masquerade(&[], &[]) + &policies::remove())).await?;
+    nft::apply(&[pod_network::TABLE, host_ports::TABLE, policies::TABLE].map(nft::delete_table).concat()).await?;
     services::remove_services().await?;
-    routes::remove().await?;
-    let ours = conf_dir.join(pod_network::FILE);
+    dns::remove().await?;
+    firewall::remove().await?;
+    let links = links::all().await?;
+    routes::remove(&links).await?;
     // The bridge and the addresses given to pods are ours only if the configuration is.
-    if !ours.exists() {
+    if !cni::FILES.iter().any(|name| conf_dir.join(name).exists()) {
         return Ok(());
     }
-    if Path::new("/sys/class/net").join(pod_network::BRIDGE).exists() {
-        nft::run("ip", &["link", "delete", pod_network::BRIDGE], "").await?;
+    if links::named(&links, BRIDGE).is_some() {
+        nft::run("ip", &["link", "delete", BRIDGE], "").await?;
     }
-    let addresses = Path::new("/var/lib/cni/networks").join(pod_network::NAME);
-    for (path, removed) in [(addresses.clone(), fs::remove_dir_all(&addresses)), (ours.clone(), fs::remove_file(&ours))]
-    {
-        if let Err(source) = removed
-            && source.kind() != ErrorKind::NotFound
-        {
-            return Err(Error::File { path, source });
-        }
+    let path = Path::new("/var/lib/cni/networks").join(pod_network::NAME);
+    match fs::remove_dir_all(&path) {
+        Err(source) if source.kind() != ErrorKind::NotFound => Err(Error::File { path, source }),
+        _ => cni::remove(conf_dir, None),
     }
-    Ok(())
 }

@@ -18,6 +18,10 @@ pub trait Cluster {
     fn has_namespace(&self, name: &str) -> bool;
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Object>>;
     fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<Object>>;
+    /// At least those slices of the service that have an endpoint with this hostname.
+    fn slices_naming(&self, namespace: &str, service: &str, _hostname: &str) -> Vec<Arc<Object>> {
+        self.slices(namespace, service)
+    }
     fn services_at(&self, address: IpAddr) -> Vec<Arc<Object>>;
     fn slices_at(&self, address: IpAddr) -> Vec<Arc<Object>>;
     fn pods_at(&self, address: IpAddr) -> Vec<Arc<Object>>;
@@ -80,9 +84,7 @@ pub fn answer(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType
     if !zone.domain.zone_of(name) {
         return reverse(cluster, zone, name, kind);
     }
-    let depth = name.iter().count() - zone.domain.iter().count();
-    let labels: Vec<String> =
-        name.iter().take(depth).map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
+    let labels = labels_below(zone, name);
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
     let record = |ttl, data| Record::from_rdata(name.clone(), ttl, data);
 
@@ -107,6 +109,31 @@ pub fn answer(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType
         Known::Places(places) if kind == RecordType::SRV => servers(name, zone.ttl, places),
         Known::Places(places) => addresses(name, kind, zone.ttl, places.iter().map(|place| place.address)),
     }
+}
+
+/// How many endpoints the answer for this name is built from, if it is the name of a whole headless service.
+pub fn endpoint_count(cluster: &impl Cluster, zone: &Zone, name: &Name) -> usize {
+    let mut name = name.clone();
+    for _ in 0..=ALIASES {
+        if !zone.domain.zone_of(&name) {
+            break;
+        }
+        let labels = labels_below(zone, &name);
+        let ([service, namespace, _] | [_, _, service, namespace, _]) = &labels[..] else { break };
+        let Some(found) = cluster.service(namespace, service) else { break };
+        if found["spec"]["clusterIP"] == "None" {
+            return cluster.slices(namespace, service).iter().map(|slice| slice.items("/endpoints").len()).sum();
+        }
+        let Ok(target) = Name::from_ascii(found.text("/spec/externalName")) else { break };
+        name = target;
+    }
+    0
+}
+
+/// The labels left of the zone's domain, in lower case.
+fn labels_below(zone: &Zone, name: &Name) -> Vec<String> {
+    let depth = name.iter().count() - zone.domain.iter().count();
+    name.iter().take(depth).map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect()
 }
 
 /// What stands behind the labels left of the domain.
@@ -138,10 +165,7 @@ fn find(cluster: &impl Cluster, zone: &Zone, labels: &[&str]) -> Known {
 }
 
 fn pod(cluster: &impl Cluster, zone: &Zone, namespace: &str, name: &str) -> Known {
-    let dotted = name.matches('-').count() == 3 && !name.contains("--");
-    let Ok(address) = name.replace('-', if dotted { "." } else { ":" }).parse::<IpAddr>() else {
-        return Known::Unknown;
-    };
+    let Some(address) = dashed_address(name) else { return Known::Unknown };
     let is_there = match zone.pods {
         PodNames::Off => false,
         PodNames::Unverified => true,
@@ -151,6 +175,12 @@ fn pod(cluster: &impl Cluster, zone: &Zone, namespace: &str, name: &str) -> Know
         return Known::Unknown;
     }
     Known::Places(vec![Place { address, port: None, name: zone.domain.clone() }])
+}
+
+/// The address in a label such as `10-1-2-3`.
+pub fn dashed_address(label: &str) -> Option<IpAddr> {
+    let dotted = label.matches('-').count() == 3 && !label.contains("--");
+    label.replace('-', if dotted { "." } else { ":" }).parse().ok()
 }
 
 type PortAndProtocol = Option<(String, String)>;
@@ -190,7 +220,11 @@ fn of_endpoints(
     port: PortAndProtocol,
 ) -> Known {
     let mut places = Vec::new();
-    for slice in cluster.slices(service.namespace(), service.name()) {
+    let slices = match endpoint {
+        Some(hostname) => cluster.slices_naming(service.namespace(), service.name(), hostname),
+        None => cluster.slices(service.namespace(), service.name()),
+    };
+    for slice in slices {
         let mut ports: Vec<Option<u16>> = Vec::new();
         for served in slice.items("/ports").iter().filter(|served| is_port(served, port.as_ref())) {
             ports.push(served.int("/port").and_then(|port| u16::try_from(port).ok()));
@@ -248,9 +282,7 @@ fn alias(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType, tar
     }
     let mut target = target;
     while answers.len() <= ALIASES && zone.domain.zone_of(&target) {
-        let depth = target.iter().count() - zone.domain.iter().count();
-        let labels: Vec<String> =
-            target.iter().take(depth).map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
+        let labels = labels_below(zone, &target);
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         match find(cluster, zone, &labels) {
             Known::Alias(next) => {
@@ -287,15 +319,18 @@ fn addresses(name: &Name, kind: RecordType, ttl: u32, addresses: impl Iterator<I
 fn servers(name: &Name, ttl: u32, places: Vec<Place>) -> Answer {
     let share = u16::try_from(100 / places.len().max(1)).unwrap_or(0);
     let (mut answers, mut additionals): (Vec<Record>, Vec<Record>) = (Vec::new(), Vec::new());
-    for place in places {
+    let (mut servers, mut addresses) = (HashSet::new(), HashSet::new());
+    for place in &places {
         let Some(port) = place.port else { continue };
-        let server = Record::from_rdata(name.clone(), ttl, RData::SRV(SRV::new(0, share, port, place.name.clone())));
-        if !answers.contains(&server) {
-            answers.push(server);
+        if servers.insert((&place.name, port)) {
+            answers.push(Record::from_rdata(
+                name.clone(),
+                ttl,
+                RData::SRV(SRV::new(0, share, port, place.name.clone())),
+            ));
         }
-        let address = at(&place.name, ttl, place.address);
-        if !additionals.contains(&address) {
-            additionals.push(address);
+        if addresses.insert((&place.name, place.address)) {
+            additionals.push(at(&place.name, ttl, place.address));
         }
     }
     Answer::Found { answers, additionals }

@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use api_client::{Cache, Caches, Index, resource};
 use schema::{Object, ObjectExt};
 
-use super::answer::{Cluster, PodNames};
+use super::answer::{Cluster, PodNames, dashed_address};
 use crate::services::service_of;
 
 pub struct Cached {
@@ -14,6 +14,8 @@ pub struct Cached {
     slices: Arc<Cache>,
     pods: Option<(Arc<Cache>, Index)>,
     slices_of: Index,
+    /// By `namespace/service/hostname`.
+    slices_naming: Index,
     services_at: Index,
     slices_at: Index,
 }
@@ -25,6 +27,11 @@ impl Cached {
         Self {
             namespaces: caches.of(&resource::NAMESPACES),
             slices_of: slices.index(|slice| service_of(slice).map(|key| key.to_string()).into_iter().collect()),
+            slices_naming: slices.index(|slice| {
+                let Some(service) = service_of(slice) else { return Vec::new() };
+                let hostnames = slice.items("/endpoints").iter().filter_map(|endpoint| endpoint["hostname"].as_str());
+                hostnames.map(|hostname| format!("{service}/{hostname}")).collect()
+            }),
             services_at: services.index(|service| texts(service.items("/spec/clusterIPs"))),
             slices_at: slices.index(|slice| {
                 slice.items("/endpoints").iter().flat_map(|endpoint| texts(endpoint.items("/addresses"))).collect()
@@ -61,6 +68,17 @@ impl Cluster for Cached {
 
     fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<Object>> {
         self.slices_of.get(&format!("{namespace}/{service}"))
+    }
+
+    fn slices_naming(&self, namespace: &str, service: &str, hostname: &str) -> Vec<Arc<Object>> {
+        let mut slices = self.slices_naming.get(&format!("{namespace}/{service}/{hostname}"));
+        // An endpoint without a hostname is named after its address.
+        let mut by_address = dashed_address(hostname).map_or_else(Vec::new, |address| self.slices_at(address));
+        by_address
+            .retain(|slice| service_of(slice).is_some_and(|key| key.namespace == namespace && key.name == service));
+        by_address.retain(|slice| !slices.iter().any(|named| Arc::ptr_eq(named, slice)));
+        slices.extend(by_address);
+        slices
     }
 
     fn services_at(&self, address: IpAddr) -> Vec<Arc<Object>> {

@@ -8,11 +8,13 @@
 mod answer;
 mod cluster;
 mod forward;
+mod host;
 mod memory;
 mod server;
 
 use futures::future::BoxFuture;
 use std::{
+    io::ErrorKind,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
@@ -28,9 +30,16 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+pub(crate) use self::host::remove;
 pub use self::{answer::PodNames, forward::Resolvers};
-use self::{answer::Zone, cluster::Cached, forward::Forwarder, server::Server};
-use crate::{Error, nft};
+use self::{
+    answer::Zone,
+    cluster::Cached,
+    forward::Forwarder,
+    host::{FALLBACK_PORT, Host},
+    server::Server,
+};
+use crate::Error;
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -72,41 +81,33 @@ pub fn dns(caches: Arc<Caches>, options: Options, stop: CancellationToken) -> Bo
             addresses: options.addresses.clone(),
         };
         let forwarder = Forwarder::new(options.resolvers.clone(), options.addresses.clone());
-        let server = Arc::new(Server { zone, cluster: Cached::new(&caches, options.pods), forwarder });
+        let server = Arc::new(Server::new(zone, Cached::new(&caches, options.pods), forwarder));
 
-        let ours = addresses(&options.addresses).await?;
+        let mut host = Host::new(&options.addresses).await?;
         let mut tasks = JoinSet::new();
         for address in &options.addresses {
             let at = SocketAddr::new(*address, options.port);
-            let failed = |source| Error::Listen { at, source };
-            tasks.spawn(server.clone().packets(UdpSocket::bind(at).await.map_err(failed)?));
-            tasks.spawn(server.clone().connections(TcpListener::bind(at).await.map_err(failed)?));
+            let (socket, listener) = match listen(at).await {
+                Err(Error::Listen { source, .. }) if source.kind() == ErrorKind::AddrInUse => {
+                    info!(address = %at, "another program has the port, redirecting cluster DNS to port {FALLBACK_PORT}");
+                    host.redirect(*address, options.port);
+                    listen(SocketAddr::new(*address, FALLBACK_PORT)).await?
+                }
+                other => other?,
+            };
+            tasks.spawn(server.clone().packets(socket));
+            tasks.spawn(server.clone().connections(listener));
             info!(address = %at, domain = %options.domain, "answering DNS");
         }
-        stop.cancelled().await;
+        stop.run_until_cancelled(host.keep()).await;
         tasks.shutdown().await;
-        for address in ours {
-            nft::run("ip", &["address", "delete", &address, "dev", "lo"], "").await?;
-        }
-        Ok(())
+        host.remove().await
     })
 }
 
-/// Puts addresses that the node lacks on its loopback interface. Returns those.
-async fn addresses(wanted: &[IpAddr]) -> Result<Vec<String>, Error> {
-    let there = if_addrs::get_if_addrs().map_err(|source| Error::File { path: "interfaces".into(), source })?;
-    let mut ours = Vec::new();
-    for address in wanted {
-        if address.is_loopback() || there.iter().any(|interface| interface.ip() == *address && !interface.is_loopback())
-        {
-            continue;
-        }
-        let address = format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 });
-        // One that was left by an earlier process is taken over.
-        nft::run("ip", &["address", "replace", &address, "dev", "lo"], "").await?;
-        ours.push(address);
-    }
-    Ok(ours)
+async fn listen(at: SocketAddr) -> Result<(UdpSocket, TcpListener), Error> {
+    let failed = |source| Error::Listen { at, source };
+    Ok((UdpSocket::bind(at).await.map_err(failed)?, TcpListener::bind(at).await.map_err(failed)?))
 }
 
 /// The Service that shows the name server to users. Its label keeps service proxies away.

@@ -1,6 +1,6 @@
 //! The name server: questions in by UDP and TCP, answers out.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use hickory_proto::{
     op::{Edns, Message, MessageType, OpCode, ResponseCode},
@@ -16,7 +16,7 @@ use tokio::{
 use tracing::warn;
 
 use super::{
-    answer::{Answer, Zone, answer, authority},
+    answer::{Answer, Zone, answer, authority, endpoint_count},
     cluster::Cached,
     forward::Forwarder,
 };
@@ -26,22 +26,41 @@ const PLAIN: u16 = 512;
 const PACKET: u16 = 4096;
 const CONNECTIONS: usize = 1000;
 const IDLE: Duration = Duration::from_secs(10);
+/// An answer with more endpoints is built on a thread of its own, so that other queries do not wait for it.
+const LARGE: usize = 100;
+/// Queries for large answers that wait for that thread; more are dropped.
+const LARGE_WAITING: usize = 256;
+/// A record has at least a name, a type, a class, a TTL and a length.
+const SMALLEST_RECORD: usize = 11;
 
 pub struct Server {
-    pub zone: Zone,
-    pub cluster: Cached,
-    pub forwarder: Forwarder,
+    zone: Zone,
+    cluster: Cached,
+    forwarder: Forwarder,
+    large_waiting: Semaphore,
+    large_thread: Semaphore,
 }
 
 /// An answer, or the question that others must answer.
 enum Next {
     Say(Message),
     Ask(Message, Answer),
+}
+
+/// What became of a query without waiting.
+enum Begun {
+    Response(Vec<u8>),
+    Ask(Message, Answer),
+    Large(Message),
     /// Nothing that deserves an answer.
     Silence,
 }
 
 impl Server {
+    pub fn new(zone: Zone, cluster: Cached, forwarder: Forwarder) -> Self {
+        Self { zone, cluster, forwarder, large_waiting: Semaphore::new(LARGE_WAITING), large_thread: Semaphore::new(1) }
+    }
+
     pub async fn packets(self: Arc<Self>, socket: UdpSocket) {
         let socket = Arc::new(socket);
         let mut buffer = vec![0; 65535];
@@ -51,17 +70,19 @@ impl Server {
                 // An earlier answer found nobody; that is no fault of this socket.
                 Err(_) => continue,
             };
-            match self.begin(&buffer[..length]) {
-                Next::Say(reply) => send(&socket, reply, client).await,
-                Next::Ask(question, known) => {
+            match self.begin(&buffer[..length], false) {
+                // A client that is gone misses nothing.
+                Begun::Response(response) => drop(socket.send_to(&response, client).await),
+                Begun::Silence => {}
+                begun => {
                     let (server, socket) = (self.clone(), socket.clone());
-                    // The forwarder bounds how many wait.
+                    // The forwarder and `large_waiting` bound how many wait.
                     tokio::spawn(async move {
-                        let reply = server.finish(question, known, false).await;
-                        send(&socket, reply, client).await;
+                        if let Some(response) = server.complete(begun, false).await {
+                            let _ = socket.send_to(&response, client).await;
+                        }
                     });
                 }
-                Next::Silence => {}
             }
         }
     }
@@ -87,18 +108,13 @@ impl Server {
         }
     }
 
-    async fn connection(&self, mut stream: TcpStream) {
+    async fn connection(self: &Arc<Self>, mut stream: TcpStream) {
         while let Ok(Ok(length)) = timeout(IDLE, stream.read_u16()).await {
             let mut question = vec![0; length.into()];
             if !matches!(timeout(IDLE, stream.read_exact(&mut question)).await, Ok(Ok(_))) {
                 return;
             }
-            let reply = match self.begin(&question) {
-                Next::Say(reply) => reply,
-                Next::Ask(question, known) => self.finish(question, known, true).await,
-                Next::Silence => return,
-            };
-            let reply = fitted(reply, u16::MAX);
+            let Some(reply) = self.complete(self.begin(&question, true), true).await else { return };
             let mut framed = u16::try_from(reply.len()).unwrap_or(0).to_be_bytes().to_vec();
             framed.extend(reply);
             if !matches!(timeout(IDLE, stream.write_all(&framed)).await, Ok(Ok(()))) {
@@ -107,22 +123,60 @@ impl Server {
         }
     }
 
-    /// Answers at once what needs no one else.
-    fn begin(&self, bytes: &[u8]) -> Next {
+    /// Answers at once what is quick and needs no one else.
+    fn begin(&self, bytes: &[u8], by_tcp: bool) -> Begun {
         let question = match Message::from_vec(bytes) {
             Ok(question) => question,
             // With its number the client learns at least that it was not understood.
             Err(_) => match bytes {
                 [high, low, flags, ..] if bytes.len() >= 12 && flags & 0x80 == 0 => {
                     let id = u16::from_be_bytes([*high, *low]);
-                    return Next::Say(Message::error_msg(id, OpCode::Query, ResponseCode::FormErr));
+                    return Begun::Response(fitted(
+                        Message::error_msg(id, OpCode::Query, ResponseCode::FormErr),
+                        PLAIN,
+                    ));
                 }
-                _ => return Next::Silence,
+                _ => return Begun::Silence,
             },
         };
         if question.metadata.message_type == MessageType::Response {
-            return Next::Silence;
+            return Begun::Silence;
         }
+        if question.queries.first().is_some_and(|query| endpoint_count(&self.cluster, &self.zone, query.name()) > LARGE)
+        {
+            return Begun::Large(question);
+        }
+        self.respond(question, by_tcp)
+    }
+
+    fn respond(&self, question: Message, by_tcp: bool) -> Begun {
+        let limit = limit(&question, by_tcp);
+        match self.look_up(question) {
+            Next::Say(reply) => Begun::Response(fitted(reply, limit)),
+            Next::Ask(question, known) => Begun::Ask(question, known),
+        }
+    }
+
+    async fn complete(self: &Arc<Self>, mut begun: Begun, by_tcp: bool) -> Option<Vec<u8>> {
+        loop {
+            match begun {
+                Begun::Response(response) => return Some(response),
+                Begun::Silence => return None,
+                Begun::Ask(question, known) => {
+                    let limit = limit(&question, by_tcp);
+                    return Some(fitted(self.finish(question, known, by_tcp).await, limit));
+                }
+                Begun::Large(question) => {
+                    let _waiting = self.large_waiting.try_acquire().ok()?;
+                    let _thread = self.large_thread.acquire().await.ok()?;
+                    let server = self.clone();
+                    begun = tokio::task::spawn_blocking(move || server.respond(question, by_tcp)).await.ok()?;
+                }
+            }
+        }
+    }
+
+    fn look_up(&self, question: Message) -> Next {
         let refuse = |code| Next::Say(reply(&question, code));
         if question.metadata.op_code != OpCode::Query {
             return refuse(ResponseCode::NotImp);
@@ -193,6 +247,7 @@ fn reply(question: &Message, code: ResponseCode) -> Message {
     let mut reply = Message::response(question.metadata.id, question.metadata.op_code);
     reply.metadata.recursion_desired = question.metadata.recursion_desired;
     reply.metadata.recursion_available = true;
+    reply.metadata.checking_disabled = question.metadata.checking_disabled;
     reply.metadata.response_code = code;
     reply.queries.clone_from(&question.queries);
     reply.edns = question.edns.as_ref().map(|asked| {
@@ -227,15 +282,21 @@ fn spread(reply: &mut Message) {
     }
 }
 
-async fn send(socket: &UdpSocket, reply: Message, client: SocketAddr) {
-    let limit = reply.edns.as_ref().map_or(PLAIN, |_| PACKET);
-    // A client that is gone misses nothing.
-    let _ = socket.send_to(&fitted(reply, limit), client).await;
+/// The largest response that the client takes (RFC 6891, 6.2.3).
+fn limit(question: &Message, by_tcp: bool) -> u16 {
+    if by_tcp { u16::MAX } else { question.edns.as_ref().map_or(PLAIN, |edns| edns.max_payload().clamp(PLAIN, PACKET)) }
 }
 
 /// As many records as fit. A client that misses some asks again by TCP.
 fn fitted(mut reply: Message, limit: u16) -> Vec<u8> {
     let encode = |reply: &Message| reply.to_vec().unwrap_or_default();
+    // Records that cannot fit are not encoded at all.
+    let most = usize::from(limit) / SMALLEST_RECORD;
+    if reply.answers.len() + reply.additionals.len() > most {
+        reply.additionals.clear();
+        reply.metadata.truncation |= reply.answers.len() > most;
+        reply.answers.truncate(most);
+    }
     let mut bytes = encode(&reply);
     if bytes.len() > limit.into() {
         reply.additionals.clear();

@@ -9,15 +9,22 @@ use std::{
 
 use ipnet::IpNet;
 use schema::{LabelSelector, Object, ObjectExt};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::ruleset::{Ruleset, Set};
 use crate::nft::Family;
 
+/// The chain for packets onto the pods' bridge whose destination is no pod.
+pub const UNKNOWN_DESTINATION: &str = "unknown-destination";
+const DNS_PORT: i64 = 53;
+
 pub struct Cluster {
     pub node: String,
+    pub dns: Vec<IpAddr>,
     pub policies: Vec<Arc<Object>>,
     pub pods: Vec<Arc<Object>>,
+    /// Pods of this node with the address that the kubelet has just given them, whatever `pods` say of it.
+    pub claimed: Vec<Arc<Object>>,
     /// By name.
     pub namespaces: BTreeMap<String, Arc<Object>>,
 }
@@ -55,9 +62,23 @@ struct Pod<'a> {
 
 /// The maps `ingress` and `egress` lead each isolated pod of the node to a chain that ends with `drop`.
 pub fn plan(cluster: &Cluster, family: Family) -> Ruleset {
-    let pods: Vec<Pod<'_>> = cluster.pods.iter().filter_map(|pod| addressed(pod, family)).collect();
-    let own: Vec<&Pod<'_>> = pods.iter().filter(|pod| pod.object.text("/spec/nodeName") == cluster.node).collect();
+    let mut by_address: BTreeMap<IpAddr, (Pod<'_>, bool)> = BTreeMap::new();
+    for pod in cluster.pods.iter().filter_map(|pod| addressed(pod, family)) {
+        // The status of a pod that has given its address back can lag behind that of the pod that got it.
+        let rank =
+            |pod: &Pod<'_>| (!pod.object.is_deleted(), pod.object.text("/metadata/creationTimestamp").to_owned());
+        if by_address.get(&pod.address).is_none_or(|(other, _)| rank(other) < rank(&pod)) {
+            let is_own = pod.object.text("/spec/nodeName") == cluster.node;
+            by_address.insert(pod.address, (pod, is_own));
+        }
+    }
+    by_address
+        .extend(cluster.claimed.iter().filter_map(|pod| addressed(pod, family)).map(|pod| (pod.address, (pod, true))));
+    let pods: Vec<Pod<'_>> = by_address.values().map(|(pod, _)| pod.clone()).collect();
+    let own: Vec<&Pod<'_>> = by_address.values().filter(|(_, is_own)| *is_own).map(|(pod, _)| pod).collect();
     let mut ruleset = Ruleset::default();
+    let elements = own.iter().map(|pod| (pod.address.to_string(), String::new())).collect();
+    ruleset.sets.insert("pods".into(), Set { what: "set", kind: format!("type {}", family.address_type()), elements });
     for direction in [Direction::Ingress, Direction::Egress] {
         // The policies of each pod, by the names of their chains.
         let mut of_pods: BTreeMap<IpAddr, BTreeSet<String>> = BTreeMap::new();
@@ -90,18 +111,30 @@ pub fn plan(cluster: &Cluster, family: Family) -> Ruleset {
         let kind = format!("type {} : verdict", family.address_type());
         ruleset.sets.insert(direction.name().into(), Set { what: "map", kind, elements: pods });
     }
+    // A broadcast would reach isolated pods too.
+    let mut unknown = vec!["drop".to_owned()];
+    if ruleset.sets["ingress"].elements.is_empty() {
+        unknown.insert(0, "meta pkttype { broadcast, multicast } accept".into());
+    }
+    ruleset.chains.insert(UNKNOWN_DESTINATION.into(), unknown);
     ruleset
 }
 
 fn addressed(pod: &Arc<Object>, family: Family) -> Option<Pod<'_>> {
-    // A pod on its node's network is the node; one that has ended has given its address back.
-    let ended = matches!(pod.text("/status/phase"), "Succeeded" | "Failed");
-    if ended || pod.flag("/spec/hostNetwork") {
+    Some(Pod { object: pod, address: pod_address(pod, family)? })
+}
+
+pub fn has_ended(pod: &Object) -> bool {
+    matches!(pod.text("/status/phase"), "Succeeded" | "Failed")
+}
+
+/// A pod on its node's network has no address of its own; one that has ended has given it back.
+pub fn pod_address(pod: &Object, family: Family) -> Option<IpAddr> {
+    if has_ended(pod) || pod.flag("/spec/hostNetwork") {
         return None;
     }
     let listed = pod.items("/status/podIPs").iter().map(|ip| ip.text("/ip")).chain([pod.text("/status/podIP")]);
-    let address = listed.filter_map(|ip| ip.parse().ok()).find(|address| Family::of(*address) == family)?;
-    Some(Pod { object: pod, address })
+    listed.filter_map(|ip| ip.parse().ok()).find(|address| Family::of(*address) == family)
 }
 
 /// Nothing for a selector that no API server takes.
@@ -138,6 +171,9 @@ fn add_policy(
     let mut rules = Vec::new();
     for (number, rule) in policy["spec"][direction.name()].as_array().into_iter().flatten().enumerate() {
         let peers = rule.items(&format!("/{peers_are}"));
+        if direction == Direction::Egress {
+            rules.extend(dns_rules(cluster, policy, rule, family));
+        }
         let mut condition = String::new();
         let mut targets: Vec<Pod<'_>> = Vec::new();
         if peers.is_empty() {
@@ -173,6 +209,34 @@ fn add_policy(
         }
     }
     ruleset.chains.insert(name.to_owned(), rules);
+}
+
+/// What an egress rule allows of the built-in name server, which stands in for CoreDNS's pods. Only the DNS port is
+/// allowed, because the address also leads to every other program of the node.
+fn dns_rules(cluster: &Cluster, policy: &Object, rule: &Value, family: Family) -> Vec<String> {
+    let object = json!({"metadata": {"namespace": "kube-system", "labels": {"k8s-app": "kube-dns"}}});
+    let (peers, ports) = (rule.items("/to"), rule.items("/ports"));
+    let mut rules = Vec::new();
+    for address in cluster.dns.iter().copied().filter(|address| Family::of(*address) == family) {
+        let (_, ranges) = find_peers(cluster, policy, peers, &[Pod { object: &object, address }], family);
+        if !peers.is_empty() && !ranges.iter().any(|range| range.contains(&address)) {
+            continue;
+        }
+        for (wanted, name) in [("udp", "dns"), ("tcp", "dns-tcp")] {
+            let is_dns = |port: &Value| match port["port"].as_i64() {
+                Some(first) => (first..=port.int("/endPort").unwrap_or(first)).contains(&DNS_PORT),
+                None => port["port"].is_null() || port["port"] == name,
+            };
+            if ports.is_empty() || ports.iter().any(|port| protocol(port) == wanted && is_dns(port)) {
+                // The original port, since the server listens on another where the host uses port 53.
+                let ip = family.name();
+                rules.push(format!(
+                    "{ip} daddr {address} meta l4proto {wanted} ct original proto-dst {DNS_PORT} accept"
+                ));
+            }
+        }
+    }
+    rules
 }
 
 /// As the kernel's tool lists it: an address alone is no range.
@@ -294,8 +358,6 @@ fn named_ports(ports: &[Value], pods: &[&Pod<'_>]) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn pod(namespace: &str, name: &str, ip: &str, node: &str) -> Arc<Object> {
@@ -312,6 +374,8 @@ mod tests {
             |name: &str| (name.to_owned(), Arc::new(json!({"metadata": {"name": name, "labels": {"team": name}}})));
         let cluster = Cluster {
             node: "n1".into(),
+            dns: Vec::new(),
+            claimed: Vec::new(),
             policies: vec![Arc::new(policy)],
             pods: vec![
                 pod("a", "web", "10.1.0.1", "n1"),

@@ -33,13 +33,9 @@ pub async fn end_flows(endpoints: &Endpoints) -> Result<(), Error> {
         for (frontend, endpoint) in astray(&flows, endpoints) {
             let (to, port) = (frontend.address.to_string(), frontend.port.to_string());
             let (from, from_port) = (endpoint.ip().to_string(), endpoint.port().to_string());
-            let flow = ["-D", "-f", name, "-p", "udp", "--orig-dst", &to, "--orig-port-dst", &port];
+            let flow = ["-f", name, "-p", "udp", "--orig-dst", &to, "--orig-port-dst", &port];
             let flow = [&flow[..], &["--reply-src", &from, "--reply-port-src", &from_port]].concat();
-            match nft::run("conntrack", &flow, "").await {
-                // It ended by itself.
-                Err(Error::Refused { message, .. }) if message.contains("0 flow entries") => {}
-                other => drop(other?),
-            }
+            nft::delete_connections(&flow).await?;
         }
     }
     Ok(())

@@ -66,7 +66,7 @@ struct State {
 
 pub struct Health {
     state: Mutex<State>,
-    listeners: Mutex<BTreeMap<Key, (u16, Vec<AbortHandle>)>>,
+    listeners: Mutex<BTreeMap<Key, (u16, Vec<IpAddr>, Vec<AbortHandle>)>>,
     registry: Registry,
     duration: HistogramVec,
     full: HistogramVec,
@@ -197,8 +197,8 @@ impl Health {
         let mut new = Vec::new();
         {
             let mut listeners = self.listeners.lock();
-            listeners.retain(|service, (port, tasks)| {
-                let stays = checks.get(service).is_some_and(|check| check.port == *port);
+            listeners.retain(|service, (port, bound, tasks)| {
+                let stays = bound == addresses && checks.get(service).is_some_and(|check| check.port == *port);
                 if !stays {
                     tasks.iter().for_each(AbortHandle::abort);
                 }
@@ -220,7 +220,7 @@ impl Health {
                     }
                 }
             }
-            self.listeners.lock().insert(service.clone(), (check.port, tasks));
+            self.listeners.lock().insert(service.clone(), (check.port, addresses.to_vec(), tasks));
         }
     }
 

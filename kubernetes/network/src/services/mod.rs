@@ -7,10 +7,13 @@
 //! All but the last arrow and this file are pure functions.
 
 mod applied;
+mod command;
 mod connections;
+mod conntrack;
 mod element;
 mod endpoint;
 mod health;
+mod kube_proxy;
 mod options;
 mod port;
 mod table;
@@ -30,19 +33,27 @@ use tokio::{sync::mpsc::UnboundedReceiver, task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub use self::options::{Command, FLAGS, NodePorts, Options};
+pub(crate) use self::table::CONNECTION_MARK;
 use self::{
     applied::{Applied, Step},
     endpoint::NodeView,
     health::{Check, Health},
     table::{Surroundings, TABLE},
 };
+pub use self::{
+    command::{Command, FLAGS},
+    conntrack::Conntrack,
+    kube_proxy::remove_kube_proxy,
+    options::{NodePorts, Options},
+};
 use crate::{
     Error,
+    kernel::{self, RouteEvents, Table},
     nft::{self, Family},
+    retry::Retry,
 };
 
-/// The whole table is written anew so often, in case someone changed it.
+/// The whole table is written anew so often, in case someone changed a set that is too large to be checked.
 const WHOLE_EVERY: Duration = Duration::from_secs(3600);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// What marks the route to services as ours; a number that no routing daemon uses.
@@ -56,16 +67,25 @@ pub fn services(
     stop: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
+        if let Some(score) = options.oom_score_adj
+            && let Err(error) = std::fs::write("/proc/self/oom_score_adj", score.to_string())
+        {
+            warn!(%error, "cannot set oom-score-adj");
+        }
+        if options.init_only {
+            return options.conntrack.apply();
+        }
         let health = Arc::new(Health::default());
         // As with kube-proxy, services matter more than who watches them.
         let _servers = match health.listen(options.healthz, options.metrics).await {
             Ok(servers) => servers,
+            Err(error) if options.must_listen => return Err(error),
             Err(error) => {
                 warn!(%error, "the service proxy's health is not served");
                 JoinSet::new()
             }
         };
-        let proxy = Proxy::new(client, &caches, options, health);
+        let proxy = Proxy::new(client, &caches, options, health, RouteEvents::subscribe()?);
         tokio::select! {
             () = stop.cancelled() => Ok(()),
             done = proxy.run() => done,
@@ -75,11 +95,10 @@ pub fn services(
 
 /// Takes the table away, and the route to services.
 pub async fn remove_services() -> Result<(), Error> {
-    for family in ["-4", "-6"] {
-        nft::run("ip", &[family, "route", "flush", "proto", ROUTE], "").await?;
+    for family in Family::available() {
+        nft::run("ip", &[family.ip_option(), "route", "flush", "proto", ROUTE], "").await?;
     }
-    let families = Family::ALL.into_iter().filter(|family| family.is_there()).map(Family::name);
-    nft::apply(&families.map(|ip| format!("table {ip} {TABLE}\ndelete table {ip} {TABLE}\n")).collect::<String>()).await
+    nft::apply(&nft::delete_table(TABLE)).await
 }
 
 struct Proxy {
@@ -94,10 +113,13 @@ struct Proxy {
     applied: Applied,
     checks: BTreeMap<Key, Check>,
     health: Arc<Health>,
+    table: Table,
+    events: RouteEvents,
+    tuning: Retry,
 }
 
 impl Proxy {
-    fn new(client: Client, caches: &Caches, options: Options, health: Arc<Health>) -> Self {
+    fn new(client: Client, caches: &Caches, options: Options, health: Arc<Health>, events: RouteEvents) -> Self {
         let slices = caches.of(&resource::ENDPOINT_SLICES);
         let own_node = Selection::all().fields(format!("metadata.name={}", options.node));
         Self {
@@ -110,6 +132,9 @@ impl Proxy {
             applied: Applied::default(),
             checks: BTreeMap::new(),
             health,
+            table: Table::new(TABLE),
+            events,
+            tuning: Retry::default(),
             options,
         }
     }
@@ -123,6 +148,7 @@ impl Proxy {
         let mut changed = BTreeSet::new();
         // When the whole table is due.
         let mut whole = Instant::now();
+        let mut kernel_checks = kernel::checks();
         loop {
             drain(&mut services, |change| changed.insert(change.key()));
             drain(&mut slices, |change| {
@@ -132,7 +158,7 @@ impl Proxy {
             if drain(&mut node, |_| true) && self.look_around() {
                 whole = Instant::now();
             }
-            let (start, anew) = (Instant::now(), whole <= Instant::now());
+            let (start, anew) = (Instant::now(), whole <= Instant::now() || !self.table.is_intact().await);
             self.health.queued(&self.families);
             let checks = self.checks.clone();
             let done = if anew {
@@ -157,17 +183,44 @@ impl Proxy {
                 let (internal, external) = self.applied.lacking(*family);
                 self.health.without_endpoints(*family, internal, external);
             }
-            if checks != self.checks {
+            if anew || checks != self.checks {
                 self.health.set_checks(&self.checks, &self.view.port_addresses).await;
             }
             tokio::time::sleep(self.options.pause).await;
-            tokio::select! {
-                Some(change) = services.recv() => drop(changed.insert(change.key())),
-                Some(change) = slices.recv() => changed.extend(service_of(change.object())),
-                Some(_) = node.recv() => if self.look_around() { whole = Instant::now(); },
-                () = tokio::time::sleep_until(whole) => {}
+            loop {
+                tokio::select! {
+                    Some(change) = services.recv() => drop(changed.insert(change.key())),
+                    Some(change) = slices.recv() => changed.extend(service_of(change.object())),
+                    Some(_) = node.recv() => if self.look_around() { whole = Instant::now(); },
+                    () = tokio::time::sleep_until(whole) => {}
+                    _ = kernel_checks.tick() => {
+                        if self.check_kernel().await {
+                            continue;
+                        }
+                        whole = Instant::now();
+                    }
+                }
+                break;
             }
         }
+    }
+
+    /// Restores the settings and the route. Returns whether the table can stay as it is.
+    async fn check_kernel(&mut self) -> bool {
+        if !self.table.is_intact().await {
+            return false;
+        }
+        self.tune().await;
+        if !self.events.any(&[]) {
+            return true;
+        }
+        self.lead_to_services().await;
+        !self.look_around()
+    }
+
+    /// After the table is written, since that loads the kernel's module.
+    async fn tune(&mut self) {
+        self.tuning.run("connection tracking is not tuned", async { self.options.conntrack.apply() }).await;
     }
 
     /// Whether what services depend on beyond themselves is another than before.
@@ -201,11 +254,19 @@ impl Proxy {
             masquerade_all: self.options.masquerade_all,
         };
         let step = self.applied.whole(&self.families, &around);
-        if let Err(Error::Refused { message, .. }) = nft::apply(&step.commands).await {
+        if let Err(error) = self.table.apply(&step.commands).await {
+            let Error::Refused { program: "nft", message } = error else { return Err(error) };
             // Left by another version, whose sets look different.
             info!(message, "replacing the table of services");
             remove_services().await?;
-            nft::apply(&step.commands).await?;
+            self.table.apply(&step.commands).await?;
+        }
+        self.tune().await;
+        // Only now that our table has taken over.
+        if std::mem::take(&mut self.options.replaces_kube_proxy)
+            && let Err(error) = remove_kube_proxy().await
+        {
+            warn!(%error, "kube-proxy's rules are still there and may send traffic to old endpoints");
         }
         forget(&step).await;
         self.lead_to_services().await;
@@ -238,7 +299,7 @@ impl Proxy {
         }
         let step = self.plan(changed);
         if !step.commands.is_empty() {
-            nft::apply(&step.commands).await?;
+            self.table.apply(&step.commands).await?;
         }
         forget(&step).await;
         Ok(step.again)

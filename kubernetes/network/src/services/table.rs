@@ -11,6 +11,8 @@ use super::{element::Set, port::Protocol};
 use crate::nft::Family;
 
 pub const TABLE: &str = "rudder-services";
+/// The bit of the connection mark by which the openings in the host's firewall recognise a connection to a service.
+pub const CONNECTION_MARK: u32 = 0x4000;
 
 /// Chains that elements lead to. Those with a number come with their first use, and stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -37,7 +39,8 @@ impl Chain {
                 let known = format!("dnat to {ip} saddr . {ip} daddr . meta l4proto . th dport map @affinity");
                 let drawn =
                     format!("dnat to {ip} daddr . {protocol} dport . numgen random mod {count} map @{endpoints}");
-                if sticky { vec![known, drawn] } else { vec![drawn] }
+                let mark = format!("ct mark set ct mark | {CONNECTION_MARK:#x}");
+                if sticky { vec![mark, known, drawn] } else { vec![mark, drawn] }
             }
             // The kernel's packet filter knows a connection's original port only together with its protocol.
             Self::Remember(seconds) => Protocol::ALL

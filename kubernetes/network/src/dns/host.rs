@@ -1,0 +1,107 @@
+//! What the name server needs of the node: its addresses on the loopback interface, and a redirect where another program
+//! has its port.
+
+use std::{fmt::Write as _, net::IpAddr};
+
+use ipnet::IpNet;
+use schema::ObjectExt;
+
+use crate::{
+    Error,
+    kernel::{self, RouteEvents, Table, links},
+    nft::{self, Family},
+    retry::Retry,
+};
+
+const TABLE: &str = "rudder-dns";
+/// What marks an address as ours. Labels exist only for IPv4.
+const METRIC: i64 = 177;
+/// Where the server listens if a program of the host listens on its port of all addresses.
+pub const FALLBACK_PORT: u16 = 10053;
+
+pub struct Host {
+    /// The server's addresses that no other interface has.
+    addresses: Vec<IpAddr>,
+    events: RouteEvents,
+    table: Table,
+    redirects: String,
+}
+
+impl Host {
+    /// Puts addresses that the node lacks on its loopback interface. One that an earlier process left is taken over.
+    pub async fn new(wanted: &[IpAddr]) -> Result<Self, Error> {
+        let events = RouteEvents::subscribe()?;
+        let links = links::all().await?;
+        let elsewhere = |address: &IpAddr| links.iter().any(|link| link.name != "lo" && link.has(*address));
+        let own = |address: &IpAddr| !address.is_loopback() && !address.is_unspecified() && !elsewhere(address);
+        let addresses: Vec<IpAddr> = wanted.iter().copied().filter(own).collect();
+        add(&addresses).await?;
+        Ok(Self { addresses, events, table: Table::new(TABLE), redirects: String::new() })
+    }
+
+    /// Has queries to this address and port arrive at [`FALLBACK_PORT`].
+    pub fn redirect(&mut self, address: IpAddr, port: u16) {
+        let (ip, target) = (Family::of(address).name(), std::net::SocketAddr::new(address, FALLBACK_PORT));
+        for hook in ["prerouting", "output"] {
+            // After the service proxy, so that a Service with this address still comes first.
+            let _ = writeln!(
+                self.redirects,
+                "table {ip} {TABLE} {{
+    chain {hook} {{
+        type nat hook {hook} priority -99;
+        {ip} daddr {address} meta l4proto {{ tcp, udp }} th dport {port} dnat to {target}
+    }}
+}}"
+            );
+        }
+    }
+
+    /// Restores what others remove. Never returns.
+    pub async fn keep(&mut self) {
+        let (mut checks, mut adding, mut redirecting) = (kernel::checks(), Retry::default(), Retry::default());
+        let mut is_stale = false;
+        loop {
+            redirecting.run("the DNS redirect is not as it should be", self.table.ensure(&self.redirects)).await;
+            is_stale |= self.events.any(&[]);
+            if is_stale {
+                is_stale = adding.run("the DNS address may be missing", add(&self.addresses)).await.is_none();
+            }
+            checks.tick().await;
+        }
+    }
+
+    pub async fn remove(self) -> Result<(), Error> {
+        if !self.redirects.is_empty() {
+            nft::apply(&nft::delete_table(TABLE)).await?;
+        }
+        delete(marked().await?.into_iter().filter(|address| self.addresses.contains(address))).await
+    }
+}
+
+/// Our addresses on the loopback interface.
+async fn marked() -> Result<Vec<IpAddr>, Error> {
+    let listing = links::listing("ip", &["address", "show", "dev", "lo"]).await?;
+    let addresses = listing.iter().flat_map(|link| link.items("/addr_info")).filter(|info| info["metric"] == METRIC);
+    Ok(addresses.filter_map(links::address).map(|address| address.addr()).collect())
+}
+
+async fn add(addresses: &[IpAddr]) -> Result<(), Error> {
+    let present = marked().await?;
+    let command = |address: &IpAddr| {
+        let usable_at_once = if address.is_ipv6() { " nodad" } else { "" };
+        format!("address replace {} dev lo metric {METRIC}{usable_at_once}", IpNet::from(*address))
+    };
+    links::batch("ip", &addresses.iter().filter(|it| !present.contains(it)).map(command).collect::<Vec<_>>()).await
+}
+
+async fn delete(addresses: impl IntoIterator<Item = IpAddr>) -> Result<(), Error> {
+    let command = |address: IpAddr| format!("address delete {} dev lo", IpNet::from(address));
+    let commands: Vec<String> = addresses.into_iter().map(command).collect();
+    links::batch("ip", &commands).await
+}
+
+/// Removes what a name server that was killed has left.
+pub async fn remove() -> Result<(), Error> {
+    nft::apply(&nft::delete_table(TABLE)).await?;
+    delete(marked().await?).await
+}

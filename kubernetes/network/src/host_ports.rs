@@ -1,0 +1,82 @@
+//! A second copy of the pods' host ports, in a table that is restored after a flush.
+//!
+//! The CNI plugin `portmap` writes its rules once, when a pod starts. This table has a later priority, so it translates
+//! only connections for which those rules are gone.
+
+use std::{fmt::Write as _, net::IpAddr, sync::Arc};
+
+use ipnet::IpNet;
+use schema::{Object, ObjectExt};
+
+use crate::{
+    nft::{self, Family},
+    policies::pod_address,
+};
+
+pub const TABLE: &str = "rudder-host-ports";
+
+/// The table's definition for the pods of this node; empty if none has a host port.
+pub fn definition(pods: &[Arc<Object>], own_ranges: &[IpNet], service_ranges: &[IpNet]) -> String {
+    let mut text = String::new();
+    for family in Family::available() {
+        let ip = family.name();
+        let loopback = if family == Family::V4 { "127.0.0.0/8" } else { "::1" };
+        let (mut ports, mut masquerade) = (String::new(), String::new());
+        for pod in pods {
+            let address = pod_address(pod, family).filter(|it| own_ranges.iter().any(|range| range.contains(it)));
+            let Some(address) = address else { continue };
+            let containers = pod.items("/spec/containers").iter().chain(pod.items("/spec/initContainers"));
+            let rules: String =
+                containers.flat_map(|it| it.items("/ports")).filter_map(|it| rule(it, address)).collect();
+            if !rules.is_empty() {
+                ports += &rules;
+                // The pod could not answer to a loopback address or to its own.
+                let sources = format!("{ip} saddr {{ {loopback}, {address} }}");
+                let _ = writeln!(masquerade, "ct status dnat {sources} {ip} daddr {address} masquerade");
+            }
+        }
+        if ports.is_empty() {
+            continue;
+        }
+        // The cluster's DNS address is local, but it is not the host's.
+        let services = family.ranges(service_ranges);
+        let except =
+            if services.is_empty() { String::new() } else { format!("{ip} daddr != {{ {} }}", nft::list(services)) };
+        // IPv6 cannot route from its loopback address.
+        let from_host = if family == Family::V4 { "" } else { "ip6 daddr != ::1" };
+        let _ = writeln!(
+            text,
+            "table {ip} {TABLE} {{
+    chain ports {{\n{ports}}}
+    chain prerouting {{
+        type nat hook prerouting priority -99;
+        {ip} daddr != {loopback} {except} fib daddr type local jump ports
+    }}
+    chain output {{
+        type nat hook output priority -99;
+        {from_host} {except} fib daddr type local jump ports
+    }}
+    chain postrouting {{\ntype nat hook postrouting priority 101;\n{masquerade}}}
+}}"
+        );
+    }
+    text
+}
+
+fn rule(port: &Object, pod: IpAddr) -> Option<String> {
+    let number = |field| port.int(field).and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0);
+    let (host_port, target) = (number("/hostPort")?, std::net::SocketAddr::new(pod, number("/containerPort")?));
+    let protocol = match port.text("/protocol") {
+        "UDP" => "udp",
+        "SCTP" => "sctp",
+        _ => "tcp",
+    };
+    let mut destination = String::new();
+    if !port.text("/hostIP").is_empty() {
+        let host = port.text("/hostIP").parse::<IpAddr>().ok().filter(|host| host.is_ipv4() == pod.is_ipv4())?;
+        if !host.is_unspecified() {
+            destination = format!("{} daddr {host} ", Family::of(host).name());
+        }
+    }
+    Some(format!("{destination}{protocol} dport {host_port} dnat to {target}\n"))
+}

@@ -1,0 +1,23 @@
+//! Reads the kernel's network state, and notices when another program changes it.
+
+pub mod iptables;
+pub mod links;
+mod netlink;
+pub mod ruleset;
+pub mod sysctl;
+mod table;
+
+use std::time::Duration;
+
+use tokio::time::{Instant, Interval, MissedTickBehavior};
+
+pub use self::{netlink::RouteEvents, table::Table};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Ticks when the kernel's state is due to be checked.
+pub fn checks() -> Interval {
+    let mut checks = tokio::time::interval_at(Instant::now() + CHECK_EVERY, CHECK_EVERY);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    checks
+}

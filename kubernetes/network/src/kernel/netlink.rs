@@ -1,0 +1,142 @@
+//! Read-only netlink: requests, dumps and notifications. All writes go through `nft` and `ip`.
+
+use std::{
+    io::{self, ErrorKind, Read},
+    os::fd::AsRawFd,
+    time::Duration,
+};
+
+use socket2::{Domain, Socket, Type};
+
+use crate::Error;
+
+const HEADER: usize = 16;
+/// The kernel sends at most 32 KiB at once.
+const BUFFER: usize = 32 * 1024;
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub fn open(protocol: i32) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::DGRAM, Some(protocol.into()))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    Ok(socket)
+}
+
+/// Sends a request and passes each response to `take`, until that returns false. Returns whether the response was read
+/// to its end; if not, the socket is of no further use. A dump that raced with a change fails as `Interrupted`.
+pub fn request(
+    mut socket: &Socket,
+    kind: u16,
+    dump: bool,
+    payload: &[u8],
+    mut take: impl FnMut(&[u8]) -> bool,
+) -> io::Result<bool> {
+    let flags = (libc::NLM_F_REQUEST | if dump { libc::NLM_F_DUMP } else { 0 }) as u16;
+    let length = (HEADER + payload.len()) as u32;
+    socket.send(&[&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], payload].concat())?;
+    let mut buffer = vec![0; if dump { BUFFER } else { 512 }];
+    loop {
+        let length = socket.read(&mut buffer)?;
+        for message in messages(&buffer[..length]) {
+            if i32::from(message.flags) & libc::NLM_F_DUMP_INTR != 0 {
+                return Err(ErrorKind::Interrupted.into());
+            }
+            if matches!(i32::from(message.kind), libc::NLMSG_DONE | libc::NLMSG_ERROR) {
+                return match bytes(message.payload, 0).map_or(0, i32::from_ne_bytes) {
+                    0.. => Ok(true),
+                    code => Err(io::Error::from_raw_os_error(-code)),
+                };
+            }
+            let more = take(message.payload);
+            if !dump || !more {
+                return Ok(!dump);
+            }
+        }
+    }
+}
+
+struct Message<'a> {
+    kind: u16,
+    flags: u16,
+    payload: &'a [u8],
+}
+
+fn messages(mut rest: &[u8]) -> impl Iterator<Item = Message<'_>> {
+    std::iter::from_fn(move || {
+        let length = u32::from_ne_bytes(bytes(rest, 0)?) as usize;
+        let (kind, flags) = (u16::from_ne_bytes(bytes(rest, 4)?), u16::from_ne_bytes(bytes(rest, 6)?));
+        let payload = rest.get(HEADER..length)?;
+        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some(Message { kind, flags, payload })
+    })
+}
+
+/// The type and value of each attribute.
+pub fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let length = usize::from(u16::from_ne_bytes(bytes(rest, 0)?));
+        let kind = u16::from_ne_bytes(bytes(rest, 2)?) & libc::NLA_TYPE_MASK as u16;
+        let value = rest.get(4..length)?;
+        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((kind, value))
+    })
+}
+
+pub fn push_string(payload: &mut Vec<u8>, kind: u16, text: &str) {
+    payload.extend((text.len() as u16 + 5).to_ne_bytes());
+    payload.extend(kind.to_ne_bytes());
+    payload.extend(text.bytes().chain([0]));
+    payload.resize(payload.len().next_multiple_of(4), 0);
+}
+
+pub fn bytes<const N: usize>(data: &[u8], at: usize) -> Option<[u8; N]> {
+    data.get(at..at + N)?.try_into().ok()
+}
+
+/// Notifications about links, addresses, routes and neighbours.
+pub struct RouteEvents(Socket);
+
+impl RouteEvents {
+    pub fn subscribe() -> Result<Self, Error> {
+        let groups = libc::RTMGRP_LINK
+            | libc::RTMGRP_NEIGH
+            | libc::RTMGRP_IPV4_IFADDR
+            | libc::RTMGRP_IPV6_IFADDR
+            | libc::RTMGRP_IPV4_ROUTE
+            | libc::RTMGRP_IPV6_ROUTE;
+        let subscribed = open(libc::NETLINK_ROUTE).and_then(|socket| {
+            socket.set_nonblocking(true)?;
+            // SAFETY: all zeroes are a valid `sockaddr_nl`.
+            let mut address: libc::sockaddr_nl = unsafe { std::mem::zeroed() };
+            address.nl_family = libc::AF_NETLINK as u16;
+            address.nl_groups = groups as u32;
+            let length = size_of_val(&address) as libc::socklen_t;
+            // SAFETY: the socket is open, and the pointer and length describe `address`.
+            match unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) } {
+                0 => Ok(Self(socket)),
+                _ => Err(io::Error::last_os_error()),
+            }
+        });
+        subscribed.map_err(|error| Error::Refused { program: "netlink", message: error.to_string() })
+    }
+
+    /// Whether anything changed since the last call. ARP changes neighbours all the time, so they count only on the
+    /// interfaces with these indexes.
+    pub fn any(&self, neighbours_of: &[u32]) -> bool {
+        let mut buffer = [0; 8192];
+        let mut changed = false;
+        loop {
+            match (&self.0).read(&mut buffer) {
+                Ok(length) => {
+                    changed |= messages(&buffer[..length]).any(|message| {
+                        let interface = bytes(message.payload, 4).map_or(0, u32::from_ne_bytes);
+                        !matches!(message.kind, libc::RTM_NEWNEIGH | libc::RTM_DELNEIGH | libc::RTM_GETNEIGH)
+                            || neighbours_of.contains(&interface)
+                    });
+                }
+                // The socket overflowed, and notifications were lost.
+                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => changed = true,
+                Err(_) => return changed,
+            }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The loop that keeps one node's pod network, host ports, firewall openings and routes.
+
+use std::{path::PathBuf, sync::Arc};
+
+use api_client::{Cache, Caches, Client, Selection, resource};
+use ipnet::IpNet;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Configuration, Error, PodNetwork,
+    firewall::{self, Firewall, Openings},
+    host_ports,
+    kernel::{self, Table},
+    pod_network::{BRIDGE, Configurator, bridge},
+    retry::Retry,
+    routes::{Router, Settings},
+};
+
+#[derive(Clone, Debug)]
+pub struct NodeNetwork {
+    /// The node's name.
+    pub node: String,
+    /// The addresses of all pods. Other nodes' ranges get a route only if they are inside.
+    pub cluster_ranges: Vec<IpNet>,
+    pub service_ranges: Vec<IpNet>,
+    /// Where the container runtime looks for CNI configurations, and for plugins.
+    pub conf_dir: PathBuf,
+    pub plugin_dirs: Vec<PathBuf>,
+    /// Use the tunnel for nodes on the same link too, for networks that drop packets with pod addresses.
+    pub force_vxlan: bool,
+    /// The MTU of pods and of the tunnel. None: that of the node's interface, less the tunnel's header if one is in use.
+    pub mtu: Option<u32>,
+}
+
+impl NodeNetwork {
+    pub fn new(node: impl Into<String>) -> Self {
+        let PodNetwork { conf_dir, plugin_dirs, .. } = PodNetwork::new(Vec::new());
+        Self {
+            node: node.into(),
+            cluster_ranges: Vec::new(),
+            service_ranges: Vec::new(),
+            conf_dir,
+            plugin_dirs,
+            force_vxlan: false,
+            mtu: None,
+        }
+    }
+
+    /// Refuses options that cannot work.
+    pub fn check(&self) -> Result<(), Error> {
+        let least = if self.cluster_ranges.iter().any(|range| range.addr().is_ipv6()) { 1280 } else { 576 };
+        match self.mtu {
+            Some(mtu) if !(least..=65_000).contains(&mtu) => {
+                Err(Error::Option(format!("the MTU {mtu} is not between {least} and 65000")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Pod network, masquerade, firewall openings and routes of one node until `stop`; follows changes of the Node. All of it
+/// stays in place after `stop`. The client is the node's own: it watches the node's pods and annotates the Node.
+pub async fn node_network(
+    client: Client,
+    caches: Arc<Caches>,
+    options: NodeNetwork,
+    stop: CancellationToken,
+) -> Result<(), Error> {
+    options.check()?;
+    let NodeNetwork { force_vxlan, mtu, .. } = options;
+    let settings = Settings { cluster_ranges: options.cluster_ranges.clone(), force_vxlan, mtu };
+    let router = Router::new(client.clone(), &caches, options.node.clone(), settings)?;
+    let pods = Cache::start(client, resource::PODS, Selection::all().fields(format!("spec.nodeName={}", options.node)));
+    stop.run_until_cancelled(keep(router, &pods, &options)).await;
+    Ok(())
+}
+
+async fn keep(mut router: Router, pods: &Cache, options: &NodeNetwork) {
+    let (mut configurator, mut firewall) = (Configurator::default(), Firewall::default());
+    let mut ports = Table::new(host_ports::TABLE);
+    // None: it has to be computed again.
+    let mut ports_definition = None;
+    let mut pod_changes = pods.subscribe();
+    let mut configuration = None;
+    let mut bridge_is_synced = false;
+    let [mut observing, mut configuring, mut opening, mut bridging, mut mapping, mut routing] =
+        std::array::from_fn(|_| Retry::default());
+    let mut checks = kernel::checks();
+    loop {
+        let observed = observing.run("cannot read the node's interfaces", router.observe()).await;
+        if observed != Some(false) {
+            (bridge_is_synced, ports_definition) = (false, None);
+        }
+        while pod_changes.try_recv().is_ok() {
+            ports_definition = None;
+        }
+        // A new Node has no range until the controller has allocated one.
+        if observed.is_some() && !router.plan.own_ranges.is_empty() {
+            let network = pod_network(options, &router);
+            let configure = configurator.sync(&network, &options.service_ranges);
+            configuration = configuring.run("the pod network is not configured", configure).await.or(configuration);
+            let is_ours = matches!(configuration, Some(Configuration::Ours(_)));
+            let interface = is_ours.then(|| if configurator.is_bridged() { BRIDGE } else { "veth+" });
+
+            let openings = openings(options, &router, interface);
+            opening.run("the host's firewall may drop cluster traffic", firewall.sync(&openings)).await;
+
+            if interface == Some(BRIDGE) && !bridge_is_synced {
+                let sync = bridge::sync(&router.links, &network.ranges, router.mtu());
+                bridge_is_synced = bridging.run("running pods may have a wrong gateway or MTU", sync).await.is_some();
+            }
+            // Until the pods are listed, the table of an earlier process stays.
+            if pods.revision() > 0 && configuration.is_some() {
+                let compute = || host_ports::definition(&pods.list(""), &network.ranges, &options.service_ranges);
+                let definition = if is_ours { ports_definition.get_or_insert_with(compute).as_str() } else { "" };
+                mapping.run("host ports would not outlast a flush of the ruleset", ports.ensure(definition)).await;
+            }
+            routing.run("pods of other nodes may be out of reach", router.sync(!is_ours)).await;
+        }
+        tokio::select! {
+            () = router.node_changed() => {}
+            _ = checks.tick() => {}
+        }
+    }
+}
+
+fn pod_network(options: &NodeNetwork, router: &Router) -> PodNetwork {
+    PodNetwork {
+        cluster_ranges: options.cluster_ranges.clone(),
+        conf_dir: options.conf_dir.clone(),
+        plugin_dirs: options.plugin_dirs.clone(),
+        mtu: Some(router.mtu()),
+        ..PodNetwork::new(router.plan.own_ranges.clone())
+    }
+}
+
+fn openings(options: &NodeNetwork, router: &Router, pod_interface: Option<&'static str>) -> Openings {
+    let plan = &router.plan;
+    let names = router.links.iter().map(|link| &link.name);
+    Openings {
+        own_ranges: plan.own_ranges.clone(),
+        cluster_ranges: [&options.cluster_ranges[..], &plan.own_ranges].concat(),
+        service_ranges: options.service_ranges.clone(),
+        pod_interface,
+        peers: plan.peers.iter().copied().collect(),
+        tunnels: plan.tunnels.iter().copied().collect(),
+        docker_bridges: names.filter(|name| firewall::is_docker_bridge(name)).cloned().collect(),
+    }
+}

@@ -1,0 +1,237 @@
+//! The container runtime's directory of CNI configurations, and our file in it.
+
+use std::{
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use ipnet::IpNet;
+use schema::ObjectExt;
+use serde_json::{Value, json};
+
+use super::{BRIDGE, NAME, PodNetwork};
+use crate::{
+    Error,
+    nft::{self, Family},
+};
+
+const FILE: &str = "10-rudder.conflist";
+/// The runtime uses the first file by name. Ours has this name where an unused file would come before it.
+const FIRST_FILE: &str = "00-0-rudder.conflist";
+pub const FILES: [&str; 2] = [FILE, FIRST_FILE];
+/// What container tools install for themselves; a cluster's pods do not use it.
+const OF_OTHER_TOOLS: [&str; 4] = ["podman", "crio", "nerdctl", "loopback"];
+const OWN_PLUGINS: [&str; 4] = ["bridge", "ptp", "portmap", "bandwidth"];
+
+/// What others have put into the directory.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Directory {
+    /// Another pod network that the runtime can use.
+    pub foreign: Option<PathBuf>,
+    /// The name under which the runtime picks our file.
+    pub file: &'static str,
+    pub warnings: Vec<String>,
+}
+
+pub fn scan(network: &PodNetwork) -> Result<Directory, Error> {
+    let at = |source| Error::File { path: network.conf_dir.clone(), source };
+    let mut names = Vec::new();
+    match fs::read_dir(&network.conf_dir) {
+        Ok(entries) => {
+            for entry in entries {
+                names.push(entry.map_err(at)?.file_name().to_string_lossy().into_owned());
+            }
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(at(error)),
+    }
+    names.retain(|name| matches!(name.rsplit_once('.'), Some((_, "conf" | "conflist" | "json"))));
+    names.retain(|name| !FILES.contains(&name.as_str()) && !name.starts_with('.'));
+    names.sort();
+    let mut directory = Directory { foreign: None, file: FILE, warnings: Vec::new() };
+    for name in names {
+        let path = network.conf_dir.join(&name);
+        if !OF_OTHER_TOOLS.iter().any(|tool| name.contains(tool)) {
+            match first_plugin(&path, network) {
+                // Multus is no network of its own: it calls the next configuration.
+                Ok(plugin) if plugin.starts_with("multus") => continue,
+                Ok(_) => {
+                    directory.warnings.push(format!(
+                        "{} configures another pod network, so the built-in one is off; remove the file if it is left \
+                         over from an earlier installation",
+                        path.display()
+                    ));
+                    directory.foreign = Some(path);
+                    break;
+                }
+                Err(why) => {
+                    directory.warnings.push(format!("ignoring the CNI configuration {}: {why}", path.display()))
+                }
+            }
+        }
+        if name.as_str() < FILE {
+            directory.file = FIRST_FILE;
+        }
+    }
+    Ok(directory)
+}
+
+/// The plugin that a configuration starts with, or why the runtime cannot use it.
+fn first_plugin(path: &Path, network: &PodNetwork) -> Result<String, String> {
+    let configuration = read(path)?;
+    let first = configuration.items("/plugins").first().unwrap_or(&configuration);
+    match first.text("/type") {
+        "" => Err("it names no plugin".into()),
+        plugin if has_plugin(network, plugin) => Ok(plugin.into()),
+        plugin => Err(format!("its plugin {plugin} is not in {}", plugin_dirs(network))),
+    }
+}
+
+fn read(path: &Path) -> Result<Value, String> {
+    serde_json::from_slice(&fs::read(path).map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+}
+
+fn has_plugin(network: &PodNetwork, name: &str) -> bool {
+    network.plugin_dirs.iter().any(|dir| dir.join(name).exists())
+}
+
+fn plugin_dirs(network: &PodNetwork) -> String {
+    nft::list(network.plugin_dirs.iter().map(|dir| dir.display()))
+}
+
+/// Fails if a plugin is missing: with a configuration, the node would be Ready and start no pod.
+pub fn conflist(network: &PodNetwork, service_ranges: &[IpNet], bridged: bool) -> Result<Value, Error> {
+    let needed = [if bridged { "bridge" } else { "ptp" }, "host-local", "portmap", "loopback"];
+    let missing: Vec<&str> = needed.into_iter().filter(|plugin| !has_plugin(network, plugin)).collect();
+    if !missing.is_empty() {
+        return Err(Error::Option(format!(
+            "no CNI plugins {} in {}, where the container runtime looks; Debian's package containernetworking-plugins \
+             installs them in /usr/lib/cni",
+            missing.join(", "),
+            plugin_dirs(network)
+        )));
+    }
+    let ranges: Vec<Value> =
+        network.ranges.iter().map(|range| json!([{"subnet": range.trunc().to_string()}])).collect();
+    let everywhere = |range: &IpNet| json!({"dst": if range.addr().is_ipv4() { "0.0.0.0/0" } else { "::/0" }});
+    let routes: Vec<Value> = network.ranges.iter().map(everywhere).collect();
+    let mut link = if bridged {
+        json!({"type": "bridge", "bridge": BRIDGE, "isGateway": true, "hairpinMode": true, "forceAddress": true})
+    } else {
+        json!({"type": "ptp"})
+    };
+    link["ipam"] = json!({"type": "host-local", "ranges": ranges, "routes": routes});
+    if let Some(mtu) = network.mtu {
+        link["mtu"] = mtu.into();
+    }
+    let mut portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+    for (family, field) in [(Family::V4, "conditionsV4"), (Family::V6, "conditionsV6")] {
+        // The cluster's DNS address is local, so a pod with host port 53 would otherwise get its queries.
+        if let Some(services) = family.ranges(service_ranges).first() {
+            portmap[field] = json!(["!", "-d", services.to_string()]);
+        }
+    }
+    let mut plugins = vec![link, portmap];
+    if has_plugin(network, "bandwidth") {
+        plugins.push(json!({"type": "bandwidth", "capabilities": {"bandwidth": true}}));
+    }
+    Ok(json!({"cniVersion": "0.4.0", "name": NAME, "plugins": plugins}))
+}
+
+/// Returns whether the file had to change. The runtime never sees half of it.
+pub fn write(conf_dir: &Path, name: &str, mut conflist: Value) -> Result<bool, Error> {
+    let file = conf_dir.join(name);
+    let present = read(&file).ok();
+    // Service meshes append their plugin to the configuration that they find.
+    let chained = present.iter().flat_map(|present| present.items("/plugins"));
+    if let Some(plugins) = conflist["plugins"].as_array_mut() {
+        plugins.extend(chained.filter(|plugin| !OWN_PLUGINS.contains(&plugin.text("/type"))).cloned());
+    }
+    if present.as_ref() == Some(&conflist) {
+        return Ok(false);
+    }
+    let new = conf_dir.join(format!(".{name}.new"));
+    fs::create_dir_all(conf_dir).map_err(|source| Error::File { path: conf_dir.into(), source })?;
+    fs::write(&new, format!("{conflist:#}\n")).map_err(|source| Error::File { path: new.clone(), source })?;
+    fs::rename(&new, &file).map_err(|source| Error::File { path: file, source })?;
+    Ok(true)
+}
+
+/// Removes our file under each of its names but `keep`.
+pub fn remove(conf_dir: &Path, keep: Option<&str>) -> Result<(), Error> {
+    for path in FILES.into_iter().filter(|name| Some(*name) != keep).map(|name| conf_dir.join(name)) {
+        if path.exists() {
+            fs::remove_file(&path).map_err(|source| Error::File { path, source })?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn network(dir: &Path) -> PodNetwork {
+        for plugin in ["bridge", "host-local", "portmap", "loopback", "multus"] {
+            fs::write(dir.join(plugin), "").unwrap();
+        }
+        let ranges = vec!["10.1.2.0/24".parse().unwrap(), "fd00:1::/64".parse().unwrap()];
+        PodNetwork { conf_dir: dir.join("net.d"), plugin_dirs: vec![dir.into()], ..PodNetwork::new(ranges) }
+    }
+
+    #[test]
+    fn the_configuration_is_written_once_and_replaced_when_it_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut network = network(dir.path());
+        let write =
+            |network: &PodNetwork| write(&network.conf_dir, FILE, conflist(network, &[], true).unwrap()).unwrap();
+        assert!(write(&network));
+        assert!(!write(&network));
+
+        let file = network.conf_dir.join(FILE);
+        let mut chained = read(&file).unwrap();
+        chained["plugins"].as_array_mut().unwrap().push(json!({"type": "istio-cni"}));
+        fs::write(&file, chained.to_string()).unwrap();
+        assert!(!write(&network));
+
+        network.mtu = Some(1450);
+        assert!(write(&network));
+        let files: Vec<_> = fs::read_dir(&network.conf_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(files, [FILE]);
+        let written = read(&file).unwrap();
+        assert_eq!(written["plugins"][0]["mtu"], 1450);
+        assert_eq!(written["plugins"][0]["ipam"]["ranges"][1][0]["subnet"], "fd00:1::/64");
+        assert_eq!(written["plugins"][2]["type"], "istio-cni");
+    }
+
+    #[test]
+    fn only_a_usable_configuration_counts_as_another_network() {
+        let dir = tempfile::tempdir().unwrap();
+        let network = network(dir.path());
+        let unused = Directory { foreign: None, file: FILE, warnings: Vec::new() };
+        assert_eq!(scan(&network).unwrap(), unused);
+        fs::create_dir(&network.conf_dir).unwrap();
+        for name in [FILE, "87-podman-bridge.conflist", "README", "calico-kubeconfig", ".10-x.conflist"] {
+            fs::write(network.conf_dir.join(name), "").unwrap();
+        }
+        fs::write(network.conf_dir.join("00-multus.conf"), r#"{"type": "multus"}"#).unwrap();
+        assert_eq!(scan(&network).unwrap(), unused);
+
+        let calico = network.conf_dir.join("10-calico.conflist");
+        fs::write(&calico, r#"{"plugins": [{"type": "calico"}]}"#).unwrap();
+        let leftover = scan(&network).unwrap();
+        assert_eq!((leftover.foreign, leftover.file), (None, FIRST_FILE));
+        assert!(leftover.warnings[0].contains("10-calico.conflist: its plugin calico is not in"));
+
+        fs::write(dir.path().join("calico"), "").unwrap();
+        assert_eq!(scan(&network).unwrap().foreign, Some(calico));
+    }
+
+    #[test]
+    fn a_missing_plugin_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = conflist(&network(dir.path()), &[], false).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("no CNI plugins ptp in {}", dir.path().display())), "{error}");
+    }
+}

@@ -1,0 +1,211 @@
+//! The network of a node's pods, by the CNI plugins that the container runtime calls.
+//!
+//! Pods hang on one bridge that holds the gateway's address. Where the kernel does not show bridged packets to its
+//! packet filter, answers of a service behind the same bridge would come back from the wrong address, so there each pod
+//! has a routed link of its own.
+
+pub mod bridge;
+pub mod cni;
+
+use std::path::PathBuf;
+
+use ipnet::IpNet;
+use tracing::{info, warn};
+
+use crate::{
+    Error,
+    kernel::{Table, sysctl},
+    nft::{self, Family},
+    retry::Warnings,
+};
+
+/// What the plugins call the network, and the bridge of its pods.
+pub const NAME: &str = "rudder";
+pub const BRIDGE: &str = "cni0";
+pub const TABLE: &str = "rudder-pods";
+
+#[derive(Clone, Debug)]
+pub struct PodNetwork {
+    /// The node's `spec.podCIDRs`, one range an address family.
+    pub ranges: Vec<IpNet>,
+    /// The addresses of all nodes' pods: traffic to them keeps the pod's address.
+    pub cluster_ranges: Vec<IpNet>,
+    /// Where the container runtime looks, `/etc/cni/net.d`.
+    pub conf_dir: PathBuf,
+    /// The directories in which the container runtime looks for plugins.
+    pub plugin_dirs: Vec<PathBuf>,
+    /// The largest packet of a pod; the plugins' choice if there is none.
+    pub mtu: Option<u32>,
+    /// Whether pods reach the world outside by the node's address.
+    pub masquerade: bool,
+}
+
+impl PodNetwork {
+    pub fn new(ranges: Vec<IpNet>) -> Self {
+        Self {
+            ranges,
+            cluster_ranges: Vec::new(),
+            conf_dir: "/etc/cni/net.d".into(),
+            plugin_dirs: vec!["/usr/lib/cni".into(), "/opt/cni/bin".into()],
+            mtu: None,
+            masquerade: true,
+        }
+    }
+}
+
+/// Who configures the pod network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Configuration {
+    Ours(PathBuf),
+    /// Another network is installed; ours keeps out of its way.
+    Foreign(PathBuf),
+}
+
+/// Sets the node's pod network up, or takes ours away where another one is installed. Doing it again changes nothing.
+pub async fn pods(network: &PodNetwork) -> Result<Configuration, Error> {
+    Configurator::default().sync(network, &[]).await
+}
+
+/// Does what [`pods`] does, cheaply enough to be repeated every second.
+pub struct Configurator {
+    table: Table,
+    /// Whether pods are on the bridge. Decided once, since running pods cannot move.
+    bridged: Option<bool>,
+    warnings: Warnings,
+}
+
+impl Default for Configurator {
+    fn default() -> Self {
+        Self { table: Table::new(TABLE), bridged: None, warnings: Warnings::default() }
+    }
+}
+
+impl Configurator {
+    pub fn is_bridged(&self) -> bool {
+        self.bridged == Some(true)
+    }
+
+    pub async fn sync(&mut self, network: &PodNetwork, service_ranges: &[IpNet]) -> Result<Configuration, Error> {
+        let directory = cni::scan(network)?;
+        self.warnings.set(directory.warnings);
+        if let Some(foreign) = directory.foreign {
+            cni::remove(&network.conf_dir, None)?;
+            self.table.ensure("").await?;
+            return Ok(Configuration::Foreign(foreign));
+        }
+        if network.ranges.is_empty() {
+            return Err(Error::Option("the node has no range of pod addresses".into()));
+        }
+        forward(&network.ranges)?;
+        match self.bridged {
+            Some(true) => filter_bridges().await?,
+            Some(false) => {}
+            None => {
+                let filtered = filter_bridges().await;
+                let failed = |error: &Error| warn!(%error, "no packet filter for bridges, pods get links of their own");
+                self.bridged = Some(filtered.inspect_err(failed).is_ok());
+            }
+        }
+        let bridged = self.is_bridged();
+        self.table.ensure(&definition(network)).await?;
+        let file = network.conf_dir.join(directory.file);
+        if cni::write(&network.conf_dir, directory.file, cni::conflist(network, service_ranges, bridged)?)? {
+            info!(configuration = %file.display(), bridged, mtu = network.mtu, "pod network configured");
+        }
+        cni::remove(&network.conf_dir, Some(directory.file))?;
+        Ok(Configuration::Ours(file))
+    }
+}
+
+/// Lets packets pass from one interface to another.
+fn forward(ranges: &[IpNet]) -> Result<(), Error> {
+    const IPV6: &str = "net/ipv6/conf/all/forwarding";
+    for range in ranges {
+        if range.addr().is_ipv4() {
+            sysctl::set("net/ipv4/ip_forward", 1)?;
+        } else if sysctl::get(IPV6)? == 0 {
+            keep_router_advertisements()?;
+            sysctl::set(IPV6, 1)?;
+        }
+    }
+    Ok(())
+}
+
+/// With forwarding on, `accept_ra=1` ignores router advertisements and the kernel deletes the default route that it had
+/// from them. Interfaces of containers are left out: a pod must not become the host's router.
+fn keep_router_advertisements() -> Result<(), Error> {
+    for interface in sysctl::list("net/ipv6/conf") {
+        let of_containers = [BRIDGE, "veth", "flannel", "docker"].iter().any(|prefix| interface.starts_with(prefix))
+            || crate::firewall::is_docker_bridge(&interface);
+        let setting = |name: &str| format!("net/ipv6/conf/{interface}/{name}");
+        let accepts =
+            matches!((sysctl::get(&setting("accept_ra")), sysctl::get(&setting("forwarding"))), (Ok(1), Ok(0)));
+        if accepts && !of_containers && !matches!(interface.as_str(), "all" | "default" | "lo") {
+            sysctl::set(&setting("accept_ra"), 2)?;
+        }
+    }
+    Ok(())
+}
+
+/// Has the kernel show bridged packets to the packet filter. IPv6 too in an IPv4 cluster: pods have link-local addresses.
+async fn filter_bridges() -> Result<(), Error> {
+    if !sysctl::exists("net/bridge") {
+        nft::run("modprobe", &["br_netfilter"], "").await?;
+    }
+    sysctl::set("net/bridge/bridge-nf-call-iptables", 1)?;
+    if Family::V6.is_there() { sysctl::set("net/bridge/bridge-nf-call-ip6tables", 1) } else { Ok(()) }
+}
+
+/// The table that gives the pods' traffic to outside the node's address, and keeps pods from the node's loopback.
+fn definition(network: &PodNetwork) -> String {
+    let mut text = String::new();
+    for family in Family::available().filter(|family| !family.ranges(&network.ranges).is_empty()) {
+        let ip = family.name();
+        if network.masquerade {
+            let from = nft::list(family.ranges(&network.ranges));
+            let inside = nft::list(family.ranges(&[&network.ranges[..], &network.cluster_ranges].concat()));
+            text += &format!(
+                "table {ip} {TABLE} {{
+    chain postrouting {{
+        type nat hook postrouting priority srcnat; policy accept;
+        {ip} saddr {{ {from} }} {ip} daddr != {{ {inside}, {} }} masquerade fully-random
+    }}
+}}
+",
+                family.multicast()
+            );
+        }
+        // For host ports on 127.0.0.1, portmap sets `route_localnet` on the pods' interface.
+        if family == Family::V4 {
+            let to_loopback = "ip daddr 127.0.0.0/8 ct state != { established, related } ct status & dnat == 0 drop";
+            text += &format!(
+                "table ip {TABLE} {{
+    chain input {{
+        type filter hook input priority -2; policy accept;
+        iifname \"{BRIDGE}\" {to_loopback}
+        iifname \"veth*\" {to_loopback}
+    }}
+}}
+"
+            );
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_traffic_that_leaves_the_cluster_is_masqueraded() {
+        let mut network = PodNetwork::new(vec!["10.1.2.0/24".parse().unwrap()]);
+        network.cluster_ranges = vec!["10.1.0.0/16".parse().unwrap()];
+        let text = definition(&network);
+        assert!(
+            text.contains("ip saddr { 10.1.2.0/24 } ip daddr != { 10.1.0.0/16, 224.0.0.0/4 } masquerade"),
+            "{text}"
+        );
+        assert!(!definition(&PodNetwork { masquerade: false, ..network }).contains("masquerade"));
+    }
+}

@@ -1,0 +1,296 @@
+//! The way from this node's pods to those of other nodes: a plain route where the other node is on the same link, else
+//! a VXLAN tunnel in flannel's own format, so that nodes which run flannel are reached alike.
+
+mod plan;
+mod tunnel;
+
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
+
+use api_client::{Cache, Caches, Change, Client, Patch, resource};
+use futures::future::BoxFuture;
+use ipnet::IpNet;
+use schema::{Object, ObjectExt};
+use serde_json::{Map, Value, json};
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use self::plan::{DIRECT_NETWORKS, Plan, Route, of_family, plan};
+pub use self::tunnel::PORT as VXLAN_PORT;
+use crate::{
+    Error,
+    kernel::{
+        self, RouteEvents, Table,
+        links::{self, Link},
+    },
+    nft::{self, Family},
+    retry::{Retry, Warnings},
+};
+
+/// What marks routes as ours; a number that no routing daemon uses.
+const PROTOCOL: &str = "177";
+const DEFAULT_MTU: u32 = 1500;
+/// Restoring kernel state must not wait for an API server that is away.
+const PATCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// Pod ranges outside these get no route. Empty: no restriction.
+    pub cluster_ranges: Vec<IpNet>,
+    pub force_vxlan: bool,
+    pub mtu: Option<u32>,
+}
+
+/// Keeps the routes until `stop`; they stay then. The client may change its own Node.
+pub fn routes(
+    client: Client,
+    caches: Arc<Caches>,
+    node: String,
+    stop: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move {
+        let mut router = Router::new(client, &caches, node, Settings::default())?;
+        let keep = async {
+            let (mut checks, mut retry) = (kernel::checks(), Retry::default());
+            loop {
+                let sync = async {
+                    router.observe().await?;
+                    router.sync(true).await
+                };
+                retry.run("pods of other nodes may be out of reach", sync).await;
+                tokio::select! {
+                    () = router.node_changed() => {}
+                    _ = checks.tick() => {}
+                }
+            }
+        };
+        stop.run_until_cancelled(keep).await;
+        Ok(())
+    })
+}
+
+pub struct Router {
+    client: Client,
+    node: String,
+    settings: Settings,
+    nodes: Arc<Cache>,
+    node_changes: UnboundedReceiver<Change>,
+    events: RouteEvents,
+    links_are_stale: bool,
+    plan_is_stale: bool,
+    /// The argument of the last `sync` that succeeded, unless something has changed since.
+    synced: Option<bool>,
+    /// The last known state: a deleted Node's pods keep their network.
+    own: Option<Arc<Object>>,
+    pub links: Vec<Link>,
+    pub plan: Plan,
+    uplink_mtu: u32,
+    table: Table,
+    table_definition: String,
+    warnings: Warnings,
+}
+
+impl Router {
+    pub fn new(client: Client, caches: &Caches, node: String, settings: Settings) -> Result<Self, Error> {
+        let nodes = caches.of(&resource::NODES);
+        Ok(Self {
+            client,
+            node,
+            settings,
+            node_changes: nodes.subscribe(),
+            nodes,
+            events: RouteEvents::subscribe()?,
+            links_are_stale: true,
+            plan_is_stale: true,
+            synced: None,
+            own: None,
+            links: Vec::new(),
+            plan: Plan::default(),
+            uplink_mtu: DEFAULT_MTU,
+            table: Table::new(tunnel::TABLE),
+            table_definition: String::new(),
+            warnings: Warnings::default(),
+        })
+    }
+
+    pub async fn node_changed(&mut self) {
+        // The cache, and with it the sender, lives as long as `self`.
+        self.node_changes.recv().await;
+        self.plan_is_stale = true;
+    }
+
+    /// The MTU of pods and of the tunnel.
+    pub fn mtu(&self) -> u32 {
+        let overhead = self.plan.tunnels.iter().map(|family| tunnel::overhead(*family)).max().unwrap_or(0);
+        self.settings.mtu.unwrap_or(self.uplink_mtu.saturating_sub(overhead))
+    }
+
+    /// Brings `links` and `plan` up to date. Returns whether the kernel's state or the plan has changed.
+    pub async fn observe(&mut self) -> Result<bool, Error> {
+        self.nodes.synced().await;
+        while self.node_changes.try_recv().is_ok() {
+            self.plan_is_stale = true;
+        }
+        let tunnels = tunnel::NAMES.iter().filter_map(|name| links::named(&self.links, name));
+        self.links_are_stale |= self.events.any(&tunnels.map(|link| link.index).collect::<Vec<_>>());
+        let mut changed = self.links_are_stale;
+        if self.links_are_stale {
+            self.links = links::all().await?;
+        }
+        if changed || self.plan_is_stale {
+            let own = self.nodes.get("", &self.node).or_else(|| self.own.clone());
+            let annotations = |node: &Arc<Object>| node["metadata"]["annotations"].clone();
+            changed |= own.as_ref().map(annotations) != self.own.as_ref().map(annotations);
+            let next = own.as_ref().map(|own| plan(own, &self.nodes.list(""), &self.links, &self.settings));
+            let next = next.unwrap_or_default();
+            if changed || next != self.plan {
+                self.uplink_mtu = uplink_mtu(&self.links, &next.own_addresses).await?;
+                self.warnings.set(next.warnings.clone());
+                self.table_definition = tunnel::definition(&next);
+                (self.plan, self.synced, changed) = (next, None, true);
+            }
+            self.own = own;
+        }
+        (self.links_are_stale, self.plan_is_stale) = (false, false);
+        Ok(changed)
+    }
+
+    /// Brings the kernel and the Node's annotations to the plan. `shared` says that another pod network may manage routes
+    /// and the tunnel too: nothing of its is then replaced or removed.
+    pub async fn sync(&mut self, shared: bool) -> Result<(), Error> {
+        let Some(own) = self.own.clone() else { return Ok(()) };
+        let guarded = self.table.ensure(if shared { "" } else { &self.table_definition }).await;
+        if self.synced == Some(shared) {
+            return guarded;
+        }
+        let mut annotations = Map::from_iter([(DIRECT_NETWORKS.to_owned(), self.plan.direct_networks.clone().into())]);
+        let mut routes = self.plan.routes.clone();
+        // A failure in one step does not hold up the others.
+        let mut result = guarded;
+        for family in Family::available() {
+            let opened = self.sync_tunnel(family, &own, shared, &mut annotations).await;
+            if matches!(opened, Ok(false)) {
+                routes.retain(|route| route.mac.is_none() || Family::of(route.node) != family);
+            }
+            result = result.and(opened.map(drop));
+        }
+        if shared {
+            let foreign = foreign_routes(&self.settings.cluster_ranges).await?;
+            routes.retain(|route| !foreign.contains(&route.range));
+        }
+        result.and(apply(&routes).await).and(self.announce(&own, annotations).await)?;
+        self.synced = Some(shared);
+        Ok(())
+    }
+
+    /// Returns whether our end of the tunnel is open.
+    async fn sync_tunnel(
+        &self,
+        family: Family,
+        own: &Object,
+        shared: bool,
+        annotations: &mut Map<String, Value>,
+    ) -> Result<bool, Error> {
+        let device = tunnel::device(&self.links, family).await?;
+        let is_foreign = device.as_ref().is_some_and(|device| !device.is_ours);
+        if !self.plan.tunnels.contains(&family) {
+            if !shared && !is_foreign {
+                if device.is_some() {
+                    nft::run("ip", &["link", "delete", tunnel::name(family)], "").await?;
+                }
+                tunnel::annotate(annotations, family, None);
+            }
+            return Ok(false);
+        }
+        if shared && is_foreign {
+            return Ok(false);
+        }
+        let mac = tunnel::open(family, device, own, &self.plan, self.mtu()).await?;
+        let address = of_family(&self.plan.own_addresses, family);
+        tunnel::annotate(annotations, family, address.map(|address| (mac.as_str(), address)));
+        tunnel::sync_entries(family, &self.plan, !shared).await?;
+        Ok(true)
+    }
+
+    async fn announce(&self, own: &Object, mut annotations: Map<String, Value>) -> Result<(), Error> {
+        annotations.retain(|name, value| own.annotation(name) != value.as_str());
+        if annotations.is_empty() {
+            return Ok(());
+        }
+        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+        let written =
+            tokio::time::timeout(PATCH_TIMEOUT, self.client.patch(&resource::NODES, "", own.name(), &patch)).await;
+        let failed = |why: String| Error::Option(format!("cannot annotate the Node: {why}"));
+        written.map_err(|error| failed(error.to_string()))?.map(drop).map_err(|error| failed(error.to_string()))
+    }
+}
+
+/// The MTU of the interface with the node's address, or else of the default route's.
+async fn uplink_mtu(links: &[Link], addresses: &[IpAddr]) -> Result<u32, Error> {
+    let uplinks = links.iter().filter(|link| link.name != "lo" && addresses.iter().any(|address| link.has(*address)));
+    if let Some(mtu) = uplinks.map(|link| link.mtu).min() {
+        return Ok(mtu);
+    }
+    let family = addresses.first().map_or(Family::V4, |address| Family::of(*address));
+    let default = links::listing("ip", &[family.ip_option(), "route", "show", "default"]).await?;
+    let link =
+        default.iter().filter_map(|route| links::named(links, route.text("/dev"))).find(|link| link.name != "lo");
+    Ok(link.map_or(DEFAULT_MTU, |link| link.mtu))
+}
+
+fn destination(route: &Value, family: Family) -> Option<IpNet> {
+    match (route.text("/dst"), family) {
+        ("default", Family::V4) => "0.0.0.0/0".parse().ok(),
+        ("default", Family::V6) => "::/0".parse().ok(),
+        (range, _) => range.parse().ok().or_else(|| range.parse::<IpAddr>().ok().map(IpNet::from)),
+    }
+}
+
+/// The destinations inside these ranges that another program has a route for.
+async fn foreign_routes(ranges: &[IpNet]) -> Result<BTreeSet<IpNet>, Error> {
+    let mut foreign = BTreeSet::new();
+    for range in ranges {
+        let family = Family::of(range.addr());
+        let routes = links::listing("ip", &[family.ip_option(), "route", "show", "root", &range.to_string()]).await?;
+        foreign.extend(routes.iter().filter(|it| it["protocol"] != PROTOCOL).filter_map(|it| destination(it, family)));
+    }
+    Ok(foreign)
+}
+
+/// Brings the kernel's routes to these, whatever was there of ours.
+async fn apply(routes: &BTreeSet<Route>) -> Result<(), Error> {
+    let mut present = BTreeSet::new();
+    for family in Family::available() {
+        for route in links::listing("ip", &[family.ip_option(), "route", "show", "proto", PROTOCOL]).await? {
+            present.extend(destination(&route, family).map(|range| (range, route.text("/gateway").parse().ok())));
+        }
+    }
+    let ranges: BTreeSet<IpNet> = routes.iter().map(|route| route.range).collect();
+    let stale = present.iter().filter(|(range, _)| !ranges.contains(range));
+    let mut commands: Vec<String> = stale.map(|(range, _)| format!("route delete {range} proto {PROTOCOL}")).collect();
+    for Route { range, node, mac } in routes {
+        let (gateway, device) = match mac {
+            Some(_) => (range.network(), format!(" dev {} onlink", tunnel::name(Family::of(*node)))),
+            None => (*node, String::new()),
+        };
+        if !present.contains(&(*range, Some(gateway))) {
+            commands.push(format!("route replace {range} via {gateway}{device} proto {PROTOCOL}"));
+        }
+    }
+    links::batch("ip", &commands).await?;
+    if !commands.is_empty() {
+        info!(routes = routes.len(), changed = commands.len(), "routes to other nodes' pods");
+    }
+    Ok(())
+}
+
+/// Takes our routes and the tunnel away.
+pub async fn remove(links: &[Link]) -> Result<(), Error> {
+    apply(&BTreeSet::new()).await?;
+    for family in Family::ALL {
+        if tunnel::device(links, family).await?.is_some_and(|device| device.is_ours) {
+            nft::run("ip", &["link", "delete", tunnel::name(family)], "").await?;
+        }
+    }
+    nft::apply(&nft::delete_table(tunnel::TABLE)).await
+}

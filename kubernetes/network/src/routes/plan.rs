@@ -1,0 +1,202 @@
+//! Which routes this node needs, as a function of the Nodes and its interfaces.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use ipnet::IpNet;
+use schema::{Object, ObjectExt};
+
+use super::{Settings, tunnel};
+use crate::{kernel::links::Link, nft::Family, pod_network::BRIDGE};
+
+/// The networks in which a node sends pod traffic without a tunnel, separated by commas. Two nodes route directly only
+/// if each one's address is in the other's list, so both ends come to the same decision.
+pub const DIRECT_NETWORKS: &str = "rudder.io/direct-networks";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Route {
+    pub range: IpNet,
+    pub node: IpAddr,
+    /// The MAC address of the tunnel's other end. None for a direct route.
+    pub mac: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    pub own_ranges: Vec<IpNet>,
+    pub own_addresses: Vec<IpAddr>,
+    /// This node's value of [`DIRECT_NETWORKS`].
+    pub direct_networks: String,
+    pub routes: BTreeSet<Route>,
+    /// The families in which this node needs its end of the tunnel.
+    pub tunnels: BTreeSet<Family>,
+    /// The addresses of the other nodes.
+    pub peers: BTreeSet<IpAddr>,
+    pub warnings: Vec<String>,
+}
+
+pub fn plan(own: &Object, nodes: &[Arc<Object>], links: &[Link], settings: &Settings) -> Plan {
+    let cluster = &settings.cluster_ranges;
+    let mut plan = Plan { own_ranges: ranges(own), own_addresses: addresses(own, cluster), ..Plan::default() };
+    let is_uplink = |link: &&Link| link.name != "lo" && link.name != BRIDGE && !tunnel::NAMES.contains(&&*link.name);
+    let mut attached: Vec<IpNet> = links.iter().filter(is_uplink).flat_map(|link| link.addresses.clone()).collect();
+    if settings.force_vxlan {
+        attached.clear();
+    }
+    let mut direct: Vec<IpNet> =
+        attached.iter().filter(|it| plan.own_addresses.contains(&it.addr())).copied().collect();
+    if direct.is_empty() {
+        direct.clone_from(&attached);
+    }
+    plan.direct_networks = IpNet::aggregate(&direct).iter().map(IpNet::to_string).collect::<Vec<_>>().join(",");
+
+    let in_cluster = |range: &IpNet| cluster.is_empty() || cluster.iter().any(|cluster| cluster.contains(range));
+    for range in plan.own_ranges.iter().filter(|range| !in_cluster(range)) {
+        plan.warnings.push(format!("this node's podCIDR {range} is outside the cluster's range: no node routes to it"));
+    }
+    // A node writes its own object. Where two claim the same range or MAC address, the older one keeps it.
+    let mut others: Vec<&Arc<Object>> = nodes.iter().filter(|node| node.name() != own.name()).collect();
+    others.sort_by_key(|node| (node.text("/metadata/creationTimestamp"), node.name()));
+    let mut taken: BTreeMap<IpAddr, IpNet> = plan.own_ranges.iter().map(|range| (range.network(), *range)).collect();
+    let mut macs = BTreeMap::new();
+    for node in others {
+        let name = node.name();
+        let mut addresses = addresses(node, cluster);
+        addresses.retain(|address| !plan.own_addresses.contains(address));
+        plan.peers.extend(&addresses);
+        for range in ranges(node) {
+            let family = Family::of(range.addr());
+            let mut refuse = |why: &str| plan.warnings.push(format!("no route to {range} of node {name}: {why}"));
+            if !in_cluster(&range) {
+                refuse("it is outside the cluster's range");
+                continue;
+            }
+            let before = taken.range(..=range.broadcast()).next_back();
+            if before.is_some_and(|(_, other)| other.contains(&range) || range.contains(other)) {
+                refuse("it overlaps the range of another node");
+                continue;
+            }
+            taken.insert(range.network(), range);
+            let Some(address) = of_family(&addresses, family) else {
+                refuse("the node has no usable InternalIP of that family");
+                continue;
+            };
+            let own_address = of_family(&plan.own_addresses, family);
+            let mac = tunnel::announced_mac(node, family);
+            let is_direct = match node.annotation(DIRECT_NETWORKS) {
+                Some(theirs) => {
+                    let mut theirs = theirs.split(',').filter_map(|network| network.parse::<IpNet>().ok());
+                    direct.iter().any(|network| network.contains(&address))
+                        && theirs.any(|network| own_address.is_some_and(|own| network.contains(&own)))
+                }
+                // An older release, or flannel, which sends only through the tunnel.
+                None => {
+                    if mac.is_some() {
+                        plan.tunnels.insert(family);
+                    }
+                    attached.iter().any(|network| network.contains(&address))
+                }
+            };
+            if is_direct {
+                plan.routes.insert(Route { range, node: address, mac: None });
+                continue;
+            }
+            plan.tunnels.insert(family);
+            match mac {
+                Some(mac) if *macs.entry((family, mac.clone())).or_insert(name) == name => {
+                    plan.routes.insert(Route { range, node: address, mac: Some(mac) });
+                }
+                Some(_) => refuse("its tunnel has the MAC address of another node's"),
+                // The node announces its end as soon as it sees this one.
+                None => {}
+            }
+        }
+    }
+    plan
+}
+
+pub fn of_family(addresses: &[IpAddr], family: Family) -> Option<IpAddr> {
+    addresses.iter().copied().find(|address| Family::of(*address) == family)
+}
+
+fn ranges(node: &Object) -> Vec<IpNet> {
+    let mut listed: Vec<&str> = node.items("/spec/podCIDRs").iter().filter_map(|range| range.as_str()).collect();
+    if listed.is_empty() {
+        listed.push(node.text("/spec/podCIDR"));
+    }
+    listed.into_iter().filter_map(|range| range.parse().ok()).map(|range: IpNet| range.trunc()).collect()
+}
+
+fn addresses(node: &Object, cluster_ranges: &[IpNet]) -> Vec<IpAddr> {
+    let addresses = node.items("/status/addresses").iter().filter(|address| address["type"] == "InternalIP");
+    let usable = |address: &IpAddr| {
+        let special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
+        !special && !cluster_ranges.iter().any(|range| range.contains(address))
+    };
+    addresses.filter_map(|address| address.text("/address").parse().ok()).filter(usable).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// `number` orders nodes by age.
+    fn node(number: u8, ip: &str, range: &str, direct: Option<&str>, mac: &str) -> Arc<Object> {
+        let data = json!({"VNI": 1, "VtepMAC": mac}).to_string();
+        Arc::new(json!({
+            "metadata": {
+                "name": format!("n{number}"),
+                "annotations": {"flannel.alpha.coreos.com/backend-data": data, DIRECT_NETWORKS: direct},
+            },
+            "spec": {"podCIDRs": [range]},
+            "status": {"addresses": [{"type": "InternalIP", "address": ip}]},
+        }))
+    }
+
+    fn planned(others: &[Arc<Object>], force_vxlan: bool) -> (Vec<String>, Plan) {
+        let own = node(0, "10.0.0.1", "10.1.0.0/24", None, "");
+        let eth0 = Link { name: "eth0".into(), addresses: vec!["10.0.0.1/24".parse().unwrap()], ..Link::default() };
+        let settings = Settings { cluster_ranges: vec!["10.1.0.0/16".parse().unwrap()], force_vxlan, mtu: None };
+        let plan = plan(&own, others, &[eth0], &settings);
+        let kind = |route: &Route| if route.mac.is_some() { "tunnel" } else { "direct" };
+        (plan.routes.iter().map(|route| format!("{} {}", route.range, kind(route))).collect(), plan)
+    }
+
+    const MAC: &str = "0a:58:00:00:00:01";
+
+    #[test]
+    fn a_route_is_direct_only_if_both_ends_agree() {
+        let near = |direct| [node(1, "10.0.0.2", "10.1.1.0/24", direct, MAC)];
+        let (routes, plan) = planned(&near(Some("10.0.0.0/24")), false);
+        assert_eq!(routes, ["10.1.1.0/24 direct"]);
+        assert_eq!((plan.tunnels.len(), plan.direct_networks.as_str()), (0, "10.0.0.0/24"));
+        assert_eq!(planned(&near(Some("10.0.0.2/32")), false).0, ["10.1.1.0/24 tunnel"]);
+        assert_eq!(planned(&near(Some("")), false).0, ["10.1.1.0/24 tunnel"]);
+        let (routes, plan) = planned(&near(Some("10.0.0.0/24")), true);
+        assert_eq!((routes, plan.direct_networks), (vec!["10.1.1.0/24 tunnel".to_owned()], String::new()));
+        // Flannel on the same link needs our end of the tunnel.
+        assert_eq!(planned(&near(None), false).1.tunnels.len(), 1);
+    }
+
+    #[test]
+    fn a_node_gets_no_route_for_what_is_not_its_own() {
+        let nodes = [
+            node(1, "10.0.9.1", "10.1.1.0/24", None, MAC),
+            node(2, "10.0.0.2", "0.0.0.0/0", None, ""),
+            node(3, "10.0.0.3", "192.168.0.0/24", None, ""),
+            node(4, "10.0.0.4", "10.1.1.128/25", None, ""),
+            node(5, "10.0.0.5", "10.1.0.0/17", None, ""),
+            node(6, "10.0.9.6", "10.1.6.0/24", None, MAC),
+            node(7, "127.0.0.1", "10.1.7.0/24", None, ""),
+            node(8, "10.0.9.8", "10.1.8.0/24", None, "x dev eth0\nlink"),
+        ];
+        let (routes, plan) = planned(&nodes, false);
+        assert_eq!(routes, ["10.1.1.0/24 tunnel"]);
+        assert_eq!(plan.warnings.len(), 6, "{:?}", plan.warnings);
+    }
+}

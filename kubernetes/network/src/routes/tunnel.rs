@@ -1,0 +1,180 @@
+//! This node's end of the VXLAN tunnel, with flannel's device names and annotations.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use schema::{Object, ObjectExt};
+use serde_json::{Map, Value, json};
+
+use super::plan::{Plan, of_family};
+use crate::{
+    Error,
+    kernel::links::{self, Link},
+    nft::{self, Family},
+    pod_network::BRIDGE,
+};
+
+pub const NAMES: [&str; 2] = ["flannel.1", "flannel-v6.1"];
+pub const PORT: u16 = 8472;
+pub const TABLE: &str = "rudder-tunnel";
+const BACKEND: &str = "flannel.alpha.coreos.com/backend-type";
+const MANAGED: &str = "flannel.alpha.coreos.com/kube-subnet-manager";
+const DATA: [&str; 2] = ["flannel.alpha.coreos.com/backend-data", "flannel.alpha.coreos.com/backend-v6-data"];
+const PUBLIC: [&str; 2] = ["flannel.alpha.coreos.com/public-ip", "flannel.alpha.coreos.com/public-ipv6"];
+
+pub fn name(family: Family) -> &'static str {
+    NAMES[family as usize]
+}
+
+/// The bytes that VXLAN adds to a packet.
+pub fn overhead(family: Family) -> u32 {
+    match family {
+        Family::V4 => 50,
+        Family::V6 => 70,
+    }
+}
+
+pub fn announced_mac(node: &Object, family: Family) -> Option<String> {
+    let data: Value = serde_json::from_str(node.annotation(DATA[family as usize])?).ok()?;
+    let mac = data["VtepMAC"].as_str()?.to_ascii_lowercase();
+    // An annotation is arbitrary text, and this one becomes a word of a command.
+    let is_byte = |byte: &str| byte.len() == 2 && byte.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let is_unicast = || u8::from_str_radix(&mac[..2], 16).is_ok_and(|first| first & 1 == 0);
+    (mac.len() == 17 && mac.split(':').all(is_byte) && is_unicast() && mac != "00:00:00:00:00:00").then_some(mac)
+}
+
+/// An existing tunnel device.
+pub struct Device<'a> {
+    link: &'a Link,
+    local: Option<IpAddr>,
+    /// Flannel binds its device to an interface; we never do.
+    pub is_ours: bool,
+}
+
+pub async fn device(links: &[Link], family: Family) -> Result<Option<Device<'_>>, Error> {
+    let Some(link) = links::named(links, name(family)) else { return Ok(None) };
+    // As text, because some versions of `ip` print invalid JSON for VXLAN.
+    let details = nft::run("ip", &["-details", "link", "show", &link.name], "").await?;
+    let vxlan = details.lines().map(str::trim).find(|line| line.starts_with("vxlan ")).unwrap_or_default();
+    let after = |key: &str| vxlan.split(' ').skip_while(|word| *word != key).nth(1);
+    let local = after("local").and_then(|local| local.parse().ok());
+    Ok(Some(Device { link, local, is_ours: after("id") == Some("1") && after("dev").is_none() }))
+}
+
+/// Creates or corrects the device. Returns its MAC address.
+pub async fn open(
+    family: Family,
+    device: Option<Device<'_>>,
+    own: &Object,
+    plan: &Plan,
+    mtu: u32,
+) -> Result<String, Error> {
+    let name = name(family);
+    let missing = |what: &str| Error::Option(format!("the node has no {what} for the tunnel {name}"));
+    let local = of_family(&plan.own_addresses, family).ok_or_else(|| missing("InternalIP"))?;
+    let range = family.ranges(&plan.own_ranges).first().copied().ok_or_else(|| missing("podCIDR"))?;
+    let mut commands = Vec::new();
+    let link = match device {
+        Some(device) if device.is_ours && device.local == Some(local) => device.link.clone(),
+        device => {
+            commands.extend(device.map(|_| format!("link delete {name}")));
+            // udev replaces a MAC address that the kernel chose. With the announced one, peers need no update.
+            let mac = announced_mac(own, family).unwrap_or_else(|| {
+                rand::random::<[u8; 5]>().iter().fold("02".to_owned(), |mac, byte| format!("{mac}:{byte:02x}"))
+            });
+            let vxlan = format!("vxlan id 1 dstport {PORT} local {local} nolearning");
+            commands.push(format!("link add {name} address {mac} mtu {mtu} type {vxlan}"));
+            Link { mac, mtu, ..Link::default() }
+        }
+    };
+    if link.mtu != mtu {
+        commands.push(format!("link set {name} mtu {mtu}"));
+    }
+    let end = IpNet::from(range.network());
+    commands
+        .extend(link.addresses.iter().filter(|it| **it != end).map(|old| format!("address delete {old} dev {name}")));
+    if !link.addresses.contains(&end) {
+        commands.push(format!("address replace {end} dev {name}{}", if family == Family::V6 { " nodad" } else { "" }));
+    }
+    if !link.is_up {
+        commands.push(format!("link set {name} up"));
+    }
+    links::batch("ip", &commands).await?;
+    Ok(link.mac)
+}
+
+/// Sets the neighbour and forwarding entries that lead to the other ends. `prune` removes all others.
+pub async fn sync_entries(family: Family, plan: &Plan, prune: bool) -> Result<(), Error> {
+    let name = name(family);
+    let routes = plan.routes.iter().filter(|route| Family::of(route.node) == family);
+    let ends: Vec<_> = routes.filter_map(|route| Some((route.mac.as_deref()?, route))).collect();
+    let pairs = |entries: Vec<Value>, mac: &str| -> Vec<(String, IpAddr)> {
+        entries
+            .iter()
+            .filter_map(|entry| Some((entry.text(mac).to_owned(), entry.text("/dst").parse().ok()?)))
+            .collect()
+    };
+
+    let present =
+        pairs(links::listing("ip", &["neighbour", "show", "dev", name, "nud", "permanent"]).await?, "/lladdr");
+    // The other end's address in the tunnel is the first of its range.
+    let wanted: Vec<_> = ends.iter().map(|(mac, route)| ((*mac).to_owned(), route.range.network())).collect();
+    let mut neighbours = Vec::new();
+    for (_, end) in present.iter().filter(|entry| prune && !wanted.contains(entry)) {
+        neighbours.push(format!("neighbour delete {end} dev {name}"));
+    }
+    for (mac, end) in wanted.iter().filter(|entry| !present.contains(entry)) {
+        neighbours.push(format!("neighbour replace {end} lladdr {mac} dev {name} nud permanent"));
+    }
+
+    let present = pairs(links::listing("bridge", &["fdb", "show", "dev", name]).await?, "/mac");
+    let wanted: Vec<_> = ends.iter().map(|(mac, route)| ((*mac).to_owned(), route.node)).collect();
+    let mut forwarding = Vec::new();
+    for (mac, node) in present.iter().filter(|entry| prune && !wanted.contains(entry)) {
+        forwarding.push(format!("fdb delete {mac} dev {name} dst {node} self"));
+    }
+    for (mac, node) in wanted.iter().filter(|entry| !present.contains(entry)) {
+        forwarding.push(format!("fdb replace {mac} dev {name} dst {node} self permanent"));
+    }
+    links::batch("bridge", &forwarding).await.and(links::batch("ip", &neighbours).await)
+}
+
+/// Adds the annotations that announce this end to a merge patch; without an end, those that withdraw it.
+pub fn annotate(annotations: &mut Map<String, Value>, family: Family, end: Option<(&str, IpAddr)>) {
+    let data = end.map(|(mac, _)| json!({"VNI": 1, "VtepMAC": mac}).to_string());
+    annotations.insert(DATA[family as usize].into(), data.into());
+    annotations.insert(PUBLIC[family as usize].into(), end.map(|(_, address)| address.to_string()).into());
+    if end.is_some() {
+        annotations.insert(BACKEND.into(), "vxlan".into());
+        annotations.insert(MANAGED.into(), "true".into());
+    }
+}
+
+/// The table that admits tunnel packets from nodes only. VXLAN has no authentication, and the sender chooses the inner
+/// source address, which NetworkPolicies rely on. A pod's packet to another node would be masqueraded as this node's.
+pub fn definition(plan: &Plan) -> String {
+    let mut text = String::new();
+    for family in &plan.tunnels {
+        let ip = family.name();
+        let peers = nft::list(plan.peers.iter().filter(|peer| Family::of(**peer) == *family));
+        // The network identifier is 12 bytes into the UDP packet.
+        let tunnel = format!("udp dport {PORT} @th,96,24 1");
+        text += &format!(
+            "table {ip} {TABLE} {{
+    chain input {{
+        type filter hook input priority -2;
+        {tunnel} iifname \"{BRIDGE}\" drop
+        {tunnel} {ip} saddr != {{ {peers} }} drop
+    }}
+    chain forward {{
+        type filter hook forward priority -2;
+        {tunnel} {ip} daddr {{ {peers} }} iifname \"{BRIDGE}\" drop
+        {tunnel} {ip} daddr {{ {peers} }} iifname \"veth*\" drop
+        {tunnel} {ip} daddr {{ {peers} }} ct status dnat drop
+    }}
+}}
+"
+        );
+    }
+    text
+}
