@@ -5,21 +5,24 @@
 
 use futures::future::BoxFuture;
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::Arc,
     time::Duration,
 };
 
-use api_client::{Caches, Client, Key, Patch, resource};
+use api_client::{Caches, Client, EventRecorder, Key, Kind, Patch, resource};
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::{nft::Family, services::service_of};
+use crate::{nft::Family, routes::VXLAN_PORT, services::service_of};
 
 const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// Events expire after an hour, so a warning that still applies is repeated.
+const WARN_EVERY: Duration = Duration::from_secs(1800);
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 #[derive(Clone, Debug)]
@@ -30,8 +33,8 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        // Secure shell, the store, the API server, kubelet and proxy.
-        Self { reserved: vec![22, 2379, 2380, 6443, 10250, 10256] }
+        // Secure shell, the store, the API server, the tunnel, kubelet and proxy.
+        Self { reserved: vec![22, 2379, 2380, 6443, VXLAN_PORT, 10250, 10256] }
     }
 }
 
@@ -59,12 +62,31 @@ async fn give(client: &Client, caches: &Caches, options: &Options) {
     let mut slice_changes = slices.subscribe();
     tokio::join!(services.synced(), nodes.synced(), slices.synced());
     let slices_of = |service: &Object| slices_of.get(&Key::of(service).to_string());
+    let events = EventRecorder::new(client.clone(), "service-controller", "");
+    let mut warned: HashMap<(String, String), Instant> = HashMap::new();
     loop {
         while service_changes.try_recv().is_ok() || node_changes.try_recv().is_ok() || slice_changes.try_recv().is_ok()
         {
         }
         let mut failed = false;
-        for (service, addresses) in plan(&services.list(""), &nodes.list(""), slices_of, options) {
+        let Plan { changes, refused } = plan(&services.list(""), &nodes.list(""), slices_of, options);
+        let mut earlier = std::mem::take(&mut warned);
+        for (service, why) in refused {
+            let key = (service.uid().to_owned(), why);
+            let at = earlier.remove(&key).filter(|at| at.elapsed() < WARN_EVERY).unwrap_or_else(|| {
+                warn!(
+                    namespace = service.namespace(),
+                    name = service.name(),
+                    "load balancer gets no address: {}",
+                    key.1
+                );
+                let about = json!({"apiVersion": "v1", "kind": "Service", "metadata": service["metadata"]});
+                events.event(&about, Kind::Warning, "PortUnavailable", key.1.as_str());
+                Instant::now()
+            });
+            warned.insert(key, at);
+        }
+        for (service, addresses) in changes {
             let ingress: Vec<Value> = addresses.iter().map(|address| json!({"ip": address})).collect();
             let patch = Patch::Merge(json!({"status": {"loadBalancer": {"ingress": ingress}}}));
             let (namespace, name) = (service.namespace(), service.name());
@@ -88,17 +110,25 @@ async fn give(client: &Client, caches: &Caches, options: &Options) {
             Some(_) = service_changes.recv() => {}
             Some(_) = node_changes.recv() => {}
             Some(_) = slice_changes.recv() => {}
+            () = tokio::time::sleep(WARN_EVERY) => {}
         }
     }
 }
 
-/// The services whose addresses are not what they should be, with those.
+#[derive(Default)]
+struct Plan {
+    /// The services whose addresses are not what they should be, with those.
+    changes: Vec<(Arc<Object>, BTreeSet<IpAddr>)>,
+    /// The services that cannot have their ports, with the reason.
+    refused: Vec<(Arc<Object>, String)>,
+}
+
 fn plan(
     services: &[Arc<Object>],
     nodes: &[Arc<Object>],
     slices: impl Fn(&Object) -> Vec<Arc<Object>>,
     options: &Options,
-) -> Vec<(Arc<Object>, BTreeSet<IpAddr>)> {
+) -> Plan {
     let ours = |service: &&Arc<Object>| {
         // Other classes have controllers of their own.
         service["spec"]["type"] == "LoadBalancer"
@@ -107,32 +137,41 @@ fn plan(
     };
     let mut services: Vec<&Arc<Object>> = services.iter().filter(ours).collect();
     services.sort_by_key(|service| (service.text("/metadata/creationTimestamp"), service.namespace(), service.name()));
-    let mut taken: HashSet<(String, i64)> = HashSet::new();
-    let mut changes = Vec::new();
+    let mut taken: BTreeMap<(String, i64), Key> = BTreeMap::new();
+    let mut plan = Plan::default();
     for service in services {
         let ports = service.items("/spec/ports").iter();
         let ports: Vec<(String, i64)> = ports
             .map(|port| (port["protocol"].as_str().unwrap_or("TCP").to_owned(), port.int("/port").unwrap_or(0)))
             .collect();
-        let reserved = |port: &(String, i64)| options.reserved.iter().any(|reserved| i64::from(*reserved) == port.1);
-        let free = ports.iter().all(|port| !taken.contains(port) && !reserved(port));
+        let unavailable = ports.iter().find_map(|port| {
+            let reserved = options.reserved.iter().any(|reserved| i64::from(*reserved) == port.1);
+            let why = if reserved {
+                "is reserved for the nodes themselves".into()
+            } else {
+                format!("belongs to {}", taken.get(port)?)
+            };
+            Some(format!("port {}/{} of the nodes {why}", port.1, port.0))
+        });
         let mut wanted = BTreeSet::new();
-        if free {
+        if let Some(why) = unavailable {
+            plan.refused.push((service.clone(), why));
+        } else {
             let slices = slices(service);
             wanted = nodes
                 .iter()
                 .filter(|node| serves(node, service, &slices))
                 .flat_map(|node| addresses(node, service))
                 .collect();
-            taken.extend(ports);
+            taken.extend(ports.into_iter().map(|port| (port, Key::of(service))));
         }
         let ingress = service.items("/status/loadBalancer/ingress").iter();
         let now: BTreeSet<IpAddr> = ingress.filter_map(|ingress| ingress.text("/ip").parse().ok()).collect();
         if now != wanted {
-            changes.push((service.clone(), wanted));
+            plan.changes.push((service.clone(), wanted));
         }
     }
-    changes
+    plan
 }
 
 /// Whether clients may come to this node for the service.
@@ -185,7 +224,7 @@ mod tests {
         };
         let nodes = [node("a", "10.0.0.1", "True"), node("b", "10.0.0.2", "True"), node("c", "10.0.0.3", "Unknown")];
         let slices = |_: &Object| vec![Arc::new(json!({"endpoints": [{"nodeName": "b"}]}))];
-        let changes = plan(services, &nodes, slices, &Options::default());
+        let changes = plan(services, &nodes, slices, &Options::default()).changes;
         changes.iter().map(|(service, addresses)| format!("{} {addresses:?}", service.name())).collect()
     }
 
