@@ -40,6 +40,12 @@ impl Api {
                 if request.method() == http::Method::PATCH {
                     return Api(state).patch(request).await;
                 }
+                if request.method() == http::Method::POST {
+                    let collection = request.uri().path().to_owned();
+                    let object: Value = serde_json::from_slice(&request.into_body().collect().await?.to_bytes())?;
+                    Api(state).tell(collection, "ADDED", object.clone());
+                    return Ok(Response::new(body(object.to_string())));
+                }
                 Ok::<_, BoxError>(state.answer(&request))
             }
         })))
@@ -57,6 +63,25 @@ impl Api {
         merge(&mut object, &serde_json::from_slice(&request.into_body().collect().await?.to_bytes())?);
         self.tell(collection, "MODIFIED", object.clone());
         Ok(Response::new(body(object.to_string())))
+    }
+
+    /// The latest state of each object that was written to this path.
+    pub fn list(&self, path: &str) -> Vec<Object> {
+        let history = self.0.history.lock().unwrap();
+        let mut items: Vec<Object> = Vec::new();
+        for (_, _, object) in history.iter().filter(|(collection, _, _)| collection == path) {
+            items.retain(|old| !same(old, object));
+            items.push(object.clone());
+        }
+        items
+    }
+
+    /// Applies a merge patch to a Node.
+    pub fn change_node(&self, name: &str, patch: Value) {
+        let nodes = self.list("/api/v1/nodes");
+        let mut node = nodes.into_iter().find(|node| node.name() == name).expect("the Node exists");
+        merge(&mut node, &patch);
+        self.tell("/api/v1/nodes".into(), "MODIFIED", node);
     }
 
     pub fn put(&self, resource: &Resource, object: Value) {

@@ -1,9 +1,72 @@
-use std::{net::UdpSocket, thread};
+use std::{net::UdpSocket, thread, time::Duration};
 
 use api_client::resource;
+use hickory_proto::{
+    op::{Edns, Message, Query},
+    rr::{Name, RecordType},
+};
+use network::dns::{Options, Resolvers};
 use serde_json::{Value, json};
 
-use crate::{host::Host, world::World};
+use crate::{
+    host::Host,
+    world::{World, eventually},
+};
+
+fn query(name: &str, kind: RecordType, size: Option<u16>) -> Vec<u8> {
+    let mut query = Message::query();
+    query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+    query.edns = size.map(|size| Edns::new().set_max_payload(size).clone());
+    query.to_vec().unwrap()
+}
+
+fn client(host: &Host, timeout: Duration) -> UdpSocket {
+    let socket = host.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+    socket.connect("10.96.0.10:53").unwrap();
+    socket.set_read_timeout(Some(timeout)).unwrap();
+    socket
+}
+
+/// The response and its size.
+fn receive(socket: &UdpSocket) -> Result<(Message, usize), String> {
+    let mut buffer = vec![0; 65535];
+    let length = socket.recv(&mut buffer).map_err(|error| error.to_string())?;
+    Ok((Message::from_vec(&buffer[..length]).unwrap(), length))
+}
+
+/// Asks until there is a response with an answer.
+fn answered(host: &Host, query: &[u8]) -> (Message, usize) {
+    eventually(|| {
+        let socket = client(host, Duration::from_secs(10));
+        socket.send(query).map_err(|error| error.to_string())?;
+        receive(&socket).and_then(|got| if got.0.answers.is_empty() { Err(format!("{}", got.0)) } else { Ok(got) })
+    })
+}
+
+/// Waits until the cluster's name server responds to this host, or until it does not.
+pub fn expect_dns(host: &Host, responds: bool) {
+    eventually(|| {
+        let socket = client(host, Duration::from_secs(1));
+        let sent = socket.send(&query("dns-version.cluster.local.", RecordType::TXT, None));
+        let got = sent.is_ok() && receive(&socket).is_ok();
+        if got == responds { Ok(()) } else { Err(format!("DNS responds: {got}")) }
+    });
+}
+
+/// A headless Service `many` with 100 endpoints in each slice.
+fn headless(world: &World, slices: u8) {
+    let meta =
+        |name: &str| json!({"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "many"}});
+    for slice in 0..slices {
+        let endpoint = |n| json!({"addresses": [format!("10.2.{slice}.{n}")], "hostname": format!("pod-{slice}-{n}")});
+        let mut endpoints: Vec<Value> = (1..100).map(endpoint).collect();
+        endpoints.push(json!({"addresses": [format!("10.2.{slice}.100")]}));
+        let slice =
+            json!({"metadata": meta(&format!("many-{slice}")), "endpoints": endpoints, "ports": [{"port": 80}]});
+        world.api.put(&resource::ENDPOINT_SLICES, slice);
+    }
+    world.api.put(&resource::SERVICES, json!({"metadata": meta("many"), "spec": {"clusterIP": "None"}}));
+}
 
 /// A resolver that knows one address for every name.
 fn resolver(host: &Host) {
@@ -46,7 +109,6 @@ fn look_up(host: &Host, name: &str) -> Vec<String> {
 fn pods_find_services_and_the_world_by_short_and_long_names() {
     let world = World::new();
     resolver(&world.outside);
-    world.api.put(&resource::NAMESPACES, json!({"metadata": {"name": "default"}}));
     world.service(json!({"clusterIP": "10.96.0.1", "clusterIPs": ["10.96.0.1"], "ports": [{"port": 80}]}), &[]);
     world.dns();
     let answer = ["10.96.0.1".to_owned()];
@@ -77,4 +139,74 @@ fn pods_find_services_and_the_world_by_short_and_long_names() {
     while look_up(&world.first, "many").len() != 200 {
         assert!(start.elapsed().as_secs() < 10, "{:?}", look_up(&world.first, "many"));
     }
+}
+
+#[test]
+fn a_response_keeps_to_the_clients_size() {
+    let world = World::new();
+    headless(&world, 1);
+    world.dns();
+    for (size, most, truncated) in
+        [(Some(4096), 4096, false), (Some(1232), 1232, true), (Some(100), 512, true), (None, 512, true)]
+    {
+        let (response, length) = answered(&world.first, &query("many.default.svc.cluster.local.", RecordType::A, size));
+        assert!(length <= most, "{length} bytes for {size:?}");
+        assert_eq!((response.metadata.truncation, response.answers.len() < 100), (truncated, truncated), "{size:?}");
+    }
+}
+
+#[test]
+fn a_large_answer_does_not_hold_up_other_queries() {
+    let world = World::new();
+    headless(&world, 50);
+    world.dns();
+    for (name, address) in [("pod-49-7", "10.2.49.7"), ("10-2-3-100", "10.2.3.100")] {
+        let query = query(&format!("{name}.many.default.svc.cluster.local."), RecordType::A, None);
+        let answers = answered(&world.first, &query).0.answers;
+        assert_eq!(answers.iter().map(|record| record.data.to_string()).collect::<Vec<_>>(), [address]);
+    }
+    let socket = client(&world.first, Duration::from_secs(60));
+    let large = query("many.default.svc.cluster.local.", RecordType::SRV, Some(1232));
+    let small = query("dns-version.cluster.local.", RecordType::TXT, None);
+    for query in [&large; 10].into_iter().chain([&small]) {
+        socket.send(query).unwrap();
+    }
+    let responses: Vec<Message> = (0..11).map(|_| receive(&socket).unwrap().0).collect();
+    let last = responses.last().unwrap();
+    assert_eq!(last.queries[0].query_type(), RecordType::SRV, "the small query overtakes");
+    assert!(last.metadata.truncation && !last.answers.is_empty());
+}
+
+#[test]
+fn a_dead_resolver_is_set_aside() {
+    let world = World::new();
+    resolver(&world.outside);
+    let dead = world.outside.run(|| UdpSocket::bind("192.168.7.9:54").unwrap());
+    let mut options = Options::new("10.96.0.10".parse().unwrap());
+    options.resolvers = Resolvers::These(vec!["192.168.7.9:53".parse().unwrap(), dead.local_addr().unwrap()]);
+    world.part(move |_, caches, stop| network::dns(caches, options, stop));
+    expect_dns(&world.first, true);
+    for number in 0..30 {
+        answered(&world.first, &query(&format!("n{number}.example.org."), RecordType::A, None));
+    }
+    dead.set_nonblocking(true).unwrap();
+    let received = std::iter::from_fn(|| receive(&dead).ok());
+    let of_clients = received.filter(|(query, _)| query.queries[0].query_type() == RecordType::A).count();
+    assert!(of_clients <= 2, "{of_clients} queries waited for the dead resolver");
+}
+
+#[test]
+fn a_host_program_on_port_53_does_not_get_the_pods_queries() {
+    let world = World::new();
+    let _host_program = world.node.run(|| UdpSocket::bind("0.0.0.0:53").unwrap());
+    world.pods();
+    world.proxy();
+    world.policy("dns", json!({"policyTypes": ["Egress"], "egress": [{"ports": [{"port": 53, "protocol": "UDP"}]}]}));
+    world.policies();
+    world.dns();
+    world.node.eventually("nft list table ip rudder-policies");
+    expect_dns(&world.first, true);
+    expect_dns(&world.node, true);
+    world.node.sh("nft flush ruleset");
+    expect_dns(&world.second, true);
 }

@@ -30,14 +30,31 @@ impl Host {
         host
     }
 
-    /// One more thread in the same network.
+    /// A host whose `/run` and `/var/lib` are its own too.
+    pub fn node() -> Self {
+        let host = Self::new();
+        // SAFETY: only this thread gets a copy of the mounts.
+        assert_eq!(host.run(|| unsafe { libc::unshare(libc::CLONE_NEWNS) }), 0);
+        host.sh("mount --make-rprivate /; mount -t tmpfs tmpfs /run; mount -t tmpfs tmpfs /var/lib");
+        host
+    }
+
+    /// Gives another host's network a name here, as a container runtime does.
+    pub fn name_network(&self, name: &str, of: &Host) {
+        self.sh(&format!("ip netns attach {name} {}", of.thread));
+    }
+
+    /// One more thread in the same network, with the same mounts.
     pub fn beside(&self) -> Self {
-        let network = format!("/proc/self/task/{}/ns/net", self.thread);
+        let namespaces = ["net", "mnt"].map(|kind| format!("/proc/self/task/{}/ns/{kind}", self.thread));
         Self::start(move || {
-            let network = std::fs::File::open(network).expect("the other thread lives");
-            // SAFETY: the descriptor is open.
-            let entered = unsafe { libc::setns(std::os::fd::AsRawFd::as_raw_fd(&network), libc::CLONE_NEWNET) };
-            assert_eq!(entered, 0, "{}", std::io::Error::last_os_error());
+            for namespace in namespaces {
+                let namespace = std::fs::File::open(namespace).expect("the other thread lives");
+                let descriptor = std::os::fd::AsRawFd::as_raw_fd(&namespace);
+                // SAFETY: the descriptor is open, and both calls change only this thread.
+                let entered = unsafe { libc::unshare(libc::CLONE_FS) == 0 && libc::setns(descriptor, 0) == 0 };
+                assert!(entered, "{}", std::io::Error::last_os_error());
+            }
         })
     }
 
@@ -78,6 +95,14 @@ impl Host {
             let output = Command::new("sh").args(["-ec", &script]).stdin(Stdio::null()).output().expect("sh runs");
             (String::from_utf8_lossy(&output.stdout).into_owned(), output.status.success())
         })
+    }
+
+    /// Waits until the script succeeds.
+    pub fn eventually(&self, script: &str) {
+        crate::world::eventually(|| match self.try_sh(script) {
+            (_, true) => Ok(()),
+            (output, false) => Err(format!("{script}\n{output}")),
+        });
     }
 
     /// A cable between two hosts.

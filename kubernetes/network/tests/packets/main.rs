@@ -3,8 +3,11 @@
 //! They need root: `cargo test -p network --features packets --test packets`.
 
 mod api;
+mod balancer;
 mod dns;
+mod firewall;
 mod host;
+mod node;
 mod policies;
 mod routes;
 mod services;

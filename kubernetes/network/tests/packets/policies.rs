@@ -1,38 +1,34 @@
+use std::{net::UdpSocket, time::Duration};
+
 use api_client::resource;
 use serde_json::{Value, json};
 
-use crate::world::{World, ask, expect, serve};
+use crate::{
+    dns::expect_dns,
+    world::{World, ask, expect, pod, serve},
+};
 
-fn policy(world: &World, name: &str, spec: Value) {
-    world
-        .api
-        .put(&resource::NETWORK_POLICIES, json!({"metadata": {"namespace": "default", "name": name}, "spec": spec}));
+/// Does what the kubelet does before it starts a container of this pod.
+fn pass_gate(world: &World, pod: &Value, address: &str) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let passed = async { tokio::time::timeout(Duration::from_secs(60), world.gate.wait(pod, &[address.into()])).await };
+    runtime.block_on(passed).expect("the gate opens");
+}
+
+fn deny_all(app: &str) -> Value {
+    json!({"podSelector": {"matchLabels": {"app": app}}, "policyTypes": ["Ingress", "Egress"]})
 }
 
 #[test]
 fn pods_meet_only_whom_policies_let_them_meet() {
     let world = World::new();
-    serve(&world.first, "first");
-    serve(&world.second, "second");
-    world.api.put(&resource::NAMESPACES, json!({"metadata": {"name": "default"}}));
-    for (name, ips) in [("first", ["10.1.0.2", "fd00:1::2"]), ("second", ["10.1.0.3", "fd00:1::3"])] {
-        let ips = ips.map(|ip| json!({"ip": ip}));
-        let ports = json!([{"name": "http", "containerPort": 8080}]);
-        world.api.put(
-            &resource::PODS,
-            json!({
-                "metadata": {"namespace": "default", "name": name, "labels": {"app": name}},
-                "spec": {"nodeName": "node", "containers": [{"ports": ports}]},
-                "status": {"podIPs": ips, "phase": "Running"},
-            }),
-        );
-    }
+    world.pods();
     world.proxy();
     world.policies();
     world.service(json!({"clusterIPs": ["10.96.0.1"], "ports": [{"port": 80}]}), &["10.1.0.2"]);
     expect(&world.second, "10.96.0.1:80", "first 10.1.0.3");
 
-    policy(&world, "none", json!({"podSelector": {"matchLabels": {"app": "first"}}, "policyTypes": ["Ingress"]}));
+    world.policy("none", json!({"podSelector": {"matchLabels": {"app": "first"}}, "policyTypes": ["Ingress"]}));
     expect(&world.second, "10.1.0.2:8080", "nothing");
     assert_eq!(ask(&world.second, "10.96.0.1:80"), "nothing");
     assert_eq!(ask(&world.second, "[fd00:1::2]:8080"), "nothing");
@@ -42,12 +38,12 @@ fn pods_meet_only_whom_policies_let_them_meet() {
     let from = json!([{"podSelector": {"matchLabels": {"app": "second"}}}]);
     let rule =
         json!({"from": from, "ports": [{"port": "http"}, {"port": 7000, "endPort": 7009}, {"protocol": "SCTP"}]});
-    policy(&world, "some", json!({"podSelector": {}, "ingress": [rule]}));
+    world.policy("some", json!({"podSelector": {}, "ingress": [rule]}));
     expect(&world.second, "10.96.0.1:80", "first 10.1.0.3");
     expect(&world.second, "[fd00:1::2]:8080", "first fd00:1::3");
 
     let block = json!({"ipBlock": {"cidr": "10.1.0.0/24", "except": ["10.1.0.2/32"]}});
-    policy(&world, "out", json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": [block]}]}));
+    world.policy("out", json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": [block]}]}));
     expect(&world.second, "10.1.0.2:8080", "nothing");
     world.api.delete(&resource::NETWORK_POLICIES, "default", "out");
     expect(&world.second, "10.1.0.2:8080", "first 10.1.0.3");
@@ -55,4 +51,91 @@ fn pods_meet_only_whom_policies_let_them_meet() {
     expect(&world.second, "10.1.0.2:8080", "nothing");
     world.api.delete(&resource::NETWORK_POLICIES, "default", "none");
     expect(&world.second, "10.1.0.2:8080", "first 10.1.0.3");
+}
+
+#[test]
+fn a_policy_holds_when_the_gate_opens_even_if_the_api_shows_another_pod_at_the_address() {
+    let world = World::new();
+    world.pods();
+    world.policy("closed", deny_all("new"));
+    // As after a reboot, the kubelet asks before any rule is written.
+    let early = world.gate.wait(&pod("early", &[]), &[]);
+    world.policies();
+    futures::executor::block_on(early);
+    expect(&world.first, "10.1.0.3:8080", "second 10.1.0.2");
+    let flow = world.first.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+    let exchange = |seconds| {
+        flow.set_read_timeout(Some(Duration::from_secs(seconds))).unwrap();
+        flow.send_to(b"?", "10.1.0.3:8080").and_then(|_| flow.recv(&mut [0; 64])).is_ok()
+    };
+    assert!(exchange(60));
+
+    pass_gate(&world, &pod("new", &[]), "10.1.0.2");
+    assert_eq!(ask(&world.first, "10.1.0.3:8080"), "nothing");
+    assert_eq!(ask(&world.second, "10.1.0.2:8080"), "nothing");
+    assert!(!exchange(1), "the earlier pod's flow is not inherited");
+
+    pass_gate(&world, &pod("open", &[]), "10.1.0.2");
+    assert!(exchange(60), "a pod without a policy loses no packet");
+}
+
+#[test]
+fn addresses_of_no_known_pod_are_dropped() {
+    let world = World::new();
+    world.pods();
+    serve(&world.node, "node");
+    world.first.sh("ip addr add fe80::2/64 dev eth0 nodad");
+    world.second.sh("ip addr add fe80::3/64 dev eth0 nodad");
+    let index = world.first.sh("ip -o link show eth0 | cut -d: -f1");
+    let link_local = format!("[fe80::3%{}]:8080", index.trim());
+    crate::world::eventually(|| {
+        ask(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into())
+    });
+
+    world.policy("closed", deny_all("first"));
+    world.policies();
+    expect(&world.first, "10.1.0.3:8080", "nothing");
+    assert_eq!(ask(&world.first, &link_local), "nothing");
+
+    // Deleted by force, while its containers still run.
+    world.api.delete(&resource::PODS, "default", "first");
+    world.node.eventually("! nft list map ip rudder-policies egress | grep 10.1.0.2");
+    assert_eq!(ask(&world.first, "10.1.0.3:8080"), "nothing");
+    assert_eq!(ask(&world.first, "10.1.0.1:8080"), "nothing");
+    assert_eq!(ask(&world.second, "10.1.0.2:8080"), "nothing");
+    expect(&world.second, "10.1.0.1:8080", "node 10.1.0.3");
+}
+
+#[test]
+fn an_isolated_pod_reaches_dns_only_by_a_rule() {
+    let world = World::new();
+    world.pods();
+    serve(&world.node, "node");
+    world.dns();
+    world.policies();
+    expect_dns(&world.first, true);
+    world.policy("closed", deny_all("first"));
+    expect_dns(&world.first, false);
+
+    let system = json!({"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}});
+    let dns = json!({"namespaceSelector": system, "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}}});
+    let allow =
+        |rule: Value| world.policy("dns", json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [rule]}));
+    let others = [
+        json!({"to": [{"podSelector": {}}], "ports": [{"port": 53, "protocol": "UDP"}]}),
+        json!({"to": [dns], "ports": [{"port": 53, "protocol": "TCP"}]}),
+    ];
+    let allowing = [
+        json!({"to": [dns], "ports": [{"port": 53, "protocol": "UDP"}]}),
+        json!({"to": [{"namespaceSelector": {}}], "ports": [{"port": "dns", "protocol": "UDP"}]}),
+    ];
+    for (allowing, other) in allowing.into_iter().zip(others) {
+        allow(allowing);
+        expect_dns(&world.first, true);
+        allow(other);
+        expect_dns(&world.first, false);
+    }
+    allow(json!({"to": [{"namespaceSelector": system}]}));
+    expect_dns(&world.first, true);
+    assert_eq!(ask(&world.first, "10.96.0.10:8080"), "nothing", "the address leads to no other program of the node");
 }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use api_client::{Caches, Client, resource};
-use network::{dns, policies, services::Options};
+use network::{NodeNetwork, dns, policies, services::Options};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -27,16 +27,19 @@ pub struct World {
     pub first: Host,
     pub second: Host,
     pub outside: Host,
-    stop: CancellationToken,
+    pub gate: policies::Gate,
+    /// Holds `net.d` and the CNI plugins' names.
+    pub files: tempfile::TempDir,
+    pub stop: CancellationToken,
 }
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 impl World {
     pub fn new() -> Self {
         // A failed test shows what the node complained about.
         let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-        let (node, first, second, outside) = (Host::new(), Host::new(), Host::new(), Host::new());
+        let (node, first, second, outside) = (Host::node(), Host::new(), Host::new(), Host::new());
         node.sh("echo 1 >/proc/sys/net/ipv4/ip_forward; echo 1 >/proc/sys/net/ipv6/conf/all/forwarding
              echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad
              echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables; echo 1 >/proc/sys/net/bridge/bridge-nf-call-ip6tables
@@ -57,8 +60,38 @@ impl World {
              ip route add 10.96.0.0/16 via 192.168.7.1");
         let api = Api::new();
         let addresses = ["192.168.7.1", "fd00:7::1"].map(|address| json!({"type": "InternalIP", "address": address}));
-        api.put(&resource::NODES, json!({"metadata": {"name": "node"}, "status": {"addresses": addresses}}));
-        Self { api, node, first, second, outside, stop: CancellationToken::new() }
+        let spec = json!({"podCIDRs": ["10.1.0.0/24", "fd00:1::/64"]});
+        api.put(
+            &resource::NODES,
+            json!({"metadata": {"name": "node"}, "spec": spec, "status": {"addresses": addresses}}),
+        );
+        for name in ["default", "kube-system"] {
+            let labels = json!({"kubernetes.io/metadata.name": name});
+            api.put(&resource::NAMESPACES, json!({"metadata": {"name": name, "labels": labels}}));
+        }
+        let (gate, files, stop) = (policies::Gate::default(), tempfile::tempdir().unwrap(), CancellationToken::new());
+        Self { api, node, first, second, outside, gate, files, stop }
+    }
+
+    /// Runs the pod network on the node.
+    pub fn network(&self) {
+        let options = node_options("node", self.files.path());
+        self.part(move |client, caches, stop| network::node_network(client, caches, options, stop));
+    }
+
+    /// The pods `first` and `second`, which serve at port 8080. The first has the host port 81.
+    pub fn pods(&self) {
+        serve(&self.first, "first");
+        serve(&self.second, "second");
+        let mut first = pod("first", &["10.1.0.2", "fd00:1::2"]);
+        first["spec"]["containers"][0]["ports"][0]["hostPort"] = 81.into();
+        self.api.put(&resource::PODS, first);
+        self.api.put(&resource::PODS, pod("second", &["10.1.0.3", "fd00:1::3"]));
+    }
+
+    pub fn policy(&self, name: &str, spec: Value) {
+        let policy = json!({"metadata": {"namespace": "default", "name": name}, "spec": spec});
+        self.api.put(&resource::NETWORK_POLICIES, policy);
     }
 
     /// Runs the proxy on the node.
@@ -78,10 +111,11 @@ impl World {
 
     pub fn policies(&self) {
         let options = policies::Options { node: "node".into(), dns: vec!["10.96.0.10".parse().unwrap()] };
-        self.part(move |_, caches, stop| network::policies(caches, options, stop));
+        let gate = self.gate.clone();
+        self.part(move |_, caches, stop| policies::gated(caches, options, gate, stop));
     }
 
-    fn part<F>(&self, part: impl FnOnce(Client, Arc<Caches>, CancellationToken) -> F + Send + 'static)
+    pub fn part<F>(&self, part: impl FnOnce(Client, Arc<Caches>, CancellationToken) -> F + Send + 'static)
     where
         F: Future<Output = Result<(), network::Error>>,
     {
@@ -108,6 +142,29 @@ impl World {
                 "endpoints": endpoints,
             }));
         }
+    }
+}
+
+pub fn pod(name: &str, addresses: &[&str]) -> Value {
+    let addresses: Vec<Value> = addresses.iter().map(|address| json!({"ip": address})).collect();
+    json!({
+        "metadata": {"namespace": "default", "name": name, "uid": name, "resourceVersion": "1", "labels": {"app": name}},
+        "spec": {"nodeName": "node", "containers": [{"ports": [{"name": "http", "containerPort": 8080}]}]},
+        "status": {"podIPs": addresses, "phase": "Running"},
+    })
+}
+
+/// Options with a CNI directory below `files`. The plugins are never called.
+pub fn node_options(name: &str, files: &std::path::Path) -> NodeNetwork {
+    for plugin in ["bridge", "host-local", "portmap", "loopback"] {
+        std::fs::write(files.join(plugin), "").unwrap();
+    }
+    NodeNetwork {
+        cluster_ranges: vec!["10.1.0.0/16".parse().unwrap(), "fd00:1::/48".parse().unwrap()],
+        service_ranges: vec!["10.96.0.0/16".parse().unwrap()],
+        conf_dir: files.join("net.d"),
+        plugin_dirs: vec![files.into()],
+        ..NodeNetwork::new(name)
     }
 }
 
@@ -175,13 +232,19 @@ pub fn ask(host: &Host, address: &str) -> String {
 
 /// Asks until this is the answer; the node needs a moment for each change.
 pub fn expect(host: &Host, address: &str, answer: &str) {
+    eventually(|| match ask(host, address) {
+        got if got == answer => Ok(()),
+        got => Err(format!("{address} answers {got:?}, not {answer:?}")),
+    });
+}
+
+pub fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let start = Instant::now();
     loop {
-        let got = ask(host, address);
-        if got == answer {
-            return;
+        match attempt() {
+            Ok(value) => return value,
+            Err(why) => assert!(start.elapsed() < PATIENCE, "{why}"),
         }
-        assert!(start.elapsed() < PATIENCE, "{address} answers {got:?}, not {answer:?}");
-        thread::sleep(Duration::from_millis(20));
+        thread::sleep(Duration::from_millis(50));
     }
 }

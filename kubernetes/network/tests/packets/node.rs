@@ -1,0 +1,169 @@
+use api_client::resource;
+use serde_json::json;
+
+use crate::{
+    dns::expect_dns,
+    world::{World, ask, expect, serve},
+};
+
+/// A node with all parts running.
+fn running() -> World {
+    let world = World::new();
+    world.pods();
+    serve(&world.outside, "outside");
+    world.service(json!({"clusterIPs": ["10.96.0.1"], "ports": [{"port": 80}]}), &["10.1.0.2"]);
+    world.policy("closed", json!({"podSelector": {"matchLabels": {"app": "second"}}, "policyTypes": ["Ingress"]}));
+    world.network();
+    world.proxy();
+    world.dns();
+    world.policies();
+    works(&world);
+    world
+}
+
+fn works(world: &World) {
+    expect(&world.second, "192.168.7.9:8080", "outside 192.168.7.1");
+    expect(&world.second, "10.96.0.1:80", "first 10.1.0.3");
+    expect(&world.outside, "192.168.7.1:81", "first 192.168.7.9");
+    expect(&world.first, "192.168.7.1:81", "first 10.1.0.1");
+    expect(&world.first, "10.1.0.3:8080", "nothing");
+    expect_dns(&world.first, true);
+}
+
+fn conflist(world: &World) -> String {
+    world.files.path().join("net.d/10-rudder.conflist").display().to_string()
+}
+
+#[test]
+fn what_others_remove_comes_back() {
+    let world = running();
+    world.node.sh("nft flush ruleset");
+    works(&world);
+    world.node.sh("nft flush chain ip rudder-pods postrouting; nft flush map ip rudder-services services
+         nft delete element ip rudder-policies ingress '{ 10.1.0.3 }'; nft flush table ip rudder-host-ports");
+    works(&world);
+    world.node.sh(&format!(
+        "ip address delete 10.96.0.10/32 dev lo; ip address flush dev cni0 scope global; rm {}
+         echo 0 >/proc/sys/net/ipv4/ip_forward; echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables
+         echo 432000 >/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established; ip route delete 10.96.0.0/16",
+        conflist(&world)
+    ));
+    works(&world);
+    world.node.eventually(&format!("grep 10.1.0.0/24 {}", conflist(&world)));
+    world.node.eventually("grep -x 86400 /proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established");
+    expect(&world.node, "10.96.0.1:80", "first 10.1.0.1");
+
+    // Another program's change is no reason to write. A rule that is written again gets a new handle.
+    let rules = "nft --handle --terse list ruleset | grep -v unrelated | grep handle";
+    let before = world.node.sh(rules);
+    world.node.sh(&format!("nft add table inet unrelated; rm {}", conflist(&world)));
+    world.node.eventually(&format!("test -e {}", conflist(&world)));
+    works(&world);
+    assert_eq!(world.node.sh(rules), before);
+}
+
+#[test]
+fn host_ports_answer_on_loopback_and_pods_do_not_reach_it() {
+    let world = running();
+    serve(&world.node, "node");
+    // As the portmap plugin leaves it.
+    world.node.sh("echo 1 >/proc/sys/net/ipv4/conf/cni0/route_localnet");
+    expect(&world.node, "127.0.0.1:81", "first 10.1.0.1");
+    world.first.sh("echo 1 >/proc/sys/net/ipv4/conf/eth0/route_localnet; ip address flush dev lo");
+    assert_eq!(ask(&world.first, "127.0.0.1:8080"), "nothing");
+}
+
+#[test]
+fn the_mtu_and_the_range_follow_the_node() {
+    let world = World::new();
+    world.node.name_network("cni-first", &world.first);
+    world.node.name_network("cni-second", &world.second);
+    world.node.sh("ip link set eth0 mtu 1400; echo 0 >/proc/sys/net/ipv6/conf/all/forwarding");
+    world.network();
+    let has_mtu = |mtu: u32| {
+        world.node.eventually(&format!("grep '\"mtu\": {mtu}' {}", conflist(&world)));
+        for (host, link) in
+            [(&world.first, "eth0"), (&world.second, "eth0"), (&world.node, "pod1"), (&world.node, "cni0")]
+        {
+            host.eventually(&format!("ip link show {link} | grep 'mtu {mtu}'"));
+        }
+        world.first.eventually("busybox ping -c 1 -W 1 -s 3000 10.1.0.3");
+    };
+    has_mtu(1400);
+    assert_eq!(
+        world.node.sh("cd /proc/sys/net/ipv6/conf; cat eth0/accept_ra cni0/accept_ra all/forwarding"),
+        "2\n1\n1\n"
+    );
+
+    let status = json!({"addresses": [{"type": "InternalIP", "address": "192.168.8.1"}]});
+    let far = json!({"metadata": {"name": "far"}, "spec": {"podCIDRs": ["10.1.1.0/24"]}, "status": status});
+    world.api.put(&resource::NODES, far);
+    has_mtu(1350);
+    world.node.eventually("ip link show flannel.1 | grep 'mtu 1350'");
+    world.api.delete(&resource::NODES, "", "far");
+    has_mtu(1400);
+    world.node.eventually("! ip link show flannel.1");
+
+    world.api.change_node("node", json!({"spec": {"podCIDRs": ["10.1.5.0/24"]}}));
+    world.node.eventually(&format!("grep 10.1.5.0/24 {}", conflist(&world)));
+    world.node.eventually("nft list table ip rudder-pods | grep 10.1.5.0/24");
+    world.node.eventually("ip address show cni0 | grep 10.1.5.1/24; ! ip address show cni0 | grep 10.1.0.1");
+}
+
+#[test]
+fn remove_all_removes_what_is_ours_and_nothing_else() {
+    let world = World::new();
+    world.node.sh("nft add table inet other; iptables-nft -P FORWARD DROP; iptables-legacy -P FORWARD DROP
+         ip address add 10.96.0.11/32 dev lo; ip route delete 10.96.0.0/16; ip route add 10.1.9.0/24 via 192.168.7.9
+         ip link add flannel-v6.1 type vxlan id 1 dstport 8472 local fd00:7::1 dev eth0");
+    let state =
+        "nft list tables | sort; iptables-nft -S FORWARD; iptables-nft -S | grep -c ^-N || :; iptables-legacy -w -S
+         ip -o address show lo; ip route | grep -v cni0; ip -o link | cut -d: -f2 | grep -v cni0";
+    let before = world.node.sh(state);
+
+    // The parts end as in a crash, without cleaning up.
+    let (ended, end) = std::sync::mpsc::channel();
+    let (options, crash) = (crate::world::node_options("node", world.files.path()), world.stop.clone());
+    world.pods();
+    world.policy("closed", json!({"podSelector": {}}));
+    for (name, address, range) in [("near", "192.168.7.2", "10.1.1.0/24"), ("far", "192.168.8.1", "10.1.2.0/24")] {
+        let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
+        world.api.put(
+            &resource::NODES,
+            json!({"metadata": {"name": name}, "spec": {"podCIDRs": [range]}, "status": status}),
+        );
+    }
+    world.part(move |client, caches, _| async move {
+        let never = tokio_util::sync::CancellationToken::new;
+        let services = network::services::Options {
+            service_ranges: options.service_ranges.clone(),
+            ..network::services::Options::new("node")
+        };
+        let parts = futures::future::try_join4(
+            network::node_network(client.clone(), caches.clone(), options, never()),
+            network::services(client, caches.clone(), services, never()),
+            network::policies(caches.clone(), network::policies::Options::new("node"), never()),
+            network::dns(caches, network::dns::Options::new("10.96.0.10".parse().unwrap()), never()),
+        );
+        crash.run_until_cancelled(parts).await.transpose()?;
+        ended.send(()).unwrap();
+        Ok(())
+    });
+    world.node.eventually(
+        "for table in pods host-ports services policies tunnel; do nft list table ip rudder-$table; done
+         iptables-legacy -w -S RUDDER-FORWARD; ip route | grep 10.1.1.0/24; ip route | grep 10.96.0.0/16
+         ip address show lo | grep 10.96.0.10; ip address show flannel.1 | grep UP",
+    );
+    world.stop.cancel();
+    end.recv().unwrap();
+
+    let conf_dir = world.files.path().join("net.d");
+    world.node.run(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        for _ in 0..2 {
+            runtime.block_on(network::remove_all(&conf_dir)).unwrap();
+        }
+    });
+    assert_eq!(world.node.sh(state), before);
+    world.node.sh(&format!("test ! -e {}; ! ip link show cni0", conflist(&world)));
+}
