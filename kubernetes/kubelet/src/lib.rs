@@ -17,6 +17,7 @@ mod certificate;
 mod cgroup;
 mod host;
 mod log;
+mod network_gate;
 mod node;
 mod options;
 mod pod;
@@ -42,6 +43,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 pub use alone::{connect, renewed, run_alone};
+pub use network_gate::NetworkGate;
 pub use options::{BadOption, FLAGS, Options};
 pub use reset::remove_all;
 pub use tree::{empty_directory, remove_tree};

@@ -51,6 +51,8 @@ pub struct Options {
     pub manifest_dir: Option<PathBuf>,
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: String,
+    /// Awaited before a container is created.
+    pub network_gate: Option<crate::NetworkGate>,
     /// What pods inherit. None: no name resolution but the cluster's.
     pub resolv_conf: Option<PathBuf>,
     /// Certificate chain and key in PEM. None: made at the start, signed by nobody else.
@@ -181,6 +183,7 @@ impl Options {
                 .ok_or_else(|| wrong("/containerLogMaxFiles"))?,
             manifest_dir: path(document.text("/staticPodPath")),
             cluster_dns: addresses(document.items("/clusterDNS").iter().filter_map(Object::as_str).collect())?,
+            network_gate: None,
             cluster_domain: document.text("/clusterDomain").to_owned(),
             resolv_conf: path(document.text("/resolvConf")),
             server_identity: identity,

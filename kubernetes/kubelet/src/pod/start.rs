@@ -108,6 +108,9 @@ pub async fn container(host: &Host, place: &Place<'_>, name: &str, memory: &mut 
         }
     };
 
+    if let Some(gate) = host.options.network_gate.as_ref().filter(|_| !spec::is_host_network(pod)) {
+        gate.pass(pod, &sandbox.addresses).await.map_err(|error| failed("NetworkNotReady", error))?;
+    }
     let restarts = last.map_or_else(|| earlier_logs(&sandbox_config.log_directory, name), |last| last.restarts + 1);
     let config = self::config(host, place, container, &image, restarts, &sandbox.addresses).await;
     let config = config.map_err(|error| failed("CreateContainerConfigError", error))?;

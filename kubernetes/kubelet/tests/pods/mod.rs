@@ -27,7 +27,16 @@ pub fn configure_network() {
 
 pub async fn run() {
     let (api, root, stop) = (Api::default(), Path::new(ROOT), CancellationToken::new());
+    let (arrive, arrivals) = tokio::sync::mpsc::unbounded_channel();
+    let gate = kubelet::NetworkGate::new(move |pod, addresses| {
+        let (open, opened) = tokio::sync::oneshot::channel();
+        if pod.name() == "gated" {
+            let _ = arrive.send((addresses.to_vec(), open));
+        }
+        async { drop(opened.await) }
+    });
     let options = Options {
+        network_gate: Some(gate),
         node_name: "test".into(),
         node_ips: vec![test_machine::ADDRESS.parse().unwrap()],
         root_dir: root.join("kubelet"),
@@ -47,6 +56,8 @@ pub async fn run() {
         a_rule_restarts_all_containers_with_a_new_env_file(&api),
         what_the_node_lacks_is_refused(&api),
     );
+    // Afterwards, because another case counts the addresses in use.
+    a_container_waits_at_the_network_gate(&api, arrivals).await;
     stop.cancel();
     running.await.unwrap().unwrap();
 }
@@ -236,4 +247,16 @@ async fn what_the_node_lacks_is_refused(api: &Api) {
     create(api, "recursive", json!({"containers": containers, "volumes": [{"name": "v", "emptyDir": {}}]}));
     let recursive = outcome(api, "recursive").await;
     assert!(recursive.contains(if old { "requested recursiveReadOnly" } else { "Running" }), "{recursive}");
+}
+
+async fn a_container_waits_at_the_network_gate(
+    api: &Api,
+    mut arrivals: tokio::sync::mpsc::UnboundedReceiver<(Vec<String>, tokio::sync::oneshot::Sender<()>)>,
+) {
+    create(api, "gated", json!({"hostNetwork": false}));
+    let (addresses, open) = tokio::time::timeout(PATIENCE, arrivals.recv()).await.unwrap().unwrap();
+    assert_eq!(in_runtime("gated", "container"), [""; 0]);
+    drop((open, arrivals));
+    let running = pod(api, "gated", |pod| pod["status"]["phase"] == "Running").await;
+    assert_eq!(addresses, [running.text("/status/podIP")]);
 }
