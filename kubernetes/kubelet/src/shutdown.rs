@@ -123,8 +123,7 @@ async fn end_pods(host: &Host) {
             if host.orders.send((pod.uid().to_owned(), verdict)).await.is_ok()
                 && let Some(mut shown) = shown
             {
-                let runs = |status: &Object| status["state"].get("running").is_some();
-                let _ = shown.wait_for(|pod| !pod.items("/status/containerStatuses").iter().any(runs)).await;
+                let _ = shown.wait_for(|pod| crate::pod::spec::is_finished(pod)).await;
             }
         });
         let _ = tokio::time::timeout(time, futures::future::join_all(ends)).await;
