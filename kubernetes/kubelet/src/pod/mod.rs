@@ -12,10 +12,11 @@
 //! | `start`, `stop`, `hooks`, `image`, `storage` | the longer steps |
 //! | `config`, `environment`, `fields`, `dns`, `hosts`, `security`, `resources` | from a pod's spec to the runtime's words |
 //! | `credentials`, `pull_records` | who may pull and use an image |
-//! | `garbage` | removes dead containers, old sandboxes and logs |
+//! | `garbage`, `cni_state` | remove dead containers, old sandboxes, logs, and what a power cut left |
 //! | `monitor`, `status`, `lost`, `conditions`, `report` | from what there is to the API |
 
 pub mod admission;
+mod cni_state;
 mod conditions;
 pub mod config;
 mod credentials;

@@ -15,7 +15,7 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{
-    deleted, garbage, left_behind, manifest,
+    cni_state, deleted, garbage, left_behind, manifest,
     memory::Verdict,
     mirror,
     worker::{Signals, Worker},
@@ -68,6 +68,7 @@ struct Roster {
 
 /// Runs the pods until the caller drops it.
 pub async fn run(host: Arc<Host>, cache: Arc<Cache>, mut orders: mpsc::Receiver<Order>) {
+    cni_state::remove_truncated(cni_state::DIRECTORY.as_ref());
     let mut events = host.runtime.events();
     let mut changes = cache.subscribe();
     let (sender, mut manifests) = watch::channel(None);

@@ -46,7 +46,7 @@ pub async fn run() {
         healthz_port: 0,
         ..Options::default()
     };
-    let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
+    let running = tokio::spawn(kubelet::run(api.client(), options.clone(), stop.clone()));
     tokio::join!(
         a_dead_sandbox_gives_back_its_address(&api),
         a_private_image_needs_credentials(&api),
@@ -60,6 +60,7 @@ pub async fn run() {
     a_container_waits_at_the_network_gate(&api, arrivals).await;
     stop.cancel();
     running.await.unwrap().unwrap();
+    a_pod_comes_back_after_a_power_cut(&api, options).await;
 }
 
 fn uid(name: &str) -> String {
@@ -129,24 +130,42 @@ fn in_runtime(name: &str, kind: &str) -> Vec<String> {
     ctr(&["containers", "ls", "-q", &filter]).lines().map(str::to_owned).collect()
 }
 
-async fn a_dead_sandbox_gives_back_its_address(api: &Api) {
-    let leases = || {
-        let files = fs::read_dir("/var/lib/cni/networks/test").unwrap().map(|file| file.unwrap().file_name());
-        files.filter_map(|name| name.into_string().ok()).filter(|name| name.parse::<Ipv4Addr>().is_ok()).collect()
-    };
-    create(api, "networked", json!({"hostNetwork": false}));
-    for restarts in 0..3 {
-        let ready = |pod: &Object| {
-            pod.int(&format!("{FIRST}/restartCount")) == Some(restarts) && pod.is_condition_true("Ready")
-        };
-        let address = pod(api, "networked", ready).await.text("/status/podIP").to_owned();
-        let held: Vec<String> = leases();
-        assert_eq!(held, [address.as_str()]);
-        if restarts < 2 {
-            let lease = fs::read_to_string(format!("/var/lib/cni/networks/test/{address}")).unwrap();
-            ctr(&["tasks", "kill", "-s", "KILL", lease.lines().next().unwrap()]);
-        }
+const LEASES: &str = "/var/lib/cni/networks/test";
+
+/// Waits for the pod with its own network, and checks that its address is the only one leased. Returns the lease's path
+/// and the sandbox's id.
+async fn only_lease(api: &Api, restarts: i64) -> (String, String) {
+    let count = format!("{FIRST}/restartCount");
+    let pod = pod(api, "networked", |pod| pod.int(&count) == Some(restarts) && pod.is_condition_true("Ready")).await;
+    let files = fs::read_dir(LEASES).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
+    let held: Vec<String> = files.filter(|name| name.parse::<Ipv4Addr>().is_ok()).collect();
+    assert_eq!(held, [pod.text("/status/podIP")]);
+    let lease = format!("{LEASES}/{}", held[0]);
+    let sandbox = fs::read_to_string(&lease).unwrap().lines().next().unwrap().to_owned();
+    (lease, sandbox)
+}
+
+async fn a_pod_comes_back_after_a_power_cut(api: &Api, options: Options) {
+    let (lease, sandbox) = only_lease(api, 2).await;
+    ctr(&["tasks", "kill", "-s", "KILL", &sandbox]);
+    // What the CNI plugins wrote shortly before never reached the disk.
+    fs::write(lease, "").unwrap();
+    for result in fs::read_dir("/var/lib/cni/results").unwrap() {
+        fs::write(result.unwrap().path(), "").unwrap();
     }
+    let stop = CancellationToken::new();
+    let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
+    only_lease(api, 3).await;
+    stop.cancel();
+    running.await.unwrap().unwrap();
+}
+
+async fn a_dead_sandbox_gives_back_its_address(api: &Api) {
+    create(api, "networked", json!({"hostNetwork": false}));
+    for restarts in 0..2 {
+        ctr(&["tasks", "kill", "-s", "KILL", &only_lease(api, restarts).await.1]);
+    }
+    only_lease(api, 2).await;
     // The sandbox before the current one holds the container that `logs --previous` shows.
     until("old sandboxes are removed", || in_runtime("networked", "sandbox").len() == 2).await;
     assert_eq!(in_runtime("networked", "container").len(), 2);
