@@ -4,7 +4,7 @@ use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let files = protox::compile(["cri.proto", "containerd.proto", "health.proto"], ["proto"])?;
+    let files = protox::compile(["cri.proto", "containerd.proto", "health.proto", "snapshots.proto"], ["proto"])?;
     tonic_prost_build::configure().build_server(false).compile_fds(files)?;
     Ok(())
 }

@@ -46,6 +46,8 @@ pub struct Host {
     pub allocatable: Amounts,
     pub node_addresses: Vec<String>,
     pub services: Arc<Cache>,
+    pub objects: crate::objects::ObjectCache,
+    pub exclusive_volumes: crate::pod::ExclusiveVolumes,
     pub pulls: Semaphore,
     /// Once it is registered.
     pub node: watch::Receiver<Option<Object>>,

@@ -19,6 +19,7 @@ mod host;
 mod log;
 mod network_gate;
 mod node;
+mod objects;
 mod options;
 mod pod;
 mod pressure;
@@ -84,7 +85,7 @@ async fn work(client: Client, options: Options) -> Result<(), Error> {
         Ok(systemd) => systemd.unwrap_or(options.systemd_cgroups),
         Err(status) => return Err(Error::Runtime { endpoint, error: status.message().to_owned() }),
     };
-    std::fs::create_dir_all(&options.root_dir)?;
+    volume::directories::prepare(&options)?;
     let machine = node::machine::Machine::read()?;
     let cgroups = cgroup::Cgroups::new(systemd_cgroups);
     // All that is not kept for others. What must stay free is enforced by eviction, before the kernel would.
@@ -138,6 +139,8 @@ async fn work(client: Client, options: Options) -> Result<(), Error> {
         machine,
         node_addresses: addresses,
         services: Arc::new(Cache::start(client.clone(), SERVICES, Selection::all())),
+        objects: objects::ObjectCache::new(client.clone()),
+        exclusive_volumes: pod::ExclusiveVolumes::default(),
         pulls: Semaphore::new(options.pulls),
         network: connected,
         node: known.clone(),

@@ -236,7 +236,7 @@ fn selected(pod: &Object, node: &Object) -> bool {
     required.items("/nodeSelectorTerms").iter().any(|term| matches_term(term, node))
 }
 
-fn matches_term(term: &Object, node: &Object) -> bool {
+pub fn matches_term(term: &Object, node: &Object) -> bool {
     let (labels, fields) = (term.items("/matchExpressions"), term.items("/matchFields"));
     let nothing = labels.is_empty() && fields.is_empty();
     !nothing

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use schema::{Object, ObjectExt};
 use serde_json::json;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::{deleted, worker};
 use crate::{
@@ -31,6 +31,10 @@ pub async fn find(host: &Host, known: &HashSet<String>) -> Vec<Object> {
     }
     for uid in volume::left_behind(&host.options) {
         if !known.contains(&uid) && !found.contains_key(&uid) {
+            if let Err(error) = volume::tear_down(&host.options, &host.runtime, &uid).await {
+                warn!(%error, uid, "the volumes of a pod that is gone stay");
+                continue;
+            }
             let mut observer = Observer::new(host.runtime.clone(), &host.runtime_name, &uid);
             if let Ok(observed) = observer.observe().await {
                 worker::remove(host, &uid, &observed).await;

@@ -23,7 +23,7 @@ mod credentials;
 mod dns;
 mod env_file;
 pub mod environment;
-mod expansion;
+pub mod expansion;
 pub mod fields;
 pub mod garbage;
 mod hooks;
@@ -53,12 +53,14 @@ mod status;
 mod stop;
 mod storage;
 mod support;
+mod tokens;
 mod users;
 mod worker;
 
 pub use memory::Verdict;
 pub use roster::{Order, run};
 pub use shown::Shown;
+pub use storage::ExclusiveVolumes;
 
 use schema::{Object, ObjectExt};
 

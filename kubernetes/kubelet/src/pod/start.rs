@@ -19,7 +19,7 @@ use crate::{
     host::Host,
     runtime::cri,
     time::Time,
-    volume::{Volumes, subpath},
+    volume::{Volumes, directories, subpath},
 };
 
 /// After what the next try may mend: a missing config map, a runtime that is busy.
@@ -51,7 +51,8 @@ pub fn sandbox_config(host: &Host, pod: &Object, attempt: u32) -> Result<cri::Po
 pub async fn sandbox(host: &Host, pod: &Object, attempt: u32) -> Result<(), Trouble> {
     let made = async {
         let config = sandbox_config(host, pod, attempt)?;
-        fs::create_dir_all(&config.log_directory).map_err(|error| error.to_string())?;
+        directories::create(Path::new(&config.log_directory), directories::PRIVATE)
+            .map_err(|error| error.to_string())?;
         let processes = host.options.max_pod_processes;
         host.cgroups
             .set_pod(pod, processes)
@@ -108,14 +109,19 @@ pub async fn container(host: &Host, place: &Place<'_>, name: &str, memory: &mut 
         }
     };
 
+    let volumes = &storage::with_images(host, pod, container, place.volumes, &sandbox_config, memory).await?;
+    let place = &Place { volumes, ..*place };
+
     if let Some(gate) = host.options.network_gate.as_ref().filter(|_| !spec::is_host_network(pod)) {
         gate.pass(pod, &sandbox.addresses).await.map_err(|error| failed("NetworkNotReady", error))?;
     }
     let restarts = last.map_or_else(|| earlier_logs(&sandbox_config.log_directory, name), |last| last.restarts + 1);
     let config = self::config(host, place, container, &image, restarts, &sandbox.addresses).await;
-    let config = config.map_err(|error| failed("CreateContainerConfigError", error))?;
+    let mut config = config.map_err(|error| failed("CreateContainerConfigError", error))?;
+    storage::add_groups(&mut config, volumes);
     let logs = Path::new(&sandbox_config.log_directory).join(name);
-    fs::create_dir_all(&logs).map_err(|error| failed("CreateContainerConfigError", error.to_string()))?;
+    directories::create(&logs, directories::PRIVATE)
+        .map_err(|error| failed("CreateContainerConfigError", error.to_string()))?;
     let log = Path::new(&sandbox_config.log_directory).join(&config.log_path);
 
     let signal = config.stop_signal;
@@ -221,16 +227,13 @@ fn mounts(
         let mounted = volumes.get(volume);
         let mounted =
             mounted.ok_or_else(|| format!("cannot find volume \"{volume}\" to mount into container \"{name}\""))?;
-        let path = match mount.text("/subPathExpr") {
-            "" => mount.text("/subPath").to_owned(),
-            expression => super::expansion::expand(expression, |name| variables.get(name).map(String::as_str)),
-        };
-        let source = if path.is_empty() {
+        let path = subpath::of_mount(mount, variables)?;
+        let source = if path.is_empty() || mounted.image.is_some() {
             mounted.path.clone()
         } else {
             subpath::mount(&host.options, pod, name, index, (volume, mounted), &path)?
         };
-        mounts.push(config::mount(mount, &source, mounted.read_only));
+        mounts.push(mounted.complete(config::mount(mount, &source, mounted.read_only), path));
     }
     let folder = config::pod_directory(&host.options, pod.uid());
     let taken = |path: &str, mounts: &[cri::Mount]| mounts.iter().any(|mount| mount.container_path == path);
@@ -247,6 +250,7 @@ fn mounts(
             if spec::is_host_network(pod) { fs::read_to_string("/etc/hosts").map_err(text)? } else { String::new() };
         let file = folder.join("etc-hosts");
         fs::write(&file, hosts::file(pod, addresses, &host.options.cluster_domain, &node)).map_err(text)?;
+        fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o644)).map_err(text)?;
         mounts.push(own("/etc/hosts", &file));
     }
     let message = container.text("/terminationMessagePath");

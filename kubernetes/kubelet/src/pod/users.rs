@@ -68,7 +68,7 @@ mod tests {
         };
         assert_eq!((first("a", false), first("b", false)), (Some(65_536), Some(131_072)));
         assert_eq!((first("a", false), first("c", true)), (Some(65_536), None));
-        fs::remove_dir_all(folder.path().join("pods/a")).unwrap();
+        crate::remove_tree(&folder.path().join("pods/a")).unwrap();
         assert_eq!(first("d", false), Some(65_536));
     }
 }

@@ -294,10 +294,11 @@ impl Worker {
                 self.mount_pause = MOUNT_PAUSES.0;
                 self.resync = Time::now() + Duration::from_secs(pause);
             }
-            Err(failure) => {
-                let message =
-                    format!("MountVolume.SetUp failed for volume \"{}\" : {}", failure.volume, failure.message);
-                self.host.events.event(pod, Kind::Warning, "FailedMount", message.clone());
+            Err(failures) => {
+                for message in &failures {
+                    self.host.events.event(pod, Kind::Warning, "FailedMount", message.clone());
+                }
+                let message = failures.join("; ");
                 let retry = Time::now() + self.mount_pause;
                 self.mount_pause = (self.mount_pause * 2).min(MOUNT_PAUSES.1);
                 self.resync = retry;
@@ -307,9 +308,7 @@ impl Worker {
     }
 
     async fn unmount(&mut self, pod: &Object) {
-        let (host, uid) = (self.host.clone(), pod.uid().to_owned());
-        let done = tokio::task::spawn_blocking(move || volume::unmount_all(&host.options, &uid)).await;
-        match done.map_err(std::io::Error::other).and_then(|done| done) {
+        match self.storage.unmount(&self.host, pod).await {
             Ok(()) => self.memory.volumes = Volumes::Gone,
             Err(error) => {
                 warn!(%error, pod = pod.name(), namespace = pod.namespace(), "volumes not unmounted, trying again");

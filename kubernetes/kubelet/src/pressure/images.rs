@@ -6,6 +6,7 @@ use std::{
 };
 
 use api_client::Kind;
+use schema::ObjectExt;
 use tonic::Status;
 use tracing::{info, warn};
 
@@ -60,6 +61,12 @@ impl Images {
             used.extend(container.image.map(|image| image.image));
         }
         used.extend(host.runtime.sandbox_image().await?);
+        // No container names the image of a volume.
+        for pod in host.shown.list().iter().filter(|pod| !crate::pod::spec::is_finished(pod)) {
+            for source in pod.items("/spec/volumes").iter().filter_map(|volume| volume.get("image")) {
+                used.extend(host.runtime.image(source.text("/reference")).await.ok().flatten().map(|image| image.id));
+            }
+        }
         let ages = std::mem::take(&mut self.0);
         for image in &images {
             let mut age = ages.get(&image.id).copied().unwrap_or(Age { found: now, used: Time(0) });

@@ -4,6 +4,7 @@ mod events;
 pub mod labels;
 mod message;
 mod observer;
+pub mod snapshots;
 
 use std::{collections::HashMap, time::Duration};
 

@@ -12,7 +12,7 @@ use std::{
 
 pub use open::{open_beneath, open_directory, proc_path, read_file, read_regular};
 pub use remove::{empty_directory, remove_tree};
-pub use walk::{Kind, mount_id, walk};
+pub use walk::{Kind, mount_id, open_child, walk};
 
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {cause}", path.display())]

@@ -9,7 +9,7 @@ use std::{
 
 use rustix::{fs::AtFlags, io::Errno};
 
-use super::{Kind, at, mount_id, open_directory, walk, walk::open_child};
+use super::{Kind, at, mount_id, open_child, open_directory, walk};
 
 /// Removes a file, a link, or a directory with all that is in it. A path that does not exist is no error.
 ///

@@ -3,12 +3,23 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
-    os::unix::fs::{PermissionsExt, chown, symlink},
-    path::Path,
+    ffi::OsStr,
+    fs::{self, Permissions},
+    io::{self, Write},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::fs::{PermissionsExt, chown, fchown, symlink},
+    },
+    path::{Component, Path, PathBuf},
 };
 
+use rustix::{
+    fs::{Mode, OFlags},
+    io::Errno,
+};
 use time::{OffsetDateTime, macros::format_description};
+
+use crate::tree::{Kind, open_child, open_directory, proc_path, read_file, remove_tree, walk};
 
 const DATA: &str = "..data";
 const NEXT: &str = "..data_tmp";
@@ -24,88 +35,114 @@ pub struct File {
 /// Files by their path in the volume.
 pub type Files = BTreeMap<String, File>;
 
-/// Makes the folder hold just these files. `group` may read them all. Nothing is touched if they are there already.
-pub fn write(folder: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
-    let old = fs::read_link(folder.join(DATA)).ok();
-    if let Some(old) = &old
-        && holds(&folder.join(old), files)
-    {
-        return Ok(());
-    }
-    let now = OffsetDateTime::now_utc();
-    let stamp = format_description!("..[year]_[month]_[day]_[hour]_[minute]_[second].[subsecond digits:9]");
-    let name = now.format(&stamp).map_err(io::Error::other)?;
-    let next = folder.join(&name);
-    create_folder(&next, group)?;
-    for (path, file) in files {
-        let path = next.join(path);
-        if let Some(parent) = path.parent()
-            && !parent.exists()
-        {
-            create_folders(&next, parent, group)?;
+/// Makes the directory hold just these files. `group` may read them all. Files that are right already are not touched.
+///
+/// Anyone who reaches the directory may write to it, so no link that is found there is followed.
+pub fn write(directory: &Path, files: &Files, group: Option<u32>) -> io::Result<()> {
+    let files = files.iter().map(|(path, file)| Ok((cleaned(path)?, file))).collect::<io::Result<BTreeMap<_, _>>>()?;
+    let current =
+        fs::read_link(directory.join(DATA)).ok().and_then(|target| target.into_os_string().into_string().ok());
+    let version = match current.filter(|name| is_version(name) && holds(directory, name, &files)) {
+        Some(version) => version,
+        None => {
+            let version = write_version(directory, &files, group)?;
+            remove_tree(&directory.join(NEXT))?;
+            symlink(&version, directory.join(NEXT))?;
+            fs::rename(directory.join(NEXT), directory.join(DATA))?;
+            version
         }
-        fs::write(&path, &file.data)?;
-        chown(&path, file.owner, group)?;
-        let for_group = if group.is_some() { 0o440 } else { 0 };
-        fs::set_permissions(&path, fs::Permissions::from_mode(file.mode | for_group))?;
-    }
-    let _ = fs::remove_file(folder.join(NEXT));
-    symlink(&name, folder.join(NEXT))?;
-    fs::rename(folder.join(NEXT), folder.join(DATA))?;
+    };
 
-    let tops: BTreeSet<&str> = files.keys().filter_map(|path| path.split('/').next()).collect();
+    let tops: BTreeSet<&OsStr> = files.keys().filter_map(|path| path.iter().next()).collect();
     for top in &tops {
-        let link = folder.join(top);
-        if fs::symlink_metadata(&link).is_err() {
-            symlink(Path::new(DATA).join(top), &link)?;
+        match symlink(Path::new(DATA).join(top), directory.join(top)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            linked => linked?,
         }
     }
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let name = name.to_string_lossy();
-        if !name.starts_with("..") && !tops.contains(name.as_ref()) {
-            fs::remove_file(entry.path())?;
+    // Only the writer's own entries are removed: the runtime makes mount points here for volumes inside this one.
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        let path = directory.join(&name);
+        let old_version = name.to_str().is_some_and(|name| is_version(name) && name != version);
+        let is_link = || fs::read_link(&path).is_ok_and(|target| target == Path::new(DATA).join(&name));
+        if old_version || (!tops.contains(name.as_os_str()) && is_link()) {
+            remove_tree(&path)?;
         }
-    }
-    if let Some(old) = old {
-        crate::remove_tree(&folder.join(old))?;
     }
     Ok(())
 }
 
-fn create_folder(path: &Path, group: Option<u32>) -> io::Result<()> {
-    fs::create_dir(path)?;
-    chown(path, None, group)?;
+/// The path without `.` and repeated slashes, if it stays inside the volume and clear of the writer's own names.
+fn cleaned(path: &str) -> io::Result<PathBuf> {
+    let clean: PathBuf = Path::new(path).components().filter(|part| *part != Component::CurDir).collect();
+    let plain = clean.components().all(|part| matches!(part, Component::Normal(_)));
+    if plain && clean.to_str().is_some_and(|clean| !clean.is_empty() && !clean.starts_with("..")) {
+        return Ok(clean);
+    }
+    let message = format!("invalid path {path:?}: it must be relative, and neither contain nor start with '..'");
+    Err(io::Error::new(io::ErrorKind::InvalidInput, message))
+}
+
+/// Whether this is the name of a directory that [`write_version`] made.
+fn is_version(name: &str) -> bool {
+    let in_stamp = |byte: u8| byte.is_ascii_digit() || b"_.".contains(&byte);
+    name.strip_prefix("..").is_some_and(|stamp| !stamp.is_empty() && stamp.bytes().all(in_stamp))
+}
+
+/// Writes the files to a new directory and returns its name.
+fn write_version(directory: &Path, files: &BTreeMap<PathBuf, &File>, group: Option<u32>) -> io::Result<String> {
+    let stamp = format_description!("..[year]_[month]_[day]_[hour]_[minute]_[second].[subsecond digits:9]");
+    let name = OffsetDateTime::now_utc().format(&stamp).map_err(io::Error::other)?;
+    let write = || {
+        let version = create_directory(open_directory(directory)?, name.as_ref(), group)?;
+        for (path, file) in files {
+            let mut parent = version.try_clone()?;
+            for part in path.parent().into_iter().flatten() {
+                parent = create_directory(&parent, part, group)?;
+            }
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let created = rustix::fs::openat(&parent, path.file_name().unwrap_or_default(), flags, Mode::RUSR)?;
+            let mut created = fs::File::from(created);
+            created.write_all(&file.data)?;
+            fchown(&created, file.owner, group)?;
+            let for_group = if group.is_some() { 0o440 } else { 0 };
+            created.set_permissions(Permissions::from_mode(file.mode | for_group))?;
+        }
+        io::Result::Ok(())
+    };
+    // Each failed attempt would otherwise leave another copy.
+    write().inspect_err(|_| drop(remove_tree(&directory.join(&name))))?;
+    Ok(name)
+}
+
+fn create_directory(parent: impl AsFd, name: &OsStr, group: Option<u32>) -> io::Result<OwnedFd> {
+    match rustix::fs::mkdirat(&parent, name, Mode::RWXU) {
+        Ok(()) | Err(Errno::EXIST) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let directory = open_child(parent, name)?;
+    chown(proc_path(&directory), None, group)?;
     let mode = if group.is_some() { 0o2775 } else { 0o755 };
-    fs::set_permissions(path, fs::Permissions::from_mode(mode))
+    fs::set_permissions(proc_path(&directory), Permissions::from_mode(mode))?;
+    Ok(directory)
 }
 
-fn create_folders(root: &Path, path: &Path, group: Option<u32>) -> io::Result<()> {
-    let below = path.strip_prefix(root).map_err(io::Error::other)?;
-    let mut path = root.to_owned();
-    for part in below {
-        path.push(part);
-        if !path.exists() {
-            create_folder(&path, group)?;
-        }
-    }
-    Ok(())
-}
-
-/// Whether the folder has just these files with this content.
-fn holds(folder: &Path, files: &Files) -> bool {
-    let same = |(path, file): (&String, &File)| fs::read(folder.join(path)).is_ok_and(|data| data == file.data);
-    files.iter().all(same) && count(folder).is_ok_and(|found| found == files.len())
-}
-
-fn count(folder: &Path) -> io::Result<usize> {
-    let mut found = 0;
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        found += if entry.file_type()?.is_dir() { count(&entry.path())? } else { 1 };
-    }
-    Ok(found)
+/// Whether this version has just these files with this content.
+fn holds(directory: &Path, version: &str, files: &BTreeMap<PathBuf, &File>) -> bool {
+    let Ok(version) = open_directory(directory).and_then(|directory| Ok(open_child(directory, version.as_ref())?))
+    else {
+        return false;
+    };
+    let same = |(path, file): (&PathBuf, &&File)| {
+        read_file(&proc_path(&version), path, file.data.len() as u64 + 1).is_ok_and(|data| data == file.data)
+    };
+    let mut count = 0;
+    let counting = |_: std::os::fd::BorrowedFd, _: &OsStr, kind| {
+        count += usize::from(kind == Kind::Other);
+        Ok(())
+    };
+    files.iter().all(same) && walk(version, directory, counting).is_ok() && count == files.len()
 }
 
 #[cfg(test)]
@@ -131,5 +168,56 @@ mod tests {
         assert_eq!(read("a").unwrap(), "3");
         assert!(fs::symlink_metadata(folder.join("d")).is_err());
         assert!(!folder.join(first).exists());
+    }
+
+    fn one_file(path: &str, text: &str) -> Files {
+        Files::from([(path.into(), File { data: text.into(), mode: 0o644, owner: None })])
+    }
+
+    #[test]
+    fn a_planted_link_is_not_followed() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (volume, outside) = (temporary.path().join("volume"), temporary.path().join("outside"));
+        fs::create_dir(&volume).unwrap();
+        fs::create_dir(&outside).unwrap();
+        fs::write(outside.join("a"), "1").unwrap();
+        for target in [outside.to_str().unwrap(), "../outside", "..", "..2020_01", "..2020_01/"] {
+            symlink(&outside, volume.join("..2020_01")).unwrap();
+            remove_tree(&volume.join(DATA)).unwrap();
+            symlink(target, volume.join(DATA)).unwrap();
+            write(&volume, &one_file("a", "1"), None).unwrap();
+            assert!(fs::canonicalize(volume.join("a")).unwrap().starts_with(fs::canonicalize(&volume).unwrap()));
+            assert_eq!(fs::read_to_string(outside.join("a")).unwrap(), "1", "{target}");
+        }
+    }
+
+    #[test]
+    fn paths_stay_inside_the_volume() {
+        let volume = tempfile::tempdir().unwrap();
+        for path in ["", ".", "/a", "../a", "a/../../b", "..data/a", "./..data"] {
+            assert_eq!(
+                write(volume.path(), &one_file(path, "1"), None).unwrap_err().kind(),
+                io::ErrorKind::InvalidInput
+            );
+        }
+        write(volume.path(), &one_file("./a//b", "1"), None).unwrap();
+        assert_eq!(fs::read_to_string(volume.path().join("a/b")).unwrap(), "1");
+    }
+
+    #[test]
+    fn mount_points_stay_and_an_interrupted_update_is_completed() {
+        let volume = tempfile::tempdir().unwrap();
+        let path = |name: &str| volume.path().join(name);
+        write(volume.path(), &one_file("a", "1"), None).unwrap();
+        fs::create_dir(path("directory")).unwrap();
+        fs::write(path("file"), "").unwrap();
+        write(volume.path(), &one_file("a", "2"), None).unwrap();
+        assert!(path("directory").exists() && path("file").exists());
+
+        fs::remove_file(path("a")).unwrap();
+        fs::create_dir(path("..2020_01_01_00_00_00.1")).unwrap();
+        write(volume.path(), &one_file("a", "2"), None).unwrap();
+        assert_eq!(fs::read_to_string(path("a")).unwrap(), "2");
+        assert!(!path("..2020_01_01_00_00_00.1").exists());
     }
 }

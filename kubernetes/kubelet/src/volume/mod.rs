@@ -2,227 +2,315 @@
 
 pub mod atomic;
 pub mod claim;
+pub mod directories;
 pub mod files;
+mod host_path;
+pub mod image;
+mod ownership;
 pub mod subpath;
 mod system;
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     fs, io,
-    os::unix::fs::{FileTypeExt, PermissionsExt, chown},
+    net::Ipv6Addr,
+    os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
+    process::{Command, ExitStatus},
 };
 
 use schema::{Object, ObjectExt};
 
 use crate::{
     Options,
-    pod::{config::pod_directory, resources},
+    pod::{config::pod_directory, resources, spec},
+    runtime::{Runtime, cri},
+    tree::{at, remove_tree},
 };
+use claim::Persistent;
+pub use directories::left_behind;
 use files::Content;
 
+/// The sources that a pod's volume may have.
+const SOURCES: [&str; 10] = [
+    "configMap",
+    "downwardAPI",
+    "emptyDir",
+    "ephemeral",
+    "hostPath",
+    "image",
+    "nfs",
+    "persistentVolumeClaim",
+    "projected",
+    "secret",
+];
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("{0} are not supported")]
+    Unsupported(String),
+    #[error("hostPath type check failed: {} is not {expected}", path.display())]
+    HostPathType { path: PathBuf, expected: &'static str },
+    #[error("mount failed: {status}\nOutput: {output}")]
+    MountCommand { status: ExitStatus, output: String },
+    #[error("applying fsGroup failed: {0}")]
+    Ownership(io::Error),
+    #[error("container runtime: {}", .0.message())]
+    Runtime(#[from] tonic::Status),
+    /// The volume, or an object that it refers to, cannot be used as it is.
+    #[error("{0}")]
+    Invalid(String),
+}
+
 /// A volume that containers can use.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mounted {
+    /// Empty for an image that the runtime mounts.
     pub path: PathBuf,
     pub read_only: bool,
+    /// Whether the runtime gives the files the container's SELinux label.
+    pub relabel: bool,
+    /// A supplemental group for the pod's containers.
+    pub group: Option<i64>,
+    /// An image that the runtime mounts itself.
+    pub image: Option<image::Image>,
+}
+
+impl Mounted {
+    /// Adds to a container's mount what depends on the volume. The runtime resolves `sub_path` of an image that it mounts.
+    pub fn complete(&self, mut mount: cri::Mount, sub_path: String) -> cri::Mount {
+        mount.selinux_relabel = self.relabel;
+        if let Some(image::Image { id, reference }) = self.image.clone() {
+            mount.image = Some(cri::ImageSpec { image: id, user_specified_image: reference, ..Default::default() });
+            mount.image_sub_path = sub_path;
+        }
+        mount
+    }
 }
 
 /// By the volume's name in the pod.
 pub type Volumes = HashMap<String, Mounted>;
 
-fn folder(options: &Options, pod: &Object, plugin: &str, name: &str) -> PathBuf {
-    pod_directory(options, pod.uid()).join("volumes").join(format!("kubernetes.io~{plugin}")).join(name)
+/// One volume to mount.
+pub struct Request<'a> {
+    pub options: &'a Options,
+    pub pod: &'a Object,
+    /// The entry of `spec.volumes`.
+    pub volume: &'a Object,
+    /// What the entry's claim is bound to.
+    pub persistent: Option<&'a Persistent>,
+    pub content: &'a Content<'a>,
+    /// True until the volume has been set up for this pod. Ownership and mount options are applied only then, and never
+    /// under containers that are already running.
+    pub first_use: bool,
 }
 
-fn group(pod: &Object) -> Option<u32> {
-    pod.int("/spec/securityContext/fsGroup").and_then(|group| u32::try_from(group).ok())
+impl Request<'_> {
+    fn source(&self, kind: &str) -> Option<&Object> {
+        self.persistent.map_or(self.volume, |persistent| &persistent.spec).get(kind)
+    }
+
+    /// Behind a claim, the directory has the name of the PersistentVolume.
+    fn directory(&self, plugin: &str) -> Result<PathBuf, Error> {
+        let name = self.persistent.map_or(self.volume.text("/name"), |persistent| &persistent.name);
+        directory(self.options, self.pod.uid(), plugin, name)
+    }
+
+    fn fs_group(&self) -> Option<u32> {
+        self.pod.int("/spec/securityContext/fsGroup").and_then(|group| u32::try_from(group).ok())
+    }
+
+    fn mount_options(&self) -> Vec<&str> {
+        let Some(persistent) = self.persistent else { return Vec::new() };
+        let listed = persistent.mount_options.iter().map(String::as_str);
+        listed.chain(persistent.never_written.then_some("ro")).collect()
+    }
+
+    fn apply_fs_group(&self, path: &Path) -> Result<(), Error> {
+        let Some(group) = self.fs_group() else { return Ok(()) };
+        let on_root_mismatch = self.pod.text("/spec/securityContext/fsGroupChangePolicy") == "OnRootMismatch";
+        ownership::apply(path, group, on_root_mismatch).map_err(Error::Ownership)
+    }
 }
 
-/// Makes one volume, or brings it up to date. `volume` has its source in place, also if the pod only names a claim.
-pub fn mount(options: &Options, pod: &Object, volume: &Object, content: &Content) -> Result<Mounted, String> {
-    let writable = |path: PathBuf| Mounted { path, read_only: false };
-    // What a claim leads to has the name of its volume.
-    let name = match volume.text("/volumeName") {
-        "" => volume.text("/name"),
-        name => name,
+fn plugin_directory(options: &Options, uid: &str, plugin: &str) -> PathBuf {
+    pod_directory(options, uid).join("volumes").join(format!("kubernetes.io~{plugin}"))
+}
+
+fn directory(options: &Options, uid: &str, plugin: &str, name: &str) -> Result<PathBuf, Error> {
+    if Path::new(name).file_name().is_none_or(|last| last != name) {
+        return Err(Error::Invalid(format!("{name:?} is not a valid volume name")));
+    }
+    Ok(plugin_directory(options, uid, plugin).join(name))
+}
+
+/// Refuses an entry of `spec.volumes` whose source the kubelet cannot mount.
+pub fn check_source(volume: &Object) -> Result<(), Error> {
+    let mut fields = volume.as_object().into_iter().flatten().map(|(field, _)| field.as_str());
+    match fields.find(|field| *field != "name" && !SOURCES.contains(field)) {
+        Some(source) => Err(Error::Unsupported(format!("volumes of type {source}"))),
+        None => Ok(()),
+    }
+}
+
+/// Makes one volume, or brings it up to date. Image volumes are mounted when a container needs them ([`image`]).
+pub fn mount(request: &Request) -> Result<Mounted, Error> {
+    let mut mounted = if let Some(files) = files::of_volume(request.pod, request.volume, request.content) {
+        projected(request, &files.map_err(Error::Invalid)?)?
+    } else if let Some(source) = request.source("emptyDir") {
+        empty_dir(request, source)?
+    } else if let Some(source) = request.source("hostPath") {
+        host_path::mount(request, source)?
+    } else if let Some(source) = request.source("local") {
+        local(request, source)?
+    } else if let Some(source) = request.source("nfs") {
+        nfs(request, source)?
+    } else {
+        return Err(Error::Invalid("the volume has no source".into()));
     };
-    let text = |error: io::Error| error.to_string();
-    if let Some(files) = files::of_volume(pod, volume, content) {
-        let files = files?;
-        let plugin = ["configMap", "secret", "downwardAPI"].into_iter().find(|kind| volume.get(*kind).is_some());
-        let plugin = match plugin {
-            Some("configMap") => "configmap",
-            Some("secret") => "secret",
-            Some(_) => "downward-api",
-            None => "projected",
-        };
-        let path = folder(options, pod, plugin, name);
-        fs::create_dir_all(&path).map_err(text)?;
-        if plugin != "configmap" && !system::is_mounted(&path).map_err(text)? {
-            system::mount_memory(&path, None).map_err(text)?;
-        }
-        open_folder(&path, 0o777, group(pod)).map_err(text)?;
-        atomic::write(&path, &files, group(pod)).map_err(text)?;
-        return Ok(Mounted { path, read_only: true });
+    if let Some(persistent) = request.persistent {
+        mounted.read_only |= persistent.read_only;
+        mounted.relabel &= !mounted.read_only;
+        mounted.group = persistent.group;
     }
-    if let Some(source) = volume.get("emptyDir") {
-        let path = folder(options, pod, "empty-dir", name);
-        return empty_dir(&path, source, group(pod)).map(|()| writable(path));
-    }
-    if let Some(source) = volume.get("hostPath") {
-        let path = PathBuf::from(source.text("/path"));
-        // Who claims a volume need not be root.
-        let mode = if volume.text("/volumeName").is_empty() { 0o755 } else { 0o777 };
-        host_path(&path, source.text("/type"), mode)?;
-        return Ok(writable(path));
-    }
-    if let Some(source) = volume.get("local") {
-        let path = folder(options, pod, "local-volume", name);
-        fs::create_dir_all(&path).map_err(text)?;
-        if !system::is_mounted(&path).map_err(text)? {
-            system::bind(Path::new(source.text("/path")), &path).map_err(text)?;
-            own(&path, pod).map_err(text)?;
-        }
-        return Ok(writable(path));
-    }
-    if let Some(source) = volume.get("nfs") {
-        let path = folder(options, pod, "nfs", name);
-        nfs(&path, source, volume.items("/mountOptions"))?;
-        return Ok(Mounted { path, read_only: source.flag("/readOnly") });
-    }
-    let known = volume
-        .as_object()
-        .and_then(|volume| volume.keys().find(|key| !matches!(key.as_str(), "name" | "volumeName" | "mountOptions")));
-    Err(format!("volumes of type {} are not supported", known.map_or("", String::as_str)))
+    Ok(mounted)
 }
 
-fn open_folder(path: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
-    let special = if group.is_some() { 0o2000 } else { 0 };
-    chown(path, None, group)?;
-    fs::set_permissions(path, fs::Permissions::from_mode(mode | special))
+/// A configMap, secret, downwardAPI or projected volume.
+fn projected(request: &Request, files: &atomic::Files) -> Result<Mounted, Error> {
+    let plugins = [("configMap", "configmap"), ("secret", "secret"), ("downwardAPI", "downward-api")];
+    let plugin = plugins.into_iter().find(|(kind, _)| request.source(kind).is_some());
+    let plugin = plugin.map_or("projected", |(_, plugin)| plugin);
+    let path = request.directory(plugin)?;
+    directories::create(&path, directories::PRIVATE)?;
+    if plugin != "configmap" && !system::is_mounted(&path)? {
+        system::mount_memory(&path, None)?;
+    }
+    open_to_containers(&path, request.fs_group())?;
+    atomic::write(&path, files, request.fs_group()).map_err(at(&path))?;
+    Ok(Mounted { path, read_only: true, relabel: true, ..Mounted::default() })
 }
 
-fn empty_dir(path: &Path, source: &Object, group: Option<u32>) -> Result<(), String> {
-    let text = |error: io::Error| error.to_string();
-    if path.exists() && !matches!(source.text("/medium"), "Memory") {
-        return Ok(());
-    }
-    fs::create_dir_all(path).map_err(text)?;
-    match source.text("/medium") {
-        "" => {}
-        "Memory" if system::is_mounted(path).map_err(text)? => return Ok(()),
-        "Memory" => {
-            let size = resources::parse("memory", source.text("/sizeLimit")).filter(|size| *size > 0);
-            system::mount_memory(path, size).map_err(text)?;
-        }
-        medium => return Err(format!("unknown storage medium \"{medium}\"")),
-    }
-    open_folder(path, 0o777, group).map_err(text)
+/// Containers run as any user. The closed pod directory above keeps the machine's users out.
+fn open_to_containers(path: &Path, group: Option<u32>) -> io::Result<()> {
+    let setgid = if group.is_some() { 0o2000 } else { 0 };
+    chown(path, None, group).map_err(at(path))?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o777 | setgid)).map_err(at(path))
 }
 
-fn host_path(path: &Path, kind: &str, mode: u32) -> Result<(), String> {
-    let text = |error: io::Error| error.to_string();
-    match kind {
-        "DirectoryOrCreate" if !path.exists() => {
-            fs::create_dir_all(path).map_err(text)?;
-            fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(text)?;
-        }
-        "FileOrCreate" if !path.exists() => {
-            fs::File::create_new(path).map_err(text)?;
-            fs::set_permissions(path, fs::Permissions::from_mode(0o644)).map_err(text)?;
-        }
-        _ => {}
-    }
-    let is = |check: fn(&fs::FileType) -> bool| fs::metadata(path).is_ok_and(|found| check(&found.file_type()));
-    let (fits, what) = match kind {
-        "Directory" | "DirectoryOrCreate" => (is(fs::FileType::is_dir), "a directory"),
-        "File" | "FileOrCreate" => (is(fs::FileType::is_file), "a file"),
-        "Socket" => (is(FileTypeExt::is_socket), "a socket file"),
-        "CharDevice" => (is(FileTypeExt::is_char_device), "a character device"),
-        "BlockDevice" => (is(FileTypeExt::is_block_device), "a block device"),
-        _ => (true, ""),
+fn empty_dir(request: &Request, source: &Object) -> Result<Mounted, Error> {
+    let in_memory = match source.text("/medium") {
+        "" => false,
+        "Memory" => true,
+        medium => return Err(Error::Unsupported(format!("emptyDir volumes with the medium \"{medium}\""))),
     };
-    let path = path.display();
-    if fits { Ok(()) } else { Err(format!("hostPath type check failed: {path} is not {what}")) }
+    let path = request.directory("empty-dir")?;
+    let mut is_new = directories::create(&path, directories::PRIVATE)?;
+    if in_memory && !system::is_mounted(&path)? {
+        let limits = [
+            resources::parse("memory", source.text("/sizeLimit")),
+            resources::of_pod(request.pod).memory,
+            Some(request.content.facts.allocatable.memory),
+        ];
+        system::mount_memory(&path, limits.into_iter().flatten().filter(|limit| *limit > 0).min())?;
+        is_new = true;
+    }
+    if is_new || request.first_use {
+        open_to_containers(&path, request.fs_group())?;
+    }
+    Ok(Mounted { path, relabel: true, ..Mounted::default() })
 }
 
-fn nfs(path: &Path, source: &Object, options: &[Object]) -> Result<(), String> {
-    let text = |error: io::Error| error.to_string();
-    fs::create_dir_all(path).map_err(text)?;
-    if system::is_mounted(path).map_err(text)? {
-        return Ok(());
+fn local(request: &Request, source: &Object) -> Result<Mounted, Error> {
+    let path = request.directory("local-volume")?;
+    directories::create(&path, directories::PRIVATE)?;
+    let is_new = !system::is_mounted(&path)?;
+    if is_new {
+        let source = Path::new(source.text("/path"));
+        if !fs::metadata(source).map_err(at(source))?.is_dir() {
+            let what = format!("{} is not a directory: local volumes on a block device or file", source.display());
+            return Err(Error::Unsupported(what));
+        }
+        system::bind(source, &path, propagates_to_host(request.pod))?;
     }
-    let mut options: Vec<&str> = options.iter().filter_map(Object::as_str).collect();
-    if source.flag("/readOnly") {
-        options.push("ro");
+    if is_new || request.first_use {
+        let set_up = system::apply_bind_options(&path, &request.mount_options())
+            .and_then(|()| if system::is_read_only(&path)? { Ok(()) } else { request.apply_fs_group(&path) });
+        if set_up.is_err() && is_new {
+            // The next attempt must not take the mount for a finished one.
+            system::unmount_below(&path)?;
+        }
+        set_up?;
     }
-    let server = source.text("/server");
-    let server = if server.contains(':') { format!("[{server}]") } else { server.to_owned() };
-    let mut mount = std::process::Command::new("mount");
-    mount.args(["-t", "nfs"]);
-    if !options.is_empty() {
-        mount.args(["-o", &options.join(",")]);
-    }
-    let output = mount.arg(format!("{server}:{}", source.text("/path"))).arg(path).output().map_err(text)?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(format!("mount failed: {}\nOutput: {}", output.status, String::from_utf8_lossy(&output.stderr).trim()))
+    // The runtime's bind mount would be writable again if it were not told.
+    let read_only = system::is_read_only(&path)?;
+    Ok(Mounted { path, read_only, relabel: true, ..Mounted::default() })
 }
 
-/// Gives a volume's files to the pod's group, as `fsGroup` asks.
-fn own(path: &Path, pod: &Object) -> io::Result<()> {
-    let Some(group) = group(pod) else { return Ok(()) };
-    let only_if_needed = pod.text("/spec/securityContext/fsGroupChangePolicy") == "OnRootMismatch";
-    let root = fs::metadata(path)?;
-    let fits = std::os::unix::fs::MetadataExt::gid(&root) == group && root.permissions().mode() & 0o2070 == 0o2070;
-    if only_if_needed && fits { Ok(()) } else { own_all(path, group) }
+/// Whether a container's own mounts are meant to appear on the host.
+fn propagates_to_host(pod: &Object) -> bool {
+    let mut mounts = spec::containers(pod).flat_map(|(_, container)| container.items("/volumeMounts"));
+    mounts.any(|mount| mount["mountPropagation"] == "Bidirectional")
 }
 
-fn own_all(path: &Path, group: u32) -> io::Result<()> {
-    let found = fs::symlink_metadata(path)?;
-    std::os::unix::fs::lchown(path, None, Some(group))?;
-    if found.is_symlink() {
-        return Ok(());
-    }
-    let more = if found.is_dir() { 0o2770 } else { 0o660 };
-    fs::set_permissions(path, fs::Permissions::from_mode(found.permissions().mode() | more))?;
-    if found.is_dir() {
-        for entry in fs::read_dir(path)? {
-            own_all(&entry?.path(), group)?;
+fn nfs(request: &Request, source: &Object) -> Result<Mounted, Error> {
+    let path = request.directory("nfs")?;
+    let read_only = source.flag("/readOnly");
+    // Asked first, because anything else would wait for a server that is down.
+    if !system::is_mounted(&path)? {
+        let export = nfs_export(source)?;
+        directories::create(&path, directories::PRIVATE)?;
+        let mut options = request.mount_options();
+        options.extend(read_only.then_some("ro"));
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "nfs"]);
+        if !options.is_empty() {
+            mount.args(["-o", &options.join(",")]);
+        }
+        let output = mount.arg(export).arg(&path).output().map_err(at(Path::new("mount")))?;
+        if !output.status.success() {
+            let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+            return Err(Error::MountCommand { status: output.status, output: text });
         }
     }
-    Ok(())
+    Ok(Mounted { path, read_only, ..Mounted::default() })
 }
 
-/// Takes the pod's volumes away, with what stood in its own. Deletes nothing while anything is still mounted there.
-pub fn unmount_all(options: &Options, uid: &str) -> io::Result<()> {
-    let folder = pod_directory(options, uid);
-    let mut failed = None;
-    for place in system::mounts_below(&folder)? {
-        if let Err(error) = system::unmount(&place) {
-            failed = Some(io::Error::other(format!("{}: {error}", place.display())));
-        }
+/// `server:path`, as an argument that `mount` cannot take for an option or a local path.
+fn nfs_export(source: &Object) -> Result<String, Error> {
+    let (server, path) = (source.text("/server"), source.text("/path"));
+    if server.parse::<Ipv6Addr>().is_ok() {
+        return Ok(format!("[{server}]:{path}"));
     }
-    if let Some(error) = failed {
-        return Err(error);
+    let allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._[]:%".contains(letter);
+    if server.is_empty() || server.starts_with('-') || !server.chars().all(allowed) {
+        return Err(Error::Invalid(format!("the NFS server {server:?} is neither a host name nor an address")));
     }
-    if let Some(left) = system::mounts_below(&folder)?.first() {
-        return Err(io::Error::other(format!("{} is still mounted", left.display())));
-    }
-    crate::remove_tree(&folder.join("volumes"))?;
-    crate::remove_tree(&folder.join("volume-subpaths"))
+    Ok(format!("{server}:{path}"))
 }
 
-/// Removes the last traces of a pod.
+/// Unmounts the pod's volumes and removes those that live and die with it. Nothing is deleted while a mount is left.
+pub async fn tear_down(options: &Options, runtime: &Runtime, uid: &str) -> Result<(), Error> {
+    let pod = pod_directory(options, uid);
+    let unmounted = pod.clone();
+    blocking(move || system::unmount_below(&unmounted)).await?;
+    image::release(options, runtime, uid).await?;
+    let remove = move || remove_tree(&pod.join("volume-subpaths")).and_then(|()| remove_tree(&pod.join("volumes")));
+    Ok(blocking(remove).await?)
+}
+
+async fn blocking(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+/// Removes the pod's directory, after [`tear_down`].
 pub fn forget(options: &Options, uid: &str) -> io::Result<()> {
-    unmount_all(options, uid)?;
-    crate::remove_tree(&pod_directory(options, uid))
+    let pod = pod_directory(options, uid);
+    system::unmount_below(&pod)?;
+    remove_tree(&pod)
 }
 
-/// Pods that have left something on the node.
-pub fn left_behind(options: &Options) -> HashSet<String> {
-    let folders = fs::read_dir(options.root_dir.join("pods")).into_iter().flatten().flatten();
-    folders.filter_map(|folder| folder.file_name().into_string().ok()).collect()
-}
+#[cfg(test)]
+mod tests;

@@ -1,17 +1,56 @@
-//! One file or folder of a volume as the source of a mount.
+//! One file or directory of a volume as the source of a mount.
 
 use std::{
-    fs, io,
-    os::unix::fs::PermissionsExt,
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io,
+    os::fd::OwnedFd,
     path::{Component, Path, PathBuf},
 };
 
+use rustix::{
+    fs::{FileType, Mode},
+    io::Errno,
+};
 use schema::{Object, ObjectExt};
 
-use super::{Mounted, system};
-use crate::{Options, pod::config::pod_directory};
+use super::{Mounted, directories, propagates_to_host, system};
+use crate::{
+    Options,
+    pod::{config::pod_directory, expansion::expand},
+    tree::{open_beneath, open_child, open_directory, proc_path, remove_tree},
+};
 
-/// Where the container finds `path` of the volume; it stays that, even if somebody exchanges it by a link.
+/// The path in the volume that a volume mount asks for; empty for the whole volume. A variable without a value is an
+/// error, because leaving it out would show the container more of the volume than was meant.
+pub fn of_mount(mount: &Object, variables: &BTreeMap<String, String>) -> Result<String, String> {
+    let missing = RefCell::new(BTreeSet::new());
+    let value = |name: &str| {
+        let value = variables.get(name).map(String::as_str).filter(|value| !value.is_empty());
+        if value.is_none() {
+            missing.borrow_mut().insert(name.to_owned());
+        }
+        value
+    };
+    let path = match mount.text("/subPathExpr") {
+        "" => mount.text("/subPath").to_owned(),
+        expression => expand(expression, value),
+    };
+    let missing: Vec<String> = missing.into_inner().into_iter().collect();
+    if !missing.is_empty() {
+        return Err(format!("missing value for {}", missing.join(", ")));
+    }
+    if Path::new(&path).is_absolute() {
+        return Err(format!("error SubPath `{path}` must not be an absolute path"));
+    }
+    if Path::new(&path).components().any(|part| part == Component::ParentDir) {
+        return Err(format!("unable to provision SubPath `{path}`: must not contain '..'"));
+    }
+    Ok(path)
+}
+
+/// Binds `path` of the volume in the pod's directory, where no pod can exchange it for a link, and returns that place.
 pub fn mount(
     options: &Options,
     pod: &Object,
@@ -21,28 +60,133 @@ pub fn mount(
     path: &str,
 ) -> Result<PathBuf, String> {
     let (name, volume) = volume;
-    let relative = Path::new(path);
-    if relative.is_absolute() {
-        return Err(format!("error SubPath `{path}` must not be an absolute path"));
-    }
-    if relative.components().any(|part| part == Component::ParentDir) {
-        return Err(format!("unable to provision SubPath `{path}`: must not contain '..'"));
-    }
-    let target =
-        pod_directory(options, pod.uid()).join("volume-subpaths").join(name).join(container).join(index.to_string());
+    let parent = pod_directory(options, pod.uid()).join("volume-subpaths").join(name).join(container);
+    let target = parent.join(index.to_string());
     // What went wrong could tell about the node.
     let failed = |what: &'static str| {
         move |error: io::Error| {
             let message = format!("failed to {what} for volumeMount \"{name}\" of container \"{container}\"");
-            tracing::warn!(%error, "{message}");
+            tracing::warn!(%error, path, "{message}");
             message
         }
     };
-    let mode = fs::metadata(&volume.path).map_err(failed("prepare subPath"))?.permissions().mode() & 0o7777;
-    system::create_inside(&volume.path, relative, mode).map_err(failed("create subPath directory"))?;
-    if system::is_mounted(&target).map_err(failed("prepare subPath"))? {
-        system::unmount(&target).map_err(failed("prepare subPath"))?;
-    }
-    system::bind_inside(&volume.path, relative, &target).map_err(failed("prepare subPath"))?;
+    let source = open_or_create(&volume.path, Path::new(path)).map_err(failed("create subPath directory"))?;
+    let bind = || {
+        // The container's last run may have found a file where there is now a directory.
+        system::unmount_below(&target)?;
+        remove_tree(&target)?;
+        directories::create(&parent, directories::PRIVATE)?;
+        if FileType::from_raw_mode(rustix::fs::fstat(&source)?.st_mode) == FileType::Directory {
+            directories::create(&target, directories::PRIVATE)?;
+        } else {
+            File::create_new(&target)?;
+        }
+        system::bind(&proc_path(&source), &target, propagates_to_host(pod))
+    };
+    bind().map_err(failed("prepare subPath"))?;
     Ok(target)
+}
+
+/// Opens `path` in the volume. Missing directories are created with the mode of the volume's root.
+fn open_or_create(volume: &Path, path: &Path) -> io::Result<OwnedFd> {
+    let root = open_directory(volume)?;
+    let mode = Mode::from_raw_mode(rustix::fs::fstat(&root)?.st_mode);
+    let (mut current, mut reached) = (root.try_clone()?, PathBuf::new());
+    for part in path {
+        reached.push(part);
+        current = match open_beneath(&root, &reached) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => match rustix::fs::mkdirat(&current, part, mode) {
+                // Another pod was faster.
+                Err(Errno::EXIST) => open_beneath(&root, &reached)?,
+                made => {
+                    made?;
+                    // The umask has cut the mode. It is set through a descriptor: the name may be a link by now.
+                    let directory = open_child(&current, part)?;
+                    rustix::fs::chmod(proc_path(&directory), mode)?;
+                    directory
+                }
+            },
+            found => found?,
+        };
+    }
+    Ok(current)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        fs::{self, Permissions},
+        os::unix::fs::{PermissionsExt, symlink},
+        sync::atomic::{AtomicBool, Ordering},
+    };
+
+    use rustix::fs::{CWD, RenameFlags};
+    use serde_json::json;
+
+    use super::*;
+
+    fn mode(path: &Path) -> u32 {
+        fs::metadata(path).unwrap().permissions().mode() & 0o7777
+    }
+
+    #[test]
+    fn an_expression_needs_all_its_variables() {
+        let variables = BTreeMap::from(
+            [("A", "a"), ("EMPTY", ""), ("UP", ".."), ("ROOT", "/")]
+                .map(|(name, value)| (name.to_owned(), value.to_owned())),
+        );
+        let path = |expression: &str| of_mount(&json!({"subPathExpr": expression}), &variables);
+        assert_eq!(path("x/$(A)/$$(B)").unwrap(), "x/a/$(B)");
+        assert_eq!(path("$(EMPTY)").unwrap_err(), "missing value for EMPTY");
+        assert_eq!(path("$(A)/$(X)/$(EMPTY)/$(X)").unwrap_err(), "missing value for EMPTY, X");
+        assert!(path("a/$(UP)").unwrap_err().ends_with("must not contain '..'"));
+        assert!(path("$(ROOT)a").unwrap_err().ends_with("must not be an absolute path"));
+    }
+
+    #[test]
+    fn directories_are_created_only_inside_the_volume() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (volume, outside) = (temporary.path().join("volume"), temporary.path().join("outside"));
+        directories::create(&volume, 0o2777).unwrap();
+        fs::create_dir(&outside).unwrap();
+        symlink(&outside, volume.join("absolute")).unwrap();
+        symlink("../outside", volume.join("relative")).unwrap();
+        symlink("../outside/missing", volume.join("dangling")).unwrap();
+        symlink("a", volume.join("inner")).unwrap();
+        for path in ["absolute", "absolute/new", "relative/new", "dangling", "dangling/new"] {
+            assert!(open_or_create(&volume, Path::new(path)).is_err(), "{path}");
+        }
+        assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
+        open_or_create(&volume, Path::new("./a/b")).unwrap();
+        open_or_create(&volume, Path::new("inner/c")).unwrap();
+        assert_eq!((mode(&volume.join("a/b")), mode(&volume.join("a/c"))), (0o2777, 0o2777));
+    }
+
+    #[test]
+    fn a_new_directory_exchanged_for_a_link_changes_no_mode_outside() {
+        let temporary = tempfile::tempdir().unwrap();
+        let (volume, outside) = (temporary.path().join("volume"), temporary.path().join("outside"));
+        directories::create(&volume, 0o777).unwrap();
+        fs::create_dir(&outside).unwrap();
+        fs::set_permissions(&outside, Permissions::from_mode(0o700)).unwrap();
+        let done = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let (link, new) = (volume.join("link"), volume.join("new"));
+                while !done.load(Ordering::Relaxed) {
+                    let _ = symlink(&outside, &link);
+                    if rustix::fs::renameat_with(CWD, &link, CWD, &new, RenameFlags::EXCHANGE).is_ok() {
+                        std::thread::yield_now();
+                        let _ = (fs::remove_dir(&link), fs::remove_file(&new));
+                    }
+                }
+            });
+            for _ in 0..2000 {
+                let _ = open_or_create(&volume, Path::new("new"));
+                let _ = fs::remove_dir(volume.join("new"));
+            }
+            done.store(true, Ordering::Relaxed);
+        });
+        assert_eq!(mode(&outside), 0o700);
+    }
 }

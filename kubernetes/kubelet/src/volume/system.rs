@@ -1,153 +1,190 @@
 //! Mounts of this machine.
 
 use std::{
-    ffi::CString,
-    fs::{self, OpenOptions},
-    io,
-    os::{
-        fd::{AsRawFd, FromRawFd, OwnedFd},
-        unix::{ffi::OsStrExt, fs::OpenOptionsExt},
-    },
+    ffi::{CString, OsString},
+    fs, io,
+    os::unix::ffi::{OsStrExt, OsStringExt},
     path::{Path, PathBuf},
-    ptr,
+    sync::atomic::{AtomicBool, Ordering},
 };
+
+use libc::{
+    MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY, MS_RELATIME, MS_STRICTATIME, c_int, c_ulong,
+};
+use rustix::fs::StatVfsMountFlags;
+
+use super::Error;
+use crate::tree::at;
 
 fn c(path: &Path) -> io::Result<CString> {
     CString::new(path.as_os_str().as_bytes()).map_err(io::Error::other)
 }
 
-fn mount(source: &Path, target: &Path, kind: &str, flags: libc::c_ulong, data: &str) -> io::Result<()> {
-    let (source, target, kind, data) = (c(source)?, c(target)?, c(Path::new(kind))?, c(Path::new(data))?);
-    // SAFETY: the four texts end with zero and live until the call returns.
-    let done = unsafe { libc::mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, data.as_ptr().cast()) };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+pub fn mount(source: &Path, target: &Path, kind: &str, flags: c_ulong, data: &str) -> io::Result<()> {
+    let (from, to, kind, data) = (c(source)?, c(target)?, c(Path::new(kind))?, c(Path::new(data))?);
+    // SAFETY: the four strings end with zero and live until the call returns.
+    let done = unsafe { libc::mount(from.as_ptr(), to.as_ptr(), kind.as_ptr(), flags, data.as_ptr().cast()) };
+    if done == 0 { Ok(()) } else { Err(at(target)(io::Error::last_os_error())) }
 }
 
-/// A file system in memory, of this many bytes at most.
+/// Changes the flags or the propagation of an existing mount.
+fn change(target: &Path, flags: c_ulong) -> io::Result<()> {
+    mount(Path::new("none"), target, "", flags, "")
+}
+
+/// A tmpfs of at most this many bytes. It is kept out of swap where the kernel can do that (since Linux 6.4).
 pub fn mount_memory(target: &Path, size: Option<i64>) -> io::Result<()> {
-    let data = size.map_or_else(String::new, |size| format!("size={size}"));
-    mount(Path::new("tmpfs"), target, "tmpfs", 0, &data)
-}
-
-/// The same files at a second place.
-pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
-    mount(source, target, "", libc::MS_BIND | libc::MS_REC, "")
-}
-
-pub fn unmount(target: &Path) -> io::Result<()> {
-    let target = c(target)?;
-    // SAFETY: the text ends with zero and lives until the call returns.
-    let done = unsafe { libc::umount2(target.as_ptr(), libc::UMOUNT_NOFOLLOW) };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
-/// Places below this folder where something is mounted, deepest first.
-pub fn mounts_below(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let table = fs::read_to_string("/proc/self/mountinfo")?;
-    let places = table.lines().filter_map(|line| line.split(' ').nth(4)).map(|place| PathBuf::from(unescaped(place)));
-    let mut below: Vec<PathBuf> = places.filter(|place| place.starts_with(folder)).collect();
-    below.reverse();
-    Ok(below)
-}
-
-pub fn is_mounted(place: &Path) -> io::Result<bool> {
-    Ok(mounts_below(place)?.iter().any(|mounted| mounted == place))
-}
-
-/// The kernel writes spaces and the like as `\040`.
-fn unescaped(text: &str) -> String {
-    let mut parts = text.split('\\');
-    let mut plain = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let code = part.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        match code {
-            Some(code) => plain.extend([&*char::from(code).to_string(), &part[3..]]),
-            None => plain.extend(["\\", part]),
-        }
-    }
-    plain
-}
-
-/// Opens a path inside a folder, whatever links lie in it: none leads out.
-fn open_inside(folder: &Path, path: &Path) -> io::Result<OwnedFd> {
-    let root = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(folder)?;
-    let path = c(path)?;
-    // SAFETY: zeroes are a valid `open_how`.
-    let mut how: libc::open_how = unsafe { std::mem::zeroed() };
-    how.flags = (libc::O_PATH | libc::O_CLOEXEC) as u64;
-    how.resolve = libc::RESOLVE_BENEATH;
-    // SAFETY: descriptor, text and structure live until the call returns, and the size is the structure's own.
-    let opened = unsafe {
-        libc::syscall(
-            libc::SYS_openat2,
-            root.as_raw_fd(),
-            path.as_ptr(),
-            ptr::from_ref(&how),
-            std::mem::size_of::<libc::open_how>(),
-        )
+    // Remembered because the kernel logs each unknown option.
+    static HAS_NOSWAP: AtomicBool = AtomicBool::new(true);
+    let tmpfs = |options: &[Option<String>]| {
+        let options: Vec<&str> = options.iter().flatten().map(String::as_str).collect();
+        mount(Path::new("tmpfs"), target, "tmpfs", 0, &options.join(","))
     };
-    let descriptor = i32::try_from(opened).map_err(io::Error::other)?;
-    if descriptor < 0 {
-        return Err(io::Error::last_os_error());
+    let size = size.map(|size| format!("size={size}"));
+    if HAS_NOSWAP.load(Ordering::Relaxed) {
+        match tmpfs(&[size.clone(), Some("noswap".into())]) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+            mounted => return mounted,
+        }
     }
-    // SAFETY: the kernel has just made this descriptor for us.
-    Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
+    tmpfs(&[size]).inspect(|()| HAS_NOSWAP.store(false, Ordering::Relaxed))
 }
 
-/// Mounts what lies at `path` in a folder that its users may change at any time, so that it stays what was found.
-pub fn bind_inside(folder: &Path, path: &Path, target: &Path) -> io::Result<()> {
-    let found = open_inside(folder, path)?;
-    let source = PathBuf::from(format!("/proc/self/fd/{}", found.as_raw_fd()));
-    if fs::metadata(&source)?.is_dir() {
-        fs::create_dir_all(target)?;
-    } else {
-        target.parent().map_or(Ok(()), fs::create_dir_all)?;
-        OpenOptions::new().create(true).append(true).open(target)?;
+/// Binds `source` without the mounts below it. Mounts that the host makes there later do arrive at `target`; mounts and
+/// unmounts at `target` reach the host only with `to_host`.
+pub fn bind(source: &Path, target: &Path, to_host: bool) -> io::Result<()> {
+    mount(source, target, "", libc::MS_BIND, "")?;
+    if to_host {
+        return Ok(());
     }
-    bind(&source, target)
+    change(target, libc::MS_SLAVE)?;
+    // Runtimes refuse HostToContainer propagation from a private mount.
+    change(target, libc::MS_SHARED)
 }
 
-/// Makes the folders of `path` that are missing, each inside the one before.
-pub fn create_inside(folder: &Path, path: &Path, mode: u32) -> io::Result<()> {
-    let mut made = PathBuf::new();
-    for part in path {
-        let parent = if made.as_os_str().is_empty() { PathBuf::from(".") } else { made.clone() };
-        made.push(part);
-        match open_inside(folder, &made) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            found => {
-                found?;
-                continue;
-            }
+/// The flag that a generic mount option sets, if the option is one. Those that name the default set none.
+pub fn flag_of(option: &str) -> Option<c_ulong> {
+    Some(match option {
+        "ro" => MS_RDONLY,
+        "noexec" => MS_NOEXEC,
+        "nosuid" => MS_NOSUID,
+        "nodev" => MS_NODEV,
+        "noatime" => MS_NOATIME,
+        "nodiratime" => MS_NODIRATIME,
+        "relatime" => MS_RELATIME,
+        "strictatime" => MS_STRICTATIME,
+        "rw" | "exec" | "suid" | "dev" | "defaults" | "bind" => 0,
+        _ => return None,
+    })
+}
+
+/// Adds mount options to a bind mount. The restrictions that it has from its source stay.
+pub fn apply_bind_options(target: &Path, options: &[&str]) -> Result<(), Error> {
+    let mut flags = 0;
+    for option in options.iter().flat_map(|option| option.split(',')) {
+        let unsupported = || Error::Unsupported(format!("file system options such as \"{option}\" on local volumes"));
+        flags |= flag_of(option).ok_or_else(unsupported)?;
+    }
+    if flags == 0 {
+        return Ok(());
+    }
+    let present = rustix::fs::statvfs(target).map_err(at(target))?.f_flag;
+    let restrictions = [
+        (StatVfsMountFlags::RDONLY, MS_RDONLY),
+        (StatVfsMountFlags::NOEXEC, MS_NOEXEC),
+        (StatVfsMountFlags::NOSUID, MS_NOSUID),
+        (StatVfsMountFlags::NODEV, MS_NODEV),
+    ];
+    let kept = restrictions.into_iter().filter(|(reported, _)| present.contains(*reported));
+    let flags = kept.fold(flags, |flags, (_, flag)| flags | flag);
+    Ok(change(target, libc::MS_REMOUNT | libc::MS_BIND | flags)?)
+}
+
+pub fn is_read_only(path: &Path) -> io::Result<bool> {
+    Ok(rustix::fs::statvfs(path).map_err(at(path))?.f_flag.contains(StatVfsMountFlags::RDONLY))
+}
+
+pub fn is_mounted(path: &Path) -> io::Result<bool> {
+    let Some(path) = resolved(path)? else { return Ok(false) };
+    Ok(mounts_below(&path)?.contains(&path))
+}
+
+/// Unmounts all that is mounted at or below `path`, or fails and names a mount that stays.
+pub fn unmount_below(path: &Path) -> io::Result<()> {
+    let Some(path) = resolved(path)? else { return Ok(()) };
+    let mut mounts = mounts_below(&path)?;
+    while !mounts.is_empty() {
+        let is_inside = |inner: &Path, outer: &Path| inner != outer && inner.starts_with(outer);
+        let mut points = mounts.clone();
+        points.sort();
+        points.dedup();
+        let mut failure = None;
+        // A point is listed once for each mount that is stacked on it.
+        for point in mounts.iter().filter(|point| !points.iter().any(|outer| is_inside(point, outer))) {
+            let unmounted = if points.iter().any(|inner| is_inside(inner, point)) {
+                // Inner mounts may be copies of the host's, and unmounting a copy propagates to the original. Their
+                // paths also lead through the volume, which another pod may change. So the subtree is made private
+                // and detached as a whole.
+                change(point, libc::MS_PRIVATE | libc::MS_REC).and_then(|()| unmount(point, libc::MNT_DETACH))
+            } else {
+                unmount(point, 0)
+            };
+            failure = failure.or(unmounted.err());
         }
-        let parent = open_inside(folder, &parent)?;
-        let name = c(Path::new(part))?;
-        // SAFETY: the descriptor is open and the text ends with zero.
-        let done = unsafe { libc::mkdirat(parent.as_raw_fd(), name.as_ptr(), mode) };
-        if done != 0 {
-            return Err(io::Error::last_os_error());
+        let left = mounts_below(&path)?;
+        if left.len() >= mounts.len() {
+            let cause = failure.unwrap_or_else(|| at(&left[0])(io::Error::other("it is still mounted")));
+            return Err(io::Error::new(cause.kind(), format!("cannot unmount {cause}")));
         }
-        // The process's mask may have cut the mode.
-        // SAFETY: as above.
-        unsafe { libc::fchmodat(parent.as_raw_fd(), name.as_ptr(), mode, 0) };
+        mounts = left;
     }
     Ok(())
 }
 
+fn unmount(target: &Path, flags: c_int) -> io::Result<()> {
+    let path = c(target)?;
+    // SAFETY: the string ends with zero and lives until the call returns.
+    let done = unsafe { libc::umount2(path.as_ptr(), libc::UMOUNT_NOFOLLOW | flags) };
+    if done == 0 { Ok(()) } else { Err(at(target)(io::Error::last_os_error())) }
+}
+
+/// The path as the mount table has it, without links; none if its parent is missing. The path itself is not looked at:
+/// it may be the mount of a server that is down.
+fn resolved(path: &Path) -> io::Result<Option<PathBuf>> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(None) };
+    match fs::canonicalize(parent) {
+        Ok(parent) => Ok(Some(parent.join(name))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(at(parent)(error)),
+    }
+}
+
+/// The mount points at and below a resolved path.
+fn mounts_below(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let table = Path::new("/proc/self/mountinfo");
+    let table = fs::read(table).map_err(at(table))?;
+    let points = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
+    Ok(points.map(unescaped).filter(|point| point.starts_with(path)).collect())
+}
+
+/// The kernel writes spaces and the like as `\040`. The rest need not be UTF-8.
+fn unescaped(field: &[u8]) -> PathBuf {
+    let mut parts = field.split(|byte| *byte == b'\\');
+    let mut plain = parts.next().unwrap_or_default().to_vec();
+    for part in parts {
+        let code = part.get(..3).and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
+        plain.push(code.unwrap_or(b'\\'));
+        plain.extend(if code.is_some() { &part[3..] } else { part });
+    }
+    OsString::from_vec(plain).into()
+}
+
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
-
     use super::*;
 
     #[test]
-    fn links_lead_nowhere_else() {
-        let folder = tempfile::tempdir().unwrap();
-        symlink("/etc", folder.path().join("out")).unwrap();
-        assert!(open_inside(folder.path(), Path::new("out/passwd")).is_err());
-        assert!(create_inside(folder.path(), Path::new("out/new"), 0o755).is_err());
-        create_inside(folder.path(), Path::new("a/b"), 0o750).unwrap();
-        assert!(open_inside(folder.path(), Path::new("a/b")).is_ok());
-        assert_eq!(unescaped("/a\\040b"), "/a b");
+    fn mount_points_are_unescaped() {
+        assert_eq!(unescaped(b"/a\\040b\\134\xff").as_os_str().as_bytes(), b"/a b\\\xff");
     }
 }

@@ -1,0 +1,121 @@
+//! The kubelet's own directories and their modes. Volumes are open to every user, because containers run as any user:
+//! only the closed directories above them keep the machine's users away from Secrets and data.
+
+use std::{
+    collections::HashSet,
+    fs::{self, DirBuilder, DirEntry, Permissions},
+    io,
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::Path,
+};
+
+use super::host_path;
+use crate::{Options, pod::config::pod_directory, tree::at};
+
+pub const PRIVATE: u32 = 0o750;
+pub const PUBLIC: u32 = 0o755;
+
+/// Creates the kubelet's directories, and closes those of an earlier release, which left them open.
+pub fn prepare(options: &Options) -> io::Result<()> {
+    let pods = options.root_dir.join("pods");
+    for directory in [&options.root_dir, &pods, &options.pod_logs_dir] {
+        directory.parent().map_or(Ok(false), |parent| create(parent, PUBLIC))?;
+        create(directory, PRIVATE)?;
+    }
+    create(&options.container_logs_dir, PUBLIC)?;
+
+    // A configured directory may be shared with other programs, whose access is not the kubelet's to take away.
+    let defaults = Options::default();
+    let is_own = |entry: &DirEntry| entry.file_name() == "pods" || entry.path() == options.cert_dir;
+    if options.root_dir == defaults.root_dir || holds_only(&options.root_dir, is_own) {
+        restrict(&options.root_dir, PRIVATE)?;
+    }
+    if options.pod_logs_dir == defaults.pod_logs_dir || holds_only(&options.pod_logs_dir, is_pod_log_directory) {
+        restrict(&options.pod_logs_dir, PRIVATE)?;
+    }
+    restrict(&pods, PRIVATE)?;
+    for entry in
+        entries(&pods).filter(is_pod_directory).chain(entries(&options.pod_logs_dir).filter(is_pod_log_directory))
+    {
+        restrict(&entry.path(), PRIVATE)?;
+    }
+    host_path::close_default_parent()
+}
+
+/// Creates a directory and its missing parents with exactly this mode, whatever the umask. False if it was there.
+pub fn create(path: &Path, mode: u32) -> io::Result<bool> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|path| *path != Path::new("") && !path.exists()).collect();
+    for directory in missing.iter().rev() {
+        match DirBuilder::new().mode(mode).create(directory) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => continue,
+            created => created.map_err(at(directory))?,
+        }
+        // The parent may be a hostPath in which a pod has exchanged the new directory for a link.
+        let flags = rustix::fs::OFlags::DIRECTORY | rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::CLOEXEC;
+        let opened = rustix::fs::open(*directory, flags, rustix::fs::Mode::empty()).map_err(at(directory))?;
+        fs::File::from(opened).set_permissions(Permissions::from_mode(mode)).map_err(at(directory))?;
+    }
+    Ok(!missing.is_empty())
+}
+
+/// Takes away the permissions that `mode` does not have.
+pub fn restrict(path: &Path, mode: u32) -> io::Result<()> {
+    let present = match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        found => found.map_err(at(path))?.permissions().mode() & 0o7777,
+    };
+    let wanted = present & (mode | 0o7000);
+    if wanted == present { Ok(()) } else { fs::set_permissions(path, Permissions::from_mode(wanted)).map_err(at(path)) }
+}
+
+/// The entries of a directory; none if it cannot be read.
+pub fn entries(directory: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
+}
+
+/// Whether all entries pass the test, apart from the `lost+found` of a file system that is mounted there.
+pub fn holds_only(directory: &Path, test: impl Fn(&DirEntry) -> bool) -> bool {
+    entries(directory).all(|entry| entry.file_name() == "lost+found" || test(&entry))
+}
+
+/// Whether a container of the pod has been created, by this kubelet or an earlier one. Its volumes were complete then.
+pub fn has_started(options: &Options, uid: &str) -> bool {
+    let pod = pod_directory(options, uid);
+    ["containers", "etc-hosts"].iter().any(|name| pod.join(name).exists())
+}
+
+/// The uids of the pods that have a directory on the node.
+pub fn left_behind(options: &Options) -> HashSet<String> {
+    let pods = entries(&options.root_dir.join("pods")).filter(is_pod_directory);
+    pods.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+}
+
+/// A static pod may name its own uid, so a directory is also recognized by what is in it.
+fn is_pod_directory(entry: &DirEntry) -> bool {
+    let named = entry.file_name().to_str().is_some_and(is_uid);
+    is_directory(entry) && (named || entry.path().join("etc-hosts").is_file() || has_volumes(&entry.path()))
+}
+
+fn has_volumes(pod: &Path) -> bool {
+    entries(&pod.join("volumes")).any(|plugin| plugin.file_name().to_string_lossy().starts_with("kubernetes.io~"))
+}
+
+/// `<namespace>_<name>_<uid>`
+pub fn is_pod_log_directory(entry: &DirEntry) -> bool {
+    log_directory_uid(entry).is_some_and(|uid| is_uid(&uid))
+}
+
+/// The last part of a directory name that has the form `<namespace>_<name>_<uid>`.
+pub fn log_directory_uid(entry: &DirEntry) -> Option<String> {
+    let name = entry.file_name().into_string().ok().filter(|_| is_directory(entry))?;
+    name.splitn(3, '_').nth(2).map(str::to_owned)
+}
+
+fn is_directory(entry: &DirEntry) -> bool {
+    entry.file_type().is_ok_and(|kind| kind.is_dir())
+}
+
+/// A UUID, or the hash of a static pod.
+fn is_uid(text: &str) -> bool {
+    matches!(text.len(), 32 | 36) && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+}

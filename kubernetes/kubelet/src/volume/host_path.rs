@@ -1,0 +1,101 @@
+//! hostPath volumes, and the volumes of the local-path provisioner, which are hostPaths that the kubelet manages.
+
+use std::{
+    fs::{self, File, FileType, Permissions},
+    io,
+    os::unix::fs::{FileTypeExt, PermissionsExt},
+    path::{Component, Path, PathBuf},
+};
+
+use schema::{Object, ObjectExt};
+use tracing::warn;
+
+use super::{Error, Mounted, Request, directories};
+use crate::tree::at;
+
+/// Where the default storage class keeps its volumes.
+const DEFAULT_PARENT: &str = "/var/lib/rudder/volumes";
+const CLOSED: u32 = 0o700;
+
+pub fn mount(request: &Request, source: &Object) -> Result<Mounted, Error> {
+    let path = PathBuf::from(source.text("/path"));
+    if path.components().any(|part| part == Component::ParentDir) {
+        return Err(Error::Invalid(format!("the hostPath {} must not contain '..'", path.display())));
+    }
+    if request.first_use && request.persistent.is_some_and(|persistent| !persistent.mount_options.is_empty()) {
+        return Err(Error::Unsupported("mountOptions on hostPath volumes".into()));
+    }
+    let kind = source.text("/type");
+    let local_path = request.persistent.filter(|persistent| persistent.local_path && kind == "DirectoryOrCreate");
+    let Some(persistent) = local_path else {
+        create(&path, kind)?;
+        check_type(&path, kind)?;
+        return Ok(Mounted { path, ..Mounted::default() });
+    };
+
+    if let Some(parent) = path.parent() {
+        parent.parent().map_or(Ok(false), |above| directories::create(above, directories::PUBLIC))?;
+        directories::create(parent, CLOSED)?;
+        close_parent(parent, request.first_use)?;
+    }
+    // The claim's pods need not run as root.
+    let is_new = directories::create(&path, 0o777)?;
+    check_type(&path, kind)?;
+    if (is_new || request.first_use) && !persistent.read_only {
+        request.apply_fs_group(&path)?;
+    }
+    Ok(Mounted { path, relabel: true, ..Mounted::default() })
+}
+
+/// Closes the default class's directory, also when no pod uses a volume in it now.
+pub fn close_default_parent() -> io::Result<()> {
+    let parent = Path::new(DEFAULT_PARENT);
+    if parent.is_dir() { close_parent(parent, true) } else { Ok(()) }
+}
+
+/// A directory that holds nothing but volumes is the provisioner's. Any other belongs to the administrator.
+fn close_parent(parent: &Path, warn_if_open: bool) -> io::Result<()> {
+    let is_default = parent == Path::new(DEFAULT_PARENT) && !parent.is_symlink();
+    let mode = fs::metadata(parent).map_err(at(parent))?.permissions().mode();
+    // The sticky bit marks a directory for everyone, such as /tmp, even while it is empty.
+    let is_dedicated = || {
+        mode & 0o1000 == 0
+            && directories::holds_only(parent, |entry| entry.file_name().to_string_lossy().starts_with("pvc-"))
+    };
+    if mode & 0o077 != 0 && (is_default || is_dedicated()) {
+        return directories::restrict(parent, CLOSED);
+    }
+    if warn_if_open && mode & 0o001 != 0 {
+        let directory = parent.display();
+        warn!(%directory, "local users can reach the volumes in this directory; it has other uses, so its mode stays");
+    }
+    Ok(())
+}
+
+fn create(path: &Path, kind: &str) -> io::Result<()> {
+    match kind {
+        "DirectoryOrCreate" => directories::create(path, directories::PUBLIC).map(drop),
+        "FileOrCreate" => match File::create_new(path) {
+            Ok(file) => file.set_permissions(Permissions::from_mode(0o644)).map_err(at(path)),
+            Err(_) if path.exists() => Ok(()),
+            Err(error) => Err(at(path)(error)),
+        },
+        _ => Ok(()),
+    }
+}
+
+fn check_type(path: &Path, kind: &str) -> Result<(), Error> {
+    let (test, expected): (fn(&FileType) -> bool, _) = match kind {
+        "" => return Ok(()),
+        "Directory" | "DirectoryOrCreate" => (FileType::is_dir, "a directory"),
+        "File" | "FileOrCreate" => (FileType::is_file, "a file"),
+        "Socket" => (FileTypeExt::is_socket, "a socket file"),
+        "CharDevice" => (FileTypeExt::is_char_device, "a character device"),
+        "BlockDevice" => (FileTypeExt::is_block_device, "a block device"),
+        _ => return Err(Error::Unsupported(format!("hostPath volumes of type \"{kind}\""))),
+    };
+    if fs::metadata(path).is_ok_and(|found| test(&found.file_type())) {
+        return Ok(());
+    }
+    Err(Error::HostPathType { path: path.to_owned(), expected })
+}

@@ -1,0 +1,128 @@
+//! Image volumes. A runtime that can mount an image is asked to. With an older containerd the kubelet mounts a read-only
+//! snapshot of the image in the pod's directory, and passes that on like any other volume.
+
+use std::{io, path::Path};
+
+use super::{Error, Mounted, directories, directory, plugin_directory, system};
+use crate::{
+    Options,
+    runtime::{Runtime, cri, snapshots},
+    tree::{open_directory, proc_path},
+};
+
+const PLUGIN: &str = "image";
+/// mount(2) reads one page of options.
+const LONGEST_OPTIONS: usize = 4095;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Image {
+    pub id: String,
+    /// As the pod names it.
+    pub reference: String,
+}
+
+/// Whether the runtime mounts images itself, `subPath` included. CRI has no feature flag for that, and a runtime that
+/// does not know the field would ignore it.
+fn runtime_mounts_images(runtime: &cri::VersionResponse) -> Result<bool, Error> {
+    let (name, text) = (&runtime.runtime_name, &runtime.runtime_version);
+    let mut numbers = text.trim_start_matches('v').split(|letter: char| !letter.is_ascii_digit());
+    let mut number = || numbers.next().and_then(|number| number.parse::<u32>().ok()).unwrap_or(0);
+    let version = (number(), number());
+    match name.as_str() {
+        "containerd" => Ok(version >= (2, 1)),
+        "cri-o" if version >= (1, 33) => Ok(true),
+        _ => Err(Error::Unsupported(format!("image volumes with the container runtime {name} {text}"))),
+    }
+}
+
+fn snapshot_key(uid: &str, name: &str) -> String {
+    format!("rudder-image-volume/{uid}/{name}")
+}
+
+/// The volume, if the kubelet has already mounted it for another container or an earlier run.
+pub fn existing(options: &Options, uid: &str, name: &str) -> Result<Option<Mounted>, Error> {
+    let path = directory(options, uid, PLUGIN, name)?;
+    Ok(system::is_mounted(&path)?.then(|| Mounted { path, read_only: true, ..Mounted::default() }))
+}
+
+/// The volume `name` of a pod, made of an image that has been pulled.
+pub async fn mount(
+    options: &Options,
+    runtime: &Runtime,
+    uid: &str,
+    name: &str,
+    image: Image,
+) -> Result<Mounted, Error> {
+    if runtime_mounts_images(&runtime.version().await?)? {
+        return Ok(Mounted { read_only: true, image: Some(image), ..Mounted::default() });
+    }
+    // The directory comes first: it is the record that there may be a snapshot to release.
+    let path = directory(options, uid, PLUGIN, name)?;
+    directories::create(&path, directories::PRIVATE)?;
+    match runtime.view_image(&snapshot_key(uid, name), &image.id).await?.as_slice() {
+        [snapshot] => mount_snapshot(snapshot, &path)?,
+        _ => return Err(Error::Unsupported("image volumes with a snapshotter that needs several mounts".into())),
+    }
+    Ok(Mounted { path, read_only: true, ..Mounted::default() })
+}
+
+fn mount_snapshot(snapshot: &snapshots::Mount, target: &Path) -> Result<(), Error> {
+    let source = Path::new(&snapshot.source);
+    // An image with one layer. The layer must not stay writable here: containers run from it.
+    if snapshot.r#type == "bind" {
+        system::bind(source, target, false)?;
+        return system::apply_bind_options(target, &["ro", "nodev"])
+            .inspect_err(|_| drop(system::unmount_below(target)));
+    }
+    let mut options: Vec<String> = snapshot.options.clone();
+    options.retain(|option| system::flag_of(option).is_none());
+    // The paths of many layers do not fit, so descriptors stand for them until the mount is made.
+    let mut layers = Vec::new();
+    for option in options.iter_mut().filter(|option| option.len() > LONGEST_OPTIONS / 2) {
+        if let Some(paths) = option.strip_prefix("lowerdir=") {
+            layers = paths.split(':').map(|path| open_directory(Path::new(path))).collect::<io::Result<_>>()?;
+            let short: Vec<String> = layers.iter().map(|layer| proc_path(layer).display().to_string()).collect();
+            *option = format!("lowerdir={}", short.join(":"));
+        }
+    }
+    let options = options.join(",");
+    if options.len() > LONGEST_OPTIONS {
+        return Err(Error::Unsupported(format!("image volumes with {} layers", layers.len())));
+    }
+    Ok(system::mount(source, target, &snapshot.r#type, libc::MS_RDONLY | libc::MS_NODEV, &options)?)
+}
+
+/// Removes the snapshots of a pod's image volumes, which must be unmounted.
+pub async fn release(options: &Options, runtime: &Runtime, uid: &str) -> Result<(), Error> {
+    let volumes: Vec<_> = directories::entries(&plugin_directory(options, uid, PLUGIN)).collect();
+    for volume in volumes {
+        runtime.remove_view(&snapshot_key(uid, &volume.file_name().to_string_lossy())).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_mounts_the_image() {
+        let by_runtime = |name: &str, version: &str| {
+            let version = cri::VersionResponse {
+                runtime_name: name.into(),
+                runtime_version: version.into(),
+                ..Default::default()
+            };
+            runtime_mounts_images(&version).map_err(|error| error.to_string())
+        };
+        for version in ["1.6.20~ds1", "v1.7.24", "v2.0.5", ""] {
+            assert_eq!(by_runtime("containerd", version), Ok(false));
+        }
+        for version in ["v2.1.0", "2.10.1-k3s1", "3.0"] {
+            assert_eq!(by_runtime("containerd", version), Ok(true));
+        }
+        assert_eq!(by_runtime("cri-o", "1.36.0"), Ok(true));
+        let refusal = "image volumes with the container runtime docker 27.1 are not supported";
+        assert_eq!(by_runtime("docker", "27.1"), Err(refusal.into()));
+    }
+}

@@ -1,0 +1,47 @@
+//! `fsGroup`: gives the files of a volume to the pod's group. Other pods may be changing the volume meanwhile.
+
+use std::{io, os::fd::OwnedFd, path::Path};
+
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags};
+
+use crate::tree::{Kind, at, mount_id, open_directory, proc_path, walk};
+
+const DIRECTORY_BITS: u32 = 0o2770;
+const FILE_BITS: u32 = 0o660;
+
+/// Mounts below `path` are left alone. With `on_root_mismatch`, so is everything if the root is already right.
+pub fn apply(path: &Path, group: u32, on_root_mismatch: bool) -> io::Result<()> {
+    let root = open_directory(path)?;
+    let stat = rustix::fs::fstat(&root).map_err(at(path))?;
+    if on_root_mismatch && stat.st_gid == group && stat.st_mode & DIRECTORY_BITS == DIRECTORY_BITS {
+        return Ok(());
+    }
+    let mount = mount_id(&root).map_err(at(path))?;
+    walk(root.try_clone()?, path, |parent, name, kind| {
+        if kind == Kind::Mount {
+            return Ok(());
+        }
+        let file = rustix::fs::openat(parent, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+        if mount_id(&file)? == mount { give(&file, group) } else { Ok(()) }
+    })?;
+    // The root comes last, so that OnRootMismatch repeats a walk that was interrupted.
+    give(&root, group).map_err(at(path))
+}
+
+fn give(file: &OwnedFd, group: u32) -> io::Result<()> {
+    let stat = rustix::fs::fstat(file)?;
+    let other_group = stat.st_gid != group;
+    if other_group {
+        rustix::fs::chownat(file, "", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
+    }
+    let bits = match FileType::from_raw_mode(stat.st_mode) {
+        FileType::Symlink => return Ok(()),
+        FileType::Directory => DIRECTORY_BITS,
+        _ => FILE_BITS,
+    };
+    // chown clears the setuid and setgid bits, so the mode is written after it in any case.
+    if other_group || stat.st_mode & bits != bits {
+        rustix::fs::chmod(proc_path(file), Mode::from_raw_mode(stat.st_mode | bits))?;
+    }
+    Ok(())
+}
