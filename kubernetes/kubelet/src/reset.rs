@@ -1,33 +1,112 @@
-//! Takes everything off the node that a kubelet has put there.
+//! Takes everything off the node that a kubelet has put there, and nothing else.
+
+use std::{collections::HashSet, fs, io, path::Path, time::Duration};
 
 use futures::future::BoxFuture;
-use tracing::{info, warn};
+use tonic::Code;
+use tracing::info;
 
-use crate::{Error, Options, runtime::Runtime, volume};
+use crate::{
+    Error, Options, remove_tree,
+    runtime::{Runtime, cri, labels},
+    volume::{self, directories},
+};
 
-/// Ends all pods at once, and removes their volumes, logs and files. No kubelet may run meanwhile.
+/// How long a runtime that is just starting may take to respond.
+const RUNTIME_START: Duration = Duration::from_secs(30);
+
+/// How the names of the kubelet's own files in the root directory begin. The rest there is the user's, such as
+/// `config.json` and `seccomp`, or another program's, such as `plugins`.
+const OWN: [&str; 1] = ["image-pulls.json"];
+/// The same in the certificate directory.
+const CERTIFICATES: [&str; 2] = ["kubelet-client-", "kubelet-server-"];
+
+/// Ends all pods at once, and removes their volumes, their logs and the kubelet's own files. Data behind a mount stays,
+/// and so do the files of others in the same directories. If a sandbox or a pod's mount cannot be removed, that is an
+/// error, and the certificates and logs are kept. No kubelet may run meanwhile.
 pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
         let failed = |error: String| Error::Runtime { endpoint: options.runtime_endpoint.clone(), error };
         let runtime = Runtime::new(&options.runtime_endpoint).map_err(|error| failed(error.to_string()))?;
-        let sandboxes = runtime.sandboxes(None).await.map_err(|status| failed(status.message().to_owned()))?;
-        for sandbox in sandboxes {
-            // This ends and removes its containers too.
-            let removed = async {
-                runtime.stop_sandbox(&sandbox.id).await?;
-                runtime.remove_sandbox(&sandbox.id).await
-            };
-            match removed.await {
-                Ok(()) => info!(pod = sandbox.metadata.unwrap_or_default().name, "removed"),
-                Err(status) => warn!(sandbox = sandbox.id, error = status.message(), "not removed"),
-            }
+        let sandboxes = list_sandboxes(&runtime).await.map_err(failed)?;
+        remove_sandboxes(&runtime, sandboxes).await.map_err(failed)?;
+
+        let uids = volume::left_behind(options);
+        let mut first_error = None;
+        for uid in &uids {
+            let torn_down = volume::tear_down(options, &runtime, uid).await.map_err(io::Error::other);
+            first_error = first_error.or(torn_down.and_then(|()| volume::forget(options, uid)).err());
         }
-        for uid in volume::left_behind(options) {
-            volume::forget(options, &uid)?;
-        }
-        for folder in [&options.root_dir, &options.pod_logs_dir, &options.container_logs_dir] {
-            crate::empty_directory(folder)?;
+        first_error.map_or(Ok(()), Err)?;
+        remove_logs(options, &uids)?;
+        remove_files(&options.cert_dir, &CERTIFICATES)?;
+        remove_files(&options.root_dir, &OWN)?;
+        for directory in [options.root_dir.join("pods"), options.root_dir.join("pki")] {
+            // This succeeds only for a directory that is empty and no mount point; any other is not the kubelet's alone.
+            let _ = fs::remove_dir(directory);
         }
         Ok(())
     })
+}
+
+async fn list_sandboxes(runtime: &Runtime) -> Result<Vec<cri::PodSandbox>, String> {
+    let mut last_error = "no response".to_owned();
+    let list = async {
+        loop {
+            match runtime.sandboxes(None).await {
+                Ok(sandboxes) => return Ok(sandboxes),
+                Err(status) if status.code() == Code::Unimplemented => {
+                    return Err(format!("it does not serve CRI: {}", status.message()));
+                }
+                Err(status) => status.message().clone_into(&mut last_error),
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let listed = tokio::time::timeout(RUNTIME_START, list).await;
+    listed.unwrap_or_else(|_| Err(format!("not ready after {} s: {last_error}", RUNTIME_START.as_secs())))
+}
+
+/// Removes the sandboxes that a kubelet made, with their containers.
+async fn remove_sandboxes(runtime: &Runtime, sandboxes: Vec<cri::PodSandbox>) -> Result<(), String> {
+    let mut failures = Vec::new();
+    for sandbox in sandboxes.into_iter().filter(|sandbox| sandbox.labels.contains_key(labels::POD_UID)) {
+        let removed = async {
+            runtime.stop_sandbox(&sandbox.id).await?;
+            runtime.remove_sandbox(&sandbox.id).await
+        };
+        let removed = removed.await;
+        let pod = sandbox.metadata.unwrap_or_default();
+        match removed {
+            Ok(()) => info!(pod = pod.name, namespace = pod.namespace, "removed"),
+            Err(status) => failures.push(format!("pod {}/{} stays: {}", pod.namespace, pod.name, status.message())),
+        }
+    }
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
+}
+
+fn remove_logs(options: &Options, uids: &HashSet<String>) -> io::Result<()> {
+    for entry in directories::entries(&options.pod_logs_dir) {
+        let is_known = directories::log_directory_uid(&entry).is_some_and(|uid| uids.contains(&uid));
+        if is_known || directories::is_pod_log_directory(&entry) {
+            remove_tree(&entry.path())?;
+        }
+    }
+    // The kubelet's links are those that led to the logs just removed.
+    for link in directories::entries(&options.container_logs_dir).map(|entry| entry.path()) {
+        if fs::read_link(&link).is_ok_and(|target| target.starts_with(&options.pod_logs_dir)) && !link.exists() {
+            remove_tree(&link)?;
+        }
+    }
+    Ok(())
+}
+
+fn remove_files(directory: &Path, prefixes: &[&str]) -> io::Result<()> {
+    for entry in directories::entries(directory) {
+        let name = entry.file_name();
+        if prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) && !entry.file_type()?.is_dir() {
+            remove_tree(&entry.path())?;
+        }
+    }
+    Ok(())
 }
