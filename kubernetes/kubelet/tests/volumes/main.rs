@@ -1,0 +1,247 @@
+//! Volumes with a real containerd and real mounts, and an API server in memory.
+//!
+//! The machine has what makes volumes hard: a kubelet directory that is a symbolic link, shared mounts as under systemd,
+//! a strict umask, and what an earlier release has left.
+
+mod api;
+mod pods;
+mod removal;
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    process::{Child, Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use futures::{FutureExt, future::LocalBoxFuture};
+use kubelet::Options;
+use schema::{Object, ObjectExt};
+use serde_json::json;
+use test_machine::image;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use api::Api;
+
+/// What nobody should have to wait longer for, on a machine that does other things too.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// Where the link that is the kubelet's directory leads.
+const ROOT: &str = "/run/disk/kubelet";
+
+fn main() {
+    test_machine::run(|| {
+        tracing_subscriber::fmt().with_env_filter("kubelet=warn").with_writer(std::io::stderr).init();
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
+        runtime.block_on(run());
+    });
+    println!("volumes: ok");
+}
+
+async fn run() {
+    sh(&format!("mkdir -p {ROOT} /run/out /run/data; ln -s {ROOT} /run/kubelet"));
+    let mut containerd = start_containerd();
+    image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
+    removal::leave_what_an_earlier_release_left();
+    // SAFETY: the call cannot fail and touches no memory.
+    unsafe { libc::umask(0o077) };
+
+    let api = Api::default();
+    let mut kubelet = Kubelet::start(&api);
+    macro_rules! together {
+        ($($case:path),+ $(,)?) => { together(vec![$((stringify!($case), $case(&api).boxed_local())),+]).await };
+    }
+    together!(
+        removal::removal_stops_at_mounts,
+        removal::an_earlier_release_is_taken_over,
+        pods::a_local_volume_is_set_up_and_survives_its_pod,
+        pods::a_read_only_claim_cannot_be_written,
+        pods::a_failed_fs_group_is_retried,
+        pods::a_sub_path_needs_its_variable,
+        pods::what_cannot_be_mounted_is_refused,
+        pods::images_are_mounted_and_released,
+    );
+    together!(pods::a_pod_outlasts_a_config_map_and_the_api_server);
+    pods::a_restart_changes_no_ownership(&api, &mut kubelet).await;
+    kubelet.stop().await;
+    removal::reset_removes_only_what_the_kubelet_made(&mut containerd).await;
+    containerd.kill().expect("it runs");
+    containerd.wait().expect("it ends");
+}
+
+/// Runs cases at the same time, each to its end, and then names those that failed.
+async fn together(cases: Vec<(&str, LocalBoxFuture<'_, ()>)>) {
+    let outcomes = cases.into_iter().map(|(name, case)| async move {
+        let passed = std::panic::AssertUnwindSafe(case).catch_unwind().await.is_ok();
+        println!("{name}: {}", if passed { "ok" } else { "FAILED" });
+        passed
+    });
+    assert!(futures::future::join_all(outcomes).await.into_iter().all(|passed| passed));
+}
+
+fn start_containerd() -> Child {
+    Command::new("containerd").stderr(Stdio::null()).spawn().expect("it is installed")
+}
+
+fn options() -> Options {
+    Options {
+        node_name: "machine".into(),
+        node_ips: vec![test_machine::ADDRESS.parse().unwrap()],
+        root_dir: "/run/kubelet".into(),
+        cert_dir: "/run/kubelet/pki".into(),
+        port: 0,
+        healthz_port: 0,
+        ..Options::default()
+    }
+}
+
+struct Kubelet {
+    stop: CancellationToken,
+    running: JoinHandle<Result<(), kubelet::Error>>,
+}
+
+impl Kubelet {
+    fn start(api: &Api) -> Self {
+        let stop = CancellationToken::new();
+        Self { running: tokio::spawn(kubelet::run(api.client(), options(), stop.clone())), stop }
+    }
+
+    async fn stop(&mut self) {
+        self.stop.cancel();
+        (&mut self.running).await.unwrap().unwrap();
+    }
+}
+
+#[track_caller]
+fn sh(script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", &format!("umask 022; {script}")]).output().unwrap();
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+/// Permission bits in octal, and the group.
+fn mode(path: &str) -> String {
+    let found = fs::metadata(path).unwrap_or_else(|error| panic!("{path}: {error}"));
+    format!("{:o} {}", found.mode() & 0o7777, found.gid())
+}
+
+fn exists(path: &str) -> bool {
+    fs::symlink_metadata(path).is_ok()
+}
+
+/// The lines of the mount table that have this text in them.
+fn mounts(text: &str) -> Vec<String> {
+    let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
+    table.lines().filter(|line| line.contains(text)).map(str::to_owned).collect()
+}
+
+async fn until<T>(what: impl Fn() -> String, look: impl Fn() -> Option<T>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "waited in vain for {}", what());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// A pod whose container runs a script, leaves the output in `/run/out/NAME`, and exits when that file is removed.
+struct Pod {
+    api: Api,
+    object: Object,
+}
+
+impl Pod {
+    /// Each volume is mounted at `/NAME`.
+    fn new(api: &Api, name: &str, script: &str, mut volumes: Vec<Object>) -> Self {
+        volumes.push(json!({"name": "out", "hostPath": {"path": "/run/out"}}));
+        let mount =
+            |volume: &Object| json!({"name": volume["name"], "mountPath": format!("/{}", volume.text("/name"))});
+        let mounts: Vec<Object> = volumes.iter().map(mount).collect();
+        let out = format!("/out/{name}");
+        let script = format!("({script}) >{out}.new 2>&1; mv {out}.new {out}; while [ -e {out} ]; do sleep 1; done");
+        let object = json!({
+            "kind": "Pod",
+            "apiVersion": "v1",
+            "metadata": {"namespace": "default", "name": name, "uid": format!("{:032x}", rand::random::<u128>())},
+            "spec": {
+                "nodeName": "machine",
+                "hostNetwork": true,
+                "restartPolicy": "Always",
+                "terminationGracePeriodSeconds": 1,
+                "volumes": volumes,
+                "containers": [{
+                    "name": "c",
+                    "image": image::NAME,
+                    "imagePullPolicy": "Never",
+                    "command": ["sh", "-c", script],
+                    "terminationMessagePath": "/dev/termination-log",
+                    "volumeMounts": mounts,
+                }],
+            },
+        });
+        Self { api: api.clone(), object }
+    }
+
+    fn spec(mut self, field: &str, value: Object) -> Self {
+        self.object["spec"][field] = value;
+        self
+    }
+
+    fn container(mut self, field: &str, value: Object) -> Self {
+        self.object["spec"]["containers"][0][field] = value;
+        self
+    }
+
+    fn mount(mut self, mount: Object) -> Self {
+        self.object["spec"]["containers"][0]["volumeMounts"].as_array_mut().unwrap().push(mount);
+        self
+    }
+
+    fn create(self) -> Self {
+        self.api.put("pods", self.object.clone());
+        self
+    }
+
+    fn directory(&self) -> String {
+        format!("{ROOT}/pods/{}", self.object.uid())
+    }
+
+    fn describe(&self, what: &str) -> String {
+        format!("{what} of pod {}: {:#?}", self.object.name(), self.api.events(self.object.name()))
+    }
+
+    async fn output(&self) -> String {
+        let file = format!("/run/out/{}", self.object.name());
+        until(|| self.describe("the output"), || fs::read_to_string(&file).ok()).await.trim().to_owned()
+    }
+
+    /// Waits for an event with this text, and checks that the container did not run instead.
+    async fn is_held_up_by(&self, text: &str) {
+        let ran = || exists(&format!("/run/out/{}", self.object.name()));
+        let said = || self.api.events(self.object.name()).iter().any(|message| message.contains(text));
+        until(|| self.describe(text), || (said() || ran()).then_some(())).await;
+        assert!(!ran(), "{}", self.describe("the unexpected start"));
+    }
+
+    /// Deletes the pod and waits until nothing of it is left.
+    async fn delete(mut self) {
+        self.object["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        self.object["metadata"]["deletionGracePeriodSeconds"] = 1.into();
+        self.api.put("pods", self.object.clone());
+        let gone = || self.api.get("pods", self.object.name()).is_none() && !exists(&self.directory());
+        until(|| self.describe("the removal"), || gone().then_some(())).await;
+        assert_eq!(mounts(self.object.uid()), [""; 0]);
+    }
+}
+
+/// Creates a PersistentVolume with a claim bound to it, and returns the pod's volume for it. All have this name.
+fn claim(api: &Api, name: &str, annotations: Object, mut spec: Object) -> Object {
+    spec["claimRef"] = json!({"namespace": "default", "name": name, "uid": name});
+    api.put("persistentvolumes", json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec}));
+    let metadata = json!({"namespace": "default", "name": name, "uid": name});
+    let claim = json!({"metadata": metadata, "spec": {"volumeName": name}, "status": {"phase": "Bound"}});
+    api.put("persistentvolumeclaims", claim);
+    json!({"name": name, "persistentVolumeClaim": {"claimName": name}})
+}

@@ -1,0 +1,224 @@
+//! What pods get from their volumes.
+
+use std::{fs, time::Instant};
+
+use schema::{Object, ObjectExt};
+use serde_json::json;
+use test_machine::image;
+
+use crate::{Api, Kubelet, Pod, claim, exists, mode, mounts, sh, until};
+
+/// A claim as the default storage class provisions it.
+fn local_path(api: &Api, name: &str, path: &str) -> Object {
+    let annotations = json!({"pv.kubernetes.io/provisioned-by": "rudder.io/local-path"});
+    claim(api, name, annotations, json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}}))
+}
+
+fn on_node(name: &str) -> Object {
+    let expression = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [name]});
+    json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [expression]}]}})
+}
+
+pub async fn a_local_volume_is_set_up_and_survives_its_pod(api: &Api) {
+    sh("cd /run/data; mkdir -p local/sub/early local/sub/late; echo data >local/file; echo host >host-file
+        ln -s /run/data/host-file local/link; mount -t tmpfs -o mode=755 tmpfs local/sub/early; echo 1 >local/sub/early/file");
+    let spec = json!({
+        "local": {"path": "/run/data/local"},
+        "mountOptions": ["noexec"],
+        "nodeAffinity": on_node("machine"),
+        "accessModes": ["ReadWriteOncePod"],
+    });
+    let volume = claim(api, "local", json!({"pv.beta.kubernetes.io/gid": "4000"}), spec);
+    let script =
+        "id -G | tr ' ' '\\n' | sort | xargs; grep ' /local ' /proc/mounts | grep -o noexec; stat -c '%a %g' /new";
+    let pod = Pod::new(api, "local", script, vec![volume.clone()])
+        .spec("securityContext", json!({"fsGroup": 3000}))
+        .mount(json!({"name": "local", "mountPath": "/sub", "subPath": "sub"}))
+        .mount(json!({"name": "local", "mountPath": "/new", "subPath": "a/b"}))
+        .create();
+    assert_eq!(pod.output().await, "0 3000 4000\nnoexec\n2775 3000");
+    assert_eq!(mode("/run/data/local/file"), "664 3000");
+    assert_eq!([mode("/run/data/host-file"), mode("/run/data/local/sub/early/file")], ["644 0", "644 0"]);
+    assert_eq!([mode(&pod.directory()), mode(&format!("{}/etc-hosts", pod.directory()))], ["750 0", "644 0"]);
+
+    let second = Pod::new(api, "second", "true", vec![volume]).create();
+    second.is_held_up_by("volume local is ReadWriteOncePod, and another pod is using it").await;
+    second.delete().await;
+
+    // These propagate into the pod's directory, and must not be unmounted from there.
+    sh("cd /run/data/local; mount -t tmpfs tmpfs sub/late; echo 2 >sub/late/file");
+    sh("cd /run/data; mount -t tmpfs tmpfs local/a/b; echo 3 >local/a/b/file");
+    pod.delete().await;
+    assert_eq!(sh("cd /run/data/local; cat file sub/early/file sub/late/file a/b/file"), "data\n1\n2\n3");
+}
+
+pub async fn a_read_only_claim_cannot_be_written(api: &Api) {
+    sh("cd /run/data; mkdir -p ro-claim ro-option ro-paths/pvc-1");
+    let mut volumes = vec![
+        claim(api, "ro-claim", json!({}), json!({"local": {"path": "/run/data/ro-claim"}})),
+        local_path(api, "ro-path", "/run/data/ro-paths/pvc-1"),
+    ];
+    volumes.iter_mut().for_each(|volume| volume["persistentVolumeClaim"]["readOnly"] = true.into());
+    let spec = json!({"local": {"path": "/run/data/ro-option"}, "mountOptions": ["ro"]});
+    volumes.push(claim(api, "ro-option", json!({}), spec));
+    let script = "touch /ro-claim/a /ro-path/a /ro-option/a 2>&1 | grep -c Read-only";
+    let pod = Pod::new(api, "read-only", script, volumes).spec("securityContext", json!({"fsGroup": 3000})).create();
+    assert_eq!(pod.output().await, "3");
+    for directory in ["ro-claim", "ro-option", "ro-paths/pvc-1"] {
+        assert_eq!(mode(&format!("/run/data/{directory}")), "755 0");
+    }
+    // It holds only volumes, so it is closed although it was there before.
+    assert_eq!(mode("/run/data/ro-paths"), "700 0");
+    pod.delete().await;
+}
+
+pub async fn a_failed_fs_group_is_retried(api: &Api) {
+    sh("cd /run/data; mkdir -p shared/pvc-1 shared/other; mount -t tmpfs tmpfs shared/pvc-1
+        touch shared/pvc-1/file; mount -o remount,ro shared/pvc-1");
+    let volumes =
+        vec![local_path(api, "old", "/run/data/shared/pvc-1"), local_path(api, "new", "/run/data/made/pvc-2")];
+    let context = json!({"fsGroup": 3000, "fsGroupChangePolicy": "OnRootMismatch"});
+    let pod =
+        Pod::new(api, "group", "stat -c '%a %g' /old/file /new", volumes).spec("securityContext", context).create();
+    pod.is_held_up_by("applying fsGroup failed").await;
+    sh("mount -o remount,rw /run/data/shared/pvc-1");
+    assert_eq!(pod.output().await, "664 3000\n2777 3000");
+    assert_eq!([mode("/run/data/made"), mode("/run/data/shared")], ["700 0", "755 0"]);
+    pod.delete().await;
+}
+
+pub async fn a_sub_path_needs_its_variable(api: &Api) {
+    let pod = Pod::new(api, "tenant", "true", vec![json!({"name": "all", "emptyDir": {}})])
+        .container("env", json!([{"name": "TENANT", "value": ""}]))
+        .mount(json!({"name": "all", "mountPath": "/own", "subPathExpr": "$(TENANT)"}))
+        .create();
+    pod.is_held_up_by("missing value for TENANT").await;
+    pod.delete().await;
+}
+
+pub async fn what_cannot_be_mounted_is_refused(api: &Api) {
+    let persistent = |name: &str, spec: Object| claim(api, name, json!({}), spec);
+    let elsewhere = json!({"path": "/run/data/elsewhere", "type": "DirectoryOrCreate"});
+    let cases = [
+        (
+            persistent("far", json!({"hostPath": elsewhere, "nodeAffinity": on_node("other")})),
+            "the node affinity of volume far does not match node machine",
+        ),
+        (persistent("csi", json!({"csi": {"driver": "d"}})), "volumes of type csi are not supported"),
+        (persistent("disk", json!({"local": {"path": "/dev/null"}})), "local volumes on a block device or file"),
+        (persistent("option", json!({"local": {"path": "/run/out"}, "mountOptions": ["discard"]})), "\"discard\""),
+        (persistent("host", json!({"hostPath": elsewhere, "mountOptions": ["ro"]})), "mountOptions on hostPath"),
+        (json!({"name": "huge", "emptyDir": {"medium": "HugePages"}}), "the medium \"HugePages\""),
+    ];
+    let pod = Pod::new(api, "refused", "true", cases.iter().map(|(volume, _)| volume.clone()).collect()).create();
+    for (_, text) in cases {
+        pod.is_held_up_by(text).await;
+    }
+    assert!(!exists("/run/data/elsewhere"));
+    pod.delete().await;
+}
+
+pub async fn images_are_mounted_and_released(api: &Api) {
+    // So many layers that their paths do not fit into the options of one mount call.
+    let import = r#"mkdir -p /run/image/d; cd /run/image
+        for n in $(seq 50); do
+            echo $n >d/$n; echo $n >d/top; tar cf $n.tar d/$n d/top
+            ids="$ids${ids:+,}\"sha256:$(sha256sum $n.tar | cut -c-64)\""; layers="$layers${layers:+,}\"$n.tar\""
+        done
+        echo '{"architecture": "'$(dpkg --print-architecture)'", "os": "linux", "rootfs": {"type": "layers", "diff_ids": ['$ids']}}' >config.json
+        echo '[{"Config": "config.json", "RepoTags": ["example.test/layers:1"], "Layers": ['$layers']}]' >manifest.json
+        tar c *.json *.tar | ctr -n k8s.io images import -"#;
+    tokio::task::spawn_blocking(move || sh(import)).await.unwrap();
+    let volume =
+        |name: &str, reference: &str| json!({"name": name, "image": {"reference": reference, "pullPolicy": "Never"}});
+    let volumes = vec![volume("one", image::NAME), volume("many", "example.test/layers:1")];
+    let script = "ls /one/bin/busybox; cat /many/d/1 /part/top; touch /one/a /many/a /part/a 2>&1 | grep -c Read-only";
+    let pod = Pod::new(api, "images", script, volumes)
+        .mount(json!({"name": "many", "mountPath": "/part", "subPath": "d"}))
+        .create();
+    assert_eq!(pod.output().await, "/one/bin/busybox\n1\n50\n3");
+    pod.delete().await;
+    assert!(!sh("ctr -n k8s.io snapshots list").contains("image-volume"));
+
+    let pod = Pod::new(api, "no-image", "true", vec![volume("none", "example.test/none:1")]).create();
+    pod.is_held_up_by("\"example.test/none:1\" is not present").await;
+    pod.delete().await;
+}
+
+pub async fn a_pod_outlasts_a_config_map_and_the_api_server(api: &Api) {
+    let object =
+        |name: &str, value: &str| json!({"metadata": {"namespace": "default", "name": name}, "data": {"A": value}});
+    api.put("configmaps", object("pruned", "1"));
+    api.put("secrets", object("env", "MQ=="));
+    let token = json!({"serviceAccountToken": {"path": "token", "expirationSeconds": 600}});
+    let volumes = vec![
+        json!({"name": "pruned", "configMap": {"name": "pruned"}}),
+        json!({"name": "secret", "secret": {"secretName": "env"}}),
+        json!({"name": "token", "projected": {"sources": [token]}}),
+        json!({"name": "memory", "emptyDir": {"medium": "Memory"}}),
+    ];
+    let pod = Pod::new(api, "lasting", "echo $A; cat /pruned/A", volumes)
+        .container("envFrom", json!([{"secretRef": {"name": "env"}}]))
+        .container("resources", json!({"requests": {"memory": "64Mi"}, "limits": {"memory": "64Mi"}}))
+        .create();
+    assert_eq!(pod.output().await, "1\n1");
+    let volumes = format!("{}/volumes/kubernetes.io~", pod.directory());
+    assert!(mounts(&format!("{volumes}empty-dir/memory"))[0].contains("size=65536k"));
+    let has_noswap = sh("mkdir /run/probe; mount -t tmpfs -o noswap tmpfs /run/probe && echo yes || true") == "yes";
+    assert_eq!(mounts(&format!("{volumes}secret/secret"))[0].contains("noswap"), has_noswap);
+
+    api.delete("configmaps", "pruned");
+    pod_reports(&pod, "configmap \"pruned\" not found").await;
+    api.put("secrets", object("env", "Mg=="));
+    let read = |file: &str| fs::read_to_string(format!("{volumes}{file}")).unwrap_or_default();
+    let token = read("projected/token/token");
+    let updated = || read("secret/secret/A") == "2" && read("projected/token/token") != token;
+    until(|| pod.describe("a new token and secret"), || updated().then_some(())).await;
+    assert_eq!(mounts(&format!("{volumes}secret/secret")).len(), 1);
+
+    api.set_down(true);
+    let (since, requests) = (Instant::now(), api.token_requests());
+    fs::remove_file("/run/out/lasting").unwrap();
+    assert_eq!(pod.output().await, "2\n1");
+    // The worker tries to renew the token, but not in a tight loop.
+    until(|| "attempts to renew".into(), || (api.token_requests() >= requests + 2).then_some(())).await;
+    assert!(api.token_requests() - requests <= 5 + 2 * usize::try_from(since.elapsed().as_secs()).unwrap());
+    api.set_down(false);
+
+    until(|| "the watch to return".into(), || (api.open_watches("secrets") == 1).then_some(())).await;
+    pod.delete().await;
+    until(|| "the watch to end".into(), || (api.open_watches("secrets") == 0).then_some(())).await;
+}
+
+async fn pod_reports(pod: &Pod, text: &str) {
+    let said = || pod.api.events(pod.object.name()).iter().any(|message| message.contains(text));
+    until(|| pod.describe(text), || said().then_some(())).await;
+}
+
+/// Leaves its pod running, for the reset.
+pub async fn a_restart_changes_no_ownership(api: &Api, kubelet: &mut Kubelet) {
+    sh("mkdir /run/data/kept");
+    let volumes = vec![
+        local_path(api, "database", "/var/lib/rudder/volumes/pvc-1"),
+        claim(api, "kept", json!({}), json!({"local": {"path": "/run/data/kept"}})),
+        json!({"name": "image", "image": {"reference": image::NAME, "pullPolicy": "Never"}}),
+        json!({"name": "labels", "downwardAPI": {"items": [{"path": "all", "fieldRef": {"fieldPath": "metadata.labels"}}]}}),
+    ];
+    let mut pod =
+        Pod::new(api, "database", "mkdir -m 700 /database/own /kept/own; chmod g-s /database/own /kept/own", volumes)
+            .spec("securityContext", json!({"fsGroup": 3000}))
+            .create();
+    assert_eq!(pod.output().await, "");
+    let before = mounts(pod.object.uid());
+
+    kubelet.stop().await;
+    pod.object["metadata"]["labels"] = json!({"new": "label"});
+    let pod = pod.create();
+    *kubelet = Kubelet::start(api);
+    let labels = format!("{}/volumes/kubernetes.io~downward-api/labels/all", pod.directory());
+    until(|| pod.describe("the new label"), || fs::read_to_string(&labels).ok().filter(|all| all.contains("new")))
+        .await;
+    assert_eq!([mode("/var/lib/rudder/volumes/pvc-1/own"), mode("/run/data/kept/own")], ["700 3000", "700 3000"]);
+    assert_eq!(mounts(pod.object.uid()), before);
+    println!("pods::a_restart_changes_no_ownership: ok");
+}

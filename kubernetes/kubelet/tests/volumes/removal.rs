@@ -1,0 +1,75 @@
+//! What is removed, and what stays.
+
+use std::{fs::File, io::ErrorKind, path::Path, process::Child, time::Duration};
+
+use crate::{Api, ROOT, exists, mode, mounts, options, sh, start_containerd, until};
+
+const OLD_POD: &str = "11111111-2222-3333-4444-555555555555";
+
+pub async fn removal_stops_at_mounts(_: &Api) {
+    // The binds are of the same file system as the tree, so device numbers do not show them.
+    sh("mkdir -p /run/removal; cd /run/removal; mkdir -p data a/in/bound a/other b c; echo precious >data/file
+        touch a/file a/in/file a/other/file b/bound b/file
+        mount --bind data a/in/bound; mount --bind data/file b/bound; mount --bind data c");
+    for (tree, mount) in [("a", "a/in/bound"), ("b", "b/bound"), ("c", "c")] {
+        let error = kubelet::remove_tree(&Path::new("/run/removal").join(tree)).unwrap_err();
+        assert_eq!(error.to_string(), format!("/run/removal/{mount}: not removed: it is a mount point"));
+        assert_eq!(error.kind(), ErrorKind::ResourceBusy);
+    }
+    assert_eq!(kubelet::empty_directory(Path::new("/run/removal/a")).unwrap_err().kind(), ErrorKind::ResourceBusy);
+    assert_eq!(sh("cd /run/removal; find a b -type f | xargs; cat data/file"), "a/in/bound/file b/bound\nprecious");
+    kubelet::empty_directory(Path::new("/run/removal/c")).unwrap();
+    assert!(exists("/run/removal/c") && !exists("/run/removal/data/file"));
+}
+
+/// Open directories, and the mounts of a pod that is gone: a recursive bind, and one that was repeated on top of itself.
+pub fn leave_what_an_earlier_release_left() {
+    sh(&format!(
+        "mkdir -p /var/lib/rudder/volumes /var/log/pods/default_old_{OLD_POD} /run/data/old/inner /run/data/twice
+        cd /run/data; mount -t tmpfs tmpfs old/inner; echo 1 >old/file; echo 2 >old/inner/file; echo 3 >twice/file
+        mkdir -p {ROOT}/pods/{OLD_POD}/volumes/kubernetes.io~local-volume; cd {ROOT}/pods/{OLD_POD}/volumes/*
+        mkdir old twice; mount --rbind /run/data/old old; mount --bind /run/data/twice twice; mount --bind /run/data/twice twice"
+    ));
+}
+
+pub async fn an_earlier_release_is_taken_over(_: &Api) {
+    until(|| "the old pod to go".into(), || (!exists(&format!("{ROOT}/pods/{OLD_POD}"))).then_some(())).await;
+    assert_eq!(sh("cd /run/data; cat old/file old/inner/file twice/file"), "1\n2\n3");
+    assert_eq!([mode(ROOT), mode(&format!("{ROOT}/pods")), mode("/var/log/pods")], ["750 0"; 3]);
+    assert_eq!([mode("/var/lib/rudder/volumes"), mode("/var/log/containers")], ["700 0", "755 0"]);
+}
+
+pub async fn reset_removes_only_what_the_kubelet_made(containerd: &mut Child) {
+    sh(&format!(
+        "cd {ROOT}; mkdir -p pki plugins/x pods/notes /run/data/staged /var/log/pods/my_own_logs; echo 1 >/run/data/staged/file
+        mount --bind /run/data/staged plugins/x; ln -s /var/log/mine.log /var/log/containers/mine.log
+        touch config.json pki/kubelet-client-current.pem pki/mine.pem pods/notes/file /var/log/containers/plain.log"
+    ));
+    let busy = File::open(sh(&format!("echo {ROOT}/pods/*/volumes/kubernetes.io~local-volume/kept"))).unwrap();
+
+    // The runtime starts only after the reset has begun.
+    containerd.kill().unwrap();
+    containerd.wait().unwrap();
+    let options = options();
+    let late = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        *containerd = start_containerd();
+    };
+    let error = tokio::join!(kubelet::remove_all(&options), late).0.unwrap_err().to_string();
+    assert!(error.starts_with("cannot unmount") && error.contains("local-volume/kept"), "{error}");
+    assert!(exists(&format!("{ROOT}/pki/kubelet-client-current.pem")));
+
+    drop(busy);
+    kubelet::remove_all(&options).await.unwrap();
+    assert_eq!(mounts(&format!("{ROOT}/pods")), [""; 0]);
+    assert_eq!(sh("ctr -n k8s.io containers list -q"), "");
+    assert!(!sh("ctr -n k8s.io snapshots list").contains("image-volume"));
+    let left = sh(&format!("cd {ROOT}; find . -type f | sort | xargs"));
+    assert_eq!(left, "./config.json ./pki/mine.pem ./plugins/x/file ./pods/notes/file");
+    assert_eq!(
+        sh("cd /var/log; echo pods/* containers/*"),
+        "pods/my_own_logs containers/mine.log containers/plain.log"
+    );
+    assert!(exists("/run/data/kept/own") && exists("/var/lib/rudder/volumes/pvc-1/own"));
+    println!("removal::reset_removes_only_what_the_kubelet_made: ok");
+}
