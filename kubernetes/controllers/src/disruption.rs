@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use time::Duration as Span;
 
 use crate::{
-    Action, Controller, Event, Plan, Planned, Stop, View, Watch, Write, claims, pods, scale,
+    Controller, Event, Plan, Planned, Stop, View, Watch, Write, claims, pods, scale,
     share::{Round, replicas, share},
     status::{time_at, until},
 };
@@ -97,8 +97,8 @@ fn spare(pod: Option<Arc<Object>>, now: Time) -> Plan {
         return Plan { again: Some(left), ..Plan::default() };
     }
     let condition = json!({"type": "DisruptionTarget", "status": "False", "lastTransitionTime": format(now), "reason": null, "message": null});
-    let patch = json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": [condition]}});
-    Write::new(&PODS, Action::PatchStatus(Key::of(&pod), Patch::Strategic(patch))).into()
+    let patch = json!({"status": {"conditions": [condition]}});
+    Write::patch_status(&PODS, &pod, Patch::Strategic(patch)).into()
 }
 
 type Numbers = Result<(i64, i64), String>;

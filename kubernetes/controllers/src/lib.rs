@@ -60,7 +60,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use certificates::CertificateOptions;
 pub use runner::{
-    Action, Controller, Counter, Event, Outcome, Plan, Planned, Question, Step, Stop, Then, View, Watch, Write,
+    Action, Answer, Controller, Counter, Event, Outcome, Plan, Planned, Question, Step, Stop, Then, View, Watch, Write,
     by_controller,
 };
 pub use volumes::local_path_class;

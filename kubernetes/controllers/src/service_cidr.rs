@@ -10,7 +10,7 @@ use schema::{Object, ObjectExt};
 use serde_json::json;
 use time::OffsetDateTime;
 
-use crate::{Action, Controller, Plan, Planned, View, Watch, Write};
+use crate::{Controller, Plan, Planned, View, Watch, Write};
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// Other API servers may still give out addresses of it.
@@ -74,7 +74,7 @@ fn ready(cidr: &Object, status: &str, reason: &str, message: &str, now: OffsetDa
         "lastTransitionTime": schema::time::format(now),
     });
     let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
-    Some(Write::new(&SERVICE_CIDRS, Action::PatchStatus(Key::of(cidr), patch)))
+    Some(Write::patch_status(&SERVICE_CIDRS, cidr, patch))
 }
 
 /// Whether an address that is in use lies in no other range.

@@ -84,7 +84,7 @@ impl Controller for DaemonSets {
             let hash = revision.label(REVISION);
             revision.name() == update.revision.name() || own.iter().any(|pod| pod.label(REVISION) == hash)
         };
-        plan.steps.extend(history.forget(&set, is_live).into_iter().map(Step::One));
+        plan.regardless(Step::Together(history.forget(&set, is_live)));
 
         let min_ready = set.int("/spec/minReadySeconds").unwrap_or(0);
         if min_ready > 0 && status["numberReady"].as_i64() != Some(status["numberAvailable"].as_i64().unwrap_or(0)) {
@@ -252,11 +252,9 @@ impl Sync<'_> {
         let create: Vec<_> =
             create.iter().take(BURST).map(|node| pods::create(set, nodes::pod(set, node, &hash))).collect();
         let delete: Vec<_> = delete.iter().take(BURST).map(|pod| pods::delete(set, pod)).collect();
-        for step in [Step::Slowly(create), Step::Together(delete)] {
-            if !matches!(&step, Step::Slowly(writes) | Step::Together(writes) if writes.is_empty()) {
-                plan.steps.push(step);
-            }
-        }
+        // A quota may refuse the new pods until the old ones are gone.
+        plan.attempt(Step::Slowly(create));
+        plan.steps.push(Step::Together(delete));
         plan
     }
 }

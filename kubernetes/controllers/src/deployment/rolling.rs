@@ -140,7 +140,7 @@ pub fn forget_old(rollout: &mut Rollout) {
         let set = &rollout.sets[at].is;
         let is_seen = set.int("/metadata/generation") <= set.int("/status/observedGeneration");
         if is_seen && replicas(set) == 0 && set.int("/status/replicas").unwrap_or(0) == 0 {
-            rollout.plan.write(Write::delete(&REPLICA_SETS, set));
+            rollout.obsolete.push(Write::delete(&REPLICA_SETS, set));
         }
     }
 }

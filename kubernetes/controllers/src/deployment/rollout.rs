@@ -12,7 +12,7 @@ use super::{
     progress, rolling,
 };
 use crate::{
-    Event, Plan, Step, View, Write,
+    Event, Outcome, Plan, Step, View, Write,
     share::replicas,
     status::set_count,
     template::{TEMPLATE_HASH, hash, same_template},
@@ -29,6 +29,8 @@ pub struct Rollout {
     /// The place of the one with the Deployment's template.
     pub current: Option<usize>,
     pub plan: Plan,
+    /// Deletes of old revisions. They come last, since nothing depends on them.
+    pub obsolete: Vec<Write>,
     pub now: Time,
 }
 
@@ -71,7 +73,7 @@ impl Rollout {
         let current = sets.iter().position(|set| same_template(&set["spec"]["template"], template));
         let sets = sets.into_iter().map(|set| Set { was: Some(set.clone()), is: set }).collect();
         let status = deployment["status"].clone();
-        Self { deployment, status, revision: None, sets, current, plan: Plan::none(), now }
+        Self { deployment, status, revision: None, sets, current, plan: Plan::none(), obsolete: Vec::new(), now }
     }
 
     pub fn replicas(&self) -> i64 {
@@ -191,8 +193,8 @@ impl Rollout {
             self.plan.steps.push(Step::One(write));
         }
 
-        let Self { deployment, revision, now, mut plan, .. } = self;
-        plan.then = Some(Box::new(move |outcome| {
+        let Self { deployment, revision, now, mut plan, obsolete, .. } = self;
+        let report = move |outcome: &Outcome| {
             let mut next = next;
             if outcome.failed {
                 let (Some(text), Some(error), 0) = (failed, &outcome.error, outcome.created) else { return Vec::new() };
@@ -210,7 +212,8 @@ impl Rollout {
                 annotations::add(&mut deployment, vec![(REVISION.into(), revision)]);
             }
             vec![Write::update_status(&DEPLOYMENTS, deployment)]
-        }));
+        };
+        plan.then = Some(Box::new(move |outcome| report(outcome).into_iter().chain(obsolete).collect()));
         plan
     }
 }

@@ -15,7 +15,7 @@ use super::{
     pack::ports_key,
     slices::{family_of, slice_owners, slices_of},
 };
-use crate::{Controller, Event, Plan, Planned, View, Watch, Write};
+use crate::{Controller, Event, Plan, Planned, Step, View, Watch, Write};
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// Endpoints of one subset that are mirrored.
@@ -41,32 +41,34 @@ impl Controller for MirroredSlices {
         let is_manual = service.is_some_and(|service| service.map("/spec/selector").is_none());
         let endpoints = view.get(&ENDPOINTS, &key.namespace, &key.name);
         let Some(endpoints) = endpoints.filter(|endpoints| is_manual && is_mirrored(endpoints)) else {
-            let mut plan = Plan::none();
-            existing.iter().for_each(|slice| plan.write(Write::delete(&ENDPOINT_SLICES, slice)));
-            return Ok(plan);
+            return Ok(Plan { steps: vec![delete(&existing)], ..Plan::none() });
         };
 
         let mut plan = Plan::none();
         let mut wanted = slices(&endpoints, &mut plan);
-        let mut free = Vec::new();
+        let (mut free, mut writes) = (Vec::new(), Vec::new());
         for slice in existing {
             let key = (slice.text("/addressType").to_owned(), ports_key(&slice["ports"]));
             match wanted.remove(&key) {
-                Some(next) => plan.steps.extend(replace(&slice, next).map(crate::Step::One)),
+                Some(next) => writes.extend(replace(&slice, next)),
                 None => free.push(slice),
             }
         }
         for (_, slice) in wanted {
             // A slice that is not needed any more serves as well.
             match free.iter().position(|old| old["addressType"] == slice["addressType"]) {
-                Some(place) => plan.steps.extend(replace(&free.swap_remove(place), slice).map(crate::Step::One)),
+                Some(place) => writes.extend(replace(&free.swap_remove(place), slice)),
                 None if endpoints.is_deleted() => {}
-                None => plan.write(Write::create(&ENDPOINT_SLICES, slice)),
+                None => writes.push(Write::create(&ENDPOINT_SLICES, slice)),
             }
         }
-        free.iter().for_each(|slice| plan.write(Write::delete(&ENDPOINT_SLICES, slice)));
+        plan.steps.extend([Step::Together(writes), delete(&free)]);
         Ok(plan)
     }
+}
+
+fn delete(slices: &[Arc<Object>]) -> Step {
+    Step::Together(slices.iter().map(|slice| Write::delete(&ENDPOINT_SLICES, slice)).collect())
 }
 
 fn is_mirrored(endpoints: &Object) -> bool {

@@ -16,7 +16,7 @@ use super::{
         addresses, has_selector, hostname, is_headless, is_reachable, protocol, selects, services_of, target_port,
     },
 };
-use crate::{Controller, Event, Plan, Planned, View, Watch, Write};
+use crate::{Controller, Event, Plan, Planned, Step, View, Watch, Write};
 
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
@@ -223,8 +223,9 @@ pub fn family_of(address: IpAddr) -> &'static str {
 
 /// When what is written now began: the earliest change among the pods, or the Service's birth.
 fn triggered(service: &Object, pods: &[Arc<Object>], changed: &[Value], is_first: bool) -> Option<String> {
-    let is_changed =
-        |pod: &&Arc<Object>| changed.iter().any(|endpoint| endpoint["targetRef"]["uid"] == pod["metadata"]["uid"]);
+    let changed: std::collections::HashSet<_> =
+        changed.iter().map(|endpoint| endpoint.text("/targetRef/uid")).collect();
+    let is_changed = |pod: &&Arc<Object>| changed.contains(pod.uid());
     let readiness = |pod: &Arc<Object>| Some(pod.condition("Ready")?.text("/lastTransitionTime").to_owned());
     let born = is_first.then(|| service.text("/metadata/creationTimestamp").to_owned());
     pods.iter().filter(is_changed).filter_map(readiness).chain(born).filter(|time| !time.is_empty()).min()
@@ -251,15 +252,12 @@ fn write(service: &Arc<Object>, packed: Packed, triggered: Option<String>, plan:
         }
         slice
     };
-    for slice in packed.create {
-        plan.write(Write::create(&ENDPOINT_SLICES, mark(slice)).failed(failed()));
-    }
-    for slice in packed.update {
-        plan.write(Write::update(&ENDPOINT_SLICES, mark(slice)).failed(failed()));
-    }
-    for slice in packed.delete {
-        plan.write(Write::delete(&ENDPOINT_SLICES, &slice).failed(failed()));
-    }
+    let creates = packed.create.into_iter().map(|slice| Write::create(&ENDPOINT_SLICES, mark(slice)).failed(failed()));
+    let updates = packed.update.into_iter().map(|slice| Write::update(&ENDPOINT_SLICES, mark(slice)).failed(failed()));
+    // A refused new slice must not keep dead endpoints in the others. Old slices go only when their successors exist.
+    plan.steps.push(Step::Chains(std::iter::once(creates.collect()).chain(updates.map(|write| vec![write])).collect()));
+    let deletes = packed.delete.iter().map(|slice| Write::delete(&ENDPOINT_SLICES, slice).failed(failed()));
+    plan.steps.push(Step::Together(deletes.collect()));
 }
 
 /// The slices that this manager has for a Service.

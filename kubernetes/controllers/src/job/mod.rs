@@ -10,7 +10,11 @@ mod pod;
 mod policy;
 mod tracking;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api_client::{
     Key,
@@ -81,23 +85,27 @@ impl Controller for Jobs {
         tracked.retain(|pod| {
             job.as_ref().is_none_or(|job| pod.controller().is_some_and(|owner| owner["uid"] != job["metadata"]["uid"]))
         });
-        if !tracked.is_empty() {
-            return Ok(Plan {
-                steps: vec![Step::Together(tracked.iter().map(|pod| tracking::release(pod)).collect())],
-                ..Plan::default()
-            });
-        }
-        let Some(job) = job else { return Ok(Plan::none()) };
-
-        let selector = claims::selector(&job);
-        let selects = |pod: &Object| selector.matches(pod);
-        let claimant = Claimant { owner: &job, resource: &JOBS, selects: &selects, finalizer: Some(FINALIZER) };
-        let pods = match claimant.claim(view, &PODS, |_| true)? {
-            Claimed::Objects(pods) => pods,
-            Claimed::First(plan) => return Ok(plan),
+        let mut plan = match job {
+            Some(job) => plan_job(&job, view, now)?,
+            None => Plan::none(),
         };
-        Ok(Sync::new(&job, pods, now).plan(view.memory()))
+        plan.regardless(Step::Together(tracked.iter().map(|pod| tracking::release(pod)).collect()));
+        Ok(plan)
     }
+
+    fn longest_retry(&self) -> Duration {
+        Duration::from_secs(60)
+    }
+}
+
+fn plan_job(job: &Arc<Object>, view: &dyn View, now: Time) -> Planned {
+    let selector = claims::selector(job);
+    let selects = |pod: &Object| selector.matches(pod);
+    let claimant = Claimant { owner: job, resource: &JOBS, selects: &selects, finalizer: Some(FINALIZER) };
+    Ok(match claimant.claim(view, &PODS, |_| true)? {
+        Claimed::Objects(pods) => Sync::new(job, pods, now).plan(view.memory()),
+        Claimed::First(plan) => plan,
+    })
 }
 
 /// Why a Job ends.
@@ -206,27 +214,24 @@ impl<'a> Sync<'a> {
                 self.note_suspension();
             }
         }
-        let released = self.track(&completed);
+        let mut released: BTreeMap<Key, Write> =
+            self.track(&completed).into_iter().map(|write| (write.key(), write)).collect();
         // A pod that is ended because it is too many must not count as failed: its finalizer goes first.
         let fails = self.end.as_ref().is_some_and(|end| !end.is_success());
-        let is_released = |pod: &Arc<Object>| released.iter().any(|write| write.key() == Key::of(pod));
-        let excess = ending.iter().filter(|pod| !fails && pod::has_finalizer(pod) && !is_released(pod));
-        let excess: Vec<_> = excess.map(|pod| tracking::release(pod)).collect();
-        let deletes: Vec<_> = ending.iter().map(|pod| pods::delete(job, pod)).collect();
+        let end = |pod: &Arc<Object>| {
+            let excess = || (!fails && pod::has_finalizer(pod)).then(|| tracking::release(pod));
+            released.remove(&Key::of(pod)).or_else(excess).into_iter().chain([pods::delete(job, pod)]).collect()
+        };
+        let deletes = ending.iter().map(end).collect();
         terminating += ending.len();
 
-        let active = self.active.len() - ending.len();
-        let gone: Vec<_> = ending.iter().map(|pod| pod.uid()).collect();
-        let ready = self.active.iter().filter(|pod| pods::is_ready(pod) && !gone.contains(&pod.uid())).count();
+        let gone: HashSet<_> = ending.iter().map(|pod| pod.uid()).collect();
+        let ready = self.active.iter().filter(|pod| pods::is_ready(pod) && !gone.contains(pod.uid())).count();
         self.status["ready"] = ready.into();
-        self.status["terminating"] = terminating.into();
-        self.note_end(terminating + excess.len());
-        for step in [Step::Together(released), Step::Together(excess), Step::Together(deletes), Step::Slowly(creates)] {
-            if !matches!(&step, Step::Together(writes) | Step::Slowly(writes) if writes.is_empty()) {
-                self.plan.steps.push(step);
-            }
-        }
-        self.finish(active)
+        self.note_end(terminating);
+        self.plan.attempt(Step::Together(released.into_values().collect()));
+        self.plan.steps.extend([Step::Chains(deletes), Step::Slowly(creates)]);
+        self.finish(ending.len(), terminating)
     }
 
     /// What the pods come to, with those that are not counted yet.
@@ -420,11 +425,15 @@ impl<'a> Sync<'a> {
         }
     }
 
-    fn finish(self, active: usize) -> Plan {
+    /// `terminating` includes the `ending` pods, which this plan deletes.
+    fn finish(self, ending: usize, terminating: usize) -> Plan {
+        let active = self.active.len() - ending;
         let Self { job, mut status, mut plan, event, .. } = self;
         let job = job.clone();
         plan.then = Some(Box::new(move |outcome| {
-            set_count(&mut status, "active", active + outcome.created);
+            let refused = if outcome.failed { ending.saturating_sub(outcome.deleted) } else { 0 };
+            set_count(&mut status, "active", active + refused + outcome.created);
+            status["terminating"] = (terminating - refused).into();
             if status == job["status"] {
                 return Vec::new();
             }

@@ -1,26 +1,33 @@
 //! Carries out the controllers' plans.
 
+mod ask;
 mod metrics;
 mod plan;
 mod sync;
 mod view;
+mod written;
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use api_client::{Caches, Client, EventRecorder, Key, Queue, Resource};
 use futures::future::BoxFuture;
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tracing::info;
+use tracing::{error, info};
 
 use crate::{Options, list::Entry, names};
+pub use ask::ask_all;
 use metrics::Metrics;
 pub use metrics::{Counter, leads};
 pub use plan::{Action, Event, Outcome, Plan, Step, Then, Write};
 use sync::Worker;
 use view::Indexes;
-pub use view::{Question, Stop, View, Watch, by_controller, owners};
+pub use view::{Answer, Question, Stop, View, Watch, by_controller, owners};
 
 /// A plan, or what keeps from making one.
 pub type Planned = Result<Plan, Stop>;
@@ -42,6 +49,11 @@ pub trait Controller: Send + Sync + 'static {
         5
     }
 
+    /// The ceiling of the backoff of a key that keeps failing.
+    fn longest_retry(&self) -> Duration {
+        Duration::from_secs(1000)
+    }
+
     /// Its own loop, for a controller that learns only at run time what to follow. Then nothing else is asked of it.
     fn run_alone(&self, _client: Client, _stop: CancellationToken) -> Option<BoxFuture<'static, ()>> {
         None
@@ -60,7 +72,8 @@ pub async fn run(options: &Options, entries: &[Entry], stop: CancellationToken) 
             info!(controller = entry.name, "not started: its options are not set");
             continue;
         };
-        let client = (options.client_for)(entry.account);
+        let client =
+            if entry.account.is_empty() { options.client.clone() } else { (options.client_for)(entry.account) };
         if let Some(alone) = controller.run_alone(client.clone(), stop.clone()) {
             running.spawn(alone);
             continue;
@@ -68,11 +81,12 @@ pub async fn run(options: &Options, entries: &[Entry], stop: CancellationToken) 
         let worker = Worker {
             events: EventRecorder::new(client.clone(), entry.source, ""),
             client,
+            reader: options.client.clone(),
+            queue: Queue::with_max_backoff(controller.longest_retry()),
             watched: controller.watches().into_iter().map(|watch| watch.resource).collect(),
             controller,
             name: entry.name,
             indexes: indexes.clone(),
-            queue: Queue::default(),
             metrics: Metrics::of(names::queue(entry.name)),
             written: Default::default(),
             added: Default::default(),
@@ -88,7 +102,16 @@ pub async fn run(options: &Options, entries: &[Entry], stop: CancellationToken) 
 async fn feed(worker: Arc<Worker>, watch: Watch) {
     let mut changes = worker.indexes.cache(&watch.resource).subscribe();
     while let Some(change) = changes.recv().await {
-        for key in (watch.keys)(&change, &*worker.indexes) {
+        // A panic over one object must not end the feed for all others.
+        let Ok(keys) = catch_unwind(AssertUnwindSafe(|| (watch.keys)(&change, &*worker.indexes))) else {
+            error!(
+                controller = worker.name,
+                object = place(&watch.resource, &change.key()),
+                "the watch handler panicked"
+            );
+            continue;
+        };
+        for key in keys {
             worker.metrics.adds.inc();
             worker.added.lock().entry(key.clone()).or_insert_with(Instant::now);
             worker.queue.add(key);

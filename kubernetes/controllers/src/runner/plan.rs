@@ -4,15 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use api_client::{DeleteOptions, Key, Kind, Patch, Resource};
 use schema::{Object, ObjectExt};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::metrics::Counter;
 
-/// Steps in their order; the first that fails ends them. Then `then`, in any case.
+/// Steps in their order; the first that fails ends them, unless it is a [`Step::Try`]. Then `then`, in any case.
 #[derive(Default)]
 pub struct Plan {
     pub steps: Vec<Step>,
-    /// Writes that depend on how the steps went.
+    /// Writes that depend on how the steps went. All are tried, in order.
     pub then: Option<Then>,
     pub events: Vec<Event>,
     /// Plan again after this time, also if nothing changes.
@@ -31,6 +31,12 @@ pub enum Step {
     Slowly(Vec<Write>),
     /// At once; all are tried.
     Together(Vec<Write>),
+    /// Like `Together` for sequences of writes: a failure skips the rest of its own sequence only.
+    Chains(Vec<Vec<Write>>),
+    /// Like `Slowly` for sequences of writes.
+    SlowChains(Vec<Vec<Write>>),
+    /// Steps that the later ones do not depend on: a failure ends only these. The key is still retried.
+    Try(Vec<Step>),
 }
 
 /// How the steps went.
@@ -38,7 +44,7 @@ pub enum Step {
 pub struct Outcome {
     pub created: usize,
     pub deleted: usize,
-    /// Whether a write failed, so that later steps were left out.
+    /// Whether a write failed.
     pub failed: bool,
     /// The API server's words about the first write that failed. What only was done or changed by others in the
     /// meantime has none: the next plan sees it.
@@ -96,6 +102,16 @@ impl Plan {
         self.steps.push(Step::One(write));
     }
 
+    /// Adds a step whose failure does not stop the later ones.
+    pub fn attempt(&mut self, step: Step) {
+        self.steps.push(Step::Try(vec![step]));
+    }
+
+    /// Adds a step that also runs if an earlier one failed.
+    pub fn regardless(&mut self, step: Step) {
+        self.steps = vec![Step::Try(std::mem::take(&mut self.steps)), step];
+    }
+
     /// The earliest time wins.
     pub fn again_in(&mut self, delay: Duration) {
         self.again = Some(self.again.map_or(delay, |earlier| earlier.min(delay)));
@@ -125,8 +141,14 @@ impl Write {
         Self::new(resource, Action::UpdateStatus(object))
     }
 
+    /// The patch carries the object's uid, so it cannot hit a successor with the same name.
     pub fn patch(resource: &Resource, object: &Object, patch: Patch) -> Self {
-        Self::new(resource, Action::Patch(Key::of(object), patch))
+        Self::new(resource, Action::Patch(Key::of(object), with_uid(patch, object.uid())))
+    }
+
+    /// Like [`Write::patch`], for the status.
+    pub fn patch_status(resource: &Resource, object: &Object, patch: Patch) -> Self {
+        Self::new(resource, Action::PatchStatus(Key::of(object), with_uid(patch, object.uid())))
     }
 
     /// Only this very object, not a later one of its name.
@@ -159,4 +181,19 @@ impl Write {
             Action::Patch(key, _) | Action::PatchStatus(key, _) | Action::Delete(key, _) => key.clone(),
         }
     }
+}
+
+fn with_uid(mut patch: Patch, uid: &str) -> Patch {
+    match &mut patch {
+        _ if uid.is_empty() => {}
+        Patch::Merge(object) | Patch::Strategic(object) | Patch::Apply { object, .. } => {
+            object["metadata"]["uid"] = uid.into();
+        }
+        Patch::Json(operations) => {
+            if let Some(operations) = operations.as_array_mut() {
+                operations.insert(0, json!({"op": "test", "path": "/metadata/uid", "value": uid}));
+            }
+        }
+    }
+    patch
 }

@@ -9,7 +9,6 @@ use std::{
 
 use api_client::{Client, Error, EventRecorder, Key, Queue, Resource};
 use futures::{StreamExt, stream};
-use http::Method;
 use parking_lot::Mutex;
 use schema::{Object, ObjectExt};
 use serde_json::Value;
@@ -19,17 +18,20 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use super::{
-    Controller, feed,
+    Controller, ask_all, feed,
     metrics::Metrics,
     place,
     plan::{Action, Event, Outcome, Plan, Step, Write},
-    view::{Answered, Indexes, Question, Stop},
+    view::{Answered, Indexes, Stop},
+    written::Written,
 };
 
 /// A cache that lags for longer does not hold up work any more.
 const LAG_MAX: Duration = Duration::from_secs(300);
-/// Questions that one plan may ask.
-const QUESTIONS_MAX: usize = 1000;
+/// How often one plan may stop to ask questions.
+const ROUNDS_MAX: usize = 1000;
+/// The shortest timer that a failed plan keeps; shorter ones would defeat the backoff.
+const AFTER_FAILURE_MIN: Duration = Duration::from_secs(1);
 /// Writes of one plan that are under way together.
 const WRITES_MAX: usize = 64;
 
@@ -38,6 +40,8 @@ pub struct Worker {
     pub name: &'static str,
     pub controller: Box<dyn Controller>,
     pub client: Client,
+    /// The client of the caches, which may list everything.
+    pub reader: Client,
     pub events: EventRecorder,
     /// What its caches show.
     pub watched: Vec<Resource>,
@@ -51,12 +55,6 @@ pub struct Worker {
     /// What plans left for the next one.
     pub memories: Mutex<HashMap<Key, Value>>,
     pub clock: fn() -> OffsetDateTime,
-}
-
-pub enum Written {
-    At(Resource, String),
-    /// The object with this uid is gone or ends.
-    Gone(Resource, Key, String),
 }
 
 impl Worker {
@@ -76,143 +74,154 @@ impl Worker {
         self.controller.first().into_iter().for_each(|key| self.queue.add(key));
         let mut workers = JoinSet::new();
         for _ in 0..self.controller.workers() {
-            workers.spawn(self.clone().work());
+            workers.spawn(self.clone().work(stop.clone()));
         }
         stop.cancelled().await;
         self.queue.close();
         while workers.join_next().await.is_some() {}
     }
 
-    async fn work(self: Arc<Self>) {
+    async fn work(self: Arc<Self>, stop: CancellationToken) {
         while let Some(key) = self.queue.next().await {
             self.metrics.depth.set(i64::try_from(self.queue.len()).unwrap_or(i64::MAX));
             if let Some(since) = self.added.lock().remove(&key) {
                 self.metrics.waits.observe(since.elapsed().as_secs_f64());
             }
             let timer = self.metrics.work.start_timer();
-            match self.sync(&key).await {
-                Ok(again) => {
-                    self.queue.forget(&key);
-                    if let Some(delay) = again {
-                        self.queue.add_after(key.clone(), delay);
-                    }
-                }
-                Err(failure) => {
-                    // Conflicts are everyday: the cache was behind.
-                    if failure.expected {
-                        debug!(controller = self.name, %key, error = failure.text, "tried again");
-                    } else {
-                        warn!(controller = self.name, %key, error = failure.text, "failed, tried again");
-                    }
-                    self.metrics.retries.inc();
-                    self.queue.retry(key.clone());
-                }
-            }
+            // A stop lets started writes finish, but does not wait for caches or answers.
+            let Some(planned) = stop.run_until_cancelled(self.plan(&key)).await else { return };
+            let (again, result) = match planned {
+                Ok(plan) => (plan.again, self.carry_out(&key, plan).await),
+                Err(failure) => (None, Err(failure)),
+            };
+            self.requeue(&key, again, result);
             timer.observe_duration();
             self.queue.done(&key);
         }
     }
 
-    async fn sync(&self, key: &Key) -> Result<Option<Duration>, Failure> {
-        self.catch_up(key).await;
-        let mut plan = self.plan(key).await?;
-        let again = plan.again;
-        let memory = plan.memory.take();
-        if memory.is_null() {
-            self.memories.lock().remove(key);
+    fn requeue(&self, key: &Key, again: Option<Duration>, result: Result<(), Failure>) {
+        let Err(failure) = result else {
+            self.queue.forget(key);
+            if let Some(delay) = again {
+                self.queue.add_after(key.clone(), delay);
+            }
+            return;
+        };
+        // Conflicts are everyday: the cache was behind.
+        if failure.expected {
+            debug!(controller = self.name, %key, error = failure.text, "tried again");
         } else {
-            self.memories.lock().insert(key.clone(), memory);
+            warn!(controller = self.name, %key, error = failure.text, "failed, tried again");
         }
-        self.carry_out(key, plan).await?;
-        Ok(again)
+        self.metrics.retries.inc();
+        match failure.retry_after {
+            Some(delay) => self.queue.add_after(key.clone(), delay.min(self.controller.longest_retry())),
+            None => self.queue.retry(key.clone()),
+        }
+        // The plan's timer may be a deadline, which must not wait for the backoff.
+        if let Some(delay) = again {
+            self.queue.add_after(key.clone(), delay.max(AFTER_FAILURE_MIN));
+        }
     }
 
     async fn plan(&self, key: &Key) -> Result<Plan, Failure> {
+        self.catch_up(key).await?;
         let memory = self.memories.lock().get(key).cloned().unwrap_or_default();
         let mut view = Answered { indexes: &self.indexes, answers: HashMap::new(), memory };
-        loop {
+        for _ in 0..ROUNDS_MAX {
             let now = (self.clock)();
             // One object that a plan cannot take must not end the work on all others.
-            let planned = catch_unwind(AssertUnwindSafe(|| self.controller.plan(key, &view, now)));
-            match planned {
+            let questions = match catch_unwind(AssertUnwindSafe(|| self.controller.plan(key, &view, now))) {
                 Ok(Ok(plan)) => return Ok(plan),
-                Ok(Err(Stop::Retry(text))) => return Err(Failure { text, expected: false }),
-                Ok(Err(Stop::Ask(question))) => {
-                    if view.answers.len() >= QUESTIONS_MAX {
-                        return Err(Failure { text: "too many questions for one plan".into(), expected: false });
-                    }
-                    let answer = match &question {
-                        Question::Get(path) => self.client.ask(Method::GET, path, None).await,
-                        Question::Post(path, body) => self.client.ask(Method::POST, path, Some(body)).await,
-                    };
-                    view.answers.insert(question, Arc::new(answer));
-                }
+                Ok(Err(Stop::Retry(text))) => return Err(Failure::new(text)),
+                Ok(Err(Stop::Ask(question))) => vec![question],
+                Ok(Err(Stop::AskAll(questions))) => questions,
                 Err(_) => {
                     error!(controller = self.name, %key, "the plan panicked");
-                    return Err(Failure { text: "the plan panicked".into(), expected: false });
+                    return Err(Failure::new("the plan panicked"));
                 }
-            }
+            };
+            let answers = ask_all(&self.client, &questions).await;
+            view.answers.extend(questions.into_iter().zip(answers));
         }
+        Err(Failure::new("too many questions for one plan"))
     }
 
     /// Waits until the caches show what was written for this key.
-    async fn catch_up(&self, key: &Key) {
-        let Some(written) = self.written.lock().remove(key) else { return };
+    async fn catch_up(&self, key: &Key) -> Result<(), Failure> {
+        let Some(written) = self.written.lock().remove(key) else { return Ok(()) };
         let shown = async {
-            for written in written {
-                match written {
-                    Written::At(resource, revision) => self.indexes.cache(&resource).reached(&revision).await,
-                    Written::Gone(resource, key, uid) => {
-                        let cache = self.indexes.cache(&resource);
-                        loop {
-                            let revision = cache.revision();
-                            let there = cache.by_key(&key);
-                            if there.is_none_or(|object| object.uid() != uid || object.is_deleted()) {
-                                break;
-                            }
-                            cache.reached(&(revision + 1).to_string()).await;
-                        }
-                    }
-                }
+            for written in &written {
+                written.shown(&self.indexes, &self.reader).await?;
             }
+            Ok::<_, Error>(())
         };
-        if tokio::time::timeout(LAG_MAX, shown).await.is_err() {
-            warn!(controller = self.name, %key, "the caches do not show the last writes, going on without");
+        let shown = tokio::time::timeout(LAG_MAX, shown).await;
+        match shown {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                self.written.lock().insert(key.clone(), written);
+                return Err(Failure::new(format!("cannot check whether the last write was stored: {error}")));
+            }
+            Err(_) => warn!(controller = self.name, %key, "the caches do not show the last writes, going on without"),
         }
+        Ok(())
     }
 
     async fn carry_out(&self, key: &Key, plan: Plan) -> Result<(), Failure> {
-        let mut failure = plan.error.map(|text| Failure { text, expected: false });
+        if plan.memory.is_null() {
+            self.memories.lock().remove(key);
+        } else {
+            self.memories.lock().insert(key.clone(), plan.memory);
+        }
         for event in &plan.events {
             self.tell(event, "");
         }
-        let mut outcome = Outcome::default();
-        for step in plan.steps {
-            if let Err(failed) = self.step(key, step, &mut outcome).await {
-                failure = Some(failed);
-                break;
-            }
-        }
+        let (mut outcome, mut failure) = (Outcome::default(), None);
+        self.steps(key, plan.steps, &mut outcome, &mut failure).await;
         for write in plan.then.map(|then| then(&outcome)).unwrap_or_default() {
             if let Err(failed) = self.write(key, &write, &mut Outcome::default()).await {
-                failure.get_or_insert(failed);
-                break;
+                failed.note(&mut failure);
             }
         }
-        failure.map_or(Ok(()), Err)
+        failure.or(plan.error.map(Failure::new)).map_or(Ok(()), Err)
     }
 
-    async fn step(&self, key: &Key, step: Step, outcome: &mut Outcome) -> Result<(), Failure> {
-        let (writes, mut batch) = match step {
-            Step::One(write) => return self.write(key, &write, outcome).await,
-            Step::Slowly(writes) => (writes, 1),
-            Step::Together(writes) => (writes, usize::MAX),
-        };
-        let mut left = writes.as_slice();
+    /// Runs the steps until one fails.
+    async fn steps(&self, key: &Key, steps: Vec<Step>, outcome: &mut Outcome, failure: &mut Option<Failure>) {
+        let singly = |writes: Vec<Write>| writes.into_iter().map(|write| vec![write]).collect();
+        for step in steps {
+            let (chains, first_batch): (Vec<Vec<Write>>, _) = match step {
+                Step::One(write) => (vec![vec![write]], 1),
+                Step::Slowly(writes) => (singly(writes), 1),
+                Step::Together(writes) => (singly(writes), usize::MAX),
+                Step::SlowChains(chains) => (chains, 1),
+                Step::Chains(chains) => (chains, usize::MAX),
+                Step::Try(steps) => {
+                    Box::pin(self.steps(key, steps, outcome, failure)).await;
+                    continue;
+                }
+            };
+            if let Err(failed) = self.batches(key, &chains, first_batch, outcome).await {
+                return failed.note(failure);
+            }
+        }
+    }
+
+    /// Runs the chains in batches of doubling size, until a batch has a failure.
+    async fn batches(
+        &self,
+        key: &Key,
+        mut left: &[Vec<Write>],
+        mut batch: usize,
+        outcome: &mut Outcome,
+    ) -> Result<(), Failure> {
         while !left.is_empty() {
             let (now, later) = left.split_at(batch.min(left.len()));
-            let written: Vec<_> = now.iter().map(|write| self.write_alone(key, write)).collect();
-            let results: Vec<_> = stream::iter(written).buffer_unordered(WRITES_MAX).collect().await;
+            let chains: Vec<_> = now.iter().map(|chain| self.chain(key, chain)).collect();
+            // In order, so that the same refusals always put the same message into a status.
+            let results: Vec<_> = stream::iter(chains).buffered(WRITES_MAX).collect().await;
             let mut failure = None;
             for (one, result) in results {
                 outcome.created += one.created;
@@ -220,7 +229,7 @@ impl Worker {
                 if let Err(failed) = result {
                     outcome.failed = true;
                     outcome.error = outcome.error.take().or(one.error);
-                    failure.get_or_insert(failed);
+                    failed.note(&mut failure);
                 }
             }
             if let Some(failure) = failure {
@@ -232,10 +241,14 @@ impl Worker {
         Ok(())
     }
 
-    async fn write_alone(&self, key: &Key, write: &Write) -> (Outcome, Result<(), Failure>) {
+    async fn chain(&self, key: &Key, writes: &[Write]) -> (Outcome, Result<(), Failure>) {
         let mut outcome = Outcome::default();
-        let result = self.write(key, write, &mut outcome).await;
-        (outcome, result)
+        for write in writes {
+            if let Err(failure) = self.write(key, write, &mut outcome).await {
+                return (outcome, Err(failure));
+            }
+        }
+        (outcome, Ok(()))
     }
 
     async fn write(&self, key: &Key, write: &Write, outcome: &mut Outcome) -> Result<(), Failure> {
@@ -274,20 +287,21 @@ impl Worker {
             Err(error) if error.is_namespace_terminating() => return Ok(()),
             Err(error) => error,
         };
-        if matches!(error, Error::Transport(_)) {
-            self.note_unclear(key, resource).await;
+        if matches!(error, Error::Transport(_)) || error.code().is_some_and(|code| code >= 500) {
+            self.expect(key, resource, Written::Unclear(resource.clone(), write.key()));
         }
         outcome.failed = true;
         // A quota that many use at once refuses creates with a conflict.
         let is_create = matches!(write.action, Action::Create(_));
-        let expected = error.is_already_exists() || error.is_conflict() && !is_create;
+        let expected = error.is_already_exists() || !is_create && (error.is_conflict() || is_other_uid(&error));
         if !expected {
             if let Some(event) = &write.failed {
                 self.tell(event, &error.to_string());
             }
-            outcome.error = Some(error.to_string());
+            outcome.error.get_or_insert_with(|| error.to_string());
         }
-        Err(Failure { text: format!("{}: {error}", place(resource, &write.key())), expected })
+        let text = format!("{}: {error}", place(resource, &write.key()));
+        Err(Failure { text, expected, retry_after: error.retry_after() })
     }
 
     fn note(&self, key: &Key, write: &Write, answer: &Object) {
@@ -299,17 +313,17 @@ impl Worker {
             _ if answer.resource_version().is_empty() => return,
             _ => Written::At(write.resource.clone(), answer.resource_version().to_owned()),
         };
-        if self.watched.contains(&write.resource) {
-            self.written.lock().entry(key.clone()).or_default().push(shown);
-        }
+        self.expect(key, &write.resource, shown);
     }
 
-    /// Nobody knows whether this write happened: the cache has to show all that happened until now.
-    async fn note_unclear(&self, key: &Key, resource: &Resource) {
-        let path = format!("{}?limit=1", resource.path("", ""));
-        if let Ok(list) = self.client.ask(Method::GET, &path, None).await {
-            let shown = Written::At(resource.clone(), list.resource_version().to_owned());
-            self.written.lock().entry(key.clone()).or_default().push(shown);
+    fn expect(&self, key: &Key, resource: &Resource, shown: Written) {
+        if !self.watched.contains(resource) {
+            return;
+        }
+        let mut written = self.written.lock();
+        let written = written.entry(key.clone()).or_default();
+        if written.last() != Some(&shown) {
+            written.push(shown);
         }
     }
 
@@ -318,8 +332,29 @@ impl Worker {
     }
 }
 
+/// Whether a patch was refused because it names the uid of a predecessor.
+fn is_other_uid(error: &Error) -> bool {
+    let Error::Status { code: 422, status, .. } = error else { return false };
+    status.items("/details/causes").iter().any(|cause| cause["field"] == "metadata.uid")
+}
+
 /// Why a key is tried again.
 struct Failure {
     text: String,
     expected: bool,
+    /// How long the API server asked to wait.
+    retry_after: Option<Duration>,
+}
+
+impl Failure {
+    fn new(text: impl Into<String>) -> Self {
+        Self { text: text.into(), expected: false, retry_after: None }
+    }
+
+    /// Keeps the failure that is worth reporting: the first unexpected one.
+    fn note(self, kept: &mut Option<Self>) {
+        if kept.as_ref().is_none_or(|kept| kept.expected && !self.expected) {
+            *kept = Some(self);
+        }
+    }
 }

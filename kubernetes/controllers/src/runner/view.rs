@@ -7,6 +7,8 @@ use parking_lot::Mutex;
 use schema::{Object, ObjectExt};
 use serde_json::Value;
 
+pub type Answer = Arc<Result<Value, Error>>;
+
 /// The objects that a controller's caches show, and answers to what it asked.
 pub trait View: Send + Sync {
     fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<Object>>;
@@ -21,6 +23,19 @@ pub trait View: Send + Sync {
     /// again with the answer.
     fn ask(&self, question: Question) -> Result<Arc<Result<Value, Error>>, Stop>;
 
+    /// The answers to any number of questions, in their order. The runner sends them concurrently and plans again once.
+    fn ask_all(&self, questions: Vec<Question>) -> Result<Vec<Answer>, Stop> {
+        let (mut answers, mut open) = (Vec::new(), Vec::new());
+        for question in questions {
+            match self.ask(question) {
+                Ok(answer) => answers.push(answer),
+                Err(Stop::Ask(question)) => open.push(question),
+                Err(stop) => return Err(stop),
+            }
+        }
+        if open.is_empty() { Ok(answers) } else { Err(Stop::AskAll(open)) }
+    }
+
     /// What the last plan for this key left in [`Plan::memory`](crate::Plan). Gone after a restart.
     fn memory(&self) -> &Value {
         &Value::Null
@@ -29,7 +44,10 @@ pub trait View: Send + Sync {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Question {
+    /// A list is answered with the items of all its pages.
     Get(String),
+    /// Like `Get`, for the metadata of the objects only.
+    Metadata(String),
     /// As an access review.
     Post(String, Value),
 }
@@ -38,12 +56,26 @@ impl Question {
     pub fn object(resource: &Resource, namespace: &str, name: &str) -> Self {
         Self::Get(resource.path(namespace, name))
     }
+
+    /// Of all namespaces if `namespace` is empty.
+    pub fn list(resource: &Resource, namespace: &str) -> Self {
+        Self::Get(paged(resource, namespace))
+    }
+
+    pub fn list_metadata(resource: &Resource, namespace: &str) -> Self {
+        Self::Metadata(paged(resource, namespace))
+    }
+}
+
+fn paged(resource: &Resource, namespace: &str) -> String {
+    format!("{}?limit=500", resource.path(namespace, ""))
 }
 
 /// Why there is no plan yet.
 #[derive(Debug)]
 pub enum Stop {
     Ask(Question),
+    AskAll(Vec<Question>),
     /// Tried again later, and later each time.
     Retry(String),
 }

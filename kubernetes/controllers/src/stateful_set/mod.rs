@@ -79,7 +79,7 @@ impl Controller for StatefulSets {
             live.iter().any(|name| name == revision.name())
                 || pods.iter().any(|pod| revision_of(pod) == revision.name())
         };
-        plan.steps.extend(history.forget(&set, is_live).into_iter().map(Step::One));
+        plan.regardless(Step::Together(history.forget(&set, is_live)));
 
         let min_ready = set.int("/spec/minReadySeconds").unwrap_or(0);
         if min_ready > 0 && status.int("/readyReplicas").unwrap_or(0) != status.int("/availableReplicas").unwrap_or(0) {
@@ -171,45 +171,38 @@ impl Sync<'_> {
             .flatten()
             .map(|pod| pod.uid().to_owned());
 
-        let mut all = Care::default();
+        // Each pod waits for its own claims only: a quota that refuses the last claim must not keep all pods away.
+        let (mut chains, mut is_held_up) = (Vec::new(), false);
         for at in range {
             let care = self.care(at, by_ordinal.get(&at).copied());
-            all.volumes.extend(care.volumes);
-            all.pod.extend(care.pod);
-            all.holds_up |= care.holds_up;
+            let chain: Vec<_> = care.volumes.into_iter().chain(care.pod).collect();
+            if !chain.is_empty() {
+                chains.push(chain);
+            }
             if care.holds_up && !self.is_parallel {
+                is_held_up = true;
                 break;
             }
         }
-        let is_held_up = all.holds_up;
-        self.add(all);
-        if is_held_up && !self.is_parallel {
+        self.plan.steps.push(Step::SlowChains(chains));
+        if is_held_up {
             return false;
         }
 
         // The highest number goes first.
         let condemned: Vec<_> = condemned.into_iter().rev().collect();
-        let volumes = condemned.iter().flat_map(|pod| volumes::renew_owners(self.set, pod, self.view));
-        let mut all = Care { volumes: volumes.collect(), ..Care::default() };
-        for pod in &condemned {
+        let mut chains = Vec::new();
+        for (place, pod) in condemned.iter().enumerate() {
+            // The claims get their owner before the pod goes, or the retention policy would miss them.
+            let mut chain = volumes::renew_owners(self.set, pod, self.view);
             let may_go = self.is_available(pod) || Some(pod.uid()) == first_unavailable.as_deref();
-            if !pod.is_deleted() && (self.is_parallel || may_go) {
-                all.pod.push(self.delete(pod));
+            if !pod.is_deleted() && (self.is_parallel || place == 0 && may_go) {
+                chain.push(self.delete(pod));
             }
-            if !self.is_parallel {
-                break;
-            }
+            chains.push(chain);
         }
-        self.add(all);
+        self.plan.steps.push(Step::Chains(chains));
         self.is_parallel || condemned.is_empty()
-    }
-
-    fn add(&mut self, care: Care) {
-        for writes in [care.volumes, care.pod] {
-            if !writes.is_empty() {
-                self.plan.steps.push(Step::Slowly(writes));
-            }
-        }
     }
 
     fn care(&mut self, at: i64, pod: Option<&Arc<Object>>) -> Care {
@@ -300,8 +293,9 @@ impl Sync<'_> {
         let partition = self.set.int("/spec/updateStrategy/rollingUpdate/partition").unwrap_or(0);
         let range = identity::range(self.set);
         let first = *range.start() + partition;
+        let by_ordinal: BTreeMap<i64, _> = pods.iter().filter_map(|pod| Some((ordinal(pod)?, pod))).collect();
         for at in range.rev().take_while(|at| *at >= first) {
-            let Some(pod) = pods.iter().find(|pod| ordinal(pod) == Some(at)) else { return false };
+            let Some(pod) = by_ordinal.get(&at) else { return false };
             if revision_of(pod) != self.update.name() && !pod.is_deleted() {
                 let delete = self.delete(pod);
                 self.plan.write(delete);

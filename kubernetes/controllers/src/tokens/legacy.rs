@@ -11,7 +11,7 @@ use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 use time::{OffsetDateTime, macros::format_description};
 
-use crate::{Controller, Plan, Planned, View, Watch, Write};
+use crate::{Controller, Plan, Planned, Step, View, Watch, Write};
 
 const EVERY: Duration = Duration::from_secs(24 * 3600);
 const UNUSED_DAYS: i64 = 365;
@@ -44,6 +44,7 @@ impl Controller for LegacyTokens {
         if since.is_empty() || since >= limit.as_str() {
             return Ok(plan);
         }
+        let mut writes = Vec::new();
         for secret in view.list(&SECRETS, "") {
             let is_old = |label: &str| secret.label(label).is_none_or(|day| day < limit.as_str());
             let created = secret.text("/metadata/creationTimestamp");
@@ -58,13 +59,14 @@ impl Controller for LegacyTokens {
             }
             if secret.label(INVALID_SINCE).is_none_or(|day| day.len() != 10) {
                 let patch = json!({"metadata": {"uid": secret.uid(), "labels": {INVALID_SINCE: day(now)}}});
-                plan.write(Write::patch(&SECRETS, &secret, Patch::Merge(patch)));
+                writes.push(Write::patch(&SECRETS, &secret, Patch::Merge(patch)));
             } else if is_old(INVALID_SINCE) {
                 let version = Some(secret.resource_version().to_owned());
                 let options = DeleteOptions { resource_version: version, ..DeleteOptions::default() };
-                plan.write(Write::delete_with(&SECRETS, &secret, options));
+                writes.push(Write::delete_with(&SECRETS, &secret, options));
             }
         }
+        plan.steps.push(Step::Together(writes));
         Ok(plan)
     }
 }

@@ -32,12 +32,25 @@ struct State {
     denied: BTreeSet<String>,
     /// What each pod uses, by resource. Without it there is no metrics API.
     load: Option<Value>,
+    /// The rest of each paged list, by its continue token.
+    pages: Vec<Value>,
+    /// Resources whose watches are held back.
+    lagging: BTreeSet<String>,
+    /// Whether dependents are left to the real garbage collector.
+    has_collector: bool,
 }
+
+/// Sees the method, path with query, and body of each request, and may answer it with a code and a document.
+type Interceptor = Arc<dyn Fn(&Method, &str, &Value) -> Option<(u16, Value)> + Send + Sync>;
+
+/// A list with a limit has pages of at most this size, so that few objects are enough to need `continue`.
+const PAGE: usize = 3;
 
 #[derive(Clone, Default)]
 pub struct Api {
     state: Arc<Mutex<State>>,
     changed: Arc<watch::Sender<u64>>,
+    interceptor: Arc<Mutex<Option<Interceptor>>>,
 }
 
 /// What a path says.
@@ -95,6 +108,10 @@ fn not_found(place: &Place) -> (StatusCode, &'static str, String) {
     (StatusCode::NOT_FOUND, "NotFound", format!("{plural} \"{}\" not found", place.2))
 }
 
+pub fn status(code: u16, reason: &str, message: &str) -> (u16, Value) {
+    (code, json!({"kind": "Status", "code": code, "reason": reason, "message": message}))
+}
+
 fn conflict() -> (StatusCode, &'static str, String) {
     (StatusCode::CONFLICT, "Conflict", "the object has been modified".into())
 }
@@ -110,6 +127,10 @@ impl Api {
                 if writes.lock().len() >= writes_max {
                     return Err(BoxError::from("dead"));
                 }
+                let request = match api.intercepted(request).await {
+                    Ok(request) => request,
+                    Err(response) => return Ok(response),
+                };
                 let target = Target::of(&request);
                 if let Some(denied) = account.and_then(|account| target.denied(&account, request.method())) {
                     let status = json!({"kind": "Status", "code": 403, "reason": "Forbidden", "message": denied});
@@ -135,6 +156,45 @@ impl Api {
             }
         });
         Client::over(Service::new(service))
+    }
+
+    /// Replaces the interceptor.
+    pub fn intercept(&self, answer: impl Fn(&Method, &str, &Value) -> Option<(u16, Value)> + Send + Sync + 'static) {
+        *self.interceptor.lock() = Some(Arc::new(answer));
+    }
+
+    /// Answers 403 to the writes that `is_refused` picks by method, path and body, as a quota or a policy would.
+    pub fn refuse(&self, is_refused: impl Fn(&Method, &str, &Value) -> bool + Send + Sync + 'static) {
+        self.intercept(move |method, path, sent| {
+            (method != Method::GET && is_refused(method, path, sent)).then(|| status(403, "Forbidden", "refused"))
+        });
+    }
+
+    async fn intercepted(&self, request: Request<Body>) -> Result<Request<Body>, Response<Body>> {
+        let Some(interceptor) = self.interceptor.lock().clone() else { return Ok(request) };
+        let (parts, sent) = request.into_parts();
+        let sent = sent.collect().await.expect("a body").to_bytes();
+        match interceptor(&parts.method, &parts.uri.to_string(), &serde_json::from_slice(&sent).unwrap_or_default()) {
+            Some((code, answer)) => {
+                Err(Response::builder().status(code).body(body(answer.to_string())).expect("valid"))
+            }
+            None => Ok(Request::from_parts(parts, body(sent))),
+        }
+    }
+
+    /// Holds back the watch events of a resource, or lets them through again.
+    pub fn set_lagging(&self, resource: &Resource, lags: bool) {
+        let lagging = &mut self.state.lock().lagging;
+        if lags {
+            lagging.insert(key(resource));
+        } else {
+            lagging.remove(&key(resource));
+        }
+    }
+
+    /// From now on a delete only sets the finalizer of its propagation policy, as a real API server does.
+    pub fn leave_dependents_to_the_collector(&self) {
+        self.state.lock().has_collector = true;
     }
 
     pub fn denied(&self) -> BTreeSet<String> {
@@ -199,7 +259,7 @@ impl Api {
         }
         let mut state = self.state.lock();
         let answer = match parts.method {
-            Method::GET => state.read(&target),
+            Method::GET => state.read_page(&target),
             Method::POST => {
                 let mut place = target.place();
                 place.2 = sent.name().to_owned();
@@ -217,7 +277,8 @@ impl Api {
         let (code, answer) = match answer {
             Ok(answer) => (StatusCode::OK, answer),
             Err((code, reason, message)) => {
-                let status = json!({"kind": "Status", "code": code.as_u16(), "reason": reason, "message": message});
+                let (_, mut status) = status(code.as_u16(), reason, &message);
+                status["details"]["name"] = target.name.into();
                 (code, status)
             }
         };
@@ -233,6 +294,9 @@ impl Api {
             async move {
                 loop {
                     let now = *changes.wait_for(|revision| *revision > seen).await.ok()?;
+                    while api.state.lock().lagging.contains(&resource) {
+                        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                    }
                     let state = api.state.lock();
                     let from = state.log.partition_point(|(revision, ..)| *revision <= seen);
                     let news = state.log[from..].iter().filter(|(revision, of, _)| *revision <= now && *of == resource);
@@ -253,6 +317,10 @@ impl Api {
 fn key(resource: &Resource) -> String {
     let group = if resource.group.is_empty() { "core" } else { &resource.group };
     format!("{group}/{}/{}", resource.version, resource.plural)
+}
+
+fn has_finalizers(object: &Object) -> bool {
+    !object.items("/metadata/finalizers").is_empty() || !object.items("/spec/finalizers").is_empty()
 }
 
 impl State {
@@ -282,6 +350,20 @@ impl State {
         Ok(
             json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": object["metadata"], "spec": spec, "status": status}),
         )
+    }
+
+    fn read_page(&mut self, target: &Target) -> Answer {
+        let parameter = |name: &str| target.query.split('&').find_map(|pair| pair.strip_prefix(name));
+        let mut page = match parameter("continue=") {
+            Some(token) => self.pages[token.parse::<usize>().expect("a token")].take(),
+            None => self.read(target)?,
+        };
+        if parameter("limit=").is_some() && page.items("/items").len() > PAGE {
+            let rest = page["items"].as_array_mut().expect("a list").split_off(PAGE);
+            self.pages.push(json!({"kind": "List", "metadata": page["metadata"], "items": rest}));
+            page["metadata"]["continue"] = (self.pages.len() - 1).to_string().into();
+        }
+        Ok(page)
     }
 
     fn read(&self, target: &Target) -> Answer {
@@ -330,6 +412,9 @@ impl State {
         if !sent.resource_version().is_empty() && sent.resource_version() != there.resource_version() {
             return Err(conflict());
         }
+        if !sent.uid().is_empty() && sent.uid() != there.uid() {
+            return Err(conflict());
+        }
         if target.subresource == "scale" {
             let replicas = sent["spec"]["replicas"].take();
             sent = there.clone();
@@ -337,7 +422,7 @@ impl State {
         }
         let (own, others) = match target.subresource.as_str() {
             "scale" => ("spec", "status"),
-            "" => ("spec", "status"),
+            "" | "finalize" => ("spec", "status"),
             "status" => ("status", "spec"),
             other => panic!("unexpected subresource {other}"),
         };
@@ -377,10 +462,13 @@ impl State {
         let waits = is_running
             && options.int("/gracePeriodSeconds") != Some(0)
             && !matches!(object.text("/status/phase"), "Succeeded" | "Failed");
-        if options["propagationPolicy"] == "Orphan" {
-            self.orphan(object.uid());
+        match (options.text("/propagationPolicy"), self.has_collector) {
+            ("Orphan", false) => self.orphan(object.uid()),
+            ("Orphan", true) => object["metadata"]["finalizers"] = json!(["orphan"]),
+            ("Foreground", true) => object["metadata"]["finalizers"] = json!(["foregroundDeletion"]),
+            _ => {}
         }
-        if waits || !object.items("/metadata/finalizers").is_empty() {
+        if waits || has_finalizers(&object) {
             if !object.is_deleted() {
                 object["metadata"]["deletionTimestamp"] = schema::time::format(now()).into();
                 object = self.put(place.clone(), object);
@@ -409,13 +497,16 @@ impl State {
         self.revision += 1;
         object["metadata"]["resourceVersion"] = self.revision.to_string().into();
         self.log.push((self.revision, place.0.clone(), json!({"type": "DELETED", "object": object})));
+        if self.has_collector {
+            return;
+        }
         for (place, _) in self.dependents(object.uid()) {
             self.delete(&place, &Value::Null).expect("a dependent");
         }
     }
 
     fn put(&mut self, place: Place, mut object: Object) -> Object {
-        if object.is_deleted() && object.items("/metadata/finalizers").is_empty() && place.0 != "core/v1/pods" {
+        if object.is_deleted() && !has_finalizers(&object) && place.0 != "core/v1/pods" {
             self.objects.insert(place.clone(), object.clone());
             self.remove(&place);
             return object;

@@ -114,3 +114,21 @@ fn with_surge_the_new_pod_comes_first() {
         assert_eq!(pods(stage), on(&["n1", "n2"], "2"));
     });
 }
+
+#[test]
+fn a_pod_moves_under_a_quota_of_one() {
+    play(CONTROLLERS, async |stage| {
+        for name in ["n1", "n2"] {
+            node(stage, name, json!({"name": name}), json!([]));
+        }
+        let api = stage.api.clone();
+        stage.api.refuse(move |_, path, _| path.ends_with("/pods") && !api.list(&PODS).is_empty());
+        let mut agent = set(json!({"maxUnavailable": 1}));
+        agent["spec"]["template"]["spec"]["nodeSelector"] = json!({"name": "n1"});
+        stage.api.create(&DAEMON_SETS, agent);
+        stage.wait(10).await;
+        change(stage, "nodeSelector", json!({"name": "n2"}));
+        stage.wait(20).await;
+        assert_eq!(pods(stage), on(&["n2"], "1"));
+    });
+}

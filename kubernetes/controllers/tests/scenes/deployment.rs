@@ -158,3 +158,19 @@ fn recreating_waits_for_the_last_old_pod() {
         assert_eq!(stage.get(&DEPLOYMENTS, "web")["status"]["availableReplicas"], 2);
     });
 }
+
+#[test]
+fn an_old_revision_that_cannot_be_deleted_blocks_nothing() {
+    play(CONTROLLERS, async |stage| {
+        stage.api.refuse(|method, path, _| method == http::Method::DELETE && path.contains("/replicasets/"));
+        stage.api.create(&DEPLOYMENTS, deployment(1, json!({"revisionHistoryLimit": 0})));
+        stage.wait(10).await;
+        set_image(stage, "2");
+        stage.wait(30).await;
+        change(stage, "paused", true.into());
+        change(stage, "replicas", 3.into());
+        stage.wait(20).await;
+        assert_eq!(stage.get(&DEPLOYMENTS, "web")["status"]["availableReplicas"], 3);
+        assert_eq!(stage.api.list(&REPLICA_SETS).len(), 2);
+    });
+}

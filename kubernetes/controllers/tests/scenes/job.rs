@@ -170,3 +170,53 @@ fn a_cron_job_starts_jobs_on_time() {
         assert!(status["active"].is_null() && status["lastSuccessfulTime"].is_string());
     });
 }
+
+#[test]
+fn a_job_whose_pods_are_refused_keeps_its_deadline() {
+    play(CONTROLLERS, async |stage| {
+        stage.api.refuse(|_, path, _| path.ends_with("/pods"));
+        start(stage, spec("0", json!({"activeDeadlineSeconds": 100})));
+        stage.wait(105).await;
+        assert_eq!(reason(&stage.get(&JOBS, "j"), "Failed"), "DeadlineExceeded");
+    });
+}
+
+#[test]
+fn a_job_starts_within_a_minute_after_a_long_refusal() {
+    play(CONTROLLERS, async |stage| {
+        stage.api.refuse(|_, path, _| path.ends_with("/pods"));
+        start(stage, spec("0", json!({})));
+        stage.wait(720).await;
+        stage.api.refuse(|_, _, _| false);
+        stage.wait(75).await;
+        assert_eq!(reason(&stage.get(&JOBS, "j"), "Complete"), "CompletionsReached");
+    });
+}
+
+#[test]
+fn a_finalizer_that_cannot_be_removed_does_not_keep_new_pods_away() {
+    play(CONTROLLERS, async |stage| {
+        stage.api.refuse(|method, _, _| method == http::Method::PATCH);
+        start(stage, spec("0", json!({"completions": 3})));
+        stage.wait(30).await;
+        assert_eq!(stage.api.list(&PODS).len(), 3);
+        stage.api.refuse(|_, _, _| false);
+        stage.wait(70).await;
+        assert_eq!(stage.get(&JOBS, "j")["status"]["succeeded"], 3);
+    });
+}
+
+#[test]
+fn a_pod_that_cannot_be_deleted_stays_active_and_the_others_go() {
+    play(CONTROLLERS, async |stage| {
+        let mut spec = spec("0", json!({"parallelism": 3, "completions": 3}));
+        spec["template"]["metadata"]["annotations"] = json!({});
+        start(stage, spec);
+        stage.wait(10).await;
+        let stuck = stage.api.list(&PODS)[0].name().to_owned();
+        stage.api.refuse(move |_, path, _| path.ends_with(&stuck));
+        stage.api.change(&JOBS, "j", |job| job["spec"]["suspend"] = true.into());
+        stage.wait(10).await;
+        assert_eq!((stage.api.list(&PODS).len(), stage.get(&JOBS, "j").int("/status/active")), (1, Some(1)));
+    });
+}

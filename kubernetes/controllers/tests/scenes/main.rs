@@ -15,6 +15,7 @@ mod disruption;
 mod job;
 mod nodes;
 mod replica_set;
+mod runner;
 mod services;
 mod stateful_set;
 mod volumes;

@@ -97,3 +97,33 @@ fn endpoints_that_someone_wrote_are_mirrored() {
         assert!(managers.iter().all(|manager| *manager == "endpointslice-controller.k8s.io"), "{managers:?}");
     });
 }
+
+#[test]
+fn a_refused_slice_does_not_keep_dead_endpoints_in_the_others() {
+    play(&["endpointslice-controller"], async |stage| {
+        stage.api.create(&NODES, json!({"metadata": {"name": "n1"}}));
+        let ports = json!([{"name": "web", "port": 80, "targetPort": "http", "protocol": "TCP"}]);
+        let spec = json!({"selector": {"app": "web"}, "ipFamilies": ["IPv4"], "ports": ports});
+        stage.api.create(
+            &SERVICES,
+            json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": spec}),
+        );
+        // The third pod has another port, so it needs a second slice.
+        let mut other = pod("c");
+        other["spec"]["containers"][0]["ports"][0]["containerPort"] = 9090.into();
+        for pod in [pod("a"), pod("b"), other] {
+            stage.api.create(&PODS, pod);
+        }
+        stage.wait(5).await;
+        address(stage, "a", "10.0.0.1");
+        address(stage, "b", "10.0.0.2");
+        stage.wait(5).await;
+        stage.api.refuse(|method, _, _| method == http::Method::POST);
+        address(stage, "c", "10.0.0.3");
+        stage.api.delete(&PODS, "a", &json!({"gracePeriodSeconds": 0}));
+        stage.wait(5).await;
+        let slices = stage.api.list(&ENDPOINT_SLICES);
+        let endpoints = slices.iter().flat_map(|slice| slice.items("/endpoints"));
+        assert_eq!(endpoints.map(|endpoint| endpoint.text("/addresses/0")).collect::<Vec<_>>(), ["10.0.0.2"]);
+    });
+}

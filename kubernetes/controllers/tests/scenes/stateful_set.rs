@@ -111,3 +111,13 @@ fn parallel_pods_do_not_wait_and_claims_go_with_them() {
         assert_ne!(stage.get(&PODS, "db-0").uid(), failed.uid());
     });
 }
+
+#[test]
+fn a_refused_claim_keeps_away_its_own_pod_only() {
+    play(CONTROLLERS, async |stage| {
+        stage.api.refuse(|_, _, sent| sent.name() == "data-db-2");
+        stage.api.create(&STATEFUL_SETS, set(json!({"podManagementPolicy": "Parallel"})));
+        stage.wait(20).await;
+        assert_eq!(images(stage).into_iter().map(|(name, _)| name).collect::<Vec<_>>(), ["db-0", "db-1"]);
+    });
+}

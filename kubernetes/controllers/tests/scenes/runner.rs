@@ -1,0 +1,109 @@
+//! What the runner promises to every controller.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
+use api_client::resource::{CONFIG_MAPS, PODS, REPLICA_SETS, SERVICE_CIDRS};
+use http::Method;
+use schema::ObjectExt;
+use serde_json::{Value, json};
+
+use crate::{
+    api::status,
+    stage::{Stage, play},
+};
+
+fn create_set(stage: &Stage, replicas: usize) {
+    let template = json!({"metadata": {"labels": {"app": "x"}}, "spec": {"containers": [{"name": "c"}]}});
+    let spec = json!({"replicas": replicas, "selector": {"matchLabels": {"app": "x"}}, "template": template});
+    stage.api.create(
+        &REPLICA_SETS,
+        json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"name": "x"}, "spec": spec}),
+    );
+}
+
+/// Answers the first `times` pod creations itself. Returns how many there have been in all.
+fn on_pod_creation(
+    stage: &Stage,
+    times: usize,
+    answer: impl Fn(&Value) -> (u16, Value) + Send + Sync + 'static,
+) -> Arc<AtomicUsize> {
+    let count = Arc::new(AtomicUsize::new(0));
+    let shared = count.clone();
+    stage.api.intercept(move |method, path, sent| {
+        let is_creation = method == Method::POST && path.ends_with("/pods");
+        (is_creation && shared.fetch_add(1, Ordering::Relaxed) < times).then(|| answer(sent))
+    });
+    count
+}
+
+#[test]
+fn a_write_that_timed_out_but_was_stored_is_not_repeated() {
+    play(&["replicaset-controller"], async |stage| {
+        stage.wait(1).await;
+        stage.api.set_lagging(&PODS, true);
+        let api = stage.api.clone();
+        on_pod_creation(stage, 1, move |pod| {
+            api.create(&PODS, pod.clone());
+            status(504, "Timeout", "timeout")
+        });
+        create_set(stage, 1);
+        stage.wait(20).await;
+        assert_eq!(stage.api.list(&PODS).len(), 1);
+        stage.api.set_lagging(&PODS, false);
+        stage.wait(10).await;
+        assert_eq!(stage.get(&REPLICA_SETS, "x")["status"]["readyReplicas"], 1);
+    });
+}
+
+#[test]
+fn a_write_that_was_lost_is_repeated_without_waiting_for_a_bookmark() {
+    play(&["replicaset-controller"], async |stage| {
+        stage.wait(1).await;
+        let api = stage.api.clone();
+        on_pod_creation(stage, 1, move |_| {
+            // The revision moves on, but not through a pod.
+            api.create(&CONFIG_MAPS, json!({"metadata": {"name": "other"}}));
+            status(504, "Timeout", "timeout")
+        });
+        create_set(stage, 1);
+        stage.wait(10).await;
+        assert_eq!(stage.get(&REPLICA_SETS, "x")["status"]["readyReplicas"], 1);
+    });
+}
+
+#[test]
+fn retries_start_slowly_and_wait_as_long_as_the_server_asks() {
+    play(&["replicaset-controller"], async |stage| {
+        let tries = on_pod_creation(stage, usize::MAX, |_| {
+            let (code, mut refusal) = status(429, "TooManyRequests", "busy");
+            refusal["details"]["retryAfterSeconds"] = 30.into();
+            (code, refusal)
+        });
+        create_set(stage, 100);
+        stage.wait(20).await;
+        // The first status update causes a second plan.
+        assert!((1..=3).contains(&tries.load(Ordering::Relaxed)), "{tries:?}");
+    });
+}
+
+#[test]
+fn a_patch_does_not_hit_a_successor_of_the_same_name() {
+    play(&["service-cidr-controller"], async |stage| {
+        let cidr = json!({"metadata": {"name": "c"}, "spec": {"cidrs": ["10.0.0.0/24"]}});
+        stage.api.refuse(|_, _, _| true);
+        stage.api.create(&SERVICE_CIDRS, cidr.clone());
+        stage.wait(2).await;
+        stage.api.set_lagging(&SERVICE_CIDRS, true);
+        stage.api.delete(&SERVICE_CIDRS, "c", &json!({}));
+        stage.api.create(&SERVICE_CIDRS, cidr);
+        stage.api.refuse(|_, _, _| false);
+        stage.wait(20).await;
+        assert!(stage.get(&SERVICE_CIDRS, "c").items("/metadata/finalizers").is_empty());
+        stage.api.set_lagging(&SERVICE_CIDRS, false);
+        stage.wait(5).await;
+        assert!(stage.get(&SERVICE_CIDRS, "c").is_condition_true("Ready"));
+    });
+}
