@@ -17,7 +17,7 @@ use schema::{
 use serde_json::{Map, Value};
 use time::OffsetDateTime;
 
-use crate::{Controller, Plan, Planned, Question, Stop, View, Watch, Write, discovery::discover};
+use crate::{Controller, Plan, Planned, Question, Stop, View, Watch, Write, discovery::Discovery};
 
 /// What no watch tells is counted again after this time.
 const EVERY: Duration = Duration::from_secs(300);
@@ -66,13 +66,15 @@ impl Controller for ResourceQuotas {
                 count(&kind, objects.iter().map(|object| &**object), &quota, now, &mut used);
             }
         }
+        let mut plan = Plan::none();
         if !unknown.is_empty() {
-            count_others(&unknown, key, &quota, view, now, &mut used)?;
+            plan.error = count_others(&unknown, key, &quota, view, now, &mut used)?;
         }
 
-        let used: Map<String, Value> =
-            hard.keys().filter_map(|name| Some((name.clone(), used.get(name)?.to_string().into()))).collect();
-        let mut plan = Plan::none();
+        // What could not be counted keeps its last value: without one, admission refuses every new object of it.
+        let last = |name: &String| quota["status"]["used"].get(name).filter(|_| plan.error.is_some()).cloned();
+        let amount = |name: &String| used.get(name).map(|used| used.to_string().into()).or_else(|| last(name));
+        let used: Map<String, Value> = hard.keys().filter_map(|name| Some((name.clone(), amount(name)?))).collect();
         plan.again_in(if unknown.is_empty() { EVERY } else { EVERY_UNFOLLOWED });
         if quota["status"]["hard"].as_object() != Some(&hard) || quota["status"]["used"].as_object() != Some(&used) {
             let mut next = (*quota).clone();
@@ -121,7 +123,7 @@ fn count<'a>(
     }
 }
 
-/// Of resources that nobody follows, as custom ones.
+/// Of resources that nobody follows, as custom ones. Returns why some could not be counted.
 fn count_others(
     names: &[&String],
     key: &Key,
@@ -129,22 +131,26 @@ fn count_others(
     view: &dyn View,
     now: OffsetDateTime,
     used: &mut Amounts,
-) -> Result<(), Stop> {
-    let (found, _) = discover(|path| view.ask(Question::Get(path)))?;
-    for one in found.iter().filter(|one| one.resource.namespaced && one.can("list")) {
-        let resource = &one.resource;
-        let kind = Kind::of(&resource.group, &resource.plural);
-        let own: Vec<_> = names.iter().filter(|name| kind.has(name)).collect();
-        if own.is_empty() {
-            continue;
-        }
-        used.extend(own.into_iter().map(|name| ((*name).clone(), Quantity::ZERO)));
-        match &*view.ask(Question::Get(resource.path(&key.namespace, "")))? {
-            Ok(list) => count(&kind, list.items("/items").iter(), quota, now, used),
-            Err(error) => return Err(Stop::Retry(error.to_string())),
+) -> Result<Option<String>, Stop> {
+    let discovery = Discovery::ask(view)?;
+    let listable = discovery.preferred().filter(|one| one.resource.namespaced && one.can("list"));
+    let kinds = listable.map(|one| (&one.resource, Kind::of(&one.resource.group, &one.resource.plural)));
+    let limited: Vec<_> = kinds.filter(|(_, kind)| names.iter().any(|name| kind.has(name))).collect();
+    let lists = view.ask_all(limited.iter().map(|(resource, _)| Question::list(resource, &key.namespace)).collect())?;
+    let mut errors = Vec::new();
+    for ((_, kind), list) in limited.iter().zip(lists) {
+        match &*list {
+            Ok(list) => {
+                used.extend(names.iter().filter(|name| kind.has(name)).map(|name| ((*name).clone(), Quantity::ZERO)));
+                count(kind, list.items("/items").iter(), quota, now, used);
+            }
+            Err(error) => errors.push(error.to_string()),
         }
     }
-    Ok(())
+    if names.iter().any(|name| !used.contains_key(*name)) {
+        errors.extend(discovery.failures());
+    }
+    Ok((!errors.is_empty()).then(|| errors.join(", ")))
 }
 
 #[cfg(test)]

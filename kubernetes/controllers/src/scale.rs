@@ -17,9 +17,8 @@ pub fn resource(view: &dyn View, api_version: &str, kind: &str) -> Result<Result
             namespaced: known.namespaced,
         }));
     }
-    let path = if group.is_empty() { format!("/api/{version}") } else { format!("/apis/{group}/{version}") };
     let unknown = format!("no matches for kind \"{kind}\" in group \"{group}\"");
-    let found = view.ask(Question::Get(path))?;
+    let found = view.ask(Question::Get(discovery::path(api_version)))?;
     Ok(match &*found {
         Ok(list) => {
             let found = discovery::resources(list).find(|found| found.resource.kind == kind);

@@ -30,6 +30,8 @@ pub struct Node {
     pub waits: bool,
     /// It ends when its dependents do not name it any more.
     pub orphans: bool,
+    /// Its deletion was observed. This is all there is to go by once its kind is no longer served.
+    pub is_gone: bool,
     pub dependents: HashSet<String>,
 }
 
@@ -79,6 +81,7 @@ impl Graph {
         let before = std::mem::replace(&mut node.owners, owners.clone());
         let (waited, orphaned) = (node.waits, node.orphans);
         node.place = Some((resource.clone(), Key::of(object)));
+        node.is_gone = false;
         node.is_ending = object.is_deleted();
         node.waits = node.is_ending && has_finalizer(object, FOREGROUND);
         node.orphans = node.is_ending && has_finalizer(object, ORPHAN);
@@ -109,8 +112,21 @@ impl Graph {
         concerned
     }
 
-    fn remove(&mut self, uid: &str) -> Vec<String> {
+    /// Takes out an object that was deleted.
+    pub fn remove(&mut self, uid: &str) -> Vec<String> {
+        self.take_out(uid, true)
+    }
+
+    /// Takes out the objects of resources that are no longer followed. They may still exist.
+    pub fn forget(&mut self, is_dropped: impl Fn(&Resource) -> bool) -> Vec<String> {
+        let dropped = self.nodes.iter().filter(|(_, node)| node.place.as_ref().is_some_and(|(of, _)| is_dropped(of)));
+        let uids: Vec<String> = dropped.map(|(uid, _)| uid.clone()).collect();
+        uids.iter().flat_map(|uid| self.take_out(uid, false)).collect()
+    }
+
+    fn take_out(&mut self, uid: &str, is_gone: bool) -> Vec<String> {
         let Some(node) = self.nodes.get_mut(uid) else { return Vec::new() };
+        node.is_gone = is_gone;
         let owners = std::mem::take(&mut node.owners);
         (node.place, node.is_ending, node.waits, node.orphans) = (None, false, false, false);
         let mut concerned: Vec<String> = node.dependents.iter().cloned().collect();
@@ -119,7 +135,7 @@ impl Graph {
         }
         for owner in owners {
             self.part(&owner.uid, uid);
-            if self.nodes.get(&owner.uid).is_some_and(|owner| owner.waits) {
+            if self.nodes.get(&owner.uid).is_some_and(|owner| owner.waits || owner.orphans) {
                 concerned.push(owner.uid);
             }
         }
@@ -133,6 +149,20 @@ impl Graph {
                 self.nodes.remove(owner);
             }
         }
+    }
+
+    /// Whether every owner of the node was observed as its reference describes it, and none is being deleted.
+    pub fn are_owners_alive(&self, node: &Node) -> bool {
+        let namespace = node.place.as_ref().map_or("", |(_, key)| &key.namespace);
+        node.owners.iter().all(|owner| {
+            let found = self.nodes.get(&owner.uid).filter(|found| !found.is_ending);
+            found.and_then(|found| found.place.as_ref()).is_some_and(|(resource, key)| {
+                resource.kind == owner.kind
+                    && resource.api_version() == owner.api_version
+                    && key.name == owner.name
+                    && (!resource.namespaced || key.namespace == namespace)
+            })
+        })
     }
 
     /// The dependents that keep an owner from ending.

@@ -6,13 +6,16 @@ mod api;
 mod kubelet;
 mod patch;
 mod rights;
+mod served;
 mod stage;
 
 mod autoscaler;
 mod daemon_set;
 mod deployment;
 mod disruption;
+mod garbage;
 mod job;
+mod namespace;
 mod nodes;
 mod replica_set;
 mod runner;
