@@ -3,6 +3,7 @@
 mod expression;
 mod faults;
 mod scope;
+mod warnings;
 
 use std::rc::Rc;
 
@@ -13,6 +14,7 @@ use crate::value::Val;
 use expression::{Expression, Fault, Names, list, text};
 pub use faults::unreadable;
 use scope::Scope;
+pub use warnings::type_warnings;
 
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 const NOTE_BYTES_MAX: usize = 10 * 1024;

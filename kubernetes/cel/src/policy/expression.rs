@@ -75,6 +75,9 @@ pub struct Names {
     pub lacks_authorizer: bool,
     /// The policy's variables so far; `None` if it has none at all.
     pub variables: Option<Vec<(String, Type)>>,
+    /// The types of `object` and `params`, for type checking; `dyn` otherwise.
+    pub object: Option<Type>,
+    pub params: Option<Type>,
 }
 
 #[derive(Debug)]
@@ -126,9 +129,14 @@ impl Names {
     /// Reads a text. `types`: what it may give, anything if there are none.
     pub fn read(&self, text: &str, types: &[&str]) -> Result<Program, String> {
         let [request, namespace] = OBJECTS.clone();
-        let mut names =
-            vec![("object", Type::Dyn), ("oldObject", Type::Dyn), ("request", request), ("namespaceObject", namespace)];
-        names.extend(self.has_params.then_some(("params", Type::Dyn)));
+        let [object, params] = [&self.object, &self.params].map(|known| known.clone().unwrap_or(Type::Dyn));
+        let mut names = vec![
+            ("object", object.clone()),
+            ("oldObject", object),
+            ("request", request),
+            ("namespaceObject", namespace),
+        ];
+        names.extend(self.has_params.then_some(("params", params)));
         let authorizer = ("authorizer", Type::named("kubernetes.authorization.Authorizer"));
         names.extend((!self.lacks_authorizer).then_some(authorizer));
         let variables =
