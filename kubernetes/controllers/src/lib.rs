@@ -17,6 +17,7 @@
 //! is to be written. `service_account.rs` is the smallest example; `claims.rs`, `pods.rs` and `status.rs` have what several
 //! need. Its scenes go to `tests/scenes/`.
 
+mod accounts;
 mod autoscaler;
 mod certificates;
 mod claims;
@@ -30,12 +31,14 @@ mod endpoints;
 mod garbage;
 mod history;
 mod job;
+mod leader;
 mod list;
 mod names;
 mod namespace;
 mod node_affinity;
 mod nodes;
 mod pods;
+mod policy_status;
 mod quota;
 mod replica_set;
 mod root_ca;
@@ -54,15 +57,18 @@ mod volumes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-use api_client::{Client, EventRecorder, Kind, LeaderLease, resource::LEASES};
+use api_client::{Client, Key, LeaseTimings};
 use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 
+pub use accounts::account_client;
 pub use certificates::CertificateOptions;
+pub use nodes::{CidrError, NodeOptions};
 pub use runner::{
     Action, Answer, Controller, Counter, Event, Outcome, Plan, Planned, Question, Step, Stop, Then, View, Watch, Write,
     by_controller,
 };
+pub use tokens::KeyError;
 pub use volumes::local_path_class;
 
 /// What the controllers get from the program that starts them.
@@ -74,17 +80,23 @@ pub struct Options {
     pub client_for: Arc<dyn Fn(&str) -> Client + Send + Sync>,
     /// This process's name in the leader lease; without one there is no lease and no other process may run.
     pub identity: Option<String>,
+    /// The Lease object of the leader election.
+    pub lease: Key,
+    pub lease_timings: LeaseTimings,
     /// Which controllers run, as in `--controllers`: `*`, names, and names after a `-`.
     pub controllers: Vec<String>,
     /// The addresses that pods get, one range an address family.
     pub cluster_cidrs: Vec<String>,
     /// Whether nodes get a part of `cluster_cidrs` each.
     pub allocate_node_cidrs: bool,
+    pub nodes: NodeOptions,
     /// The certificate (PEM) that pods believe the API server with.
     pub root_ca: Option<String>,
     /// Certificate and key (PEM) that sign certificate requests.
     pub signer: Option<(String, String)>,
     pub certificates: CertificateOptions,
+    /// The private key (PEM) that signs the tokens in service account token Secrets.
+    pub service_account_key: Option<String>,
     pub clock: fn() -> OffsetDateTime,
 }
 
@@ -94,17 +106,41 @@ impl Options {
             client,
             client_for: Arc::new(client_for),
             identity: None,
+            lease: Key::new("kube-system", "kube-controller-manager"),
+            lease_timings: LeaseTimings::default(),
             controllers: vec!["*".into()],
             cluster_cidrs: Vec::new(),
             allocate_node_cidrs: false,
+            nodes: NodeOptions::default(),
             root_ca: None,
             signer: None,
             certificates: CertificateOptions::default(),
+            service_account_key: None,
             clock: OffsetDateTime::now_utc,
         }
     }
 
-    /// Whether `--controllers` lets this one run. The last word about a name counts; `*` is all that run by default.
+    /// Refuses options that cannot work. [`run`] does this too.
+    pub fn check(&self) -> Result<(), Error> {
+        for wanted in &self.controllers {
+            let name = names::current(wanted.strip_prefix('-').unwrap_or(wanted));
+            if name != "*" && !names::is_absent(&name) && list::ALL.iter().all(|entry| entry.name != name) {
+                return Err(Error::UnknownController(wanted.trim_start_matches('-').to_owned()));
+            }
+        }
+        if self.allocate_node_cidrs && self.wants("node-ipam-controller", true) {
+            nodes::PodCidrs::new(&self.cluster_cidrs, &self.nodes).map_err(Error::Cidr)?;
+        }
+        if let Some((certificate, key)) = &self.signer {
+            pki::Issuer::new(certificate, key).map_err(Error::Signer)?;
+        }
+        if let Some(key) = &self.service_account_key {
+            tokens::TokenSecrets::new(key, None).map_err(Error::ServiceAccountKey)?;
+        }
+        Ok(())
+    }
+
+    /// Whether `--controllers` lets this one run. The first word about a name counts; `*` is all that run by default.
     fn wants(&self, name: &str, by_default: bool) -> bool {
         for wanted in &self.controllers {
             let unwanted = wanted.strip_prefix('-');
@@ -118,49 +154,31 @@ impl Options {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another process may lead now: this one has to end.
+    /// Another process may lead now. All work has stopped; [`run`] may be called again.
     #[error("leader lease lost")]
     LeaseLost,
     #[error("{0:?} is not in the list of known controllers")]
     UnknownController(String),
+    #[error("the service account key cannot be used: {0}")]
+    ServiceAccountKey(KeyError),
+    #[error("the authority that signs certificates cannot be used: {0}")]
+    Signer(pki::Error),
+    #[error(transparent)]
+    Cidr(CidrError),
 }
 
-/// Runs the controllers until `stop`, then lets each finish what it writes.
+/// Runs the controllers until `stop`, then lets each finish what it writes and releases the lease.
 pub fn run(options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        for wanted in &options.controllers {
-            let name = names::current(wanted.strip_prefix('-').unwrap_or(wanted));
-            let is_known =
-                name == "*" || names::is_elsewhere(&name) || list::ALL.iter().any(|entry| entry.name == name);
-            if !is_known {
-                return Err(Error::UnknownController(name));
-            }
+        options.check()?;
+        for name in options.controllers.iter().map(|name| names::current(name)).filter(|name| names::is_absent(name)) {
+            tracing::warn!(controller = name, "not started: Rudder does not have this controller");
         }
-        let Some(identity) = &options.identity else {
-            runner::run(&options, list::ALL, stop).await;
-            return Ok(());
-        };
-
-        let mut lease = LeaderLease::new(options.client.clone(), "kube-system", "kube-controller-manager", identity);
-        tokio::select! {
-            () = lease.acquire() => {}
-            () = stop.cancelled() => return Ok(()),
-        }
-        if let Ok(object) = options.client.get(&LEASES, "kube-system", "kube-controller-manager").await {
-            let events = EventRecorder::new(options.client.clone(), identity, "");
-            events.event(&object, Kind::Normal, "LeaderElection", format!("{identity} became leader"));
-        }
-        let leads = runner::leads("kube-controller-manager");
-        leads.set(1);
-        let work = stop.child_token();
-        let mut running = std::pin::pin!(runner::run(&options, list::ALL, work.clone()));
-        tokio::select! {
-            () = &mut running => Ok(()),
-            () = lease.hold() => {
-                leads.set(0);
-                work.cancel();
-                running.await;
-                Err(Error::LeaseLost)
+        match &options.identity {
+            Some(identity) => leader::run(&options, identity, stop).await,
+            None => {
+                runner::run(&options, list::ALL, stop).await;
+                Ok(())
             }
         }
     })
@@ -181,5 +199,39 @@ mod tests {
         assert!(!options.wants(job, true) && options.wants(tokens, false) && options.wants(cron, true));
         options.controllers = vec!["job-controller".into()];
         assert!(options.wants(job, true) && !options.wants(cron, true));
+        options.controllers = vec!["*".into(), "bootstrapsigner".into(), "tokencleaner".into()];
+        assert!(options.wants(tokens, false));
+
+        // The names and aliases of kube-controller-manager 1.36.
+        let stock = "\
+            serviceaccount-token-controller endpoints-controller endpointslice-controller \
+            endpointslice-mirroring-controller replicationcontroller-controller pod-garbage-collector-controller \
+            resourcequota-controller namespace-controller serviceaccount-controller garbage-collector-controller \
+            daemonset-controller job-controller deployment-controller replicaset-controller \
+            horizontal-pod-autoscaler-controller disruption-controller statefulset-controller cronjob-controller \
+            certificatesigningrequest-signing-controller certificatesigningrequest-approving-controller \
+            certificatesigningrequest-cleaner-controller podcertificaterequest-cleaner-controller ttl-controller \
+            bootstrap-signer-controller token-cleaner-controller node-ipam-controller node-lifecycle-controller \
+            taint-eviction-controller device-taint-eviction-controller persistentvolume-binder-controller \
+            persistentvolume-attach-detach-controller persistentvolume-expander-controller \
+            clusterrole-aggregation-controller persistentvolumeclaim-protection-controller \
+            persistentvolume-protection-controller podgroup-protection-controller ttl-after-finished-controller \
+            root-ca-certificate-publisher-controller kube-apiserver-serving-clustertrustbundle-publisher-controller \
+            ephemeral-volume-controller storageversion-garbage-collector-controller resourceclaim-controller \
+            resourcepoolstatusrequest-controller legacy-serviceaccount-token-cleaner-controller \
+            validatingadmissionpolicy-status-controller volumeattributesclass-protection-controller \
+            service-cidr-controller storage-version-migrator-controller selinux-warning-controller \
+            service-lb-controller node-route-controller cloud-node-lifecycle-controller daemonset statefulset \
+            replicaset deployment horizontalpodautoscaling job cronjob bootstrapsigner tokencleaner csrsigning \
+            csrapproving csrcleaner root-ca-cert-publisher service nodeipam nodelifecycle cloud-node-lifecycle route \
+            persistentvolume-binder attachdetach persistentvolume-expander ephemeral-volume endpoint \
+            replicationcontroller podgc resourcequota namespace serviceaccount ttl garbagecollector pvc-protection \
+            pv-protection ttl-after-finished legacy-service-account-token-cleaner storage-version-gc endpointslice \
+            endpointslicemirroring disruption clusterrole-aggregation resource-claim-controller serviceaccount-token \
+            svm";
+        options.controllers = stock.split(' ').flat_map(|name| [name.to_owned(), format!("-{name}")]).collect();
+        options.check().unwrap();
+        options.controllers = vec!["-jobs".into()];
+        assert_eq!(options.check().unwrap_err().to_string(), "\"jobs\" is not in the list of known controllers");
     }
 }

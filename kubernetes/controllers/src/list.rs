@@ -14,13 +14,14 @@ use crate::{
     job::Jobs,
     namespace::Namespaces,
     nodes::{NodeHealth, PodCidrs, PodCleanup, SecretTtl, TaintEviction},
+    policy_status::PolicyStatus,
     quota::ResourceQuotas,
     replica_set::Replicas,
     root_ca::RootCa,
     service_account::ServiceAccounts,
     service_cidr::ServiceCidrs,
     stateful_set::StatefulSets,
-    tokens::{BootstrapSigner, LegacyTokens, TokenCleaner},
+    tokens::{BootstrapSigner, LegacyTokens, TokenCleaner, TokenSecrets},
     ttl_after_finished::TtlAfterFinished,
     volumes::{Attachments, ClaimProtection, EphemeralVolumes, VolumeBinder, VolumeProtection},
 };
@@ -28,7 +29,7 @@ use crate::{
 pub struct Entry {
     /// As in `--controllers`.
     pub name: &'static str,
-    /// The service account in `kube-system` that it writes with.
+    /// The service account in `kube-system` that it writes with. Empty for the manager's own client.
     pub account: &'static str,
     /// What its events name as their source.
     pub source: &'static str,
@@ -58,6 +59,15 @@ const fn on_request(
 }
 
 pub const ALL: &[Entry] = &[
+    // No stock role exists for it: the manager's own has the permissions.
+    entry("serviceaccount-token-controller", "", |options| {
+        let tokens = TokenSecrets::new(options.service_account_key.as_ref()?, options.root_ca.as_deref());
+        Some(Box::new(tokens.ok()?))
+    })
+    .source("serviceaccount-token-controller"),
+    entry("validatingadmissionpolicy-status-controller", "validatingadmissionpolicy-status-controller", |_| {
+        Some(Box::new(PolicyStatus))
+    }),
     entry("endpoints-controller", "endpoint-controller", |_| Some(Box::new(ClassicEndpoints))),
     entry("endpointslice-controller", "endpointslice-controller", |_| Some(Box::new(EndpointSlices))),
     entry("endpointslice-mirroring-controller", "endpointslicemirroring-controller", |_| {
@@ -68,7 +78,8 @@ pub const ALL: &[Entry] = &[
     entry("node-lifecycle-controller", "node-controller", |_| Some(Box::new(NodeHealth::default()))),
     entry("taint-eviction-controller", "node-controller", |_| Some(Box::new(TaintEviction))),
     entry("node-ipam-controller", "node-controller", |options| {
-        let ranges = options.allocate_node_cidrs.then(|| PodCidrs::new(&options.cluster_cidrs)).flatten();
+        let ranges =
+            options.allocate_node_cidrs.then(|| PodCidrs::new(&options.cluster_cidrs, &options.nodes).ok()).flatten();
         Some(Box::new(ranges?))
     }),
     entry("persistentvolume-binder-controller", "persistent-volume-binder", |_| Some(Box::new(VolumeBinder))),

@@ -2,7 +2,7 @@
 //! here are no error, and in the metrics.
 
 /// Old names that are not just the new one without its end.
-const OLD: [(&str, &str); 15] = [
+const OLD: [(&str, &str); 23] = [
     ("attachdetach", "persistentvolume-attach-detach-controller"),
     ("bootstrapsigner", "bootstrap-signer-controller"),
     ("csrapproving", "certificatesigningrequest-approving-controller"),
@@ -12,29 +12,39 @@ const OLD: [(&str, &str); 15] = [
     ("endpointslicemirroring", "endpointslice-mirroring-controller"),
     ("garbagecollector", "garbage-collector-controller"),
     ("horizontalpodautoscaling", "horizontal-pod-autoscaler-controller"),
+    ("legacy-service-account-token-cleaner", "legacy-serviceaccount-token-cleaner-controller"),
     ("nodeipam", "node-ipam-controller"),
     ("nodelifecycle", "node-lifecycle-controller"),
     ("podgc", "pod-garbage-collector-controller"),
     ("pv-protection", "persistentvolume-protection-controller"),
     ("pvc-protection", "persistentvolumeclaim-protection-controller"),
+    ("resource-claim-controller", "resourceclaim-controller"),
     ("root-ca-cert-publisher", "root-ca-certificate-publisher-controller"),
+    ("route", "node-route-controller"),
+    ("service", "service-lb-controller"),
+    ("service-ca-cert-publisher", "service-ca-certificate-publisher-controller"),
+    ("storage-version-gc", "storageversion-garbage-collector-controller"),
+    ("svm", "storage-version-migrator-controller"),
+    ("tokencleaner", "token-cleaner-controller"),
 ];
 
-/// Stock controllers whose work is not needed, or is done elsewhere.
-const ELSEWHERE: [&str; 13] = [
+/// Stock controllers that Rudder does not have. `--controllers` may name them.
+const ABSENT: [&str; 15] = [
     "cloud-node-lifecycle-controller",
     "device-taint-eviction-controller",
     "kube-apiserver-serving-clustertrustbundle-publisher-controller",
     "node-route-controller",
+    "persistentvolume-expander-controller",
     "podcertificaterequest-cleaner-controller",
     "podgroup-protection-controller",
+    "resourceclaim-controller",
     "resourcepoolstatusrequest-controller",
     "selinux-warning-controller",
     "service-ca-certificate-publisher-controller",
     "service-lb-controller",
-    "serviceaccount-token-controller",
     "storage-version-migrator-controller",
     "storageversion-garbage-collector-controller",
+    "volumeattributesclass-protection-controller",
 ];
 
 /// Queues whose metrics are not just named as the controller without its end.
@@ -75,6 +85,6 @@ pub fn current(name: &str) -> String {
     })
 }
 
-pub fn is_elsewhere(name: &str) -> bool {
-    ELSEWHERE.contains(&name)
+pub fn is_absent(name: &str) -> bool {
+    ABSENT.contains(&name)
 }

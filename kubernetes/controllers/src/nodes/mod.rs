@@ -1,6 +1,7 @@
 //! Nodes: whether they are alive, what follows for their pods if not, and what each needs written about it.
 
 mod health;
+mod options;
 mod pod_cidrs;
 mod pod_cleanup;
 mod taint_eviction;
@@ -11,7 +12,8 @@ mod zones;
 use schema::{Object, ObjectExt};
 
 pub use health::NodeHealth;
-pub use pod_cidrs::PodCidrs;
+pub use options::NodeOptions;
+pub use pod_cidrs::{CidrError, PodCidrs};
 pub use pod_cleanup::PodCleanup;
 pub use taint_eviction::TaintEviction;
 pub use ttl::SecretTtl;

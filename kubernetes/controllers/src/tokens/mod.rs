@@ -1,11 +1,15 @@
-//! Tokens: those that nodes join with, and old ones of service accounts.
+//! Tokens: those that nodes join with, and those in Secrets of service accounts.
 
 mod cleaner;
+mod jwt;
 mod legacy;
+mod secrets;
 mod signer;
 
 pub use cleaner::TokenCleaner;
+pub use jwt::KeyError;
 pub use legacy::LegacyTokens;
+pub use secrets::TokenSecrets;
 pub use signer::BootstrapSigner;
 
 use base64::{Engine, prelude::BASE64_STANDARD};

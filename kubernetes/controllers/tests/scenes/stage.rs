@@ -25,6 +25,8 @@ pub fn now() -> OffsetDateTime {
     schema::time::parse("2026-01-05T10:00:00Z").expect("valid") + began.elapsed() + JUMPED.get()
 }
 
+pub const ROOT_CA: &str = "the authority";
+
 /// What scenes are compared by.
 const SHOWN: [Resource; 13] = [
     PODS,
@@ -101,6 +103,8 @@ fn start(api: &Api, names: &[&str], writes: &Arc<Mutex<Vec<String>>>, dies_after
     let client = api.client(None, writes, dies_after);
     let mut options = Options::new(client, move |account| own.client(Some(account), &own_writes, dies_after));
     options.controllers = names.iter().map(|name| (*name).to_owned()).collect();
+    options.root_ca = Some(ROOT_CA.into());
+    options.service_account_key = Some(rcgen::KeyPair::generate().expect("a key").serialize_pem());
     options.clock = now;
     tokio::spawn(async move { controllers::run(options, CancellationToken::new()).await.expect("runs") })
 }
@@ -129,6 +133,15 @@ fn blurred(value: &Value) -> Value {
         }
         other => other.clone(),
     }
+}
+
+/// For a scene that starts the controllers itself.
+pub fn without_controllers(scene: impl AsyncFnOnce(Api)) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+    runtime.expect("a runtime").block_on(async {
+        BEGAN.set(Some(Instant::now()));
+        scene(Api::default()).await;
+    });
 }
 
 /// Plays the scene once undisturbed, then with deaths: after the first write of each sort and after the last one, or
