@@ -148,7 +148,7 @@ fn keep_router_advertisements() -> Result<(), Error> {
 }
 
 /// Has the kernel show bridged packets to the packet filter. IPv6 too in an IPv4 cluster: pods have link-local addresses.
-async fn filter_bridges() -> Result<(), Error> {
+pub async fn filter_bridges() -> Result<(), Error> {
     if !sysctl::exists("net/bridge") {
         nft::run("modprobe", &["br_netfilter"], "").await?;
     }

@@ -14,7 +14,7 @@ use api_client::{Caches, Change, resource};
 use schema::ObjectExt;
 use tokio::{sync::mpsc::UnboundedReceiver, time::Instant};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 pub use self::gate::Gate;
 pub(crate) use self::plan::pod_address;
@@ -26,7 +26,7 @@ use crate::{
     Error,
     kernel::{self, Table},
     nft::{self, Family},
-    pod_network::BRIDGE,
+    pod_network::{BRIDGE, filter_bridges},
     retry::Retry,
 };
 
@@ -147,6 +147,12 @@ impl Applied {
         if cluster.policies.is_empty() {
             self.rulesets.clear();
             return self.table.ensure("").await;
+        }
+        // After a reboot the runtime starts pods from the old CNI file, possibly before the pod network has set this.
+        if (anew || self.rulesets.is_empty())
+            && let Err(error) = filter_bridges().await
+        {
+            debug!(%error, "no packet filter for bridges; the pod network then uses no bridge");
         }
         let next: BTreeMap<Family, Ruleset> =
             Family::available().map(|family| (family, plan(cluster, family))).collect();

@@ -58,7 +58,8 @@ fn a_policy_holds_when_the_gate_opens_even_if_the_api_shows_another_pod_at_the_a
     let world = World::new();
     world.pods();
     world.policy("closed", deny_all("new"));
-    // As after a reboot, the kubelet asks before any rule is written.
+    // As after a reboot: bridged packets are not filtered yet, and the kubelet asks before any rule is written.
+    world.node.sh("echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");
     let early = world.gate.wait(&pod("early", &[]), &[]);
     world.policies();
     futures::executor::block_on(early);
