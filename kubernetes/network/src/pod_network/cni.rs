@@ -96,6 +96,11 @@ fn has_plugin(network: &PodNetwork, name: &str) -> bool {
     network.plugin_dirs.iter().any(|dir| dir.join(name).exists())
 }
 
+/// Without iptables, newer versions of portmap use nftables, and refuse conditions in iptables' syntax.
+fn has_iptables() -> bool {
+    std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join("iptables").exists()))
+}
+
 fn plugin_dirs(network: &PodNetwork) -> String {
     nft::list(network.plugin_dirs.iter().map(|dir| dir.display()))
 }
@@ -128,7 +133,7 @@ pub fn conflist(network: &PodNetwork, service_ranges: &[IpNet], bridged: bool) -
     let mut portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
     for (family, field) in [(Family::V4, "conditionsV4"), (Family::V6, "conditionsV6")] {
         // The cluster's DNS address is local, so a pod with host port 53 would otherwise get its queries.
-        if let Some(services) = family.ranges(service_ranges).first() {
+        if let Some(services) = family.ranges(service_ranges).first().filter(|_| has_iptables()) {
             portmap[field] = json!(["!", "-d", services.to_string()]);
         }
     }

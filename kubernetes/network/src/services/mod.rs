@@ -73,6 +73,9 @@ pub fn services(
             warn!(%error, "cannot set oom-score-adj");
         }
         if options.init_only {
+            if !kernel::sysctl::exists("net/netfilter/nf_conntrack_max") {
+                nft::run("modprobe", &["nf_conntrack"], "").await?;
+            }
             return options.conntrack.apply();
         }
         let health = Arc::new(Health::default());
