@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{
     host::Host,
-    world::{World, eventually},
+    world::{World, datagram, eventually},
 };
 
 fn query(name: &str, kind: RecordType, size: Option<u16>) -> Vec<u8> {
@@ -29,9 +29,8 @@ fn client(host: &Host, timeout: Duration) -> UdpSocket {
 
 /// The response and its size.
 fn receive(socket: &UdpSocket) -> Result<(Message, usize), String> {
-    let mut buffer = vec![0; 65535];
-    let length = socket.recv(&mut buffer).map_err(|error| error.to_string())?;
-    Ok((Message::from_vec(&buffer[..length]).unwrap(), length))
+    let bytes = datagram(socket).map_err(|error| error.to_string())?;
+    Ok((Message::from_vec(&bytes).unwrap(), bytes.len()))
 }
 
 /// Asks until there is a response with an answer.

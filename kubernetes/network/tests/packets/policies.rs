@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{
     dns::expect_dns,
-    world::{World, ask, expect, pod, serve},
+    world::{World, ask, datagram, expect, pod, serve},
 };
 
 /// Does what the kubelet does before it starts a container of this pod.
@@ -67,7 +67,7 @@ fn a_policy_holds_when_the_gate_opens_even_if_the_api_shows_another_pod_at_the_a
     let flow = world.first.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
     let exchange = |seconds| {
         flow.set_read_timeout(Some(Duration::from_secs(seconds))).unwrap();
-        flow.send_to(b"?", "10.1.0.3:8080").and_then(|_| flow.recv(&mut [0; 64])).is_ok()
+        flow.send_to(b"?", "10.1.0.3:8080").and_then(|_| datagram(&flow)).is_ok()
     };
     assert!(exchange(60));
 

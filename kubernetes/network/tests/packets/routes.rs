@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     api::Api,
     host::Host,
-    world::{expect, node_options, serve, start},
+    world::{datagram, expect, node_options, serve, start},
 };
 
 /// Two nodes on one link, and a third one behind a router. Each has a pod's address on its loopback interface.
@@ -120,8 +120,7 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
     socket.set_read_timeout(Some(std::time::Duration::from_millis(200))).unwrap();
     let received = crate::world::eventually(|| {
         send("as a node");
-        let mut buffer = [0; 32];
-        socket.recv(&mut buffer).map(|length| buffer[..length].to_vec()).map_err(|error| error.to_string())
+        datagram(&socket).map_err(|error| error.to_string())
     });
     assert_eq!(received, b"as a node");
     stop.cancel();

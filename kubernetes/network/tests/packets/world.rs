@@ -212,6 +212,17 @@ pub fn serve(host: &Host, name: &'static str) {
     });
 }
 
+/// The next datagram. A socket with a timeout reports `EINTR` whenever a child process of any test ends.
+pub fn datagram(socket: &UdpSocket) -> std::io::Result<Vec<u8>> {
+    let mut buffer = vec![0; 65535];
+    loop {
+        match socket.recv(&mut buffer) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            received => return received.map(|length| buffer[..length].to_vec()),
+        }
+    }
+}
+
 /// What a TCP client there gets, or how it fails.
 pub fn ask(host: &Host, address: &str) -> String {
     let address: SocketAddr = address.parse().unwrap();
