@@ -21,6 +21,7 @@ const HUB: &str = "docker.io";
 const SECRET_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Credentials from one of the pod's secrets.
+#[derive(Clone)]
 pub struct FromSecret {
     pub name: String,
     pub uid: String,

@@ -135,21 +135,23 @@ async fn pull_with_any(
         images.retain(|image| pull_records::repositories(image).any(|other| other == repository));
         let present = images.into_iter().map(|image| image.id).collect();
         let pull = Pull { repository: repository.clone(), present, begun: Time::now().0 };
-        Records::update(root_dir, |records| records.begin(&pull)).map_err(unrecorded)?;
+        let begun = pull.clone();
+        Records::update(root_dir, move |records| records.begin(&begun)).await.map_err(unrecorded)?;
         for secret in secrets {
             match host.runtime.pull_image(image, Some(secret.auth.clone()), Some(sandbox.clone())).await {
                 Ok(reference) => {
                     let found = pulled(host, &reference).await?;
-                    let recorded = Records::update(root_dir, |records| {
+                    let (image, namespace, secret) = (found.clone(), pod.namespace().to_owned(), secret.clone());
+                    let recorded = Records::update(root_dir, move |records| {
                         records.end(&pull);
-                        records.pulled_with(&pull, &found, pod.namespace(), secret);
+                        records.pulled_with(&pull, &image, &namespace, &secret);
                     });
-                    return recorded.map(|()| found).map_err(unrecorded);
+                    return recorded.await.map(|()| found).map_err(unrecorded);
                 }
                 Err(status) => first_error = first_error.or(Some(status)),
             }
         }
-        Records::update(root_dir, |records| records.end(&pull)).map_err(unrecorded)?;
+        Records::update(root_dir, move |records| records.end(&pull)).await.map_err(unrecorded)?;
     }
     // An expired `docker login` on the node must not block public images.
     let anonymous = secrets.is_empty().then_some(None);
@@ -157,7 +159,10 @@ async fn pull_with_any(
         match host.runtime.pull_image(image, auth, Some(sandbox.clone())).await {
             Ok(reference) => {
                 let found = pulled(host, &reference).await?;
-                Records::update(root_dir, |records| records.pulled_openly(&found, &repository)).map_err(unrecorded)?;
+                let image = found.clone();
+                Records::update(root_dir, move |records| records.pulled_openly(&image, &repository))
+                    .await
+                    .map_err(unrecorded)?;
                 return Ok(found);
             }
             Err(status) => first_error = first_error.or(Some(status)),

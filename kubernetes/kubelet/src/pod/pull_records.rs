@@ -94,7 +94,14 @@ impl Records {
         }
     }
 
-    pub fn update(root_dir: &Path, change: impl FnOnce(&mut Self)) -> Result<(), Error> {
+    /// Changes the file. Syncing it can take seconds on a busy disk, so that happens on a blocking thread.
+    pub async fn update(root_dir: &Path, change: impl FnOnce(&mut Self) + Send + 'static) -> Result<(), Error> {
+        let directory = root_dir.to_owned();
+        let updated = tokio::task::spawn_blocking(move || Self::update_blocking(&directory, change)).await;
+        updated.map_err(|error| Error { path: root_dir.join(FILE), source: error.into() })?
+    }
+
+    fn update_blocking(root_dir: &Path, change: impl FnOnce(&mut Self)) -> Result<(), Error> {
         let _writing = WRITING.lock();
         let old = Self::read(root_dir)?;
         let mut new = old.clone();
@@ -195,7 +202,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let pull = Pull { repository: PRIVATE.into(), present: BTreeSet::new(), begun: 0 };
         let after = |change: &dyn Fn(&mut Records)| {
-            Records::update(root.path(), change).unwrap();
+            Records::update_blocking(root.path(), change).unwrap();
             Records::read(root.path()).unwrap()
         };
         assert!(after(&|_| {}).is_open(&image(), PRIVATE));

@@ -52,7 +52,8 @@ impl Images {
     pub async fn remove(&mut self, host: &Host, wanted: i64) -> Result<i64, Status> {
         let now = Time::now();
         let images = host.runtime.images().await?;
-        if let Err(error) = Records::update(&host.options.root_dir, |records| records.prune(&images, now)) {
+        let listed = images.clone();
+        if let Err(error) = Records::update(&host.options.root_dir, move |records| records.prune(&listed, now)).await {
             warn!(%error, "records of removed images stay");
         }
         let mut used: HashSet<String> = HashSet::new();
