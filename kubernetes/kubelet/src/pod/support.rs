@@ -29,3 +29,6 @@ pub fn check_container(pod: &Object, container: &Object) -> Result<(), Unsupport
 pub fn check_hook(handler: &Object) -> Result<(), Unsupported> {
     if handler.get("tcpSocket").is_some() { Err(Unsupported::TcpSocketHook) } else { Ok(()) }
 }
+
+#[cfg(test)]
+mod tests;

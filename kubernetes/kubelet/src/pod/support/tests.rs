@@ -1,0 +1,175 @@
+//! Every field of PodSpec, by type: handled by the kubelet, the business of another component, or refused.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::*;
+use crate::volume::{self, files};
+
+#[derive(Clone, Copy, Debug)]
+enum Support {
+    /// The kubelet acts on the field. If it is an object, its own fields are listed too.
+    Handled,
+    /// Another component acts on the field and on all within it.
+    Other(&'static str),
+    /// Returns the error that a pod gets when it uses the field.
+    Refused(fn(&str) -> Option<String>),
+}
+use Support::{Handled, Other, Refused};
+
+const FIELDS: &[(&str, Support, &str)] = &[
+    ("PodSpec", Handled, "volumes initContainers containers ephemeralContainers restartPolicy activeDeadlineSeconds"),
+    ("PodSpec", Handled, "terminationGracePeriodSeconds dnsPolicy dnsConfig nodeSelector nodeName serviceAccountName"),
+    ("PodSpec", Handled, "hostNetwork hostPID hostIPC hostUsers shareProcessNamespace securityContext os resources"),
+    ("PodSpec", Handled, "imagePullSecrets hostname hostnameOverride subdomain setHostnameAsFQDN hostAliases overhead"),
+    ("PodSpec", Handled, "priority priorityClassName readinessGates runtimeClassName enableServiceLinks"),
+    ("PodSpec", Other("API server"), "serviceAccount automountServiceAccountToken schedulingGroup"),
+    // Admission checks required node affinity and NoExecute taints again.
+    ("PodSpec", Other("scheduler"), "affinity tolerations"),
+    ("PodSpec", Other("scheduler"), "schedulerName preemptionPolicy topologySpreadConstraints schedulingGates"),
+    ("PodSpec", Refused(in_spec), "resourceClaims"),
+    ("PodOS", Handled, "name"),
+    ("PodReadinessGate", Handled, "conditionType"),
+    ("HostAlias", Handled, "ip hostnames"),
+    ("PodDNSConfig", Handled, "nameservers searches options"),
+    ("PodDNSConfigOption", Handled, "name value"),
+    ("LocalObjectReference", Handled, "name"),
+    ("Container", Handled, "name image imagePullPolicy command args workingDir ports env envFrom stdin stdinOnce tty"),
+    ("Container", Handled, "resources resizePolicy restartPolicy restartPolicyRules volumeMounts securityContext"),
+    ("Container", Handled, "livenessProbe readinessProbe startupProbe lifecycle"),
+    ("Container", Handled, "terminationMessagePath terminationMessagePolicy"),
+    ("Container", Refused(in_container), "volumeDevices"),
+    ("EphemeralContainer", Handled, "targetContainerName"),
+    ("ContainerPort", Handled, "name hostPort containerPort protocol hostIP"),
+    ("ContainerResizePolicy", Handled, "resourceName restartPolicy"),
+    ("ContainerRestartRule", Handled, "action exitCodes"),
+    ("ContainerRestartRuleOnExitCodes", Handled, "operator values"),
+    ("ResourceRequirements", Handled, "limits requests"),
+    ("ResourceRequirements", Refused(in_resources), "claims"),
+    ("EnvFromSource", Handled, "prefix configMapRef secretRef"),
+    ("ConfigMapEnvSource", Handled, "name optional"),
+    ("SecretEnvSource", Handled, "name optional"),
+    ("EnvVar", Handled, "name value valueFrom"),
+    ("EnvVarSource", Handled, "fieldRef resourceFieldRef configMapKeyRef secretKeyRef fileKeyRef"),
+    ("ObjectFieldSelector", Handled, "fieldPath"),
+    ("ObjectFieldSelector", Other("API server"), "apiVersion"),
+    ("ResourceFieldSelector", Handled, "containerName resource divisor"),
+    ("ConfigMapKeySelector", Handled, "name key optional"),
+    ("SecretKeySelector", Handled, "name key optional"),
+    ("FileKeySelector", Handled, "volumeName path key optional"),
+    ("Probe", Handled, "exec httpGet tcpSocket grpc initialDelaySeconds timeoutSeconds periodSeconds"),
+    ("Probe", Handled, "successThreshold failureThreshold terminationGracePeriodSeconds"),
+    ("ExecAction", Handled, "command"),
+    ("HTTPGetAction", Handled, "path port host scheme httpHeaders"),
+    ("HTTPHeader", Handled, "name value"),
+    ("TCPSocketAction", Handled, "port host"),
+    ("GRPCAction", Handled, "port service"),
+    ("SleepAction", Handled, "seconds"),
+    // stopSignal, recursiveReadOnly, supplementalGroupsPolicy and hostUsers are refused if the runtime lacks them.
+    ("Lifecycle", Handled, "postStart preStop stopSignal"),
+    ("LifecycleHandler", Handled, "exec httpGet sleep"),
+    ("LifecycleHandler", Refused(in_hook), "tcpSocket"),
+    ("PodSecurityContext", Handled, "runAsUser runAsGroup runAsNonRoot supplementalGroups supplementalGroupsPolicy"),
+    (
+        "PodSecurityContext",
+        Handled,
+        "fsGroup fsGroupChangePolicy sysctls seLinuxOptions seccompProfile appArmorProfile",
+    ),
+    // Validation allows only Recursive, which is how the runtime relabels volumes.
+    ("PodSecurityContext", Other("API server"), "seLinuxChangePolicy"),
+    ("PodSecurityContext", Other("Windows nodes"), "windowsOptions"),
+    ("SecurityContext", Handled, "capabilities privileged allowPrivilegeEscalation readOnlyRootFilesystem procMount"),
+    ("SecurityContext", Handled, "runAsUser runAsGroup runAsNonRoot seLinuxOptions seccompProfile appArmorProfile"),
+    ("SecurityContext", Other("Windows nodes"), "windowsOptions"),
+    ("Capabilities", Handled, "add drop"),
+    ("SELinuxOptions", Handled, "user role type level"),
+    ("SeccompProfile", Handled, "type localhostProfile"),
+    ("AppArmorProfile", Handled, "type localhostProfile"),
+    ("Sysctl", Handled, "name value"),
+    ("VolumeMount", Handled, "name readOnly recursiveReadOnly mountPath subPath subPathExpr mountPropagation"),
+    ("Volume", Handled, "name hostPath emptyDir secret configMap downwardAPI projected nfs image"),
+    ("Volume", Handled, "persistentVolumeClaim ephemeral"),
+    ("Volume", Refused(in_volume), "csi iscsi fc flexVolume gitRepo glusterfs rbd cephfs cinder flocker quobyte"),
+    ("Volume", Refused(in_volume), "gcePersistentDisk awsElasticBlockStore azureFile azureDisk vsphereVolume"),
+    ("Volume", Refused(in_volume), "photonPersistentDisk portworxVolume scaleIO storageos"),
+    ("HostPathVolumeSource", Handled, "path type"),
+    ("EmptyDirVolumeSource", Handled, "medium sizeLimit"),
+    ("SecretVolumeSource", Handled, "secretName items defaultMode optional"),
+    ("ConfigMapVolumeSource", Handled, "name items defaultMode optional"),
+    ("KeyToPath", Handled, "key path mode"),
+    ("DownwardAPIVolumeSource", Handled, "items defaultMode"),
+    ("DownwardAPIVolumeFile", Handled, "path fieldRef resourceFieldRef mode"),
+    ("NFSVolumeSource", Handled, "server path readOnly"),
+    ("ImageVolumeSource", Handled, "reference pullPolicy"),
+    ("PersistentVolumeClaimVolumeSource", Handled, "claimName readOnly"),
+    ("EphemeralVolumeSource", Other("controllers"), "volumeClaimTemplate"),
+    ("ProjectedVolumeSource", Handled, "sources defaultMode"),
+    ("VolumeProjection", Handled, "secret configMap downwardAPI serviceAccountToken"),
+    ("VolumeProjection", Refused(in_projection), "clusterTrustBundle podCertificate"),
+    ("SecretProjection", Handled, "name items optional"),
+    ("ConfigMapProjection", Handled, "name items optional"),
+    ("DownwardAPIProjection", Handled, "items"),
+    ("ServiceAccountTokenProjection", Handled, "audience expirationSeconds path"),
+];
+
+fn in_spec(field: &str) -> Option<String> {
+    check_container(&json!({"spec": {field: [{}]}}), &json!({})).err().map(|error| error.to_string())
+}
+
+fn in_container(field: &str) -> Option<String> {
+    check_container(&json!({}), &json!({field: [{}]})).err().map(|error| error.to_string())
+}
+
+fn in_resources(field: &str) -> Option<String> {
+    check_container(&json!({}), &json!({"resources": {field: [{}]}})).err().map(|error| error.to_string())
+}
+
+fn in_hook(field: &str) -> Option<String> {
+    check_hook(&json!({field: {}})).err().map(|error| error.to_string())
+}
+
+fn in_volume(field: &str) -> Option<String> {
+    volume::check_source(&json!({"name": "v", field: {}})).err().map(|error| error.to_string())
+}
+
+fn in_projection(field: &str) -> Option<String> {
+    let (sources, tokens, facts) = Default::default();
+    let content = files::Content { sources: &sources, tokens: &tokens, facts: &facts, user: None, has_group: false };
+    files::of_volume(&json!({}), &json!({"name": "v", "projected": {"sources": [{field: {}}]}}), &content)?.err()
+}
+
+fn rows() -> impl Iterator<Item = (&'static str, &'static str, Support)> {
+    FIELDS.iter().flat_map(|(kind, support, fields)| fields.split(' ').map(|field| (*kind, field, *support)))
+}
+
+#[test]
+fn every_field_of_a_pod_spec_is_listed() {
+    let (mut open, mut found) = (vec![schema::builtin("core/v1.PodSpec").unwrap()], BTreeSet::new());
+    while let Some(kind) = open.pop() {
+        for field in &kind.fields {
+            let row = |kind: &str| rows().find(|row| row.0 == kind && row.1 == field.name);
+            let name = kind.short_name();
+            let row = row(name).or_else(|| row("Container").filter(|_| name == "EphemeralContainer"));
+            let (listed, field_name, support) =
+                row.unwrap_or_else(|| panic!("{name}.{} is neither handled nor refused", field.name));
+            if found.insert((listed, field_name)) && matches!(support, Handled) {
+                open.extend(field.shape.object().cloned());
+            }
+        }
+    }
+    for (kind, field, support) in rows() {
+        let owner = if let Other(owner) = support { owner } else { "kubelet" };
+        assert!(found.contains(&(kind, field)), "{kind}.{field} ({owner}) is not a field of PodSpec");
+    }
+}
+
+#[test]
+fn refused_fields_are_refused_by_name() {
+    assert_eq!(check_container(&json!({}), &json!({})), Ok(()));
+    for (kind, field, support) in rows() {
+        let Refused(error) = support else { continue };
+        let error = error(field).unwrap_or_else(|| panic!("{kind}.{field} is accepted"));
+        assert!(error.to_lowercase().contains(&field.to_lowercase()), "{kind}.{field}: {error}");
+    }
+}
