@@ -33,7 +33,7 @@ mod tree;
 mod volume;
 
 use futures::future::BoxFuture;
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc};
 
 use api_client::{
     Cache, Client, EventRecorder, Kind, Selection,
@@ -47,6 +47,7 @@ pub use alone::{connect, renewed, run_alone};
 pub use network_gate::NetworkGate;
 pub use options::{BadOption, FLAGS, Options};
 pub use reset::remove_all;
+pub use runtime::{RuntimeSettings, runtime_settings};
 pub use tree::{empty_directory, remove_tree};
 
 /// Pods that are told to end, on their way to their workers.
@@ -56,6 +57,12 @@ const ORDERS: usize = 64;
 pub enum Error {
     #[error("container runtime {endpoint}: {error}")]
     Runtime { endpoint: String, error: String },
+    #[error(
+        "the container runtime at {endpoint} does not serve CRI v1. Docker's containerd.io package switches it off: \
+         remove \"cri\" from disabled_plugins in /etc/containerd/config.toml and restart containerd. If it is not \
+         listed there, `ctr plugins ls` shows why it failed; containerd must be 1.6 or newer"
+    )]
+    CriUnavailable { endpoint: String },
     #[error("{0}")]
     Machine(#[from] std::io::Error),
     #[error("no address for this node: give its IP")]
@@ -80,11 +87,9 @@ async fn work(client: Client, options: Options) -> Result<(), Error> {
     let endpoint = options.runtime_endpoint.clone();
     let runtime = runtime::Runtime::new(&endpoint)
         .map_err(|error| Error::Runtime { endpoint: endpoint.clone(), error: error.to_string() })?;
-    let version = answered(&runtime, &endpoint).await;
-    let systemd_cgroups = match runtime.systemd_cgroups().await {
-        Ok(systemd) => systemd.unwrap_or(options.systemd_cgroups),
-        Err(status) => return Err(Error::Runtime { endpoint, error: status.message().to_owned() }),
-    };
+    let (version, settings) = runtime.wait_until_up(&endpoint).await?;
+    let systemd_cgroups = settings.systemd_cgroups.unwrap_or(options.systemd_cgroups);
+    info!(runtime = version.runtime_name, version = version.runtime_version, systemd_cgroups, "container runtime");
     volume::directories::prepare(&options)?;
     let machine = node::machine::Machine::read()?;
     let cgroups = cgroup::Cgroups::new(systemd_cgroups);
@@ -180,25 +185,6 @@ async fn work(client: Client, options: Options) -> Result<(), Error> {
         pod::run(host, pods, ordered),
     );
     Ok(())
-}
-
-/// Waits for the runtime, which may start at the same time.
-async fn answered(runtime: &runtime::Runtime, endpoint: &str) -> runtime::cri::VersionResponse {
-    let mut tries = 0_u32;
-    loop {
-        match runtime.version().await {
-            Ok(version) => {
-                info!(runtime = version.runtime_name, version = version.runtime_version, "container runtime");
-                return version;
-            }
-            Err(status) if tries == 20 => {
-                warn!(endpoint, error = status.message(), "waiting for the container runtime")
-            }
-            Err(_) => {}
-        }
-        tries = tries.saturating_add(1);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
 }
 
 /// Those given, else what the node's name leads to, else the one that connections to elsewhere come from.

@@ -12,6 +12,10 @@ pub use status::{Node, allocatable, keep as keep_status, own_labels};
 use schema::Object;
 use serde_json::json;
 
+/// The optional features that this kubelet implements, sorted. The scheduler keeps pods that need others away.
+pub const DECLARED_FEATURES: &[&str] =
+    &["InPlacePodVerticalScalingInitContainers", "RestartAllContainersOnContainerExits"];
+
 /// What events about the node name. Its uid is its name, as in the stock kubelet.
 pub fn reference(name: &str) -> Object {
     json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": name, "uid": name}})

@@ -127,10 +127,10 @@ impl Node {
         if self.port != 0 {
             status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": self.port}});
         }
-        status["declaredFeatures"] =
-            json!(["InPlacePodVerticalScalingInitContainers", "RestartAllContainersOnContainerExits"]);
+        status["declaredFeatures"] = json!(super::DECLARED_FEATURES);
         let machine = &self.machine;
-        let runtime = &self.runtime_version;
+        // The runtime may have been upgraded since the start.
+        let runtime = self.runtime.version().await.unwrap_or_else(|_| self.runtime_version.clone());
         status["nodeInfo"] = json!({
             "architecture": architecture(),
             "bootID": machine.boot_id,
@@ -152,20 +152,7 @@ impl Node {
             status["images"] = shown(images);
         }
         if let Ok(runtime) = self.runtime.status().await {
-            let handlers = runtime.runtime_handlers.iter().map(|handler| {
-                let features = handler.features.unwrap_or_default();
-                json!({"name": handler.name, "features": {
-                    "recursiveReadOnlyMounts": features.recursive_read_only_mounts,
-                    "userNamespaces": features.user_namespaces,
-                }})
-            });
-            let handlers: Vec<Value> = handlers.collect();
-            if !handlers.is_empty() {
-                status["runtimeHandlers"] = handlers.into();
-            }
-            if let Some(features) = runtime.features {
-                status["features"] = json!({"supplementalGroupsPolicy": features.supplemental_groups_policy});
-            }
+            set_runtime_features(&mut status, runtime);
         }
         let old = status["conditions"].take();
         status["conditions"] = self.conditions(old.as_array().map_or(&[], Vec::as_slice));
@@ -239,6 +226,27 @@ impl Node {
         };
         let name = &self.options.node_name;
         self.events.event(&reference(name), Kind::Normal, reason, format!("Node {name} status is now: {reason}"));
+    }
+}
+
+/// Replaces what an earlier runtime reported, also with nothing.
+fn set_runtime_features(status: &mut Value, mut runtime: cri::StatusResponse) {
+    let Some(status) = status.as_object_mut() else { return };
+    status.retain(|key, _| key != "runtimeHandlers" && key != "features");
+    // containerd 2.0 lists them in random order, which would look like a change.
+    runtime.runtime_handlers.sort_by(|one, other| one.name.cmp(&other.name));
+    let handlers = runtime.runtime_handlers.iter().map(|handler| {
+        let features = handler.features.unwrap_or_default();
+        json!({"name": handler.name, "features": {
+            "recursiveReadOnlyMounts": features.recursive_read_only_mounts,
+            "userNamespaces": features.user_namespaces,
+        }})
+    });
+    if !runtime.runtime_handlers.is_empty() {
+        status.insert("runtimeHandlers".into(), handlers.collect());
+    }
+    if let Some(features) = runtime.features {
+        status.insert("features".into(), json!({"supplementalGroupsPolicy": features.supplemental_groups_policy}));
     }
 }
 

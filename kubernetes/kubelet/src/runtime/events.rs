@@ -71,27 +71,32 @@ impl Runtime {
 
     async fn follow_once(&self, sender: &mpsc::Sender<Events>) -> Result<(), Status> {
         let filters = vec!["namespace==k8s.io,topic==\"/tasks/exit\"".into()];
-        match EventsClient::new(self.channel.clone()).subscribe(SubscribeRequest { filters }).await {
-            Ok(events) => self.of_containerd(events.into_inner(), sender).await,
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                let events = self.runtime.clone().get_container_events(cri::GetEventsRequest {}).await?;
-                of_cri(events.into_inner(), sender).await
+        let follow = async {
+            match EventsClient::new(self.channel.clone()).subscribe(SubscribeRequest { filters }).await {
+                Ok(events) => self.of_containerd(events.into_inner(), sender).await,
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    let events = self.runtime.clone().get_container_events(cri::GetEventsRequest {}).await?;
+                    of_cri(events.into_inner(), sender).await
+                }
+                Err(status) => Err(status),
             }
-            Err(status) => Err(status),
+        };
+        // A subscription is answered only with its first event, so the checks cannot wait for the answer. The first
+        // check finds what ended while the runtime was restarting.
+        let check = async {
+            tokio::time::sleep(RELIST).await;
+            while sender.send(Events::All).await.is_ok() {
+                tokio::time::sleep(CHECK).await;
+            }
+        };
+        tokio::select! {
+            ended = follow => ended,
+            () = check => Ok(()),
         }
     }
 
     async fn of_containerd(&self, mut events: Streaming<Envelope>, out: &mpsc::Sender<Events>) -> Result<(), Status> {
-        let mut check = tokio::time::interval(CHECK);
-        loop {
-            let event = tokio::select! {
-                event = events.message() => event?,
-                _ = check.tick() => {
-                    let _ = out.send(Events::All).await;
-                    continue;
-                }
-            };
-            let Some(event) = event else { return Ok(()) };
+        while let Some(event) = events.message().await? {
             let exit = event.event.and_then(|event| {
                 let exit: Result<TaskExit, _> = prost::Message::decode(event.value.as_slice());
                 exit.ok()
@@ -104,6 +109,7 @@ impl Runtime {
                 }
             });
         }
+        Ok(())
     }
 
     /// The pod of a container or sandbox whose process has ended, once CRI shows that: some milliseconds after the event,
@@ -111,14 +117,15 @@ impl Runtime {
     async fn ended(&self, id: &str) -> Option<String> {
         let (begun, mut pause) = (Instant::now(), Duration::from_millis(2));
         loop {
-            let (running, mut labels) = if let Some(container) = self.container(id).await.ok()? {
-                (container.state() == cri::ContainerState::ContainerRunning, container.labels)
-            } else {
-                let filter = cri::PodSandboxFilter { id: id.to_owned(), ..Default::default() };
-                let request = cri::ListPodSandboxRequest { filter: Some(filter) };
-                let sandboxes = self.runtime.clone().list_pod_sandbox(request).await.ok()?.into_inner().items;
-                let sandbox = sandboxes.into_iter().next()?;
-                (sandbox.state() == cri::PodSandboxState::SandboxReady, sandbox.labels)
+            let (running, mut labels) = match self.container(id).await.ok()? {
+                Some(container) => (container.state() == cri::ContainerState::ContainerRunning, container.labels),
+                None => {
+                    let filter = cri::PodSandboxFilter { id: id.to_owned(), ..Default::default() };
+                    let request = super::quick(cri::ListPodSandboxRequest { filter: Some(filter) });
+                    let sandbox =
+                        self.runtime.clone().list_pod_sandbox(request).await.ok()?.into_inner().items.pop()?;
+                    (sandbox.state() == cri::PodSandboxState::SandboxReady, sandbox.labels)
+                }
             };
             if !running || begun.elapsed() > SHOWN {
                 return labels.remove(labels::POD_UID);

@@ -4,6 +4,7 @@ mod events;
 pub mod labels;
 mod message;
 mod observer;
+mod settings;
 pub mod snapshots;
 
 use std::{collections::HashMap, time::Duration};
@@ -22,6 +23,7 @@ mod containerd {
 use cri::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
 pub use events::Events;
 pub use observer::Observer;
+pub use settings::{RuntimeSettings, runtime_settings};
 
 /// What most calls may take.
 const CALL: Duration = Duration::from_secs(120);
