@@ -9,11 +9,11 @@ use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_tungstenite::tungstenite::{
-    Message, Utf8Bytes,
-    protocol::{CloseFrame, frame::coding::CloseCode},
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::mpsc,
 };
+use tokio_tungstenite::tungstenite::Message;
 use tokio_util::codec::Framed;
 use tracing::debug;
 
@@ -36,6 +36,9 @@ const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
 /// Its message names a channel that ends.
 const CLOSE: u8 = 255;
+/// kubectl gives up after a minute without a pong, and a slow reader's pongs wait behind all buffered output. So one is
+/// put in after this many bytes.
+const PONG_AFTER: usize = 64 << 10;
 
 /// The client gets its WebSocket at once; what fails later is said in its error channel.
 pub fn translate<C>(
@@ -62,9 +65,7 @@ where
                 });
                 socket.send(channel(ERROR, status.to_string().as_bytes())).await?;
             }
-            // Without a code clients take it for a broken connection.
-            socket.close(Some(CloseFrame { code: CloseCode::Normal, reason: Utf8Bytes::default() })).await?;
-            Ok::<_, BoxError>(())
+            websocket::close(socket).await
         };
         if let Err(error) = talk.await {
             debug!(%error, "exec ended");
@@ -117,56 +118,72 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let stream_of = |channel: u8| channels.iter().find(|(_, number)| **number == channel).map(|(id, _)| *id);
-    let mut open: Vec<u8> =
-        channels.values().copied().filter(|number| [STDOUT, STDERR, ERROR].contains(number)).collect();
-    // A command may end before it has read all that it is told. What it has said counts nevertheless.
-    let (mut listens, mut has_status) = (true, false);
-    while !open.is_empty() {
-        tokio::select! {
-            message = socket.next() => {
-                let Some(message) = message else { return Ok(()) };
-                let data = match message? {
-                    Message::Binary(data) => data,
-                    Message::Close(_) => return Ok(()),
-                    _ => continue,
-                };
-                let Some((number, data)) = data.split_first() else { continue };
-                let (number, end) = match (*number, data) {
-                    (CLOSE, [ended]) => (*ended, true),
-                    (number, _) => (number, false),
-                };
-                let Some(stream) = stream_of(number).filter(|_| [STDIN, RESIZE].contains(&number)) else { continue };
-                let data = if end { Bytes::new() } else { Bytes::copy_from_slice(data) };
-                listens = listens && server.send(Frame::Data { stream, data, end }).await.is_ok();
-            }
-            frame = server.next() => {
-                let frame = match frame {
-                    None => return Ok(()),
-                    Some(Err(_)) if has_status => return Ok(()),
-                    Some(frame) => frame?,
-                };
-                let ended = match frame {
-                    Frame::Data { stream, data, end } => {
-                        let Some(number) = channels.get(&stream) else { continue };
-                        if !data.is_empty() {
-                            has_status |= *number == ERROR;
-                            socket.send(channel(*number, &data)).await?;
-                        }
-                        end.then_some(*number)
-                    }
-                    Frame::Reset { stream } => channels.get(&stream).copied(),
-                    Frame::Ping(id) => {
-                        listens = listens && server.send(Frame::Ping(id)).await.is_ok();
-                        None
-                    }
-                    Frame::GoAway => return Ok(()),
-                    Frame::Open { .. } | Frame::Reply { .. } | Frame::Other => None,
-                };
-                open.retain(|number| Some(*number) != ended);
-            }
+    let (mut to_client, mut from_client) = socket.split();
+    let (mut to_server, mut from_server) = server.split();
+    let (pings, mut pinged) = mpsc::channel(1);
+    // The directions do not wait for each other: a command may take no input until its output has been read.
+    let up = async {
+        // A command may end before it has read all that it is told. What it has said counts nevertheless.
+        let mut listens = true;
+        loop {
+            let frame = tokio::select! {
+                Some(id) = pinged.recv() => Frame::Ping(id),
+                message = from_client.next() => {
+                    let data = match message.transpose()? {
+                        Some(Message::Binary(data)) => data,
+                        None | Some(Message::Close(_)) => return Ok(()),
+                        Some(_) => continue,
+                    };
+                    let Some((number, data)) = data.split_first() else { continue };
+                    let (number, end) = match (*number, data) {
+                        (CLOSE, [ended]) => (*ended, true),
+                        (number, _) => (number, false),
+                    };
+                    let Some(stream) = stream_of(number).filter(|_| [STDIN, RESIZE].contains(&number)) else { continue };
+                    Frame::Data { stream, data: if end { Bytes::new() } else { Bytes::copy_from_slice(data) }, end }
+                }
+            };
+            listens = listens && to_server.send(frame).await.is_ok();
         }
+    };
+    let down = async {
+        let mut open: Vec<u8> =
+            channels.values().copied().filter(|number| [STDOUT, STDERR, ERROR].contains(number)).collect();
+        let (mut has_status, mut since_pong) = (false, 0);
+        while !open.is_empty() {
+            let ended = match from_server.next().await {
+                None | Some(Err(_) | Ok(Frame::GoAway)) if has_status || !open.contains(&ERROR) => break,
+                // Without a status the client would report success for output that was cut off.
+                None | Some(Ok(Frame::GoAway)) => return Err("the connection ended before the command did".into()),
+                Some(Err(error)) => return Err(error),
+                Some(Ok(Frame::Data { stream, data, end })) => {
+                    let Some(number) = channels.get(&stream) else { continue };
+                    if !data.is_empty() {
+                        has_status |= *number == ERROR;
+                        since_pong += data.len();
+                        if since_pong >= PONG_AFTER {
+                            since_pong = 0;
+                            to_client.send(Message::Pong(Bytes::new())).await?;
+                        }
+                        to_client.send(channel(*number, &data)).await?;
+                    }
+                    end.then_some(*number)
+                }
+                Some(Ok(Frame::Reset { stream })) => channels.get(&stream).copied(),
+                Some(Ok(Frame::Ping(id))) => {
+                    let _ = pings.try_send(id);
+                    None
+                }
+                Some(Ok(Frame::Open { .. } | Frame::Reply { .. } | Frame::Other)) => None,
+            };
+            open.retain(|number| Some(*number) != ended);
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = up => ended,
+        ended = down => ended,
     }
-    Ok(())
 }
 
 fn channel(number: u8, data: &[u8]) -> Message {

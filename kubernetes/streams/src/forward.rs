@@ -8,7 +8,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::debug;
 
-use crate::{Streams, exec, tunnel, websocket};
+use crate::{Streams, exec, relay::relay, tunnel, websocket};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
@@ -62,8 +62,7 @@ where
 
 async fn join(client: OnUpgrade, server: OnUpgrade) -> Result<(), BoxError> {
     let (client, server) = tokio::try_join!(client, server)?;
-    tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(server)).await?;
-    Ok(())
+    Ok(relay(TokioIo::new(client), TokioIo::new(server)).await?)
 }
 
 pub async fn send<C>(request: Request<Body>, connection: C) -> Result<Response<Incoming>, BoxError>

@@ -7,6 +7,7 @@
 mod exec;
 mod forward;
 mod messages;
+mod relay;
 mod spdy;
 mod tunnel;
 mod websocket;

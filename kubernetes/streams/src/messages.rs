@@ -6,10 +6,7 @@ use futures::{SinkExt, StreamExt};
 use http::{Response, request::Parts};
 use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
-use tokio_tungstenite::tungstenite::{
-    Message,
-    protocol::{CloseFrame, frame::coding::CloseCode},
-};
+use tokio_tungstenite::tungstenite::Message;
 use tracing::debug;
 
 use crate::{Body, BoxError, websocket};
@@ -63,7 +60,7 @@ async fn send(client: OnUpgrade, framing: Framing, is_base64: bool, mut body: Bo
             }
         }
     }
-    Ok(socket.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await?)
+    websocket::close(socket).await
 }
 
 /// The first message of a piece.

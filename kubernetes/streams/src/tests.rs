@@ -1,6 +1,6 @@
 //! A client, the proxy and a kubelet, each on its own end of a pipe.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, time::Duration};
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
@@ -214,4 +214,83 @@ async fn plain_requests_pass_without_their_hop() {
     let response = send(request.unwrap(), proxied(None, answer)).await.unwrap();
     let body = response.into_body().collect().await.unwrap().to_bytes();
     assert_eq!(body, "/containerLogs/a/b/c?follow=true false");
+}
+
+const PIECES: usize = 100;
+const PIECE: [u8; 4096] = [0; 4096];
+
+/// A kubelet whose container writes much without reading its input, and then ends or is cut off.
+async fn talkative(mut request: Request<Incoming>, status: bool) -> Response<Body> {
+    tokio::spawn(async move {
+        let io = TokioIo::new(hyper::upgrade::on(&mut request).await.unwrap());
+        let mut client = Framed::new(io, Codec::new().unwrap());
+        // Error, stdin, stdout.
+        for _ in 0..3 {
+            client.next().await.unwrap().unwrap();
+        }
+        for _ in 0..PIECES {
+            client.send(Frame::Data { stream: 5, data: Bytes::from_static(&PIECE), end: false }).await.unwrap();
+        }
+        if status {
+            client.send(Frame::Data { stream: 1, data: Bytes::from("done"), end: true }).await.unwrap();
+        }
+    });
+    switch("v4.channel.k8s.io")
+}
+
+#[tokio::test]
+async fn output_is_complete_or_ends_in_an_error() {
+    for (status, last) in [(true, "done"), (false, "Failure")] {
+        let streams = Streams { stdin: true, stdout: true, ..Streams::default() };
+        let socket = websocket(proxied(Some(streams), move |request| talkative(request, status)), "v5.channel.k8s.io");
+        let (mut input, mut output) = socket.await.split();
+        // Input that the command never reads must not hold up its output.
+        let writer = tokio::spawn(async move { while input.send(Message::binary(&PIECE[..])).await.is_ok() {} });
+        let (mut length, mut pongs, mut error) = (0, 0, String::new());
+        while let Some(Ok(message)) = tokio::time::timeout(Duration::from_secs(60), output.next()).await.unwrap() {
+            match message {
+                Message::Binary(data) if data[0] == 1 => length += data.len() - 1,
+                Message::Binary(data) => error += &String::from_utf8_lossy(&data),
+                Message::Pong(_) => pongs += 1,
+                _ => break,
+            }
+        }
+        writer.abort();
+        assert_eq!((length, pongs), (PIECES * PIECE.len(), 6));
+        assert!(error.contains(last), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_websocket_stays_open_until_the_client_has_read_its_end() {
+    let streams = Streams { stdin: true, stdout: true, ..Streams::default() };
+    let mut socket = websocket(proxied(Some(streams), cat), "v5.channel.k8s.io").await;
+    socket.send(Message::binary(&b"\xff\x00"[..])).await.unwrap();
+    // Over TCP, a ping that met a closed connection would reset it and drop the unread output.
+    for _ in 0..20 {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        socket.send(Message::Ping(Bytes::new())).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pings_wait_until_the_servers_output_is_read() {
+    const PING: [u8; 12] = [0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 1];
+    let ((mut client, near), (far, mut server)) = (duplex(64), duplex(4096));
+    tokio::spawn(crate::relay::relay(near, far));
+    server.write_all(&PIECE).await.unwrap();
+    client.write_all(&PING).await.unwrap();
+    let mut ping = [0; 12];
+    assert!(tokio::time::timeout(Duration::from_secs(60), server.read(&mut ping)).await.is_err());
+    client.read_exact(&mut [0; PIECE.len()]).await.unwrap();
+    server.read_exact(&mut ping).await.unwrap();
+    assert_eq!(ping, PING);
+
+    // Input for a server that has closed does not cut off its last output.
+    server.write_all(&PIECE).await.unwrap();
+    drop(server);
+    client.write_all(b"input").await.unwrap();
+    let mut rest = Vec::new();
+    client.read_to_end(&mut rest).await.unwrap();
+    assert_eq!(rest.len(), PIECE.len());
 }

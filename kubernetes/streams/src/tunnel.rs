@@ -46,11 +46,15 @@ where
 
 async fn carry(client: OnUpgrade, server: OnUpgrade) -> Result<(), BoxError> {
     let (mut to_client, mut from_client) = websocket::socket(client).await?.split();
+    let mut listens = true;
     let (mut from_server, mut to_server) = tokio::io::split(TokioIo::new(server.await?));
     let up = async {
         while let Some(message) = from_client.next().await {
             match message? {
-                Message::Binary(data) => to_server.write_all(&data).await?,
+                // What the server has sent before it closed is still delivered.
+                Message::Binary(data) => {
+                    listens = listens && to_server.write_all(&data).await.is_ok() && to_server.flush().await.is_ok();
+                }
                 Message::Close(_) => break,
                 _ => {}
             }
@@ -60,15 +64,14 @@ async fn carry(client: OnUpgrade, server: OnUpgrade) -> Result<(), BoxError> {
     let down = async {
         let mut buffer = vec![0; 32 * 1024];
         loop {
-            match from_server.read(&mut buffer).await? {
-                0 => break,
-                read => to_client.send(Message::Binary(Bytes::copy_from_slice(&buffer[..read]))).await?,
+            match from_server.read(&mut buffer).await {
+                Ok(0) | Err(_) => break,
+                Ok(read) => to_client.send(Message::Binary(Bytes::copy_from_slice(&buffer[..read]))).await?,
             }
         }
         Ok::<_, BoxError>(())
     };
     // SPDY says in its own frames when a stream ends, so the first side to close ends all.
     tokio::select! { ended = up => ended?, ended = down => ended? }
-    to_client.close().await?;
-    Ok(())
+    websocket::close(to_client.reunite(from_client)?).await
 }

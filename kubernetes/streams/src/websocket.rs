@@ -1,5 +1,6 @@
 //! The server's side of a WebSocket on a connection that hyper upgraded.
 
+use futures::StreamExt;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -7,11 +8,11 @@ use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::{
         handshake::derive_accept_key,
-        protocol::{Role, WebSocketConfig},
+        protocol::{CloseFrame, Role, WebSocketConfig, frame::coding::CloseCode},
     },
 };
 
-use crate::{Body, BoxError, forward::empty};
+use crate::{Body, BoxError, forward::empty, relay::LINGER};
 
 pub type Socket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
 
@@ -50,4 +51,12 @@ pub async fn socket(client: OnUpgrade) -> Result<Socket, BoxError> {
     // By default each socket has a buffer of 128 KiB, and there may be thousands of watches.
     let config = WebSocketConfig::default().read_buffer_size(16 << 10);
     Ok(WebSocketStream::from_raw_socket(TokioIo::new(client.await?), Role::Server, Some(config)).await)
+}
+
+/// Ends the WebSocket and waits until the client has read everything: see [`crate::relay`].
+pub async fn close(mut socket: Socket) -> Result<(), BoxError> {
+    // Without a code clients take it for a broken connection.
+    socket.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await?;
+    while let Ok(Some(Ok(_))) = tokio::time::timeout(LINGER, socket.next()).await {}
+    Ok(())
 }

@@ -1,0 +1,86 @@
+//! Copies an upgraded connection in both directions without losing the end of the server's output.
+//!
+//! TCP resets a connection that receives data after it was closed, and drops what was still waiting to be sent. Clients
+//! ping every few seconds, also while they read slowly. So a connection to a client is closed only after the client is
+//! done, and pings are not passed to a server that may have closed already.
+
+use std::{io, time::Duration};
+
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    sync::watch,
+    time::timeout,
+};
+
+/// After the server's end, a client that has been silent for this long is disconnected.
+pub const LINGER: Duration = Duration::from_secs(30);
+/// A server that has sent nothing for this long has nothing waiting either.
+const DRAINED: Duration = Duration::from_secs(1);
+const BUFFER: usize = 32 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Output {
+    Flowing,
+    Drained,
+    Ended,
+}
+
+pub async fn relay(client: impl AsyncRead + AsyncWrite, server: impl AsyncRead + AsyncWrite) -> io::Result<()> {
+    let (from_client, mut to_client) = tokio::io::split(client);
+    let (mut from_server, to_server) = tokio::io::split(server);
+    let (output, state) = watch::channel(Output::Flowing);
+    let down = async {
+        let mut buffer = vec![0; BUFFER];
+        loop {
+            let read = match timeout(DRAINED, from_server.read(&mut buffer)).await {
+                Ok(read) => read,
+                Err(_) => {
+                    output.send_replace(Output::Drained);
+                    from_server.read(&mut buffer).await
+                }
+            };
+            let Ok(length @ 1..) = read else { break };
+            output.send_if_modified(|output| std::mem::replace(output, Output::Flowing) != Output::Flowing);
+            to_client.write_all(&buffer[..length]).await?;
+            to_client.flush().await?;
+        }
+        output.send_replace(Output::Ended);
+        to_client.shutdown().await
+    };
+    tokio::try_join!(down, up(from_client, to_server, state)).map(drop)
+}
+
+async fn up(
+    mut client: impl AsyncRead + Unpin,
+    mut server: impl AsyncWrite + Unpin,
+    mut output: watch::Receiver<Output>,
+) -> io::Result<()> {
+    let (mut buffer, mut waiting, mut listens) = (vec![0; BUFFER], Vec::new(), true);
+    loop {
+        let state = *output.borrow_and_update();
+        let mut held = state == Output::Flowing;
+        tokio::select! {
+            read = client.read(&mut buffer) => {
+                let data = &buffer[..read?];
+                if data.is_empty() {
+                    let _ = server.shutdown().await;
+                    return Ok(());
+                }
+                waiting.extend_from_slice(data);
+                held &= is_spdy_ping(data) && waiting.len() < BUFFER;
+            }
+            _ = output.changed(), if state != Output::Ended => held = *output.borrow() == Output::Flowing,
+            () = tokio::time::sleep(LINGER), if state == Output::Ended => return Ok(()),
+        }
+        if !held && !waiting.is_empty() {
+            // A command may end before it has read its input. Its output is delivered nevertheless.
+            listens = listens && server.write_all(&waiting).await.is_ok() && server.flush().await.is_ok();
+            waiting.clear();
+        }
+    }
+}
+
+/// Nothing waits for the reply to a SPDY ping; it only keeps idle connections open.
+fn is_spdy_ping(data: &[u8]) -> bool {
+    data.len() == 12 && data.starts_with(&[0x80, 3, 0, 6, 0, 0, 0, 4])
+}
