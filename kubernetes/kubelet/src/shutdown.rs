@@ -12,7 +12,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{host::Host, pod::Verdict};
+use crate::{Options, host::Host, pod::Verdict};
 
 /// Pods of this priority end last.
 const CRITICAL: i64 = 2_000_000_000;
@@ -22,7 +22,7 @@ const AGAIN: Duration = Duration::from_secs(30);
 
 /// Runs until the caller drops it.
 pub async fn hold_back(host: Arc<Host>, shutting_down: watch::Sender<bool>) {
-    if host.options.shutdown_grace.0.is_zero() {
+    if total(&host.options).is_zero() {
         return std::future::pending().await;
     }
     let mut told = false;
@@ -37,7 +37,7 @@ pub async fn hold_back(host: Arc<Host>, shutting_down: watch::Sender<bool>) {
 }
 
 async fn follow(host: &Host, shutting_down: &watch::Sender<bool>) -> io::Result<()> {
-    allow(host.options.shutdown_grace.0).await?;
+    allow(total(&host.options)).await?;
     let mut lock = Some(lock()?);
     let mut monitor = Command::new("busctl")
         .args(["--system", "--json=short", "monitor", &format!("--match={SIGNAL}")])
@@ -101,14 +101,32 @@ async fn allow(time: Duration) -> io::Result<()> {
     Command::new("systemctl").args(["kill", "-s", "HUP", "systemd-logind"]).status().await.map(drop)
 }
 
-/// Those who end together, and the time they have.
-fn groups(pods: Vec<Arc<Object>>, (total, critical): (Duration, Duration)) -> [(Duration, Vec<Arc<Object>>); 2] {
-    let (last, first) = pods.into_iter().partition(|pod| pod.int("/spec/priority").unwrap_or(0) >= CRITICAL);
-    [(total.saturating_sub(critical), first), (critical, last)]
+/// The time for the pods from each priority on, in ascending order.
+fn stages(options: &Options) -> Vec<(i64, Duration)> {
+    let (total, critical) = options.shutdown_grace;
+    match options.shutdown_by_priority.as_slice() {
+        [] => vec![(0, total.saturating_sub(critical)), (CRITICAL, critical)],
+        stages => stages.to_vec(),
+    }
+}
+
+fn total(options: &Options) -> Duration {
+    stages(options).into_iter().map(|(_, time)| time).sum()
+}
+
+/// The pods that end together, and the time they have. Those below the first stage belong to it.
+fn groups(pods: Vec<Arc<Object>>, options: &Options) -> Vec<(Duration, Vec<Arc<Object>>)> {
+    let stages = stages(options);
+    let mut groups: Vec<_> = stages.iter().map(|(_, time)| (*time, Vec::new())).collect();
+    for pod in pods {
+        let priority = pod.int("/spec/priority").unwrap_or(0);
+        groups[stages.iter().rposition(|(from, _)| *from <= priority).unwrap_or(0)].1.push(pod);
+    }
+    groups
 }
 
 async fn end_pods(host: &Host) {
-    for (time, pods) in groups(host.shown.list(), host.options.shutdown_grace) {
+    for (time, pods) in groups(host.shown.list(), &host.options) {
         let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         let ends = pods.iter().map(|pod| async {
             let own = pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(seconds);
@@ -147,9 +165,16 @@ mod tests {
     #[test]
     fn the_critical_end_last() {
         let pod = |priority: i64| Arc::new(json!({"spec": {"priority": priority}}));
-        let times = (Duration::from_secs(30), Duration::from_secs(10));
-        let [first, last] = groups(vec![pod(CRITICAL), pod(0), pod(1000)], times);
-        assert_eq!((first.0.as_secs(), first.1.len()), (20, 2));
-        assert_eq!((last.0.as_secs(), last.1.len()), (10, 1));
+        let sizes = |options: &Options| -> Vec<(u64, usize)> {
+            let groups = groups(vec![pod(CRITICAL), pod(-5), pod(1000)], options);
+            groups.iter().map(|(time, pods)| (time.as_secs(), pods.len())).collect()
+        };
+        let seconds = Duration::from_secs;
+        assert_eq!(
+            sizes(&Options { shutdown_grace: (seconds(30), seconds(10)), ..Options::default() }),
+            [(20, 2), (10, 1)]
+        );
+        let shutdown_by_priority = vec![(0, seconds(1)), (500, seconds(2)), (1000, seconds(3))];
+        assert_eq!(sizes(&Options { shutdown_by_priority, ..Options::default() }), [(1, 1), (2, 0), (3, 2)]);
     }
 }

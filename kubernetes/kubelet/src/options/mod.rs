@@ -1,6 +1,10 @@
 //! What a kubelet is told at its start.
 
 mod settings;
+mod support;
+#[cfg(test)]
+mod tests;
+mod tls;
 
 use std::{collections::BTreeMap, fs, net::IpAddr, path::PathBuf, time::Duration};
 
@@ -12,6 +16,12 @@ use crate::{
     pressure::Thresholds,
 };
 pub use settings::{FLAGS, Settings};
+pub use tls::Tls;
+
+const RESERVED: [&str; 2] = ["kubeReserved", "systemReserved"];
+/// Upper limits of intervals, in seconds.
+const DAY: u64 = 24 * 3600;
+const YEAR: u64 = 365 * DAY;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BadOption {
@@ -21,6 +31,8 @@ pub enum BadOption {
     File { path: PathBuf, why: String },
     #[error("invalid configuration: {0}")]
     Value(String),
+    #[error("this kubelet does not support {}; remove it or set it to its default", .0.join(", "))]
+    Unsupported(Vec<String>),
 }
 
 #[derive(Clone, Debug)]
@@ -98,13 +110,56 @@ pub struct Options {
     pub restart_longest: Duration,
     /// What pods get when the node shuts down, and how much of it is for critical pods alone. Zero: nothing is done.
     pub shutdown_grace: (Duration, Duration),
-    /// All settings as `/configz` shows them.
+    /// Replaces `shutdown_grace` if not empty: the time for the pods from each priority on, in ascending order.
+    pub shutdown_by_priority: Vec<(i64, Duration)>,
+    /// A separate socket for the runtime's image service.
+    pub image_endpoint: Option<String>,
+    /// False: `resolv_conf` is the default, and a resolver on loopback is replaced by its upstream servers.
+    pub resolv_conf_given: bool,
+    pub tls: Tls,
+    /// How long token reviews, granted access and denied access are cached.
+    pub token_ttl: Duration,
+    pub allowed_ttl: Duration,
+    pub denied_ttl: Duration,
+    /// Whether the server offers logs, exec, attach and port forwarding.
+    pub debugging_handlers: bool,
+    /// Whether CPU limits are enforced.
+    pub cpu_quota: bool,
+    /// Whether burstable containers may swap in proportion to their memory requests.
+    pub limited_swap: bool,
+    /// Whether the cgroup of all pods is limited to the capacity less what is reserved.
+    pub enforce_allocatable: bool,
+    /// Process ids kept from pods.
+    pub reserved_pids: i64,
+    /// Zero: `max_pods` alone counts.
+    pub pods_per_core: u32,
+    /// Whether a cloud controller manager initializes the Node and maintains its addresses.
+    pub external_cloud: bool,
+    /// Of this process.
+    pub oom_score_adj: i32,
+    /// Conditions of the machine under which the kubelet refuses to start.
+    pub fail_swap_on: bool,
+    pub fail_cgroup_v1: bool,
+    pub protect_kernel_defaults: bool,
+    pub lease_duration: Duration,
+    /// How often the node's status is computed, and how often it is written although nothing has changed.
+    pub status_interval: Duration,
+    pub status_report_interval: Duration,
+    /// How many images the node's status lists.
+    pub status_images: usize,
+    /// How often the sizes of logs and of volumes are measured.
+    pub log_interval: Duration,
+    pub volume_stats_interval: Duration,
+    /// About settings without effect. Logged at the start.
+    pub warnings: Vec<String>,
+    /// The settings as they were read. `/configz` shows those that are in force.
     pub document: Object,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self::of(&Settings::default()).expect("the table's own defaults")
+        // Only the kubelet's command line refuses swap by default, as upstream's does.
+        Self { fail_swap_on: false, ..Self::of(&Settings::default()).expect("the table's own defaults") }
     }
 }
 
@@ -121,10 +176,15 @@ impl Options {
             })?;
             options.node_name = name.trim().to_lowercase();
         }
+        // The API server would refuse the registration again and again.
+        if let Some(key) = options.node_labels.keys().find(|key| !may_set_label(key)) {
+            return Err(BadOption::Value(format!("--node-labels: a node may not give itself the label {key}")));
+        }
         Ok(options)
     }
 
     fn of(settings: &Settings) -> Result<Self, BadOption> {
+        let warnings = support::check(settings)?;
         let document = &settings.document;
         let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
         let file = |pointer: &str| -> Result<Option<Vec<u8>>, BadOption> {
@@ -138,25 +198,65 @@ impl Options {
             u8::try_from(number(pointer)).ok().filter(|percent| *percent <= 100).ok_or_else(|| wrong(pointer))
         };
         let address = |pointer: &str| document.text(pointer).parse().map_err(|_| wrong(pointer));
-        let addresses = |texts: Vec<&str>| {
-            let parsed = texts.iter().map(|text| text.trim().parse::<IpAddr>());
-            parsed.collect::<Result<Vec<_>, _>>().map_err(|error| BadOption::Value(error.to_string()))
+        let addresses = |name: &str, texts: Vec<&str>| {
+            let parse = |text: &&str| {
+                text.trim()
+                    .parse::<IpAddr>()
+                    .map_err(|_| BadOption::Value(format!("{name}: {text:?} is no IP address")))
+            };
+            texts.iter().map(parse).collect::<Result<Vec<_>, _>>()
         };
         let identity = match (file("/tlsCertFile")?, file("/tlsPrivateKeyFile")?) {
             (Some(chain), Some(key)) => Some((chain, key)),
             (None, None) => None,
             _ => return Err(BadOption::Value("tlsCertFile and tlsPrivateKeyFile belong together".into())),
         };
-        let access_review = match document.text("/authorization/mode") {
-            "Webhook" => true,
-            "AlwaysAllow" => false,
-            mode => return Err(BadOption::Value(format!("unknown authorization mode {mode}"))),
+        let one_of = |pointer: &str, known: &[&str]| match document.text(pointer) {
+            text if known.contains(&text) => Ok(text),
+            text => {
+                Err(BadOption::Value(format!("{} is {text:?}, not one of {known:?}", pointer[1..].replace('/', "."))))
+            }
         };
+        let interval = |pointer: &str, range: std::ops::RangeInclusive<u64>| {
+            let time = settings.duration(pointer);
+            if range.contains(&time.as_secs()) { Ok(time) } else { Err(wrong(pointer)) }
+        };
+        let access_review = one_of("/authorization/mode", &["Webhook", "AlwaysAllow"])? == "Webhook";
+        one_of("/imagePullCredentialsVerificationPolicy", &["NeverVerify", "NeverVerifyPreloadedImages"])?;
         let node_ips = settings.flag("node-ip").split(',').filter(|text| !text.is_empty()).collect();
+        let node_ips = addresses("--node-ip", node_ips)?;
+        if let [first, second, more @ ..] = node_ips.as_slice()
+            && (first.is_ipv4() == second.is_ipv4() || !more.is_empty() || node_ips.iter().any(IpAddr::is_unspecified))
+        {
+            return Err(BadOption::Value("--node-ip takes one address, or one of each IP family".into()));
+        }
+        let image_removal = (percent("/imageGCHighThresholdPercent")?, percent("/imageGCLowThresholdPercent")?);
+        if image_removal.1 > image_removal.0 {
+            return Err(BadOption::Value("imageGCLowThresholdPercent is above imageGCHighThresholdPercent".into()));
+        }
+        let external_cloud = match settings.flag("cloud-provider") {
+            "" => false,
+            "external" => true,
+            other => return Err(BadOption::Unsupported(vec![format!("--cloud-provider={other}")])),
+        };
+        let status_interval = interval("/nodeStatusUpdateFrequency", 1..=DAY)?;
+        // Who sets only the update frequency expects a write each time, as before there were leases.
+        let status_report_interval = if settings.given.contains("nodeStatusUpdateFrequency")
+            && !settings.given.contains("nodeStatusReportFrequency")
+        {
+            status_interval
+        } else {
+            settings.duration("/nodeStatusReportFrequency")
+        };
+        let cert_dir = std::path::absolute(settings.flag("cert-dir"));
         let labels = settings.flags.get("node-labels").and_then(Object::as_object).into_iter().flatten();
-        let pulls = match (document.flag("/serializeImagePulls"), document.int("/maxParallelImagePulls")) {
-            (false, limit) => limit.unwrap_or(i64::from(u16::MAX)),
-            (true, _) => 1,
+        let pulls = match (document["serializeImagePulls"].as_bool(), document.int("/maxParallelImagePulls")) {
+            (Some(true), Some(2..)) => {
+                return Err(BadOption::Value("maxParallelImagePulls above 1 needs serializeImagePulls: false".into()));
+            }
+            (_, Some(limit)) => limit,
+            (Some(false), None) => i64::from(u16::MAX),
+            (_, None) => 1,
         };
         let total = settings.duration("/shutdownGracePeriod");
         let critical = settings.duration("/shutdownGracePeriodCriticalPods");
@@ -165,12 +265,12 @@ impl Options {
         }
         Ok(Self {
             node_name: settings.flag("hostname-override").to_lowercase(),
-            node_ips: addresses(node_ips)?,
+            node_ips,
             kubeconfig: path(settings.flag("kubeconfig")),
             bootstrap_kubeconfig: path(settings.flag("bootstrap-kubeconfig")),
-            cert_dir: settings.flag("cert-dir").into(),
+            cert_dir: cert_dir.map_err(|error| BadOption::Value(format!("--cert-dir: {error}")))?,
             runtime_endpoint: document.text("/containerRuntimeEndpoint").to_owned(),
-            systemd_cgroups: document.text("/cgroupDriver") == "systemd",
+            systemd_cgroups: one_of("/cgroupDriver", &["cgroupfs", "systemd"])? == "systemd",
             root_dir: settings.flag("root-dir").into(),
             pod_logs_dir: document.text("/podLogsDir").into(),
             container_logs_dir: "/var/log/containers".into(),
@@ -182,8 +282,11 @@ impl Options {
                 .filter(|files| *files > 1)
                 .ok_or_else(|| wrong("/containerLogMaxFiles"))?,
             manifest_dir: path(document.text("/staticPodPath")),
-            cluster_dns: addresses(document.items("/clusterDNS").iter().filter_map(Object::as_str).collect())?,
             network_gate: None,
+            cluster_dns: addresses(
+                "clusterDNS",
+                document.items("/clusterDNS").iter().filter_map(Object::as_str).collect(),
+            )?,
             cluster_domain: document.text("/clusterDomain").to_owned(),
             resolv_conf: path(document.text("/resolvConf")),
             server_identity: identity,
@@ -208,16 +311,63 @@ impl Options {
             provider_id: document.text("/providerID").to_owned(),
             reserved: reserved(document)?,
             pressure: Thresholds::of(settings).map_err(BadOption::Value)?,
-            image_removal: (percent("/imageGCHighThresholdPercent")?, percent("/imageGCLowThresholdPercent")?),
+            image_removal,
             image_age: settings.duration("/imageMinimumGCAge"),
             pulls: usize::try_from(pulls)
                 .ok()
                 .filter(|pulls| *pulls > 0)
                 .ok_or_else(|| wrong("/maxParallelImagePulls"))?,
-            restart_longest: settings.duration("/crashLoopBackOff/maxContainerRestartPeriod"),
+            restart_longest: interval("/crashLoopBackOff/maxContainerRestartPeriod", 1..=300)?,
             shutdown_grace: (total, critical),
+            shutdown_by_priority: shutdown_by_priority(document, total)?,
+            image_endpoint: Some(document.text("/imageServiceEndpoint").to_owned()).filter(|text| !text.is_empty()),
+            resolv_conf_given: settings.given.contains("resolvConf"),
+            tls: Tls::of(document).map_err(BadOption::Value)?,
+            token_ttl: interval("/authentication/webhook/cacheTTL", 0..=YEAR)?,
+            allowed_ttl: interval("/authorization/webhook/cacheAuthorizedTTL", 0..=YEAR)?,
+            denied_ttl: interval("/authorization/webhook/cacheUnauthorizedTTL", 0..=YEAR)?,
+            debugging_handlers: document.flag("/enableDebuggingHandlers"),
+            cpu_quota: document.flag("/cpuCFSQuota"),
+            limited_swap: one_of("/memorySwap/swapBehavior", &["", "NoSwap", "LimitedSwap"])? == "LimitedSwap",
+            enforce_allocatable: enforce_allocatable(document)?,
+            reserved_pids: reserved_amount(document, "pid")?,
+            pods_per_core: u32::try_from(number("/podsPerCore")).map_err(|_| wrong("/podsPerCore"))?,
+            external_cloud,
+            oom_score_adj: i32::try_from(number("/oomScoreAdj"))
+                .ok()
+                .filter(|score| (-1000..=1000).contains(score))
+                .ok_or_else(|| wrong("/oomScoreAdj"))?,
+            fail_swap_on: document.flag("/failSwapOn"),
+            fail_cgroup_v1: document.flag("/failCgroupV1"),
+            protect_kernel_defaults: document.flag("/protectKernelDefaults"),
+            lease_duration: u32::try_from(number("/nodeLeaseDurationSeconds"))
+                .map(|seconds| Duration::from_secs(seconds.into()))
+                .map_err(|_| wrong("/nodeLeaseDurationSeconds"))?,
+            status_interval,
+            status_report_interval,
+            status_images: match number("/nodeStatusMaxImages") {
+                -1 => usize::MAX,
+                count => usize::try_from(count).map_err(|_| wrong("/nodeStatusMaxImages"))?,
+            },
+            log_interval: interval("/containerLogMonitorInterval", 3..=DAY)?,
+            volume_stats_interval: settings.duration("/volumeStatsAggPeriod"),
+            warnings,
             document: document.clone(),
         })
+    }
+}
+
+/// In Kubernetes' own namespaces only some labels are a node's to set.
+fn may_set_label(key: &str) -> bool {
+    let Some((namespace, name)) = key.split_once('/') else { return true };
+    let within =
+        |domain: &str| namespace.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+    match (namespace, name) {
+        ("kubernetes.io", "hostname" | "os" | "arch")
+        | ("beta.kubernetes.io", "instance-type" | "os" | "arch")
+        | ("topology.kubernetes.io" | "failure-domain.beta.kubernetes.io", "zone" | "region") => true,
+        _ if within("kubelet.kubernetes.io") || within("node.kubernetes.io") => true,
+        _ => !within("kubernetes.io") && !within("k8s.io"),
     }
 }
 
@@ -226,12 +376,65 @@ fn texts(document: &Object, pointer: &str) -> Vec<String> {
 }
 
 fn reserved(document: &Object) -> Result<Amounts, BadOption> {
-    let sum = |resource: &str| {
-        let amounts = ["kubeReserved", "systemReserved"].into_iter().map(|list| {
-            let Some(text) = document[list][resource].as_str() else { return Ok(0) };
-            resources::parse(resource, text).ok_or_else(|| BadOption::Value(format!("{list}: {resource}={text}")))
-        });
-        amounts.sum::<Result<i64, _>>()
+    for list in RESERVED {
+        let mut names = document[list].as_object().into_iter().flat_map(|map| map.keys());
+        if let Some(name) = names.find(|name| !["cpu", "memory", "ephemeral-storage", "pid"].contains(&name.as_str())) {
+            return Err(BadOption::Value(format!("{list}: {name} cannot be reserved")));
+        }
+    }
+    let sum = |resource| reserved_amount(document, resource);
+    // Without a CPU manager nothing is pinned, also upstream: the list only says how many CPUs are reserved.
+    let cpu = match document.text("/reservedSystemCPUs") {
+        "" => sum("cpu")?,
+        list => {
+            1000 * count_cpus(list)
+                .ok_or_else(|| BadOption::Value(format!("reservedSystemCPUs: {list:?} is no list such as 0-1,4")))?
+        }
     };
-    Ok(Amounts { cpu: sum("cpu")?, memory: sum("memory")?, storage: sum("ephemeral-storage")? })
+    Ok(Amounts { cpu, memory: sum("memory")?, storage: sum("ephemeral-storage")? })
+}
+
+fn reserved_amount(document: &Object, resource: &str) -> Result<i64, BadOption> {
+    let amounts = RESERVED.into_iter().map(|list| {
+        let Some(text) = document[list][resource].as_str() else { return Ok(0) };
+        let amount = resources::parse(resource, text).filter(|amount| (0..i64::MAX / 2).contains(amount));
+        amount.ok_or_else(|| BadOption::Value(format!("{list}: {resource}={text}")))
+    });
+    amounts.sum()
+}
+
+fn count_cpus(list: &str) -> Option<i64> {
+    let mut cpus = std::collections::BTreeSet::new();
+    for part in list.split(',') {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let range = first.trim().parse::<u16>().ok()?..=last.trim().parse().ok()?;
+        cpus.extend(Some(range).filter(|range| !range.is_empty())?);
+    }
+    cpus.len().try_into().ok()
+}
+
+fn enforce_allocatable(document: &Object) -> Result<bool, BadOption> {
+    let levels = texts(document, "/enforceNodeAllocatable");
+    match levels.iter().find(|level| !["pods", "none"].contains(&level.as_str())) {
+        Some(level) => Err(BadOption::Unsupported(vec![format!("{level} in enforceNodeAllocatable")])),
+        None => Ok(levels.iter().any(|level| level == "pods")),
+    }
+}
+
+fn shutdown_by_priority(document: &Object, total: Duration) -> Result<Vec<(i64, Duration)>, BadOption> {
+    let bad = |why: &str| BadOption::Value(format!("shutdownGracePeriodByPodPriority {why}"));
+    let entries = match &document["shutdownGracePeriodByPodPriority"] {
+        Object::Null => return Ok(Vec::new()),
+        Object::Array(entries) if entries.is_empty() || total.is_zero() => entries,
+        Object::Array(_) => return Err(bad("and shutdownGracePeriod exclude each other")),
+        _ => return Err(bad("must be a list")),
+    };
+    let stages = entries.iter().map(|entry| {
+        let seconds = u32::try_from(entry.int("/shutdownGracePeriodSeconds")?).ok()?;
+        Some((entry.int("/priority").unwrap_or(0), Duration::from_secs(seconds.into())))
+    });
+    let mut stages: Vec<_> =
+        stages.collect::<Option<_>>().ok_or_else(|| bad("needs shutdownGracePeriodSeconds in each entry"))?;
+    stages.sort();
+    Ok(stages)
 }

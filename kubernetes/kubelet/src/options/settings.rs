@@ -1,8 +1,13 @@
 //! The stock kubelet's settings: a `KubeletConfiguration` document, and flags, most of which are fields of that document.
 //!
-//! `settings.tsv` says what there is. A setting that this kubelet has no use for is accepted all the same.
+//! `settings.tsv` lists them all. [`super::support`] explains its last two columns.
 
-use std::{collections::BTreeMap, fs, path::Path, sync::LazyLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+    sync::LazyLock,
+};
 
 use flags::{Flag, Flags, duration};
 use schema::{Object, ObjectExt};
@@ -14,20 +19,58 @@ const TABLE: &str = include_str!("settings.tsv");
 const KIND: &str = "KubeletConfiguration";
 const API_VERSION: &str = "kubelet.config.k8s.io/v1beta1";
 
+/// In a file, an empty or zero value selects the default (kubeadm writes such values), except in these fields.
+const ZERO_IS_A_VALUE: [&str; 16] = [
+    "containerLogMaxFiles",
+    "containerLogMonitorInterval",
+    "cpuCFSQuotaPeriod",
+    "crashLoopBackOff.maxContainerRestartPeriod",
+    "eventRecordQPS",
+    "healthzPort",
+    "imageGCHighThresholdPercent",
+    "imageGCLowThresholdPercent",
+    "kubeAPIQPS",
+    "maxParallelImagePulls",
+    "nodeStatusMaxImages",
+    "oomScoreAdj",
+    "podPidsLimit",
+    "port",
+    "registryPullQPS",
+    "resolvConf",
+];
+/// In a file, these are relative to its directory.
+const PATHS: [&str; 6] = [
+    "authentication.x509.clientCAFile",
+    "podLogsDir",
+    "resolvConf",
+    "staticPodPath",
+    "tlsCertFile",
+    "tlsPrivateKeyFile",
+];
+
 #[derive(Clone, Copy)]
-struct Row {
+pub(super) struct Row {
     /// A path of the document with dots; `-` for what is a flag only.
-    field: &'static str,
-    kind: &'static str,
-    flag: &'static str,
-    default: &'static str,
+    pub field: &'static str,
+    pub kind: &'static str,
+    pub flag: &'static str,
+    pub default: &'static str,
+    pub support: &'static str,
+    pub fixed: &'static str,
 }
 
-fn rows() -> impl Iterator<Item = Row> {
+impl Row {
+    /// The value of the `default` or `fixed` cell.
+    pub fn cell(self, text: &str) -> Option<Value> {
+        (text != "-").then(|| value(self.kind, text).expect("the table's own values"))
+    }
+}
+
+pub(super) fn rows() -> impl Iterator<Item = Row> {
     TABLE.lines().skip(1).map(|line| {
         let mut cells = line.split('\t');
         let mut cell = || cells.next().unwrap_or("-");
-        Row { field: cell(), kind: cell(), flag: cell(), default: cell() }
+        Row { field: cell(), kind: cell(), flag: cell(), default: cell(), support: cell(), fixed: cell() }
     })
 }
 
@@ -37,11 +80,20 @@ pub struct Settings {
     pub document: Object,
     /// Those flags that are no fields.
     pub flags: BTreeMap<&'static str, Value>,
+    /// The fields that a file or flag has set.
+    pub given: BTreeSet<&'static str>,
+    /// About fields that no kubelet knows.
+    pub warnings: Vec<String>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        let mut settings = Self { document: json!({"kind": KIND, "apiVersion": API_VERSION}), flags: BTreeMap::new() };
+        let mut settings = Self {
+            document: json!({"kind": KIND, "apiVersion": API_VERSION}),
+            flags: BTreeMap::new(),
+            given: BTreeSet::new(),
+            warnings: Vec::new(),
+        };
         for row in rows().filter(|row| row.default != "-") {
             settings.set(row, row.default).expect("the table's own defaults");
         }
@@ -54,7 +106,7 @@ impl Settings {
     pub fn read(given: &Flags) -> Result<Self, BadOption> {
         let mut settings = Self::default();
         if let Some(path) = given.text("config") {
-            settings.add_file(Path::new(path))?;
+            settings.add_file(Path::new(path), false)?;
         }
         if let Some(folder) = given.text("config-dir") {
             let unreadable = |error: std::io::Error| BadOption::File { path: folder.into(), why: error.to_string() };
@@ -63,46 +115,81 @@ impl Settings {
                 entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>, _>>().map_err(unreadable)?;
             paths.retain(|path| path.extension().is_some_and(|end| end == "conf"));
             paths.sort();
-            paths.iter().try_for_each(|path| settings.add_file(path))?;
+            paths.iter().try_for_each(|path| settings.add_file(path, true))?;
         }
         for row in rows().filter(|row| given.is_given(row.flag)) {
             let text = given.list(row.flag).join(",");
             settings.set(row, &text).map_err(|why| flags::invalid(row.flag, &text, &why))?;
+            settings.given.insert(row.field);
+        }
+        if settings.document.flag("/mergeDefaultEvictionSettings") {
+            let mut merged = Self::default().document["evictionHard"].take();
+            merge(&mut merged, settings.document["evictionHard"].take());
+            settings.document["evictionHard"] = merged;
         }
         Ok(settings)
     }
 
-    fn add_file(&mut self, path: &Path) -> Result<(), BadOption> {
+    fn add_file(&mut self, path: &Path, is_drop_in: bool) -> Result<(), BadOption> {
         let bad = |why: String| BadOption::File { path: path.into(), why };
         let text = fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
         let document: Object = serde_saphyr::from_str(&text).map_err(|error| bad(error.to_string()))?;
         if document["kind"] != KIND || document["apiVersion"] != API_VERSION {
             return Err(bad(format!("no {KIND} of {API_VERSION}")));
         }
-        self.add(&document).map_err(bad)
+        self.add(&document, path, is_drop_in).map_err(bad)
     }
 
-    /// Lays the fields of a document over those that are there.
-    fn add(&mut self, document: &Object) -> Result<(), String> {
+    /// Lays the fields of a document over those that are there. A drop-in file adds to maps, the main file replaces them.
+    fn add(&mut self, document: &Object, path: &Path, is_drop_in: bool) -> Result<(), String> {
         let mut fields = Vec::new();
         collect(document, "", &mut fields);
         for (field, value) in fields {
-            match rows().find(|row| row.field == field) {
-                Some(row) => {
-                    fits(row.kind, value).map_err(|why| format!("{field}: {why}"))?;
+            let Some(row) = rows().find(|row| row.field == field && field != "-") else {
+                if rows().any(|row| row.field.starts_with(&format!("{field}."))) {
+                    return Err(format!("{field}: a map is wanted, not {value}"));
+                }
+                if !matches!(field.as_str(), "kind" | "apiVersion") {
+                    self.warnings.push(format!("{}: unknown field \"{field}\" is ignored", path.display()));
+                }
+                continue;
+            };
+            fits(row.kind, value).map_err(|why| format!("{field}: {why}"))?;
+            let is_scalar = matches!(row.kind, "text" | "int" | "duration");
+            if is_scalar && is_zero(row.kind, value) && !ZERO_IS_A_VALUE.contains(&row.field) {
+                if let Some(default) = row.cell(row.default) {
+                    *place(&mut self.document, &field) = default;
+                } else if self.value(row).is_some() {
                     *place(&mut self.document, &field) = value.clone();
                 }
-                None if matches!(field.as_str(), "kind" | "apiVersion") => {}
-                None => return Err(format!("strict decoding error: unknown field \"{field}\"")),
+                continue;
+            }
+            self.given.insert(row.field);
+            let target = place(&mut self.document, &field);
+            match value.as_str() {
+                Some(text) if !text.is_empty() && PATHS.contains(&row.field) => {
+                    *target = path.parent().unwrap_or(Path::new("")).join(text).to_string_lossy().into();
+                }
+                _ if is_drop_in => merge(target, value.clone()),
+                _ => *target = value.clone(),
             }
         }
         Ok(())
+    }
+
+    pub(super) fn value(&self, row: Row) -> Option<&Value> {
+        match row.field {
+            "-" => self.flags.get(row.flag),
+            field => field.split('.').try_fold(&self.document, |value, key| value.get(key)),
+        }
     }
 
     fn set(&mut self, row: Row, text: &str) -> Result<(), String> {
         let value = value(row.kind, text)?;
         if row.field == "-" {
             self.flags.insert(row.flag, value);
+        } else if row.field == "featureGates" {
+            merge(place(&mut self.document, row.field), value);
         } else {
             *place(&mut self.document, row.field) = value;
         }
@@ -131,7 +218,28 @@ fn collect<'a>(value: &'a Value, path: &str, fields: &mut Vec<(String, &'a Value
     }
 }
 
-fn place<'a>(document: &'a mut Value, field: &str) -> &'a mut Value {
+fn merge(target: &mut Value, value: Value) {
+    match (target.as_object_mut(), value) {
+        (Some(map), Value::Object(more)) => map.extend(more),
+        (_, value) => *target = value,
+    }
+}
+
+/// Whether Go would hold the type's zero value.
+pub(super) fn is_zero(kind: &str, value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(value) => !value,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) if kind == "duration" => duration(text).is_some_and(|time| time.is_zero()),
+        // kubeadm writes quantities of the logging options as "0".
+        Value::String(text) => text.is_empty() || (kind == "any" && text == "0"),
+        Value::Array(list) => list.is_empty(),
+        Value::Object(map) => map.values().all(|value| is_zero(kind, value)),
+    }
+}
+
+pub(super) fn place<'a>(document: &'a mut Value, field: &str) -> &'a mut Value {
     field.split('.').fold(document, |value, key| &mut value[key])
 }
 
@@ -231,7 +339,9 @@ mod tests {
         assert_eq!(document.text("/authorization/mode"), "Webhook");
 
         fs::write(&base, format!("{head}maxPodz: 7\n")).unwrap();
-        assert!(read(&[&config]).unwrap_err().to_string().ends_with("unknown field \"maxPodz\""));
+        assert!(read(&[&config]).unwrap().warnings[0].ends_with("unknown field \"maxPodz\" is ignored"));
+        fs::write(&base, format!("{head}authorization: AlwaysAllow\n")).unwrap();
+        assert!(read(&[&config]).unwrap_err().to_string().contains("authorization: a map is wanted"));
         fs::write(&base, format!("{head}maxPods: many\n")).unwrap();
         assert!(read(&[&config]).unwrap_err().to_string().contains("maxPods: a whole number is wanted"));
     }

@@ -1,0 +1,139 @@
+//! Which settings take effect. The `support` column of `settings.tsv` has one of these for each:
+//!
+//! | | when it is not at its default |
+//! |---|---|
+//! | `used` | it takes effect |
+//! | `refused` | the kubelet does not start: ignoring it would change what pods get or who has access |
+//! | `ignored` | a warning names it: it tunes something that this kubelet does not have |
+//!
+//! `fixed` is the value that describes what this kubelet does anyway. It is accepted without a warning.
+
+use serde_json::{Value, json};
+
+use super::{
+    BadOption, Options,
+    settings::{Row, Settings, is_zero, place, rows},
+};
+
+/// Feature gates that decide what pods get or who has access, with the only state that this kubelet has.
+const GATES: [(&str, bool); 26] = [
+    ("AllAlpha", false),
+    ("AllowDNSOnlyNodeCSR", false),
+    ("ClusterTrustBundleProjection", false),
+    ("ContainerRestartRules", true),
+    ("EnvFiles", true),
+    ("GracefulNodeShutdown", true),
+    ("GracefulNodeShutdownBasedOnPodPriority", true),
+    ("HostnameOverride", true),
+    ("ImageVolume", true),
+    ("InPlacePodVerticalScaling", true),
+    ("KubeletEnsureSecretPulledImages", true),
+    ("KubeletFineGrainedAuthz", true),
+    ("KubeletInUserNamespace", false),
+    ("MemoryQoS", false),
+    ("PodCertificateRequest", false),
+    ("PodLevelResourceManagers", false),
+    ("PodLevelResources", true),
+    ("PreventStaticPodAPIReferences", true),
+    ("QOSReserved", false),
+    ("RecursiveReadOnlyMounts", true),
+    ("ReduceDefaultCrashLoopBackOffDecay", false),
+    ("RotateKubeletServerCertificate", true),
+    ("SELinuxMount", false),
+    ("SupplementalGroupsPolicy", true),
+    ("UserNamespacesHostNetworkSupport", false),
+    ("UserNamespacesSupport", true),
+];
+
+/// Refuses unsupported settings, and returns warnings about those without effect.
+pub fn check(settings: &Settings) -> Result<Vec<String>, BadOption> {
+    let (mut refused, mut ignored) = (Vec::new(), Vec::new());
+    for row in rows().filter(|row| row.support != "used") {
+        if settings.value(row).is_some_and(|value| !is_harmless(row, value)) {
+            if row.support == "ignored" { &mut ignored } else { &mut refused }.push(name(row));
+        }
+    }
+    for (gate, state) in settings.document["featureGates"].as_object().into_iter().flatten() {
+        let name = format!("{gate}={state} in featureGates");
+        match GATES.iter().find(|(known, _)| known == gate) {
+            Some((_, fixed)) if state == fixed => {}
+            Some(_) => refused.push(name),
+            None => ignored.push(name),
+        }
+    }
+    if !refused.is_empty() {
+        return Err(BadOption::Unsupported(refused));
+    }
+    let ignored = ignored.into_iter().map(|name| format!("{name} has no effect in this kubelet"));
+    Ok(settings.warnings.iter().cloned().chain(ignored).collect())
+}
+
+fn is_harmless(row: Row, value: &Value) -> bool {
+    let time = |value: &Value| value.as_str().and_then(flags::duration);
+    let equals = |cell| {
+        row.cell(cell)
+            .is_some_and(|known| if row.kind == "duration" { time(&known) == time(value) } else { known == *value })
+    };
+    let is_unset = match value {
+        // `cpu: "0"` in a map is a setting.
+        Value::Object(map) if row.kind == "map" => map.is_empty(),
+        _ => is_zero(row.kind, value),
+    };
+    equals(row.default) || equals(row.fixed) || (row.default == "-" && is_unset)
+}
+
+/// Without the value, which may be a credential.
+fn name(row: Row) -> String {
+    match (row.field, row.flag) {
+        ("-", flag) => format!("--{flag}"),
+        (field, "-") => field.to_owned(),
+        (field, flag) => format!("{field} (--{flag})"),
+    }
+}
+
+impl Options {
+    /// The settings that are in force, as `/configz` shows them.
+    pub(crate) fn in_force(&self) -> Value {
+        let mut shown = self.document.clone();
+        for row in rows().filter(|row| row.support != "used" && row.field != "-") {
+            let default = row.cell(row.default).filter(|_| row.support == "refused");
+            *place(&mut shown, row.field) = row.cell(row.fixed).or(default).unwrap_or_default();
+        }
+        if let Some(gates) = shown["featureGates"].as_object_mut() {
+            gates.retain(|gate, _| GATES.iter().any(|(known, _)| known == gate));
+        }
+        // The runtime, the machine, or a program that embeds the kubelet may have changed these.
+        let actual = [
+            ("address", json!(self.address)),
+            ("authentication.anonymous.enabled", json!(self.anonymous)),
+            ("authentication.webhook.enabled", json!(self.token_review)),
+            ("authorization.mode", json!(if self.access_review { "Webhook" } else { "AlwaysAllow" })),
+            ("cgroupDriver", json!(if self.systemd_cgroups { "systemd" } else { "cgroupfs" })),
+            ("clusterDNS", json!(self.cluster_dns)),
+            ("clusterDomain", json!(self.cluster_domain)),
+            ("containerRuntimeEndpoint", json!(self.runtime_endpoint)),
+            ("enableDebuggingHandlers", json!(self.debugging_handlers)),
+            ("failSwapOn", json!(self.fail_swap_on)),
+            ("healthzBindAddress", json!(self.healthz_address)),
+            ("healthzPort", json!(self.healthz_port)),
+            ("maxPods", json!(self.max_pods)),
+            ("nodeStatusReportFrequency", json!(format!("{}s", self.status_report_interval.as_secs()))),
+            ("podLogsDir", json!(self.pod_logs_dir.to_string_lossy())),
+            ("port", json!(self.port)),
+            ("registerNode", json!(self.register)),
+            ("resolvConf", json!(self.resolv_conf.as_ref().map(|path| path.to_string_lossy()).unwrap_or_default())),
+            ("serializeImagePulls", json!(self.pulls == 1)),
+            ("serverTLSBootstrap", json!(self.server_bootstrap && self.server_identity.is_none())),
+            ("staticPodPath", json!(self.manifest_dir.as_ref().map(|path| path.to_string_lossy()))),
+            ("tlsCipherSuites", json!(self.tls.cipher_suites())),
+            ("tlsMinVersion", json!(if self.tls.only_tls13 { "VersionTLS13" } else { "VersionTLS12" })),
+        ];
+        for (field, value) in actual {
+            *place(&mut shown, field) = value;
+        }
+        if let Some(fields) = shown.as_object_mut() {
+            fields.retain(|_, value| !value.is_null());
+        }
+        shown
+    }
+}
