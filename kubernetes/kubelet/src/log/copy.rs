@@ -3,21 +3,27 @@
 use std::{
     fs::File,
     io::{self, Read, Seek, SeekFrom},
-    os::unix::fs::MetadataExt,
     path::Path,
+    time::Duration,
 };
 
 use bytes::Bytes;
-use futures::StreamExt;
-use inotify::{Inotify, WatchMask};
-use tokio::sync::mpsc;
+use tokio::{
+    sync::{Notify, mpsc},
+    time::{Instant, sleep_until},
+};
 
-use super::{Line, Stream};
+use super::{
+    Line, Stream,
+    files::{self, Part, Tracker},
+};
 use crate::time::Time;
 
 const BLOCK: usize = 64 << 10;
 /// A line of a log file is never longer: runtimes cut before.
 const LONGEST_LINE: usize = 1 << 20;
+/// A rotated file counts as complete after this long without news, in case its closing was not seen.
+const QUIET: Duration = Duration::from_secs(5);
 
 /// Which part of a log, and how it is shown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,48 +46,63 @@ pub async fn copy(
     ended: Option<impl Future<Output = ()>>,
     out: &mpsc::Sender<Bytes>,
 ) -> io::Result<()> {
-    // The file is exchanged when it is full, so it is the folder that tells of news.
-    let news = match &ended {
-        Some(_) => {
-            let inotify = Inotify::init()?;
-            let folder = path.parent().unwrap_or(Path::new("."));
-            inotify.watches().add(folder, WatchMask::MODIFY | WatchMask::CREATE | WatchMask::MOVED_TO)?;
-            Some(inotify.into_event_stream([0; 1024])?)
-        }
-        None => None,
-    };
-    let mut file = File::open(path)?;
+    let mut file = files::open(path).await?;
     if let Some(lines) = excerpt.tail {
         let start = tail(&mut file, lines)?;
         file.seek(SeekFrom::Start(start))?;
     }
     let mut writer =
         Writer { excerpt, left: excerpt.limit, in_line: false, lines: excerpt.tail.filter(|_| ended.is_none()) };
-    let mut read = Vec::new();
-    let Some((mut news, ended)) = news.zip(ended) else {
-        return to_end(&mut file, &mut read, &mut writer, out).await.map(drop);
+    let Some(ended) = ended else {
+        return to_end(&mut file, &mut Vec::new(), &mut writer, out).await.map(drop);
     };
+    let news = Notify::new();
+    let (tracker, first, later) = Tracker::new(path, file)?;
+    tokio::select! {
+        failed = tracker.run(&news) => failed,
+        done = follow(first, later, &news, ended, &mut writer, out) => done,
+    }
+}
+
+async fn follow(
+    mut part: Part,
+    mut later: mpsc::Receiver<Part>,
+    news: &Notify,
+    ended: impl Future<Output = ()>,
+    writer: &mut Writer<'_>,
+    out: &mpsc::Sender<Bytes>,
+) -> io::Result<()> {
     tokio::pin!(ended);
-    let mut over = false;
+    let (mut read, mut over, mut quiet) = (Vec::new(), false, false);
     loop {
-        if !to_end(&mut file, &mut read, &mut writer, out).await? {
+        // The runtime opens the new file before it has written its last lines to the old one. So the old one is
+        // left only when it was closed before it was read to its end.
+        let is_complete = over || quiet || part.is_closed();
+        if !to_end(&mut part.file, &mut read, writer, out).await? {
             return Ok(());
         }
-        if let Ok(next) = File::open(path)
-            && next.metadata()?.ino() != file.metadata()?.ino()
-        {
-            // What came between the last look and the exchange.
-            to_end(&mut file, &mut read, &mut writer, out).await?;
-            (file, read) = (next, Vec::new());
+        if is_complete && let Ok(next) = later.try_recv() {
+            (part, read, quiet) = (next, Vec::new(), false);
             continue;
         }
         if over {
             return Ok(());
         }
-        tokio::select! {
-            _ = news.next() => {}
-            () = &mut ended => over = true,
-            () = out.closed() => return Ok(()),
+        let position = part.file.stream_position()?;
+        let mut rotated = None;
+        while !over && !quiet && part.file.metadata()?.len() <= position {
+            if !later.is_empty() {
+                if part.is_closed() {
+                    break;
+                }
+                rotated.get_or_insert_with(Instant::now);
+            }
+            tokio::select! {
+                () = news.notified() => {}
+                () = sleep_until(rotated.unwrap_or_else(Instant::now) + QUIET), if rotated.is_some() => quiet = true,
+                () = &mut ended => over = true,
+                () = out.closed() => return Ok(()),
+            }
         }
     }
 }
@@ -184,7 +205,7 @@ fn tail(file: &mut File, lines: u64) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, future};
+    use std::{fs, future, io::Write};
 
     use super::*;
 
@@ -229,7 +250,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("0.log");
         let line = |text: &str| format!("2026-01-01T00:00:01Z stdout F {text}\n");
-        fs::write(&path, line("old")).unwrap();
+        let mut old = File::create(&path).unwrap();
+        old.write_all(line("old").as_bytes()).unwrap();
         let (sender, mut receiver) = mpsc::channel(16);
         let (end, ended) = tokio::sync::oneshot::channel::<()>();
         let (from, excerpt) = (path.clone(), Excerpt::default());
@@ -240,6 +262,12 @@ mod tests {
         assert_eq!(receiver.recv().await.unwrap(), "old\n");
         fs::rename(&path, folder.path().join("0.log.1")).unwrap();
         fs::write(&path, line("new")).unwrap();
+        // As containerd does, the writer finishes the old file after it has begun the new one.
+        for late in ["late", "later"] {
+            old.write_all(line(late).as_bytes()).unwrap();
+            assert_eq!(receiver.recv().await.unwrap(), format!("{late}\n"));
+        }
+        drop(old);
         assert_eq!(receiver.recv().await.unwrap(), "new\n");
         fs::write(&path, line("new") + &line("last")).unwrap();
         end.send(()).unwrap();

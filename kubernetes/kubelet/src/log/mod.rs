@@ -1,6 +1,7 @@
 //! Containers' log files, as runtimes write them: `<time> stdout|stderr F|P <text>`, where P says that the line goes on.
 
 mod copy;
+mod files;
 mod line;
 mod rotate;
 

@@ -6,36 +6,51 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use flate2::{Compression, write::GzEncoder};
 use schema::ObjectExt;
 use time::{OffsetDateTime, macros::format_description};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::{host::Host, pod::config::log_directory};
 
-const LOOK: Duration = Duration::from_secs(10);
-
 /// Runs until the caller drops it.
 pub async fn keep_small(host: Arc<Host>) {
+    let options = &host.options;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(options.log_interval).await;
         for (id, path) in running(&host) {
-            if fs::metadata(&path).is_ok_and(|found| found.len() >= host.options.log_size) {
-                let (files, place) = (host.options.log_files, path.clone());
-                let put_away = tokio::task::spawn_blocking(move || put_away(&place, files)).await;
-                let fault = match put_away.map_err(io::Error::other).and_then(|done| done) {
-                    Ok(()) => host.runtime.reopen_log(&id).await.err().map(|status| status.message().to_owned()),
-                    Err(error) => Some(error.to_string()),
-                };
-                if let Some(error) = fault {
-                    warn!(log = %path.display(), error, "the log goes on growing");
-                }
+            let reopen =
+                async { host.runtime.reopen_log(&id).await.map_err(|status| io::Error::other(status.message())) };
+            if let Err(error) = rotate(&path, options.log_size, options.log_files, reopen).await {
+                warn!(log = %path.display(), %error, "the log goes on growing");
             }
         }
     }
+}
+
+/// `reopen` has the runtime continue in a new file at the log's path.
+async fn rotate(log: &Path, size: u64, files: usize, reopen: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+    match fs::metadata(log) {
+        Ok(found) if found.len() < size => return Ok(()),
+        Ok(_) => {}
+        // An interrupted rotation, or somebody removed it. The runtime still writes to the old file.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // It also fails for a container that has just ended.
+            let _ = reopen.await.inspect_err(|error| debug!(log = %log.display(), %error, "missing log not reopened"));
+            return Ok(());
+        }
+        Err(error) => return Err(error),
+    }
+    let path = log.to_owned();
+    let renamed = tokio::task::spawn_blocking(move || put_away(&path, files)).await??;
+    let reopened = reopen.await;
+    // A call that timed out may have succeeded.
+    if reopened.is_err() && !log.exists() {
+        fs::rename(renamed, log)?;
+    }
+    reopened
 }
 
 fn running(host: &Host) -> Vec<(String, PathBuf)> {
@@ -64,8 +79,8 @@ fn parts(log: &Path) -> Vec<PathBuf> {
     parts
 }
 
-/// Renames the log, packs the one before, and leaves room for so many files at most.
-fn put_away(log: &Path, files: usize) -> io::Result<()> {
+/// Renames the log, packs the one before, and leaves room for so many files at most. Returns the new name.
+fn put_away(log: &Path, files: usize) -> io::Result<PathBuf> {
     let mut old = parts(log);
     // The current one and the one from before stay as they are.
     let surplus = old.len().saturating_sub(files.saturating_sub(2));
@@ -85,7 +100,8 @@ fn put_away(log: &Path, files: usize) -> io::Result<()> {
     let mut name = log.as_os_str().to_owned();
     name.push(".");
     name.push(stamp);
-    fs::rename(log, name)
+    fs::rename(log, &name)?;
+    Ok(name.into())
 }
 
 /// Removes the log of a container that is gone, with all its parts.
@@ -123,5 +139,20 @@ mod tests {
         assert!(!log.exists());
         remove(&log);
         assert_eq!((parts(&log).len(), folder.path().join("1.log").exists()), (0, true));
+    }
+
+    #[tokio::test]
+    async fn a_failed_reopening_does_not_end_rotation() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("0.log");
+        fs::write(&log, "full").unwrap();
+        rotate(&log, 4, 5, async { Err(io::Error::other("the runtime is down")) }).await.unwrap_err();
+        assert_eq!((fs::read_to_string(&log).unwrap().as_str(), parts(&log).len()), ("full", 0));
+        rotate(&log, 4, 5, async { fs::write(&log, "") }).await.unwrap();
+        assert_eq!((fs::read_to_string(&log).unwrap().as_str(), parts(&log).len()), ("", 1));
+
+        fs::remove_file(&log).unwrap();
+        rotate(&log, 4, 5, async { fs::write(&log, "") }).await.unwrap();
+        assert!(log.exists());
     }
 }

@@ -1,0 +1,103 @@
+//! The successive files of a log that is being rotated.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::{fd::AsRawFd, unix::fs::MetadataExt},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::StreamExt;
+use inotify::{EventMask, EventStream, Inotify, WatchDescriptor, WatchMask};
+use tokio::sync::{Notify, mpsc};
+
+/// How many rotations a reader may be behind without losing lines. Its files keep their disk space that long.
+const BEHIND: usize = 8;
+
+/// Opens a log, which is missing for a moment during each rotation.
+pub async fn open(path: &Path) -> io::Result<File> {
+    for _ in 0..20 {
+        match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                tokio::time::sleep(Duration::from_millis(50)).await
+            }
+            opened => return opened,
+        }
+    }
+    File::open(path)
+}
+
+pub struct Part {
+    pub file: File,
+    closed: Arc<AtomicBool>,
+}
+
+impl Part {
+    /// Whether the writer has closed the file.
+    pub fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Relaxed)
+    }
+}
+
+/// Opens each new file as it appears, also while the reader is held up by a slow client.
+pub struct Tracker {
+    path: PathBuf,
+    events: EventStream<[u8; 1024]>,
+    /// The newest file, kept open so that its inode number is not reused.
+    newest: File,
+    unclosed: Vec<(WatchDescriptor, Arc<AtomicBool>)>,
+    later: mpsc::Sender<Part>,
+}
+
+impl Tracker {
+    /// Also returns the first part, and where the later ones arrive.
+    pub fn new(path: &Path, first: File) -> io::Result<(Self, Part, mpsc::Receiver<Part>)> {
+        let events = Inotify::init()?.into_event_stream([0; 1024])?;
+        let directory = path.parent().unwrap_or(Path::new("."));
+        events.watches().add(directory, WatchMask::CREATE | WatchMask::MOVED_TO)?;
+        let (later, parts) = mpsc::channel(BEHIND);
+        let mut tracker = Self { path: path.into(), events, newest: first.try_clone()?, unclosed: Vec::new(), later };
+        let first = tracker.watch(first)?;
+        Ok((tracker, first, parts))
+    }
+
+    fn watch(&mut self, file: File) -> io::Result<Part> {
+        // By descriptor, since the file may have been renamed already.
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let watch = self.events.watches().add(path, WatchMask::MODIFY | WatchMask::CLOSE_WRITE)?;
+        let closed = Arc::new(AtomicBool::new(false));
+        self.unclosed.retain(|(_, closed)| Arc::strong_count(closed) > 1);
+        self.unclosed.push((watch, closed.clone()));
+        Ok(Part { file, closed })
+    }
+
+    /// Notifies `news` of each change. Returns only with an error.
+    pub async fn run(mut self, news: &Notify) -> io::Result<()> {
+        loop {
+            let newest = self.newest.metadata()?.ino();
+            if self.later.capacity() > 0
+                && fs::metadata(&self.path).is_ok_and(|found| found.ino() != newest)
+                && let Ok(file) = File::open(&self.path)
+                && file.metadata()?.ino() != newest
+            {
+                self.newest = file.try_clone()?;
+                let part = self.watch(file)?;
+                let _ = self.later.try_send(part);
+            }
+            news.notify_one();
+            let event = tokio::select! {
+                event = self.events.next() => event.ok_or(io::ErrorKind::BrokenPipe)??,
+                _ = self.later.reserve(), if self.later.capacity() == 0 => continue,
+            };
+            if event.mask.contains(EventMask::CLOSE_WRITE) {
+                let own = self.unclosed.iter().filter(|(watch, _)| *watch == event.wd);
+                own.for_each(|(_, closed)| closed.store(true, Ordering::Relaxed));
+            }
+        }
+    }
+}
