@@ -1,6 +1,49 @@
 //! Room that files take.
 
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
+use std::{
+    collections::HashSet,
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{Arc, mpsc},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use crate::node::machine::{Disk, disk};
+
+/// How long a file system that may be on the network gets to report its size.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Asks file systems that may hang, so that a dead NFS server stops neither eviction nor statistics.
+#[derive(Default)]
+pub struct RemoteDisks {
+    /// The paths whose last query has not returned. Each blocks one thread.
+    pending: Arc<Mutex<HashSet<PathBuf>>>,
+}
+
+impl RemoteDisks {
+    pub fn get(&self, path: &Path) -> Option<Disk> {
+        self.ask(path, disk)
+    }
+
+    fn ask(&self, path: &Path, query: fn(&Path) -> io::Result<Disk>) -> Option<Disk> {
+        if !self.pending.lock().insert(path.to_owned()) {
+            return None;
+        }
+        let (pending, own, (sender, receiver)) = (self.pending.clone(), path.to_owned(), mpsc::channel());
+        let thread = std::thread::Builder::new().spawn(move || {
+            let found = query(&own);
+            pending.lock().remove(&own);
+            let _ = sender.send(found);
+        });
+        if thread.is_err() {
+            self.pending.lock().remove(path);
+        }
+        receiver.recv_timeout(PATIENCE).ok()?.ok()
+    }
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
@@ -55,5 +98,15 @@ mod tests {
         assert_eq!(full.files, empty.files + 1);
         assert!((10_000..20_000).contains(&(full.bytes - empty.bytes)));
         assert_eq!(used(Path::new("/nowhere")), Space::default());
+    }
+
+    #[test]
+    fn a_hanging_file_system_is_asked_once() {
+        let remote = RemoteDisks::default();
+        let hang = |_: &Path| loop {
+            std::thread::park();
+        };
+        assert!(remote.ask(Path::new("/share"), hang).is_none());
+        assert!(remote.ask(Path::new("/share"), |_| Ok(Disk::default())).is_none());
     }
 }

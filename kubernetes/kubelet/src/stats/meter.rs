@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use schema::{Object, ObjectExt};
 
-use super::disk::{Space, used};
+use super::disk::{RemoteDisks, Space, used};
 use crate::{
     cgroup::Usage,
     host::Host,
@@ -22,8 +22,10 @@ use crate::{
 
 /// A rate is that of at least this time.
 const BETWEEN: Duration = Duration::from_secs(5);
-/// Counting files takes the disk's time.
-const RECOUNT: Duration = Duration::from_secs(60);
+/// Volume directories by plugin: those that count as the pod's ephemeral storage if they are on disk, and the other
+/// local ones. All else may be on the network.
+const EPHEMERAL: [&str; 2] = ["kubernetes.io~empty-dir", "kubernetes.io~configmap"];
+const LOCAL: [&str; 3] = ["kubernetes.io~secret", "kubernetes.io~projected", "kubernetes.io~downward-api"];
 
 /// What is kept between two looks.
 #[derive(Default)]
@@ -32,6 +34,7 @@ pub struct Meter {
     rates: Mutex<HashMap<String, (Time, u64, Option<u64>)>>,
     /// By pod: when, and what its volumes held.
     volumes: Mutex<HashMap<String, (Time, Vec<Volume>)>>,
+    remote: RemoteDisks,
 }
 
 #[derive(Clone, Debug)]
@@ -188,20 +191,21 @@ impl Meter {
 
     fn volumes(&self, host: &Host, pod: &Object, now: Time) -> Vec<Volume> {
         if let Some((at, volumes)) = self.volumes.lock().get(pod.uid())
-            && now.since(*at) < RECOUNT
+            && now.since(*at) < host.options.volume_stats_interval
         {
             return volumes.clone();
         }
         let folders = pod_directory(&host.options, pod.uid()).join("volumes");
         let plugins = fs::read_dir(folders).into_iter().flatten().flatten();
         let places = plugins.flat_map(|plugin| fs::read_dir(plugin.path()).into_iter().flatten().flatten());
-        let volumes: Vec<Volume> = places.filter_map(|place| volume(pod, place.path())).collect();
+        let volumes: Vec<Volume> = places.filter_map(|place| volume(pod, &place.path(), &self.remote)).collect();
         self.volumes.lock().insert(pod.uid().to_owned(), (now, volumes.clone()));
         volumes
     }
 }
 
-fn volume(pod: &Object, path: PathBuf) -> Option<Volume> {
+fn volume(pod: &Object, path: &Path, remote: &RemoteDisks) -> Option<Volume> {
+    let plugin = path.parent()?.file_name()?.to_str()?;
     let folder = path.file_name()?.to_str()?;
     let entries = pod.items("/spec/volumes");
     let own = entries.iter().find(|entry| entry["name"] == folder);
@@ -212,14 +216,16 @@ fn volume(pod: &Object, path: PathBuf) -> Option<Volume> {
     };
     let entry = own.or_else(claimed)?;
     let claim = entry.pointer("/persistentVolumeClaim/claimName").and_then(Object::as_str).map(str::to_owned);
-    let found = disk(&path).ok()?;
-    let ephemeral = claim.is_none() && entry.pointer("/emptyDir/medium").is_none_or(|medium| medium == "");
+    let is_local = EPHEMERAL.contains(&plugin) || LOCAL.contains(&plugin);
+    let found = if is_local { disk(path).ok()? } else { remote.get(path)? };
+    let in_memory = entry.pointer("/emptyDir/medium").is_some_and(|medium| medium != "");
+    let ephemeral = EPHEMERAL.contains(&plugin) && !in_memory;
     // A whole file system knows how much it holds.
-    let used = if claim.is_some() || !ephemeral {
+    let used = if !is_local || in_memory {
         let bytes = u64::try_from(found.capacity - found.free).unwrap_or(0);
         Space { bytes, files: u64::try_from(found.inodes - found.inodes_free).unwrap_or(0) }
     } else {
-        used(&path)
+        used(path)
     };
     Some(Volume { name: entry.text("/name").to_owned(), claim, ephemeral, used, disk: found })
 }
@@ -270,7 +276,7 @@ pub fn interfaces(table: &Path) -> Vec<Interface> {
 
 /// The whole machine, as cgroups would count it.
 fn node() -> Usage {
-    let bytes = |line| memory(line).ok().and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(0);
+    let bytes = |line: &str| memory(line).ok().and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(0);
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let ticks = stat.lines().next().map_or(0, |line| {
         let fields = line.split_whitespace().skip(1).enumerate();
@@ -278,17 +284,65 @@ fn node() -> Usage {
         let busy = fields.filter(|(index, _)| ![3, 4, 8, 9].contains(index));
         busy.filter_map(|(_, ticks)| ticks.parse::<u64>().ok()).sum::<u64>()
     });
-    let used = bytes("MemTotal").saturating_sub(bytes("MemFree"));
+    let (used, working_set) = node_memory(bytes);
     let processes = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let processes = processes.split(['/', ' ']).nth(4).and_then(|count| count.parse().ok());
     Usage {
         // The kernel shows hundredths of seconds, whatever it counts in.
         cpu: ticks.saturating_mul(10_000_000),
         memory: used,
-        working_set: used.saturating_sub(bytes("Inactive(file)")),
+        working_set,
         rss: bytes("AnonPages"),
         processes: processes.unwrap_or(0),
         swap: bytes("SwapTotal").saturating_sub(bytes("SwapFree")),
         ..Usage::default()
+    }
+}
+
+/// Usage and working set by the lines of /proc/meminfo: anonymous and file pages. The kernel's own caches do not count,
+/// since it frees them when memory is needed.
+fn node_memory(bytes: impl Fn(&'static str) -> u64) -> (u64, u64) {
+    let used: u64 = ["AnonPages", "Cached", "Buffers", "SwapCached"].into_iter().map(&bytes).sum();
+    (used, used.saturating_sub(bytes("Inactive(file)")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn kernel_caches_are_not_used_memory() {
+        let lines = [
+            ("MemTotal", 1000),
+            ("MemFree", 50),
+            ("SReclaimable", 600),
+            ("AnonPages", 200),
+            ("Cached", 150),
+            ("Inactive(file)", 100),
+        ];
+        let lines = HashMap::from(lines);
+        assert_eq!(node_memory(|line| lines.get(line).copied().unwrap_or(0)), (350, 250));
+    }
+
+    #[test]
+    fn only_local_disk_volumes_are_ephemeral_storage() {
+        let root = tempfile::tempdir().unwrap();
+        for (plugin, source, ephemeral) in [
+            ("empty-dir", json!({"emptyDir": {}}), true),
+            ("configmap", json!({"configMap": {}}), true),
+            ("empty-dir", json!({"emptyDir": {"medium": "Memory"}}), false),
+            ("secret", json!({"secret": {}}), false),
+            ("nfs", json!({"nfs": {}}), false),
+            ("image", json!({"image": {}}), false),
+        ] {
+            let path = root.path().join(format!("kubernetes.io~{plugin}/v"));
+            fs::create_dir_all(&path).unwrap();
+            let mut entry = source.clone();
+            entry["name"] = "v".into();
+            let found = volume(&json!({"spec": {"volumes": [entry]}}), &path, &RemoteDisks::default());
+            assert_eq!(found.is_some_and(|volume| volume.ephemeral), ephemeral, "{source}");
+        }
     }
 }
