@@ -8,16 +8,25 @@
 //! ```
 //! systemd has the same tree with other names. The runtime makes the groups of containers below a pod's.
 
+mod dbus;
+mod systemd;
+mod upkeep;
 mod usage;
 
 use std::{
+    collections::HashMap,
     fs, io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use schema::{Object, ObjectExt};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::pod::resources::{self, Qos};
+use systemd::Systemd;
+pub use upkeep::{keep, of_all_pods};
 pub use usage::Usage;
 
 const ROOT: &str = "/sys/fs/cgroup";
@@ -39,19 +48,29 @@ pub struct Cgroups {
     root: PathBuf,
     /// Version 2: one tree for all controllers.
     unified: bool,
-    systemd: bool,
+    /// With the systemd driver.
+    systemd: Option<Systemd>,
+    cpu_quota: bool,
+    /// What was last set for each path. Locked during a change, so that changes of one cgroup do not overtake each other.
+    applied: Arc<Mutex<HashMap<String, Limits>>>,
 }
 
 impl Cgroups {
     pub fn new(systemd: bool) -> Self {
         let root = PathBuf::from(ROOT);
-        Self { unified: root.join("cgroup.controllers").exists(), root, systemd }
+        let (unified, systemd) = (root.join("cgroup.controllers").exists(), systemd.then(Systemd::default));
+        Self { root, unified, systemd, cpu_quota: true, applied: Arc::default() }
+    }
+
+    /// False: pods' CPU limits are not enforced.
+    pub fn with_cpu_quota(self, cpu_quota: bool) -> Self {
+        Self { cpu_quota, ..self }
     }
 
     /// `classes` lead from all pods to the group: none, `burstable`, `burstable` and a pod's.
     fn path(&self, classes: &[&str]) -> String {
         let mut path = String::from("kubepods");
-        if !self.systemd {
+        if self.systemd.is_none() {
             classes.iter().for_each(|class| path.extend(["/", class]));
             return path;
         }
@@ -76,7 +95,7 @@ impl Cgroups {
     /// The pod's group as the runtime is told it.
     pub fn name(&self, pod: &Object) -> String {
         let path = self.of_pod(pod);
-        if self.systemd { path.rsplit('/').next().unwrap_or_default().to_owned() } else { format!("/{path}") }
+        if self.systemd.is_some() { path.rsplit('/').next().unwrap_or_default().to_owned() } else { format!("/{path}") }
     }
 
     /// The groups above those of pods.
@@ -84,6 +103,26 @@ impl Cgroups {
         self.set(&self.path(&[]), all)?;
         self.set(&self.path(&["besteffort"]), &Limits { shares: Some(resources::shares(0)), ..Limits::default() })?;
         self.set(&self.path(&["burstable"]), &Limits::default())
+    }
+
+    /// False after a failed [`Self::prepare`], and when something has removed those groups.
+    fn is_prepared(&self) -> bool {
+        let applied = self.applied.lock();
+        let paths = [self.path(&[]), self.path(&["besteffort"]), self.path(&["burstable"])];
+        paths.iter().all(|path| applied.contains_key(path) && self.exists(path))
+    }
+
+    fn exists(&self, path: &str) -> bool {
+        if self.unified { self.root.join(path).exists() } else { self.root.join("memory").join(path).exists() }
+    }
+
+    /// Sets the limits of a pod whose group an earlier kubelet has made, once.
+    fn adopt(&self, pod: &Object, processes: Option<i64>) -> io::Result<()> {
+        let (path, mut applied) = (self.of_pod(pod), self.applied.lock());
+        if applied.contains_key(&path) || !self.exists(&path) {
+            return Ok(());
+        }
+        self.apply(&mut applied, &path, &Limits { processes, ..resources::of_pod(pod) })
     }
 
     /// What the burstable pods ask for together counts against the Guaranteed.
@@ -102,6 +141,26 @@ impl Cgroups {
 
     /// Makes the group if it is not there, and sets its limits where they differ.
     fn set(&self, path: &str, limits: &Limits) -> io::Result<()> {
+        blocking(|| self.apply(&mut self.applied.lock(), path, limits))
+    }
+
+    fn apply(&self, applied: &mut HashMap<String, Limits>, path: &str, wanted: &Limits) -> io::Result<()> {
+        if applied.get(path) == Some(wanted) && self.exists(path) {
+            return Ok(());
+        }
+        applied.remove(path);
+        let mut limits = Limits { quota: wanted.quota.map(|quota| if self.cpu_quota { quota } else { 0 }), ..*wanted };
+        if let Some(systemd) = &self.systemd {
+            limits.quota = limits.quota.map(systemd::round_quota);
+            systemd.set(path, &limits, self.unified)?;
+        }
+        // Also with systemd, as runc does: it applies properties later, and only logs what the kernel refuses.
+        self.write(path, &limits)?;
+        applied.insert(path.to_owned(), *wanted);
+        Ok(())
+    }
+
+    fn write(&self, path: &str, limits: &Limits) -> io::Result<()> {
         if self.unified {
             let mut folder = self.root.clone();
             for part in Path::new(path) {
@@ -116,7 +175,7 @@ impl Cgroups {
                 0 => format!("max {}", resources::PERIOD),
                 quota => format!("{quota} {}", resources::PERIOD),
             });
-            put(&folder, "cpu.weight", limits.shares.map(|shares| (1 + (shares - 2) * 9999 / 262_142).to_string()))?;
+            put(&folder, "cpu.weight", limits.shares.map(|shares| weight(shares).to_string()))?;
             put(&folder, "cpu.max", quota)?;
             put(&folder, "memory.max", limits.memory.map(|memory| most(memory, "max")))?;
             return put(&folder, "pids.max", limits.processes.map(|processes| processes.to_string()));
@@ -148,12 +207,22 @@ impl Cgroups {
     pub fn remove_pod(&self, pod: &Object) -> io::Result<()> {
         // Its class may not be known any more.
         let own = format!("pod{}", pod.uid());
-        for path in [self.path(&[&own]), self.path(&["burstable", &own]), self.path(&["besteffort", &own])] {
-            for tree in self.trees() {
-                remove(&tree.join(&path))?;
+        blocking(|| {
+            let mut applied = self.applied.lock();
+            for path in [self.path(&[&own]), self.path(&["burstable", &own]), self.path(&["besteffort", &own])] {
+                let is_known = applied.remove(&path).is_some();
+                if let Some(systemd) = self.systemd.as_ref().filter(|_| is_known || self.exists(&path)) {
+                    if self.usage(&path).is_ok_and(|usage| usage.processes > 0) {
+                        return Err(io::Error::new(io::ErrorKind::ResourceBusy, format!("{path} still has processes")));
+                    }
+                    systemd.stop(&path)?;
+                }
+                for tree in self.trees() {
+                    remove(&tree.join(&path))?;
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     fn trees(&self) -> Vec<PathBuf> {
@@ -163,6 +232,19 @@ impl Cgroups {
         let trees = fs::read_dir(&self.root).into_iter().flatten().flatten();
         trees.map(|tree| tree.path()).filter(|tree| tree.is_dir() && !tree.is_symlink()).collect()
     }
+}
+
+/// Lets the async runtime move its other tasks to another thread while systemd is awaited.
+fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
+/// The cgroup v2 weight for cgroup v1 shares.
+fn weight(shares: i64) -> i64 {
+    1 + (shares - 2) * 9999 / 262_142
 }
 
 fn class(pod: &Object) -> &'static str {
@@ -216,7 +298,7 @@ mod tests {
     use super::*;
 
     fn cgroups(root: &Path, unified: bool, systemd: bool) -> Cgroups {
-        Cgroups { root: root.to_owned(), unified, systemd }
+        Cgroups { root: root.to_owned(), unified, ..Cgroups::new(systemd) }
     }
 
     #[test]
@@ -253,5 +335,11 @@ mod tests {
             ("1024".into(), "-1".into())
         );
         assert_eq!(read("memory/kubepods/memory.limit_in_bytes"), "4096");
+
+        let limited = Limits { quota: Some(50_000), ..limits };
+        for (enforced, quota) in [(true, "50000 100000"), (false, "max 100000")] {
+            cgroups(folder.path(), true, false).with_cpu_quota(enforced).set("kubepods", &limited).unwrap();
+            assert_eq!(read("kubepods/cpu.max"), quota);
+        }
     }
 }

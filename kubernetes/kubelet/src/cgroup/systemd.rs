@@ -1,0 +1,271 @@
+//! Slices, made and changed by systemd. It overwrites what others write into a slice's files, at the latest on a reload.
+
+use std::{
+    io,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use super::{
+    Limits,
+    dbus::{Connection, Error, Value},
+    weight,
+};
+use crate::pod::resources::PERIOD;
+
+const SOCKET: &str = "/run/systemd/private";
+const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
+const MANAGER: &str = "org.freedesktop.systemd1.Manager";
+const UNIT_EXISTS: &str = "org.freedesktop.systemd1.UnitExists";
+const NO_SUCH_UNIT: &str = "org.freedesktop.systemd1.NoSuchUnit";
+/// What starting or stopping a slice may take.
+const JOB: Duration = Duration::from_secs(30);
+const INFINITY: u64 = u64::MAX;
+
+#[derive(Clone, Debug)]
+pub struct Systemd {
+    pub(super) socket: PathBuf,
+}
+
+impl Default for Systemd {
+    fn default() -> Self {
+        Self { socket: SOCKET.into() }
+    }
+}
+
+impl Systemd {
+    /// Starts the slice with this cgroup path, unless it is active, and sets its limits.
+    pub fn set(&self, path: &str, limits: &Limits, unified: bool) -> io::Result<()> {
+        let mut units = path.rsplit('/');
+        let (unit, parent) = (units.next().unwrap_or(path), units.next().unwrap_or("-.slice"));
+        self.with_connection(unit, |bus| {
+            let mut properties = accounting(unified);
+            properties.extend(resources(limits, unified));
+            // A slice that systemd started for a container's scope is adopted as it is.
+            if !is_active(bus, unit)? {
+                start(bus, unit, parent, properties.clone())?;
+            }
+            let until_reboot = Value::Bool(true);
+            manager(bus, "SetUnitProperties", vec![text(unit), until_reboot, list(properties)])
+        })
+    }
+
+    /// systemd kills what still runs in the slice.
+    pub fn stop(&self, path: &str) -> io::Result<()> {
+        let unit = path.rsplit('/').next().unwrap_or(path);
+        self.with_connection(unit, |bus| match manager(bus, "StopUnit", vec![text(unit), text("replace")]) {
+            Err(Error::Refused { name, .. }) if name == NO_SUCH_UNIT => Ok(()),
+            stopping => stopping.and_then(|()| wait(bus, unit, false)),
+        })
+    }
+
+    /// A connection is cheap, and a kept one would break whenever systemd is upgraded.
+    fn with_connection(&self, unit: &str, work: impl FnOnce(&mut Connection) -> Result<(), Error>) -> io::Result<()> {
+        let done = Connection::open(&self.socket).map_err(Error::from).and_then(|mut bus| work(&mut bus));
+        done.map_err(|error| io::Error::other(format!("systemd ({}): {unit}: {error}", self.socket.display())))
+    }
+}
+
+fn start(
+    bus: &mut Connection,
+    unit: &str,
+    parent: &str,
+    mut properties: Vec<(&'static str, Value)>,
+) -> Result<(), Error> {
+    properties.extend([
+        ("Description", text("Kubernetes pods")),
+        ("Wants", Value::Array("s".into(), vec![text(parent)])),
+        // Otherwise a shutdown stops the slice while the kubelet still runs its pods.
+        ("DefaultDependencies", Value::Bool(false)),
+    ]);
+    let auxiliary = Value::Array("(sa(sv))".into(), Vec::new());
+    match manager(bus, "StartTransientUnit", vec![text(unit), text("replace"), list(properties), auxiliary]) {
+        Err(Error::Refused { name, .. }) if name == UNIT_EXISTS => {
+            manager(bus, "StartUnit", vec![text(unit), text("replace")])?;
+        }
+        started => started?,
+    }
+    wait(bus, unit, true)
+}
+
+fn wait(bus: &mut Connection, unit: &str, active: bool) -> Result<(), Error> {
+    let (begun, mut pause) = (Instant::now(), Duration::from_millis(1));
+    while is_active(bus, unit)? != active {
+        if begun.elapsed() > JOB {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the job did not finish").into());
+        }
+        std::thread::sleep(pause);
+        pause = (pause * 2).min(Duration::from_millis(200));
+    }
+    Ok(())
+}
+
+/// Asking for a unit's object loads the unit, so this works for slices that systemd does not know yet.
+fn is_active(bus: &mut Connection, unit: &str) -> Result<bool, Error> {
+    let arguments = vec![text("org.freedesktop.systemd1.Unit"), text("ActiveState")];
+    let state = bus.call(&object_path(unit), "org.freedesktop.DBus.Properties", "Get", arguments)?;
+    Ok(state == [Value::Variant(Box::new(text("active")))])
+}
+
+pub(super) fn object_path(unit: &str) -> String {
+    let escape = |byte: u8| if byte.is_ascii_alphanumeric() { char::from(byte).into() } else { format!("_{byte:02x}") };
+    format!("{MANAGER_PATH}/unit/{}", unit.bytes().map(escape).collect::<String>())
+}
+
+fn manager(bus: &mut Connection, method: &str, arguments: Vec<Value>) -> Result<(), Error> {
+    bus.call(MANAGER_PATH, MANAGER, method, arguments).map(drop)
+}
+
+fn text(text: &str) -> Value {
+    Value::Text(text.into())
+}
+
+fn list(properties: Vec<(&str, Value)>) -> Value {
+    let pairs =
+        properties.into_iter().map(|(name, value)| Value::Struct(vec![text(name), Value::Variant(value.into())]));
+    Value::Array("(sv)".into(), pairs.collect())
+}
+
+/// Makes systemd keep these controllers enabled for the slice, also where it has no limit.
+fn accounting(unified: bool) -> Vec<(&'static str, Value)> {
+    let io = if unified { "IOAccounting" } else { "BlockIOAccounting" };
+    ["MemoryAccounting", "CPUAccounting", io, "TasksAccounting"].map(|name| (name, Value::Bool(true))).into()
+}
+
+fn resources(limits: &Limits, unified: bool) -> Vec<(&'static str, Value)> {
+    let limit = |value: i64| Value::U64(u64::try_from(value).ok().filter(|value| *value > 0).unwrap_or(INFINITY));
+    let properties = [
+        limits
+            .shares
+            .map(|shares| if unified { ("CPUWeight", limit(weight(shares))) } else { ("CPUShares", limit(shares)) }),
+        limits.quota.map(|quota| ("CPUQuotaPerSecUSec", limit(quota.saturating_mul(1_000_000 / PERIOD)))),
+        limits.memory.map(|memory| (if unified { "MemoryMax" } else { "MemoryLimit" }, limit(memory))),
+        limits.processes.map(|processes| ("TasksMax", limit(processes))),
+    ];
+    properties.into_iter().flatten().collect()
+}
+
+/// systemd stores a quota as whole percent of a CPU. Rounding up keeps a pod's quota above those of its containers.
+pub fn round_quota(quota: i64) -> i64 {
+    let percent = PERIOD / 100;
+    quota.saturating_add(percent - 1) / percent * percent
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, fs, os::unix::net::UnixListener, path::Path, sync::Arc};
+
+    use parking_lot::Mutex;
+    use serde_json::json;
+
+    use super::{
+        super::{Cgroups, dbus},
+        *,
+    };
+
+    const POD: &str = "kubepods-burstable-poda_b.slice";
+
+    /// The active units with their properties.
+    type Units = Arc<Mutex<BTreeMap<String, BTreeMap<String, Value>>>>;
+
+    /// Cgroups in a directory, with a mock of systemd that checks the signatures of calls.
+    fn mock(root: &Path) -> (Cgroups, Units) {
+        let (socket, units) = (root.join("private"), Units::default());
+        let (listener, state) = (UnixListener::bind(&socket).unwrap(), units.clone());
+        std::thread::spawn(move || {
+            for stream in listener.incoming() {
+                let _ = dbus::serve(stream.unwrap(), |path, member, arguments| answer(&state, path, member, arguments));
+            }
+        });
+        let systemd = Some(Systemd { socket });
+        (Cgroups { root: root.to_owned(), unified: true, systemd, ..Cgroups::new(false) }, units)
+    }
+
+    fn answer(units: &Units, path: &str, member: &str, arguments: &[Value]) -> Result<Vec<Value>, &'static str> {
+        use Value::{Array, Bool, Struct, Text, Variant};
+        let mut units = units.lock();
+        let pairs = |list: &[Value]| -> Vec<(String, Value)> {
+            let pair = |pair: &Value| match pair {
+                Struct(pair) => match pair.as_slice() {
+                    [Text(name), Variant(value)] => (name.clone(), Value::clone(value)),
+                    other => panic!("{other:?}"),
+                },
+                other => panic!("{other:?}"),
+            };
+            list.iter().map(pair).collect()
+        };
+        match (member, arguments) {
+            ("Get", [Text(_), Text(_)]) => {
+                let active = units.keys().any(|unit| object_path(unit) == path);
+                return Ok(vec![Variant(Box::new(text(if active { "active" } else { "inactive" })))]);
+            }
+            ("StartTransientUnit", [Text(unit), Text(_), Array(_, properties), Array(auxiliary, _)]) => {
+                assert_eq!((auxiliary.as_str(), units.contains_key(unit)), ("(sa(sv))", false));
+                // As if the administrator had written a unit file for this one.
+                if unit == "kubepods-besteffort.slice" {
+                    return Err(UNIT_EXISTS);
+                }
+                units.insert(unit.clone(), pairs(properties).into_iter().collect());
+            }
+            ("StartUnit", [Text(unit), Text(_)]) => drop(units.insert(unit.clone(), BTreeMap::new())),
+            ("SetUnitProperties", [Text(unit), Bool(true), Array(_, properties)]) => {
+                units.get_mut(unit).ok_or(NO_SUCH_UNIT)?.extend(pairs(properties));
+            }
+            ("StopUnit", [Text(unit), Text(_)]) => drop(units.remove(unit).ok_or(NO_SUCH_UNIT)?),
+            _ => return Err("org.freedesktop.DBus.Error.InvalidArgs"),
+        }
+        Ok(Vec::new())
+    }
+
+    fn pod(memory: &str) -> schema::Object {
+        let resources = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "1255m", "memory": memory}});
+        json!({"metadata": {"uid": "a-b"}, "spec": {"containers": [{"resources": resources}]}, "status": {"qosClass": "Burstable"}})
+    }
+
+    #[test]
+    fn systemd_makes_changes_and_stops_slices() {
+        let root = tempfile::tempdir().unwrap();
+        let (cgroups, units) = mock(root.path());
+        let property = |unit: &str, name: &str| units.lock()[unit][name].clone();
+        cgroups.prepare(&Limits { memory: Some(1 << 30), ..Limits::default() }).unwrap();
+        assert_eq!(property("kubepods.slice", "MemoryMax"), Value::U64(1 << 30));
+        assert_eq!(property("kubepods-besteffort.slice", "CPUWeight"), Value::U64(1));
+
+        cgroups.set_pod(&pod("100Mi"), Some(50)).unwrap();
+        let limits = ["MemoryMax", "CPUWeight", "CPUQuotaPerSecUSec", "TasksMax"].map(|name| property(POD, name));
+        assert_eq!(limits, [104_857_600, 39, 1_260_000, 50].map(Value::U64));
+        assert_eq!(property(POD, "Wants"), Value::Array("s".into(), vec![text("kubepods-burstable.slice")]));
+        cgroups.set_pod(&pod("0"), Some(50)).unwrap();
+        assert_eq!(property(POD, "MemoryMax"), Value::U64(INFINITY));
+
+        // Stopping a slice would kill its processes.
+        let processes = root.path().join(cgroups.of_pod(&pod("0"))).join("cgroup.procs");
+        fs::write(&processes, "12\n").unwrap();
+        assert_eq!(cgroups.remove_pod(&pod("0")).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+        assert!(units.lock().contains_key(POD));
+        fs::remove_file(processes).unwrap();
+        cgroups.remove_pod(&pod("0")).unwrap();
+        cgroups.remove_pod(&pod("0")).unwrap();
+        assert!(!units.lock().contains_key(POD));
+    }
+
+    #[test]
+    fn slices_of_an_earlier_kubelet_are_adopted() {
+        let root = tempfile::tempdir().unwrap();
+        let (cgroups, units) = mock(root.path());
+        cgroups.adopt(&pod("100Mi"), None).unwrap();
+        assert!(units.lock().is_empty(), "a pod without a cgroup gets none");
+
+        fs::create_dir_all(root.path().join(cgroups.of_pod(&pod("100Mi")))).unwrap();
+        units.lock().insert(POD.into(), BTreeMap::new());
+        cgroups.adopt(&pod("100Mi"), None).unwrap();
+        // From then on the pod's worker decides.
+        cgroups.adopt(&pod("200Mi"), None).unwrap();
+        assert_eq!(units.lock()[POD]["MemoryMax"], Value::U64(104_857_600));
+    }
+
+    #[test]
+    fn names_are_escaped_in_object_paths() {
+        assert_eq!(object_path("a-pod1_2.slice"), "/org/freedesktop/systemd1/unit/a_2dpod1_5f2_2eslice");
+    }
+}
