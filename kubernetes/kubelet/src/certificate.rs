@@ -2,6 +2,7 @@
 //! node itself. Files and names are the stock ones, so either kubelet goes on with the other's.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     net::IpAddr,
     os::unix::fs::{OpenOptionsExt, symlink},
@@ -17,11 +18,11 @@ use schema::{Object, ObjectExt};
 use serde_json::json;
 use time::{OffsetDateTime, macros::format_description};
 use tracing::{info, warn};
-use x509_parser::pem::Pem;
+use x509_parser::{certificate::X509Certificate, extensions::GeneralName, pem::Pem};
 
 use crate::Options;
 
-const RETRY: Duration = Duration::from_secs(10);
+pub const RETRY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
@@ -59,15 +60,42 @@ impl Purpose {
 
 /// When a certificate's time begins and ends, in seconds since 1970.
 fn life(file: &Path) -> Option<(i64, i64)> {
-    let text = fs::read(file).ok()?;
-    let certificate = Pem::iter_from_buffer(&text).flatten().find(|block| block.label == "CERTIFICATE")?;
-    let validity = certificate.parse_x509().ok()?.validity().clone();
-    Some((validity.not_before.timestamp(), validity.not_after.timestamp()))
+    inspect(&fs::read(file).ok()?, |found| {
+        (found.validity().not_before.timestamp(), found.validity().not_after.timestamp())
+    })
+}
+
+/// Looks at the first certificate in a PEM text.
+fn inspect<T>(pem: &[u8], look: impl FnOnce(&X509Certificate) -> T) -> Option<T> {
+    let block = Pem::iter_from_buffer(pem).flatten().find(|block| block.label == "CERTIFICATE")?;
+    block.parse_x509().ok().map(|certificate| look(&certificate))
+}
+
+/// A certificate that is not valid yet counts as valid: then it is this machine's clock that is wrong.
+pub fn has_expired(pem: &[u8]) -> bool {
+    let end = inspect(pem, |certificate| certificate.validity().not_after.timestamp());
+    end.is_none_or(|end| end < OffsetDateTime::now_utc().unix_timestamp())
 }
 
 pub fn is_valid(file: &Path) -> bool {
-    let now = OffsetDateTime::now_utc().unix_timestamp();
-    life(file).is_some_and(|(begin, end)| (begin..end).contains(&now))
+    fs::read(file).is_ok_and(|pem| !has_expired(&pem))
+}
+
+/// Whether a serving certificate is for this name, and for these addresses and no others.
+pub fn names_exactly(file: &Path, name: &str, addresses: &[IpAddr]) -> bool {
+    let compare = |certificate: &X509Certificate| {
+        let Ok(Some(names)) = certificate.subject_alternative_name() else { return false };
+        let names = &names.value.general_names;
+        let certified = names.iter().filter_map(|name| match name {
+            GeneralName::IPAddress(bytes) => {
+                <[u8; 4]>::try_from(*bytes).map(IpAddr::from).or(<[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok()
+            }
+            _ => None,
+        });
+        names.contains(&GeneralName::DNSName(name))
+            && certified.collect::<BTreeSet<_>>() == addresses.iter().copied().collect()
+    };
+    fs::read(file).ok().and_then(|pem| inspect(&pem, compare)).unwrap_or(false)
 }
 
 /// Returns when a new certificate is in place of the one that has used up most of its time. Never, if there is none.
@@ -93,7 +121,12 @@ pub async fn get(client: &Client, options: &Options, purpose: Purpose, addresses
     }
 }
 
-async fn request(client: &Client, options: &Options, purpose: Purpose, addresses: &[IpAddr]) -> Result<(), BoxError> {
+pub async fn request(
+    client: &Client,
+    options: &Options,
+    purpose: Purpose,
+    addresses: &[IpAddr],
+) -> Result<(), BoxError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
@@ -150,15 +183,24 @@ fn keep(options: &Options, purpose: Purpose, chain: &str, key: &str) -> io::Resu
     let stamp = format_description!("[year]-[month]-[day]-[hour]-[minute]-[second]");
     let stamp = OffsetDateTime::now_utc().format(&stamp).map_err(io::Error::other)?;
     let file = options.cert_dir.join(format!("{}-{stamp}.pem", purpose.name()));
-    let mut open = fs::OpenOptions::new();
-    io::Write::write_all(
-        &mut open.write(true).create(true).truncate(true).mode(0o600).open(&file)?,
-        format!("{chain}{key}").as_bytes(),
-    )?;
+    write_private(&file, format!("{chain}{key}").as_bytes())?;
     let next = options.cert_dir.join(format!("{}-next.pem", purpose.name()));
     let _ = fs::remove_file(&next);
     symlink(&file, &next)?;
-    fs::rename(next, purpose.file(options))
+    fs::rename(next, purpose.file(options))?;
+    fs::File::open(&options.cert_dir)?.sync_all()
+}
+
+/// After a power cut the file is whole or as it was before: the token that got the certificate may have expired by then.
+fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
+    let _ = fs::remove_file(&temporary);
+    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    io::Write::write_all(&mut file, content)?;
+    file.sync_all()?;
+    fs::rename(temporary, path)?;
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    fs::File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// The node's own kubeconfig, made of the one that it began with.
@@ -177,9 +219,7 @@ pub fn write_kubeconfig(options: &Options, first: &Path, own: &Path) -> Result<(
         }],
     });
     own.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let mut open = fs::OpenOptions::new();
-    let mut file = open.write(true).create(true).truncate(true).mode(0o600).open(own)?;
-    Ok(io::Write::write_all(&mut file, config.to_string().as_bytes())?)
+    Ok(write_private(own, config.to_string().as_bytes())?)
 }
 
 #[cfg(test)]
@@ -205,5 +245,19 @@ mod tests {
         write_kubeconfig(&options, &first, &own).unwrap();
         Client::from_kubeconfig(&own).unwrap();
         assert!(!fs::read_to_string(own).unwrap().contains("token"));
+    }
+
+    #[test]
+    fn a_serving_certificate_fits_only_its_addresses() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let params = CertificateParams::new(["n", "10.0.0.1", "fd00::1"].map(str::to_owned)).unwrap();
+        fs::write(&file, params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()).unwrap();
+        let fits = |name, addresses: &[&str]| {
+            names_exactly(file.path(), name, &addresses.iter().map(|text| text.parse().unwrap()).collect::<Vec<_>>())
+        };
+        assert!(fits("n", &["fd00::1", "10.0.0.1"]));
+        assert!(
+            !fits("n", &["10.0.0.2", "fd00::1"]) && !fits("n", &["10.0.0.1"]) && !fits("m", &["10.0.0.1", "fd00::1"])
+        );
     }
 }

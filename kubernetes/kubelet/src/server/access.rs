@@ -6,7 +6,7 @@ use std::{
 };
 
 use api_client::{
-    Client, Error,
+    BoxError, Client, Resource,
     resource::{SUBJECT_ACCESS_REVIEWS, TOKEN_REVIEWS},
 };
 use http::{HeaderMap, Method, StatusCode, header};
@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use tracing::warn;
 
 use super::Refusal;
@@ -21,9 +22,8 @@ use crate::Options;
 
 /// Answers that are kept.
 const KEPT: usize = 1024;
-const TOKEN: Duration = Duration::from_secs(120);
-const ALLOWED: Duration = Duration::from_secs(300);
-const DENIED: Duration = Duration::from_secs(30);
+/// What a review by the API server may take.
+const REVIEW: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct User {
@@ -34,17 +34,29 @@ pub struct User {
     extra: String,
 }
 
-impl User {
-    /// As client certificates say it: the common name, and one group an organization.
-    pub fn of_certificate(certificate: &CertificateDer) -> Option<Self> {
-        let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
+/// A client whose certificate the TLS handshake has verified.
+pub struct Peer {
+    user: User,
+    /// Seconds since 1970. A connection can outlive its certificate.
+    expires: i64,
+}
+
+impl Peer {
+    /// The user is the last common name, as for the API server; each organization is a group.
+    pub fn of_chain(chain: &[CertificateDer]) -> Option<Self> {
+        let (_, certificate) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
         let subject = certificate.subject();
-        let name = subject.iter_common_name().next()?.as_str().ok()?.to_owned();
+        let name = subject.iter_common_name().last()?.as_str().ok().filter(|name| !name.is_empty())?.to_owned();
         let groups = subject.iter_organization().filter_map(|group| Some(group.as_str().ok()?.to_owned()));
         let groups = groups.chain(["system:authenticated".to_owned()]).collect();
-        Some(Self { name, groups, ..Self::default() })
+        Some(Self {
+            user: User { name, groups, ..User::default() },
+            expires: certificate.validity().not_after.timestamp(),
+        })
     }
+}
 
+impl User {
     fn anonymous() -> Self {
         Self { name: "system:anonymous".into(), groups: vec!["system:unauthenticated".into()], ..Self::default() }
     }
@@ -88,7 +100,12 @@ pub struct Access {
     token_review: bool,
     access_review: bool,
     anonymous: bool,
-    users: Answers<String, User>,
+    token_ttl: Duration,
+    allowed_ttl: Duration,
+    denied_ttl: Duration,
+    /// By the token's hash. Bad tokens are kept apart, so that they cannot push out good ones.
+    users: Answers<[u8; 32], User>,
+    bad_tokens: Answers<[u8; 32], ()>,
     decisions: Answers<(User, &'static str, &'static str), bool>,
 }
 
@@ -100,29 +117,29 @@ impl Access {
             token_review: options.token_review,
             access_review: options.access_review,
             anonymous: options.anonymous,
+            token_ttl: options.token_ttl,
+            allowed_ttl: options.allowed_ttl,
+            denied_ttl: options.denied_ttl,
             users: Answers::new(),
+            bad_tokens: Answers::new(),
             decisions: Answers::new(),
         }
     }
 
-    /// Lets the request through, or says why not. `known` is who the client's certificate says it is.
+    /// Lets the request through, or says why not. `first` is the first segment of its path.
     pub async fn check(
         &self,
-        known: Option<&User>,
+        peer: Option<&Peer>,
         headers: &HeaderMap,
         method: &Method,
-        path: &str,
+        first: &str,
     ) -> Result<(), Refusal> {
-        let user = match known {
-            Some(user) => Some(user.clone()),
-            None => self.by_token(headers).await,
-        };
-        let nobody = || Refusal(StatusCode::UNAUTHORIZED, "Unauthorized".into());
-        let user = user.or_else(|| self.anonymous.then(User::anonymous)).ok_or_else(nobody)?;
+        let user = self.authenticate(peer, headers).await;
+        let user = user.ok_or_else(|| Refusal(StatusCode::UNAUTHORIZED, "Unauthorized".into()))?;
         if !self.access_review {
             return Ok(());
         }
-        let (verb, parts) = (verb(method), parts(path));
+        let (verb, parts) = (verb(method, first), parts(first));
         for part in parts {
             if self.allows(&user, verb, part).await? {
                 return Ok(());
@@ -133,31 +150,48 @@ impl Access {
         Err(Refusal(StatusCode::FORBIDDEN, text))
     }
 
-    async fn by_token(&self, headers: &HeaderMap) -> Option<User> {
-        let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-        let (scheme, token) = value.split_once(' ')?;
-        if !self.token_review || !scheme.eq_ignore_ascii_case("bearer") || token.trim().is_empty() {
-            return None;
+    /// Only a request without credentials is anonymous. One whose credentials fail is nobody's.
+    async fn authenticate(&self, peer: Option<&Peer>, headers: &HeaderMap) -> Option<User> {
+        let now = time::OffsetDateTime::now_utc().unix_timestamp();
+        match (peer, bearer(headers).filter(|_| self.token_review)) {
+            (Some(peer), _) if now <= peer.expires => Some(peer.user.clone()),
+            (_, Some(token)) => self.by_token(&token).await,
+            (Some(_), None) => None,
+            (None, None) => self.anonymous.then(User::anonymous),
         }
-        let token = token.trim().to_owned();
-        if let Some(user) = self.users.get(&token) {
+    }
+
+    async fn by_token(&self, token: &str) -> Option<User> {
+        let key: [u8; 32] = Sha256::digest(token).into();
+        if let Some(user) = self.users.get(&key) {
             return Some(user);
+        }
+        if self.bad_tokens.get(&key).is_some() {
+            return None;
         }
         let review = json!({
             "kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1", "metadata": {}, "spec": {"token": token},
         });
-        match self.client.create(&TOKEN_REVIEWS, &review).await {
+        match self.review(&TOKEN_REVIEWS, &review).await {
             Ok(answer) if answer.flag("/status/authenticated") => {
                 let user = User::of_review(&answer["status"]["user"]);
-                self.users.put(token, user.clone(), TOKEN);
+                self.users.put(key, user.clone(), self.token_ttl);
                 Some(user)
             }
-            Ok(_) => None,
+            Ok(_) => {
+                // Briefly: the API server may only not have seen a new token's pod yet.
+                self.bad_tokens.put(key, (), self.token_ttl.min(Duration::from_secs(10)));
+                None
+            }
             Err(error) => {
                 warn!(%error, "a token could not be checked");
                 None
             }
         }
+    }
+
+    async fn review(&self, resource: &Resource, review: &Object) -> Result<Object, BoxError> {
+        Ok(tokio::time::timeout(REVIEW, self.client.create(resource, review)).await??)
     }
 
     async fn allows(&self, user: &User, verb: &'static str, part: &'static str) -> Result<bool, Refusal> {
@@ -171,11 +205,11 @@ impl Access {
             let text = format!("Authorization error (user={name}, verb={verb}, resource=nodes, subresource={part})");
             Refusal(StatusCode::INTERNAL_SERVER_ERROR, text)
         })?;
-        self.decisions.put(question, allowed, if allowed { ALLOWED } else { DENIED });
+        self.decisions.put(question, allowed, if allowed { self.allowed_ttl } else { self.denied_ttl });
         Ok(allowed)
     }
 
-    async fn ask(&self, user: &User, verb: &str, part: &str) -> Result<bool, Error> {
+    async fn ask(&self, user: &User, verb: &str, part: &str) -> Result<bool, BoxError> {
         let review = json!({
             "kind": "SubjectAccessReview",
             "apiVersion": "authorization.k8s.io/v1",
@@ -190,13 +224,22 @@ impl Access {
                 },
             },
         });
-        Ok(self.client.create(&SUBJECT_ACCESS_REVIEWS, &review).await?.flag("/status/allowed"))
+        Ok(self.review(&SUBJECT_ACCESS_REVIEWS, &review).await?.flag("/status/allowed"))
     }
 }
 
-fn verb(method: &Method) -> &'static str {
+fn bearer(headers: &HeaderMap) -> Option<String> {
+    let value = String::from_utf8_lossy(headers.get(header::AUTHORIZATION)?.as_bytes());
+    let mut words = value.split_whitespace();
+    words.next().filter(|scheme| scheme.eq_ignore_ascii_case("bearer"))?;
+    words.next().map(str::to_owned)
+}
+
+fn verb(method: &Method, first: &str) -> &'static str {
     match method.as_str() {
         "POST" => "create",
+        // A WebSocket begins with GET, but permission to read must not let anyone run commands.
+        "GET" if matches!(first, "exec" | "attach" | "portForward") => "create",
         "GET" => "get",
         "PUT" => "update",
         "PATCH" => "patch",
@@ -206,8 +249,7 @@ fn verb(method: &Method) -> &'static str {
 }
 
 /// The subresources of `nodes` whose right opens this path, any of them.
-fn parts(path: &str) -> &'static [&'static str] {
-    let first = path.trim_start_matches('/').split('/').next().unwrap_or_default();
+fn parts(first: &str) -> &'static [&'static str] {
     match first {
         "stats" => &["stats"],
         "metrics" => &["metrics"],
@@ -216,6 +258,8 @@ fn parts(path: &str) -> &'static [&'static str] {
         "pods" | "runningpods" => &["pods", "proxy"],
         "healthz" => &["healthz", "proxy"],
         "configz" => &["configz", "proxy"],
+        "statusz" => &["statusz"],
+        "flagz" => &["configz"],
         _ => &["proxy"],
     }
 }
@@ -253,12 +297,45 @@ mod tests {
         let check = async |headers: &HeaderMap, path: &str| {
             access.check(None, headers, &Method::GET, path).await.map_err(|Refusal(code, text)| (code.as_u16(), text))
         };
-        assert_eq!(check(&headers, "/metrics").await, Err((401, "Unauthorized".into())));
+        assert_eq!(check(&headers, "metrics").await, Err((401, "Unauthorized".into())));
         headers.insert("authorization", "Bearer bad".parse().unwrap());
-        assert_eq!(check(&headers, "/metrics").await, Err((401, "Unauthorized".into())));
+        assert_eq!(check(&headers, "metrics").await, Err((401, "Unauthorized".into())));
         headers.insert("authorization", "Bearer good".parse().unwrap());
-        assert_eq!(check(&headers, "/metrics/cadvisor").await, Ok(()));
+        assert_eq!(check(&headers, "metrics").await, Ok(()));
         let refusal = "Forbidden (user=prometheus, verb=get, resource=nodes, subresource(s)=[pods proxy])\n";
-        assert_eq!(check(&headers, "/pods").await, Err((403, refusal.into())));
+        assert_eq!(check(&headers, "pods").await, Err((403, refusal.into())));
+    }
+
+    async fn status(access: &Access, peer: Option<&Peer>, token: Option<&str>, first: &str) -> u16 {
+        let headers = token.map(|token| (header::AUTHORIZATION, format!("Bearer {token}").parse().unwrap()));
+        let checked = access.check(peer, &headers.into_iter().collect(), &Method::GET, first).await;
+        checked.map_or_else(|Refusal(code, _)| code.as_u16(), |()| 200)
+    }
+
+    #[tokio::test]
+    async fn failed_credentials_are_not_anonymous() {
+        let access = Access::new(server(), &Options { anonymous: true, access_review: false, ..Options::default() });
+        assert_eq!(status(&access, None, None, "pods").await, 200);
+        assert_eq!(status(&access, None, Some("bad"), "pods").await, 401);
+        assert_eq!(status(&access, None, Some("bad"), "pods").await, 401);
+        let expired = Peer { user: User::default(), expires: 1 };
+        assert_eq!(status(&access, Some(&expired), None, "pods").await, 401);
+        assert_eq!(status(&access, Some(&expired), Some("good"), "pods").await, 200);
+    }
+
+    #[test]
+    fn streams_need_more_than_permission_to_read() {
+        assert_eq!(["exec", "attach", "portForward"].map(|first| verb(&Method::GET, first)), ["create"; 3]);
+        assert_eq!(verb(&Method::GET, "containerLogs"), "get");
+    }
+
+    #[test]
+    fn the_last_common_name_counts() {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "first");
+        params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "last");
+        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        assert_eq!(Peer::of_chain(&[certificate.der().clone()]).unwrap().user.name, "last");
     }
 }

@@ -9,39 +9,26 @@
 
 mod access;
 mod attach;
+mod connections;
 mod facts;
 mod identity;
 mod logs;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc};
 
-use api_client::{Body, BoxError, body};
+use api_client::{Body, body};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::BodyExt;
-use hyper::service::service_fn;
-use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
-    server::conn::auto,
-};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpListener,
-    sync::Semaphore,
-    task::JoinSet,
-};
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
-use tracing::{debug, error, info, warn};
 
-use crate::{
-    certificate::{self, Purpose},
-    host::Host,
-};
-use access::{Access, User};
+use crate::host::Host;
+use access::{Access, Peer};
+use connections::{Activity, HANDSHAKE, accept, listen, talk};
+pub use identity::check as check_identity;
 
-/// Connections at a time. More wait.
-const CONNECTIONS: usize = 1000;
-const HANDSHAKE: Duration = Duration::from_secs(10);
+/// The paths that `enableDebuggingHandlers: false` turns off.
+const DEBUGGING: [&str; 8] = ["run", "exec", "attach", "portForward", "containerLogs", "runningpods", "debug", "logs"];
 
 /// An answer that is not what was asked for: plain text, as the stock kubelet's.
 #[derive(Debug)]
@@ -72,101 +59,44 @@ impl Refusal {
 pub async fn serve(host: Arc<Host>) {
     let options = &host.options;
     let checked = async {
-        if options.port == 0 {
-            return;
-        }
-        let listen = SocketAddr::new(options.address, options.port);
-        let addresses: Vec<_> = host.node_addresses.iter().filter_map(|address| address.parse().ok()).collect();
-        let from_cluster = options.server_identity.is_none() && options.server_bootstrap;
-        if from_cluster && !certificate::is_valid(&Purpose::Server.file(options)) {
-            certificate::get(&host.client, options, Purpose::Server, &addresses).await;
-        }
-        loop {
-            let tls = match identity::config(options, &addresses) {
-                Ok(tls) => TlsAcceptor::from(Arc::new(tls)),
-                Err(error) => {
-                    return error!(%error, "no server: its certificate or the client authority is not valid");
-                }
-            };
-            tokio::select! {
-                () = accept(&host, listen, Some(tls)) => {}
-                () = certificate::renewed(&host.client, options, Purpose::Server, &addresses), if from_cluster => {}
-            }
+        if options.port != 0 {
+            let (config, configs) = watch::channel(None);
+            tokio::join!(identity::keep(&host, config), serve_tls(&host, configs));
         }
     };
     let open = async {
         if options.healthz_port != 0 {
-            accept(&host, SocketAddr::new(options.healthz_address, options.healthz_port), None).await;
+            let listener = listen(SocketAddr::new(options.healthz_address, options.healthz_port)).await;
+            accept(listener, |stream, activity| {
+                let host = host.clone();
+                talk(stream, activity, move |request| health(host.clone(), request))
+            })
+            .await;
         }
     };
     tokio::join!(checked, open);
 }
 
-async fn accept(host: &Arc<Host>, listen: SocketAddr, tls: Option<TlsAcceptor>) {
-    let mut told = false;
-    let listener = loop {
-        match TcpListener::bind(listen).await {
-            Ok(listener) => break listener,
-            // The kubelet before this one may be about to end.
-            Err(_) if told => {}
-            Err(error) => {
-                warn!(%listen, %error, "cannot listen, trying again: until then no logs, exec or metrics of this node");
-                told = true;
-            }
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    };
-    info!(%listen, "listening");
-    let access = Arc::new(Access::new(host.client.clone(), &host.options));
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
-    // They end with the kubelet, so that nobody goes on asking one that knows nothing new.
-    let mut connections = JoinSet::new();
-    loop {
-        while connections.try_join_next().is_some() {}
-        let place = places.clone().acquire_owned().await;
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                warn!(%error, "no connection accepted");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        let _ = stream.set_nodelay(true);
-        let (host, access, tls) = (host.clone(), access.clone(), tls.clone());
-        connections.spawn(async move {
-            let _place = place;
-            let ended = match tls {
-                None => talk(stream, move |request| health(host.clone(), request)).await,
-                Some(tls) => match tokio::time::timeout(HANDSHAKE, tls.accept(stream)).await {
-                    Ok(Ok(stream)) => {
-                        let known = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                        let known = Arc::new(known.and_then(User::of_certificate));
-                        talk(stream, move |request| answer(host.clone(), access.clone(), known.clone(), request)).await
-                    }
-                    Ok(Err(error)) => Err(error.into()),
-                    Err(late) => Err(late.into()),
-                },
-            };
-            if let Err(error) = ended {
-                debug!(%error, "connection ended");
-            }
-        });
+async fn serve_tls(host: &Arc<Host>, mut configs: watch::Receiver<Option<TlsAcceptor>>) {
+    if configs.wait_for(Option::is_some).await.is_err() {
+        return;
     }
-}
-
-async fn talk<S, F>(stream: S, answer: impl Fn(Request<Body>) -> F + Clone + Send + 'static) -> Result<(), BoxError>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    F: Future<Output = Response<Body>> + Send + 'static,
-{
-    let service = service_fn(move |request: Request<hyper::body::Incoming>| {
-        let answer = answer(request.map(|body| body.map_err(BoxError::from).boxed_unsync()));
-        async { Ok::<_, std::convert::Infallible>(answer.await) }
-    });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE);
-    builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await
+    let listener = listen(SocketAddr::new(host.options.address, host.options.port)).await;
+    let access = Arc::new(Access::new(host.client.clone(), &host.options));
+    accept(listener, |stream, activity| {
+        let (host, access, tls) = (host.clone(), access.clone(), configs.borrow().clone());
+        async move {
+            let tls = tls.ok_or("no serving certificate")?;
+            let stream = tokio::time::timeout(HANDSHAKE, tls.accept(stream)).await??;
+            let peer = Arc::new(stream.get_ref().1.peer_certificates().and_then(Peer::of_chain));
+            let state = activity.clone();
+            talk(stream, activity, move |request| {
+                answer(host.clone(), access.clone(), peer.clone(), state.clone(), request)
+            })
+            .await
+        }
+    })
+    .await;
 }
 
 async fn health(host: Arc<Host>, request: Request<Body>) -> Response<Body> {
@@ -181,27 +111,35 @@ fn unknown() -> Refusal {
 async fn answer(
     host: Arc<Host>,
     access: Arc<Access>,
-    known: Arc<Option<User>>,
+    peer: Arc<Option<Peer>>,
+    activity: Activity,
     request: Request<Body>,
 ) -> Response<Body> {
-    let path = request.uri().path().to_owned();
-    let checked = access.check(known.as_ref().as_ref(), request.headers(), request.method(), &path).await;
-    let answered = match checked {
-        Ok(()) => route(&host, &path, request).await,
-        Err(refusal) => Err(refusal),
-    };
-    answered.unwrap_or_else(Refusal::answer)
+    // Authorization and routing see the same segments.
+    let decoded: Vec<_> = request.uri().path().trim_matches('/').split('/').map(decoded).collect();
+    let parts: Vec<&str> = decoded.iter().map(String::as_str).collect();
+    let first = parts.first().copied().unwrap_or_default();
+    if let Err(refusal) = access.check(peer.as_ref().as_ref(), request.headers(), request.method(), first).await {
+        return refusal.answer();
+    }
+    let in_progress = activity.authorized();
+    in_progress.until_end_of(route(&host, &parts, request).await.unwrap_or_else(Refusal::answer))
 }
 
-async fn route(host: &Arc<Host>, path: &str, request: Request<Body>) -> Result<Response<Body>, Refusal> {
-    let decoded: Vec<_> = path.trim_matches('/').split('/').map(decoded).collect();
-    let parts: Vec<&str> = decoded.iter().map(String::as_str).collect();
+async fn route(host: &Arc<Host>, parts: &[&str], request: Request<Body>) -> Result<Response<Body>, Refusal> {
     let reads = request.method() == Method::GET;
-    match parts.as_slice() {
+    let debugging = host.options.debugging_handlers;
+    match parts {
+        [first, ..] if !debugging && DEBUGGING.contains(first) => {
+            Err(Refusal(StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.\n".into()))
+        }
+        ["exec" | "attach" | "portForward", ..] if !reads && request.method() != Method::POST => {
+            Err(Refusal(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed".into()))
+        }
         ["healthz", ..] if reads => Ok(facts::healthz(host)),
         ["pods"] if reads => Ok(json(&facts::pods(host))),
         ["runningpods"] if reads => facts::running_pods(host).await.map(|pods| json(&pods)),
-        ["configz"] if reads => Ok(json(&serde_json::json!({"kubeletconfig": host.options.document}))),
+        ["configz"] if reads && debugging => Ok(json(&serde_json::json!({"kubeletconfig": host.options.in_force()}))),
         ["stats", "summary"] if reads => Ok(json(&crate::stats::summary(host).await)),
         ["metrics", which @ ..] if reads => {
             let text = crate::stats::metrics(host, which.first().copied().unwrap_or_default()).await;

@@ -1,0 +1,264 @@
+//! Listening, and the life of a connection. Clients without credentials cannot keep others out or hold on to descriptors.
+
+use std::{
+    collections::VecDeque,
+    io,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use api_client::{Body, BoxError};
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use hyper::service::service_fn;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto,
+};
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::{AbortHandle, JoinSet},
+};
+use tracing::{debug, info, warn};
+
+/// Connections that have had no authorized request. One more closes the oldest.
+const UNTRUSTED: usize = 256;
+/// For the TLS handshake, and for a request's headers.
+pub const HANDSHAKE: Duration = Duration::from_secs(10);
+/// A connection without an authorized request in progress is closed after this time.
+const IDLE: Duration = Duration::from_secs(90);
+/// What a slow reader gets to take the rest of its last response.
+const DRAIN: Duration = Duration::from_secs(4 * 3600);
+const KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// The state of one connection.
+#[derive(Clone, Default)]
+pub struct Activity {
+    trusted: Arc<AtomicBool>,
+    /// Authorized requests whose responses have not ended.
+    requests: watch::Sender<usize>,
+}
+
+/// Keeps a connection open.
+pub struct InProgress(watch::Sender<usize>);
+
+impl Drop for InProgress {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}
+
+impl InProgress {
+    pub fn until_end_of(self, response: Response<Body>) -> Response<Body> {
+        response.map(|body| {
+            body.map_err(move |error| {
+                // The body owns this closure, and so the guard.
+                let _guard = &self;
+                error
+            })
+            .boxed_unsync()
+        })
+    }
+}
+
+impl Activity {
+    pub fn authorized(&self) -> InProgress {
+        self.trusted.store(true, Ordering::Relaxed);
+        self.requests.send_modify(|count| *count += 1);
+        InProgress(self.requests.clone())
+    }
+
+    fn is_trusted(&self) -> bool {
+        self.trusted.load(Ordering::Relaxed)
+    }
+
+    async fn idle(&self) {
+        let mut requests = self.requests.subscribe();
+        loop {
+            let is_idle = *requests.borrow_and_update() == 0;
+            if tokio::time::timeout(IDLE, requests.changed()).await.is_err() && is_idle {
+                return;
+            }
+        }
+    }
+}
+
+/// As in Go, the unspecified address of either family means both families.
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let bind = |address: SocketAddr| {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        if address.is_ipv6() {
+            socket.set_only_v6(false)?;
+        }
+        socket.set_reuse_address(true)?;
+        socket.set_nonblocking(true)?;
+        socket.bind(&address.into())?;
+        socket.listen(1024)?;
+        TcpListener::from_std(socket.into())
+    };
+    if !address.ip().is_unspecified() {
+        return bind(address);
+    }
+    match bind(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), address.port())) {
+        // The kernel may lack IPv6.
+        Err(error) if error.kind() != io::ErrorKind::AddrInUse => bind(SocketAddr::from(([0; 4], address.port()))),
+        bound => bound,
+    }
+}
+
+pub async fn listen(address: SocketAddr) -> TcpListener {
+    let mut logged = false;
+    loop {
+        match bind(address) {
+            Ok(listener) => {
+                info!(listen = %address, "listening");
+                return listener;
+            }
+            // The kubelet before this one may be about to end.
+            Err(_) if logged => {}
+            Err(error) => {
+                warn!(listen = %address, %error, "cannot listen, trying again: until then no logs, exec or metrics of this node");
+                logged = true;
+            }
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Runs `serve` for each connection, until the caller drops it. The connections end then too.
+pub async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream, Activity) -> F)
+where
+    F: Future<Output = Result<(), BoxError>> + Send + 'static,
+{
+    let mut connections = JoinSet::new();
+    let mut untrusted: VecDeque<(Activity, AbortHandle)> = VecDeque::new();
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                warn!(%error, "no connection accepted");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+        };
+        while connections.try_join_next().is_some() {}
+        untrusted.retain(|(activity, task)| !activity.is_trusted() && !task.is_finished());
+        if untrusted.len() >= UNTRUSTED
+            && let Some((_, oldest)) = untrusted.pop_front()
+        {
+            oldest.abort();
+        }
+        let _ = stream.set_nodelay(true);
+        // Ends followed logs and exec sessions whose client has vanished.
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
+        let activity = Activity::default();
+        let served = serve(stream, activity.clone());
+        let task = connections.spawn(async move {
+            if let Err(error) = served.await {
+                debug!(%error, "connection ended");
+            }
+        });
+        untrusted.push_back((activity, task));
+    }
+}
+
+/// Serves HTTP until the connection is closed, upgraded or idle.
+pub async fn talk<S, F>(
+    stream: S,
+    activity: Activity,
+    answer: impl Fn(Request<Body>) -> F + Clone + Send + 'static,
+) -> Result<(), BoxError>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    F: Future<Output = Response<Body>> + Send + 'static,
+{
+    let service = service_fn(move |request: Request<hyper::body::Incoming>| {
+        let answer = answer(request.map(|body| body.map_err(BoxError::from).boxed_unsync()));
+        async { Ok::<_, std::convert::Infallible>(answer.await) }
+    });
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE);
+    let mut connection = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    tokio::select! {
+        ended = &mut connection => return ended,
+        () = activity.idle() => {}
+    }
+    if !activity.is_trusted() {
+        return Ok(());
+    }
+    connection.as_mut().graceful_shutdown();
+    tokio::time::timeout(DRAIN, connection).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use api_client::body;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt, duplex},
+        time::{Instant, timeout},
+    };
+
+    use super::*;
+
+    const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: node\r\n\r\n";
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_connections_are_closed() {
+        let http2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+        for sent in [&b""[..], b"PRI", http2] {
+            let (mut client, server) = duplex(4096);
+            client.write_all(sent).await.unwrap();
+            let served = talk(server, Activity::default(), |_| async { Response::new(body("")) });
+            let begun = Instant::now();
+            timeout(IDLE * 2, served).await.expect("it stays open").unwrap();
+            assert!(begun.elapsed() >= IDLE);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_response_keeps_its_connection() {
+        let (mut client, server) = duplex(4096);
+        let activity = Activity::default();
+        let served = talk(server, activity.clone(), move |_| {
+            let endless = futures::stream::pending::<Result<hyper::body::Frame<bytes::Bytes>, BoxError>>();
+            let response = Response::new(http_body_util::StreamBody::new(endless).boxed_unsync());
+            std::future::ready(activity.authorized().until_end_of(response))
+        });
+        client.write_all(REQUEST).await.unwrap();
+        assert!(timeout(DRAIN * 2, served).await.is_err());
+    }
+
+    async fn ask(stream: &mut TcpStream) -> bool {
+        stream.write_all(REQUEST).await.is_ok() && stream.read(&mut [0; 1024]).await.is_ok_and(|length| length > 0)
+    }
+
+    #[tokio::test]
+    async fn silent_connections_do_not_keep_others_out() {
+        let listener = bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = tokio::spawn(accept(listener, |mut stream, activity| async move {
+            while stream.read(&mut [0; 1024]).await? > 0 {
+                let _request = activity.authorized();
+                stream.write_all(b"ok").await?;
+            }
+            Ok(())
+        }));
+        let mut trusted = TcpStream::connect(address).await.unwrap();
+        assert!(ask(&mut trusted).await);
+        let mut silent = Vec::new();
+        for _ in 0..=UNTRUSTED {
+            silent.push(TcpStream::connect(address).await.unwrap());
+        }
+        assert!(ask(&mut TcpStream::connect(address).await.unwrap()).await);
+        assert!(ask(&mut trusted).await);
+        assert_eq!(timeout(IDLE, silent[0].read(&mut [0])).await.unwrap().unwrap(), 0);
+        server.abort();
+    }
+}
