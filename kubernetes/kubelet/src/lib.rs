@@ -33,7 +33,12 @@ mod tree;
 mod volume;
 
 use futures::future::BoxFuture;
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    net::IpAddr,
+    path::Path,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use api_client::{
     Cache, Client, EventRecorder, Kind, Selection,
@@ -52,6 +57,8 @@ pub use tree::{empty_directory, remove_tree};
 
 /// Pods that are told to end, on their way to their workers.
 const ORDERS: usize = 64;
+/// How often the node's address and the runtime's cgroup driver are checked.
+const RECHECK: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -65,6 +72,10 @@ pub enum Error {
     CriUnavailable { endpoint: String },
     #[error("{0}")]
     Machine(#[from] std::io::Error),
+    #[error("{0}")]
+    Preflight(String),
+    #[error("the kubelet's server: {0}")]
+    Tls(String),
     #[error("no address for this node: give its IP")]
     Address,
     #[error("--kubeconfig is missing")]
@@ -76,33 +87,60 @@ pub enum Error {
 /// Runs the node until `stop`. Containers go on running after that.
 pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
+        let registered = AtomicBool::new(false);
         tokio::select! {
-            ended = work(client, options) => ended,
+            ended = supervise(&client, &options, &registered) => ended,
             () = stop.cancelled() => Ok(()),
         }
     })
 }
 
-async fn work(client: Client, options: Options) -> Result<(), Error> {
+/// Runs the node, and starts over when something that all its parts build on has changed. Containers do not notice that.
+async fn supervise(client: &Client, options: &Options, registered: &AtomicBool) -> Result<(), Error> {
+    options.warnings.iter().for_each(|warning| warn!("{warning}"));
+    node::preflight::check(options, Path::new("/"))?;
+    server::check_identity(options)?;
+    node::preflight::adjust_oom_score(options);
+    loop {
+        work(client.clone(), options.clone(), registered).await?;
+    }
+}
+
+/// Returns when the node's address or the runtime's cgroup driver is no longer the one that the kubelet started with.
+async fn outdated(options: &Options, runtime: &runtime::Runtime, addresses: &[IpAddr]) {
+    loop {
+        tokio::time::sleep(RECHECK).await;
+        if node::address::has_changed(options, addresses).await {
+            return info!("the node's address has changed");
+        }
+        let driver = runtime.settings().await.ok().and_then(|settings| settings.systemd_cgroups);
+        if driver.is_some_and(|systemd| systemd != options.systemd_cgroups) {
+            return info!("the runtime's cgroup driver has changed");
+        }
+    }
+}
+
+async fn work(client: Client, mut options: Options, seen: &AtomicBool) -> Result<(), Error> {
     let endpoint = options.runtime_endpoint.clone();
     let runtime = runtime::Runtime::new(&endpoint)
+        .and_then(|runtime| runtime.with_image_service(options.image_endpoint.as_deref()))
         .map_err(|error| Error::Runtime { endpoint: endpoint.clone(), error: error.to_string() })?;
     let (version, settings) = runtime.wait_until_up(&endpoint).await?;
     let systemd_cgroups = settings.systemd_cgroups.unwrap_or(options.systemd_cgroups);
+    options.systemd_cgroups = systemd_cgroups;
     info!(runtime = version.runtime_name, version = version.runtime_version, systemd_cgroups, "container runtime");
     volume::directories::prepare(&options)?;
     let machine = node::machine::Machine::read()?;
-    let cgroups = cgroup::Cgroups::new(systemd_cgroups);
-    // All that is not kept for others. What must stay free is enforced by eviction, before the kernel would.
-    let all = cgroup::Limits {
-        shares: Some(pod::resources::shares(machine.cpus * 1000 - options.reserved.cpu)),
-        memory: Some((machine.memory - options.reserved.memory).max(0)),
-        ..Default::default()
-    };
-    if let Err(error) = cgroups.prepare(&all) {
+    if options.pods_per_core > 0 {
+        let cores = u32::try_from(machine.cpus).unwrap_or(u32::MAX);
+        options.max_pods = options.max_pods.min(options.pods_per_core.saturating_mul(cores));
+    }
+    let cgroups = cgroup::Cgroups::new(systemd_cgroups).with_cpu_quota(options.cpu_quota);
+    if let Err(error) = cgroups.prepare(&cgroup::of_all_pods(&options, &machine)) {
         warn!(%error, "pods have no control groups of their own");
     }
-    let addresses: Vec<String> = addresses(&options).await?.iter().map(ToString::to_string).collect();
+    let ips = node::address::choose(&options).await?;
+    let addresses: Vec<String> = ips.iter().map(ToString::to_string).collect();
     let events = EventRecorder::new(client.clone(), "kubelet", &options.node_name);
     events.event(&node::reference(&options.node_name), Kind::Normal, "Starting", "Starting kubelet.");
 
@@ -114,7 +152,8 @@ async fn work(client: Client, options: Options) -> Result<(), Error> {
     let (pressure, pressed) = watch::channel(Vec::new());
     let (shutdown, shutting_down) = watch::channel(false);
     let (orders, ordered) = mpsc::channel(ORDERS);
-    let (registered, mut known) = watch::channel(None);
+    let (registered, known) = watch::channel(None);
+    let (present, exists) = watch::channel(None);
     let node = Arc::new(node::Node {
         options: options.clone(),
         machine: machine.clone(),
@@ -166,45 +205,25 @@ async fn work(client: Client, options: Options) -> Result<(), Error> {
     let keep_status = async {
         // The first word about the node is the true one.
         let _ = first.changed().await;
-        node::keep_status(client.clone(), node, registered).await;
+        node::keep_status(client.clone(), node, registered, present, seen).await;
     };
-    let keep_lease = async {
-        if let Ok(node) = known.wait_for(Option::is_some).await.map(|node| node.clone()) {
-            node::keep_lease(client.clone(), node.unwrap_or_default()).await;
-        }
+    let parts = async {
+        tokio::join!(
+            node::follow_runtime(runtime.clone(), health),
+            follow_network,
+            keep_status,
+            node::keep_lease(client.clone(), exists, host.options.lease_duration),
+            server::serve(host.clone()),
+            cgroup::keep(host.clone()),
+            log::keep_small(host.clone()),
+            pressure::relieve(host.clone(), pressure),
+            shutdown::hold_back(host.clone(), shutdown),
+            pod::run(host.clone(), pods, ordered),
+        )
     };
-    tokio::join!(
-        node::follow_runtime(runtime, health),
-        follow_network,
-        keep_status,
-        keep_lease,
-        server::serve(host.clone()),
-        log::keep_small(host.clone()),
-        pressure::relieve(host.clone(), pressure),
-        shutdown::hold_back(host.clone(), shutdown),
-        pod::run(host, pods, ordered),
-    );
+    tokio::select! {
+        _ = parts => {}
+        () = outdated(&host.options, &runtime, &ips) => {}
+    }
     Ok(())
-}
-
-/// Those given, else what the node's name leads to, else the one that connections to elsewhere come from.
-async fn addresses(options: &Options) -> Result<Vec<IpAddr>, Error> {
-    if !options.node_ips.is_empty() {
-        return Ok(options.node_ips.clone());
-    }
-    let outside = |address: &IpAddr| !address.is_loopback() && !address.is_unspecified();
-    if let Ok(found) = tokio::net::lookup_host((options.node_name.as_str(), 0)).await {
-        let mut found: Vec<IpAddr> = found.map(|address| address.ip()).filter(outside).collect();
-        found.sort_by_key(IpAddr::is_ipv6);
-        if let Some(first) = found.first() {
-            return Ok(vec![*first]);
-        }
-    }
-    // Nothing is sent: connecting a datagram socket only chooses the way.
-    let socket = tokio::net::UdpSocket::bind("0.0.0.0:0").await?;
-    let chosen = async {
-        socket.connect("192.0.2.1:9").await?;
-        socket.local_addr()
-    };
-    chosen.await.ok().map(|address| vec![address.ip()]).filter(|found| found.iter().all(outside)).ok_or(Error::Address)
 }

@@ -6,27 +6,29 @@ use api_client::{
 };
 use schema::{Object, ObjectExt};
 use serde_json::json;
+use tokio::sync::watch;
 use tracing::warn;
 
 use crate::time::Time;
 
 const NAMESPACE: &str = "kube-node-lease";
-const LENGTH: u64 = 40;
-const RENEW: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Renews the node's lease until the caller drops it.
-pub async fn keep(client: Client, node: Object) {
+/// Renews the lease while the Node exists, until the caller drops it.
+pub async fn keep(client: Client, mut present: watch::Receiver<Option<Object>>, length: Duration) {
     let mut last = None;
     let mut failures = 0_u32;
     loop {
-        match renew(&client, &node, last.take()).await {
-            Ok(lease) => {
+        let Ok(Some(node)) = present.wait_for(Option::is_some).await.map(|node| node.clone()) else { return };
+        // A request on a dead connection must not hold up the next renewal.
+        match tokio::time::timeout(length / 2, renew(&client, &node, last.take(), length)).await {
+            Ok(Ok(lease)) => {
                 last = Some(lease);
                 failures = 0;
-                tokio::time::sleep(RENEW).await;
+                tokio::time::sleep(length / 4).await;
             }
-            Err(error) => {
+            Err(_) => warn!("the node's lease is not renewed in time, trying again"),
+            Ok(Err(error)) => {
                 if failures == 5 {
                     warn!(%error, "the node's lease is not renewed, trying again");
                 }
@@ -37,7 +39,7 @@ pub async fn keep(client: Client, node: Object) {
     }
 }
 
-async fn renew(client: &Client, node: &Object, last: Option<Object>) -> Result<Object, Error> {
+async fn renew(client: &Client, node: &Object, last: Option<Object>, length: Duration) -> Result<Object, Error> {
     let name = node.name();
     let lease = match last {
         Some(lease) => Some(lease),
@@ -53,7 +55,7 @@ async fn renew(client: &Client, node: &Object, last: Option<Object>) -> Result<O
     });
     lease["metadata"]["ownerReferences"] = json!([NODES.owner_reference(node, false)]);
     lease["spec"]["holderIdentity"] = name.into();
-    lease["spec"]["leaseDurationSeconds"] = LENGTH.into();
+    lease["spec"]["leaseDurationSeconds"] = length.as_secs().into();
     lease["spec"]["renewTime"] = Time::now().rfc3339_micros().into();
     if is_new { client.create(&LEASES, &lease).await } else { client.update(&LEASES, &lease).await }
 }

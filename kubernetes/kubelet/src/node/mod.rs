@@ -1,7 +1,10 @@
 //! The Node object, and the lease that says the node lives.
 
+pub mod address;
 mod lease;
 pub mod machine;
+pub mod preflight;
+pub mod resolver;
 mod runtime;
 mod status;
 

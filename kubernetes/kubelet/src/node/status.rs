@@ -1,4 +1,10 @@
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use api_client::{Client, Error, EventRecorder, Kind, resource::NODES};
 use schema::{Format, Object, ObjectExt, Quantity};
@@ -21,11 +27,9 @@ use crate::{
 
 /// The kubelet's version that this one keeps to.
 const VERSION: &str = "v1.36.2";
-const COMPUTE: Duration = Duration::from_secs(10);
-/// An unchanged status is told again after this time.
-const REPORT: Duration = Duration::from_secs(300);
 const RETRY: Duration = Duration::from_millis(200);
-const MAX_IMAGES: usize = 50;
+const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
+const PROVIDED_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 const MAX_NAMES: usize = 5;
 const CONTROLLED_ATTACH: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 
@@ -88,8 +92,15 @@ impl Node {
             "metadata": {"name": self.options.node_name, "labels": labels, "annotations": {CONTROLLED_ATTACH: "true"}},
             "spec": {},
         });
-        if !self.options.node_taints.is_empty() {
-            node["spec"]["taints"] = self.options.node_taints.clone().into();
+        let mut taints = self.options.node_taints.clone();
+        if self.options.external_cloud {
+            taints.push(json!({"key": UNINITIALIZED, "value": "true", "effect": "NoSchedule"}));
+            if super::address::is_fixed(&self.options) {
+                node["metadata"]["annotations"][PROVIDED_IP] = self.addresses.join(",").into();
+            }
+        }
+        if !taints.is_empty() {
+            node["spec"]["taints"] = taints.into();
         }
         if !self.options.provider_id.is_empty() {
             node["spec"]["providerID"] = self.options.provider_id.as_str().into();
@@ -123,7 +134,9 @@ impl Node {
         let mut addresses: Vec<Value> =
             self.addresses.iter().map(|address| json!({"type": "InternalIP", "address": address})).collect();
         addresses.push(json!({"type": "Hostname", "address": self.options.node_name}));
-        status["addresses"] = addresses.into();
+        if !self.options.external_cloud || status.items("/addresses").is_empty() {
+            status["addresses"] = addresses.into();
+        }
         if self.port != 0 {
             status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": self.port}});
         }
@@ -149,7 +162,7 @@ impl Node {
             status["nodeInfo"]["swap"] = json!({"capacity": swap});
         }
         if let Ok(images) = self.runtime.images().await {
-            status["images"] = shown(images);
+            status["images"] = shown(images, self.options.status_images);
         }
         if let Ok(runtime) = self.runtime.status().await {
             set_runtime_features(&mut status, runtime);
@@ -258,17 +271,27 @@ fn merge(list: &mut Value, ours: Value) {
 }
 
 /// The largest images first.
-fn shown(mut images: Vec<cri::Image>) -> Value {
+fn shown(mut images: Vec<cri::Image>, most: usize) -> Value {
     images.sort_by_key(|image| std::cmp::Reverse(image.size));
-    let shown = images.iter().take(MAX_IMAGES).map(|image| {
+    let shown = images.iter().take(most).map(|image| {
         let names: Vec<&String> = image.repo_digests.iter().chain(&image.repo_tags).take(MAX_NAMES).collect();
         json!({"names": names, "sizeBytes": image.size})
     });
     shown.collect()
 }
 
-/// Registers the node, tells its uid, and keeps its status true until the caller drops it.
-pub async fn keep(client: Client, node: Arc<Node>, registered: watch::Sender<Option<Object>>) {
+/// Registers the node and keeps its status true until the caller drops it.
+///
+/// `registered` has the Node as it was last seen, `present` has it only while it exists. `seen` says that this process
+/// has had a Node: one that is deleted after that is meant to be gone.
+pub async fn keep(
+    client: Client,
+    node: Arc<Node>,
+    registered: watch::Sender<Option<Object>>,
+    present: watch::Sender<Option<Object>>,
+    seen: &AtomicBool,
+) {
+    let mut logged_missing = false;
     let (mut health, mut pressure, mut ending) =
         (node.health.clone(), node.pressure.clone(), node.shutting_down.clone());
     let mut failures = 0_u32;
@@ -277,8 +300,24 @@ pub async fn keep(client: Client, node: Arc<Node>, registered: watch::Sender<Opt
         health.mark_unchanged();
         pressure.mark_unchanged();
         ending.mark_unchanged();
-        match tell(&client, &node, told).await {
-            Ok((object, at)) => {
+        let may_create = node.options.register && !seen.load(Ordering::Relaxed);
+        match tell(&client, &node, told, may_create).await {
+            Ok(None) => {
+                if !std::mem::replace(&mut logged_missing, true) {
+                    let name = &node.options.node_name;
+                    if node.options.register {
+                        warn!(node = name, "the Node was deleted; it is registered again only by a restart");
+                    } else {
+                        info!(node = name, "registerNode is false: waiting for the Node to be created");
+                    }
+                }
+                present.send_replace(None);
+                tokio::time::sleep(node.options.status_interval).await;
+            }
+            Ok(Some((object, at))) => {
+                seen.store(true, Ordering::Relaxed);
+                logged_missing = false;
+                present.send_replace(Some(object.clone()));
                 if registered.borrow().is_none() {
                     info!(node = object.name(), "the node is registered");
                 }
@@ -293,7 +332,7 @@ pub async fn keep(client: Client, node: Arc<Node>, registered: watch::Sender<Opt
                     _ = health.changed() => {}
                     _ = pressure.changed() => {}
                     _ = ending.changed() => {}
-                    () = tokio::time::sleep(COMPUTE) => {}
+                    () = tokio::time::sleep(node.options.status_interval) => {}
                 }
             }
             Err(error) => {
@@ -307,12 +346,20 @@ pub async fn keep(client: Client, node: Arc<Node>, registered: watch::Sender<Opt
     }
 }
 
-/// Writes what has changed, and when anything was written last.
-async fn tell(client: &Client, node: &Node, told: Option<Time>) -> Result<(Object, Time), Error> {
+/// Writes what has changed. Returns the Node, if there is one, and when anything was written last.
+async fn tell(
+    client: &Client,
+    node: &Node,
+    told: Option<Time>,
+    may_create: bool,
+) -> Result<Option<(Object, Time)>, Error> {
     let now = Time::now();
     let mut object = match client.get(&NODES, "", &node.options.node_name).await {
         Ok(object) => object,
-        Err(error) if error.is_not_found() => return Ok((client.create(&NODES, &node.object().await).await?, now)),
+        Err(error) if error.is_not_found() && !may_create => return Ok(None),
+        Err(error) if error.is_not_found() => {
+            return Ok(Some((client.create(&NODES, &node.object().await).await?, now)));
+        }
         Err(error) => return Err(error),
     };
     let mut reconciled = object.clone();
@@ -326,10 +373,10 @@ async fn tell(client: &Client, node: &Node, told: Option<Time>) -> Result<(Objec
     let boot = object.text("/status/nodeInfo/bootID").to_owned();
     let status = node.status(&object).await;
     if let Some(told) = told
-        && now.since(told) < REPORT
+        && now.since(told) < node.options.status_report_interval
         && without_heartbeats(&status) == without_heartbeats(&object["status"])
     {
-        return Ok((object, told));
+        return Ok(Some((object, told)));
     }
     if !boot.is_empty() && boot != node.machine.boot_id {
         let (name, id) = (&node.options.node_name, &node.machine.boot_id);
@@ -337,7 +384,7 @@ async fn tell(client: &Client, node: &Node, told: Option<Time>) -> Result<(Objec
         node.events.event(&reference(name), Kind::Warning, "Rebooted", message);
     }
     object["status"] = status;
-    Ok((client.update_status(&NODES, &object).await?, now))
+    Ok(Some((client.update_status(&NODES, &object).await?, now)))
 }
 
 fn without_heartbeats(status: &Value) -> Value {

@@ -48,6 +48,15 @@ pub fn of_pod(pod: &Object, names: &Names) -> (DnsConfig, Vec<(&'static str, Str
                 ),
             ));
         }
+        if !spec::is_host_network(pod)
+            && let Some(server) = host.servers.iter().find(|server| crate::node::resolver::is_loopback(server))
+        {
+            let message = format!(
+                "The node's name server {server} is on loopback, which this pod cannot reach. Give the kubelet a \
+                 --resolv-conf with other servers."
+            );
+            complaints.push(("DNSConfigForming", message));
+        }
         match names.resolv_conf {
             Some(_) => host,
             None => DnsConfig { servers: vec!["127.0.0.1".into()], searches: vec![".".into()], options: Vec::new() },
@@ -165,5 +174,13 @@ mod tests {
         let (none, complaints) = dns(json!({"dnsPolicy": "None", "dnsConfig": own}));
         assert_eq!((none.servers, complaints), (vec!["1".into(), "2".into(), "3".into()], 1));
         assert_eq!(none.options, ["ndots:1"]);
+    }
+
+    #[test]
+    fn an_unreachable_name_server_is_reported() {
+        let names = Names { resolv_conf: Some("nameserver 127.0.0.53\n"), cluster_dns: &[], cluster_domain: "" };
+        let complaints =
+            |host: bool| of_pod(&json!({"spec": {"dnsPolicy": "Default", "hostNetwork": host}}), &names).1.len();
+        assert_eq!((complaints(false), complaints(true)), (1, 0));
     }
 }

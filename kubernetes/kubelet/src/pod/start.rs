@@ -31,10 +31,7 @@ fn trouble(reason: &'static str, message: impl Into<String>) -> Trouble {
 
 /// Deterministic, so a container made after a restart of the kubelet gets the same as those before.
 pub fn sandbox_config(host: &Host, pod: &Object, attempt: u32) -> Result<cri::PodSandboxConfig, String> {
-    let resolv_conf = match &host.options.resolv_conf {
-        Some(path) => Some(fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?),
-        None => None,
-    };
+    let resolv_conf = crate::node::resolver::for_pod(&host.options, spec::is_host_network(pod))?;
     let names = dns::Names {
         resolv_conf: resolv_conf.as_deref(),
         cluster_dns: &host.options.cluster_dns,

@@ -47,16 +47,28 @@ fn within<T>(limit: Duration, message: T) -> Request<T> {
     request
 }
 
+fn connect(endpoint: &str) -> Result<Channel, tonic::transport::Error> {
+    let endpoint = if endpoint.starts_with('/') { format!("unix://{endpoint}") } else { endpoint.to_owned() };
+    Ok(tonic::transport::Endpoint::from_shared(endpoint)?.connect_lazy())
+}
+
 impl Runtime {
     /// Connects with the first call, and again when the runtime has been away.
     pub fn new(endpoint: &str) -> Result<Self, tonic::transport::Error> {
-        let endpoint = if endpoint.starts_with('/') { format!("unix://{endpoint}") } else { endpoint.to_owned() };
-        let channel = tonic::transport::Endpoint::from_shared(endpoint)?.connect_lazy();
+        let channel = connect(endpoint)?;
         Ok(Self {
             runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(LARGEST_ANSWER),
             images: ImageServiceClient::new(channel.clone()).max_decoding_message_size(LARGEST_ANSWER),
             channel,
         })
+    }
+
+    /// Uses a separate socket for images, if there is one.
+    pub fn with_image_service(mut self, endpoint: Option<&str>) -> Result<Self, tonic::transport::Error> {
+        if let Some(endpoint) = endpoint {
+            self.images = ImageServiceClient::new(connect(endpoint)?).max_decoding_message_size(LARGEST_ANSWER);
+        }
+        Ok(self)
     }
 
     pub async fn version(&self) -> Result<cri::VersionResponse, Status> {

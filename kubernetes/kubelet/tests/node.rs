@@ -1,0 +1,286 @@
+//! The kubelet as a node: with a real containerd, and a mock API server that knows only Nodes and certificate requests.
+
+use std::{
+    fs,
+    net::{IpAddr, TcpStream},
+    path::Path,
+    process::{Child, Command, Stdio},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use api_client::{Body, BoxError, Client, Trust, body};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use flags::Flags;
+use http::{Method, Request, Response};
+use http_body_util::BodyExt;
+use kubelet::{Error, Options};
+use parking_lot::Mutex;
+use rcgen::{BasicConstraints, CertificateParams, CertificateSigningRequestParams, CertifiedIssuer, IsCa, KeyPair};
+use schema::{Object, ObjectExt};
+use test_machine::image;
+use tokio_util::sync::CancellationToken;
+use tower::util::BoxCloneSyncService;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const ENDPOINT: &str = "unix:///run/containerd/containerd.sock";
+const CONFIG: &str = "/etc/containerd/config.toml";
+const MANIFESTS: &str = "/etc/kubernetes/manifests";
+
+fn main() {
+    test_machine::run(|| {
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
+        runtime.block_on(async {
+            settings_come_from_the_runtime().await;
+            let mut containerd = Containerd::start();
+            kubelet::runtime_settings(ENDPOINT).await.unwrap();
+            image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
+            a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(&mut containerd).await;
+            the_server_keeps_to_its_settings().await;
+            the_node_follows_its_address_and_stays_deleted().await;
+        });
+    });
+    println!("a node: ok");
+}
+
+struct Containerd(Child);
+
+impl Containerd {
+    fn start() -> Self {
+        Self(Command::new("containerd").stderr(Stdio::null()).spawn().expect("it is installed"))
+    }
+
+    fn kill(&mut self) {
+        self.0.kill().expect("it runs");
+        self.0.wait().expect("it ends");
+    }
+}
+
+impl Drop for Containerd {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    let begun = Instant::now();
+    loop {
+        if let Some(found) = look().await {
+            return found;
+        }
+        assert!(begun.elapsed() < PATIENCE, "never happened: {what}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+struct Api {
+    authority: CertifiedIssuer<'static, KeyPair>,
+    node: Mutex<Option<Object>>,
+    /// Reads of the Node that were answered with 404.
+    misses: Mutex<usize>,
+}
+
+impl Api {
+    fn answer(&self, method: &Method, path: &str, mut sent: Object) -> Option<Object> {
+        let mut node = self.node.lock();
+        match (method.as_str(), path) {
+            ("GET", "/api/v1/nodes/test") => {
+                *self.misses.lock() += usize::from(node.is_none());
+                node.clone()
+            }
+            ("POST", "/api/v1/nodes") => Some(node.insert(sent).clone()),
+            ("PUT", "/api/v1/nodes/test" | "/api/v1/nodes/test/status") => {
+                *node.as_mut()? = sent;
+                node.clone()
+            }
+            ("POST", "/apis/certificates.k8s.io/v1/certificatesigningrequests") => {
+                let request = String::from_utf8(BASE64_STANDARD.decode(sent.text("/spec/request")).unwrap()).unwrap();
+                let signed = CertificateSigningRequestParams::from_pem(&request).unwrap().signed_by(&self.authority);
+                sent["status"]["certificate"] = BASE64_STANDARD.encode(signed.unwrap().pem()).into();
+                Some(sent)
+            }
+            ("GET", "/apis/certificates.k8s.io/v1/certificatesigningrequests") => Some(Object::Null),
+            _ => None,
+        }
+    }
+
+    fn client(self: &Arc<Self>) -> Client {
+        let api = self.clone();
+        Client::over(BoxCloneSyncService::new(tower::service_fn(move |request: Request<Body>| {
+            let api = api.clone();
+            async move {
+                let (parts, sent) = request.into_parts();
+                let sent = serde_json::from_slice(&sent.collect().await?.to_bytes()).unwrap_or_default();
+                let answer = api.answer(&parts.method, parts.uri.path(), sent);
+                let response = Response::builder().status(if answer.is_some() { 200 } else { 404 });
+                let missing = || r#"{"kind": "Status", "reason": "NotFound", "code": 404}"#.to_owned();
+                Ok::<_, BoxError>(response.body(body(answer.map_or_else(missing, |answer| answer.to_string())))?)
+            }
+        })))
+    }
+
+    /// Waits until the kubelet has twice more found no Node, so has acted on the first.
+    async fn stays_without_node(&self) {
+        let before = *self.misses.lock();
+        eventually("two reads of the Node", async || {
+            assert!(self.node.lock().is_none(), "the Node was created");
+            (*self.misses.lock() >= before + 2).then_some(())
+        })
+        .await;
+    }
+}
+
+struct Kubelet {
+    api: Arc<Api>,
+    stop: CancellationToken,
+    running: tokio::task::JoinHandle<Result<(), Error>>,
+}
+
+impl Kubelet {
+    fn start(flags: &str) -> Self {
+        let common = "--hostname-override=test --fail-swap-on=false --anonymous-auth --authorization-mode=AlwaysAllow \
+                      --rotate-server-certificates --node-status-update-frequency=1s";
+        let flags = common.split_whitespace().chain(flags.split_whitespace()).map(str::to_owned);
+        let options = Options::from_flags(&Flags::read(&kubelet::FLAGS, flags).unwrap()).unwrap();
+        let options =
+            Options { log_interval: Duration::from_millis(1100), manifest_dir: Some(MANIFESTS.into()), ..options };
+        let _ = fs::remove_dir_all(&options.cert_dir);
+        fs::create_dir_all(MANIFESTS).unwrap();
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let (api, stop) =
+            (Arc::new(Api { authority, node: Mutex::default(), misses: Mutex::default() }), CancellationToken::new());
+        Self { running: tokio::spawn(kubelet::run(api.client(), options, stop.clone())), api, stop }
+    }
+
+    /// Verifies that the serving certificate is for the address.
+    async fn get(&self, address: &str, method: Method, path: &str) -> Option<Response<Body>> {
+        let trust = Trust { authorities: Some(self.api.authority.pem().into_bytes()), identity: None };
+        let client = Client::connect(&format!("https://{address}:10250"), &trust, None).unwrap();
+        client.send(Request::builder().method(method).uri(path).body(body("")).unwrap()).await.ok()
+    }
+
+    async fn document(&self, path: &str) -> Option<Object> {
+        let response = self.get(test_machine::ADDRESS, Method::GET, path).await?;
+        serde_json::from_slice(&response.into_body().collect().await.ok()?.to_bytes()).ok()
+    }
+
+    async fn container_state(&self, state: &str) {
+        let pointer = format!("/items/0/status/containerStatuses/0/state/{state}");
+        eventually(state, async || self.document("/pods").await?.pointer(&pointer).map(drop)).await;
+    }
+
+    async fn stop(self) {
+        self.stop.cancel();
+        self.running.await.unwrap().unwrap();
+    }
+}
+
+async fn settings_come_from_the_runtime() {
+    let original = fs::read_to_string(CONFIG).unwrap();
+    let runc = "[plugins.'io.containerd.grpc.v1.cri'.containerd.runtimes.runc]\nruntime_type = 'io.containerd.runc.v2'\n\
+                [plugins.'io.containerd.grpc.v1.cri'.containerd.runtimes.runc.options]\nSystemdCgroup = true\n";
+    fs::write(CONFIG, format!("{original}{}", runc.replace('\'', "\""))).unwrap();
+    // Asked before the runtime is there.
+    let asked = tokio::spawn(kubelet::runtime_settings(ENDPOINT));
+    let containerd = Containerd::start();
+    let settings = tokio::time::timeout(PATIENCE, asked).await.unwrap().unwrap().unwrap();
+    assert_eq!(settings.systemd_cgroups, Some(true));
+    assert_eq!(
+        (settings.cni_bin_dirs, settings.cni_conf_dir),
+        (vec!["/usr/lib/cni".into()], Some("/etc/cni/net.d".into()))
+    );
+    drop(containerd);
+
+    fs::write(CONFIG, format!("disabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n{original}")).unwrap();
+    let _containerd = Containerd::start();
+    let error = tokio::time::timeout(PATIENCE, Kubelet::start("").running).await.unwrap().unwrap().unwrap_err();
+    assert!(error.to_string().contains("disabled_plugins"), "{error}");
+    fs::write(CONFIG, original).unwrap();
+}
+
+async fn a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(containerd: &mut Containerd) {
+    let kubelet = Kubelet::start("--container-log-max-size=10Ki");
+    let signals = Path::new("/run/signals");
+    fs::create_dir_all(signals).unwrap();
+    let script = "until [ -e /s/go ]; do sleep 0.1; done; n=0; \
+                  until [ -e /s/quiet ]; do seq $((n + 1)) $((n + 2000)); n=$((n + 2000)); sleep 0.02; done; echo end; \
+                  until [ -e /s/exit ]; do sleep 0.1; done; touch /s/exited";
+    let pod = serde_json::json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "talker"}, "spec": {
+        "hostNetwork": true,
+        "restartPolicy": "Never",
+        "volumes": [{"name": "s", "hostPath": {"path": signals}}],
+        "containers": [{
+            "name": "c", "image": "busybox:test", "command": ["sh", "-c", script],
+            "volumeMounts": [{"name": "s", "mountPath": "/s"}],
+        }],
+    }});
+    let manifest = Path::new(MANIFESTS).join("talker.json");
+    fs::write(&manifest, pod.to_string()).unwrap();
+    kubelet.container_state("running").await;
+
+    // Nothing is read during the rotations, as by a client that is slow.
+    let path = "/containerLogs/default/talker-test/c?follow=true";
+    let mut log = kubelet.get(test_machine::ADDRESS, Method::GET, path).await.unwrap().into_body();
+    fs::write(signals.join("go"), "").unwrap();
+    let directory = fs::read_dir("/var/log/pods").unwrap().next().unwrap().unwrap().path().join("c");
+    eventually("three rotations", async || (fs::read_dir(&directory).ok()?.count() >= 4).then_some(())).await;
+    fs::write(signals.join("quiet"), "").unwrap();
+    let mut text = Vec::new();
+    while !text.ends_with(b"end\n") {
+        let frame = tokio::time::timeout(PATIENCE, log.frame()).await.unwrap().unwrap().unwrap();
+        text.extend(frame.into_data().unwrap());
+    }
+    for (line, number) in String::from_utf8(text).unwrap().lines().filter(|line| *line != "end").zip(1..) {
+        assert_eq!(line.parse(), Ok(number));
+    }
+
+    containerd.kill();
+    fs::write(signals.join("exit"), "").unwrap();
+    eventually("the exit", async || signals.join("exited").exists().then_some(())).await;
+    *containerd = Containerd::start();
+    kubelet.container_state("terminated").await;
+    fs::remove_file(manifest).unwrap();
+    eventually("no pods", async || kubelet.document("/pods").await?.items("/items").is_empty().then_some(())).await;
+    kubelet.stop().await;
+}
+
+async fn the_server_keeps_to_its_settings() {
+    let kubelet = Kubelet::start("--enable-debugging-handlers=false --register-node=false --oom-score-adj=17");
+    kubelet.api.stays_without_node().await;
+    *kubelet.api.node.lock() = Some(serde_json::json!({"metadata": {"name": "test"}}));
+    eventually("the server", async || kubelet.document("/pods").await).await;
+    for (method, path, code) in [
+        (Method::GET, "/containerLogs/a/b/c", 405),
+        (Method::POST, "/%65xec/a/b/c?command=id&output=1", 405),
+        (Method::POST, "/run/a/b/c", 405),
+        (Method::GET, "/configz", 404),
+    ] {
+        assert_eq!(kubelet.get(test_machine::ADDRESS, method, path).await.unwrap().status(), code, "{path}");
+    }
+    assert_eq!(fs::read_to_string("/proc/self/oom_score_adj").unwrap(), "17\n");
+    if std::net::TcpListener::bind("[::1]:0").is_ok() {
+        TcpStream::connect("[::1]:10250").expect("the server listens on IPv6 too");
+    }
+    kubelet.stop().await;
+}
+
+async fn the_node_follows_its_address_and_stays_deleted() {
+    let kubelet = Kubelet::start("");
+    let is_at = async |address: &str| {
+        eventually("a certificate for the address", async || kubelet.get(address, Method::GET, "/healthz").await).await;
+        let node = kubelet.api.node.lock().clone().unwrap();
+        assert_eq!(node.text("/status/addresses/0/address").parse::<IpAddr>(), address.parse());
+    };
+    is_at(test_machine::ADDRESS).await;
+    let response = kubelet.get(test_machine::ADDRESS, Method::DELETE, "/exec/a/b/c?output=1").await;
+    assert_eq!(response.unwrap().status(), 405);
+    let change = "ip addr flush dev eth0 && ip addr add 10.88.0.20/24 dev eth0 && ip route replace default dev eth0";
+    assert!(Command::new("sh").args(["-c", change]).status().unwrap().success());
+    is_at("10.88.0.20").await;
+
+    *kubelet.api.node.lock() = None;
+    kubelet.api.stays_without_node().await;
+    kubelet.stop().await;
+}
