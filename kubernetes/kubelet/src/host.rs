@@ -12,7 +12,7 @@ use crate::{
     Options,
     cgroup::Cgroups,
     node::{
-        machine::{Disk, Machine, disk},
+        machine::{Disk, Machine, disk, memory},
         own_labels,
     },
     pod::{
@@ -107,6 +107,15 @@ impl Host {
                 "pods": self.options.max_pods.to_string(),
             }}})
         })
+    }
+
+    /// What the runtime sets for a container on this node.
+    pub fn container_limits(&self, pod: &Object, container: &Object) -> cri::LinuxContainerResources {
+        let mut limits = resources::of_container(pod, container, self.machine.memory);
+        limits.unified = resources::memory_controls(&Path::new("/sys/fs/cgroup").join(self.cgroups.of_pod(pod)));
+        let swap = || resources::swap_share(pod, container, self.machine.memory, memory("SwapTotal").unwrap_or(0));
+        resources::apply_options(&mut limits, &self.options, swap);
+        limits
     }
 
     /// Gives the burstable pods together what they ask for.

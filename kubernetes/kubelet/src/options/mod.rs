@@ -125,6 +125,8 @@ pub struct Options {
     pub debugging_handlers: bool,
     /// Whether CPU limits are enforced.
     pub cpu_quota: bool,
+    /// Whether the OOM killer ends only the process that it chose, not its whole container.
+    pub single_process_oom_kill: bool,
     /// Whether burstable containers may swap in proportion to their memory requests.
     pub limited_swap: bool,
     /// Whether the cgroup of all pods is limited to the capacity less what is reserved.
@@ -328,6 +330,7 @@ impl Options {
             denied_ttl: interval("/authorization/webhook/cacheUnauthorizedTTL", 0..=YEAR)?,
             debugging_handlers: document.flag("/enableDebuggingHandlers"),
             cpu_quota: document.flag("/cpuCFSQuota"),
+            single_process_oom_kill: document.flag("/singleProcessOOMKill"),
             limited_swap: one_of("/memorySwap/swapBehavior", &["", "NoSwap", "LimitedSwap"])? == "LimitedSwap",
             enforce_allocatable: enforce_allocatable(document)?,
             reserved_pids: reserved_amount(document, "pid")?,

@@ -67,7 +67,6 @@ fn every_setting_takes_effect_or_is_named() {
         "featureGates",
         "imagePullCredentialsVerificationPolicy",
         "mergeDefaultEvictionSettings",
-        "singleProcessOOMKill",
     ];
     let effect = |settings: &Settings| {
         Options::of(settings).map(|options| format!("{:?}", Options { document: Value::Null, ..options }))

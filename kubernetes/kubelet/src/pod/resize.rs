@@ -166,7 +166,7 @@ async fn give(
         if restarts(container, &known_resources(before, container)) {
             restart(host, pod, container, latest, observed, memory).await?;
         } else {
-            let linux = resources::of_container(pod, container, host.machine.memory);
+            let linux = host.container_limits(pod, container);
             let updated = host.runtime.update_resources(&latest.id, linux).await;
             updated.map_err(|status| super::image::rpc_text(&status))?;
         }

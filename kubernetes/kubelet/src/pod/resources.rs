@@ -5,7 +5,7 @@ use std::{collections::HashMap, path::Path};
 use schema::{Object, ObjectExt, Quantity};
 
 use super::spec;
-use crate::{cgroup::Limits, runtime::cri};
+use crate::{Options, cgroup::Limits, runtime::cri};
 
 const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
@@ -179,6 +179,32 @@ pub fn memory_controls(pod_cgroup: &Path) -> HashMap<String, String> {
     known.map(|(file, value)| (file.to_owned(), value.to_owned())).collect()
 }
 
+/// Applies `cpuCFSQuota`, `singleProcessOOMKill` and `memorySwap`.
+pub fn apply_options(limits: &mut cri::LinuxContainerResources, options: &Options, swap_share: impl FnOnce() -> i64) {
+    if !options.cpu_quota {
+        (limits.cpu_quota, limits.cpu_period) = (0, 0);
+    }
+    if options.single_process_oom_kill {
+        limits.unified.remove("memory.oom.group");
+    }
+    if let Some(swap) = limits.unified.get_mut("memory.swap.max").filter(|_| options.limited_swap) {
+        *swap = swap_share().to_string();
+    }
+}
+
+/// With `LimitedSwap`, a burstable container gets the same part of the swap space as it requests of the memory.
+pub fn swap_share(pod: &Object, container: &Object, machine_memory: i64, machine_swap: i64) -> i64 {
+    let request = amount(container, "requests", "memory").unwrap_or(0);
+    if Qos::of(pod) != Qos::Burstable
+        || spec::is_critical(pod)
+        || amount(container, "limits", "memory") == Some(request)
+    {
+        return 0;
+    }
+    let share = i128::from(request.min(machine_memory)) * i128::from(machine_swap) / i128::from(machine_memory.max(1));
+    i64::try_from(share).unwrap_or(0)
+}
+
 /// Who dies first when memory is short.
 fn oom_score(pod: &Object, container: &Object, machine_memory: i64) -> i64 {
     const GUARANTEED: i64 = -997;
@@ -239,5 +265,30 @@ mod tests {
         assert_eq!(memory_controls(cgroup.path()), HashMap::from([("memory.oom.group".into(), "1".into())]));
         std::fs::write(cgroup.path().join("memory.swap.max"), "max").unwrap();
         assert_eq!(memory_controls(cgroup.path())["memory.swap.max"], "0");
+    }
+
+    #[test]
+    fn the_nodes_settings_change_limits() {
+        let applied = |options: &Options| {
+            let unified =
+                HashMap::from([("memory.oom.group".into(), "1".into()), ("memory.swap.max".into(), "0".into())]);
+            let mut limits = cri::LinuxContainerResources { cpu_quota: 5000, unified, ..Default::default() };
+            apply_options(&mut limits, options, || 7);
+            (
+                limits.cpu_quota,
+                limits.unified.contains_key("memory.oom.group"),
+                limits.unified["memory.swap.max"].clone(),
+            )
+        };
+        assert_eq!(applied(&Options::default()), (5000, true, "0".into()));
+        let other =
+            Options { cpu_quota: false, single_process_oom_kill: true, limited_swap: true, ..Options::default() };
+        assert_eq!(applied(&other), (0, false, "7".into()));
+
+        let share = |class: &str, limit: &str| {
+            let container = json!({"resources": {"requests": {"memory": "1Gi"}, "limits": {"memory": limit}}});
+            swap_share(&json!({"status": {"qosClass": class}}), &container, 4 << 30, 2 << 30)
+        };
+        assert_eq!([share("Burstable", "2Gi"), share("Burstable", "1Gi"), share("Guaranteed", "2Gi")], [1 << 29, 0, 0]);
     }
 }

@@ -10,7 +10,6 @@ use super::{
     dns, environment, hooks, hosts, image, manifest,
     memory::{Backoff, Memory, Trouble},
     observed::{Container, Observed},
-    resources,
     spec::{self, Role},
     storage, support, users,
     worker::part,
@@ -94,7 +93,9 @@ pub async fn container(host: &Host, place: &Place<'_>, name: &str, memory: &mut 
     let last = observed.latest(name);
     if let Some(last) = last.filter(|last| last.finished != Time(0) && role != Role::Ephemeral) {
         let next = Backoff::next(memory.restarts.get(name), last.finished, Time::now());
-        memory.restarts.insert(name.to_owned(), next);
+        memory
+            .restarts
+            .insert(name.to_owned(), Backoff { delay: next.delay.min(host.options.restart_longest), ..next });
     }
     let sandbox_config =
         sandbox_config(host, pod, sandbox.attempt).map_err(|error| failed("CreateContainerConfigError", error))?;
@@ -205,7 +206,7 @@ async fn config(
         options: &host.options,
     })?;
     if let Some(limits) = config.linux.as_mut().and_then(|linux| linux.resources.as_mut()) {
-        limits.unified = resources::memory_controls(&Path::new("/sys/fs/cgroup").join(host.cgroups.of_pod(pod)));
+        *limits = host.container_limits(pod, container);
     }
     Ok(config)
 }
