@@ -227,8 +227,10 @@ pub async fn with_images(
     let mut volumes = volumes.clone();
     for entry in pod.items("/spec/volumes") {
         let name = entry.text("/name");
-        let is_used = container.items("/volumeMounts").iter().any(|mount| mount["name"] == name);
-        let Some(source) = entry.get("image").filter(|_| is_used) else { continue };
+        let mounts = || container.items("/volumeMounts").iter().filter(|mount| mount["name"] == name);
+        let Some(source) = entry.get("image").filter(|_| mounts().next().is_some()) else { continue };
+        let with_sub_path =
+            mounts().any(|mount| !mount.text("/subPath").is_empty() || !mount.text("/subPathExpr").is_empty());
         let failed = |error: Error| {
             let message = format!("MountVolume.SetUp failed for volume \"{name}\" : {error}");
             host.events.event(pod, api_client::Kind::Warning, "FailedMount", message.clone());
@@ -242,7 +244,9 @@ pub async fn with_images(
                     json!({"name": container["name"], "image": reference, "imagePullPolicy": source["pullPolicy"]});
                 let id = image::ensure(host, pod, &wanted, sandbox, memory).await?.id;
                 let image = volume::image::Image { id, reference };
-                volume::image::mount(&host.options, &host.runtime, pod.uid(), name, image).await.map_err(failed)?
+                volume::image::mount(&host.options, &host.runtime, pod.uid(), name, image, with_sub_path)
+                    .await
+                    .map_err(failed)?
             }
         };
         volumes.insert(name.to_owned(), mounted);

@@ -1,4 +1,4 @@
-//! Image volumes. A runtime that can mount an image is asked to. With an older containerd the kubelet mounts a read-only
+//! Image volumes. A runtime that can mount an image is asked to. Where containerd cannot, the kubelet mounts a read-only
 //! snapshot of the image in the pod's directory, and passes that on like any other volume.
 
 use std::{io, path::Path};
@@ -21,15 +21,15 @@ pub struct Image {
     pub reference: String,
 }
 
-/// Whether the runtime mounts images itself, `subPath` included. CRI has no feature flag for that, and a runtime that
-/// does not know the field would ignore it.
-fn runtime_mounts_images(runtime: &cri::VersionResponse) -> Result<bool, Error> {
+/// Whether the runtime is to mount the image. CRI has no feature flag for that, and a runtime ignores a field that it
+/// does not know: containerd 2.1 mounts the whole image in place of a `subPath`.
+fn runtime_mounts_images(runtime: &cri::VersionResponse, with_sub_path: bool) -> Result<bool, Error> {
     let (name, text) = (&runtime.runtime_name, &runtime.runtime_version);
     let mut numbers = text.trim_start_matches('v').split(|letter: char| !letter.is_ascii_digit());
     let mut number = || numbers.next().and_then(|number| number.parse::<u32>().ok()).unwrap_or(0);
     let version = (number(), number());
     match name.as_str() {
-        "containerd" => Ok(version >= (2, 1)),
+        "containerd" => Ok(version >= (2, 1) && !with_sub_path),
         "cri-o" if version >= (1, 33) => Ok(true),
         _ => Err(Error::Unsupported(format!("image volumes with the container runtime {name} {text}"))),
     }
@@ -52,8 +52,9 @@ pub async fn mount(
     uid: &str,
     name: &str,
     image: Image,
+    with_sub_path: bool,
 ) -> Result<Mounted, Error> {
-    if runtime_mounts_images(&runtime.version().await?)? {
+    if runtime_mounts_images(&runtime.version().await?, with_sub_path)? {
         return Ok(Mounted { read_only: true, image: Some(image), ..Mounted::default() });
     }
     // The directory comes first: it is the record that there may be a snapshot to release.
@@ -107,22 +108,23 @@ mod tests {
 
     #[test]
     fn who_mounts_the_image() {
-        let by_runtime = |name: &str, version: &str| {
+        let by_runtime = |name: &str, version: &str, with_sub_path: bool| {
             let version = cri::VersionResponse {
                 runtime_name: name.into(),
                 runtime_version: version.into(),
                 ..Default::default()
             };
-            runtime_mounts_images(&version).map_err(|error| error.to_string())
+            runtime_mounts_images(&version, with_sub_path).map_err(|error| error.to_string())
         };
         for version in ["1.6.20~ds1", "v1.7.24", "v2.0.5", ""] {
-            assert_eq!(by_runtime("containerd", version), Ok(false));
+            assert_eq!(by_runtime("containerd", version, false), Ok(false));
         }
         for version in ["v2.1.0", "2.10.1-k3s1", "3.0"] {
-            assert_eq!(by_runtime("containerd", version), Ok(true));
+            assert_eq!(by_runtime("containerd", version, false), Ok(true));
+            assert_eq!(by_runtime("containerd", version, true), Ok(false));
         }
-        assert_eq!(by_runtime("cri-o", "1.36.0"), Ok(true));
+        assert_eq!(by_runtime("cri-o", "1.36.0", true), Ok(true));
         let refusal = "image volumes with the container runtime docker 27.1 are not supported";
-        assert_eq!(by_runtime("docker", "27.1"), Err(refusal.into()));
+        assert_eq!(by_runtime("docker", "27.1", false), Err(refusal.into()));
     }
 }
