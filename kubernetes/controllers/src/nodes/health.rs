@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api_client::{
-    Key, Patch,
+    Key, Patch, Resource,
     resource::{LEASES, NODES, PODS},
 };
 use schema::{Object, ObjectExt};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use super::{by_node, taints, zones::Zones};
-use crate::{Action, Controller, Event, Plan, Planned, Step, View, Watch, Write};
+use crate::{Controller, Event, Plan, Planned, Step, View, Watch, Write};
 
 const CHECKED_EVERY: Duration = Duration::from_secs(5);
 /// As much silence as one check can find. Where more time has passed since the last one, the clock has jumped.
@@ -66,8 +66,7 @@ impl Controller for NodeHealth {
                     let text = format!("Node {} status is now: NodeNotReady", key.name);
                     plan.events.push(Event::normal(&node, "NodeNotReady", text));
                 }
-                let patch = Patch::Strategic(json!({"status": {"conditions": unknown}}));
-                plan.write(Write::new(&NODES, Action::PatchStatus(key.clone(), patch)));
+                plan.write(set_conditions(&NODES, &node, unknown));
                 // What follows from them is planned when they are there.
                 return Ok(plan);
             }
@@ -75,7 +74,7 @@ impl Controller for NodeHealth {
 
         if ready.is_some_and(|ready| ready["status"] == "Unknown") {
             let pods = view.find(&PODS, by_node, &key.name);
-            plan.steps.push(Step::Together(pods.iter().filter_map(|pod| not_ready(pod, now)).collect()));
+            plan.attempt(Step::Together(pods.iter().filter_map(|pod| not_ready(pod, now)).collect()));
         }
         let (wanted, wait) = taints::wanted(&node, &self.zones, view, now);
         if let Some(wait) = wait {
@@ -96,7 +95,7 @@ impl Controller for NodeHealth {
     }
 }
 
-fn milliseconds(time: OffsetDateTime) -> i64 {
+pub fn milliseconds(time: OffsetDateTime) -> i64 {
     i64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(i64::MAX)
 }
 
@@ -133,9 +132,15 @@ fn not_ready(pod: &Arc<Object>, now: OffsetDateTime) -> Option<Write> {
         return None;
     }
     let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": schema::time::format(now)});
-    let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
     let event = Event::warning(pod, "NodeNotReady", "Node is not ready");
-    Some(Write::new(&PODS, Action::PatchStatus(Key::of(pod), patch)).done(event))
+    Some(set_conditions(&PODS, pod, vec![condition]).done(event))
+}
+
+/// Conflicts if the kubelet has reported since `object` was cached.
+fn set_conditions(resource: &Resource, object: &Object, conditions: Vec<Value>) -> Write {
+    let metadata = json!({"resourceVersion": object.resource_version()});
+    let patch = Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": conditions}}));
+    Write::patch_status(resource, object, patch)
 }
 
 /// The old names of two labels follow the new ones.

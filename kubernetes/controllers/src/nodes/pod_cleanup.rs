@@ -10,7 +10,7 @@ use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use crate::{Action, Controller, Plan, Planned, Question, Step, View, Watch, Write};
+use crate::{Controller, Plan, Planned, Question, Step, View, Watch, Write};
 
 const EVERY: Duration = Duration::from_secs(20);
 /// A node may come back under its name.
@@ -74,10 +74,7 @@ impl Controller for PodCleanup {
             });
             writes.extend(finished.into_iter().take(too_many).map(|pod| (pod, None)));
         }
-        let (marks, deletes) =
-            writes.iter().map(|(pod, reason)| remove(pod, *reason, now)).unzip::<_, _, Vec<_>, Vec<_>>();
-        plan.steps.push(Step::Together(marks.into_iter().flatten().collect()));
-        plan.steps.push(Step::Together(deletes));
+        plan.steps.push(Step::Chains(writes.iter().map(|(pod, reason)| remove(pod, *reason, now)).collect()));
         plan.memory = missing;
         Ok(plan)
     }
@@ -88,7 +85,7 @@ fn is_finished(pod: &Object) -> bool {
 }
 
 /// It has failed before it goes, so that its owner can count it.
-fn remove(pod: &Object, reason: Option<&str>, now: OffsetDateTime) -> (Option<Write>, Write) {
+fn remove(pod: &Object, reason: Option<&str>, now: OffsetDateTime) -> Vec<Write> {
     let mark = (!is_finished(pod)).then(|| {
         let mut status = json!({"phase": "Failed"});
         if let Some(reason) = reason {
@@ -102,8 +99,8 @@ fn remove(pod: &Object, reason: Option<&str>, now: OffsetDateTime) -> (Option<Wr
             status["conditions"] = json!([condition]);
         }
         let patch = Patch::Strategic(json!({"status": status}));
-        Write::new(&PODS, Action::PatchStatus(Key::of(pod), patch))
+        Write::patch_status(&PODS, pod, patch)
     });
     let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
-    (mark, Write::delete_with(&PODS, pod, options))
+    mark.into_iter().chain([Write::delete_with(&PODS, pod, options)]).collect()
 }

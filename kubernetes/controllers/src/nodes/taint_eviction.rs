@@ -10,8 +10,16 @@ use schema::{Object, ObjectExt, Taint, Toleration, taints::NO_EXECUTE};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::by_node;
-use crate::{Action, Controller, Event, Plan, Planned, View, Watch, Write};
+use super::{
+    by_node,
+    health::milliseconds,
+    taints::{NOT_READY, UNREACHABLE},
+};
+use crate::{Controller, Event, Plan, Planned, View, Watch, Write};
+
+const REASON: &str = "DeletionByTaintManager";
+/// Any `tolerationSeconds` must fit a timer.
+const LONGEST_TIMER: Duration = Duration::from_secs(86_400);
 
 pub struct TaintEviction;
 
@@ -19,7 +27,8 @@ impl Controller for TaintEviction {
     fn watches(&self) -> Vec<Watch> {
         let pods = Watch::new(&PODS, |change, _| {
             let pod = change.object();
-            let is_placed = change.new.is_some() && !pod.text("/spec/nodeName").is_empty();
+            // A deleted pod is planned too, which drops its memory.
+            let is_placed = !pod.text("/spec/nodeName").is_empty();
             if is_placed { vec![change.key()] } else { Vec::new() }
         });
         vec![pods, Watch::new(&NODES, pods_of_tainted)]
@@ -31,9 +40,10 @@ impl Controller for TaintEviction {
             return Ok(plan);
         };
         let Some(node) = view.get(&NODES, "", pod.text("/spec/nodeName")) else { return Ok(plan) };
-        let was_marked = view.memory().flag("/marked");
-        let Some(end) = end(&pod, &node, now) else {
-            if was_marked {
+        let memory = view.memory();
+        let seen = if memory["uid"] == pod.uid() { &memory["seen"] } else { &Value::Null };
+        let Some((left, seen)) = time_left(&pod, &node, seen, now) else {
+            if !seen.is_null() {
                 plan.events.push(Event::normal(
                     &pod,
                     "TaintManagerEviction",
@@ -42,23 +52,24 @@ impl Controller for TaintEviction {
             }
             return Ok(plan);
         };
-        if let Ok(left) = Duration::try_from(end - now)
-            && !left.is_zero()
-        {
-            plan.memory = json!({"marked": true});
-            plan.again_in(left);
+        plan.memory = json!({"uid": pod.uid(), "seen": seen});
+        // An eviction that a restart interrupted after its first write does not wait again.
+        let target = pod.condition("DisruptionTarget");
+        let has_begun = target.is_some_and(|target| target["status"] == "True" && target["reason"] == REASON);
+        if !left.is_zero() && !has_begun {
+            plan.again_in(left.min(LONGEST_TIMER));
             return Ok(plan);
         }
         let condition = json!({
             "type": "DisruptionTarget",
             "status": "True",
-            "reason": "DeletionByTaintManager",
+            "reason": REASON,
             "message": "Taint manager: deleting due to NoExecute taint",
             "lastTransitionTime": schema::time::format(now),
         });
         let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
         plan.events.push(Event::normal(&pod, "TaintManagerEviction", format!("Marking for deletion Pod {key}")));
-        plan.write(Write::new(&PODS, Action::PatchStatus(key.clone(), patch)));
+        plan.write(Write::patch_status(&PODS, &pod, patch));
         plan.write(Write::delete(&PODS, &pod));
         Ok(plan)
     }
@@ -73,28 +84,34 @@ fn pods_of_tainted(change: &Change, view: &dyn View) -> Vec<Key> {
         node.items("/spec/taints").iter().filter(|taint| taint["effect"] == NO_EXECUTE).cloned().collect()
     };
     let before = change.old.as_deref().map(taints).unwrap_or_default();
-    match &change.new {
-        Some(node) if taints(node) != before => {
-            view.find(&PODS, by_node, node.name()).iter().map(|pod| Key::of(pod)).collect()
-        }
-        _ => Vec::new(),
+    if change.new.as_deref().map(taints).unwrap_or_default() == before {
+        return Vec::new();
     }
+    view.find(&PODS, by_node, change.object().name()).iter().map(|pod| Key::of(pod)).collect()
 }
 
-/// When the pod has to go, if ever.
-fn end(pod: &Object, node: &Object, now: OffsetDateTime) -> Option<OffsetDateTime> {
+/// How long the pod may stay, if not for ever, and the next `seen`: when each taint was first seen, in milliseconds.
+/// A taint's `timeAdded` does not count, because kubectl sets none and a copied one may be of any age.
+fn time_left(pod: &Object, node: &Object, seen: &Value, now: OffsetDateTime) -> Option<(Duration, Value)> {
     let tolerations = Toleration::of_pod(pod);
-    let placed =
-        pod.condition("PodScheduled").and_then(|placed| schema::time::parse(placed.text("/lastTransitionTime")));
-    let ends = node.items("/spec/taints").iter().filter(|taint| taint["effect"] == NO_EXECUTE).filter_map(|object| {
-        let taint = Taint::new(object.text("/key"), object.text("/value"), NO_EXECUTE);
+    let now = milliseconds(now);
+    let mut next = json!({});
+    let taints = node.items("/spec/taints").iter().filter(|taint| taint["effect"] == NO_EXECUTE);
+    let lefts = taints.filter_map(|object| {
+        let key = object.text("/key");
+        let taint = Taint::new(key, object.text("/value"), NO_EXECUTE);
         let Some(toleration) = tolerations.iter().find(|toleration| toleration.tolerates(&taint)) else {
-            return Some(now);
+            return Some(0);
         };
-        let since = schema::time::parse(object.text("/timeAdded")).max(placed).unwrap_or(now);
-        Some(since + time::Duration::seconds(toleration.seconds?.max(0)))
+        let seconds = toleration.seconds?;
+        // A node that alternates between the two has been down since the first.
+        let key = if key == UNREACHABLE { NOT_READY } else { key };
+        let since = seen[key].as_i64().unwrap_or(now).min(now);
+        next[key] = since.into();
+        Some(seconds.saturating_mul(1000).saturating_sub(now - since))
     });
-    ends.min()
+    let left = lefts.min()?;
+    Some((Duration::from_millis(u64::try_from(left).unwrap_or(0)), next))
 }
 
 #[cfg(test)]
@@ -102,23 +119,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shortest_toleration_counts() {
-        let added = "2026-01-01T00:00:00Z";
-        let taint = |key: &str| json!({"key": key, "effect": NO_EXECUTE, "timeAdded": added});
+    fn the_shortest_toleration_counts_from_when_its_taint_was_seen() {
         let pod = json!({"spec": {"tolerations": [
             {"key": "a", "operator": "Exists", "tolerationSeconds": 300},
             {"key": "b", "operator": "Exists", "tolerationSeconds": 10},
             {"key": "c", "operator": "Exists"},
+            {"key": "long", "operator": "Exists", "tolerationSeconds": i64::MAX},
+            {"key": NOT_READY, "operator": "Exists", "tolerationSeconds": 300},
+            {"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": 300},
         ]}});
-        let start = schema::time::parse(added).unwrap();
-        let after = |keys: &[&str]| {
-            let taints: Vec<Value> = keys.iter().map(|key| taint(key)).collect();
-            let end = end(&pod, &json!({"spec": {"taints": taints}}), start + time::Duration::seconds(5));
-            end.map(|end| (end - start).whole_seconds())
+        let node = |keys: &[&str]| {
+            let taint = |key: &&str| json!({"key": key, "effect": NO_EXECUTE, "timeAdded": "2020-01-01T00:00:00Z"});
+            json!({"spec": {"taints": keys.iter().map(taint).collect::<Vec<_>>()}})
         };
-        assert_eq!(after(&["a"]), Some(300));
-        assert_eq!(after(&["a", "b"]), Some(10));
-        assert_eq!(after(&["c"]), None);
-        assert_eq!(after(&["a", "d"]), Some(5));
+        let start = schema::time::parse("2026-01-01T00:00:00Z").unwrap();
+        // The seconds left when the node has had the `first` taints for 100 s and then gets the `second`.
+        let left = |first: &[&str], second: &[&str]| {
+            let seen = time_left(&pod, &node(first), &Value::Null, start).unwrap_or_default().1;
+            time_left(&pod, &node(second), &seen, start + Duration::from_secs(100)).map(|(left, _)| left.as_secs())
+        };
+        assert_eq!(left(&[], &["a"]), Some(300));
+        assert_eq!(left(&["a"], &["a"]), Some(200));
+        assert_eq!(left(&["a"], &["a", "b"]), Some(10));
+        assert_eq!(left(&["b"], &["b"]), Some(0));
+        assert_eq!(left(&["c"], &["c"]), None);
+        assert_eq!(left(&["a"], &["a", "d"]), Some(0));
+        assert_eq!(left(&["long"], &["a", "long"]), Some(300));
+        assert_eq!(left(&[NOT_READY], &[UNREACHABLE]), Some(200));
     }
 }

@@ -16,6 +16,8 @@ const CAREFUL: Duration = Duration::from_secs(100);
 const TROUBLE: usize = 55;
 /// Zones up to this size are left alone then.
 const SMALL: usize = 50;
+/// The label of nodes whose state says nothing about their zone.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 /// How long a count of all nodes is good for.
 const COUNTED_EVERY: Duration = Duration::from_secs(1);
 
@@ -41,8 +43,11 @@ struct State {
 }
 
 fn zone(node: &Object) -> String {
-    let label = |name: &str| node.label(name).unwrap_or_default();
-    format!("{}\0{}", label("topology.kubernetes.io/region"), label("topology.kubernetes.io/zone"))
+    let label = |name: &str| {
+        let beta = node.label(&format!("failure-domain.beta.kubernetes.io/{name}"));
+        beta.or_else(|| node.label(&format!("topology.kubernetes.io/{name}"))).unwrap_or_default()
+    };
+    format!("{}\0{}", label("region"), label("zone"))
 }
 
 impl Zones {
@@ -51,8 +56,8 @@ impl Zones {
         let mut state = self.state.lock();
         if state.counted.is_none_or(|counted| now - counted > COUNTED_EVERY || now < counted) {
             state.sizes.clear();
-            for node in view.list(&NODES, "") {
-                let (nodes, down) = state.sizes.entry(zone(&node)).or_default();
+            for node in view.list(&NODES, "").iter().filter(|node| node.label(EXCLUDED).is_none()) {
+                let (nodes, down) = state.sizes.entry(zone(node)).or_default();
                 *nodes += 1;
                 *down += usize::from(!node.is_condition_true("Ready"));
             }
@@ -128,5 +133,15 @@ mod tests {
         assert_eq!(ask(&zones, &nodes(10, 90), now), May::Now);
         assert_eq!(ask(&zones, &nodes(10, 90), now), May::Later(CAREFUL));
         assert_eq!(ask(&Zones::default(), &nodes(0, 3), now), May::Never);
+    }
+
+    #[test]
+    fn excluded_nodes_do_not_count_and_beta_labels_name_zones() {
+        let mut view = nodes(1, 3);
+        Arc::make_mut(&mut view.0[0])["metadata"]["labels"][EXCLUDED] = "".into();
+        let may = Zones::default().may_drive_off(&view.0[1], false, &view, OffsetDateTime::UNIX_EPOCH);
+        assert_eq!(may, May::Never);
+        let in_zone = |label: &str| zone(&json!({"metadata": {"labels": {label: "a"}}}));
+        assert_eq!(in_zone("failure-domain.beta.kubernetes.io/zone"), in_zone("topology.kubernetes.io/zone"));
     }
 }

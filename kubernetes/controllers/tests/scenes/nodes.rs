@@ -74,3 +74,76 @@ fn a_clock_that_jumps_makes_no_node_silent() {
         assert_eq!(stage.get(&NODES, "n1").condition("Ready").unwrap()["status"], "Unknown");
     });
 }
+
+fn add_pod(stage: &Stage, node: &str, tolerations: serde_json::Value) {
+    let spec = json!({"nodeName": node, "containers": [{"name": "c", "image": "a"}], "tolerations": tolerations});
+    stage.api.create(&PODS, json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec}));
+}
+
+fn taint(stage: &Stage) {
+    stage.api.change(&NODES, "n1", |node| node["spec"]["taints"] = json!([{"key": "k", "effect": "NoExecute"}]));
+}
+
+#[test]
+fn a_toleration_runs_from_the_taint() {
+    play(&["taint-eviction-controller"], async |stage| {
+        stage.api.create(&NODES, json!({"metadata": {"name": "n1"}}));
+        add_pod(stage, "n1", json!([{"key": "k", "operator": "Exists", "tolerationSeconds": 60}]));
+        stage.wait(100).await;
+        taint(stage);
+        stage.wait(55).await;
+        assert!(!stage.get(&PODS, "p").is_deleted());
+        // A change of the pod does not start the time again.
+        stage.api.change(&PODS, "p", |pod| pod["metadata"]["labels"] = json!({"a": "b"}));
+        stage.wait(80).await;
+        assert!(stage.api.list(&PODS).is_empty());
+    });
+}
+
+#[test]
+fn a_successor_is_not_marked_in_place_of_its_predecessor() {
+    play(&["taint-eviction-controller", "pod-garbage-collector-controller", "ttl-controller"], async |stage| {
+        for name in ["n1", "n2"] {
+            stage.api.create(&NODES, json!({"metadata": {"name": name}}));
+        }
+        add_pod(stage, "n1", json!([]));
+        stage.wait(5).await;
+        stage.api.set_lagging(&PODS, true);
+        stage.api.delete(&PODS, "p", &json!({"gracePeriodSeconds": 0}));
+        add_pod(stage, "n2", json!([]));
+        stage.wait(5).await;
+        taint(stage);
+        stage.wait(5).await;
+        stage.api.delete(&NODES, "n1", &json!(null));
+        stage.wait(100).await;
+        let pod = stage.get(&PODS, "p");
+        assert!(pod["status"]["phase"] == "Running" && pod.condition("DisruptionTarget").is_none(), "{pod}");
+    });
+}
+
+#[test]
+fn a_node_that_reports_is_not_overwritten_from_a_stale_cache() {
+    play(CONTROLLERS, async |stage| {
+        stage.api.create(&NODES, json!({"metadata": {"name": "n1"}, "spec": {"unschedulable": true}}));
+        beat(stage, "n1");
+        stage.wait(5).await;
+        stage.api.set_lagging(&NODES, true);
+        for _ in 0..10 {
+            beat(stage, "n1");
+            stage.wait(10).await;
+            assert!(stage.get(&NODES, "n1").is_condition_true("Ready"));
+        }
+    });
+}
+
+#[test]
+fn a_refused_pod_update_does_not_keep_a_node_from_being_tainted() {
+    play(&["node-lifecycle-controller"], async |stage| {
+        stage.api.create(&NODES, json!({"metadata": {"name": "n1"}, "spec": {}}));
+        beat(stage, "n1");
+        add_pod(stage, "n1", json!([]));
+        stage.api.refuse(|_, path, _| path.contains("/pods/"));
+        stage.wait(80).await;
+        assert_eq!(stage.get(&NODES, "n1")["spec"]["taints"][0]["key"], "node.kubernetes.io/unreachable");
+    });
+}
