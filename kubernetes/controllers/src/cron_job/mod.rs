@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use time::Duration as Span;
 
 use crate::{
-    Controller, Event, Plan, Planned, Question, Stop, View, Watch, Write, by_controller,
+    Controller, Event, Plan, Planned, Question, Step, Stop, View, Watch, Write, by_controller,
     status::{remove, time_at},
 };
 use schedule::Schedule;
@@ -44,11 +44,18 @@ impl Controller for CronJobs {
             let start = job.text("/status/startTime").to_owned();
             (start.is_empty(), start, job.name().to_owned())
         });
-        let mut sync = Sync { status: cron["status"].clone(), cron: &cron, now, plan: Plan::none(), told: Vec::new() };
+        let mut sync = Sync {
+            status: cron["status"].clone(),
+            cron: &cron,
+            now,
+            plan: Plan::none(),
+            told: Vec::new(),
+            status_step: 0,
+        };
         sync.note_jobs(&jobs, view)?;
         sync.forget_old(&jobs);
         if !cron.is_deleted() {
-            sync.start(view, &jobs);
+            sync.start(view);
         }
         Ok(sync.finish())
     }
@@ -61,6 +68,8 @@ struct Sync<'a> {
     plan: Plan,
     /// Told with the status.
     told: Vec<Event>,
+    /// How many steps come before the status is written.
+    status_step: usize,
 }
 
 /// The end of the Job, if it has one: `Complete` or `Failed`.
@@ -132,12 +141,12 @@ impl Sync<'_> {
             let name = known.text("/name");
             let there = view.ask(Question::object(&JOBS, self.cron.namespace(), name))?;
             match &*there {
-                Ok(_) => {}
-                Err(error) if error.is_not_found() => {
+                Ok(job) if known["uid"] == job.uid() => {}
+                Err(error) if !error.is_not_found() => return Err(Stop::Retry(error.to_string())),
+                _ => {
                     active.retain(|active| active["uid"] != known["uid"]);
                     self.told.push(Event::normal(self.cron, "MissingJob", format!("Active job went missing: {name}")));
                 }
-                Err(error) => return Err(Stop::Retry(error.to_string())),
             }
         }
         self.set_active(active);
@@ -159,7 +168,7 @@ impl Sync<'_> {
                 // Its time must be noted first, or it would be made again.
                 if self.time_of(job).is_none_or(|time| last.is_some_and(|last| time <= last)) {
                     let delete = self.delete(job);
-                    self.plan.write(delete);
+                    self.plan.attempt(Step::One(delete));
                 }
             }
         }
@@ -190,7 +199,7 @@ impl Sync<'_> {
         }
     }
 
-    fn start(&mut self, view: &dyn View, jobs: &[Arc<Object>]) {
+    fn start(&mut self, view: &dyn View) {
         let cron = self.cron;
         let name = cron["spec"]["timeZone"].as_str();
         let zone = match schedule::zone(name) {
@@ -243,11 +252,15 @@ impl Sync<'_> {
             return;
         }
         if policy == "Replace" {
-            let active = self.active().to_vec();
-            for job in jobs.iter().filter(|job| active.iter().any(|active| active["uid"] == job["metadata"]["uid"])) {
-                let delete = self.delete(job);
-                self.plan.write(delete);
-            }
+            // The status forgets a Job only after it is deleted, so that a failure in between never leaves two running.
+            let deletes = self.active().iter().map(|known| {
+                self.delete(
+                    &json!({"metadata": {"namespace": cron.namespace(), "name": known["name"], "uid": known["uid"]}}),
+                )
+            });
+            let deletes = Step::Together(deletes.collect());
+            self.plan.steps.insert(0, deletes);
+            self.status_step = 1;
             self.set_active(Vec::new());
         }
         let zone = if cron["spec"]["timeZone"].is_string() { zone } else { TimeZone::UTC };
@@ -259,14 +272,14 @@ impl Sync<'_> {
     }
 
     fn finish(self) -> Plan {
-        let Self { cron, status, mut plan, told, .. } = self;
+        let Self { cron, status, mut plan, told, status_step, .. } = self;
         if status != cron["status"] {
             let mut cron = (**cron).clone();
             cron["status"] = status;
             let mut write = Write::update_status(&CRON_JOBS, cron);
             write.done = told;
-            // First of all: what is deleted or made then is no news.
-            plan.steps.insert(0, crate::Step::One(write));
+            // Before old Jobs are deleted and the new one is created, so that neither is taken for news.
+            plan.steps.insert(status_step, Step::One(write));
         }
         plan
     }
@@ -278,9 +291,16 @@ fn latest(schedule: &Schedule, earliest: Time, now: Time) -> (Option<Time>, i64)
     let Some(second) = schedule.next(first).filter(|second| *second <= now) else { return (Some(first), 1) };
     let pause = (second - first).whole_seconds().max(1);
     let missed = (now - first).whole_seconds() / pause + 1;
-    // Pauses differ, so the last ones are looked at one by one.
+    if matches!(schedule, Schedule::Every(_)) {
+        return (Some(first + Span::seconds((missed - 1) * pause)), missed);
+    }
+    // Pauses differ, so the search goes back until it finds a time, and on from there.
+    let mut back = Span::seconds(pause);
+    while now - back > first && schedule.next(now - back).is_none_or(|time| time > now) {
+        back *= 2;
+    }
     let mut last = None;
-    let mut next = schedule.next(first + Span::seconds((missed - 2) * pause));
+    let mut next = schedule.next((now - back).max(first));
     while let Some(time) = next.filter(|time| *time <= now) {
         last = Some(time);
         next = schedule.next(time);
@@ -315,4 +335,20 @@ fn local(time: Time, zone: &TimeZone) -> String {
 fn rfc1123(time: Time) -> String {
     let timestamp = jiff::Timestamp::from_second(time.unix_timestamp()).unwrap_or_default();
     timestamp.strftime("%a, %d %b %Y %H:%M:%S +0000").to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use schema::time::parse;
+
+    use super::*;
+
+    #[test]
+    fn the_last_missed_time_is_found_between_uneven_pauses() {
+        for (schedule, expected) in [("0 1,2 * * *", "2026-01-07T02:00:00Z"), ("@every 7h", "2026-01-07T08:00:00Z")] {
+            let schedule = Schedule::parse(schedule, TimeZone::UTC).unwrap();
+            let (earliest, now) = (parse("2026-01-05T00:00:00Z").unwrap(), parse("2026-01-07T12:00:00Z").unwrap());
+            assert_eq!(latest(&schedule, earliest, now).0, parse(expected));
+        }
+    }
 }

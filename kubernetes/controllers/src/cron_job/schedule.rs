@@ -19,6 +19,8 @@ pub struct Fields {
     months: Field,
     weekdays: Field,
     zone: TimeZone,
+    /// Whether it names times of day. When clocks go back, such a time runs once; an interval goes on in both hours.
+    has_fixed_times: bool,
 }
 
 /// The values that a field allows.
@@ -81,9 +83,12 @@ impl Schedule {
             let found = fields.len();
             return Err(format!("expected exactly 5 fields, found {found}: [{}]", fields.join(" ")));
         };
+        let is_interval = minutes.starts_with(['*', '?']);
+        let (minutes, hours) = (field(minutes, 0, 59, &[])?, field(hours, 0, 23, &[])?);
         Ok(Self::Fields(Box::new(Fields {
-            minutes: field(minutes, 0, 59, &[])?,
-            hours: field(hours, 0, 23, &[])?,
+            has_fixed_times: !is_interval && hours.bits.count_ones() < 24,
+            minutes,
+            hours,
             days: field(days, 1, 31, &[])?,
             months: field(months, 1, 12, &MONTHS)?,
             weekdays: field(weekdays, 0, 6, &WEEKDAYS)?,
@@ -120,7 +125,7 @@ impl Fields {
             } else if !self.hours.has(at.hour()) {
                 // By the clock on the wall there may be no such hour, or two.
                 at = &at + SignedDuration::from_mins(i64::from(60 - at.minute()));
-            } else if !self.minutes.has(at.minute()) {
+            } else if !self.minutes.has(at.minute()) || self.has_fixed_times && is_repeated(&at) {
                 at = &at + SignedDuration::from_mins(1);
             } else {
                 return at.round(Unit::Second).ok();
@@ -135,6 +140,11 @@ impl Fields {
         let weekday = self.weekdays.has(Weekday::to_sunday_zero_offset(at.weekday()));
         if self.days.is_open || self.weekdays.is_open { day && weekday } else { day || weekday }
     }
+}
+
+/// Whether the wall clock shows this time for the second time.
+fn is_repeated(at: &ZonedDateTime) -> bool {
+    at.time_zone().to_ambiguous_timestamp(at.datetime()).earlier().is_ok_and(|first| first < at.timestamp())
 }
 
 fn field(text: &str, min: u32, max: u32, names: &[&str]) -> Result<Field, String> {
@@ -210,6 +220,12 @@ mod tests {
             ("0 8 * * *", "Europe/Berlin", "2026-07-05T10:00:00Z", "2026-07-06T06:00:00Z"),
             // That night has no half past two.
             ("30 2 * * *", "Europe/Berlin", "2026-03-28T12:00:00Z", "2026-03-30T00:30:00Z"),
+            // That night has it twice.
+            ("30 2 * * *", "Europe/Berlin", "2026-10-24T12:00:00Z", "2026-10-25T00:30:00Z"),
+            ("30 2 * * *", "Europe/Berlin", "2026-10-25T00:30:00Z", "2026-10-26T01:30:00Z"),
+            ("0,30 1,5 * * *", "America/New_York", "2026-11-01T05:30:00Z", "2026-11-01T10:00:00Z"),
+            ("30 * * * *", "Europe/Berlin", "2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z"),
+            ("*/20 0-5 * * *", "Europe/Berlin", "2026-10-25T00:40:00Z", "2026-10-25T01:00:00Z"),
             ("TZ=Asia/Tokyo 0 9 * * *", "UTC", "2026-01-05T10:00:00Z", "2026-01-06T00:00:00Z"),
         ] {
             assert_eq!(next(schedule, zone, after), expected, "{schedule}");

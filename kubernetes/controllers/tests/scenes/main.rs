@@ -10,6 +10,7 @@ mod served;
 mod stage;
 
 mod autoscaler;
+mod cron_job;
 mod daemon_set;
 mod deployment;
 mod disruption;
