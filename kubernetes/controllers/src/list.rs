@@ -129,7 +129,7 @@ pub const ALL: &[Entry] = &[
     entry("daemonset-controller", "daemon-set-controller", |_| Some(Box::new(DaemonSets)))
         .source("daemonset-controller"),
     entry("job-controller", "job-controller", |_| Some(Box::new(Jobs))),
-    entry("horizontal-pod-autoscaler-controller", "horizontal-pod-autoscaler", |_| Some(Box::new(Autoscaler))),
+    entry("horizontal-pod-autoscaler-controller", "horizontal-pod-autoscaler", |_| Some(Box::new(Autoscaler::default()))),
     entry("disruption-controller", "disruption-controller", |_| Some(Box::new(Disruption))).source("controllermanager"),
     entry("cronjob-controller", "cronjob-controller", |_| Some(Box::new(CronJobs))),
     entry("ttl-after-finished-controller", "ttl-after-finished-controller", |_| Some(Box::new(TtlAfterFinished))),

@@ -4,10 +4,12 @@
 //! ```text
 //! metrics   what the metrics APIs say, and how many pods that makes
 //! limits    how fast that may be followed
+//! selectors which autoscalers compete for the same pods
 //! ```
 
 mod limits;
 mod metrics;
+mod selectors;
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,10 +29,14 @@ use crate::{
     status::{set_count, time_at, until},
 };
 use limits::Past;
+use selectors::Selectors;
 
 const PERIOD: Span = Span::seconds(15);
 
-pub struct Autoscaler;
+#[derive(Default)]
+pub struct Autoscaler {
+    selectors: Selectors,
+}
 
 impl Controller for Autoscaler {
     fn watches(&self) -> Vec<Watch> {
@@ -39,6 +45,7 @@ impl Controller for Autoscaler {
 
     fn plan(&self, key: &Key, view: &dyn View, now: Time) -> Planned {
         let Some(autoscaler) = view.get(&HORIZONTAL_POD_AUTOSCALERS, &key.namespace, &key.name) else {
+            self.selectors.set(key, None);
             return Ok(Plan::none());
         };
         // Its own status must not bring it up early.
@@ -49,8 +56,17 @@ impl Controller for Autoscaler {
         }
         let plan = Plan { again: Duration::try_from(PERIOD).ok(), ..Plan::default() };
         let status = autoscaler["status"].clone();
-        let mut sync = Sync { autoscaler: &autoscaler, view, now, past: Past::read(memory), status, plan };
+        let mut sync = Sync {
+            autoscaler: &autoscaler,
+            selectors: &self.selectors,
+            view,
+            now,
+            past: Past::read(memory),
+            status,
+            plan,
+        };
         let target = sync.target()?;
+        self.selectors.set(key, target.as_ref().map(|(_, scale)| scale.text("/status/selector")));
         let (current, rescale) = match &target {
             None => return Ok(sync.finish(None)),
             Some((_, scale)) => {
@@ -68,6 +84,7 @@ impl Controller for Autoscaler {
 
 struct Sync<'a> {
     autoscaler: &'a Arc<Object>,
+    selectors: &'a Selectors,
     view: &'a dyn View,
     now: Time,
     past: Past,
@@ -206,6 +223,14 @@ impl Sync<'_> {
         let namespace = self.autoscaler.namespace();
         let mut pods = self.view.list(&PODS, namespace);
         pods.retain(|pod| selector.matches(pod));
+        let rivals = self.selectors.rivals(self.autoscaler, &pods, self.view);
+        if !rivals.is_empty() {
+            let text = format!("the pods selected by {text} are also controlled by HPA {}", rivals.join(", "));
+            self.warn("AmbiguousSelector", &text);
+            self.set("ScalingActive", "False", "AmbiguousSelector", &text);
+            self.warn("FailedComputeMetricsReplicas", &text);
+            return Ok((None, Vec::new()));
+        }
         let meter = metrics::Meter {
             view: self.view,
             namespace,

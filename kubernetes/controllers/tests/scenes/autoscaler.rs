@@ -52,3 +52,36 @@ fn replicas_follow_the_load() {
         assert_eq!(stage.get(&DEPLOYMENTS, "web")["spec"]["replicas"], 1);
     });
 }
+
+#[test]
+fn two_autoscalers_of_the_same_pods_both_stop() {
+    play(&["horizontal-pod-autoscaler-controller"], async |stage| {
+        let labels = json!({"app": "web"});
+        let container = json!({"name": "c", "image": "a", "resources": {"requests": {"cpu": "100m"}}});
+        let pod = json!({"metadata": {"name": "p", "labels": labels}, "spec": {"containers": [container]}});
+        stage.api.create(&api_client::resource::PODS, pod);
+        for name in ["a", "b"] {
+            let spec = json!({"replicas": 1, "selector": {"matchLabels": labels}});
+            stage.api.create(&DEPLOYMENTS, json!({"metadata": {"name": name}, "spec": spec}));
+            let target = json!({"type": "Utilization", "averageUtilization": 50});
+            let spec = json!({
+                "maxReplicas": 2,
+                "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": name},
+                "metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}],
+            });
+            stage.api.create(&HORIZONTAL_POD_AUTOSCALERS, json!({"metadata": {"name": name}, "spec": spec}));
+        }
+        stage.wait(40).await;
+        stage.api.set_load("cpu", Some("100m"));
+        stage.wait(40).await;
+        for name in ["a", "b"] {
+            let autoscaler = stage.get(&HORIZONTAL_POD_AUTOSCALERS, name);
+            assert_eq!(autoscaler.condition("ScalingActive").unwrap()["reason"], "AmbiguousSelector");
+            assert_eq!(stage.get(&DEPLOYMENTS, name)["spec"]["replicas"], 1);
+        }
+        stage.api.delete(&HORIZONTAL_POD_AUTOSCALERS, "b", &json!(null));
+        stage.api.set_load("cpu", Some("50m"));
+        stage.wait(40).await;
+        assert!(stage.get(&HORIZONTAL_POD_AUTOSCALERS, "a").is_condition_true("ScalingActive"));
+    });
+}
