@@ -130,6 +130,8 @@ pub const CSI_STORAGE_CAPACITIES: Resource =
     Resource::built_in("storage.k8s.io", "v1", "csistoragecapacities", "CSIStorageCapacity", true);
 pub const VOLUME_ATTACHMENTS: Resource =
     Resource::built_in("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment", false);
+pub const VOLUME_ATTRIBUTES_CLASSES: Resource =
+    Resource::built_in("storage.k8s.io", "v1", "volumeattributesclasses", "VolumeAttributesClass", false);
 pub const PRIORITY_CLASSES: Resource =
     Resource::built_in("scheduling.k8s.io", "v1", "priorityclasses", "PriorityClass", false);
 pub const RUNTIME_CLASSES: Resource = Resource::built_in("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass", false);

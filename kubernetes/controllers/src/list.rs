@@ -23,7 +23,10 @@ use crate::{
     stateful_set::StatefulSets,
     tokens::{BootstrapSigner, LegacyTokens, TokenCleaner, TokenSecrets},
     ttl_after_finished::TtlAfterFinished,
-    volumes::{Attachments, ClaimProtection, EphemeralVolumes, VolumeBinder, VolumeProtection},
+    volumes::{
+        Attachments, AttributesClassProtection, ClaimProtection, EphemeralVolumes, VolumeBinder, VolumeExpansion,
+        VolumeProtection,
+    },
 };
 
 pub struct Entry {
@@ -84,6 +87,10 @@ pub const ALL: &[Entry] = &[
     }),
     entry("persistentvolume-binder-controller", "persistent-volume-binder", |_| Some(Box::new(VolumeBinder))),
     entry("persistentvolume-attach-detach-controller", "attachdetach-controller", |_| Some(Box::new(Attachments))),
+    entry("persistentvolume-expander-controller", "expand-controller", |_| Some(Box::new(VolumeExpansion))),
+    entry("volumeattributesclass-protection-controller", "volumeattributesclass-protection-controller", |_| {
+        Some(Box::new(AttributesClassProtection))
+    }),
     entry("ephemeral-volume-controller", "ephemeral-volume-controller", |_| Some(Box::new(EphemeralVolumes))),
     entry("persistentvolumeclaim-protection-controller", "pvc-protection-controller", |_| {
         Some(Box::new(ClaimProtection))
@@ -129,7 +136,9 @@ pub const ALL: &[Entry] = &[
     entry("daemonset-controller", "daemon-set-controller", |_| Some(Box::new(DaemonSets)))
         .source("daemonset-controller"),
     entry("job-controller", "job-controller", |_| Some(Box::new(Jobs))),
-    entry("horizontal-pod-autoscaler-controller", "horizontal-pod-autoscaler", |_| Some(Box::new(Autoscaler::default()))),
+    entry("horizontal-pod-autoscaler-controller", "horizontal-pod-autoscaler", |_| {
+        Some(Box::new(Autoscaler::default()))
+    }),
     entry("disruption-controller", "disruption-controller", |_| Some(Box::new(Disruption))).source("controllermanager"),
     entry("cronjob-controller", "cronjob-controller", |_| Some(Box::new(CronJobs))),
     entry("ttl-after-finished-controller", "ttl-after-finished-controller", |_| Some(Box::new(TtlAfterFinished))),

@@ -29,12 +29,11 @@ const OLD: [(&str, &str); 23] = [
 ];
 
 /// Stock controllers that Rudder does not have. `--controllers` may name them.
-const ABSENT: [&str; 15] = [
+const ABSENT: [&str; 13] = [
     "cloud-node-lifecycle-controller",
     "device-taint-eviction-controller",
     "kube-apiserver-serving-clustertrustbundle-publisher-controller",
     "node-route-controller",
-    "persistentvolume-expander-controller",
     "podcertificaterequest-cleaner-controller",
     "podgroup-protection-controller",
     "resourceclaim-controller",
@@ -44,7 +43,6 @@ const ABSENT: [&str; 15] = [
     "service-lb-controller",
     "storage-version-migrator-controller",
     "storageversion-garbage-collector-controller",
-    "volumeattributesclass-protection-controller",
 ];
 
 /// Queues whose metrics are not just named as the controller without its end.

@@ -8,7 +8,7 @@ use api_client::{
 use schema::{Object, ObjectExt};
 use time::OffsetDateTime;
 
-use super::{claims, persistent_volumes};
+use super::{SELECTED_NODE, claims, local_path, persistent_volumes, remover};
 use crate::{Controller, Plan, Planned, View, Watch};
 
 pub struct VolumeBinder;
@@ -33,12 +33,13 @@ impl Controller for VolumeBinder {
             claims,
             Watch::new(&PERSISTENT_VOLUMES, of_volume),
             Watch::new(&STORAGE_CLASSES, |_, view| pending(view, |_| true)),
-            Watch::silent(&NODES),
-            // Those that remove a volume's data.
-            Watch::new(&PODS, |change, _| {
-                let owners = change.object().items("/metadata/ownerReferences").iter();
-                let volumes = owners.filter(|owner| owner["kind"] == "PersistentVolume");
-                volumes.map(|owner| Key::new("", owner.text("/name"))).collect()
+            Watch::new(&NODES, of_node),
+            Watch::new(&PODS, |change, view| {
+                let Some(volume) = remover::volume_of(change.object()) else { return Vec::new() };
+                // Claims wait for the remover of their volume to be gone.
+                let mut keys = if change.new.is_none() { pending(view, |_| true) } else { Vec::new() };
+                keys.push(Key::new("", volume));
+                keys
             }),
         ]
     }
@@ -46,7 +47,11 @@ impl Controller for VolumeBinder {
     fn plan(&self, key: &Key, view: &dyn View, now: OffsetDateTime) -> Planned {
         if key.namespace.is_empty() {
             let volume = view.get(&PERSISTENT_VOLUMES, "", &key.name);
-            return volume.map_or_else(|| Ok(Plan::none()), |volume| persistent_volumes::plan(&volume, view, now));
+            let Some(volume) = volume else {
+                let cancel = remover::find(&key.name, view).and_then(|pod| remover::cancel(&pod));
+                return Ok(cancel.map_or_else(Plan::none, Plan::from));
+            };
+            return persistent_volumes::plan(&volume, view, now);
         }
         let claim = view.get(&PERSISTENT_VOLUME_CLAIMS, &key.namespace, &key.name);
         Ok(claim.map_or_else(Plan::none, |claim| claims::plan(&claim, view)))
@@ -61,6 +66,8 @@ fn by_claim(volume: &Object) -> Vec<String> {
 fn of_volume(change: &Change, view: &dyn View) -> Vec<Key> {
     let volume = change.object();
     let mut keys = vec![change.key()];
+    // The local-path volume whose directory this one shares.
+    keys.extend(local_path::by_directory(volume).into_iter().map(|name| Key::new("", name)));
     let claim = &volume["spec"]["claimRef"];
     if claim.is_object() {
         keys.push(Key::new(claim.text("/namespace"), claim.text("/name")));
@@ -68,6 +75,18 @@ fn of_volume(change: &Change, view: &dyn View) -> Vec<Key> {
         keys.extend(pending(view, |claim| super::class::of(claim) == super::class::of(volume)));
     }
     keys
+}
+
+/// Local-path volumes are created for a node and removed on it.
+fn of_node(change: &Change, view: &dyn View) -> Vec<Key> {
+    if change.old.as_deref().map(local_path::is_down) == change.new.as_deref().map(local_path::is_down) {
+        return Vec::new();
+    }
+    let name = change.object().name();
+    let volumes = view.find(&PERSISTENT_VOLUMES, |volume| vec![local_path::node(volume).to_owned()], name);
+    let selected = |claim: &Object| claim.annotation(SELECTED_NODE).map(str::to_owned).into_iter().collect();
+    let claims = view.find(&PERSISTENT_VOLUME_CLAIMS, selected, name);
+    volumes.iter().chain(&claims).map(|object| Key::of(object)).collect()
 }
 
 fn pending(view: &dyn View, concerns: impl Fn(&Object) -> bool) -> Vec<Key> {

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use api_client::resource::{PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS};
+use api_client::resource::{NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS};
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
 use super::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE, class, local_path,
     matching::{best, is_for, mismatch},
-    write_status,
+    remover, write_status,
 };
 use crate::{Event, Plan, View, Write};
 
@@ -20,7 +20,7 @@ pub fn plan(claim: &Arc<Object>, view: &dyn View) -> Plan {
     let name = claim.text("/spec/volumeName");
     let volume = if name.is_empty() { None } else { view.get(&PERSISTENT_VOLUMES, "", name) };
     if claim.annotation(BIND_COMPLETED).is_some() {
-        return bound(claim, volume.as_ref());
+        return bound(claim, volume.as_ref(), view);
     }
     if name.is_empty() {
         return unbound(claim, view);
@@ -32,23 +32,23 @@ pub fn plan(claim: &Arc<Object>, view: &dyn View) -> Plan {
                 let text = format!("Cannot bind to requested volume {name:?}: {reason}");
                 pending(claim, Some(Event::warning(claim, "VolumeMismatch", text)))
             }
-            None => bind(claim, &volume),
+            None => bind(claim, &volume, view),
         };
     }
     if is_for(&volume, claim) {
-        return bind(claim, &volume);
+        return bind(claim, &volume, view);
     }
     let text = format!("volume {name:?} already bound to a different claim.");
     pending(claim, Some(Event::warning(claim, "FailedBinding", text)))
 }
 
 /// It had its volume once.
-fn bound(claim: &Arc<Object>, volume: Option<&Arc<Object>>) -> Plan {
+fn bound(claim: &Arc<Object>, volume: Option<&Arc<Object>>, view: &dyn View) -> Plan {
     let (reason, text) = match volume {
         Some(volume) => {
             let reference = &volume["spec"]["claimRef"];
             if reference.is_null() || reference["uid"] == claim.uid() {
-                return bind(claim, volume);
+                return bind(claim, volume, view);
             }
             ("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
         }
@@ -68,7 +68,7 @@ fn unbound(claim: &Arc<Object>, view: &dyn View) -> Plan {
     let class = class::get(claim, view);
     let waits = class::waits_for_consumer(class.as_deref());
     if let Some(volume) = best(claim, view.list(&PERSISTENT_VOLUMES, ""), waits) {
-        return bind(claim, &volume);
+        return bind(claim, &volume, view);
     }
     if class::is_open(claim)
         && let Some(default) = class::default(view)
@@ -119,7 +119,12 @@ fn waiting(claim: &Arc<Object>, view: &dyn View) -> Event {
 fn provision(claim: &Arc<Object>, class: &Object, view: &dyn View) -> Plan {
     let provisioner = class.text("/provisioner");
     if provisioner == local_path::PROVISIONER {
-        return match local_path::volume(claim, class, view) {
+        let volume = match claim.annotation(SELECTED_NODE).map(|name| (name, view.get(&NODES, "", name))) {
+            None => Err("no node is chosen; use volumeBindingMode WaitForFirstConsumer".to_owned()),
+            Some((name, None)) => return reschedule(claim, name),
+            Some((_, Some(node))) => local_path::volume(claim, class, &node),
+        };
+        return match volume {
             Ok(volume) => {
                 let text = format!("Successfully provisioned volume {} using {provisioner}", volume.name());
                 let done = Event::normal(claim, "ProvisioningSucceeded", text);
@@ -147,6 +152,16 @@ fn provision(claim: &Arc<Object>, class: &Object, view: &dyn View) -> Plan {
     plan
 }
 
+/// The chosen node is gone before it got the volume. Without the annotation the scheduler chooses again.
+fn reschedule(claim: &Arc<Object>, node: &str) -> Plan {
+    let mut next = (**claim).clone();
+    if let Some(annotations) = next["metadata"]["annotations"].as_object_mut() {
+        annotations.remove(SELECTED_NODE);
+    }
+    let event = Event::warning(claim, "ProvisioningFailed", format!("the selected node {node:?} does not exist"));
+    Write::update(&PERSISTENT_VOLUME_CLAIMS, next).done(event).into()
+}
+
 /// Says once what the claim waits for; others tell when that may have changed.
 fn pending(claim: &Arc<Object>, event: Option<Event>) -> Plan {
     let mut plan = Plan::none();
@@ -159,7 +174,11 @@ fn pending(claim: &Arc<Object>, event: Option<Event>) -> Plan {
 
 /// Four writes: the volume names the claim and says that it is bound, then the claim the same. Those that are done
 /// already are left out.
-fn bind(claim: &Arc<Object>, volume: &Arc<Object>) -> Plan {
+fn bind(claim: &Arc<Object>, volume: &Arc<Object>, view: &dyn View) -> Plan {
+    if claim["status"]["phase"] != "Bound" && remover::find(volume.name(), view).is_some() {
+        let text = format!("waiting for the pod that removes the data of volume {:?} to stop", volume.name());
+        return pending(claim, Some(Event::normal(claim, "FailedBinding", text)));
+    }
     let mut plan = Plan::none();
     let mut bound = (**volume).clone();
     if volume["spec"]["claimRef"]["uid"] != claim.uid() {
@@ -189,6 +208,10 @@ fn bind(claim: &Arc<Object>, volume: &Arc<Object>) -> Plan {
     if claim["status"]["phase"] != "Bound" {
         status["phase"] = "Bound".into();
         status["capacity"] = volume["spec"]["capacity"].clone();
+        // Afterwards the driver's resizer keeps it.
+        if claim["status"]["phase"] != "Lost" {
+            status["currentVolumeAttributesClassName"] = volume["spec"]["volumeAttributesClassName"].clone();
+        }
     }
     if claim["status"]["accessModes"] != volume["spec"]["accessModes"] {
         status["accessModes"] = volume["spec"]["accessModes"].clone();

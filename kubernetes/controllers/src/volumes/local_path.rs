@@ -1,28 +1,25 @@
-//! Volumes that are folders of a node, for clusters without other storage. The node makes the folder when a pod first
-//! uses it. A pod on the node removes it, with the node's own `rm`, so that it needs no image but the one that all pods
-//! have.
+//! Volumes that are directories of a node, for clusters without other storage. The kubelet creates the directory when a
+//! pod first uses it; a [remover](super::remover) removes it.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc};
 
-use api_client::resource::{NODES, PERSISTENT_VOLUMES, PODS};
+use api_client::resource::PERSISTENT_VOLUMES;
 use schema::{Object, ObjectExt};
 use serde_json::json;
-use time::OffsetDateTime;
 
-use super::{BOUND_BY_CONTROLLER, PROVISIONED_BY, SELECTED_NODE, claims::reference, class};
-use crate::{Event, Plan, View, Write};
+use super::{BOUND_BY_CONTROLLER, PROVISIONED_BY, claims::reference, class};
+use crate::View;
 
 pub const PROVISIONER: &str = "rudder.io/local-path";
+/// Holds a volume with the reclaim policy Delete until its directory is removed.
+pub const FINALIZER: &str = "rudder.io/local-path-cleanup";
 const PATH: &str = "/var/lib/rudder/volumes";
 const HOST: &str = "kubernetes.io/hostname";
 
-/// From a pod that could not remove the data to the next one.
-const RETRY: Duration = Duration::from_secs(60);
-
-/// On which node the folder is.
+/// On which node the directory is.
 const NODE: &str = "rudder.io/node";
-/// If the node does not say which image its pods have in common.
-const IMAGE: &str = "registry.k8s.io/pause:3.10.1";
+/// The path that was provisioned, which tells a volume from an edited copy. Older volumes lack it.
+const PROVISIONED_PATH: &str = "rudder.io/provisioned-path";
 
 /// The storage class, for a cluster that has no other.
 pub fn storage_class() -> Object {
@@ -41,10 +38,7 @@ pub fn storage_class() -> Object {
 }
 
 /// The volume for a claim, on the node that the scheduler chose.
-pub fn volume(claim: &Object, class: &Object, view: &dyn View) -> Result<Object, String> {
-    let node =
-        claim.annotation(SELECTED_NODE).ok_or("no node is chosen; use volumeBindingMode WaitForFirstConsumer")?;
-    let node = view.get(&NODES, "", node).ok_or_else(|| format!("node {node:?} not found"))?;
+pub fn volume(claim: &Object, class: &Object, node: &Object) -> Result<Object, String> {
     if claim["spec"]["volumeMode"] == "Block" {
         return Err("only volumeMode Filesystem is supported".into());
     }
@@ -55,11 +49,25 @@ pub fn volume(claim: &Object, class: &Object, view: &dyn View) -> Result<Object,
     if claim.items("/spec/accessModes").iter().any(|mode| shared.iter().any(|shared| mode == shared)) {
         return Err("only the access modes ReadWriteOnce and ReadWriteOncePod are supported".into());
     }
-    let name = format!("pvc-{}", claim.uid());
+    if claim["spec"]["selector"].is_object() {
+        return Err("spec.selector is not supported".into());
+    }
+    if !claim.text("/spec/volumeAttributesClassName").is_empty() {
+        return Err("spec.volumeAttributesClassName is not supported".into());
+    }
+    if !class.items("/mountOptions").is_empty() {
+        return Err("mountOptions are not supported".into());
+    }
+    if let Some((name, _)) = class.map("/parameters").into_iter().flatten().find(|(name, _)| *name != "path") {
+        return Err(format!("unknown parameter {name:?}; the only one is \"path\""));
+    }
     let root = match class.text("/parameters/path") {
         "" => PATH,
-        path => path.trim_end_matches('/'),
+        path if is_root(path) => path.trim_end_matches('/'),
+        path => return Err(format!("parameter path {path:?} must be an absolute path below / without \"..\"")),
     };
+    let name = format!("pvc-{}", claim.uid());
+    let path = format!("{root}/{name}");
     let host = node.label(HOST).unwrap_or_else(|| node.name());
     let here = json!({"key": HOST, "operator": "In", "values": [host]});
     let policy = match class.text("/reclaimPolicy") {
@@ -69,12 +77,21 @@ pub fn volume(claim: &Object, class: &Object, view: &dyn View) -> Result<Object,
     Ok(json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",
-        "metadata": {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER, BOUND_BY_CONTROLLER: "yes", NODE: node.name()}},
+        "metadata": {
+            "name": name,
+            "annotations": {
+                PROVISIONED_BY: PROVISIONER,
+                BOUND_BY_CONTROLLER: "yes",
+                NODE: node.name(),
+                PROVISIONED_PATH: path,
+            },
+            "finalizers": if policy == "Delete" { vec![FINALIZER] } else { Vec::new() },
+        },
         "spec": {
             "accessModes": claim["spec"]["accessModes"],
             "capacity": {"storage": claim["spec"]["resources"]["requests"]["storage"]},
             "claimRef": reference(claim),
-            "hostPath": {"path": format!("{root}/{name}"), "type": "DirectoryOrCreate"},
+            "hostPath": {"path": path, "type": "DirectoryOrCreate"},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}},
             "persistentVolumeReclaimPolicy": policy,
             "storageClassName": class::of(claim),
@@ -83,79 +100,45 @@ pub fn volume(claim: &Object, class: &Object, view: &dyn View) -> Result<Object,
     }))
 }
 
-/// One step on the way from a released volume to none: a pod that removes the data, then the volume itself.
-pub fn remove(volume: &Arc<Object>, view: &dyn View, now: OffsetDateTime, plan: &mut Plan) {
-    let node = volume.annotation(NODE).unwrap_or_default();
-    // With the node went the data.
-    let Some(node) = view.get(&NODES, "", node) else {
-        plan.write(Write::delete(&PERSISTENT_VOLUMES, volume));
-        return;
-    };
-    let name = format!("remove-{}", volume.name());
-    let Some(pod) = view.get(&PODS, "kube-system", &name) else {
-        plan.steps.extend(remover(volume, &name, &node).map(|pod| crate::Step::One(Write::create(&PODS, pod))));
-        return;
-    };
-    match pod.text("/status/phase") {
-        "Succeeded" => {
-            plan.write(Write::delete(&PERSISTENT_VOLUMES, volume));
-            plan.write(Write::delete(&PODS, &pod));
-        }
-        "Failed" if !pod.is_deleted() => {
-            let text = format!("pod kube-system/{name} could not remove {}", volume.text("/spec/hostPath/path"));
-            plan.events.push(Event::warning(volume, "VolumeFailedDelete", text));
-            let created = schema::time::parse(pod.text("/metadata/creationTimestamp"));
-            match created.and_then(|created| Duration::try_from(created + RETRY - now).ok()) {
-                Some(left) if !left.is_zero() => plan.again_in(left),
-                _ => plan.write(Write::delete(&PODS, &pod)),
-            }
-        }
-        _ => {}
-    }
+fn is_root(path: &str) -> bool {
+    let path = Path::new(path);
+    path.is_absolute() && path.parent().is_some() && path.iter().all(|part| part != "..")
 }
 
-fn remover(volume: &Object, name: &str, node: &Object) -> Option<Object> {
-    let (root, folder) = volume.text("/spec/hostPath/path").rsplit_once('/')?;
-    if root.is_empty() || folder != volume.name() {
-        return None;
-    }
-    let images = node.items("/status/images").iter().flat_map(|image| image.items("/names"));
-    let image = images.filter_map(|name| name.as_str()).find(|name| name.contains("/pause:")).unwrap_or(IMAGE);
-    let host = ["/usr", "/lib", "/lib64"];
-    let mut mounts: Vec<_> = host
-        .iter()
-        .enumerate()
-        .map(|(at, path)| json!({"name": format!("host-{at}"), "mountPath": path, "readOnly": true}))
-        .collect();
-    mounts.push(json!({"name": "volumes", "mountPath": "/volumes"}));
-    let mut volumes: Vec<_> = host
-        .iter()
-        .enumerate()
-        .map(|(at, path)| json!({"name": format!("host-{at}"), "hostPath": {"path": path}}))
-        .collect();
-    volumes.push(json!({"name": "volumes", "hostPath": {"path": root, "type": "DirectoryOrCreate"}}));
-    Some(json!({
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {
-            "name": name,
-            "namespace": "kube-system",
-            "ownerReferences": [PERSISTENT_VOLUMES.owner_reference(volume, false)],
-        },
-        "spec": {
-            "nodeName": node.name(),
-            "restartPolicy": "Never",
-            "automountServiceAccountToken": false,
-            "tolerations": [{"operator": "Exists"}],
-            "containers": [{
-                "name": "remove",
-                "image": image,
-                "command": ["/usr/bin/rm", "-rf", "--", format!("/volumes/{folder}")],
-                // The image's own user could not remove what others wrote.
-                "securityContext": {"runAsUser": 0},
-                "volumeMounts": mounts,
-            }],
-            "volumes": volumes,
-        },
-    }))
+/// The directory that holds the volume's own. `None` unless the volume is one that [`volume`] made.
+pub fn root(volume: &Object) -> Option<&str> {
+    let path = volume.text("/spec/hostPath/path");
+    let (root, directory) = path.rsplit_once('/')?;
+    let uid = volume.name().strip_prefix("pvc-")?;
+    // A retained volume may have been bound to another claim since.
+    let is_uid = uid == volume.text("/spec/claimRef/uid")
+        || uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && uid.bytes().all(|b| b == b'-' || b.is_ascii_hexdigit());
+    let is_own = volume.annotation(PROVISIONED_BY) == Some(PROVISIONER)
+        && volume.annotation(PROVISIONED_PATH).is_none_or(|provisioned| provisioned == path)
+        && !node(volume).is_empty();
+    (is_own && is_uid && directory == volume.name() && is_root(root)).then_some(root)
+}
+
+/// Whether the directory is removed when the volume is released.
+pub fn deletes_data(volume: &Object) -> bool {
+    volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete" && root(volume).is_some()
+}
+
+pub fn node(volume: &Object) -> &str {
+    volume.annotation(NODE).unwrap_or_default()
+}
+
+pub fn is_down(node: &Object) -> bool {
+    node.condition("Ready").is_some_and(|ready| ready["status"] != "True")
+}
+
+/// An index: volumes by the names of local-path directories on their path.
+pub fn by_directory(volume: &Object) -> Vec<String> {
+    let parts = ["/spec/hostPath/path", "/spec/local/path"].into_iter().flat_map(|at| volume.text(at).split('/'));
+    parts.filter(|part| part.starts_with("pvc-")).map(str::to_owned).collect()
+}
+
+/// Another volume in this one's directory, as someone creates it to rescue the data.
+pub fn sharer(volume: &Object, view: &dyn View) -> Option<Arc<Object>> {
+    view.find(&PERSISTENT_VOLUMES, by_directory, volume.name()).into_iter().find(|other| other.name() != volume.name())
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::class;
 
-fn quantity(value: &Value) -> Quantity {
+pub fn quantity(value: &Value) -> Quantity {
     value.as_str().and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 

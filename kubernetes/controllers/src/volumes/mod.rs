@@ -5,19 +5,24 @@ mod binder;
 mod claims;
 mod class;
 mod ephemeral;
+mod expansion;
+mod finalizers;
 mod local_path;
 mod matching;
 mod persistent_volumes;
 mod protection;
+mod reclaim;
+mod remover;
 
 pub use attachment::Attachments;
 pub use binder::VolumeBinder;
 pub use ephemeral::EphemeralVolumes;
+pub use expansion::VolumeExpansion;
 pub use local_path::storage_class as local_path_class;
-pub use protection::{ClaimProtection, VolumeProtection};
+pub use protection::{AttributesClassProtection, ClaimProtection, VolumeProtection};
 
 use api_client::Resource;
-use schema::Object;
+use schema::{Object, ObjectExt};
 use serde_json::Value;
 
 use crate::Write;
@@ -26,6 +31,14 @@ const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+/// The names of the claims that a pod names, and of those that are made for it.
+fn claims_of(pod: &Object) -> impl Iterator<Item = String> {
+    pod.items("/spec/volumes").iter().filter_map(|volume| match volume["persistentVolumeClaim"]["claimName"].as_str() {
+        Some(claim) => Some(claim.to_owned()),
+        None => volume["ephemeral"].is_object().then(|| format!("{}-{}", pod.name(), volume.text("/name"))),
+    })
+}
 
 /// Changes fields of the status; null takes one away. `is_fresh`: whether the object is as it was read, so that a change
 /// by others in the meantime must be noticed.

@@ -7,13 +7,24 @@ use schema::{Object, ObjectExt};
 use serde_json::json;
 use time::OffsetDateTime;
 
-use super::{BOUND_BY_CONTROLLER, PROVISIONED_BY, local_path, matching::has_same_mode, write_status};
+use super::{
+    BOUND_BY_CONTROLLER, PROVISIONED_BY, finalizers, local_path, matching::has_same_mode, reclaim, write_status,
+};
 use crate::{Event, Plan, Planned, Question, View, Write};
 
 pub fn plan(volume: &Arc<Object>, view: &dyn View, now: OffsetDateTime) -> Planned {
     let reference = &volume["spec"]["claimRef"];
-    if reference.text("/uid").is_empty() {
-        return Ok(phase(volume, "Available"));
+    let is_claimed = !reference.text("/uid").is_empty();
+    let is_held = finalizers::has(volume, local_path::FINALIZER);
+    // A deleted volume takes no new finalizer, and needs none if no claim can release it.
+    let needs_hold = local_path::deletes_data(volume) && (!volume.is_deleted() || is_held && is_claimed);
+    if is_held != needs_hold {
+        let mut plan = reclaim::keep_data(volume, view).filter(|_| !needs_hold).unwrap_or_default();
+        plan.write(finalizers::set(&PERSISTENT_VOLUMES, volume, local_path::FINALIZER, needs_hold));
+        return Ok(plan);
+    }
+    if !is_claimed {
+        return Ok(reclaim::keep_data(volume, view).unwrap_or_else(|| phase(volume, "Available")));
     }
     let (namespace, name) = (reference.text("/namespace"), reference.text("/name"));
     let mut claim = view.get(&PERSISTENT_VOLUME_CLAIMS, namespace, name);
@@ -26,8 +37,17 @@ pub fn plan(volume: &Arc<Object>, view: &dyn View, now: OffsetDateTime) -> Plann
             Err(error) => return Err(crate::Stop::Retry(error.to_string())),
         };
     }
-    let Some(claim) = claim else { return Ok(release(volume, view, now)) };
+    let Some(claim) = claim else { return reclaim::plan(volume, view, now) };
     let wanted = claim.text("/spec/volumeName");
+    // The claim found another volume first, and this one was only made for it.
+    let is_surplus = !wanted.is_empty() && wanted != volume.name();
+    let is_provisioned = volume.annotation(PROVISIONED_BY).is_some();
+    if is_surplus && is_provisioned && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete" {
+        return reclaim::plan(volume, view, now);
+    }
+    if let Some(plan) = reclaim::keep_data(volume, view) {
+        return Ok(plan);
+    }
     if wanted.is_empty() {
         if has_same_mode(volume, &claim) {
             // The claim's own plan binds it.
@@ -44,9 +64,6 @@ pub fn plan(volume: &Arc<Object>, view: &dyn View, now: OffsetDateTime) -> Plann
         return Ok(phase(volume, "Bound"));
     }
     // The claim found another one first.
-    if volume.annotation(PROVISIONED_BY).is_some() && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete" {
-        return Ok(release(volume, view, now));
-    }
     let mut next = (**volume).clone();
     if volume.annotation(BOUND_BY_CONTROLLER).is_some() {
         next["spec"]["claimRef"] = serde_json::Value::Null;
@@ -65,18 +82,4 @@ fn phase(volume: &Object, phase: &str) -> Plan {
     }
     let status = json!({"phase": phase, "message": null, "reason": null});
     write_status(&PERSISTENT_VOLUMES, volume, status, true).into()
-}
-
-/// Nobody claims it any more: its policy says what becomes of the data.
-fn release(volume: &Arc<Object>, view: &dyn View, now: OffsetDateTime) -> Plan {
-    let mut plan = match volume.text("/status/phase") {
-        "Released" | "Failed" => Plan::none(),
-        _ => phase(volume, "Released"),
-    };
-    // Other provisioners delete what they made themselves.
-    let is_own = volume.annotation(PROVISIONED_BY) == Some(local_path::PROVISIONER);
-    if is_own && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete" && !volume.is_deleted() {
-        local_path::remove(volume, view, now, &mut plan);
-    }
-    plan
 }

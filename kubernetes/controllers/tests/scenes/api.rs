@@ -238,7 +238,10 @@ impl Api {
     }
 
     pub fn delete(&self, resource: &Resource, name: &str, options: &Value) {
-        let namespace = if resource.namespaced { "default" } else { "" };
+        self.delete_in(if resource.namespaced { "default" } else { "" }, resource, name, options);
+    }
+
+    pub fn delete_in(&self, namespace: &str, resource: &Resource, name: &str, options: &Value) {
         let mut state = self.state.lock();
         state.delete(&(key(resource), namespace.to_owned(), name.to_owned()), options).expect("there");
         self.changed.send_replace(state.revision);

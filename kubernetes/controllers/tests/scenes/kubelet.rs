@@ -33,7 +33,7 @@ fn sync(api: &Api, pod: &Object) {
             return;
         }
         if pod.items("/metadata/finalizers").is_empty() {
-            api.delete(&PODS, name, &json!({"gracePeriodSeconds": 0}));
+            api.delete_in(pod.namespace(), &PODS, name, &json!({"gracePeriodSeconds": 0}));
         } else if !is_finished(pod) {
             api.change(&PODS, name, |pod| finish(pod, 137));
         }

@@ -9,6 +9,7 @@ mod rights;
 mod served;
 mod stage;
 
+mod attachments;
 mod autoscaler;
 mod cron_job;
 mod daemon_set;
@@ -17,6 +18,7 @@ mod disruption;
 mod garbage;
 mod job;
 mod leader;
+mod local_path;
 mod namespace;
 mod nodes;
 mod policy_status;

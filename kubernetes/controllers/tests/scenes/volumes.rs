@@ -1,18 +1,18 @@
 use api_client::resource::{
-    NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, STORAGE_CLASSES, VOLUME_ATTACHMENTS,
+    NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, STORAGE_CLASSES, VOLUME_ATTRIBUTES_CLASSES,
 };
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
-use crate::stage::play;
+use crate::stage::{Stage, play};
 
-const CONTROLLERS: &[&str] = &[
+pub const CONTROLLERS: &[&str] = &[
     "persistentvolume-binder-controller",
     "persistentvolumeclaim-protection-controller",
     "persistentvolume-protection-controller",
 ];
 
-fn claim(name: &str, class: Value) -> Object {
+pub fn claim(name: &str, class: Value) -> Object {
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
         "spec": {
@@ -94,61 +94,102 @@ fn a_local_volume_is_made_on_the_chosen_node() {
     });
 }
 
+fn has_event(stage: &Stage, reason: &str) -> bool {
+    stage.api.list(&api_client::resource::EVENTS).iter().any(|event| event["reason"] == reason)
+}
+
 #[test]
-fn data_that_cannot_be_removed_is_tried_again_after_a_minute() {
+fn a_stopped_pod_lets_its_ephemeral_claim_go() {
     play(CONTROLLERS, async |stage| {
-        stage.api.create(&NODES, json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}}));
-        let annotations = json!({"rudder.io/node": "n1", "pv.kubernetes.io/provisioned-by": "rudder.io/local-path"});
-        stage.api.create(
-            &PERSISTENT_VOLUMES,
-            json!({
-                "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v", "annotations": annotations},
-                "spec": {
-                    "hostPath": {"path": "/volumes/v"}, "persistentVolumeReclaimPolicy": "Delete",
-                    "claimRef": {"namespace": "default", "name": "gone", "uid": "1"},
-                },
-            }),
-        );
+        let spec =
+            json!({"nodeName": "n1", "volumes": [{"name": "v", "ephemeral": {}}], "containers": [{"name": "c"}]});
+        let metadata = json!({"name": "p", "finalizers": ["foregroundDeletion"]});
+        stage.api.create(&PODS, json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}));
+        let mut claim = claim("p-v", json!(""));
+        claim["metadata"]["ownerReferences"] = json!([PODS.owner_reference(&stage.get(&PODS, "p"), true)]);
+        stage.api.create(&PERSISTENT_VOLUME_CLAIMS, claim);
         stage.wait(5).await;
-        let first = stage.api.list(&PODS).remove(0);
-        stage.api.change(&PODS, first.name(), |pod| pod["status"]["phase"] = "Failed".into());
-        stage.wait(30).await;
-        assert_eq!(stage.api.list(&PODS)[0].uid(), first.uid());
-        stage.wait(60).await;
-        assert_ne!(stage.api.list(&PODS)[0].uid(), first.uid());
+        stage.api.delete(&PERSISTENT_VOLUME_CLAIMS, "p-v", &Value::Null);
+        stage.wait(5).await;
+        assert!(stage.get(&PERSISTENT_VOLUME_CLAIMS, "p-v").is_deleted());
+        stage.api.delete(&PODS, "p", &Value::Null);
+        stage.wait(5).await;
+        assert!(stage.api.list(&PERSISTENT_VOLUME_CLAIMS).is_empty());
     });
 }
 
 #[test]
-fn a_csi_volume_follows_its_pod() {
-    play(&["persistentvolume-attach-detach-controller"], async |stage| {
-        stage.api.create(&NODES, json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": {}}));
-        let mut claim = claim("data", json!("disk"));
-        claim["spec"]["volumeName"] = "v".into();
+fn an_attributes_class_goes_when_nothing_names_it() {
+    play(&["volumeattributesclass-protection-controller", "persistentvolume-binder-controller"], async |stage| {
+        for name in ["fast", "unused"] {
+            stage.api.create(&VOLUME_ATTRIBUTES_CLASSES, json!({"metadata": {"name": name}}));
+        }
+        let mut claim = claim("data", json!(""));
+        claim["spec"]["volumeAttributesClassName"] = "fast".into();
         stage.api.create(&PERSISTENT_VOLUME_CLAIMS, claim);
-        let source = json!({"driver": "disk.example.com", "volumeHandle": "7"});
-        let volume =
-            json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": {"csi": source}});
-        stage.api.create(&PERSISTENT_VOLUMES, volume);
-        let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
-        let spec = json!({"nodeName": "n1", "volumes": volumes, "containers": [{"name": "c", "image": "a"}]});
-        stage.api.create(&PODS, json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec}));
+        let spec = json!({
+            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "volumeAttributesClassName": "fast",
+        });
+        stage.api.create(&PERSISTENT_VOLUMES, json!({"metadata": {"name": "v"}, "spec": spec}));
         stage.wait(5).await;
-        let attachment = stage.api.list(&VOLUME_ATTACHMENTS).remove(0);
-        assert_eq!(attachment["spec"]["attacher"], "disk.example.com");
-        stage.api.change(&VOLUME_ATTACHMENTS, attachment.name(), |one| one["status"] = json!({"attached": true}));
+        assert_eq!(stage.get(&PERSISTENT_VOLUME_CLAIMS, "data")["status"]["currentVolumeAttributesClassName"], "fast");
+        for name in ["fast", "unused"] {
+            stage.api.delete(&VOLUME_ATTRIBUTES_CLASSES, name, &Value::Null);
+        }
+        for (resource, name) in [(PERSISTENT_VOLUME_CLAIMS, "data"), (PERSISTENT_VOLUMES, "v")] {
+            stage.wait(5).await;
+            let left = stage.api.list(&VOLUME_ATTRIBUTES_CLASSES);
+            assert_eq!(left.iter().map(|class| class.name()).collect::<Vec<_>>(), ["fast"]);
+            stage.api.delete(&resource, name, &Value::Null);
+        }
         stage.wait(5).await;
-        let name = "kubernetes.io/csi/disk.example.com^7";
-        assert_eq!(stage.get(&NODES, "n1")["status"]["volumesAttached"][0]["name"], name);
-
-        // It stays as long as the kubelet uses it.
-        stage.api.change(&NODES, "n1", |node| node["status"]["volumesInUse"] = json!([name]));
-        stage.api.delete(&PODS, "p", &Value::Null);
-        stage.wait(10).await;
-        assert_eq!(stage.api.list(&VOLUME_ATTACHMENTS).len(), 1);
-        stage.api.change(&NODES, "n1", |node| node["status"]["volumesInUse"] = json!([]));
-        stage.wait(5).await;
-        assert!(stage.api.list(&VOLUME_ATTACHMENTS).is_empty());
-        assert_eq!(stage.get(&NODES, "n1")["status"]["volumesAttached"], json!([]));
+        assert!(stage.api.list(&VOLUME_ATTRIBUTES_CLASSES).is_empty());
     });
+}
+
+#[test]
+fn a_reclaim_policy_that_nothing_carries_out_fails_the_volume() {
+    play(CONTROLLERS, async |stage| {
+        let cases = [
+            ("a", "Recycle", "nfs", "Failed"),
+            ("b", "Delete", "hostPath", "Failed"),
+            ("c", "Delete", "csi", "Released"),
+        ];
+        for (name, policy, source, _) in cases {
+            let claim = json!({"namespace": "default", "name": "gone", "uid": "1"});
+            let spec = json!({source: {}, "persistentVolumeReclaimPolicy": policy, "claimRef": claim});
+            stage.api.create(&PERSISTENT_VOLUMES, json!({"metadata": {"name": name}, "spec": spec}));
+        }
+        stage.wait(5).await;
+        for (name, _, _, phase) in cases {
+            let volume = stage.get(&PERSISTENT_VOLUMES, name);
+            assert_eq!(volume["status"]["phase"], phase);
+            assert_eq!(volume.text("/status/message").contains("the data is kept"), phase == "Failed");
+        }
+    });
+}
+
+#[test]
+fn a_claim_grows_or_hears_why_not() {
+    let is_told = std::cell::Cell::new(false);
+    play(&["persistentvolume-expander-controller"], async |stage| {
+        for (name, provisioner) in [("shared", "example.com/nfs"), ("local", "rudder.io/local-path")] {
+            let mut claim = claim(name, json!("any"));
+            claim["spec"]["volumeName"] = name.into();
+            claim["status"] = json!({"phase": "Bound", "capacity": {"storage": "1Mi"}});
+            stage.api.create(&PERSISTENT_VOLUME_CLAIMS, claim);
+            let claim = json!({"uid": stage.get(&PERSISTENT_VOLUME_CLAIMS, name).uid()});
+            let metadata = json!({"name": name, "annotations": {"pv.kubernetes.io/provisioned-by": provisioner}});
+            let spec = json!({"claimRef": claim, "capacity": {"storage": "1Mi"}});
+            stage.api.create(&PERSISTENT_VOLUMES, json!({"metadata": metadata, "spec": spec}));
+        }
+        stage.wait(5).await;
+        for (name, size) in [("shared", "1Mi"), ("local", "1Gi")] {
+            assert_eq!(stage.get(&PERSISTENT_VOLUME_CLAIMS, name)["status"]["capacity"]["storage"], size);
+            assert_eq!(stage.get(&PERSISTENT_VOLUMES, name)["spec"]["capacity"]["storage"], size);
+        }
+        // Only the run without a death records events.
+        is_told.set(is_told.get() || has_event(stage, "ExternalExpanding"));
+    });
+    assert!(is_told.get());
 }

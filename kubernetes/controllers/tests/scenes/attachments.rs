@@ -1,0 +1,126 @@
+use api_client::resource::{NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, VOLUME_ATTACHMENTS};
+use schema::ObjectExt;
+use serde_json::{Value, json};
+
+use crate::{
+    stage::{Stage, play},
+    volumes::claim,
+};
+
+const CONTROLLERS: &[&str] = &["persistentvolume-attach-detach-controller"];
+const UNIQUE_NAME: &str = "kubernetes.io/csi/disk.example.com^7";
+
+#[test]
+fn a_csi_volume_follows_its_pod() {
+    play(CONTROLLERS, async |stage| {
+        stage.api.create(&NODES, json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": {}}));
+        let mut claim = claim("data", json!("disk"));
+        claim["spec"]["volumeName"] = "v".into();
+        stage.api.create(&PERSISTENT_VOLUME_CLAIMS, claim);
+        let source = json!({"driver": "disk.example.com", "volumeHandle": "7"});
+        let volume =
+            json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": {"csi": source}});
+        stage.api.create(&PERSISTENT_VOLUMES, volume);
+        let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
+        let spec = json!({"nodeName": "n1", "volumes": volumes, "containers": [{"name": "c", "image": "a"}]});
+        stage.api.create(&PODS, json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec}));
+        stage.wait(5).await;
+        let attachment = stage.api.list(&VOLUME_ATTACHMENTS).remove(0);
+        assert_eq!(attachment["spec"]["attacher"], "disk.example.com");
+        stage.api.change(&VOLUME_ATTACHMENTS, attachment.name(), |one| one["status"] = json!({"attached": true}));
+        stage.wait(5).await;
+        let name = "kubernetes.io/csi/disk.example.com^7";
+        assert_eq!(stage.get(&NODES, "n1")["status"]["volumesAttached"][0]["name"], name);
+
+        // It stays as long as the kubelet uses it.
+        stage.api.change(&NODES, "n1", |node| node["status"]["volumesInUse"] = json!([name]));
+        stage.api.delete(&PODS, "p", &Value::Null);
+        stage.wait(10).await;
+        assert_eq!(stage.api.list(&VOLUME_ATTACHMENTS).len(), 1);
+        stage.api.change(&NODES, "n1", |node| node["status"]["volumesInUse"] = json!([]));
+        stage.wait(5).await;
+        assert!(stage.api.list(&VOLUME_ATTACHMENTS).is_empty());
+        assert_eq!(stage.get(&NODES, "n1")["status"]["volumesAttached"], json!([]));
+    });
+}
+
+/// Two nodes, and a claim that is not bound yet.
+fn set_up(stage: &Stage) {
+    for name in ["n1", "n2"] {
+        stage.api.create(&NODES, json!({"metadata": {"name": name}, "status": {}}));
+    }
+    stage.api.create(&PERSISTENT_VOLUME_CLAIMS, claim("data", json!("disk")));
+    let source = json!({"driver": "disk.example.com", "volumeHandle": "7"});
+    let spec = json!({"csi": source, "claimRef": {"namespace": "default", "name": "data"}});
+    stage.api.create(&PERSISTENT_VOLUMES, json!({"metadata": {"name": "v"}, "spec": spec}));
+}
+
+fn bind(stage: &Stage) {
+    stage.api.change(&PERSISTENT_VOLUME_CLAIMS, "data", |claim| claim["spec"]["volumeName"] = "v".into());
+}
+
+fn start_pod(stage: &Stage, node: &str) {
+    let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
+    stage.api.create(&PODS, json!({"metadata": {"name": node}, "spec": {"nodeName": node, "volumes": volumes}}));
+}
+
+fn attached_to(stage: &Stage) -> Vec<String> {
+    stage.api.list(&VOLUME_ATTACHMENTS).iter().map(|one| one.text("/spec/nodeName").to_owned()).collect()
+}
+
+#[test]
+fn an_exclusive_volume_that_is_bound_late_is_attached_once() {
+    play(CONTROLLERS, async |stage| {
+        set_up(stage);
+        start_pod(stage, "n1");
+        start_pod(stage, "n2");
+        stage.wait(5).await;
+        stage.api.set_lagging(&VOLUME_ATTACHMENTS, true);
+        bind(stage);
+        stage.wait(5).await;
+        assert_eq!(attached_to(stage).len(), 1);
+    });
+}
+
+#[test]
+fn a_volume_leaves_a_node_that_is_deleted_or_out_of_service() {
+    for is_deleted in [true, false] {
+        play(CONTROLLERS, async |stage| {
+            set_up(stage);
+            bind(stage);
+            start_pod(stage, "n1");
+            stage.api.change(&NODES, "n1", |node| node["status"]["volumesInUse"] = json!([UNIQUE_NAME]));
+            stage.wait(5).await;
+            if is_deleted {
+                stage.api.delete(&NODES, "n1", &Value::Null);
+            }
+            stage.api.delete(&PODS, "n1", &Value::Null);
+            start_pod(stage, "n2");
+            stage.wait(60).await;
+            assert_eq!(attached_to(stage), ["n1"]);
+            if is_deleted {
+                stage.wait(360).await;
+            } else {
+                let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
+                stage.api.change(&NODES, "n1", |node| node["spec"]["taints"] = json!([taint]));
+                stage.wait(5).await;
+            }
+            assert_eq!(attached_to(stage), ["n2"]);
+        });
+    }
+}
+
+#[test]
+fn attachments_of_others_are_left_alone() {
+    play(CONTROLLERS, async |stage| {
+        set_up(stage);
+        let own = format!("csi-{}", "0".repeat(64));
+        for (name, volume) in [("va-1", "absent"), ("va-2", "v"), (&own, "absent")] {
+            let spec = json!({"nodeName": "n1", "source": {"persistentVolumeName": volume}});
+            stage.api.create(&VOLUME_ATTACHMENTS, json!({"metadata": {"name": name}, "spec": spec}));
+        }
+        stage.wait(600).await;
+        let left = stage.api.list(&VOLUME_ATTACHMENTS);
+        assert_eq!(left.iter().map(|one| one.name()).collect::<Vec<_>>(), ["va-1", "va-2"]);
+    });
+}
