@@ -32,6 +32,8 @@ const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 const PROVIDED_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 const MAX_NAMES: usize = 5;
 const CONTROLLED_ATTACH: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+/// Tells the local-path provisioner an image that is on the node and that no pod has chosen.
+const SANDBOX_IMAGE: &str = "rudder.io/sandbox-image";
 
 /// All that the Node object is made of.
 pub struct Node {
@@ -367,6 +369,9 @@ async fn tell(
         reconciled["metadata"]["labels"][key] = value.into();
     }
     reconciled["metadata"]["annotations"][CONTROLLED_ATTACH] = "true".into();
+    if let Ok(Some(image)) = node.runtime.sandbox_image().await {
+        reconciled["metadata"]["annotations"][SANDBOX_IMAGE] = image.into();
+    }
     if reconciled != object {
         object = client.update(&NODES, &reconciled).await?;
     }
