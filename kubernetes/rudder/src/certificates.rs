@@ -14,11 +14,14 @@ use std::{
 
 use apiserver::{Identity, PeerCertificates};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, SanType,
+    BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    PublicKeyData as _,
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use time::{Duration, OffsetDateTime};
+
+/// The files in the `pki` directory of the first machine.
+pub const FILES: [&str; 5] = ["ca.crt", "ca.key", "front-proxy-ca.crt", "front-proxy-ca.key", "sa.key"];
 
 const LIFE: Duration = Duration::days(3650);
 /// Clocks of other machines may be behind this one's.
@@ -33,7 +36,9 @@ pub enum Error {
     #[error("{}: the certificate is valid from {from} on, but the clock says {now}: set the clock", path.display())]
     ClockBehind { path: PathBuf, from: OffsetDateTime, now: OffsetDateTime },
     #[error("certificate for {name:?}: {error}")]
-    Issue { name: String, error: rcgen::Error },
+    Issue { name: String, error: api_client::BoxError },
+    #[error("{} is missing: restore it, or run `rudder replace-authority`", path.display())]
+    KeyMissing { path: PathBuf },
 }
 
 /// Whom a certificate is for.
@@ -45,11 +50,30 @@ pub struct Subject<'a> {
     pub hosts: &'a [String],
 }
 
+/// The keys that the first machine keeps.
+pub struct Keys {
+    pub authority: Arc<Authority>,
+    /// Signs the API server's client certificate for aggregated API servers.
+    pub front_proxy: Authority,
+    /// The key (PEM) that signs service account tokens.
+    pub service_accounts: String,
+}
+
+impl Keys {
+    /// Reads them, and creates those that are missing.
+    pub fn open(pki: &Path) -> Result<Self, Error> {
+        Ok(Self {
+            authority: Arc::new(Authority::open(pki, "ca", "kubernetes")?),
+            front_proxy: Authority::open(pki, "front-proxy-ca", "front-proxy-ca")?,
+            service_accounts: key_pair(&pki.join("sa.key"))?.serialize_pem(),
+        })
+    }
+}
+
 pub struct Authority {
-    issuer: Issuer<'static, KeyPair>,
+    issuer: pki::Issuer,
     key: String,
     certificate: String,
-    until: OffsetDateTime,
 }
 
 impl Authority {
@@ -58,32 +82,33 @@ impl Authority {
     pub fn open(folder: &Path, name: &str, common_name: &str) -> Result<Self, Error> {
         let key_path = folder.join(format!("{name}.key"));
         let path = folder.join(format!("{name}.crt"));
-        let key = key_pair(&key_path)?;
         let bad = |error: &dyn std::fmt::Display| Error::Unreadable { path: path.clone(), error: error.to_string() };
+        let of = |certificate: String, key: String| {
+            let issuer = pki::Issuer::new(&certificate, &key).map_err(|error| bad(&error))?;
+            Ok(Self { issuer, key, certificate })
+        };
         let now = OffsetDateTime::now_utc();
-        let found = read_if_there(&path)?;
-        if let Some(certificate) = found {
+        if let Some(certificate) = read_if_there(&path)? {
+            let key = read_if_there(&key_path)?.ok_or_else(|| Error::KeyMissing { path: key_path.clone() })?;
             let (from, until) = validity(&certificate).map_err(|error| bad(&error))?;
             if now < from {
                 return Err(Error::ClockBehind { path, from, now });
             }
-            if until - now > LIFE / 2 || !is_ours(&certificate, common_name) {
-                let text = key.serialize_pem();
-                let issuer = Issuer::from_ca_cert_pem(&certificate, key).map_err(|error| bad(&error))?;
-                return Ok(Self { issuer, key: text, certificate, until });
+            let found = of(certificate, key)?;
+            if until - now > LIFE / 2 || !is_ours(&found.certificate, common_name) {
+                return Ok(found);
             }
         }
+        let key = key_pair(&key_path)?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, common_name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::KeyCertSign];
         (params.not_before, params.not_after) = (now - BEFORE, now + LIFE);
-        let until = params.not_after;
-        let failed = |error| Error::Issue { name: common_name.to_owned(), error };
-        let certificate = params.self_signed(&key).map_err(failed)?.pem();
+        let certificate = params.self_signed(&key).map_err(|error| issue_error(common_name, error))?.pem();
         write(&path, &certificate, 0o644)?;
-        Ok(Self { key: key.serialize_pem(), issuer: Issuer::new(params, key), certificate, until })
+        of(certificate, key.serialize_pem())
     }
 
     /// PEM.
@@ -96,29 +121,32 @@ impl Authority {
         &self.key
     }
 
+    /// A certificate that stays in memory, and so may last as long as the authority.
     pub fn issue(&self, subject: &Subject<'_>) -> Result<Identity, Error> {
-        let failed = |error| Error::Issue { name: subject.user.to_owned(), error };
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
-        let mut params = CertificateParams::default();
-        for group in subject.groups {
-            params.distinguished_name.push(DnType::OrganizationName, *group);
-        }
-        params.distinguished_name.push(DnType::CommonName, subject.user);
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if !subject.hosts.is_empty() {
-            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-        }
+        self.issue_for(subject, LIFE)
+    }
+
+    pub fn issue_for(&self, subject: &Subject<'_>, life: Duration) -> Result<Identity, Error> {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| issue_error(subject.user, error))?;
+        let mut alt_names = pki::AltNames::default();
         for host in subject.hosts {
-            params.subject_alt_names.push(match host.parse::<IpAddr>() {
-                Ok(address) => SanType::IpAddress(address),
-                Err(_) => SanType::DnsName(host.as_str().try_into().map_err(failed)?),
-            });
+            match host.parse::<IpAddr>() {
+                Ok(address) => alt_names.addresses.push(address),
+                Err(_) => alt_names.dns_names.push(host.clone()),
+            }
         }
-        params.use_authority_key_identifier_extension = true;
-        (params.not_before, params.not_after) = (OffsetDateTime::now_utc() - BEFORE, self.until);
-        let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
-        Ok(Identity { certificates: certificate.pem().into_bytes(), key: key.serialize_pem().into_bytes() })
+        let purpose = if subject.hosts.is_empty() { "client auth" } else { "server auth" };
+        let now = OffsetDateTime::now_utc();
+        let certificate = self.issuer.issue(&pki::Template {
+            subject: &pki::Subject::user(subject.user, subject.groups),
+            alt_names: &alt_names,
+            public_key: &key.subject_public_key_info(),
+            usages: &["digital signature", "key encipherment", purpose],
+            not_before: now - BEFORE,
+            not_after: now + life,
+        });
+        let certificate = certificate.map_err(|error| issue_error(subject.user, error))?;
+        Ok(Identity { certificates: certificate.into_bytes(), key: key.serialize_pem().into_bytes() })
     }
 
     /// What a part of this process shows the API server instead of a connection's certificate.
@@ -130,6 +158,10 @@ impl Authority {
     }
 }
 
+fn issue_error(name: &str, error: impl Into<api_client::BoxError>) -> Error {
+    Error::Issue { name: name.to_owned(), error: error.into() }
+}
+
 /// The private key in this file, made if it is not there.
 pub fn key_pair(path: &Path) -> Result<KeyPair, Error> {
     if let Some(text) = read_if_there(path)? {
@@ -137,7 +169,7 @@ pub fn key_pair(path: &Path) -> Result<KeyPair, Error> {
             .map_err(|error| Error::Unreadable { path: path.to_owned(), error: error.to_string() });
     }
     let name = path.display().to_string();
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| Error::Issue { name, error })?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| issue_error(&name, error))?;
     write(path, &key.serialize_pem(), 0o600)?;
     Ok(key)
 }
@@ -161,7 +193,8 @@ pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
         let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&beside, path)
+        fs::rename(&beside, path)?;
+        path.parent().map_or(Ok(()), |directory| fs::File::open(directory)?.sync_all())
     };
     whole().map_err(|error| Error::File { path: path.to_owned(), error })
 }
@@ -172,6 +205,13 @@ pub fn validity(pem: &str) -> Result<(OffsetDateTime, OffsetDateTime), String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).map_err(|error| error.to_string())?;
     let validity = certificate.validity();
     Ok((validity.not_before.to_datetime(), validity.not_after.to_datetime()))
+}
+
+/// The subject of a certificate (PEM).
+pub fn subject(pem: &str) -> Option<pki::Subject> {
+    let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
+    pki::Subject::from_der(certificate.subject().as_raw()).ok()
 }
 
 /// Whether this program has made the authority: one that was brought along is renewed by whoever brought it.
@@ -199,6 +239,17 @@ mod tests {
         let identity = first.issue(&Subject { user: "kube-apiserver", groups: &[], hosts: &hosts }).unwrap();
         let (_, until) = validity(std::str::from_utf8(&identity.certificates).unwrap()).unwrap();
         assert!(until > OffsetDateTime::now_utc() + LIFE / 2);
+    }
+
+    #[test]
+    fn a_certificate_without_its_key_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        Authority::open(folder.path(), "ca", "kubernetes").unwrap();
+        let open = || Authority::open(folder.path(), "ca", "kubernetes").err().unwrap().to_string();
+        fs::remove_file(folder.path().join("ca.key")).unwrap();
+        assert!(open().contains("ca.key is missing"), "{}", open());
+        key_pair(&folder.path().join("ca.key")).unwrap();
+        assert!(open().contains("ca.crt"), "{}", open());
     }
 
     #[test]

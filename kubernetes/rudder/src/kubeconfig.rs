@@ -2,14 +2,18 @@
 
 use std::path::Path;
 
-use anyhow::Context as _;
 use apiserver::Identity;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
+use time::{Duration, OffsetDateTime};
 
-use crate::certificates::{self, Authority, Error, Subject};
+use crate::{
+    addons,
+    certificates::{self, Authority, Error, Subject},
+};
+
+const ADMIN_LIFE: Duration = Duration::days(365);
 
 /// Writes the administrator's file, unless the one there still serves.
 pub fn keep(path: &Path, server: &str, authority: &Authority) -> Result<(), Error> {
@@ -18,8 +22,9 @@ pub fn keep(path: &Path, server: &str, authority: &Authority) -> Result<(), Erro
     {
         return Ok(());
     }
-    let admin = Subject { user: "kubernetes-admin", groups: &["system:masters"], hosts: &[] };
-    certificates::write(path, &text(server, authority.certificate(), &authority.issue(&admin)?), 0o600)
+    let admin = Subject { user: "kubernetes-admin", groups: &[addons::ADMINS], hosts: &[] };
+    let admin = authority.issue_for(&admin, ADMIN_LIFE)?;
+    certificates::write(path, &text(server, authority.certificate(), &admin), 0o600)
 }
 
 fn text(server: &str, authority: &str, user: &Identity) -> String {
@@ -66,21 +71,50 @@ pub fn with_token(server: &str, authority: &str, token: &str) -> String {
     config.to_string()
 }
 
-/// The server and its authority (PEM) in the administrator's file.
-pub fn cluster(path: &Path) -> anyhow::Result<(String, String)> {
-    let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-    let config: Value = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
-    let authority = BASE64_STANDARD.decode(config.text("/clusters/0/cluster/certificate-authority-data"))?;
-    Ok((config.text("/clusters/0/cluster/server").to_owned(), String::from_utf8(authority)?))
+/// Parses a kubeconfig that Rudder wrote as JSON, and that kubectl may have saved as YAML since.
+pub fn parse(text: &str) -> Option<Value> {
+    serde_saphyr::from_str(text).ok().filter(Value::is_object)
 }
 
-/// Whether it leads to this cluster, with at least half a year left.
-fn serves(text: &str, server: &str, authority: &Authority) -> bool {
-    let Ok(config) = serde_json::from_str::<Value>(text) else { return false };
-    let decoded = |pointer: &str| BASE64_STANDARD.decode(config.text(pointer)).unwrap_or_default();
-    let certificate = decoded("/users/0/user/client-certificate-data");
-    let until = std::str::from_utf8(&certificate).ok().and_then(|pem| certificates::validity(pem).ok());
+/// The certificate authority (PEM) of a kubeconfig's first cluster.
+pub fn authority(config: &Value) -> Option<String> {
+    decoded(config, "/clusters/0/cluster/certificate-authority-data")
+}
+
+fn decoded(config: &Value, pointer: &str) -> Option<String> {
+    String::from_utf8(BASE64_STANDARD.decode(config.pointer(pointer)?.as_str()?).ok()?).ok()
+}
+
+/// Whether it leads to this cluster as a member of the administrators' group, with at least half of its life left.
+fn serves(text: &str, server: &str, ours: &Authority) -> bool {
+    let Some(config) = parse(text) else { return false };
+    let Some(certificate) = decoded(&config, "/users/0/user/client-certificate-data") else { return false };
+    let left = certificates::validity(&certificate).map(|(_, until)| until - OffsetDateTime::now_utc());
     config.text("/clusters/0/cluster/server") == server
-        && decoded("/clusters/0/cluster/certificate-authority-data") == authority.certificate().as_bytes()
-        && until.is_some_and(|(_, until)| until - OffsetDateTime::now_utc() > time::Duration::days(180))
+        && authority(&config).as_deref() == Some(ours.certificate())
+        && certificates::subject(&certificate).is_some_and(|subject| subject.organizations() == [addons::ADMINS])
+        && left.is_ok_and(|left| left > ADMIN_LIFE / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_for_system_masters_is_replaced_and_a_current_one_is_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let authority = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
+        let (path, server) = (directory.path().join("admin.conf"), "https://10.0.0.1:6443");
+        let master = Subject { user: "kubernetes-admin", groups: &["system:masters"], hosts: &[] };
+        let old = text(server, authority.certificate(), &authority.issue(&master).unwrap());
+        std::fs::write(&path, &old).unwrap();
+        keep(&path, server, &authority).unwrap();
+        let new = std::fs::read_to_string(&path).unwrap();
+        assert_ne!(new, old);
+
+        let saved_by_kubectl = serde_saphyr::to_string(&parse(&new).unwrap()).unwrap();
+        std::fs::write(&path, &saved_by_kubectl).unwrap();
+        keep(&path, server, &authority).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), saved_by_kubectl);
+    }
 }

@@ -3,6 +3,8 @@
 mod addons;
 mod certificates;
 mod cluster;
+mod confirm;
+mod data_dir;
 mod join;
 mod kubeconfig;
 mod memory;
@@ -10,8 +12,11 @@ mod node;
 mod open_files;
 mod options;
 mod pause_image;
+mod preflight;
+mod replace_authority;
 mod reset;
 mod runtime;
+mod service;
 mod stock;
 #[cfg(feature = "embedded-store")]
 mod store;
@@ -26,7 +31,7 @@ use std::{
 };
 
 use clap::Parser as _;
-use options::Options;
+use options::CommandLine;
 use stock::Program;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -43,29 +48,7 @@ fn main() -> ExitCode {
     memory::use_huge_pages(false);
     open_files::raise_limit();
     let arguments: Vec<String> = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
-    let without_command = || arguments.iter().enumerate().filter(|(at, _)| *at != 1).map(|(_, word)| word);
-    match arguments.get(1).map(String::as_str) {
-        Some("reset") => {
-            let options = Options::parse_from(without_command());
-            let log = options.log.clone();
-            return run(&log, |_| async move { reset::run(&options).await });
-        }
-        Some("token") => {
-            let options = join::TokenOptions::parse_from(without_command());
-            return run("warn", |_| async move { join::print(&options).await });
-        }
-        Some("join") => {
-            let options = join::Options::parse_from(without_command());
-            let log = options.log.clone();
-            return run(&log, |stop| join::run(options, stop));
-        }
-        _ => {}
-    }
-    let Some((program, words)) = Program::asked_for(&arguments) else {
-        let options = Options::parse();
-        let log = options.log.clone();
-        return run(&log, |stop| cluster::run(options, stop));
-    };
+    let Some((program, words)) = Program::asked_for(&arguments) else { return own_command() };
     if arguments[words..] == ["--version"] {
         println!("Kubernetes {}", apiserver::VERSION);
         return ExitCode::SUCCESS;
@@ -79,6 +62,38 @@ fn main() -> ExitCode {
         Err(error) => {
             eprintln!("rudder {}: {error}", program.command);
             ExitCode::from(2)
+        }
+    }
+}
+
+/// Runs a command that is not one of Kubernetes' own programs.
+fn own_command() -> ExitCode {
+    // SAFETY: the process has one thread so far.
+    unsafe { service::load_settings() };
+    let line = CommandLine::parse();
+    // Whatever the caller's umask is, nothing that Rudder creates may be writable for other users.
+    // SAFETY: umask cannot fail.
+    unsafe { libc::umask(libc::umask(0o022) | 0o022) };
+    // SAFETY: the process has one thread so far.
+    unsafe {
+        if let Some(options::Command::Join(options)) = &line.command {
+            join::hide_token(options);
+        }
+        service::take_notify_socket();
+    }
+    match line.command {
+        None => run(&line.options.node.log.clone(), |stop| cluster::run(line.options, stop)),
+        Some(options::Command::Join(options)) => run(&options.node.log.clone(), |stop| join::run(options, stop)),
+        Some(options::Command::Token(options)) => run("warn", |_| async move { join::print(&options).await }),
+        Some(options::Command::Reset(options)) => {
+            run(&options.cluster.node.log.clone(), |stop| async move { reset::run(&options, &stop).await })
+        }
+        Some(options::Command::ReplaceAuthority { data, yes }) => {
+            run("warn", |stop| async move { replace_authority::run(&data.data_dir, yes, &stop).await })
+        }
+        Some(options::Command::Version) => {
+            println!("rudder {}", options::version());
+            ExitCode::SUCCESS
         }
     }
 }
@@ -112,7 +127,7 @@ fn run<F: Future<Output = anyhow::Result<()>>>(log: &str, work: impl FnOnce(Canc
         Ok(()) => end(libc::EXIT_SUCCESS),
         Err(error) => {
             eprintln!("rudder: {error:#}");
-            if error.is::<cluster::StoreLost>() {
+            if error.is::<cluster::Restart>() {
                 eprintln!("rudder: {}", again());
             }
             end(libc::EXIT_FAILURE)
@@ -127,7 +142,7 @@ fn again() -> std::io::Error {
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }
-    command.args(arguments).env(cluster::ANEW, "1").exec()
+    command.args(arguments).env(cluster::ANEW, "1").envs(service::notify_variable()).exec()
 }
 
 /// A level alone is that of the cluster's parts; what libraries and the store say is for those who ask by name.

@@ -1,14 +1,20 @@
 //! What this machine is called, and where the others find it.
 
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::{
+    net::{IpAddr, Ipv4Addr, UdpSocket},
+    time::Duration,
+};
 
 use ipnet::IpNet;
 
+/// How often the machine's address is checked.
+const ADDRESS_CHECK: Duration = Duration::from_secs(2);
+/// Name prefixes of interfaces that container tools create. Other machines do not reach their addresses.
+const LOCAL_INTERFACES: [&str; 7] = ["docker", "br-", "virbr", "podman", "cni", "flannel", "veth"];
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error(
-        "the host name {0:?} is not valid for a node (letters, digits, '-' and '.'): give another with --node-name"
-    )]
+    #[error("{0:?} is not a valid name for a node (letters, digits, '-' and '.'): give another with --node-name")]
     Name(String),
     #[error("no network interface has an address that other machines could reach: give one with --node-ip")]
     NoAddress,
@@ -23,22 +29,30 @@ pub fn name(given: Option<&str>) -> Result<String, Error> {
         None => std::fs::read_to_string("/proc/sys/kernel/hostname").map_err(Error::Unreadable)?,
     };
     let name = name.trim().to_ascii_lowercase();
+    if is_dns_name(&name) { Ok(name) } else { Err(Error::Name(name)) }
+}
+
+pub fn is_dns_name(name: &str) -> bool {
     let is_label = |label: &str| {
         !label.is_empty()
             && !label.starts_with('-')
             && !label.ends_with('-')
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
-    if name.len() <= 253 && name.split('.').all(is_label) { Ok(name) } else { Err(Error::Name(name)) }
+    name.len() <= 253 && name.split('.').all(is_label)
 }
 
 /// The address that connections to elsewhere come from, or the first one there is, but for those of `cluster`.
 pub fn address(cluster: &[IpNet]) -> Result<IpAddr, Error> {
     let serves = |address: &IpAddr| {
-        let link_local = matches!(address, IpAddr::V4(address) if address.is_link_local());
+        let link_local = match address {
+            IpAddr::V4(address) => address.is_link_local(),
+            IpAddr::V6(address) => address.is_unicast_link_local(),
+        };
         !address.is_loopback()
             && !address.is_unspecified()
             && !link_local
+            && cluster.iter().all(|range| range.addr().is_ipv4() == address.is_ipv4())
             && !cluster.iter().any(|range| range.contains(address))
     };
     // Nothing is sent: connecting a datagram socket only chooses the way.
@@ -49,15 +63,34 @@ pub fn address(cluster: &[IpNet]) -> Result<IpAddr, Error> {
     if let Some(address) = chosen.ok().map(|address| address.ip()).filter(serves) {
         return Ok(address);
     }
-    let mut found: Vec<IpAddr> = if_addrs::get_if_addrs()
+    let found: Vec<IpAddr> = if_addrs::get_if_addrs()
         .unwrap_or_default()
         .into_iter()
         .filter(|interface| interface.is_oper_up())
+        .filter(|interface| !LOCAL_INTERFACES.iter().any(|prefix| interface.name.starts_with(prefix)))
         .map(|interface| interface.ip())
         .filter(serves)
         .collect();
-    found.sort_by_key(IpAddr::is_ipv6);
     found.first().copied().ok_or(Error::NoAddress)
+}
+
+/// Whether an interface of this machine has the address.
+pub fn is_local(address: IpAddr) -> std::io::Result<bool> {
+    Ok(if_addrs::get_if_addrs()?.iter().any(|interface| interface.ip() == address))
+}
+
+/// Returns the machine's new address once it has lost `current` and has another, as after a new DHCP lease.
+pub async fn address_changed(current: IpAddr, cluster: &[IpNet]) -> IpAddr {
+    let mut checks = tokio::time::interval(ADDRESS_CHECK);
+    loop {
+        checks.tick().await;
+        if is_local(current).is_ok_and(|is_local| !is_local)
+            && let Ok(new) = address(cluster)
+            && new != current
+        {
+            return new;
+        }
+    }
 }
 
 #[cfg(test)]

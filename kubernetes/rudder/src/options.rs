@@ -1,49 +1,138 @@
-use std::{net::IpAddr, path::PathBuf};
+//! The command line.
 
-use clap::Parser;
+use std::{net::IpAddr, path::PathBuf, sync::LazyLock};
+
+use clap::{Args, Parser, Subcommand};
 use ipnet::IpNet;
+
+use crate::{join, reset, runtime};
+
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} (Kubernetes {})", env!("CARGO_PKG_VERSION"), apiserver::VERSION));
 
 /// A whole Kubernetes cluster in one process.
 ///
-/// Started again on the same folder, it goes on where it was. `rudder apiserver`, `controller-manager`, `scheduler`,
-/// `kubelet` and `proxy` run one part alone, with the flags of the original.
-#[derive(Debug, Clone, Parser)]
+/// Without a command it runs the cluster's first machine. Started again with the same data directory, it continues.
+#[derive(Debug, Parser)]
 #[command(
     name = "rudder",
-    version,
-    after_help = "rudder token prints the command by which another machine joins.\n\
-                  rudder reset removes the pods, the network and the data of this machine."
+    version = VERSION.as_str(),
+    propagate_version = true,
+    args_conflicts_with_subcommands = true,
+    after_help = "rudder apiserver, controller-manager, scheduler, kubelet and proxy run one component alone, with the \
+                  flags of the original."
 )]
-pub struct Options {
-    /// Where the cluster keeps everything it must not forget.
-    #[arg(long, env = "RUDDER_DATA_DIR", default_value = "/var/lib/rudder")]
+pub struct CommandLine {
+    #[command(subcommand)]
+    pub command: Option<Command>,
+
+    #[command(flatten)]
+    pub options: Options,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Makes this machine a worker of a cluster that runs elsewhere.
+    Join(join::Options),
+    /// Prints the command with which another machine joins this cluster.
+    Token(join::TokenOptions),
+    /// Removes the pods, the network and the cluster's data from this machine.
+    #[command(mut_args = reset::hide_unused)]
+    Reset(reset::Options),
+    /// Replaces the certificate authorities and the service account key, which revokes every credential.
+    ReplaceAuthority {
+        #[command(flatten)]
+        data: DataOptions,
+        /// Does not ask for confirmation.
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Prints the versions of Rudder and of Kubernetes.
+    Version,
+}
+
+pub fn version() -> &'static str {
+    &VERSION
+}
+
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct DataOptions {
+    /// The directory for this machine's state: objects, certificates, admin.conf.
+    #[arg(long, env = "RUDDER_DATA_DIR", default_value = "/var/lib/rudder", value_parser = absolute)]
     pub data_dir: PathBuf,
+}
 
-    /// Where kubectl and the other nodes reach the API server.
-    #[arg(long, env = "RUDDER_PORT", default_value_t = 6443)]
-    pub port: u16,
+fn absolute(path: &str) -> std::io::Result<PathBuf> {
+    std::path::absolute(path)
+}
 
-    /// This machine's address. By default the one that connections to elsewhere come from.
+/// The settings of any node, the first one or a worker.
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct NodeOptions {
+    #[command(flatten)]
+    pub data: DataOptions,
+
+    /// This machine's address. By default the source address of outgoing connections, also after it changes.
     #[arg(long, env = "RUDDER_NODE_IP")]
     pub node_ip: Option<IpAddr>,
 
-    /// By default the machine's host name.
+    /// The node's name. By default the host name at the first start.
     #[arg(long, env = "RUDDER_NODE_NAME")]
     pub node_name: Option<String>,
 
-    /// Where pods get their addresses.
-    #[arg(long, env = "RUDDER_CLUSTER_CIDR", default_value = "10.244.0.0/16")]
-    pub cluster_cidr: IpNet,
+    /// A container runtime's socket. By default containerd's, which is started if it does not run.
+    #[arg(long, env = "RUDDER_CONTAINER_RUNTIME_ENDPOINT")]
+    pub container_runtime_endpoint: Option<String>,
 
-    /// Where services get their addresses.
-    #[arg(long, env = "RUDDER_SERVICE_CIDR", default_value = "10.96.0.0/16")]
-    pub service_cidr: IpNet,
+    /// Reaches other nodes through VXLAN even in the same subnet, for networks that drop packets from pod addresses.
+    #[arg(long, env = "RUDDER_VXLAN", value_parser = clap::builder::BoolishValueParser::new())]
+    pub vxlan: bool,
 
-    /// What the names of services end in.
-    #[arg(long, env = "RUDDER_CLUSTER_DOMAIN", default_value = "cluster.local")]
-    pub cluster_domain: String,
+    /// The MTU of pods. By default it is derived from the interface that has the node's address.
+    #[arg(long, env = "RUDDER_MTU")]
+    pub mtu: Option<u32>,
 
-    /// Further names and addresses that the API server is reached by.
+    /// A kubelet flag, as in max-pods=250. May be repeated; in the variable, spaces separate them.
+    #[arg(long, env = "RUDDER_KUBELET_ARG", value_delimiter = ' ', allow_hyphen_values = true)]
+    pub kubelet_arg: Vec<String>,
+
+    /// What is logged: a level, or levels by component, as in `info,scheduler=debug`.
+    #[arg(long, env = "RUDDER_LOG", default_value = "info")]
+    pub log: String,
+}
+
+impl NodeOptions {
+    pub fn runtime_endpoint(&self) -> String {
+        self.container_runtime_endpoint.clone().unwrap_or_else(|| format!("unix://{}", runtime::CONTAINERD))
+    }
+}
+
+/// The settings of the first machine.
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct Options {
+    #[command(flatten)]
+    pub node: NodeOptions,
+
+    /// The API server's port.
+    #[arg(long, env = "RUDDER_PORT", default_value_t = 6443, value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: u16,
+
+    /// The address range of pods. Fixed at the first start. [default: 10.244.0.0/16]
+    #[arg(long, env = "RUDDER_CLUSTER_CIDR")]
+    pub cluster_cidr: Option<IpNet>,
+
+    /// The address range of Services. Fixed at the first start. [default: 10.96.0.0/16]
+    #[arg(long, env = "RUDDER_SERVICE_CIDR")]
+    pub service_cidr: Option<IpNet>,
+
+    /// The DNS domain of Services. Fixed at the first start. [default: cluster.local]
+    #[arg(long, env = "RUDDER_CLUSTER_DOMAIN")]
+    pub cluster_domain: Option<String>,
+
+    /// Further names and addresses for the API server's certificate.
     #[arg(long, env = "RUDDER_TLS_SAN", value_delimiter = ',')]
     pub tls_san: Vec<String>,
 
@@ -51,22 +140,35 @@ pub struct Options {
     #[arg(long, env = "RUDDER_ETCD_SERVERS", value_delimiter = ',')]
     pub etcd_servers: Vec<String>,
 
-    /// Whom to trust there.
+    /// The certificate authority of that store.
     #[arg(long, env = "RUDDER_ETCD_CAFILE", requires = "etcd_servers")]
     pub etcd_cafile: Option<PathBuf>,
 
-    /// The client certificate to show there.
+    /// The client certificate for that store.
     #[arg(long, env = "RUDDER_ETCD_CERTFILE", requires_all = ["etcd_servers", "etcd_keyfile"])]
     pub etcd_certfile: Option<PathBuf>,
 
+    /// The key of that certificate.
     #[arg(long, env = "RUDDER_ETCD_KEYFILE", requires = "etcd_certfile")]
     pub etcd_keyfile: Option<PathBuf>,
+}
 
-    /// A container runtime's socket. By default containerd's, which is started if it does not run.
-    #[arg(long, env = "RUDDER_CONTAINER_RUNTIME_ENDPOINT")]
-    pub container_runtime_endpoint: Option<String>,
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
 
-    /// What is logged: a level, or levels by part, as in `info,scheduler=debug`.
-    #[arg(long, env = "RUDDER_LOG", default_value = "info")]
-    pub log: String,
+    use super::*;
+
+    #[test]
+    fn the_definition_is_consistent() {
+        CommandLine::command().debug_assert();
+    }
+
+    #[test]
+    fn reset_takes_the_flags_of_the_cluster() {
+        let line = CommandLine::try_parse_from(["rudder", "reset", "--service-cidr=10.90.0.0/16", "--port=7443", "-y"]);
+        assert!(
+            matches!(line.unwrap().command, Some(Command::Reset(reset)) if reset.yes && reset.cluster.port == 7443)
+        );
+    }
 }

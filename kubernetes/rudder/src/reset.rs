@@ -1,42 +1,150 @@
-//! Gives the machine back: pods, network, data.
+//! `rudder reset`: removes the pods, the network and the cluster's data, and nothing that Rudder did not create.
 
-use std::{fs, io, net::TcpStream, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
+use clap::{Arg, Args};
+use tokio_util::sync::CancellationToken;
 
-use crate::{options::Options, runtime};
+use crate::{
+    certificates,
+    cluster::every_node,
+    confirm,
+    data_dir::{DataDir, REPLACED_PKI, remove_file},
+    options, preflight, runtime, service,
+};
 
-/// Removes what clusters of this program have left on the machine. Refuses while one runs.
-pub async fn run(options: &Options) -> anyhow::Result<()> {
-    // The API server's, or the kubelet's on a node that has joined.
-    for port in [options.port, 10250] {
-        if TcpStream::connect(("127.0.0.1", port)).is_ok() {
-            bail!("something answers on port {port}: stop the cluster first");
-        }
+/// The volumes of the default storage class, whatever `--data-dir` is.
+const VOLUMES: &str = "/var/lib/rudder/volumes";
+const CNI_FILE: &str = "/etc/cni/net.d/10-rudder.conflist";
+
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct Options {
+    /// Does not ask for confirmation.
+    #[arg(long, short)]
+    pub yes: bool,
+
+    /// Also deletes the data of claims in /var/lib/rudder/volumes.
+    #[arg(long)]
+    pub volumes: bool,
+
+    #[command(flatten)]
+    pub cluster: options::Options,
+}
+
+/// `reset` accepts the command line of the cluster, but its help shows only what has an effect.
+pub fn hide_unused(argument: Arg) -> Arg {
+    let used = ["yes", "volumes", "data_dir", "container_runtime_endpoint", "kubelet_arg", "log"];
+    let is_used = used.contains(&argument.get_id().as_str());
+    argument.hide(!is_used)
+}
+
+pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<()> {
+    preflight::root()?;
+    let node = &options.cluster.node;
+    let data_dir = DataDir::at(&node.data.data_dir);
+    let shown = data_dir.path().display();
+    let is_rudders = data_dir.is_rudders();
+    if !is_rudders {
+        let is_unused = entries(data_dir.path())?.iter().all(|entry| entry == Path::new(VOLUMES));
+        ensure!(is_unused, "--data-dir {shown} is not a data directory of Rudder; nothing was removed");
     }
-    let stop = tokio_util::sync::CancellationToken::new();
-    let endpoint = options.container_runtime_endpoint.clone();
-    let containerd = endpoint.is_none().then(|| tokio::spawn(runtime::run(stop.clone())));
-    let kubelet = kubelet::Options {
-        runtime_endpoint: endpoint.unwrap_or_else(|| format!("unix://{}", runtime::CONTAINERD)),
-        ..kubelet::Options::default()
+    // Without a trace of Rudder the pods on this machine are somebody else's.
+    let has_node = is_rudders || Path::new(CNI_FILE).exists();
+    let volumes = volumes()?;
+    if !has_node && (volumes.is_empty() || !options.volumes) {
+        println!("nothing to remove: {shown} holds no cluster");
+        return Ok(());
+    }
+    let _lock = is_rudders.then(|| data_dir.lock()).transpose()?;
+    let kubelet = every_node::kubelet_options(node, Vec::new())?;
+    if has_node {
+        // The first release takes no lock, and a cluster may run with another data directory.
+        preflight::port_is_free("the kubelet's port", kubelet.port)?;
+    }
+    if !options.yes {
+        let fate = if options.volumes { "are deleted too" } else { "are kept (--volumes deletes them)" };
+        let consequences = format!(
+            "This ends all pods of this machine and deletes the cluster's objects and keys in {shown}.\n\
+             The volumes in {VOLUMES} {fate}."
+        );
+        confirm::ask(&consequences, stop).await?;
+    }
+
+    if has_node {
+        service::uninstall().await?;
+        remove_node(node, &kubelet).await?;
+    }
+    if options.volumes {
+        volumes.iter().try_for_each(|volume| kubelet::remove_tree(volume))?;
+    } else if !volumes.is_empty() {
+        println!("kept the data of {} claims in {VOLUMES}; `rudder reset --volumes` deletes it", volumes.len());
+    }
+    remove_if_empty(Path::new(VOLUMES));
+    if is_rudders {
+        remove_data(&data_dir)?;
+        println!("removed the cluster's data in {shown}");
+    }
+    remove_if_empty(data_dir.path());
+    Ok(())
+}
+
+async fn remove_node(options: &options::NodeOptions, kubelet: &kubelet::Options) -> anyhow::Result<()> {
+    let stop = CancellationToken::new();
+    let containerd = options.container_runtime_endpoint.is_none().then(|| tokio::spawn(runtime::run(stop.clone())));
+    let removed = async {
+        kubelet::remove_all(kubelet).await?;
+        kubelet::runtime_settings(&kubelet.runtime_endpoint).await
     };
-    let removed = kubelet::remove_all(&kubelet).await;
+    let removed = removed.await;
     stop.cancel();
     if let Some(containerd) = containerd {
         containerd.await??;
     }
-    removed?;
-    network::remove_all(Path::new("/etc/cni/net.d")).await?;
-    remove(&options.data_dir)
+    let conf_dir = removed?.cni_conf_dir.unwrap_or_else(|| "/etc/cni/net.d".into());
+    Ok(network::remove_all(&conf_dir).await?)
 }
 
-fn remove(folder: &Path) -> anyhow::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(folder.display().to_string()),
-        _ => {
-            println!("removed {}", folder.display());
-            Ok(())
-        }
+/// The directories that the default storage class has created.
+fn volumes() -> anyhow::Result<Vec<PathBuf>> {
+    Ok(entries(Path::new(VOLUMES))?.into_iter().filter(|path| name(path).starts_with("pvc-")).collect())
+}
+
+fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
+    // The store's directory may be a disk of its own, or a link to one.
+    for entry in entries(&data_dir.store())?.iter().filter(|entry| ["member", "pintle"].contains(&name(entry))) {
+        kubelet::remove_tree(entry)?;
     }
+    remove_if_empty(&data_dir.store());
+    let is_pki = |path: &&PathBuf| **path == data_dir.pki() || name(path).starts_with(REPLACED_PKI);
+    for pki in entries(data_dir.path())?.iter().filter(is_pki) {
+        let is_ours = |file: &&PathBuf| {
+            let name = name(file);
+            certificates::FILES.contains(&name) || name.starts_with("kubelet-") && name.ends_with(".pem")
+        };
+        entries(pki)?.iter().filter(is_ours).try_for_each(|file| remove_file(file))?;
+        remove_if_empty(pki);
+    }
+    data_dir.files().iter().try_for_each(|file| remove_file(file))
+}
+
+/// A directory that still holds something, or is a mount point or a link, stays.
+fn remove_if_empty(directory: &Path) {
+    let _ = fs::remove_dir(directory);
+}
+
+fn entries(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    match paths {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        paths => paths.with_context(|| directory.display().to_string()),
+    }
+}
+
+fn name(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }

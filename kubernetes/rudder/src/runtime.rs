@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{memory, pause_image};
+use crate::{memory, pause_image, service};
 
 pub const CONTAINERD: &str = "/run/containerd/containerd.sock";
 
@@ -29,7 +29,8 @@ const RESTART_MAX: Duration = Duration::from_secs(30);
 
 /// Keeps a containerd running until `stop`, unless somebody else does. Containers outlive it.
 pub async fn run(stop: CancellationToken) -> io::Result<()> {
-    if UnixStream::connect(CONTAINERD).await.is_ok() {
+    // A containerd of our own would compete with systemd's for the socket whenever that one restarts.
+    if UnixStream::connect(CONTAINERD).await.is_ok() || service::start_containerd().await? {
         tracing::info!(socket = CONTAINERD, "using the running containerd");
         keep_pause_image().await;
         return Ok(());
@@ -38,9 +39,7 @@ pub async fn run(stop: CancellationToken) -> io::Result<()> {
     loop {
         let started = tokio::time::Instant::now();
         let (mut child, ready) = start()?;
-        if let Some(errors) = child.stderr.take() {
-            tokio::spawn(log(errors));
-        }
+        let last_line = child.stderr.take().map(|errors| tokio::spawn(log(errors)));
         let prepare = async {
             // It says so once, as to systemd.
             if ready.recv(&mut [0; 256]).await.is_ok() {
@@ -53,7 +52,11 @@ pub async fn run(stop: CancellationToken) -> io::Result<()> {
             () = prepare => continue,
             () = stop.cancelled() => return end(child).await,
         };
-        tracing::error!(%end, "containerd has ended; starting it again");
+        let said = match last_line {
+            Some(line) => timeout(RESTART_MIN, line).await.ok().and_then(Result::ok).unwrap_or_default(),
+            None => String::new(),
+        };
+        tracing::error!(%end, said, "containerd has ended; starting it again");
         pause = if started.elapsed() > RESTART_MAX { RESTART_MIN } else { RESTART_MAX.min(pause * 2) };
         if timeout(pause, stop.cancelled()).await.is_ok() {
             return Ok(());
@@ -92,11 +95,15 @@ fn start() -> io::Result<(Child, UnixDatagram)> {
     Ok((child, UnixDatagram::from_std(ready)?))
 }
 
-async fn log(errors: ChildStderr) {
+/// Logs containerd's output and returns its last line, which has the cause of a failure.
+async fn log(errors: ChildStderr) -> String {
     let mut lines = BufReader::new(errors).lines();
+    let mut last = String::new();
     while let Ok(Some(line)) = lines.next_line().await {
         tracing::debug!(target: "containerd", "{line}");
+        last = line;
     }
+    last
 }
 
 async fn end(mut child: Child) -> io::Result<()> {

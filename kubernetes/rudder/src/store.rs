@@ -1,15 +1,12 @@
 //! The store of a cluster that brings its own: a member of Pintle in this process, behind sockets in the data folder.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use server::{config::Config, flags::Flags, start};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-/// Where it keeps its data below the cluster's folder, and where it listens.
-pub fn folder(data_dir: &Path) -> PathBuf {
-    data_dir.join("store")
-}
+use crate::data_dir::DataDir;
 
 pub fn endpoint(data_dir: &Path) -> String {
     format!("unix://{}", data_dir.join("store.sock").display())
@@ -21,7 +18,7 @@ pub async fn run(data_dir: &Path, ready: oneshot::Sender<()>, stop: Cancellation
     let peer = format!("unix://{}", data_dir.join("store-peer.sock").display());
     let arguments = [
         "--name=rudder".to_owned(),
-        format!("--data-dir={}", folder(data_dir).display()),
+        format!("--data-dir={}", DataDir::at(data_dir).store().display()),
         format!("--listen-client-urls={client}"),
         format!("--advertise-client-urls={client}"),
         format!("--listen-peer-urls={peer}"),

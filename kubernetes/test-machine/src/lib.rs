@@ -4,6 +4,7 @@
 
 mod groups;
 pub mod image;
+pub mod second;
 
 use std::{
     env, io,
@@ -15,6 +16,9 @@ use groups::Groups;
 
 /// Set inside.
 const INSIDE: &str = "TEST_MACHINE";
+const NAMESPACES: [&str; 9] =
+    ["--net", "--mount", "--uts", "--ipc", "--pid", "--cgroup", "--fork", "--kill-child", "--"];
+const BOOT: &str = include_str!("boot.sh");
 pub const ADDRESS: &str = "10.88.0.1";
 
 /// Runs this program again as the first process of a new machine, and the test there. All that the test has started ends
@@ -34,7 +38,7 @@ pub fn run(test: impl FnOnce()) {
 fn start() -> io::Result<ExitStatus> {
     let groups = Groups::new()?;
     let mut command = Command::new("unshare");
-    command.args(["--net", "--mount", "--uts", "--ipc", "--pid", "--cgroup", "--fork", "--kill-child", "--"]);
+    command.args(NAMESPACES);
     command.arg(env::current_exe()?).args(env::args_os().skip(1)).env(INSIDE, "1").stdin(Stdio::null());
     let enter = groups.enter()?;
     // SAFETY: between fork and exec it writes to open files only.
@@ -43,6 +47,6 @@ fn start() -> io::Result<ExitStatus> {
 }
 
 fn boot() -> io::Result<()> {
-    let end = Command::new("sh").arg("-c").arg(include_str!("boot.sh")).env("ADDRESS", ADDRESS).output()?;
+    let end = Command::new("sh").arg("-c").arg(BOOT).env("ADDRESS", ADDRESS).output()?;
     if end.status.success() { Ok(()) } else { Err(io::Error::other(String::from_utf8_lossy(&end.stderr).into_owned())) }
 }

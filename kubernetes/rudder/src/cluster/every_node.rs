@@ -2,18 +2,17 @@
 
 use std::{convert::Infallible, net::IpAddr, sync::Arc};
 
+use anyhow::{Context as _, ensure};
 use api_client::{Caches, Client};
 use flags::Flags;
-use ipnet::IpNet;
-use network::PodNetwork;
-use schema::ObjectExt as _;
+use network::NodeNetwork;
 use tokio_util::sync::CancellationToken;
 
-use super::{info::Ranges, node_changes::NodeChanges, running::Parts};
-use crate::runtime;
+use super::{info::Ranges, running::Parts};
+use crate::{node, options::NodeOptions, preflight, runtime};
 
 /// The stock kubelet's own flags, where the stock values do not suit a machine that is not the cluster's alone.
-const KUBELET: [&str; 4] = [
+const KUBELET: [&str; 5] = [
     // Where kubeadm has static pods.
     "--pod-manifest-path=/etc/kubernetes/manifests",
     // Pods end where a disk is 95 % full, not 85 %: on a large one that leaves much.
@@ -21,14 +20,36 @@ const KUBELET: [&str; 4] = [
     // Unused images go a little before that.
     "--image-gc-high-threshold=92",
     "--image-gc-low-threshold=88",
+    // The machine keeps its swap; containers get none.
+    "--fail-swap-on=false",
 ];
 
+/// Kubelet flags that `--kubelet-arg` refuses, because Rudder sets what they would set.
+const SET_BY_RUDDER: [&str; 14] = [
+    "bootstrap-kubeconfig",
+    "cert-dir",
+    "client-ca-file",
+    "cluster-dns",
+    "cluster-domain",
+    "config",
+    "config-dir",
+    "container-runtime-endpoint",
+    "hostname-override",
+    "kubeconfig",
+    "node-ip",
+    "rotate-server-certificates",
+    "tls-cert-file",
+    "tls-private-key-file",
+];
+
+#[derive(Clone)]
 pub struct Node {
     pub name: String,
     pub address: IpAddr,
     pub ranges: Ranges,
-    /// A runtime's socket; none: containerd's, which is started if it does not run.
-    pub runtime: Option<String>,
+    /// The kubelet's settings, without its credentials.
+    pub kubelet: kubelet::Options,
+    options: NodeOptions,
 }
 
 /// Who the parts are to the API server.
@@ -41,19 +62,47 @@ pub struct Accounts {
     pub network: Client,
 }
 
+/// The kubelet's settings from Rudder's defaults, `--kubelet-arg` and the flags in `fixed`.
+pub fn kubelet_options(options: &NodeOptions, mut fixed: Vec<String>) -> anyhow::Result<kubelet::Options> {
+    let name = |flag: &str| flag.trim_start_matches('-').split('=').next().unwrap_or_default().replace('_', "-");
+    let given = options.kubelet_arg.iter().filter(|flag| !flag.is_empty());
+    let given: Vec<String> = given.map(|flag| format!("--{}", flag.trim_start_matches('-'))).collect();
+    for name in given.iter().map(|flag| name(flag)) {
+        ensure!(!SET_BY_RUDDER.contains(&name.as_str()), "--kubelet-arg {name}: Rudder sets this itself");
+    }
+    let defaults = KUBELET.into_iter().filter(|default| given.iter().all(|flag| name(flag) != name(default)));
+    fixed.push(format!("--container-runtime-endpoint={}", options.runtime_endpoint()));
+    // The given ones come last, so that one without a value is an error and does not consume the next flag.
+    let flags = Flags::read(&kubelet::FLAGS, defaults.map(str::to_owned).chain(fixed).chain(given.clone()));
+    kubelet::Options::from_flags(&flags.context("--kubelet-arg")?).context("--kubelet-arg")
+}
+
 impl Node {
-    /// What the kubelet is told by its cluster. Who it is stands in other options.
-    pub fn kubelet(&self) -> anyhow::Result<kubelet::Options> {
-        let endpoint = self.runtime.clone();
-        let flags = Flags::read(&kubelet::FLAGS, KUBELET.map(str::to_owned))?;
-        Ok(kubelet::Options {
-            node_name: self.name.clone(),
-            node_ips: vec![self.address],
-            runtime_endpoint: endpoint.unwrap_or_else(|| format!("unix://{}", runtime::CONTAINERD)),
-            cluster_dns: vec![self.ranges.dns()?],
-            cluster_domain: self.ranges.cluster_domain.clone(),
-            ..kubelet::Options::from_flags(&flags)?
-        })
+    /// Finds the node's address, and checks that the node can start.
+    pub fn new(name: String, ranges: Ranges, options: &NodeOptions) -> anyhow::Result<Self> {
+        let address = match options.node_ip {
+            Some(address) => preflight::node_ip(address, &ranges).map(|()| address)?,
+            None => node::address(&ranges.both())?,
+        };
+        let fixed = vec![
+            format!("--hostname-override={name}"),
+            format!("--node-ip={address}"),
+            format!("--cluster-dns={}", ranges.dns()?),
+            format!("--cluster-domain={}", ranges.cluster_domain),
+        ];
+        let kubelet = kubelet_options(options, fixed)?;
+        let network =
+            NodeNetwork { mtu: options.mtu, cluster_ranges: vec![ranges.cluster_cidr], ..NodeNetwork::new(&name) };
+        network.check().context("--mtu")?;
+        Ok(Self { name, address, ranges, kubelet, options: options.clone() })
+    }
+
+    /// Returns the machine's new address when it has changed. An address from `--node-ip` never changes.
+    pub async fn address_changed(&self) -> IpAddr {
+        if self.options.node_ip.is_some() {
+            return std::future::pending().await;
+        }
+        node::address_changed(self.address, &self.ranges.both()).await
     }
 
     /// Starts all of it. Returns the caches that the network reads from.
@@ -66,12 +115,10 @@ impl Node {
         let Accounts { node, proxy, network } = accounts;
         let Ranges { cluster_cidr, service_cidr, cluster_domain } = self.ranges.clone();
         let dns = self.ranges.dns()?;
-        if self.runtime.is_none() {
+        if self.options.container_runtime_endpoint.is_none() {
             parts.add("containerd", runtime::run);
         }
 
-        let (client, name) = (proxy.clone(), self.name.clone());
-        parts.add("pod network", move |stop| pod_network(client.clone(), name.clone(), vec![cluster_cidr], stop));
         let services = network::services::Options {
             pod_ranges: vec![cluster_cidr],
             service_ranges: vec![service_cidr],
@@ -81,50 +128,74 @@ impl Node {
         parts.add("services", move |stop| network::services(proxy.clone(), caches.clone(), services.clone(), stop));
 
         let caches = Arc::new(Caches::new(network));
-        let policies = network::policies::Options { node: self.name.clone(), dns: vec![dns] };
-        let shared = caches.clone();
-        parts.add("network policies", move |stop| network::policies(shared.clone(), policies.clone(), stop));
+        let policies = network::policies::Options { dns: vec![dns], ..network::policies::Options::new(&self.name) };
+        // The kubelet starts no container before the rules for its pod's address are in the kernel.
+        let gate = network::policies::Gate::default();
+        let (shared, opener) = (caches.clone(), gate.clone());
+        parts.add("network policies", move |stop| {
+            network::policies::gated(shared.clone(), policies.clone(), opener.clone(), stop)
+        });
+        let network_gate = Some(kubelet::NetworkGate::new(move |pod, addresses| gate.wait(pod, addresses)));
+        let kubelet = kubelet::Options { network_gate, ..kubelet };
         let names = network::dns::Options { domain: cluster_domain, ..network::dns::Options::new(dns) };
         let shared = caches.clone();
         parts.add("dns", move |stop| network::dns(shared.clone(), names.clone(), stop));
-        let (client, shared, name) = (node.clone(), caches.clone(), self.name.clone());
-        parts.add("routes", move |stop| network::routes(client.clone(), shared.clone(), name.clone(), stop));
+        let (client, shared, this) = (node.clone(), caches.clone(), self.clone());
+        parts.add("pod network", move |stop| this.clone().pod_network(client.clone(), shared.clone(), stop));
 
         parts.add("kubelet", move |stop| kubelet::run(node.clone(), kubelet.clone(), stop));
         Ok(caches)
     }
+
+    /// Runs the pod network, with the CNI directories that the runtime uses.
+    async fn pod_network(self, client: Client, caches: Arc<Caches>, stop: CancellationToken) -> anyhow::Result<()> {
+        let runtime = kubelet::runtime_settings(&self.kubelet.runtime_endpoint);
+        let Some(runtime) = stop.run_until_cancelled(runtime).await.transpose()? else { return Ok(()) };
+        let defaults = NodeNetwork::new(&self.name);
+        let network = NodeNetwork {
+            cluster_ranges: vec![self.ranges.cluster_cidr],
+            service_ranges: vec![self.ranges.service_cidr],
+            conf_dir: runtime.cni_conf_dir.unwrap_or(defaults.conf_dir),
+            plugin_dirs: if runtime.cni_bin_dirs.is_empty() { defaults.plugin_dirs } else { runtime.cni_bin_dirs },
+            force_vxlan: self.options.vxlan,
+            mtu: self.options.mtu,
+            ..defaults
+        };
+        Ok(network::node_network(client, caches, network, stop).await?)
+    }
 }
 
 /// Gives Services of the type LoadBalancer the nodes' addresses. Once a cluster.
-pub fn start_load_balancers(parts: &mut Parts, client: Client, caches: Arc<Caches>) {
+pub fn start_load_balancers(parts: &mut Parts, client: Client, caches: Arc<Caches>, api_port: u16) {
     parts.add("load balancers", move |stop| {
         let (client, caches) = (client.clone(), caches.clone());
         async move {
-            network::load_balancers(client, caches, network::balancer::Options::default(), stop).await;
+            let mut options = network::balancer::Options::default();
+            options.reserved.push(api_port);
+            network::load_balancers(client, caches, options, stop).await;
             Ok::<_, Infallible>(())
         }
     });
 }
 
-/// Gives this node's pods their network once the cluster has said which addresses are theirs.
-async fn pod_network(
-    client: Client,
-    node: String,
-    cluster_ranges: Vec<IpNet>,
-    stop: CancellationToken,
-) -> anyhow::Result<()> {
-    let ranges = async {
-        let mut changes = NodeChanges::new(client, &node);
-        loop {
-            let node = changes.next().await?;
-            let ranges = node.items("/spec/podCIDRs").iter().filter_map(|range| range.as_str());
-            let ranges = ranges.map(str::parse).collect::<Result<Vec<IpNet>, _>>()?;
-            if !ranges.is_empty() {
-                return anyhow::Ok(ranges);
-            }
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::options::CommandLine;
+
+    fn with(argument: &str) -> anyhow::Result<kubelet::Options> {
+        kubelet_options(&CommandLine::parse_from(["rudder", "--kubelet-arg", argument]).options.node, Vec::new())
+    }
+
+    #[test]
+    fn kubelet_flags_are_applied_or_refused_by_name() {
+        let options = with("max-pods=250 --pod-manifest-path=/srv/pods").unwrap();
+        assert_eq!((options.max_pods, options.manifest_dir), (250, Some("/srv/pods".into())));
+        for (bad, named) in [("node_ip=10.0.0.1", "node-ip"), ("max-pod=1", "max-pod"), ("root-dir", "root-dir")] {
+            let error = format!("{:#}", with(bad).unwrap_err());
+            assert!(error.starts_with("--kubelet-arg") && error.contains(named), "{error}");
         }
-    };
-    let Some(ranges) = stop.run_until_cancelled(ranges).await else { return Ok(()) };
-    network::pods(&PodNetwork { cluster_ranges, ..PodNetwork::new(ranges?) }).await?;
-    Ok(())
+    }
 }

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use schema::{Object, ObjectExt as _};
 use serde_json::{Value, json};
 
+use super::stored::Stored;
 use crate::{kubeconfig, options::Options};
 
 pub const NAMESPACE: &str = "kube-public";
@@ -24,16 +25,50 @@ pub struct Ranges {
 }
 
 impl Ranges {
-    pub fn of(options: &Options) -> Self {
-        Self {
-            cluster_cidr: options.cluster_cidr,
-            service_cidr: options.service_cidr,
-            cluster_domain: options.cluster_domain.clone(),
-        }
+    /// The stored values, or for a new cluster the flags' and the defaults. A flag that differs from the stored value is
+    /// refused: pods and Services keep the addresses that they have.
+    pub fn resolve(options: &Options, stored: &Stored) -> anyhow::Result<Self> {
+        let range = |given: Option<IpNet>| given.map(|range| range.trunc());
+        let domain = options.cluster_domain.as_ref().map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
+        let stored_domain = stored.cluster_domain.as_ref().map(|name| name.trim_end_matches('.').to_ascii_lowercase());
+        // The stored spelling is kept, since it is part of the issuer in service account tokens.
+        let domain = choose("--cluster-domain", domain, stored_domain, "cluster.local")?;
+        Ok(Self {
+            cluster_cidr: choose(
+                "--cluster-cidr",
+                range(options.cluster_cidr),
+                range(stored.cluster_cidr),
+                "10.244.0.0/16",
+            )?,
+            service_cidr: choose(
+                "--service-cidr",
+                range(options.service_cidr),
+                range(stored.service_cidr),
+                "10.96.0.0/16",
+            )?,
+            cluster_domain: stored.cluster_domain.clone().unwrap_or(domain),
+        })
+    }
+
+    pub fn both(&self) -> [IpNet; 2] {
+        [self.cluster_cidr, self.service_cidr]
     }
 
     pub fn dns(&self) -> anyhow::Result<IpAddr> {
         nth(self.service_cidr, 10)
+    }
+}
+
+fn choose<T>(flag: &str, given: Option<T>, stored: Option<T>, default: &str) -> anyhow::Result<T>
+where
+    T: PartialEq + fmt::Display + FromStr<Err: std::error::Error + Send + Sync + 'static>,
+{
+    match (given, stored) {
+        (Some(given), Some(stored)) if given != stored => {
+            anyhow::bail!("{flag} {given}: this cluster was created with {stored}, which cannot be changed")
+        }
+        (Some(value), _) | (None, Some(value)) => Ok(value),
+        (None, None) => Ok(default.parse()?),
     }
 }
 
@@ -99,7 +134,7 @@ pub async fn read(client: &Client) -> anyhow::Result<Ranges> {
     ranges(&client.get(&CONFIG_MAPS, NAMESPACE, NAME).await?)
 }
 
-fn ranges(info: &Object) -> anyhow::Result<Ranges> {
+pub fn ranges(info: &Object) -> anyhow::Result<Ranges> {
     let text = info["data"][RANGES].as_str();
     let text = text.with_context(|| format!("the cluster does not say its ranges in {NAMESPACE}/{NAME}"))?;
     text.parse()

@@ -1,19 +1,20 @@
 //! What runs on top of the API server, and who each part is to it.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 
 use api_client::{Client, Service};
 use parking_lot::Mutex;
 use tower::ServiceExt as _;
 
 use super::{
+    api_server,
     every_node::{self, Accounts, Node},
-    info,
     running::Parts,
 };
 use crate::{
     addons,
-    certificates::{self, Authority, Subject},
+    certificates::{self, Authority, Keys, Subject},
+    options::Options,
     usage,
 };
 
@@ -45,11 +46,18 @@ impl Inside {
     }
 }
 
-/// Starts them all. `front_proxy` is the certificate of whoever signs for the API server as a client of further ones;
-/// `server` is where other nodes find this one.
-pub async fn start(node: &Node, server: &str, inside: &Inside, front_proxy: &str) -> anyhow::Result<Parts> {
-    let mut parts = Parts::default();
+/// Starts them all. `setup` may write the cluster's own objects.
+pub fn start(
+    parts: &mut Parts,
+    options: &Options,
+    node: &Node,
+    inside: &Inside,
+    keys: &Keys,
+    setup: &Client,
+) -> anyhow::Result<()> {
     let authority = inside.authority.certificate();
+    // No two running processes have the same address and port, and one that is restarted takes its own leases over at once.
+    let identity = Some(format!("{}_{}", node.name, SocketAddr::new(node.address, options.port)));
     let manager = inside.client("system:kube-controller-manager", &[])?.with_user_agent("kube-controller-manager");
     let accounts = Mutex::new(HashMap::<String, Client>::new());
     let (own, fallback) = (inside.clone(), manager.clone());
@@ -76,11 +84,20 @@ pub async fn start(node: &Node, server: &str, inside: &Inside, front_proxy: &str
         allocate_node_cidrs: true,
         root_ca: Some(authority.to_owned()),
         signer: Some((authority.to_owned(), inside.authority.key().to_owned())),
+        service_account_key: Some(keys.service_accounts.clone()),
+        certificates: controllers::CertificateOptions {
+            api_server_hosts: api_server::hosts(options, node)?,
+            service_cidrs: vec![node.ranges.service_cidr.to_string()],
+            cluster_domain: node.ranges.cluster_domain.clone(),
+            protect_existing_nodes: true,
+            reserved_node_names: vec![node.name.clone()],
+            ..controllers::CertificateOptions::default()
+        },
+        identity: identity.clone(),
         ..controllers::Options::new(manager, account)
     };
     parts.add("controllers", move |stop| controllers::run(controllers.clone(), stop));
 
-    let admin = inside.client("system:apiserver", &["system:masters"])?;
     let metrics = usage::Options {
         address: node.address,
         identity: inside.authority.issue(&Subject {
@@ -89,20 +106,14 @@ pub async fn start(node: &Node, server: &str, inside: &Inside, front_proxy: &str
             hosts: &[format!("{}.kube-system.svc", usage::NAME)],
         })?,
         authority: authority.to_owned(),
-        front_proxy: front_proxy.to_owned(),
+        front_proxy: keys.front_proxy.certificate().to_owned(),
     };
-    let reader = admin.clone();
-    parts.add("metrics", move |stop| usage::run(reader.clone(), metrics.clone(), stop));
-    // Among them are rights that other parts begin with.
-    if let Err(error) = addons::keep(&admin, node.ranges.dns()?).await {
-        tracing::error!("addons: {error}");
-    }
-    if let Err(error) = info::keep(&admin, server, authority, &node.ranges).await {
-        tracing::error!("{}/{}: {error:#}", info::NAMESPACE, info::NAME);
-    }
+    let (setup, reader) = (setup.clone(), inside.client(addons::METRICS, &[])?);
+    parts.add("metrics", move |stop| usage::run(setup.clone(), reader.clone(), metrics.clone(), stop));
 
+    let scheduling = scheduler::Options { identity, ..scheduler::Options::default() };
     let scheduler = inside.client("system:kube-scheduler", &[])?.with_user_agent("kube-scheduler");
-    parts.add("scheduler", move |stop| scheduler::run(scheduler.clone(), scheduler::Options::default(), stop));
+    parts.add("scheduler", move |stop| scheduler::run(scheduler.clone(), scheduling.clone(), stop));
 
     let user = format!("system:node:{}", node.name);
     let accounts = Accounts {
@@ -115,9 +126,9 @@ pub async fn start(node: &Node, server: &str, inside: &Inside, front_proxy: &str
     let kubelet = kubelet::Options {
         server_identity: Some((identity.certificates, identity.key)),
         client_ca: Some(authority.into()),
-        ..node.kubelet()?
+        ..node.kubelet.clone()
     };
-    let caches = node.start(&mut parts, accounts, kubelet)?;
-    every_node::start_load_balancers(&mut parts, inside.account("service-controller")?, caches);
-    Ok(parts)
+    let caches = node.start(parts, accounts, kubelet)?;
+    every_node::start_load_balancers(parts, inside.account("service-controller")?, caches, options.port);
+    Ok(())
 }

@@ -22,7 +22,7 @@ impl Store {
             return Ok(Self { stop, task: None });
         }
         let (ready, is_ready) = tokio::sync::oneshot::channel();
-        let (folder, token) = (options.data_dir.clone(), stop.clone());
+        let (folder, token) = (options.node.data.data_dir.clone(), stop.clone());
         // A member's life stays on one thread; what it starts does not.
         let task = tokio::task::spawn_blocking(move || {
             tokio::runtime::Handle::current().block_on(crate::store::run(&folder, ready, token))
@@ -66,4 +66,18 @@ impl Store {
             }
         }
     }
+}
+
+/// The store's endpoints, and the TLS settings for them.
+pub fn endpoints(options: &Options) -> (Vec<String>, Option<client::Tls>) {
+    #[cfg(feature = "embedded-store")]
+    if options.etcd_servers.is_empty() {
+        return (vec![crate::store::endpoint(&options.node.data.data_dir)], None);
+    }
+    let tls = options.etcd_cafile.clone().map(client::Tls::with_ca);
+    let tls = match options.etcd_certfile.clone().zip(options.etcd_keyfile.clone()) {
+        Some((certificate, key)) => Some(tls.unwrap_or_default().identity(certificate, key)),
+        None => tls,
+    };
+    (options.etcd_servers.clone(), tls)
 }

@@ -7,160 +7,191 @@
 //!
 //! Once the machine has its certificate it needs no token, and starts where the API server is away.
 
+mod membership;
 mod token;
-mod trust;
+pub mod trust;
 
 use std::{
-    fs,
-    io::Write as _,
-    net::IpAddr,
-    path::{Path, PathBuf},
+    convert::Infallible, env, ffi::OsString, io::Write as _, os::unix::process::CommandExt as _, process::Command,
 };
 
-use anyhow::Context as _;
-use api_client::Client;
-use clap::Parser;
-use time::OffsetDateTime;
+use anyhow::{Context as _, ensure};
+use api_client::{Client, resource::NODES};
+use clap::Args;
 use tokio_util::sync::CancellationToken;
 
-use self::token::Token;
+use self::membership::Membership;
 pub use self::token::{Options as TokenOptions, print};
 use crate::{
-    certificates::{read_if_there, write},
+    addons,
     cluster::{
-        self,
         every_node::{Accounts, Node},
-        info::{self, Ranges},
+        readiness::Start,
         running::Parts,
     },
-    kubeconfig, node,
+    data_dir::DataDir,
+    options::NodeOptions,
+    preflight, service,
 };
 
-/// Makes this machine a node of a cluster that runs elsewhere. Runs until it is stopped, and containers go on after that.
-#[derive(Debug, Clone, Parser)]
-#[command(name = "rudder join", version)]
+const TOKEN_VARIABLE: &str = "RUDDER_TOKEN";
+
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
 pub struct Options {
     /// The API server, as `rudder token` prints it.
     pub server: String,
 
     /// As `rudder token` prints it. Needed only the first time.
-    #[arg(long, env = "RUDDER_TOKEN", hide_env_values = true)]
+    #[arg(long, env = TOKEN_VARIABLE, hide_env_values = true)]
     pub token: Option<String>,
 
-    /// Where this machine keeps who it is.
-    #[arg(long, env = "RUDDER_DATA_DIR", default_value = "/var/lib/rudder")]
-    pub data_dir: PathBuf,
+    /// Runs the node in this process. Without it, the Debian package's program sets up rudder.service and ends.
+    #[arg(long)]
+    pub foreground: bool,
 
-    /// This machine's address. By default the one that connections to elsewhere come from.
-    #[arg(long, env = "RUDDER_NODE_IP")]
-    pub node_ip: Option<IpAddr>,
-
-    /// By default the machine's host name.
-    #[arg(long, env = "RUDDER_NODE_NAME")]
-    pub node_name: Option<String>,
-
-    /// A container runtime's socket. By default containerd's, which is started if it does not run.
-    #[arg(long, env = "RUDDER_CONTAINER_RUNTIME_ENDPOINT")]
-    pub container_runtime_endpoint: Option<String>,
-
-    /// What is logged: a level, or levels by part, as in `info,kubelet=debug`.
-    #[arg(long, env = "RUDDER_LOG", default_value = "info")]
-    pub log: String,
+    #[command(flatten)]
+    pub node: NodeOptions,
 }
 
-/// What a machine keeps of the cluster that it belongs to.
-struct Membership {
-    /// With the token.
-    first: PathBuf,
-    /// With the node's own certificate.
-    own: PathBuf,
-    authority: PathBuf,
-    ranges: PathBuf,
-}
-
-impl Membership {
-    fn of(options: &Options) -> Self {
-        let file = |name: &str| options.data_dir.join(name);
-        Self {
-            first: file("join.conf"),
-            own: file("node.conf"),
-            authority: file("ca.crt"),
-            ranges: file("cluster.json"),
-        }
-    }
-
-    /// Learns by the token whom to trust, and what the nodes agree on.
-    async fn begin(&self, options: &Options) -> anyhow::Result<()> {
-        let token =
-            options.token.as_deref().context("--token is missing: `rudder token` on the first machine prints it")?;
-        let token: Token = token.parse()?;
-        let server = trust::address(&options.server)?;
-        let authority = trust::authority(&server, &token.authority).await?;
-        write(&self.authority, &authority, 0o644)?;
-        write(&self.first, &kubeconfig::with_token(&server, &authority, &token.secret), 0o600)?;
-        let ranges = info::read(&Client::from_kubeconfig(&self.first)?).await;
-        let ranges = ranges.context("the cluster does not take the token: `rudder token` prints a new one")?;
-        Ok(write(&self.ranges, &ranges.to_string(), 0o644)?)
-    }
-}
-
-/// Runs the node until `stop`.
-pub async fn run(options: Options, stop: CancellationToken) -> anyhow::Result<()> {
-    let name = node::name(options.node_name.as_deref())?;
-    fs::create_dir_all(&options.data_dir).with_context(|| options.data_dir.display().to_string())?;
-    if options.data_dir.join("admin.conf").exists() {
-        anyhow::bail!("this machine has a cluster of its own: `rudder reset` removes it");
-    }
-    let files = Membership::of(&options);
-    if !files.own.exists() {
-        files.begin(&options).await?;
-    }
-    let file = |path: &Path| -> anyhow::Result<String> {
-        read_if_there(path)?.with_context(|| format!("{} is missing", path.display()))
-    };
-    let ranges: Ranges = file(&files.ranges)?.parse().with_context(|| files.ranges.display().to_string())?;
-    let address = match options.node_ip {
-        Some(address) => address,
-        None => node::address(&[ranges.cluster_cidr, ranges.service_cidr])?,
-    };
-    let authority = file(&files.authority)?;
-    let node = Node { name, address, ranges, runtime: options.container_runtime_endpoint.clone() };
-    let kubelet = kubelet::Options {
-        kubeconfig: Some(files.own),
-        bootstrap_kubeconfig: Some(files.first),
-        cert_dir: options.data_dir.join("pki"),
-        server_bootstrap: true,
-        client_ca: Some(authority.into()),
-        ..node.kubelet()?
-    };
-    loop {
-        let began = schema::time::format(OffsetDateTime::now_utc());
-        let Some(client) = stop.run_until_cancelled(kubelet::connect(&kubelet)).await else { return Ok(()) };
-        let client = client?;
-        let accounts = Accounts {
-            node: client.clone().with_user_agent("kubelet"),
-            proxy: client.clone().with_user_agent("kube-proxy"),
-            network: client.clone().with_user_agent("rudder-network"),
-        };
-        let mut parts = Parts::default();
-        node.start(&mut parts, accounts, kubelet.clone())?;
-        let announce = async {
-            if cluster::ready(client.clone(), &node.name, &began).await {
-                // A node goes on where nobody reads this.
-                let _ =
-                    writeln!(std::io::stdout(), "\n{} is a node of the cluster at {}.\n", node.name, options.server);
+/// Takes the token off the command line, which every local user can read, by starting the process again with the token in
+/// its environment. Then it takes the token out of the environment that child processes inherit.
+///
+/// # Safety
+/// It changes the environment, so the process must have one thread.
+pub unsafe fn hide_token(options: &Options) {
+    let arguments = without_token(env::args_os());
+    if let Some(token) = options.token.as_ref().filter(|_| arguments.len() < env::args_os().len()) {
+        let error = match env::current_exe() {
+            Ok(program) => {
+                Command::new(program).arg0(&arguments[0]).args(&arguments[1..]).env(TOKEN_VARIABLE, token).exec()
             }
-            std::future::pending::<()>().await;
+            Err(error) => error,
         };
-        tokio::select! {
-            () = stop.cancelled() => tracing::info!("stopping; containers go on running"),
-            // A client shows one certificate as long as it lives.
-            () = kubelet::renewed(&client, &kubelet) => {}
-            () = announce => {}
+        eprintln!("rudder: the token stays visible in the process list: {error}");
+    }
+    // SAFETY: the caller's promise.
+    unsafe { env::remove_var(TOKEN_VARIABLE) };
+}
+
+fn without_token(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut kept = Vec::new();
+    while let Some(argument) = arguments.next() {
+        if argument == "--token" {
+            arguments.next();
+        } else if !argument.as_encoded_bytes().starts_with(b"--token=") {
+            kept.push(argument);
         }
-        parts.stop().await;
-        if stop.is_cancelled() {
-            return Ok(());
+    }
+    kept
+}
+
+/// Joins the cluster. Then it runs the node until `stop`, or hands it over to systemd.
+pub async fn run(options: Options, stop: CancellationToken) -> anyhow::Result<()> {
+    preflight::root()?;
+    preflight::programs(&options.node)?;
+    let data_dir = DataDir::at(&options.node.data.data_dir);
+    ensure!(!data_dir.is_server(), "this machine has a cluster of its own: `rudder reset` removes it");
+    let Some(planned) = stop.run_until_cancelled(Membership::plan(&options, &data_dir)).await else { return Ok(()) };
+    let membership = planned?;
+    preflight::host_networks(&membership.ranges, false)?;
+    let new_node = || Node::new(membership.name.clone(), membership.ranges.clone(), &options.node);
+    let mut node = new_node()?;
+
+    let as_service = !options.foreground && service::is_available() && !service::is_main_process();
+    if as_service && data_dir.is_worker() {
+        service::stop().await?;
+    }
+    let lock = data_dir.lock()?;
+    preflight::port_is_free("the kubelet's port", node.kubelet.port)?;
+    data_dir.secure()?;
+    let Some(established) = stop.run_until_cancelled(membership.establish(&data_dir, &node)).await else {
+        ensure!(!as_service, "interrupted before the node had its certificate");
+        return Ok(());
+    };
+    established?;
+    if as_service {
+        drop(lock);
+        service::install(&service_arguments(&membership.server, &options.node)).await?;
+        println!("{} has joined the cluster at {}, and runs as rudder.service.", node.name, membership.server);
+        return Ok(());
+    }
+    while !stop.is_cancelled() {
+        if run_node(&node, &membership.kubelet(&data_dir, &node), &membership.server, &stop).await? {
+            node = new_node().context("the node's address has changed")?;
         }
+    }
+    Ok(())
+}
+
+/// The command line with which the unit runs this node.
+fn service_arguments(server: &str, options: &NodeOptions) -> Vec<String> {
+    let NodeOptions { data, node_ip, node_name: _, container_runtime_endpoint, vxlan, mtu, kubelet_arg, log } = options;
+    let mut arguments: Vec<String> = ["join", server, "--foreground"].map(str::to_owned).into();
+    arguments.push(format!("--data-dir={}", data.data_dir.display()));
+    arguments.extend(node_ip.map(|address| format!("--node-ip={address}")));
+    arguments.extend(container_runtime_endpoint.iter().map(|socket| format!("--container-runtime-endpoint={socket}")));
+    arguments.extend(vxlan.then(|| "--vxlan".to_owned()));
+    arguments.extend(mtu.map(|mtu| format!("--mtu={mtu}")));
+    arguments.extend(kubelet_arg.iter().map(|flag| format!("--kubelet-arg={flag}")));
+    arguments.extend((log != "info").then(|| format!("--log={log}")));
+    arguments
+}
+
+/// Runs the node until `stop`, a renewed certificate or a new address. Returns whether the address has changed.
+async fn run_node(
+    node: &Node,
+    kubelet: &kubelet::Options,
+    server: &str,
+    stop: &CancellationToken,
+) -> anyhow::Result<bool> {
+    let start = Start::now();
+    let client = kubelet::connect(kubelet).await?;
+    let accounts = Accounts {
+        node: client.clone().with_user_agent("kubelet"),
+        proxy: client.clone().with_user_agent("kube-proxy"),
+        network: client.clone().with_user_agent("rudder-network"),
+    };
+    let mut parts = Parts::default();
+    node.start(&mut parts, accounts, kubelet.clone())?;
+    let has_moved = tokio::select! {
+        () = stop.cancelled() => {
+            tracing::info!("stopping; containers go on running");
+            false
+        }
+        // A client shows one certificate as long as it lives.
+        () = kubelet::renewed(&client, kubelet) => false,
+        address = node.address_changed() => {
+            tracing::info!(%address, "this machine's address has changed");
+            true
+        }
+        never = announce(&client, &node.name, &start, server) => match never {},
+    };
+    parts.stop().await;
+    Ok(has_moved)
+}
+
+async fn announce(client: &Client, name: &str, start: &Start, server: &str) -> Infallible {
+    let node = start.ready(client.clone(), name).await;
+    if let Some(version) = addons::old_nodes::report(&node)
+        && let Err(error) = client.patch(&NODES, "", name, &version).await
+    {
+        tracing::warn!(%error, "the node could not report its version");
+    }
+    let status = format!("{name} is a node of the cluster at {server}.");
+    service::notify_started(&status);
+    // A node goes on where nobody reads this.
+    let _ = writeln!(std::io::stdout(), "\n{status}\n");
+    std::future::pending().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_forms_of_the_token_flag_are_removed() {
+        let arguments = ["rudder", "join", "--token", "a", "server", "--token=b", "--vxlan"].map(OsString::from);
+        assert_eq!(without_token(arguments.into_iter()), ["rudder", "join", "server", "--vxlan"]);
     }
 }

@@ -1,26 +1,24 @@
 //! What another machine joins by: a bootstrap token as kubeadm makes it, and the fingerprint of the cluster's authority.
 
-use std::{path::PathBuf, str::FromStr, time::Duration};
+use std::{str::FromStr, time::Duration};
 
 use anyhow::Context as _;
-use api_client::{Client, resource::SECRETS};
-use clap::Parser;
+use api_client::{Client, Kubeconfig, resource::SECRETS};
+use clap::Args;
 use rand::Rng as _;
 use serde_json::json;
 use time::OffsetDateTime;
 
 use super::trust;
-use crate::{addons, kubeconfig};
+use crate::{addons, data_dir::DataDir, options::DataOptions};
 
-/// Prints the command by which another machine joins this cluster.
-#[derive(Debug, Clone, Parser)]
-#[command(name = "rudder token", version)]
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
 pub struct Options {
-    /// The cluster's folder.
-    #[arg(long, env = "RUDDER_DATA_DIR", default_value = "/var/lib/rudder")]
-    pub data_dir: PathBuf,
+    #[command(flatten)]
+    pub data: DataOptions,
 
-    /// For how long machines may join by it.
+    /// For how long machines may join with it; 0 for no limit.
     #[arg(long, default_value = "24h", value_parser = life)]
     pub ttl: Duration,
 }
@@ -56,19 +54,24 @@ impl FromStr for Token {
 
 /// Makes a token, and prints the whole command.
 pub async fn print(options: &Options) -> anyhow::Result<()> {
-    let admin = options.data_dir.join("admin.conf");
-    let (server, authority) = kubeconfig::cluster(&admin).context("tokens are made where the cluster runs")?;
+    let data_dir = DataDir::at(&options.data.data_dir);
+    let admin = data_dir.admin_conf();
+    let server = Kubeconfig::read(&admin).context("tokens are made as root on the cluster's first machine")?.server;
+    let authority = data_dir.pki().join("ca.crt");
+    let authority = std::fs::read_to_string(&authority).with_context(|| authority.display().to_string())?;
     let (id, secret) = (random(6), random(16));
-    let until = schema::time::format(OffsetDateTime::now_utc() + options.ttl);
-    let object = json!({
+    let mut object = json!({
         "kind": "Secret", "apiVersion": "v1", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"namespace": "kube-system", "name": format!("bootstrap-token-{id}")},
         "stringData": {
-            "token-id": id, "token-secret": secret, "expiration": until,
+            "token-id": id, "token-secret": secret,
             "usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true",
             "auth-extra-groups": addons::JOINING, "description": "made by rudder token",
         },
     });
+    if !options.ttl.is_zero() {
+        object["stringData"]["expiration"] = schema::time::format(OffsetDateTime::now_utc() + options.ttl).into();
+    }
     Client::from_kubeconfig(&admin)?.create(&SECRETS, &object).await?;
     println!("rudder join {server} --token {id}.{secret}.{}", trust::fingerprint(&trust::der(&authority)?)?);
     Ok(())

@@ -25,11 +25,11 @@ pub struct Options {
     pub front_proxy: String,
 }
 
-/// Serves until `stop`.
-pub async fn run(client: Client, options: Options, stop: CancellationToken) -> anyhow::Result<()> {
+/// Registers the API with `setup`, and serves until `stop` what `client` reads.
+pub async fn run(setup: Client, client: Client, options: Options, stop: CancellationToken) -> anyhow::Result<()> {
     let listener = TcpListener::bind(SocketAddr::new(options.address, 0)).await?;
     let tls = server::tls(&options)?;
-    if !register::run(&client, &options, listener.local_addr()?.port()).await? {
+    if !register::run(&setup, &options, listener.local_addr()?.port()).await? {
         return Ok(());
     }
     server::serve(listener, tls, client, stop).await;

@@ -1,6 +1,6 @@
 //! HTTPS for the API server alone: others have no certificate of its authority.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use api_client::{Body, BoxError, Client, Selection, body};
@@ -16,7 +16,11 @@ use rustls::{
     server::WebPkiClientVerifier,
 };
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::Semaphore,
+    time::timeout,
+};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +28,12 @@ use super::{
     Options,
     answer::{ROOT, answer},
 };
+
+/// Anyone can open a connection, and its file descriptor is one of the API server's. These limits bound what that costs.
+const HANDSHAKES_MAX: usize = 256;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// `accept` fails at once for as long as no file descriptor is free.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 pub fn tls(options: &Options) -> anyhow::Result<TlsAcceptor> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -41,11 +51,17 @@ pub fn tls(options: &Options) -> anyhow::Result<TlsAcceptor> {
 }
 
 pub async fn serve(listener: TcpListener, tls: TlsAcceptor, client: Client, stop: CancellationToken) {
+    let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-        let Ok((stream, _)) = accepted else { continue };
+        let Ok((stream, _)) = accepted else {
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
+            continue;
+        };
+        let Ok(handshake) = handshakes.clone().try_acquire_owned() else { continue };
         let (tls, client, stop) = (tls.clone(), client.clone(), stop.clone());
         tokio::spawn(async move {
-            let Ok(stream) = tls.accept(stream).await else { return };
+            let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await else { return };
+            drop(handshake);
             // Whoever asks again finds out that this server is gone.
             if let Some(Err(error)) = stop.run_until_cancelled(talk(stream, client)).await {
                 tracing::debug!(error, "a connection ended");

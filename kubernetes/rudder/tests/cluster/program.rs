@@ -10,17 +10,23 @@ use std::{
 
 use api_client::Client;
 
+pub const PROGRAM: &str = env!("CARGO_BIN_EXE_rudder");
 pub const ADMIN: &str = "/var/lib/rudder/admin.conf";
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 pub struct Rudder(Child);
 
 impl Rudder {
     pub fn start() -> Self {
-        let began = Instant::now();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rudder"));
+        #[cfg_attr(feature = "embedded-store", allow(unused_mut))]
+        let mut command = Command::new(PROGRAM);
         #[cfg(not(feature = "embedded-store"))]
         command.args(["--etcd-servers", crate::store::URL]);
+        Self::start_with(command)
+    }
+
+    pub fn start_with(mut command: Command) -> Self {
+        let began = Instant::now();
         let mut child = command.stdout(Stdio::piped()).spawn().expect("it was built");
         let output = child.stdout.take().expect("it is piped");
         let (sender, lines) = mpsc::channel();

@@ -12,7 +12,7 @@ use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use test_machine::image;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 pub fn deployment(name: &str, page: &str) -> Object {
     let script = format!("mkdir -p /www; echo {page} >/www/index.html; exec httpd -f -p 80 -h /www");

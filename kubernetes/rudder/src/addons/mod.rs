@@ -1,4 +1,7 @@
-//! What a cluster has beside what the API server itself brings: made if it is not there, never changed.
+//! The objects that a cluster has in addition to the API server's own. Missing ones are created at each start, and the
+//! rules of roles are brought up to date.
+
+pub mod old_nodes;
 
 use std::net::IpAddr;
 
@@ -7,12 +10,19 @@ use api_client::{
     resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES, Resource, SERVICES, STORAGE_CLASSES},
 };
 use schema::{Object, ObjectExt as _};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cluster::info;
 
 /// Who answers for names and enforces policies.
 pub const NETWORK: &str = "rudder:network";
+
+/// The user that reads resource usage for `metrics.k8s.io`.
+pub const METRICS: &str = "rudder:metrics";
+/// The API server as a client of kubelets.
+pub const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
+/// The group of `admin.conf`; kubeadm's name. Unlike `system:masters` it has only what RBAC grants.
+pub const ADMINS: &str = "kubeadm:cluster-admins";
 
 const API: &str = "rbac.authorization.k8s.io";
 /// Who joins by a token; kubeadm's name.
@@ -27,19 +37,29 @@ fn binding(name: &str, role: &str, kind: &str, subject: &str) -> (Resource, Obje
     (CLUSTER_ROLE_BINDINGS, binding)
 }
 
+fn role(name: &str, rules: &[Value]) -> (Resource, Object) {
+    let role =
+        json!({"apiVersion": format!("{API}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules});
+    (CLUSTER_ROLES, role)
+}
+
+fn rule(verbs: &[&str], group: &str, resources: &[&str]) -> Value {
+    json!({"apiGroups": [group], "resources": resources, "verbs": verbs})
+}
+
 fn all(dns: IpAddr) -> Vec<(Resource, Object)> {
-    let rule = |group: &str, resources: &[&str]| json!({"apiGroups": [group], "resources": resources, "verbs": ["list", "watch"]});
-    let role = json!({
-        "apiVersion": format!("{API}/v1"), "kind": "ClusterRole", "metadata": {"name": NETWORK},
-        "rules": [
-            rule("", &["namespaces", "nodes", "pods", "services"]),
-            rule("discovery.k8s.io", &["endpointslices"]),
-            rule("networking.k8s.io", &["networkpolicies"]),
-        ],
-    });
+    let network = [
+        rule(&["list", "watch"], "", &["namespaces", "nodes", "services"]),
+        rule(&["list", "watch"], "rudder.io", &["podnetworks"]),
+        rule(&["list", "watch"], "discovery.k8s.io", &["endpointslices"]),
+        rule(&["list", "watch"], "networking.k8s.io", &["networkpolicies"]),
+    ];
     let mut all = vec![
-        (CLUSTER_ROLES, role),
+        role(NETWORK, &network),
         binding(NETWORK, NETWORK, "User", NETWORK),
+        role(METRICS, &[rule(&["list"], "", &["nodes", "pods"]), rule(&["get"], "", &["nodes/proxy"])]),
+        binding(METRICS, METRICS, "User", METRICS),
+        binding("rudder:apiserver-kubelet-client", "system:kubelet-api-admin", "User", KUBELET_CLIENT),
         (STORAGE_CLASSES, controllers::local_path_class()),
         (SERVICES, network::dns::dns_service(&network::dns::Options::new(dns))),
     ];
@@ -52,7 +72,7 @@ fn joining() -> Vec<(Resource, Object)> {
     let requests = "system:certificates.k8s.io:certificatesigningrequests";
     let meta = |name: &str| json!({"namespace": info::NAMESPACE, "name": name});
     let reader = "kubeadm:bootstrap-signer-clusterinfo";
-    let role = json!({
+    let info_reader = json!({
         "apiVersion": format!("{API}/v1"), "kind": "Role", "metadata": meta(reader),
         "rules": [{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [info::NAME], "verbs": ["get"]}],
     });
@@ -65,7 +85,7 @@ fn joining() -> Vec<(Resource, Object)> {
         ],
     });
     vec![
-        (ROLES, role),
+        (ROLES, info_reader),
         (ROLE_BINDINGS, everybody),
         binding(
             "rudder:kubelet-serving-approver",
@@ -73,6 +93,9 @@ fn joining() -> Vec<(Resource, Object)> {
             "User",
             "system:serviceaccount:kube-system:certificate-controller",
         ),
+        // A machine that joins checks whether its name is taken.
+        role("kubeadm:get-nodes", &[rule(&["get"], "", &["nodes"])]),
+        binding("kubeadm:get-nodes", "kubeadm:get-nodes", "Group", JOINING),
         binding("kubeadm:kubelet-bootstrap", "system:node-bootstrapper", "Group", JOINING),
         binding("kubeadm:node-autoapprove-bootstrap", &format!("{requests}:nodeclient"), "Group", JOINING),
         binding(
@@ -87,14 +110,35 @@ fn joining() -> Vec<(Resource, Object)> {
     ]
 }
 
+/// Grants the group of `admin.conf` its permissions.
+pub async fn keep_admins(client: &Client) -> Result<(), Error> {
+    let (resource, object) = binding(ADMINS, "cluster-admin", "Group", ADMINS);
+    reconcile(client, &resource, &object).await
+}
+
+/// Reconciles all other objects. One that is refused does not hold up the rest; the first error is returned.
 pub async fn keep(client: &Client, dns: IpAddr) -> Result<(), Error> {
+    let mut result = Ok(());
     for (resource, object) in all(dns) {
-        match client.get(&resource, object.namespace(), object.name()).await {
-            Err(error) if error.is_not_found() => {
-                client.create(&resource, &object).await?;
-                tracing::info!(kind = %resource.kind, name = object.name(), "created");
+        result = result.and(reconcile(client, &resource, &object).await);
+    }
+    result
+}
+
+async fn reconcile(client: &Client, resource: &Resource, wanted: &Object) -> Result<(), Error> {
+    match client.get(resource, wanted.namespace(), wanted.name()).await {
+        Err(error) if error.is_not_found() => {
+            client.create(resource, wanted).await?;
+            tracing::info!(kind = %resource.kind, name = wanted.name(), "created");
+        }
+        found => {
+            let mut found = found?;
+            let is_pinned = found.annotation("rbac.authorization.kubernetes.io/autoupdate") == Some("false");
+            if !is_pinned && found["rules"] != wanted["rules"] {
+                found["rules"] = wanted["rules"].clone();
+                client.update(resource, &found).await?;
+                tracing::info!(kind = %resource.kind, name = wanted.name(), "updated");
             }
-            found => drop(found?),
         }
     }
     Ok(())

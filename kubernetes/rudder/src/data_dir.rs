@@ -1,0 +1,201 @@
+//! The data directory: its files, its permissions, and the lock that keeps a second process out.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io,
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    },
+    path::{Path, PathBuf},
+};
+
+use anyhow::Context as _;
+use schema::ObjectExt as _;
+
+use crate::{
+    certificates::{read_if_there, write},
+    cluster::info::Ranges,
+    kubeconfig, node,
+};
+
+/// The name prefix of a `pki` directory that `rudder replace-authority` has set aside.
+pub const REPLACED_PKI: &str = "pki.replaced-";
+
+#[derive(Clone, Debug)]
+pub struct DataDir(PathBuf);
+
+/// Held for as long as a process uses the directory.
+pub struct Lock {
+    _file: File,
+}
+
+impl DataDir {
+    pub fn at(path: &Path) -> Self {
+        Self(path.to_owned())
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub fn pki(&self) -> PathBuf {
+        self.0.join("pki")
+    }
+
+    pub fn store(&self) -> PathBuf {
+        self.0.join("store")
+    }
+
+    pub fn admin_conf(&self) -> PathBuf {
+        self.0.join("admin.conf")
+    }
+
+    /// Exists from `rudder replace-authority` until the next start has revoked the join tokens.
+    pub fn replacement_marker(&self) -> PathBuf {
+        self.0.join("authority-replaced")
+    }
+
+    /// A worker's kubeconfig with the join token. It exists only until the worker has its certificate.
+    pub fn join_conf(&self) -> PathBuf {
+        self.0.join("join.conf")
+    }
+
+    /// A worker's kubeconfig with its own certificate.
+    pub fn node_conf(&self) -> PathBuf {
+        self.0.join("node.conf")
+    }
+
+    /// A worker's copy of the cluster's authority.
+    pub fn authority(&self) -> PathBuf {
+        self.0.join("ca.crt")
+    }
+
+    /// A worker's copy of the cluster's address ranges.
+    pub fn ranges(&self) -> PathBuf {
+        self.0.join("cluster.json")
+    }
+
+    fn node_name_file(&self) -> PathBuf {
+        self.0.join("node-name")
+    }
+
+    fn lock_file(&self) -> PathBuf {
+        self.0.join("rudder.lock")
+    }
+
+    /// The files that Rudder creates directly in the directory. Those that identify it as Rudder's come last.
+    pub fn files(&self) -> Vec<PathBuf> {
+        let mut files = vec![self.0.join("store.sock"), self.0.join("store-peer.sock")];
+        files.extend([self.replacement_marker(), self.node_name_file()]);
+        if self.node_conf().exists() || self.join_conf().exists() {
+            files.extend([self.authority(), self.ranges(), self.join_conf(), self.node_conf()]);
+        }
+        files.extend([self.admin_conf(), self.lock_file()]);
+        files
+    }
+
+    /// Whether Rudder has used the directory. File names alone do not tell: kubeadm has `admin.conf` and `pki` too.
+    pub fn is_rudders(&self) -> bool {
+        let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
+        let is_ours = |config: &serde_json::Value| config.text("/clusters/0/name") == "rudder";
+        self.lock_file().exists()
+            || kubeconfig::parse(&read(self.admin_conf())).is_some_and(|config| is_ours(&config))
+            || read(self.ranges()).parse::<Ranges>().is_ok()
+    }
+
+    pub fn is_server(&self) -> bool {
+        self.admin_conf().exists()
+    }
+
+    pub fn is_worker(&self) -> bool {
+        !self.is_server() && self.node_conf().exists()
+    }
+
+    /// Creates the directory if it is missing, and locks it.
+    pub fn lock(&self) -> anyhow::Result<Lock> {
+        let named = || format!("--data-dir {}", self.0.display());
+        fs::create_dir_all(&self.0).with_context(named)?;
+        let mut open = File::options();
+        open.write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
+        let file = open.open(self.lock_file()).with_context(named)?;
+        // SAFETY: the descriptor is open.
+        if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
+            return Ok(Lock { _file: file });
+        }
+        let error = io::Error::last_os_error();
+        anyhow::ensure!(
+            error.kind() != io::ErrorKind::WouldBlock,
+            "{} is in use by a running rudder: stop it first",
+            named()
+        );
+        Err(error).with_context(named)
+    }
+
+    /// Closes the directories with keys and volumes to local users. The directory itself may hold other people's files,
+    /// so its mode is left alone.
+    pub fn secure(&self) -> anyhow::Result<()> {
+        let found = fs::metadata(&self.0)?;
+        if found.uid() != 0 || found.mode() & 0o022 != 0 {
+            tracing::warn!(path = %self.0.display(), "users other than root can replace the files in --data-dir");
+        }
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(self.pki())
+            .with_context(|| self.pki().display().to_string())?;
+        for path in [self.pki(), self.0.join("volumes")] {
+            match fs::set_permissions(&path, fs::Permissions::from_mode(0o700)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                closed => closed.with_context(|| path.display().to_string())?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The first machine's node name: the one given, else that of the last start, else the host name. Local volumes are
+    /// bound to the name, so a new host name must not change it.
+    pub fn node_name(&self, given: Option<&str>) -> anyhow::Result<String> {
+        Ok(node::name(given.or(read_if_there(&self.node_name_file())?.as_deref()))?)
+    }
+
+    pub fn keep_node_name(&self, name: &str) -> anyhow::Result<()> {
+        if read_if_there(&self.node_name_file())?.as_deref() != Some(name) {
+            write(&self.node_name_file(), name, 0o644)?;
+        }
+        Ok(())
+    }
+}
+
+/// Removes a file, or a link without its target. A missing one is no error.
+pub fn remove_file(path: &Path) -> anyhow::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| path.display().to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kubeadms_directory_is_not_rudders() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::at(directory.path());
+        fs::write(data_dir.admin_conf(), "clusters:\n- name: kubernetes\n").unwrap();
+        fs::write(data_dir.ranges(), "{}").unwrap();
+        assert!(!data_dir.is_rudders());
+        fs::write(data_dir.admin_conf(), kubeconfig::with_token("https://10.0.0.1:6443", "", "")).unwrap();
+        assert!(data_dir.is_rudders());
+    }
+
+    #[test]
+    fn the_node_keeps_its_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::at(directory.path());
+        data_dir.keep_node_name("first").unwrap();
+        assert_eq!(data_dir.node_name(None).unwrap(), "first");
+        assert_eq!(data_dir.node_name(Some("Second")).unwrap(), "second");
+    }
+}

@@ -1,0 +1,141 @@
+//! A worker's credentials and the server that they are for: obtained with a token, then kept in the data directory.
+
+use std::path::Path;
+
+use anyhow::{Context as _, bail, ensure};
+use api_client::{Client, Trust, resource::NODES};
+use schema::ObjectExt as _;
+use time::OffsetDateTime;
+
+use super::{Options, token::Token, trust};
+use crate::{
+    certificates::{self, read_if_there, write},
+    cluster::{
+        every_node::Node,
+        info::{self, Ranges},
+    },
+    data_dir::{DataDir, remove_file},
+    kubeconfig, node,
+};
+
+pub struct Membership {
+    pub name: String,
+    pub server: String,
+    /// The cluster's certificate authority (PEM).
+    pub authority: String,
+    pub ranges: Ranges,
+    /// Set if the node has yet to ask for its certificate.
+    token: Option<String>,
+}
+
+/// What an earlier `rudder join` has left.
+struct Earlier {
+    membership: Membership,
+    is_expired: bool,
+}
+
+impl Membership {
+    /// Works out what the command line asks for. This changes no file, so a mistake leaves a running worker alone.
+    pub async fn plan(options: &Options, data_dir: &DataDir) -> anyhow::Result<Self> {
+        let server = trust::address(&options.server)?;
+        let token = options.token.as_deref().filter(|token| !token.is_empty()).map(str::parse::<Token>).transpose()?;
+        let given_name = options.node.node_name.as_deref().map(|name| node::name(Some(name))).transpose()?;
+        let Some(Earlier { membership, is_expired }) = earlier(data_dir)? else {
+            let token = token.context("--token is missing: `rudder token` on the first machine prints it")?;
+            return Self::enroll(server, token, node::name(given_name.as_deref())?, true).await;
+        };
+        if let Some(name) = given_name.filter(|name| *name != membership.name) {
+            bail!("--node-name {name}: this machine has joined as {}; `rudder reset` takes it out", membership.name);
+        }
+        let fingerprint = trust::fingerprint(&trust::der(&membership.authority)?)?;
+        if let Some(token) = token.filter(|token| is_expired || token.authority != fingerprint) {
+            return Self::enroll(server, token, membership.name, false).await;
+        }
+        ensure!(!is_expired, "this node's certificate has expired: join again with a new --token from `rudder token`");
+        if server != membership.server {
+            let moved = trust::authority(&server, &fingerprint).await;
+            moved.with_context(|| format!("this node stays with {}", membership.server))?;
+        }
+        Ok(Self { server, ..membership })
+    }
+
+    async fn enroll(server: String, token: Token, name: String, is_new: bool) -> anyhow::Result<Self> {
+        let authority = trust::authority(&server, &token.authority).await?;
+        let trust = Trust { authorities: Some(authority.clone().into()), ..Trust::default() };
+        let client = Client::connect(&server, &trust, Some(api_client::Token::Fixed(token.secret.clone())))?;
+        let ranges = info::read(&client).await;
+        let ranges = ranges.context("the cluster does not take the token: `rudder token` prints a new one")?;
+        match client.get(&NODES, "", &name).await {
+            Ok(node) if is_new && node.is_condition_true("Ready") => bail!(
+                "the cluster has a Ready node named {name}: give another --node-name, or run `kubectl delete node {name}` \
+                 if this machine replaces it"
+            ),
+            Ok(_) => tracing::warn!(
+                "the cluster has a node named {name}, so an administrator must approve this machine's request: \
+                 `kubectl get csr`, then `kubectl certificate approve NAME`"
+            ),
+            // A server of the first release does not let tokens read nodes.
+            Err(error) if error.is_not_found() || error.code() == Some(403) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(Self { name, server, authority, ranges, token: Some(token.secret) })
+    }
+
+    /// Writes the files, and waits for the node's certificate if it needs one. The token is not kept.
+    pub async fn establish(&self, data_dir: &DataDir, node: &Node) -> anyhow::Result<()> {
+        let node_conf = data_dir.node_conf();
+        if let Some(token) = &self.token {
+            let kubelet = self.kubelet(data_dir, node);
+            remove_file(&node_conf)?;
+            remove_file(&kubelet.cert_dir.join("kubelet-server-current.pem"))?;
+            write(&data_dir.authority(), &self.authority, 0o644)?;
+            write(&data_dir.ranges(), &self.ranges.to_string(), 0o644)?;
+            write(&data_dir.join_conf(), &kubeconfig::with_token(&self.server, &self.authority, token), 0o600)?;
+            kubelet::connect(&kubelet::Options { bootstrap_kubeconfig: Some(data_dir.join_conf()), ..kubelet }).await?;
+        }
+        let mut config = parse(&node_conf)?;
+        if let Some(server) = config.pointer_mut("/clusters/0/cluster/server").filter(|server| **server != *self.server)
+        {
+            *server = self.server.as_str().into();
+            write(&node_conf, &config.to_string(), 0o600)?;
+        }
+        remove_file(&data_dir.join_conf())
+    }
+
+    /// The node's kubelet settings with its credentials.
+    pub fn kubelet(&self, data_dir: &DataDir, node: &Node) -> kubelet::Options {
+        kubelet::Options {
+            kubeconfig: Some(data_dir.node_conf()),
+            cert_dir: data_dir.pki(),
+            server_bootstrap: true,
+            client_ca: Some(self.authority.clone().into()),
+            ..node.kubelet.clone()
+        }
+    }
+}
+
+fn earlier(data_dir: &DataDir) -> anyhow::Result<Option<Earlier>> {
+    let certificate = read_if_there(&data_dir.pki().join("kubelet-client-current.pem"))?.unwrap_or_default();
+    let user = certificates::subject(&certificate).map(|subject| subject.common_name);
+    let Some(name) = user.as_deref().and_then(|user| user.strip_prefix("system:node:")) else { return Ok(None) };
+    if !data_dir.node_conf().exists() {
+        return Ok(None);
+    }
+    let membership = Membership {
+        name: name.to_owned(),
+        server: parse(&data_dir.node_conf())?.text("/clusters/0/cluster/server").to_owned(),
+        authority: read(&data_dir.authority())?,
+        ranges: read(&data_dir.ranges())?.parse().with_context(|| data_dir.ranges().display().to_string())?,
+        token: None,
+    };
+    let is_expired = certificates::validity(&certificate).is_ok_and(|(_, until)| until < OffsetDateTime::now_utc());
+    Ok(Some(Earlier { membership, is_expired }))
+}
+
+fn read(path: &Path) -> anyhow::Result<String> {
+    read_if_there(path)?.with_context(|| format!("{} is missing", path.display()))
+}
+
+fn parse(path: &Path) -> anyhow::Result<serde_json::Value> {
+    kubeconfig::parse(&read(path)?).with_context(|| format!("{} is not a kubeconfig", path.display()))
+}

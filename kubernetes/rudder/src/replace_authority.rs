@@ -1,0 +1,46 @@
+//! `rudder replace-authority`: new keys for a cluster whose credentials may have leaked. Objects and volumes stay.
+
+use std::{fs, path::Path};
+
+use anyhow::{Context as _, ensure};
+use time::OffsetDateTime;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    certificates::{Keys, write},
+    confirm,
+    data_dir::{DataDir, REPLACED_PKI},
+    preflight,
+};
+
+const CONSEQUENCES: &str = "Every certificate, kubeconfig, join token and service account token of this cluster stops \
+                            working.\nWorkers must join again, and pods that use the API must be restarted.";
+
+pub async fn run(path: &Path, yes: bool, stop: &CancellationToken) -> anyhow::Result<()> {
+    preflight::root()?;
+    let data_dir = DataDir::at(path);
+    ensure!(
+        data_dir.is_rudders() && !data_dir.is_worker(),
+        "--data-dir {} holds no cluster: run this on the cluster's first machine",
+        path.display()
+    );
+    let _lock = data_dir.lock()?;
+    if !yes {
+        confirm::ask(CONSEQUENCES, stop).await?;
+    }
+    // The marker comes first, so that the join tokens are revoked wherever this is interrupted.
+    write(&data_dir.replacement_marker(), "", 0o600)?;
+    data_dir.secure()?;
+    let old = path.join(format!("{REPLACED_PKI}{}", OffsetDateTime::now_utc().unix_timestamp()));
+    fs::rename(data_dir.pki(), &old).with_context(|| old.display().to_string())?;
+    data_dir.secure()?;
+    Keys::open(&data_dir.pki())?;
+    println!(
+        "The keys are replaced; the old ones are in {}.\n\
+         1. Start the cluster. It writes a new admin.conf.\n\
+         2. Run the command that `rudder token` prints on each worker, and approve its request (kubectl get csr).\n\
+         3. Restart the pods that use the API.",
+        old.display()
+    );
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! Who may do what, also after an upgrade and with new keys.
+
+use api_client::{
+    Client, Patch, Selection,
+    resource::{CERTIFICATE_SIGNING_REQUESTS, CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, NODES, SECRETS},
+};
+use http::Method;
+use schema::ObjectExt as _;
+use serde_json::json;
+
+use crate::{
+    commands::{must, run},
+    program::Rudder,
+    until::until,
+    worker::Worker,
+};
+
+async fn may(client: &Client, user: &str, groups: &[&str], verb: &str, resource: &str) -> bool {
+    let review = json!({
+        "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
+        "spec": {"user": user, "groups": groups, "resourceAttributes": {"verb": verb, "resource": resource}},
+    });
+    let answer = client.ask(Method::POST, "/apis/authorization.k8s.io/v1/subjectaccessreviews", Some(&review)).await;
+    answer.unwrap().flag("/status/allowed")
+}
+
+async fn lists_pods(client: &Client, node: &str) -> bool {
+    may(client, &format!("system:node:{node}"), &["system:nodes"], "list", "pods").await
+}
+
+pub async fn nobody_has_more_than_needed(client: &Client) {
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    let me =
+        client.ask(Method::POST, "/apis/authentication.k8s.io/v1/selfsubjectreviews", Some(&review)).await.unwrap();
+    assert_eq!(me["status"]["userInfo"]["groups"], json!(["kubeadm:cluster-admins", "system:authenticated"]));
+    assert!(!lists_pods(client, "machine").await);
+    for user in ["rudder:metrics", "rudder:network", "kube-apiserver-kubelet-client"] {
+        assert!(!may(client, user, &[], "get", "secrets").await, "{user}");
+    }
+    until("metrics.k8s.io reports the node", async || {
+        client.ask(Method::GET, "/apis/metrics.k8s.io/v1beta1/nodes/machine", None).await.is_ok()
+    })
+    .await;
+    for path in
+        ["/var/lib/rudder/pki/ca.key", "/var/lib/rudder/admin.conf", "/var/lib/rudder/store", "/var/lib/kubelet/pods"]
+    {
+        must(&format!("test -e {path}"));
+        assert!(!run(&format!("setpriv --reuid=65534 --regid=65534 --clear-groups test -r {path}")).0, "{path}");
+    }
+}
+
+/// Gives the network's role and the worker's Node the state that the first release left.
+pub async fn pretend_the_first_release(client: &Client) {
+    let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["list", "watch"]});
+    let add = Patch::Json(json!([{"op": "add", "path": "/rules/-", "value": rule}]));
+    client.patch(&CLUSTER_ROLES, "", "rudder:network", &add).await.unwrap();
+    let forget = Patch::Merge(json!({"metadata": {"annotations": {"rudder.io/version": null}}}));
+    client.patch(&NODES, "", "second", &forget).await.unwrap();
+}
+
+pub async fn an_old_worker_lists_pods_until_it_is_upgraded(client: &Client, worker: &mut Worker) {
+    assert!(lists_pods(client, "second").await);
+    assert!(!lists_pods(client, "another").await);
+    worker.start("https://10.88.0.1:6443").await;
+    until("the permission is revoked", async || !lists_pods(client, "second").await).await;
+    let binding = client.get(&CLUSTER_ROLE_BINDINGS, "", "rudder:old-nodes-list-pods").await;
+    assert!(binding.unwrap_err().is_not_found());
+}
+
+pub async fn new_keys_revoke_old_credentials(rudder: Rudder, worker: &mut Worker, server: &str) -> Rudder {
+    let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
+    let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
+    let account = rudder.client().ask(Method::POST, path, Some(&request)).await.unwrap();
+    let old = api_client::Kubeconfig::read(crate::program::ADMIN.as_ref()).unwrap();
+    worker.stop().await;
+    rudder.stop();
+    must("$RUDDER replace-authority");
+    let rudder = Rudder::start();
+    let client = rudder.client();
+
+    let mut trust = old.trust.clone();
+    trust.authorities = Some(std::fs::read("/var/lib/rudder/pki/ca.crt").unwrap());
+    let old_admin = Client::connect(server, &trust, None).unwrap();
+    assert!(old_admin.get(&NODES, "", "machine").await.is_err());
+    trust.identity = None;
+    let token = api_client::Token::Fixed(account.text("/status/token").to_owned());
+    let old_account = Client::connect(server, &trust, Some(token)).unwrap();
+    assert_eq!(old_account.get(&NODES, "", "machine").await.unwrap_err().code(), Some(401));
+    assert!(client.list(&SECRETS, &Selection::all().namespace("kube-system")).await.unwrap().items.is_empty());
+
+    // A token alone does not give an existing node's identity.
+    worker.spawn(must("$RUDDER token").trim_start_matches("rudder join "));
+    let requests = async || client.list(&CERTIFICATE_SIGNING_REQUESTS, &Selection::all()).await.unwrap().items;
+    until("the worker asks for a certificate", async || !requests().await.is_empty()).await;
+    until("the request is held back", async || {
+        let events = client.ask(Method::GET, "/api/v1/events?fieldSelector=reason%3DApprovalWithheld", None).await;
+        !events.unwrap().items("/items").is_empty()
+    })
+    .await;
+    let mut request = requests().await.remove(0);
+    assert!(!request.is_condition_true("Approved"));
+    request["status"] = json!({"conditions": [{"type": "Approved", "status": "True", "reason": "Test"}]});
+    client.update_subresource(&CERTIFICATE_SIGNING_REQUESTS, "approval", &request).await.unwrap();
+    worker.await_ready().await;
+    worker.answers_the_api_server(&client).await;
+    rudder
+}

@@ -1,0 +1,53 @@
+//! The life of an installation with the embedded store: first start, a worker, an upgrade, new addresses, new keys, reset.
+
+mod access;
+mod commands;
+#[path = "../cluster/program.rs"]
+mod program;
+mod reset;
+mod start;
+#[path = "../cluster/store.rs"]
+mod store;
+#[path = "../common/until.rs"]
+mod until;
+mod worker;
+#[allow(dead_code, reason = "the cluster test uses the rest")]
+#[path = "../cluster/workloads.rs"]
+mod workloads;
+
+use program::Rudder;
+use worker::Worker;
+
+fn main() {
+    test_machine::run(|| {
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
+        runtime.block_on(scenes());
+    });
+    println!("the life of an installation: ok");
+}
+
+async fn scenes() {
+    let mut worker = Worker::new();
+    start::impossible_flags_are_refused();
+    let rudder = start::systemd_is_notified();
+    start::a_second_process_is_refused(&rudder.client()).await;
+    access::nobody_has_more_than_needed(&rudder.client()).await;
+    worker.joins(&rudder.client()).await;
+    worker.serves_pods(&rudder.client()).await;
+    worker.changes_its_address(&rudder.client()).await;
+    access::pretend_the_first_release(&rudder.client()).await;
+    worker.stop().await;
+    rudder.stop();
+
+    start::other_ranges_are_refused();
+    let rudder = Rudder::start();
+    start::the_ranges_are_remembered(&rudder.client()).await;
+    access::an_old_worker_lists_pods_until_it_is_upgraded(&rudder.client(), &mut worker).await;
+    let server = start::a_new_address_is_followed().await;
+    worker.follows_the_server(&rudder.client(), &server).await;
+
+    let rudder = access::new_keys_revoke_old_credentials(rudder, &mut worker, &server).await;
+    reset::only_what_rudder_made_is_removed(rudder).await;
+    worker.resets().await;
+    start::another_authority_on_the_same_store_is_refused();
+}
