@@ -34,8 +34,9 @@ pub struct Registry {
     /// By what the keys begin with.
     hubs: Mutex<HashMap<Arc<str>, Arc<Hub>>>,
     pub cache: Cache,
-    /// Whether a watch that is told a revision has had all events up to it. Lists from memory need that.
-    pub is_progress_reliable: AtomicBool,
+    /// Whether a watch that is told a revision has had all events up to it. Without that, the store is not asked for
+    /// progress, and no list comes from memory.
+    pub is_progress_reliable: Arc<AtomicBool>,
     /// Made when it is first needed.
     pub node_index: OnceLock<NodeIndex>,
     /// Set when the server is about to stop: clients are to go elsewhere.
@@ -70,7 +71,7 @@ impl Registry {
             remotes: RwLock::new(Arc::new([])),
             hubs: Mutex::default(),
             cache: Cache::default(),
-            is_progress_reliable: AtomicBool::new(false),
+            is_progress_reliable: Arc::default(),
             node_index: OnceLock::new(),
             leaving: CancellationToken::new(),
             stopping: CancellationToken::new(),
@@ -141,7 +142,9 @@ impl Registry {
                 name
             }
         };
-        let hub = hubs.entry(name).or_insert_with(|| Arc::new(Hub::start(storage.clone(), all.to_string(), revision)));
+        let hub = hubs.entry(name).or_insert_with(|| {
+            Arc::new(Hub::start(storage.clone(), all.to_string(), revision, self.is_progress_reliable.clone()))
+        });
         let hub = hub.clone();
         drop(hubs);
         Follower::new(hub, storage, prefix, revision)

@@ -7,7 +7,7 @@ mod rules;
 mod seats;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     hash::{DefaultHasher, Hash, Hasher},
     sync::Arc,
     time::Instant,
@@ -124,18 +124,24 @@ pub fn start(registry: &Arc<Registry>, flow: &Arc<Flow>, tasks: &TaskTracker) {
         let changes = |plural: &'static str| inside.watch(GROUP, plural).map(move |change| (plural, change));
         let mut changes = futures::stream::select(changes("flowschemas"), changes("prioritylevelconfigurations"));
         let (mut schemas, mut levels) = (HashMap::new(), HashMap::new());
-        let mut known = 0;
+        let mut complete = HashSet::new();
         while let Some((plural, change)) = changes.next().await {
             let objects = if plural == "flowschemas" { &mut schemas } else { &mut levels };
             match change {
-                Change::Reset => objects.clear(),
+                Change::Reset => {
+                    objects.clear();
+                    complete.remove(plural);
+                }
                 Change::Applied(object) => drop(objects.insert(object.name().to_owned(), object)),
                 Change::Deleted(object) => drop(objects.remove(object.name())),
-                Change::Synced => known += 1,
+                Change::Synced => drop(complete.insert(plural)),
+            }
+            // While either is being listed, schemas and levels seem to be missing.
+            if complete.len() < 2 {
+                continue;
             }
             flow.replace(&schemas, &levels);
-            // Before both are known, levels seem to be missing.
-            for schema in schemas.values().filter(|_| known >= 2) {
+            for schema in schemas.values() {
                 if let Some(status) = dangling(schema, &levels)
                     && let Err(status) = inside.apply((GROUP, "flowschemas", "status"), status, CONSUMER).await
                 {

@@ -1,8 +1,11 @@
 //! A watch on the store whose values are opened as those of reads are.
 
-use client::{mvccpb::KeyValue, pb::WatchResponse};
+use client::{
+    mvccpb::{Event, KeyValue, event::EventType},
+    pb::WatchResponse,
+};
 
-use super::{Storage, failure};
+use super::{Storage, expired, failure};
 use crate::Status;
 
 #[derive(Debug)]
@@ -28,6 +31,9 @@ impl Watcher {
             self.found = Some(self.inner.next().await.map_err(failure)?);
         }
         let found = self.found.iter().flat_map(|response| &response.events);
+        if found.clone().any(lacks_previous_value) {
+            return Err(expired());
+        }
         let values: Vec<KeyValue> = found
             .flat_map(|event| [&event.kv, &event.prev_kv])
             .flatten()
@@ -45,4 +51,12 @@ impl Watcher {
         }
         Ok(response)
     }
+}
+
+/// The store leaves out the previous value of an event at the compacted revision. Without it a delete cannot be
+/// reported, and an update looks like a create.
+fn lacks_previous_value(event: &Event) -> bool {
+    let is_create =
+        event.r#type() == EventType::Put && event.kv.as_ref().is_some_and(|kv| kv.create_revision == kv.mod_revision);
+    !is_create && event.prev_kv.is_none()
 }

@@ -21,8 +21,6 @@ pub struct Follower {
     /// What is watched when the hub is ahead: less than all of the hub's, if only that matters.
     prefix: String,
     source: Source,
-    /// Where it began: a hub that was behind then tells of older changes yet.
-    start: i64,
     /// Everything up to here was handed over.
     revision: i64,
 }
@@ -36,7 +34,7 @@ enum Source {
 
 impl Follower {
     pub fn new(hub: Arc<Hub>, storage: Storage, prefix: String, revision: i64) -> Follower {
-        Follower { reached: hub.reached(), hub, storage, prefix, source: Source::Open, start: revision, revision }
+        Follower { reached: hub.reached(), hub, storage, prefix, source: Source::Open, revision }
     }
 
     /// Everything up to here was handed over.
@@ -53,7 +51,7 @@ impl Follower {
                         Some(position) => Source::Hub(position),
                         None => {
                             let mut watcher = self.storage.watch(&self.prefix, self.revision).await?;
-                            watcher.request_progress();
+                            self.hub.progress.request(&mut watcher);
                             Source::Store(Box::new(watcher))
                         }
                     };
@@ -64,12 +62,10 @@ impl Follower {
                     match self.hub.since(*position) {
                         Since::Events(mut events, next) => {
                             *position = next;
-                            let last = events.last().map_or(0, |event| event.revision);
-                            self.revision = self.revision.max(last);
-                            events.retain(|event| event.revision > self.start);
-                            if events.is_empty() {
-                                continue;
-                            }
+                            // A hub that is behind this follower still receives what was handed over already.
+                            events.retain(|event| event.revision > self.revision);
+                            let Some(last) = events.last() else { continue };
+                            self.revision = last.revision;
                             return Ok(events);
                         }
                         Since::Nothing if reached > self.revision => {
@@ -100,5 +96,79 @@ impl Follower {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+#[path = "../../tests/common/mod.rs"]
+mod store;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicBool;
+
+    use tokio::sync::oneshot;
+
+    use super::{store::Store, *};
+    use crate::storage::Outcome;
+
+    async fn storage() -> (Store, Storage) {
+        let store = Store::start().await;
+        let storage = Storage::new(client::Client::connect([store.url()]).unwrap(), "/registry");
+        (store, storage)
+    }
+
+    async fn create(storage: &Storage, path: &str) -> i64 {
+        let Ok(Outcome::Done(revision)) = storage.create(&storage.key(path), "{}".into(), 0).await else { panic!() };
+        revision
+    }
+
+    /// The revisions of the follower's events up to `last`.
+    async fn events(follower: &mut Follower, last: i64) -> Vec<i64> {
+        let mut seen = Vec::new();
+        while follower.revision() < last {
+            seen.extend(follower.next().await.unwrap().iter().map(|event| event.revision));
+        }
+        seen
+    }
+
+    #[tokio::test]
+    async fn no_event_comes_twice_from_a_hub_that_is_behind() {
+        let (_store, storage) = storage().await;
+        let (prefix, mut written) = (storage.key("a/"), Vec::new());
+        for name in ["a/1", "a/2", "a/3"] {
+            written.push(create(&storage, name).await);
+        }
+        let (release, released) = oneshot::channel::<()>();
+        let delay = async { released.await.unwrap() };
+        let hub = Hub::start_after(delay, storage.clone(), prefix.clone(), written[0], Arc::default());
+        let mut follower = Follower::new(Arc::new(hub), storage.clone(), prefix, written[0] - 1);
+        assert_eq!(events(&mut follower, written[2]).await, written);
+        assert!(matches!(follower.source, Source::Hub(_)));
+
+        release.send(()).unwrap();
+        let later = create(&storage, "a/4").await;
+        assert_eq!(events(&mut follower, later).await, [later]);
+    }
+
+    #[tokio::test]
+    async fn progress_is_requested_only_from_a_store_that_reports_it_reliably() {
+        let (_store, storage) = storage().await;
+        let (prefix, is_reliable) = (storage.key("a/"), Arc::<AtomicBool>::default());
+        let first = create(&storage, "b/1").await;
+        let hub = Arc::new(Hub::start(storage.clone(), prefix.clone(), first, is_reliable.clone()));
+        let mut follower = Follower::new(hub.clone(), storage.clone(), prefix, first);
+        for round in 2..20 {
+            let own = create(&storage, &format!("a/{round}")).await;
+            let events = follower.next().await.unwrap();
+            assert_eq!(events.iter().map(|event| event.revision).collect::<Vec<_>>(), [own]);
+            create(&storage, &format!("b/{round}")).await;
+            hub.request_progress();
+            storage.revision().await.unwrap();
+        }
+        is_reliable.store(true, std::sync::atomic::Ordering::Relaxed);
+        let other = create(&storage, "b/last").await;
+        hub.request_progress();
+        assert!(events(&mut follower, other).await.is_empty());
     }
 }

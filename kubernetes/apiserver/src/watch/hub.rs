@@ -8,7 +8,14 @@
 //!
 //! The hub waits for nobody. Who is too slow for it goes on from the store.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::RwLock;
 use tokio::{
@@ -19,7 +26,7 @@ use tokio::{
 use tracing::debug;
 
 use super::event::Event;
-use crate::storage::Storage;
+use crate::storage::{Storage, Watcher};
 
 /// What is kept for those who come back after a moment.
 const EVENTS_MAX: usize = 4096;
@@ -34,7 +41,23 @@ pub struct Hub {
     /// The revision up to which all is there.
     reached: watch::Receiver<i64>,
     progress_wanted: Arc<Notify>,
+    pub(super) progress: Progress,
     task: AbortHandle,
+}
+
+/// Asks the store how far a watch has come, if the store's answer can be trusted.
+///
+/// Old etcd answers ahead of events that it has yet to send, and the answer goes to every watch of the connection, whose
+/// followers then skip these events. So nobody may ask at all.
+#[derive(Debug, Clone)]
+pub(super) struct Progress(Arc<AtomicBool>);
+
+impl Progress {
+    pub fn request(&self, watcher: &mut Watcher) {
+        if self.0.load(Ordering::Relaxed) {
+            watcher.request_progress();
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -83,12 +106,28 @@ const BATCH: usize = 128;
 
 impl Hub {
     /// Follows everything below `prefix` after `revision`.
-    pub fn start(storage: Storage, prefix: String, revision: i64) -> Hub {
+    pub fn start(storage: Storage, prefix: String, revision: i64, is_progress_reliable: Arc<AtomicBool>) -> Hub {
+        Hub::start_after(std::future::ready(()), storage, prefix, revision, is_progress_reliable)
+    }
+
+    /// `delay` lets a test hold the hub back.
+    pub(super) fn start_after(
+        delay: impl Future<Output = ()> + Send + 'static,
+        storage: Storage,
+        prefix: String,
+        revision: i64,
+        is_progress_reliable: Arc<AtomicBool>,
+    ) -> Hub {
         let recent = Arc::new(RwLock::new(Recent { floor: revision, ..Recent::default() }));
         let (sender, reached) = watch::channel(0);
-        let progress_wanted = Arc::<Notify>::default();
-        let task = tokio::spawn(follow(storage, prefix, revision, recent.clone(), sender, progress_wanted.clone()));
-        Hub { recent, reached, progress_wanted, task: task.abort_handle() }
+        let (progress_wanted, progress) = (Arc::<Notify>::default(), Progress(is_progress_reliable));
+        let following =
+            follow(storage, prefix, revision, recent.clone(), sender, progress_wanted.clone(), progress.clone());
+        let task = tokio::spawn(async move {
+            delay.await;
+            following.await;
+        });
+        Hub { recent, reached, progress_wanted, progress, task: task.abort_handle() }
     }
 
     pub fn request_progress(&self) {
@@ -138,6 +177,7 @@ async fn follow(
     recent: Arc<RwLock<Recent>>,
     reached: watch::Sender<i64>,
     progress_wanted: Arc<Notify>,
+    progress: Progress,
 ) {
     // The first watcher may have named a revision of the future, which must not be the floor for all others.
     revision = storage.revision().await.map_or(revision, |newest| newest.min(revision));
@@ -159,10 +199,10 @@ async fn follow(
         let ended = loop {
             tokio::select! {
                 _ = ticks.tick() => {
-                    watcher.request_progress();
+                    progress.request(&mut watcher);
                     recent.write().trim(Instant::now());
                 }
-                () = progress_wanted.notified() => watcher.request_progress(),
+                () = progress_wanted.notified() => progress.request(&mut watcher),
                 response = watcher.next() => match response {
                     Ok(response) => {
                         let header = response.header.map_or(0, |header| header.revision);
