@@ -161,7 +161,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
         follow_files(&server, encryption, &tasks);
         crate::bootstrap::run(config, &*view).await?;
         custom::start(&registry, &tasks).await;
-        aggregation::start(&registry, &tasks);
+        aggregation::start(&registry, &tasks).await;
         flow::start(&registry, &server.flow, &tasks);
         upkeep::start(&registry, address.map(|address| address.port()), &tasks).await?;
         server.bootstrapped.store(true, Ordering::Relaxed);

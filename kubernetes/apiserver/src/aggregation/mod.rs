@@ -19,6 +19,7 @@ use rustls::ClientConfig;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 use streams::forward;
+use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
@@ -182,17 +183,22 @@ pub async fn serve(inside: &Inside, asked: &Asked, remote: &Remote, body: Body) 
     }
 }
 
-/// Registers what this server has, and follows which others there are.
-pub fn start(registry: &Arc<Registry>, tasks: &TaskTracker) {
+/// Registers what this server has, and follows which others there are. Returns when those are known: their groups are
+/// unavailable until their first check has passed.
+pub async fn start(registry: &Arc<Registry>, tasks: &TaskTracker) {
+    let (sender, known) = oneshot::channel();
     tasks.spawn(register(Inside(registry.clone())));
-    tasks.spawn(follow(Inside(registry.clone())));
+    tasks.spawn(follow(Inside(registry.clone()), sender));
+    // An error means that the server stops already.
+    let _ = known.await;
 }
 
 /// Keeps an object for each group and version of this server.
 async fn register(inside: Inside) {
     let mut changed = inside.0.catalog_changed();
     // Another server's registration may have had the name of one of ours.
-    let mut deleted = inside.watch(GROUP, PLURAL).filter(|change| ready(matches!(change, Change::Deleted(_))));
+    let mut deleted =
+        inside.watch(GROUP, PLURAL).filter(|change| ready(matches!(change, Change::Deleted(_) | Change::Synced)));
     loop {
         changed.mark_unchanged();
         if let Err(status) = register_all(&inside).await {
@@ -249,7 +255,8 @@ async fn register_all(inside: &Inside) -> Result<(), Status> {
     Ok(())
 }
 
-async fn follow(inside: Inside) {
+async fn follow(inside: Inside, first_state: oneshot::Sender<()>) {
+    let (mut first_state, mut is_synced) = (Some(first_state), false);
     let mut known: BTreeMap<String, Arc<Object>> = BTreeMap::new();
     let mut changes = inside.watch(GROUP, PLURAL);
     let mut checks = tokio::time::interval(CHECK);
@@ -259,8 +266,8 @@ async fn follow(inside: Inside) {
             _ = checks.tick() => !known.is_empty(),
             change = changes.next() => match change {
                 None => return,
-                Some(Change::Reset) => { known.clear(); false }
-                Some(Change::Synced) => false,
+                Some(Change::Reset) => { known.clear(); is_synced = false; false }
+                Some(Change::Synced) => { is_synced = true; true }
                 Some(Change::Applied(object)) => {
                     let before = known.get(object.name()).map(|before| before["spec"].clone());
                     let is_new = before.as_ref() != Some(&object["spec"]);
@@ -274,7 +281,14 @@ async fn follow(inside: Inside) {
                 Some(Change::Deleted(object)) => known.remove(object.name()).is_some(),
             },
         };
-        if has_changed {
+        // A part of the state would make the other groups answer 404.
+        if has_changed && is_synced {
+            if let Some(first_state) = first_state.take() {
+                // The first check can take seconds. Until then these groups are unavailable, not missing.
+                let unchecked = known.values().map(|object| Arc::new(Remote::new(&inside.0, object.clone())));
+                inside.0.serve_remote(unchecked.collect());
+                let _ = first_state.send(());
+            }
             check_all(&inside, &known).await;
             if inside.0.remotes().iter().any(|remote| remote.resources.is_none()) {
                 checks.reset_after(CHECK_AGAIN);

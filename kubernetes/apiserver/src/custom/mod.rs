@@ -79,20 +79,26 @@ async fn follow(inside: Inside, ready: oneshot::Sender<()>) {
                     if is_new {
                         tokio::spawn(clean(inside.clone(), definition.clone()));
                     }
-                } else {
-                    settle(&inside, &definition, &known).await;
                 }
-                known.insert(name, definition);
+                known.insert(name.clone(), definition);
+                // In a part of the state, names that another definition has would seem free.
+                if is_synced {
+                    settle(&inside, &name, &mut known).await;
+                }
             }
             Change::Deleted(definition) => {
                 known.remove(definition.name());
                 // Names may be free now.
-                for other in known.values().filter(|other| !other.is_condition_true("NamesAccepted")) {
-                    settle(&inside, other, &known).await;
+                let waiting = known.iter().filter(|(_, other)| !other.is_condition_true("NamesAccepted"));
+                for name in waiting.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+                    settle(&inside, &name, &mut known).await;
                 }
             }
             Change::Synced => {
                 is_synced = true;
+                for name in known.keys().cloned().collect::<Vec<_>>() {
+                    settle(&inside, &name, &mut known).await;
+                }
                 publish(&inside.0, &known, &view);
                 if let Some(ready) = ready.take() {
                     let _ = ready.send(());
@@ -142,19 +148,21 @@ fn is_served_alike(a: &Arc<Object>, b: &Arc<Object>) -> bool {
 }
 
 /// Writes which names a definition may have, and its conditions.
-async fn settle(inside: &Inside, definition: &Arc<Object>, known: &BTreeMap<String, Arc<Object>>) {
-    let mut status = names::status(definition, known.values().map(AsRef::as_ref));
-    conditions::judge(definition, &mut status);
+async fn settle(inside: &Inside, name: &str, known: &mut BTreeMap<String, Arc<Object>>) {
+    let Some(definition) = known.get(name).filter(|definition| !definition.is_deleted()).cloned() else { return };
+    let mut status = names::status(&definition, known.values().map(AsRef::as_ref));
+    conditions::judge(&definition, &mut status);
     if status == definition["status"] {
         return;
     }
-    let mut changed = Object::clone(definition);
+    let mut changed = Object::clone(&definition);
     changed["status"] = status;
     match inside.update(GROUP, PLURAL, "status", changed).await {
         // What comes next is the newer one.
         Err(status) if status.is_conflict() || status.is_not_found() => {}
         Err(status) => warn!(%status, definition = definition.name(), "its names are not settled"),
-        Ok(_) => {}
+        // The next definition may be settled before this write's event arrives.
+        Ok(settled) => drop(known.insert(name.to_owned(), settled)),
     }
 }
 

@@ -16,6 +16,7 @@ pub mod query;
 pub mod resources;
 pub mod root;
 mod route;
+mod starting;
 mod warnings;
 
 use std::{sync::Arc, time::Duration};
@@ -139,6 +140,8 @@ pub async fn serve(
     remarks: &Remarks,
 ) -> Result<Response<Body>, Status> {
     let (parts, target, query, mut user) = known;
+    // Before authorization, whose roles are not all written yet at a first start.
+    starting::check(server, &target)?;
     if let Some(other) = server.guard.authorizer.impersonate(&user, &target.info, &parts.headers).await? {
         remarks.impersonated(&other);
         user = other.user;
