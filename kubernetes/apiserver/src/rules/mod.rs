@@ -12,6 +12,7 @@ pub mod service;
 mod validation;
 mod volume;
 
+use bytes::Bytes;
 pub use features::drop_disabled;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
@@ -19,26 +20,42 @@ pub use validation::validate;
 
 use crate::{
     Status, custom,
+    storage::{Outcome, Storage, Stored},
     write::{Call, metadata},
 };
 
-/// What a write has taken from others, and what it will give back. Either [`Taken::keep`] or [`Taken::undo`] ends it.
-#[derive(Debug, Default)]
+/// What a write allocates and frees besides its object: a Service's addresses and ports.
+#[derive(Default)]
 #[must_use]
-pub struct Taken(Option<service::Taken>);
+pub struct Taken(Option<service::Allocation>);
 
 impl Taken {
-    /// The object is stored.
-    pub async fn keep(self, call: &Call<'_>) {
-        if let Some(taken) = self.0 {
-            taken.keep(call).await;
+    /// `Lost(None)` means that something allocated was lost.
+    pub async fn create(&self, storage: &Storage, key: &str, value: Bytes, ttl: i64) -> Result<Outcome, Status> {
+        match &self.0 {
+            Some(allocation) => Box::pin(allocation.write(None, Some(value))).await,
+            None => storage.create(key, value, ttl).await,
         }
     }
 
-    /// The object was not stored.
-    pub async fn undo(self, call: &Call<'_>) {
-        if let Some(taken) = self.0 {
-            taken.undo(call).await;
+    /// `Lost` with `current` itself means that something allocated was lost.
+    pub async fn replace(
+        &self,
+        storage: &Storage,
+        current: &Stored,
+        value: Bytes,
+        ttl: i64,
+    ) -> Result<Outcome, Status> {
+        match &self.0 {
+            Some(allocation) => Box::pin(allocation.write(Some(current), Some(value))).await,
+            None => storage.replace(current, value, ttl).await,
+        }
+    }
+
+    /// Frees what the object does not have, whatever became of the write.
+    pub async fn finish(self) {
+        if let Some(allocation) = self.0 {
+            allocation.finish().await;
         }
     }
 }
@@ -132,9 +149,17 @@ pub fn may_end(call: &Call<'_>, object: &Object) -> bool {
     !call.resource.is("", "namespaces") || object.items("/spec/finalizers").is_empty()
 }
 
-/// Gives back what an object had.
-pub async fn deleted(call: &Call<'_>, object: &Object) {
-    if call.resource.is("", "services") && !call.options.dry_run {
-        service::deleted(call, object).await;
+/// Deletes `object`, which is `stored`, and frees what it had.
+pub async fn remove(call: &Call<'_>, storage: &Storage, stored: &Stored, object: &Object) -> Result<Outcome, Status> {
+    if call.resource.is("", "services") {
+        let freed = service::delete(call, object);
+        let outcome = Box::pin(freed.write(Some(stored), None)).await;
+        freed.finish().await;
+        return outcome;
     }
+    let outcome = storage.remove(stored).await?;
+    if call.resource.is("networking.k8s.io", "ipaddresses") {
+        Box::pin(service::repair::address_deleted(call.registry, object)).await;
+    }
+    Ok(outcome)
 }

@@ -76,6 +76,21 @@ pub enum Outcome {
     Lost(Option<Stored>),
 }
 
+/// A further key of a transaction, which fails unless that key is at `revision` (0: absent).
+#[derive(Debug, Clone)]
+pub(crate) struct Companion {
+    pub key: Bytes,
+    pub revision: i64,
+    /// What the transaction writes there, if anything.
+    pub value: Option<Bytes>,
+}
+
+impl Companion {
+    pub fn unchanged(key: String, revision: i64) -> Companion {
+        Companion { key: key.into(), revision, value: None }
+    }
+}
+
 /// Some of what is there below a prefix.
 #[derive(Debug)]
 pub struct Page {
@@ -265,6 +280,10 @@ impl Storage {
     }
 
     async fn put(&self, key: &Bytes, at: i64, value: Bytes, ttl_seconds: i64) -> Result<Outcome, Status> {
+        self.guarded(key, at, Some(self.sealed(key, value, ttl_seconds).await?), &[]).await
+    }
+
+    async fn sealed(&self, key: &Bytes, value: Bytes, ttl_seconds: i64) -> Result<Put, Status> {
         let value = match &self.conversion {
             Some(conversion) => conversion.stored(value).await?,
             None => value,
@@ -275,20 +294,46 @@ impl Storage {
         if ttl_seconds > 0 {
             put = put.lease(self.leases.of(&self.client, ttl_seconds).await.map_err(failure)?);
         }
-        self.guarded(if at == 0 { "create" } else { "update" }, key, at, Op::put(put)).await
+        Ok(put)
     }
 
     /// Deletes what was read before, unless it changed since.
     pub async fn remove(&self, current: &Stored) -> Result<Outcome, Status> {
-        self.guarded("delete", &current.key, current.revision, Op::delete(Delete::key(current.key.clone()))).await
+        self.guarded(&current.key, current.revision, None, &[]).await
     }
 
-    async fn guarded(&self, operation: &str, key: &Bytes, at: i64, write: Op) -> Result<Outcome, Status> {
+    /// Writes a key that is at revision `at` (0: absent), or deletes it if there is no `value`, in one transaction with
+    /// `companions`. If only one of those has changed, `Lost` has the key as it was.
+    pub(crate) async fn write_with(
+        &self,
+        key: &Bytes,
+        at: i64,
+        value: Option<Bytes>,
+        companions: &[Companion],
+    ) -> Result<Outcome, Status> {
+        let put = match value {
+            Some(value) => Some(self.sealed(key, value, 0).await?),
+            None => None,
+        };
+        self.guarded(key, at, put, companions).await
+    }
+
+    async fn guarded(&self, key: &Bytes, at: i64, put: Option<Put>, others: &[Companion]) -> Result<Outcome, Status> {
         self.last_written.lock().take(key);
-        let txn = Txn::new()
+        let (operation, write) = match put {
+            Some(put) => (if at == 0 { "create" } else { "update" }, Op::put(put)),
+            None => ("delete", Op::delete(Delete::key(key.clone()))),
+        };
+        let mut txn = Txn::new()
             .when(Compare::mod_revision(key.clone()).equals(at))
             .then(write)
             .otherwise(Op::get(Get::key(key.clone())));
+        for Companion { key, revision, value } in others {
+            txn = txn.when(Compare::mod_revision(key.clone()).equals(*revision));
+            if let Some(value) = value {
+                txn = txn.then(Op::put(Box::pin(self.sealed(key, value.clone(), 0)).await?));
+            }
+        }
         let began = Instant::now();
         let answer = self.client.txn(txn).await;
         steps::store(operation, place::resource(self.path(key)), began, answer.is_err());

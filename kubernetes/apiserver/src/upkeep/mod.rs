@@ -13,16 +13,21 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
-use crate::{Status, View, inside::Inside, registry::Registry, rules::service};
-
-/// Addresses and ports of services that are no more are looked for this often.
-const REPAIR: Duration = Duration::from_secs(180);
+use crate::{
+    Status, View,
+    inside::Inside,
+    registry::Registry,
+    rules::service::repair::{self, Repair},
+};
 
 /// Writes what belongs to this server, and keeps it current until the server stops. `port`: where it listens.
 pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTracker) -> Result<(), Status> {
+    progress::check(registry).await;
     tasks.spawn(registry.stopping.clone().run_until_cancelled_owned(progress::run(registry.clone())));
     let inside = Inside(registry.clone());
-    service::repair(&inside, true).await?;
+    tasks.spawn(repair::follow_deleted_addresses(inside.clone()));
+    let mut repair = Repair::default();
+    repair.run(registry).await?;
     let serving = inside.clone();
     let write_service = move || {
         let inside = serving.clone();
@@ -34,10 +39,10 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
     }
     every(registry, tasks, endpoints::PUBLISH, write_service);
     ensure(&inside, ("", "configmaps"), token_tracking(), |_, _| {}).await?;
-    let repairing = inside.clone();
-    every(registry, tasks, REPAIR, move || {
-        let inside = repairing.clone();
-        async move { service::repair(&inside, false).await }
+    let (repairing, repair) = (registry.clone(), Arc::new(tokio::sync::Mutex::new(repair)));
+    every(registry, tasks, Repair::interval(registry), move || {
+        let (registry, repair) = (repairing.clone(), repair.clone());
+        async move { repair.lock().await.run(&registry).await }
     });
     let identity = identity::Identity::new(registry);
     identity.renew(&inside).await?;

@@ -1,7 +1,8 @@
 //! Finds out whether the store's word on how far a watch has come can be relied on.
 //!
 //! etcd before 3.4.31 and 3.5.13 may say it before the events up to there are sent. A list that is answered from what a
-//! watch has told would then lack writes that are done. (Kubernetes: `storage/feature/feature_support_checker.go`.)
+//! watch has told would then lack writes that are done, and a watch would skip them.
+//! (Kubernetes: `storage/feature/feature_support_checker.go`.)
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -9,7 +10,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use tokio::time::{interval, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::registry::Registry;
 
@@ -17,17 +18,21 @@ use crate::registry::Registry;
 const AGAIN: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(2);
 
+/// Repeats [`check`].
 pub async fn run(registry: Arc<Registry>) {
-    let mut times = interval(AGAIN);
     loop {
-        times.tick().await;
-        let members = registry.storage.clients().flat_map(|client| {
-            client.endpoints().into_iter().map(move |url| async move { timeout(PATIENCE, client.status(&url)).await })
-        });
-        let answers = join_all(members.collect::<Vec<_>>()).await.into_iter().flatten().flatten();
-        if let Some(all) = answers.map(|status| is_reliable(&status.version)).min() {
-            registry.is_progress_reliable.store(all, Ordering::Relaxed);
-        }
+        sleep(AGAIN).await;
+        check(&registry).await;
+    }
+}
+
+pub async fn check(registry: &Registry) {
+    let members = registry.storage.clients().flat_map(|client| {
+        client.endpoints().into_iter().map(move |url| async move { timeout(PATIENCE, client.status(&url)).await })
+    });
+    let answers = join_all(members.collect::<Vec<_>>()).await.into_iter().flatten().flatten();
+    if let Some(all) = answers.map(|status| is_reliable(&status.version)).min() {
+        registry.is_progress_reliable.store(all, Ordering::Relaxed);
     }
 }
 

@@ -56,14 +56,17 @@ pub(super) async fn put(call: &Call<'_>, mut object: Object) -> Result<Written, 
     metadata::first_generation(resource, &mut object);
     let name = object.name().to_owned();
     let call = &Call { name: &name, ..*call };
-    let taken = rules::create(call, &mut object).await?;
-    let stored = store(call, object).await;
-    if stored.is_ok() && !call.options.dry_run {
-        taken.keep(call).await;
-    } else {
-        taken.undo(call).await;
+    loop {
+        // Another Service may get the chosen address or port first; then they are chosen again.
+        let again = resource.is("", "services").then(|| object.clone());
+        let taken = rules::create(call, &mut object).await?;
+        let stored = store(call, object, &taken).await;
+        taken.finish().await;
+        match stored? {
+            Some(written) => return Ok(written),
+            None => object = again.ok_or_else(|| call.modified())?,
+        }
     }
-    stored
 }
 
 /// Nodes say themselves how they are when they join; a request for a certificate is nothing without its spec.
@@ -71,7 +74,8 @@ fn is_kept_at_first(resource: &Resource, path: &str) -> bool {
     resource.is("", "nodes") || path == "spec"
 }
 
-async fn store(call: &Call<'_>, object: Object) -> Result<Written, Status> {
+/// `None` if the name is free but something that was allocated for the object is lost.
+async fn store(call: &Call<'_>, object: Object, taken: &rules::Taken) -> Result<Option<Written>, Status> {
     let resource = call.resource;
     rules::validate(call, &object, None).await?;
     let mut object = call.validate(Operation::Create, object, None).await?;
@@ -85,12 +89,15 @@ async fn store(call: &Call<'_>, object: Object) -> Result<Written, Status> {
     let storage = call.registry.storage.of(resource);
     let found = if call.options.dry_run {
         match storage.get(&key, At::Newest).await?.0 {
-            None => return Ok(Written { item: Item { value, revision: 0 }, created: true }),
+            None => return Ok(Some(Written { item: Item { value, revision: 0 }, created: true })),
             found => found,
         }
     } else {
-        match call.fitted(value, |value| storage.create(&key, value, call.ttl_seconds())).await? {
-            (Outcome::Done(revision), value) => return Ok(Written { item: Item { value, revision }, created: true }),
+        match call.fitted(value, |value| taken.create(&storage, &key, value, call.ttl_seconds())).await? {
+            (Outcome::Done(revision), value) => {
+                return Ok(Some(Written { item: Item { value, revision }, created: true }));
+            }
+            (Outcome::Lost(None), _) => return Ok(None),
             (Outcome::Lost(found), _) => found,
         }
     };

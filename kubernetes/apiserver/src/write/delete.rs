@@ -106,7 +106,6 @@ pub async fn delete(call: &Call<'_>, options: &DeleteOptions) -> Result<Deleted,
             let unchanged = call.mutate(Operation::Delete, Value::Null, Some(&old)).await?;
             call.validate(Operation::Delete, unchanged, Some(&old)).await?;
         }
-        let is_removed = matches!(planned, Plan::Remove(_));
         let (outcome, shown) = match planned {
             Plan::Nothing => (Outcome::Done(stored.revision), stored.value.clone()),
             Plan::Mark(mut object) => {
@@ -123,17 +122,17 @@ pub async fn delete(call: &Call<'_>, options: &DeleteOptions) -> Result<Deleted,
                 (outcome, value)
             }
             Plan::Remove(mut object) => {
-                let outcome =
-                    if call.options.dry_run { Outcome::Done(stored.revision) } else { storage.remove(&stored).await? };
+                let outcome = if call.options.dry_run {
+                    Outcome::Done(stored.revision)
+                } else {
+                    crate::rules::remove(call, &storage, &stored, &old).await?
+                };
                 (outcome, resource.encode(&mut object))
             }
         };
         if let Outcome::Lost(found) = outcome {
             current = found;
             continue;
-        }
-        if is_removed {
-            crate::rules::deleted(call, &old).await;
         }
         return Ok(if resource.delete_returns_object {
             Deleted::Object(Item { value: shown, revision: stored.revision })

@@ -161,17 +161,19 @@ async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: 
     rules::drop_disabled(call, &old, &mut new);
     keep(call, &old, &mut new);
     let taken = rules::update(call, &old, &mut new).await?;
-    let step = store(call, stored, old, new).await;
-    if matches!(step, Ok(Step::Done(_))) && !call.options.dry_run {
-        taken.keep(call).await;
-    } else {
-        taken.undo(call).await;
-    }
+    let step = store(call, stored, old, new, &taken).await;
+    taken.finish().await;
     step
 }
 
 /// The steps after the resource's own rules.
-async fn store(call: &Call<'_>, stored: &Stored, owned: Arc<Object>, mut new: Object) -> Result<Step, Status> {
+async fn store(
+    call: &Call<'_>,
+    stored: &Stored,
+    owned: Arc<Object>,
+    mut new: Object,
+    taken: &rules::Taken,
+) -> Result<Step, Status> {
     let old = &owned;
     let resource = call.resource;
     let storage = call.registry.storage.of(resource);
@@ -183,11 +185,10 @@ async fn store(call: &Call<'_>, stored: &Stored, owned: Arc<Object>, mut new: Ob
     if is_over(old, &new) && rules::may_end(call, &new) {
         // The last who had something to do before the end is done.
         if !call.options.dry_run
-            && let Outcome::Lost(Some(found)) = storage.remove(stored).await?
+            && let Outcome::Lost(Some(found)) = rules::remove(call, &storage, stored, old).await?
         {
             return Ok(Step::Again(Some(found)));
         }
-        rules::deleted(call, old).await;
         return Ok(Step::Done(Item { value, revision: stored.revision }));
     }
     // Writing an object back unchanged is how it is brought into a new stored version. With a webhook it is stale then.
@@ -205,7 +206,8 @@ async fn store(call: &Call<'_>, stored: &Stored, owned: Arc<Object>, mut new: Ob
     let is_dying = new.is_deleted();
     // While the processor's caches still have them, and for the next request to use.
     drop((owned, new));
-    let (outcome, value) = call.fitted(value, |value| storage.replace(stored, value, call.ttl_seconds())).await?;
+    let (outcome, value) =
+        call.fitted(value, |value| taken.replace(&storage, stored, value, call.ttl_seconds())).await?;
     match outcome {
         Outcome::Done(revision) => {
             // The next update of a dying object may remove it, which has no revision of its own to tell it by.

@@ -2,6 +2,7 @@
 
 mod admission;
 mod aggregation;
+mod allocation;
 mod backend;
 #[path = "../common/mod.rs"]
 mod common;
@@ -14,6 +15,8 @@ mod operations;
 mod owners;
 mod plugins;
 mod pressure;
+mod relay;
+mod restarts;
 mod rights;
 #[path = "../common/server.rs"]
 mod server;

@@ -1,19 +1,25 @@
 //! Who has which service address: an `IPAddress` object for each, named after it, so that the store itself lets nobody
 //! have it twice.
 
-use std::net::IpAddr;
+use std::{fmt, net::IpAddr, sync::Arc};
 
+use bytes::Bytes;
 use rand::Rng;
-use schema::{ObjectExt, time};
+use schema::{Object, ObjectExt, time};
 use serde_json::json;
+use tracing::warn;
 
-use super::Range;
+use super::{Range, addresses_of};
 use crate::{
     Status,
+    catalog::Resource,
     registry::Registry,
-    storage::{At, Outcome},
+    storage::{At, Companion, Outcome},
     write::metadata,
 };
+
+const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
+const ALLOCATOR: &str = "ipallocator.k8s.io";
 
 /// Addresses that are tried at random before all are tried in order.
 const GUESSES: usize = 64;
@@ -29,15 +35,55 @@ pub enum Refused {
     Store(#[from] Status),
 }
 
-fn resource(registry: &Registry) -> Result<std::sync::Arc<crate::catalog::Resource>, Status> {
+/// The Service that an address is for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Parent {
+    pub namespace: String,
+    pub name: String,
+}
+
+impl Parent {
+    /// Of an IPAddress, if that refers to a Service.
+    pub fn of(address: &Object) -> Option<Parent> {
+        let parent = &address["spec"]["parentRef"];
+        (parent.text("/group").is_empty() && parent["resource"] == "services")
+            .then(|| Parent { namespace: parent.text("/namespace").to_owned(), name: parent.text("/name").to_owned() })
+    }
+
+    pub fn key(&self, registry: &Registry) -> String {
+        registry.storage.key(&format!("services/specs/{self}"))
+    }
+
+    /// Whether the Service has the address, and the condition that the Service has not changed since.
+    async fn has(&self, registry: &Registry, address: IpAddr) -> Result<(bool, Companion), Status> {
+        let key = self.key(registry);
+        let Some(stored) = registry.storage.get(&key, At::Newest).await?.0 else {
+            return Ok((false, Companion::unchanged(key, 0)));
+        };
+        let service = services(registry)?.decode(&stored.value, stored.revision)?;
+        Ok((addresses_of(&service).contains(&address), Companion::unchanged(key, stored.revision)))
+    }
+}
+
+impl fmt::Display for Parent {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}/{}", self.namespace, self.name)
+    }
+}
+
+pub fn resource(registry: &Registry) -> Result<Arc<Resource>, Status> {
     let catalog = registry.catalog();
     let found = catalog.preferred("networking.k8s.io", "ipaddresses").cloned();
     found.ok_or_else(|| Status::internal("ipaddresses are not served"))
 }
 
-/// Gives this address to the service.
-pub async fn take(registry: &Registry, address: IpAddr, namespace: &str, name: &str) -> Result<(), Refused> {
-    let resource = resource(registry)?;
+pub fn services(registry: &Registry) -> Result<Arc<Resource>, Status> {
+    let found = registry.catalog().preferred("", "services").cloned();
+    found.ok_or_else(|| Status::internal("services are not served"))
+}
+
+/// The stored value of a new IPAddress.
+fn encode(resource: &Resource, address: IpAddr, Parent { namespace, name }: &Parent) -> Bytes {
     let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
     let address = address.to_string();
     let owned = json!({
@@ -52,7 +98,7 @@ pub async fn take(registry: &Registry, address: IpAddr, namespace: &str, name: &
             "name": address,
             "labels": {
                 "ipaddress.kubernetes.io/ip-family": family,
-                "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",
+                MANAGED_BY: ALLOCATOR,
             },
             "managedFields": [{
                 "manager": "kube-apiserver", "operation": "Update", "apiVersion": resource.api_version(),
@@ -62,23 +108,24 @@ pub async fn take(registry: &Registry, address: IpAddr, namespace: &str, name: &
         "spec": {"parentRef": {"resource": "services", "namespace": namespace, "name": name}},
     });
     metadata::fill(&mut object);
-    let value = resource.encode(&mut object);
-    match registry.storage.create(&resource.key("", &address), value, 0).await? {
-        Outcome::Done(_) => Ok(()),
-        // It may have had it already: a server died while it wrote the service.
-        Outcome::Lost(Some(found)) => {
-            let parent = resource.decode(&found.value, found.revision)?["spec"]["parentRef"].take();
-            let is_its_own = parent.text("/namespace") == namespace && parent.text("/name") == name;
-            if is_its_own && is_new(registry, namespace, name).await? { Ok(()) } else { Err(Refused::Allocated) }
-        }
-        Outcome::Lost(None) => Err(Refused::Allocated),
-    }
+    resource.encode(&mut object)
 }
 
-/// Whether there is no such service yet.
-async fn is_new(registry: &Registry, namespace: &str, name: &str) -> Result<bool, Status> {
-    let key = registry.storage.key(&format!("services/specs/{namespace}/{name}"));
-    Ok(registry.storage.get(&key, At::Newest).await?.0.is_none())
+/// Reserves this address for the Service. The result is the condition that it is still reserved.
+pub async fn take(registry: &Registry, address: IpAddr, parent: &Parent) -> Result<Companion, Refused> {
+    let resource = resource(registry)?;
+    let key = resource.key("", &address.to_string());
+    match registry.storage.create(&key, encode(&resource, address, parent), 0).await? {
+        Outcome::Done(revision) => Ok(Companion::unchanged(key, revision)),
+        // A server may have died while it created this Service, or another request is creating it now.
+        Outcome::Lost(Some(found))
+            if Parent::of(&resource.decode(&found.value, found.revision)?).as_ref() == Some(parent)
+                && !parent.has(registry, address).await?.0 =>
+        {
+            Ok(Companion::unchanged(key, found.revision))
+        }
+        Outcome::Lost(_) => Err(Refused::Allocated),
+    }
 }
 
 /// The ranges of the family that addresses are taken from: the server's `own` first, unless administrators have retired it.
@@ -103,17 +150,16 @@ pub async fn usable_ranges(registry: &Registry, own: &Range) -> Result<Vec<Range
 }
 
 /// Finds an address for the service.
-pub async fn take_any(registry: &Registry, range: &Range, namespace: &str, name: &str) -> Result<IpAddr, Refused> {
+pub async fn take_any(registry: &Registry, range: &Range, parent: &Parent) -> Result<(IpAddr, Companion), Refused> {
     let (size, free) = (range.size(), range.left_free());
-    let is_fresh = |taken: Result<(), Refused>| match taken {
-        Ok(()) => Ok(true),
-        Err(Refused::Allocated) => Ok(false),
-        Err(other) => Err(other),
-    };
+    if size == 0 {
+        return Err(Refused::Full);
+    }
     for _ in 0..GUESSES {
         let address = range.at(rand::rng().random_range(free..size));
-        if is_fresh(take(registry, address, namespace, name).await)? {
-            return Ok(address);
+        match take(registry, address, parent).await {
+            Err(Refused::Allocated) => {}
+            taken => return Ok((address, taken?)),
         }
     }
     // It is nearly full: what is left is found by what is there.
@@ -127,22 +173,43 @@ pub async fn take_any(registry: &Registry, range: &Range, namespace: &str, name:
         .collect();
     let places = (free..size).chain(0..free);
     for address in places.map(|place| range.at(place)).filter(|address| !known.contains(address)) {
-        if is_fresh(take(registry, address, namespace, name).await)? {
-            return Ok(address);
+        match take(registry, address, parent).await {
+            Err(Refused::Allocated) => {}
+            taken => return Ok((address, taken?)),
         }
     }
     Err(Refused::Full)
 }
 
-/// Takes the address back, if this service still has it.
-pub async fn release(registry: &Registry, address: IpAddr, namespace: &str, name: &str) -> Result<(), Status> {
+/// Deletes the IPAddress if an API server has made it for this Service, and the Service does not have the address.
+pub async fn release(registry: &Registry, address: IpAddr, parent: &Parent) -> Result<(), Status> {
     let resource = resource(registry)?;
-    let (found, _) = registry.storage.get(&resource.key("", &address.to_string()), At::Newest).await?;
-    let Some(found) = found else { return Ok(()) };
-    let object = resource.decode(&found.value, found.revision)?;
-    let parent = &object["spec"]["parentRef"];
-    if parent.text("/namespace") == namespace && parent.text("/name") == name {
-        registry.storage.remove(&found).await?;
+    let mut current = registry.storage.get(&resource.key("", &address.to_string()), At::Newest).await?.0;
+    while let Some(found) = current {
+        let object = resource.decode(&found.value, found.revision)?;
+        if Parent::of(&object).as_ref() != Some(parent) || object.label(MANAGED_BY) != Some(ALLOCATOR) {
+            break;
+        }
+        let (false, service) = parent.has(registry, address).await? else { break };
+        match registry.storage.write_with(&found.key, found.revision, None, &[service]).await? {
+            Outcome::Done(_) => break,
+            Outcome::Lost(found) => current = found,
+        }
+    }
+    Ok(())
+}
+
+/// Creates the IPAddress if it is missing although the Service has the address.
+pub async fn restore(registry: &Registry, address: IpAddr, parent: &Parent) -> Result<(), Status> {
+    let resource = resource(registry)?;
+    let key = Bytes::from(resource.key("", &address.to_string()));
+    while let (true, service) = parent.has(registry, address).await? {
+        match registry.storage.write_with(&key, 0, Some(encode(&resource, address, parent)), &[service]).await? {
+            Outcome::Lost(None) => continue,
+            Outcome::Lost(Some(_)) => {}
+            Outcome::Done(_) => warn!(%address, service = %parent, "a missing IPAddress was created again"),
+        }
+        break;
     }
     Ok(())
 }

@@ -1,63 +1,31 @@
 //! Services: their addresses and node ports, which no two of them share.
 //!
-//! They are taken before the service is stored, and given back if it is not. A server that dies in between leaves one
-//! without a service, which [`repair`] finds.
+//! Both are chosen before validating admission, which must see them, and are confirmed by the transaction that writes
+//! the Service ([`allocation`]). [`repair`] corrects what crashes and users leave behind.
 
-pub mod addresses;
+mod addresses;
+mod allocation;
 mod families;
-pub mod ports;
+mod ports;
 mod range;
+pub mod repair;
 
 use std::{collections::HashSet, net::IpAddr};
 
+pub use allocation::Allocation;
 pub use range::Range;
-use schema::{Object, ObjectExt, time};
+use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
-use tracing::warn;
 
 use crate::{
     Cause, Status,
     registry::Registry,
+    storage::At,
     write::{
         Call,
         metadata::{copy, put, remove},
     },
 };
-
-/// What a write has taken, and what nobody needs once it is done.
-#[derive(Debug, Default)]
-pub struct Taken {
-    addresses: Vec<IpAddr>,
-    ports: Vec<u16>,
-    old_addresses: Vec<IpAddr>,
-    old_ports: Vec<u16>,
-}
-
-impl Taken {
-    pub async fn keep(self, call: &Call<'_>) {
-        give_back(call, &self.old_addresses, &self.old_ports).await;
-    }
-
-    pub async fn undo(self, call: &Call<'_>) {
-        give_back(call, &self.addresses, &self.ports).await;
-    }
-}
-
-async fn give_back(call: &Call<'_>, all: &[IpAddr], ports: &[u16]) {
-    if call.options.dry_run {
-        return;
-    }
-    for address in all {
-        if let Err(status) = addresses::release(call.registry, *address, call.namespace, call.name).await {
-            warn!(%status, %address, "an address of a service stays taken for now");
-        }
-    }
-    if !ports.is_empty()
-        && let Err(error) = ports::release(call.registry, ports).await
-    {
-        warn!(%error, ?ports, "node ports of a service stay taken for now");
-    }
-}
 
 fn ranges(registry: &Registry) -> Vec<Range> {
     registry.config.service_ranges.iter().filter_map(|text| Range::parse(text)).collect()
@@ -84,7 +52,12 @@ fn has_health_port(service: &Object) -> bool {
 }
 
 fn addresses_of(service: &Object) -> Vec<IpAddr> {
-    service.items("/spec/clusterIPs").iter().filter_map(|text| text.as_str()?.parse().ok()).collect()
+    // Services that were stored before Kubernetes 1.20 have only the single field.
+    let addresses = match service.items("/spec/clusterIPs") {
+        [] => std::slice::from_ref(&service["spec"]["clusterIP"]),
+        addresses => addresses,
+    };
+    addresses.iter().filter_map(|text| text.as_str()?.parse().ok()).collect()
 }
 
 fn port(number: &Value) -> Option<u16> {
@@ -97,7 +70,7 @@ pub fn ports_of(service: &Object) -> HashSet<u16> {
     ports.chain(port(&service["spec"]["healthCheckNodePort"])).collect()
 }
 
-pub async fn create(call: &Call<'_>, service: &mut Object) -> Result<Taken, Status> {
+pub async fn create(call: &Call<'_>, service: &mut Object) -> Result<Allocation, Status> {
     if let Some(address) = service["spec"]["clusterIP"].as_str().filter(|address| !address.is_empty())
         && service.items("/spec/clusterIPs").is_empty()
     {
@@ -106,7 +79,7 @@ pub async fn create(call: &Call<'_>, service: &mut Object) -> Result<Taken, Stat
     take(call, None, service).await
 }
 
-pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<Taken, Status> {
+pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<Allocation, Status> {
     // From a client that knows the single address only.
     if old["spec"]["clusterIP"] == new["spec"]["clusterIP"] && new.items("/spec/clusterIPs").is_empty() {
         copy(old, new, "spec.clusterIPs");
@@ -121,9 +94,12 @@ pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<T
     Ok(taken)
 }
 
-pub async fn deleted(call: &Call<'_>, service: &Object) {
-    let ports: Vec<u16> = ports_of(service).into_iter().collect();
-    give_back(call, &addresses_of(service), &ports).await;
+/// What deleting a Service gives back.
+pub fn delete(call: &Call<'_>, service: &Object) -> Allocation {
+    let mut freed = Allocation::new(call);
+    freed.old_addresses = addresses_of(service);
+    freed.old_ports = ports_of(service).into_iter().collect();
+    freed
 }
 
 /// Fields that only the old type had go, unless the client has changed them too.
@@ -205,11 +181,11 @@ fn keep_allocated(old: &Object, new: &mut Object) {
     }
 }
 
-async fn take(call: &Call<'_>, old: Option<&Object>, service: &mut Object) -> Result<Taken, Status> {
+async fn take(call: &Call<'_>, old: Option<&Object>, service: &mut Object) -> Result<Allocation, Status> {
     if service.text("/spec/type") == "ExternalName" {
         remove(service, "spec.internalTrafficPolicy");
     }
-    let mut taken = Taken::default();
+    let mut taken = Allocation::new(call);
     let done = async {
         take_addresses(call, old, service, &mut taken).await?;
         take_ports(call, old, service, &mut taken).await
@@ -217,7 +193,7 @@ async fn take(call: &Call<'_>, old: Option<&Object>, service: &mut Object) -> Re
     match done.await {
         Ok(()) => Ok(taken),
         Err(status) => {
-            taken.undo(call).await;
+            taken.finish().await;
             Err(status)
         }
     }
@@ -238,7 +214,7 @@ async fn take_addresses(
     call: &Call<'_>,
     old: Option<&Object>,
     service: &mut Object,
-    taken: &mut Taken,
+    taken: &mut Allocation,
 ) -> Result<(), Status> {
     if !needs_address(service) {
         return Ok(());
@@ -254,8 +230,7 @@ async fn take_addresses(
         let family = service["spec"]["ipFamilies"][index].as_str().unwrap_or("");
         let Some(range) = ranges.iter().find(|range| range.family() == family) else { continue };
         let wanted = given.get(index).and_then(Value::as_str).unwrap_or("");
-        let address = address(call, service, range, wanted).await?;
-        taken.addresses.push(address);
+        let address = address(call, service, range, wanted, taken).await?;
         let text = Value::from(address.to_string());
         if index < given.len() {
             given[index] = text;
@@ -269,8 +244,14 @@ async fn take_addresses(
 }
 
 /// One address for a service: the one that it wants, or any. `range` is the cluster's own one of the family.
-async fn address(call: &Call<'_>, service: &Object, range: &Range, wanted: &str) -> Result<IpAddr, Status> {
-    let (registry, namespace, name) = (call.registry, call.namespace, service.name());
+async fn address(
+    call: &Call<'_>,
+    service: &Object,
+    range: &Range,
+    wanted: &str,
+    taken: &mut Allocation,
+) -> Result<IpAddr, Status> {
+    let (registry, name) = (call.registry, service.name());
     let refused =
         |why: String| invalid(service, Cause::invalid("spec.clusterIPs", service["spec"]["clusterIPs"].clone(), &why));
     if wanted.is_empty() {
@@ -280,17 +261,19 @@ async fn address(call: &Call<'_>, service: &Object, range: &Range, wanted: &str)
         }
         let mut found = Err(addresses::Refused::Full);
         for range in addresses::usable_ranges(registry, range).await? {
-            found = addresses::take_any(registry, &range, namespace, name).await;
+            found = addresses::take_any(registry, &range, taken.parent()).await;
             if !matches!(found, Err(addresses::Refused::Full)) {
                 break;
             }
         }
-        return found.map_err(|error| match error {
+        let (address, reserved) = found.map_err(|error| match error {
             addresses::Refused::Full => {
                 Status::internal(&format!("failed to allocate a serviceIP for Service {name:?}: {error}"))
             }
             _ => refused(format!("failed to allocate IP: {error}")),
-        });
+        })?;
+        taken.new_addresses.push((address, reserved));
+        return Ok(address);
     }
     let Ok(address) = wanted.parse::<IpAddr>() else {
         return Err(Status::internal(&format!("failed to parse service IP {wanted:?}")));
@@ -309,7 +292,8 @@ async fn address(call: &Call<'_>, service: &Object, range: &Range, wanted: &str)
         return Err(refused(why));
     }
     if !call.options.dry_run {
-        addresses::take(registry, address, namespace, name).await.map_err(|error| refused(error.to_string()))?;
+        let reserved = addresses::take(registry, address, taken.parent()).await;
+        taken.new_addresses.push((address, reserved.map_err(|error| refused(error.to_string()))?));
     }
     Ok(address)
 }
@@ -376,7 +360,7 @@ async fn take_ports(
     call: &Call<'_>,
     old: Option<&Object>,
     service: &mut Object,
-    taken: &mut Taken,
+    taken: &mut Allocation,
 ) -> Result<(), Status> {
     let is_no_port = |number: &Value| number.as_i64().is_some_and(|number| u16::try_from(number).is_err());
     let numbers = service.items("/spec/ports").iter().map(|item| &item["nodePort"]);
@@ -406,11 +390,8 @@ async fn take_ports(
         return Ok(());
     }
     let asked: Vec<Option<u16>> = wanted.iter().map(|wanted| wanted.asked).collect();
-    let found = if call.options.dry_run {
-        ports::try_out(call.registry, &asked).await
-    } else {
-        ports::take(call.registry, &asked).await
-    };
+    let bitmap = ports::Bitmap::read(call.registry, At::Newest).await?;
+    let found = if call.options.dry_run { bitmap.try_out(&asked) } else { bitmap.choose(&asked) };
     let found = found.map_err(|(at, refused)| match wanted[at] {
         Wanted { index: Some(index), asked: Some(number) } => {
             let field = format!("spec.ports[{index}].nodePort");
@@ -424,9 +405,7 @@ async fn take_ports(
             Status::internal(&format!("failed to allocate {what} HealthCheck NodePort {number}: {refused}"))
         }
     })?;
-    if !call.options.dry_run {
-        taken.ports.clone_from(&found);
-    }
+    taken.new_ports.clone_from(&found);
     for (wanted, number) in wanted.iter().zip(found) {
         set_port(service, wanted.index, number);
     }
@@ -442,30 +421,4 @@ fn set_port(service: &mut Object, index: Option<usize>, number: u16) {
         Some(index) => service["spec"]["ports"][index]["nodePort"] = number.into(),
         None => service["spec"]["healthCheckNodePort"] = number.into(),
     }
-}
-
-/// How long an address may be without its service: as long as a write may take.
-const GRACE_SECONDS: i64 = 60;
-
-/// Gives back what servers have left that died while they wrote a service.
-pub async fn repair(view: &crate::inside::Inside, with_ports: bool) -> Result<(), Status> {
-    use crate::View;
-    // Addresses first: a service that comes later has a younger one.
-    let addresses = view.list("networking.k8s.io", "ipaddresses", "").await?;
-    let services = view.list("", "services", "").await?;
-    let known: HashSet<IpAddr> = services.iter().flat_map(|service| addresses_of(service)).collect();
-    for object in addresses {
-        let made = time::parse(object.text("/metadata/creationTimestamp"));
-        let is_young = made.is_some_and(|made| (time::now() - made).whole_seconds() < GRACE_SECONDS);
-        let parent = &object["spec"]["parentRef"];
-        let Ok(address) = object.name().parse::<IpAddr>() else { continue };
-        if !is_young && parent["resource"] == "services" && !known.contains(&address) {
-            addresses::release(&view.0, address, parent.text("/namespace"), parent.text("/name")).await?;
-        }
-    }
-    if with_ports {
-        let used: Vec<u16> = services.iter().flat_map(|service| ports_of(service)).collect();
-        ports::repair(&view.0, &used).await.map_err(|error| Status::internal(&error.to_string()))?;
-    }
-    Ok(())
 }

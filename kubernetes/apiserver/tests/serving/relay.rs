@@ -1,0 +1,57 @@
+//! A relay in front of the store that can hold back the store's responses.
+
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{UnixListener, UnixStream},
+    sync::watch,
+};
+
+/// A request that contains this text closes the relay.
+pub const CLOSES: &str = "hold-back-the-response";
+
+pub struct Relay {
+    pub url: String,
+    pub is_open: watch::Sender<bool>,
+    _directory: TempDir,
+}
+
+impl Relay {
+    pub fn start(store_url: &str, is_open: bool) -> Relay {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, store) = (directory.path().join("relay:1"), store_url.trim_start_matches("unix://").to_owned());
+        let (listener, is_open) = (UnixListener::bind(&path).unwrap(), watch::Sender::new(is_open));
+        let gate = is_open.clone();
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let Ok(store) = UnixStream::connect(&store).await else { return };
+                tokio::spawn(relay(client, store, gate.clone()));
+            }
+        });
+        Relay { url: format!("unix://{}", path.display()), is_open, _directory: directory }
+    }
+}
+
+async fn relay(mut client: UnixStream, mut store: UnixStream, is_open: watch::Sender<bool>) {
+    let ((mut from_client, mut to_client), (mut from_store, mut to_store)) = (client.split(), store.split());
+    let requests = async {
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
+            if buffer[..length].windows(CLOSES.len()).any(|window| window == CLOSES.as_bytes()) {
+                is_open.send_replace(false);
+            }
+            let _ = to_store.write_all(&buffer[..length]).await;
+        }
+    };
+    let responses = async {
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok(length @ 1..) = from_store.read(&mut buffer).await {
+            drop(is_open.subscribe().wait_for(|is_open| *is_open).await);
+            let _ = to_client.write_all(&buffer[..length]).await;
+        }
+    };
+    tokio::select! {
+        () = requests => {}
+        () = responses => {}
+    }
+}
