@@ -122,10 +122,17 @@ async fn schedule(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
 async fn proxy(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
     let command = network::services::Command::from_flags(&flags)?;
     if command.cleanup {
+        network::services::remove_kube_proxy().await?;
         return Ok(network::services::remove_services().await?);
     }
     let path = command.kubeconfig.context("a kubeconfig is needed: it says where the API server is")?;
-    let client = Client::from_kubeconfig(&path)?.with_user_agent("kube-proxy");
+    let mut config = api_client::ClientConfig::from_kubeconfig(&path)?;
+    if let Some(master) = command.master {
+        let is_plain = master.to_ascii_lowercase().starts_with("http://");
+        anyhow::ensure!(!is_plain, "--master={master}: the kubeconfig's credentials are not sent without TLS");
+        config.server = master;
+    }
+    let client = config.connect().with_context(|| path.display().to_string())?.with_user_agent("kube-proxy");
     let caches = Arc::new(Caches::new(client.clone()));
     Ok(network::services(client, caches, command.options, stop).await?)
 }
