@@ -126,7 +126,8 @@ impl Worker {
 
     pub async fn resets(&mut self) {
         self.stop().await;
-        self.must(&format!("{PROGRAM} reset; test ! -e /var/lib/rudder"));
+        self.must(&format!("{PROGRAM} reset"));
+        assert_eq!(self.must("ls /var/lib/rudder"), "");
         assert_eq!(self.must("grep -ls httpd /proc/[0-9]*/comm || true; ip -o link show type bridge"), "");
     }
 }
