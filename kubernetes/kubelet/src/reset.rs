@@ -38,6 +38,12 @@ pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
             first_error = first_error.or(torn_down.and_then(|()| volume::forget(options, uid)).err());
         }
         first_error.map_or(Ok(()), Err)?;
+        // The driver may have been either.
+        for systemd in [false, true] {
+            if let Err(error) = crate::cgroup::Cgroups::new(systemd).remove_all() {
+                tracing::warn!(%error, "the pods' cgroups stay until the next reboot");
+            }
+        }
         remove_logs(options, &uids)?;
         remove_files(&options.cert_dir, &CERTIFICATES)?;
         remove_files(&options.root_dir, &OWN)?;

@@ -207,22 +207,26 @@ impl Cgroups {
     pub fn remove_pod(&self, pod: &Object) -> io::Result<()> {
         // Its class may not be known any more.
         let own = format!("pod{}", pod.uid());
-        blocking(|| {
-            let mut applied = self.applied.lock();
-            for path in [self.path(&[&own]), self.path(&["burstable", &own]), self.path(&["besteffort", &own])] {
-                let is_known = applied.remove(&path).is_some();
-                if let Some(systemd) = self.systemd.as_ref().filter(|_| is_known || self.exists(&path)) {
-                    if self.usage(&path).is_ok_and(|usage| usage.processes > 0) {
-                        return Err(io::Error::new(io::ErrorKind::ResourceBusy, format!("{path} still has processes")));
-                    }
-                    systemd.stop(&path)?;
-                }
-                for tree in self.trees() {
-                    remove(&tree.join(&path))?;
-                }
+        let paths = [self.path(&[&own]), self.path(&["burstable", &own]), self.path(&["besteffort", &own])];
+        blocking(|| paths.iter().try_for_each(|path| self.remove(path)))
+    }
+
+    /// Removes the groups of all pods and those above them. There must be no process left in them.
+    pub fn remove_all(&self) -> io::Result<()> {
+        // systemd stops the slices below along with this one.
+        blocking(|| self.remove(&self.path(&[])))
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        let mut applied = self.applied.lock();
+        let is_known = applied.remove(path).is_some();
+        if let Some(systemd) = self.systemd.as_ref().filter(|_| is_known || self.exists(path)) {
+            if self.usage(path).is_ok_and(|usage| usage.processes > 0) {
+                return Err(io::Error::new(io::ErrorKind::ResourceBusy, format!("{path} still has processes")));
             }
-            Ok(())
-        })
+            systemd.stop(path)?;
+        }
+        self.trees().iter().try_for_each(|tree| remove(&tree.join(path)))
     }
 
     fn trees(&self) -> Vec<PathBuf> {

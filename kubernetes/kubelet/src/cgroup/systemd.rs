@@ -247,6 +247,12 @@ mod tests {
         cgroups.remove_pod(&pod("0")).unwrap();
         cgroups.remove_pod(&pod("0")).unwrap();
         assert!(!units.lock().contains_key(POD));
+
+        // The kernel's files vanish with their directory; the mock's do not.
+        fs::remove_dir_all(root.path().join("kubepods.slice")).unwrap();
+        fs::create_dir(root.path().join("kubepods.slice")).unwrap();
+        cgroups.remove_all().unwrap();
+        assert!(!units.lock().contains_key("kubepods.slice") && !root.path().join("kubepods.slice").exists());
     }
 
     #[test]

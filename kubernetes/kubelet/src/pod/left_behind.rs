@@ -35,6 +35,9 @@ pub async fn find(host: &Host, known: &HashSet<String>) -> Vec<Object> {
                 warn!(%error, uid, "the volumes of a pod that is gone stay");
                 continue;
             }
+            if let Err(error) = host.cgroups.remove_pod(&json!({"metadata": {"uid": uid}})) {
+                warn!(%error, uid, "the cgroup of a pod that is gone stays");
+            }
             let mut observer = Observer::new(host.runtime.clone(), &host.runtime_name, &uid);
             if let Ok(observed) = observer.observe().await {
                 worker::remove(host, &uid, &observed).await;
