@@ -160,8 +160,9 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
+        let options = Self::of(&Settings::default()).expect("the table's own defaults");
         // Only the kubelet's command line refuses swap by default, as upstream's does.
-        Self { fail_swap_on: false, ..Self::of(&Settings::default()).expect("the table's own defaults") }
+        Self { fail_swap_on: false, ..options }
     }
 }
 
