@@ -138,7 +138,9 @@ async fn only_lease(api: &Api, restarts: i64) -> (String, String) {
     let count = format!("{FIRST}/restartCount");
     let pod = pod(api, "networked", |pod| pod.int(&count) == Some(restarts) && pod.is_condition_true("Ready")).await;
     let files = fs::read_dir(LEASES).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
-    let held: Vec<String> = files.filter(|name| name.parse::<Ipv4Addr>().is_ok()).collect();
+    let gated = api.get("pods", "gated").unwrap_or_default();
+    let is_held = |name: &String| name.parse::<Ipv4Addr>().is_ok() && name != gated.text("/status/podIP");
+    let held: Vec<String> = files.filter(is_held).collect();
     assert_eq!(held, [pod.text("/status/podIP")]);
     let lease = format!("{LEASES}/{}", held[0]);
     let sandbox = fs::read_to_string(&lease).unwrap().lines().next().unwrap().to_owned();
