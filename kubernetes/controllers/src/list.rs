@@ -78,7 +78,7 @@ pub const ALL: &[Entry] = &[
     }),
     entry("namespace-controller", "namespace-controller", |_| Some(Box::new(Namespaces))),
     entry("garbage-collector-controller", "generic-garbage-collector", |_| Some(Box::new(GarbageCollector))),
-    entry("node-lifecycle-controller", "node-controller", |_| Some(Box::new(NodeHealth::default()))),
+    entry("node-lifecycle-controller", "node-controller", |options| Some(Box::new(NodeHealth::new(&options.nodes)))),
     entry("taint-eviction-controller", "node-controller", |_| Some(Box::new(TaintEviction))),
     entry("node-ipam-controller", "node-controller", |options| {
         let ranges =
@@ -125,7 +125,9 @@ pub const ALL: &[Entry] = &[
     on_request("token-cleaner-controller", "token-cleaner", |_| Some(Box::new(TokenCleaner))),
     entry("resourcequota-controller", "resourcequota-controller", |_| Some(Box::new(ResourceQuotas))),
     entry("ttl-controller", "ttl-controller", |_| Some(Box::new(SecretTtl))),
-    entry("pod-garbage-collector-controller", "pod-garbage-collector", |_| Some(Box::new(PodCleanup))),
+    entry("pod-garbage-collector-controller", "pod-garbage-collector", |options| {
+        Some(Box::new(PodCleanup { finished_max: options.nodes.terminated_pod_threshold }))
+    }),
     entry("serviceaccount-controller", "service-account-controller", |_| Some(Box::new(ServiceAccounts))),
     entry("root-ca-certificate-publisher-controller", "root-ca-cert-publisher", |options| {
         Some(Box::new(RootCa(options.root_ca.clone()?)))

@@ -11,20 +11,23 @@ use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::{by_node, taints, zones::Zones};
+use super::{NodeOptions, by_node, taints, zones::Zones};
 use crate::{Controller, Event, Plan, Planned, Step, View, Watch, Write};
 
 const CHECKED_EVERY: Duration = Duration::from_secs(5);
 /// As much silence as one check can find. Where more time has passed since the last one, the clock has jumped.
 const SILENCE_STEP_MAX: i64 = 10_000;
-const SILENCE_MAX: i64 = 50_000;
-/// For a node that has not said anything yet.
-const START_MAX: i64 = 60_000;
 const CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-#[derive(Default)]
 pub struct NodeHealth {
     zones: Zones,
+    options: NodeOptions,
+}
+
+impl NodeHealth {
+    pub fn new(options: &NodeOptions) -> Self {
+        Self { zones: Zones::default(), options: options.clone() }
+    }
 }
 
 impl Controller for NodeHealth {
@@ -58,8 +61,8 @@ impl Controller for NodeHealth {
             _ => 0,
         };
         plan.memory = json!({"sign": sign, "checked": now_ms, "silence": silence});
-        let silence_max = if ready.is_some() { SILENCE_MAX } else { START_MAX };
-        if silence > silence_max {
+        let grace = if ready.is_some() { self.options.monitor_grace_period } else { self.options.startup_grace_period };
+        if time::Duration::milliseconds(silence) > grace {
             let unknown = unknown_conditions(&node, now);
             if !unknown.is_empty() {
                 if node.is_condition_true("Ready") {

@@ -15,11 +15,12 @@ use crate::{Controller, Plan, Planned, Question, Step, View, Watch, Write};
 const EVERY: Duration = Duration::from_secs(20);
 /// A node may come back under its name.
 const NODE_GONE_SECONDS: i64 = 40;
-/// Finished pods that are kept.
-const FINISHED_MAX: usize = 12_500;
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-pub struct PodCleanup;
+pub struct PodCleanup {
+    /// How many finished pods are kept. `None` keeps all.
+    pub finished_max: Option<usize>,
+}
 
 impl Controller for PodCleanup {
     fn watches(&self) -> Vec<Watch> {
@@ -67,7 +68,7 @@ impl Controller for PodCleanup {
                 writes.push((pod, None));
             }
         }
-        let too_many = finished.len().saturating_sub(FINISHED_MAX);
+        let too_many = self.finished_max.map_or(0, |max| finished.len().saturating_sub(max));
         if too_many > 0 {
             finished.sort_by(|one, other| {
                 one.text("/metadata/creationTimestamp").cmp(other.text("/metadata/creationTimestamp"))
