@@ -8,7 +8,7 @@ mod status;
 use std::{path::Path, sync::Arc};
 
 use anyhow::Context as _;
-use api_client::{Caches, Client};
+use api_client::{Caches, Client, ClientConfig};
 use flags::{Flag, Flags};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -57,7 +57,8 @@ const PROGRAMS: &[Program] = &[
     Program {
         command: "scheduler",
         stock: "kube-scheduler",
-        known: || [COMMON, status::FLAGS, scheduler::FLAGS].concat(),
+        // The first entry of a name counts: `--master` is handled here, not by the library.
+        known: || [COMMON, status::FLAGS, &[Flag::value("master")], scheduler::FLAGS].concat(),
         run: |flags, stop| Box::pin(schedule(flags, stop)),
     },
     Program {
@@ -102,7 +103,7 @@ impl Program {
 
     pub async fn run(&self, flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
         for name in &flags.without_effect {
-            tracing::info!("--{name} has no effect here");
+            tracing::warn!("--{name} has no effect here");
         }
         (self.run)(flags, stop).await
     }
@@ -110,12 +111,11 @@ impl Program {
 
 async fn schedule(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
     let mut options = scheduler::Options::from_flags(&flags)?;
-    let path = options.kubeconfig.clone().context("--kubeconfig is needed: it says where the API server is")?;
-    let client = Client::from_kubeconfig(&path)?.with_user_agent("kube-scheduler");
-    status::serve(&flags, 10259, client.clone(), stop.clone()).await?;
+    let client = client(options.kubeconfig.as_deref(), flags.text("master"), "kube-scheduler")?;
     if options.elects_leader {
-        options.identity = Some(format!("{}_{}", node::name(None)?, std::process::id()));
+        options.identity = Some(api_client::unique_identity(&node::name(None)?));
     }
+    status::serve(&flags, 10259, client.clone(), stop.clone()).await?;
     Ok(scheduler::run(client, options, stop).await?)
 }
 
@@ -126,13 +126,7 @@ async fn proxy(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
         return Ok(network::services::remove_services().await?);
     }
     let path = command.kubeconfig.context("a kubeconfig is needed: it says where the API server is")?;
-    let mut config = api_client::ClientConfig::from_kubeconfig(&path)?;
-    if let Some(master) = command.master {
-        let is_plain = master.to_ascii_lowercase().starts_with("http://");
-        anyhow::ensure!(!is_plain, "--master={master}: the kubeconfig's credentials are not sent without TLS");
-        config.server = master;
-    }
-    let client = config.connect().with_context(|| path.display().to_string())?.with_user_agent("kube-proxy");
+    let client = client(Some(&path), command.master.as_deref(), "kube-proxy")?;
     let caches = Arc::new(Caches::new(client.clone()));
     Ok(network::services(client, caches, command.options, stop).await?)
 }
@@ -152,7 +146,14 @@ fn identity(flags: &Flags, certificate: &str, key: &str) -> anyhow::Result<Optio
     }
 }
 
-fn client(flags: &Flags, agent: &str) -> anyhow::Result<Client> {
-    let path = flags.text("kubeconfig").context("--kubeconfig is needed: it says where the API server is")?;
-    Ok(Client::from_kubeconfig(Path::new(path))?.with_user_agent(agent))
+/// `--master` overrides the kubeconfig's server.
+fn client(kubeconfig: Option<&Path>, master: Option<&str>, agent: &str) -> anyhow::Result<Client> {
+    let path = kubeconfig.context("--kubeconfig is needed: it says where the API server is")?;
+    let mut config = ClientConfig::from_kubeconfig(path)?;
+    if let Some(master) = master {
+        let is_plain = master.to_ascii_lowercase().starts_with("http://");
+        anyhow::ensure!(!is_plain, "--master={master}: the kubeconfig's credentials are not sent without TLS");
+        config.server = master.to_owned();
+    }
+    Ok(config.connect().with_context(|| path.display().to_string())?.with_user_agent(agent))
 }

@@ -22,7 +22,7 @@ use hyper_util::{
 };
 use prometheus::TextEncoder;
 use rustls::{
-    ServerConfig,
+    ServerConfig, SupportedProtocolVersion,
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
@@ -42,6 +42,7 @@ pub const FLAGS: &[Flag] = &[
     Flag::value("bind-address"),
     Flag::value("secure-port"),
     Flag::value("tls-cert-file"),
+    Flag::value("tls-min-version"),
     Flag::value("tls-private-key-file"),
 ];
 
@@ -65,19 +66,28 @@ pub async fn serve(flags: &Flags, port: u16, client: Client, stop: CancellationT
             (made.cert.pem().into_bytes(), made.signing_key.serialize_pem().into_bytes())
         }
     };
+    let versions: &[_] = match flags.text("tls-min-version") {
+        Some("VersionTLS13") => &[&rustls::version::TLS13],
+        None | Some("VersionTLS10" | "VersionTLS11" | "VersionTLS12") => rustls::DEFAULT_VERSIONS,
+        Some(other) => anyhow::bail!("--tls-min-version: unknown tls version {other:?}"),
+    };
     let address = SocketAddr::new(address, port);
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
-    let acceptor = acceptor(&certificates, &key)?;
+    let acceptor = acceptor(&certificates, &key, versions)?;
     info!(%address, "serving health and metrics");
     tokio::spawn(accept(listener, acceptor, client, stop));
     Ok(())
 }
 
-fn acceptor(certificates: &[u8], key: &[u8]) -> anyhow::Result<TlsAcceptor> {
+fn acceptor(
+    certificates: &[u8],
+    key: &[u8],
+    versions: &[&'static SupportedProtocolVersion],
+) -> anyhow::Result<TlsAcceptor> {
     let chain = CertificateDer::pem_slice_iter(certificates).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(key)?;
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()?
+        .with_protocol_versions(versions)?
         .with_no_client_auth()
         .with_single_cert(chain, key)?;
     Ok(TlsAcceptor::from(Arc::new(config)))

@@ -1,0 +1,201 @@
+//! `rudder controller-manager` with kubeadm's flags and user, against `rudder apiserver` with RBAC.
+
+#[path = "../cluster/store.rs"]
+mod store;
+#[path = "../common/until.rs"]
+mod until;
+
+use std::{env, fs, process::Command, time::Duration};
+
+use api_client::{
+    Client, Patch, Resource, Selection, Token, Trust,
+    resource::{DEPLOYMENTS, LEASES, NODES, PODS, SECRETS, SERVICE_ACCOUNTS},
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use http::Method;
+use launch::Process;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use schema::ObjectExt as _;
+use serde_json::{Value, json};
+
+use crate::until::until;
+
+const SERVER: &str = "https://127.0.0.1:6443";
+const KUBEADM: &str = "--allocate-node-cidrs=true --authentication-kubeconfig=manager.conf \
+    --authorization-kubeconfig=manager.conf --bind-address=127.0.0.1 --client-ca-file=ca.crt \
+    --cluster-cidr=10.244.0.0/16 --cluster-name=kubernetes --cluster-signing-cert-file=ca.crt \
+    --cluster-signing-key-file=ca.key --controllers=*,bootstrapsigner,tokencleaner --kubeconfig=manager.conf \
+    --leader-elect=true --requestheader-client-ca-file=ca.crt --root-ca-file=ca.crt \
+    --service-account-private-key-file=sa.key --service-cluster-ip-range=10.96.0.0/24 \
+    --use-service-account-credentials=true";
+
+fn main() {
+    test_machine::run(|| {
+        env::set_current_dir("/run").expect("it is there");
+        write_credentials();
+        tokio::runtime::Runtime::new().expect("threads").block_on(async {
+            bad_flags_are_refused_by_name().await;
+            let (_store, _server, admin) = start_api_server().await;
+            let mut manager = manager(
+                "--node-cidr-mask-size=26 --node-monitor-grace-period=1s --node-startup-grace-period=1s --terminated-pod-gc-threshold=1 \
+                 --leader-elect-lease-duration=90s --leader-elect-renew-deadline=60s --leader-elect-resource-lock=leases \
+                 --node-eviction-rate=0.10 --horizontal-pod-autoscaler-downscale-stabilization=300s \
+                 --concurrent_rc_syncs=9 --feature-gates=RotateKubeletServerCertificate=true",
+            );
+            tokio::select! {
+                () = controllers_work(&admin) => {}
+                () = manager.ended() => panic!("{}", manager.log_tail()),
+            }
+            manager.wait_for_log("--concurrent-rc-syncs has no effect");
+            let lease = async || admin.get(&LEASES, "kube-system", "kube-controller-manager").await.expect("a lease");
+            assert_eq!(lease().await["spec"]["leaseDurationSeconds"], 90);
+            manager.signal(libc::SIGTERM).expect("it runs");
+            assert!(manager.wait().expect("it ends").success(), "{}", manager.log_tail());
+            assert_eq!(lease().await.text("/spec/holderIdentity"), "");
+        });
+    });
+    println!("manager: ok");
+}
+
+async fn bad_flags_are_refused_by_name() {
+    let cases = [
+        "--controllers=jobs",
+        "--enable-dynamic-provisioning=false",
+        "--feature-gates=MaxUnavailableStatefulSet=true",
+        "--horizontal-pod-autoscaler-tolerance=0.2",
+        "--leader-elect-renew-deadline=20s",
+        "--node-cidr-mask-size=8",
+        "--node-monitor-grace-period=0",
+        "--service-account-private-key-file=ca.crt",
+        "--tls-min-version=3",
+    ];
+    for flag in cases {
+        let mut manager = manager(flag);
+        tokio::time::timeout(Duration::from_secs(60), manager.ended()).await.expect(flag);
+        assert!(!manager.wait().expect("it has ended").success(), "{flag}");
+        let (name, log) = (flag.split('=').next().expect("a name"), manager.log_tail());
+        assert!(log.lines().last().is_some_and(|line| line.contains(name)), "{flag}: {log}");
+    }
+}
+
+async fn controllers_work(admin: &Client) {
+    let create = async |resource: &Resource, name: &str, mut object: Value| {
+        (object["apiVersion"], object["kind"]) = (json!(resource.api_version()), json!(resource.kind));
+        object["metadata"]["name"] = name.into();
+        if resource.namespaced {
+            object["metadata"]["namespace"] = "default".into();
+        }
+        admin.create(resource, &object).await.expect(name)
+    };
+    let get = async |resource: &Resource, name: &str| admin.get(resource, "default", name).await.unwrap_or_default();
+    let pods = async |labels| admin.list(&PODS, &Selection::all().labels(labels)).await.expect("a list").items.len();
+    until("the default account exists", async || !get(&SERVICE_ACCOUNTS, "default").await.is_null()).await;
+
+    let pod =
+        |app| json!({"metadata": {"labels": {"app": app}}, "spec": {"containers": [{"name": "c", "image": "a"}]}});
+    for name in ["done-1", "done-2"] {
+        let mut pod = create(&PODS, name, pod("done")).await;
+        pod["status"]["phase"] = "Succeeded".into();
+        admin.update_status(&PODS, &pod).await.expect("a status");
+    }
+    create(&NODES, "silent", json!({})).await;
+    create(&DEPLOYMENTS, "d", json!({"spec": {"selector": {"matchLabels": {"app": "d"}}, "template": pod("d")}})).await;
+    until("the Deployment has a pod", async || pods("app=d").await == 1).await;
+    admin.delete(&DEPLOYMENTS, "default", "d", &Default::default()).await.expect("it is there");
+    until("the pod is collected", async || pods("app=d").await == 0).await;
+
+    let annotations = json!({"kubernetes.io/service-account.name": "default"});
+    let secret = json!({"metadata": {"annotations": annotations}, "type": "kubernetes.io/service-account-token"});
+    create(&SECRETS, "token", secret).await;
+    until("the Secret is filled", async || get(&SECRETS, "token").await["data"]["token"].is_string()).await;
+    let token = BASE64_STANDARD.decode(get(&SECRETS, "token").await.text("/data/token")).expect("base64");
+    let account = admin.clone().with_token(Token::Fixed(String::from_utf8(token).expect("text")));
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    let review = account.ask(Method::POST, "/apis/authentication.k8s.io/v1/selfsubjectreviews", Some(&review)).await;
+    assert_eq!(review.expect("accepted").text("/status/userInfo/username"), "system:serviceaccount:default:default");
+
+    let policies = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
+    let rule = json!({"apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"], "operations": ["*"]});
+    let policy = json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicy", "metadata": {"name": "p"},
+        "spec": {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "object.spec.size > 1"}]},
+    });
+    admin.ask(Method::POST, policies, Some(&policy)).await.expect("a policy");
+    until("the policy has a warning", async || {
+        let policy = admin.ask(Method::GET, &format!("{policies}/p"), None).await.expect("a policy");
+        policy.text("/status/typeChecking/expressionWarnings/0/warning").contains("undefined field 'size'")
+    })
+    .await;
+
+    until("the node has a /26", async || get(&NODES, "silent").await["spec"]["podCIDR"] == "10.244.0.0/26").await;
+    until("the node is given up", async || get(&NODES, "silent").await.condition("Ready").is_some()).await;
+    let is_unknown =
+        async || get(&NODES, "silent").await.condition("Ready").is_some_and(|it| it["status"] == "Unknown");
+    let ready = Patch::Strategic(json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
+    admin.patch_status(&NODES, "", "silent", &ready).await.expect("a node");
+    let given_up = tokio::time::timeout(Duration::from_secs(45), until("the node is given up again", is_unknown));
+    given_up.await.expect("sooner than after the default grace period");
+    until("one finished pod is left", async || pods("app=done").await == 1).await;
+}
+
+fn rudder(arguments: &str) -> Process {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_rudder"));
+    command.args(arguments.split(' '));
+    Process::spawn(command, None).expect("it is there")
+}
+
+fn manager(more: &str) -> Process {
+    rudder(&format!("controller-manager {KUBEADM} {more}"))
+}
+
+async fn start_api_server() -> (Process, Process, Client) {
+    let store = store::start();
+    let server = rudder(&format!(
+        "apiserver --etcd-servers={} --advertise-address={} --authorization-mode=Node,RBAC --client-ca-file=ca.crt \
+         --tls-cert-file=server.crt --tls-private-key-file=server.key --token-auth-file=tokens.csv \
+         --service-cluster-ip-range=10.96.0.0/24 --service-account-issuer=https://cluster.example \
+         --service-account-key-file=sa.key --service-account-signing-key-file=sa.key",
+        store::URL,
+        test_machine::ADDRESS,
+    ));
+    let trust = Trust { authorities: fs::read("ca.crt").ok(), identity: None };
+    let admin = Client::connect(SERVER, &trust, Some(Token::Fixed("admin".into()))).expect("an address");
+    let is_ready = async || {
+        let request = http::Request::get("/readyz").body(api_client::body("")).expect("a request");
+        admin.send(request).await.is_ok_and(|response| response.status().is_success())
+    };
+    tokio::select! {
+        () = until("the API server is ready", is_ready) => {}
+        () = server.ended() => panic!("{}", server.log_tail()),
+    }
+    (store, server, admin)
+}
+
+/// The manager authenticates with a client certificate, which its controllers' requests must not carry.
+fn write_credentials() {
+    let write = |name: &str, content: &str| fs::write(name, content).expect("a disk in memory");
+    let subject = |name: &str| {
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("an address");
+        params.distinguished_name.push(DnType::CommonName, name);
+        (params, KeyPair::generate().expect("a key"))
+    };
+    let (mut params, key) = subject("authority");
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    write("ca.key", &key.serialize_pem());
+    let authority = CertifiedIssuer::self_signed(params, key).expect("a certificate");
+    write("ca.crt", &authority.pem());
+    for (file, name) in [("server", "kube-apiserver"), ("manager", "system:kube-controller-manager")] {
+        let (params, key) = subject(name);
+        write(&format!("{file}.crt"), &params.signed_by(&key, &authority).expect("a certificate").pem());
+        write(&format!("{file}.key"), &key.serialize_pem());
+    }
+    write("sa.key", include_str!("../../../apiserver/src/authentication/testdata/rsa.pem"));
+    write("tokens.csv", "admin,admin,1,system:masters");
+    let config = json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "a",
+        "clusters": [{"name": "a", "cluster": {"server": SERVER, "certificate-authority": "ca.crt"}}],
+        "users": [{"name": "a", "user": {"client-certificate": "manager.crt", "client-key": "manager.key"}}],
+        "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
+    });
+    write("manager.conf", &config.to_string());
+}
