@@ -2,24 +2,36 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use http::Request;
+use http::{Request, Response};
+use http_body_util::BodyExt;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use parking_lot::Mutex;
+use tokio::{
+    net::{TcpListener, TcpSocket, TcpStream},
+    time::Instant,
+};
 use tokio_rustls::TlsAcceptor;
-use tokio_util::task::TaskTracker;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
 use crate::{
     PeerAddress, PeerCertificates,
-    http::{answer, incoming},
+    connect::Stream,
+    http::{answer, body::Body, incoming},
     server::{Error, Server},
 };
 
 const HANDSHAKE: Duration = Duration::from_secs(10);
+/// How long a client may take for its first request, and over HTTP/1 for the head of each.
+const REQUEST_HEAD: Duration = Duration::from_secs(32);
+/// How long a connection stays open after its last response.
+const IDLE: Duration = Duration::from_secs(90);
+/// How long an idle client gets to acknowledge the shutdown.
+const GOODBYE: Duration = Duration::from_secs(5);
 /// Connections that wait to be accepted: after a restart all kubelets come at once.
 const BACKLOG: u32 = 4096;
 
@@ -69,7 +81,8 @@ async fn serve(stream: TcpStream, server: Arc<Server>) {
     let shown = shown.map(|chain| PeerCertificates(chain.iter().map(|one| one.clone().into_owned()).collect()));
     let closing = server.registry.stopping.child_token();
     let (limits, close) = (server.registry.config.limits.clone(), closing.clone());
-    let service = service_fn(move |mut request: Request<Incoming>| {
+    let streams = limits.streams;
+    let handle = move |mut request: Request<Incoming>| {
         let server = server.clone();
         if request.version() == http::Version::HTTP_2 && rand::random::<f64>() < limits.goaway_chance {
             close.cancel();
@@ -80,14 +93,71 @@ async fn serve(stream: TcpStream, server: Arc<Server>) {
         if let Some(address) = address {
             request.extensions_mut().insert(address);
         }
-        async move { Ok::<_, std::convert::Infallible>(answer(server, incoming(request)).await) }
+        answer(server, incoming(request))
+    };
+    serve_http(stream, streams, closing, handle).await;
+}
+
+/// The requests in progress on a connection, and when it becomes idle if there are none.
+struct Activity(Mutex<(usize, Instant)>);
+
+/// A request, up to the end of its response's body.
+struct InProgress(Arc<Activity>);
+
+impl Activity {
+    fn begin(self: &Arc<Self>) -> InProgress {
+        self.0.lock().0 += 1;
+        InProgress(self.clone())
+    }
+
+    async fn idle(&self) {
+        loop {
+            let (requests, deadline) = *self.0.lock();
+            if requests == 0 && deadline <= Instant::now() {
+                return;
+            }
+            tokio::time::sleep_until(if requests == 0 { deadline } else { Instant::now() + IDLE }).await;
+        }
+    }
+}
+
+impl InProgress {
+    fn until_end_of(self, body: Body) -> Body {
+        // Unlike `map_frame`, `map_err` keeps the body's length known.
+        let hold = move |error| {
+            let _ = &self;
+            error
+        };
+        body.map_err(hold).boxed_unsync()
+    }
+}
+
+impl Drop for InProgress {
+    fn drop(&mut self) {
+        let mut state = self.0.0.lock();
+        *state = (state.0 - 1, Instant::now() + IDLE);
+    }
+}
+
+/// Serves until the client leaves or the connection is idle. hyper has no limit for the wait for the first byte, nor
+/// for an HTTP/2 connection without requests, so anybody could use up the file descriptors without credentials.
+async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
+    stream: impl Stream + 'static,
+    streams: u32,
+    closing: CancellationToken,
+    handle: impl Fn(Request<Incoming>) -> F,
+) {
+    let activity = Arc::new(Activity(Mutex::new((0, Instant::now() + REQUEST_HEAD))));
+    let service = service_fn(|request| {
+        let (in_progress, response) = (activity.begin(), handle(request));
+        async move { Ok::<_, std::convert::Infallible>(response.await.map(|body| in_progress.until_end_of(body))) }
     });
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(32));
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(REQUEST_HEAD);
     builder
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(limits.streams)
+        .max_concurrent_streams(streams)
         .keep_alive_interval(Duration::from_secs(30))
         .initial_stream_window_size(256 * 1024)
         .initial_connection_window_size(4 * 1024 * 1024);
@@ -95,12 +165,58 @@ async fn serve(stream: TcpStream, server: Arc<Server>) {
     tokio::pin!(connection);
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
-        () = closing.cancelled() => {
+        _ = closing.run_until_cancelled(activity.idle()) => {
             connection.as_mut().graceful_shutdown();
-            connection.await
+            let abandoned = async {
+                // A request may still be on its way.
+                tokio::time::sleep(GOODBYE).await;
+                activity.idle().await;
+            };
+            tokio::select! {
+                ended = connection => ended,
+                () = abandoned => Ok(()),
+            }
         }
     };
     if let Err(error) = ended {
         debug!(error, "a connection broke");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::StreamBody;
+    use tokio::io::{AsyncWriteExt, DuplexStream};
+
+    use super::*;
+
+    /// Serves responses that never end, as watches.
+    fn served() -> (DuplexStream, tokio::task::JoinHandle<()>) {
+        let (client, server) = tokio::io::duplex(1 << 16);
+        let endless = |_| async { Response::new(StreamBody::new(futures::stream::pending()).boxed_unsync()) };
+        (client, tokio::spawn(serve_http(server, 100, CancellationToken::new(), endless)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_without_a_request_is_closed() {
+        for sent in ["", "PRI * HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "GET / HTTP/1.1\r\n"] {
+            let (mut client, serving) = served();
+            client.write_all(sent.as_bytes()).await.unwrap();
+            tokio::time::timeout(REQUEST_HEAD + 2 * GOODBYE, serving).await.expect(sent).unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_is_idle_only_after_its_last_response() {
+        let (client, mut serving) = served();
+        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
+        let (mut sender, connection) = handshake.await.unwrap();
+        tokio::spawn(connection);
+        let request = || Request::get("https://localhost/").body(String::new()).unwrap();
+        let watch = sender.send_request(request()).await.unwrap();
+        tokio::time::sleep(10 * IDLE).await;
+        drop((watch, sender.send_request(request()).await.expect("the connection takes further requests")));
+        assert!(tokio::time::timeout(IDLE / 2, &mut serving).await.is_err());
+        tokio::time::timeout(IDLE, serving).await.unwrap().unwrap();
     }
 }
