@@ -10,6 +10,9 @@ use crate::{
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 const TABLE: &str = include_str!("rbac.txt");
+/// ClusterRoleBindings that earlier releases created although only OpenShift has them. The first opened
+/// `/.well-known/*` to anonymous clients.
+const RETIRED: [&str; 2] = ["system:openshift:public-info-viewer", "system:controller:service-ca-cert-publisher"];
 
 /// All stock objects, roles before bindings.
 pub fn objects() -> Vec<Object> {
@@ -98,7 +101,24 @@ pub async fn ensure(view: &dyn View) -> Result<(), Status> {
             result = result.and(Err(status));
         }
     }
+    for name in RETIRED {
+        result = result.and(retire(view, name).await);
+    }
     result
+}
+
+/// Removes the subjects of a retired binding, unless an administrator has turned its automatic updates off.
+async fn retire(view: &dyn View, name: &str) -> Result<(), Status> {
+    let mut binding = match view.get(GROUP, "clusterrolebindings", "", name).await {
+        Err(status) if status.is_not_found() => return Ok(()),
+        found => Object::clone(&*found?),
+    };
+    let is_managed = binding.annotation("rbac.authorization.kubernetes.io/autoupdate") == Some("true");
+    if !is_managed || binding.items("/subjects").is_empty() {
+        return Ok(());
+    }
+    binding["subjects"] = json!([]);
+    view.update(GROUP, "clusterrolebindings", "", binding).await.map(drop)
 }
 
 async fn ensure_one(view: &dyn View, expected: Object) -> Result<(), Status> {
@@ -175,7 +195,7 @@ mod tests {
         let count = |kind: &str| objects.iter().filter(|object| object["kind"] == kind).count();
         assert_eq!(
             [count("ClusterRole"), count("ClusterRoleBinding"), count("Role"), count("RoleBinding")],
-            [71, 52, 7, 7]
+            [69, 50, 7, 7]
         );
         assert_eq!(
             named("system:basic-user")["rules"][0],
@@ -183,6 +203,20 @@ mod tests {
                 "resources": ["selfsubjectaccessreviews", "selfsubjectrulesreviews"]})
         );
         assert_eq!(named("edit")["metadata"]["labels"]["rbac.authorization.k8s.io/aggregate-to-admin"], "true");
+    }
+
+    #[tokio::test]
+    async fn a_retired_binding_grants_nothing_after_an_upgrade() {
+        let memory = crate::memory::Memory::new();
+        let annotations = json!({"rbac.authorization.kubernetes.io/autoupdate": "true"});
+        let metadata = json!({"name": RETIRED[0], "annotations": annotations});
+        let binding = json!({"metadata": metadata, "subjects": [subject("Group:system:unauthenticated")]});
+        memory.put(&format!("clusterrolebindings.{GROUP}"), binding);
+        ensure(&*memory).await.unwrap();
+        let bindings = memory.list(GROUP, "clusterrolebindings", "").await.unwrap();
+        let is_anonymous = |subject: &Value| subject["name"] == "system:unauthenticated";
+        let open = bindings.iter().filter(|binding| binding.items("/subjects").iter().any(is_anonymous));
+        assert_eq!(open.map(|binding| binding.name()).collect::<Vec<_>>(), ["system:public-info-viewer"]);
     }
 
     #[test]
