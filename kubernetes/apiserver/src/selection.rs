@@ -29,6 +29,9 @@ impl Selection {
         let refused = |error: schema::SelectorError| Status::bad_request(error.to_string());
         let labels = LabelSelector::parse(labels).map_err(refused)?;
         let fields = match resource.built_in {
+            Some(info) if resource.is("events.k8s.io", "events") => {
+                FieldSelector::parse(fields, info).and_then(|fields| of_core_events(&fields))
+            }
             Some(info) => FieldSelector::parse(fields, info),
             None => {
                 let paths: Vec<&str> = resource.field_selectors.iter().map(AsRef::as_ref).collect();
@@ -102,4 +105,15 @@ impl Selection {
     pub fn exact(&self, field: &str) -> Option<&str> {
         self.fields.exact(field)
     }
+}
+
+/// Selectors are matched against stored objects, and all events are stored with the core group's field names.
+fn of_core_events(fields: &FieldSelector) -> Result<FieldSelector, schema::SelectorError> {
+    let terms = fields.terms().iter().map(|term| {
+        let field = term.field.replace("regarding.", "involvedObject.").replace("Controller", "Component");
+        let value = term.value.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
+        format!("{field}{}{value}", if term.is_equal { "=" } else { "!=" })
+    });
+    let core = schema::resource("", "v1", "events").expect("events are built in");
+    FieldSelector::parse(&terms.collect::<Vec<String>>().join(","), core)
 }
