@@ -4,7 +4,7 @@ use schema::ObjectExt;
 use serde_json::Value;
 
 use super::{Action, Decision};
-use crate::User;
+use crate::{User, authentication::AUTHENTICATED};
 
 pub struct Policies(Vec<Value>);
 
@@ -18,6 +18,16 @@ impl Policies {
             let policy: Value = serde_json::from_str(line).map_err(|error| failed(&error.to_string()))?;
             if policy["kind"] != "Policy" || policy["apiVersion"] != VERSION {
                 return Err(failed(&format!("no kind \"Policy\" is registered for version {}", policy["apiVersion"])));
+            }
+            // Read as absent, a field of the wrong type would widen the policy.
+            let is_wrong = |field: &str, fits: fn(&Value) -> bool| {
+                policy["spec"].get(field).is_some_and(|value| !value.is_null() && !fits(value))
+            };
+            if is_wrong("readonly", Value::is_boolean)
+                || is_wrong("user", Value::is_string)
+                || is_wrong("group", Value::is_string)
+            {
+                return Err(failed("readonly must be a boolean, and user and group must be strings"));
             }
             Ok(policy["spec"].clone())
         });
@@ -35,7 +45,9 @@ fn is_about(policy: &Value, user: &User) -> bool {
     let (name, group) = (policy.text("/user"), policy.text("/group"));
     let is_user = name.is_empty() || name == "*" || name == user.name;
     let is_member = group.is_empty() || group == "*" || user.groups.iter().any(|own| own == group);
-    is_user && is_member && !(name.is_empty() && group.is_empty())
+    // `*` stands for all who are authenticated, never for anonymous clients.
+    let is_known = (name != "*" && group != "*") || user.groups.iter().any(|own| own == AUTHENTICATED);
+    is_user && is_member && is_known && !(name.is_empty() && group.is_empty())
 }
 
 fn may_write(policy: &Value) -> bool {
@@ -67,13 +79,17 @@ mod tests {
             + &line(r#"{"group":"*","nonResourcePath":"/version*","readonly":true}"#);
         let policies = Policies::parse(&text).unwrap();
         let ask = |name: &str, verb: &'static str, resource: &'static str, path: &'static str| {
-            let user = User { name: name.to_owned(), groups: vec!["a".to_owned()], ..User::default() };
+            let user = User { name: name.to_owned(), groups: vec![AUTHENTICATED.to_owned()], ..User::default() };
             policies.authorize(&user, &Action { verb, resource, path, ..Action::default() }).allowed
         };
         assert!(ask("alice", "get", "pods", "") && ask("bob", "get", "", "/version/"));
         assert!(
             !ask("alice", "create", "pods", "") && !ask("bob", "get", "pods", "") && !ask("bob", "get", "", "/api")
         );
+        let version = Action { verb: "get", path: "/version", ..Action::default() };
+        let anonymous = User { name: "system:anonymous".to_owned(), ..User::default() };
+        assert!(!policies.authorize(&anonymous, &version).allowed);
+        assert!(Policies::parse(&line(r#"{"user":"alice","readonly":"true"}"#)).is_err());
         assert!(Policies::parse("{}").err().unwrap().contains("line 1"));
     }
 }
