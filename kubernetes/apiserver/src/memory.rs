@@ -28,6 +28,8 @@ struct State {
 pub struct Memory {
     state: Mutex<State>,
     version: AtomicU64,
+    /// A resource whose objects cannot be read.
+    pub broken: Mutex<Option<&'static str>>,
 }
 
 fn kind(group: &str, resource: &str) -> Kind {
@@ -43,6 +45,14 @@ impl Memory {
     pub fn put(&self, resource: &str, object: Object) -> Arc<Object> {
         let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
         self.store(group, resource, object)
+    }
+
+    /// Gives an object a new version without telling its watchers, as while a watch lags.
+    pub fn touch_silently(&self, resource: &str, namespace: &str, name: &str) {
+        let mut state = self.state.lock();
+        let object = state.objects.get_mut(&(kind("", resource), namespace.to_owned(), name.to_owned())).unwrap();
+        let version = self.version.fetch_add(1, Ordering::Relaxed) + 1;
+        Arc::make_mut(object)["metadata"]["resourceVersion"] = version.to_string().into();
     }
 
     pub fn remove(&self, resource: &str, namespace: &str, name: &str) {
@@ -81,6 +91,9 @@ impl View for Memory {
         namespace: &'a str,
         name: &'a str,
     ) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
+        if *self.broken.lock() == Some(resource) {
+            return std::future::ready(Err(Status::internal("the store is away"))).boxed();
+        }
         let key = (kind(group, resource), namespace.to_owned(), name.to_owned());
         let found = self.state.lock().objects.get(&key).cloned();
         std::future::ready(found.ok_or_else(|| Status::not_found(group, resource, name))).boxed()
@@ -135,7 +148,9 @@ impl View for Memory {
         object: Object,
     ) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
         async move {
-            let existing = self.get(group, resource, object.namespace(), object.name()).await?;
+            let key = (kind(group, resource), object.namespace().to_owned(), object.name().to_owned());
+            let existing = self.state.lock().objects.get(&key).cloned();
+            let existing = existing.ok_or_else(|| Status::not_found(group, resource, object.name()))?;
             if existing.resource_version() != object.resource_version() {
                 return Err(Status::conflict(group, resource, object.name(), "the object has been modified"));
             }

@@ -2,7 +2,6 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use schema::ObjectExt;
-use x509_parser::{certification_request::X509CertificationRequest, pem::parse_x509_pem, prelude::FromDer};
 
 use super::{
     Attributes,
@@ -62,27 +61,19 @@ async fn may(authorizer: &Authorizer, attributes: &Attributes, verb: &str, signe
     false
 }
 
-/// The subject of a request: its common name, and its organizations.
-pub fn subject(request: &str) -> Result<(String, Vec<String>), String> {
+/// The subject of a `spec.request`, as the signer will read it.
+pub fn subject(request: &str) -> Result<pki::Subject, String> {
     let pem = BASE64_STANDARD.decode(request).map_err(|error| error.to_string())?;
-    let (_, block) = parse_x509_pem(&pem).map_err(|_| "PEM block type must be CERTIFICATE REQUEST")?;
-    if block.label != "CERTIFICATE REQUEST" {
-        return Err("PEM block type must be CERTIFICATE REQUEST".to_owned());
-    }
-    let (_, parsed) = X509CertificationRequest::from_der(&block.contents).map_err(|error| error.to_string())?;
-    let subject = &parsed.certification_request_info.subject;
-    let name = subject.iter_common_name().last().and_then(|name| name.as_str().ok()).unwrap_or("").to_owned();
-    let organizations = subject.iter_organization().filter_map(|name| name.as_str().ok()).map(str::to_owned);
-    Ok((name, organizations.collect()))
+    pki::Request::from_pem(&pem).map(|request| request.subject).map_err(|error| error.to_string())
 }
 
 fn check_subject(attributes: &Attributes) -> Result<(), Status> {
     if attributes.object.text("/spec/signerName") != CLIENT {
         return Ok(());
     }
-    let (_, groups) = subject(attributes.object.text("/spec/request"))
+    let subject = subject(attributes.object.text("/spec/request"))
         .map_err(|error| attributes.forbidden(&format!("failed to parse CSR: {error}")))?;
-    if groups.iter().any(|group| group == "system:masters") {
+    if subject.organizations().contains(&"system:masters") {
         let why = format!("use of {CLIENT} signer with system:masters group is not allowed");
         return Err(attributes.forbidden(&why));
     }

@@ -83,6 +83,11 @@ impl Admission {
 
     /// Completes the object. Before it gets its uid, and its name if that is generated.
     pub async fn mutate(&self, attributes: &mut Attributes) -> Result<(), Status> {
+        self.mutate_request(attributes, false).await
+    }
+
+    /// `is_post`: the name is the body's, and the URL has none.
+    pub(crate) async fn mutate_request(&self, attributes: &mut Attributes, is_post: bool) -> Result<(), Status> {
         let (mut turns, mut rounds) = (Turns::default(), Rounds::default());
         self.complete(attributes).await?;
         self.extend(attributes, &mut turns, &mut rounds).await?;
@@ -91,7 +96,7 @@ impl Admission {
             self.complete(attributes).await?;
             self.extend(attributes, &mut turns, &mut rounds).await?;
         }
-        rbac::check_escalation(&self.authorizer, attributes).await
+        rbac::check_escalation_at(&self.authorizer, attributes, if is_post { "" } else { &attributes.name }).await
     }
 
     pub fn has_mutating_webhooks(&self) -> bool {

@@ -203,6 +203,15 @@ impl Request<'_> {
             let what = if is_create { "create pods with a" } else { "update configSource to a new" };
             return self.refuse(format!("node {node:?} is not allowed to {what} non-nil configSource"));
         }
+        // Stricter than Kubernetes, which lets a node fill them in: all other nodes route these ranges to it.
+        let ranges = |node: &Object| (node.text("/spec/podCIDR").to_owned(), node.items("/spec/podCIDRs").to_vec());
+        if ranges(object) != ranges(old) {
+            return self.refuse(format!("node {node:?} is not allowed to set or modify podCIDRs"));
+        }
+        // An owner that the node can delete would let it have its Node collected, and register again without taints.
+        if is_create && !object.items("/metadata/ownerReferences").is_empty() {
+            return self.refuse(format!("node {node:?} is not allowed to set ownerReferences"));
+        }
         if !is_create {
             for (place, what) in [("/spec/taints", "taints"), ("/metadata/ownerReferences", "ownerReferences")] {
                 if object.items(place) != old.items(place) {
@@ -370,7 +379,7 @@ impl Request<'_> {
         }
         match subject(spec.text("/request")) {
             Err(error) => self.refuse(format!("unable to parse csr: {error}")),
-            Ok((name, _)) if name.strip_prefix("system:node:") == Some(self.node) => Ok(()),
+            Ok(subject) if subject.common_name.strip_prefix("system:node:") == Some(self.node) => Ok(()),
             Ok(_) => self.refuse(format!("can only create a node CSR with CN=system:node:{}", self.node)),
         }
     }

@@ -173,16 +173,17 @@ async fn charge_all(
             }
         }
         let Some((_, status)) = failed.first() else { break };
-        let mut newer: Vec<Arc<Object>> = Vec::new();
+        let mut status = status.clone();
         if turn < RETRIES && failed.iter().all(|(_, status)| status.is_conflict() || status.is_not_found()) {
-            for (name, _) in &failed {
-                match cluster.get("", "resourcequotas", namespace, name).await {
-                    Ok(quota) => newer.extend(quota),
-                    Err(_) => break,
+            let reads = failed.iter().map(|(name, _)| cluster.get("", "resourcequotas", namespace, name));
+            match futures::future::try_join_all(reads).await {
+                Ok(newer) => {
+                    quotas = newer.into_iter().flatten().collect();
+                    continue;
                 }
+                // A quota that cannot be read cannot be charged, so the writes must not pass.
+                Err(unread) => status = unread,
             }
-            quotas = newer;
-            continue;
         }
         for answer in answers.iter_mut().filter(|answer| answer.is_ok()) {
             *answer = Err(Refusal::Failed(status.clone()));

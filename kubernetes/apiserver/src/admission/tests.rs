@@ -297,3 +297,13 @@ async fn optional_plugins_work_when_they_are_turned_on() {
     fixture.create("configmaps", json!({"metadata": {"namespace": "new", "name": "m"}})).await.unwrap();
     assert!(fixture.memory.get("", "namespaces", "", "new").await.is_ok());
 }
+
+#[tokio::test]
+async fn a_write_is_refused_if_its_quota_cannot_be_read_after_a_conflict() {
+    let fixture = Fixture::new(&[("resourcequotas", quota(json!({"pods": "3"}), json!({"pods": "0"})))]);
+    fixture.memory.touch_silently("resourcequotas", "a", "q");
+    *fixture.memory.broken.lock() = Some("resourcequotas");
+    assert!(fixture.create("pods", pod(json!({}))).await.unwrap_err().contains("the store is away"));
+    *fixture.memory.broken.lock() = None;
+    fixture.create("pods", pod(json!({}))).await.unwrap();
+}

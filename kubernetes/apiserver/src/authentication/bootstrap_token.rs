@@ -4,18 +4,16 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use schema::{Object, ObjectExt, time::Time};
 use subtle::ConstantTimeEq;
 
+use super::lookup::{self, Failure};
 use crate::{User, View};
 
 const GROUP: &str = "system:bootstrappers";
 
 /// None if it is no such token, or one that is not valid (any more).
-pub async fn authenticate(view: &dyn View, token: &str, now: Time) -> Result<Option<User>, String> {
+pub async fn authenticate(view: &dyn View, token: &str, now: Time) -> Result<Option<User>, Failure> {
     let Some((id, key)) = parse(token) else { return Ok(None) };
-    match view.get("", "secrets", "kube-system", &format!("bootstrap-token-{id}")).await {
-        Ok(secret) => Ok(user(&secret, id, key, now)),
-        Err(status) if status.is_not_found() => Ok(None),
-        Err(status) => Err(status.message),
-    }
+    let secret = lookup::get(view, "secrets", "kube-system", &format!("bootstrap-token-{id}")).await?;
+    Ok(secret.and_then(|secret| user(&secret, id, key, now)))
 }
 
 fn parse(token: &str) -> Option<(&str, &str)> {

@@ -128,18 +128,18 @@ fn user(certificate: &CertificateDer<'_>) -> Result<(User, u64), String> {
     }
     let hash: String = digest(&SHA256, certificate).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     let credential = ("authentication.kubernetes.io/credential-id".to_owned(), vec![format!("X509SHA256={hash}")]);
+    let subject = pki::Subject::from_der(subject.as_raw()).map_err(|error| error.to_string())?;
     let user = User {
-        // The last one counts, as in Go.
-        name: subject.iter_common_name().last().map(text).unwrap_or_default(),
+        groups: subject.organizations().into_iter().map(str::to_owned).collect(),
+        name: subject.common_name,
         uid: uids.pop().unwrap_or_default(),
-        groups: subject.iter_organization().map(text).collect(),
         extra: BTreeMap::from([credential]),
     };
     Ok((user, u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0)))
 }
 
-/// The first common name of a certificate.
+/// The common name of a certificate; of several, the last.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    parsed.subject().iter_common_name().last()?.as_str().ok().map(str::to_owned)
+    pki::Subject::from_der(parsed.subject().as_raw()).ok().map(|subject| subject.common_name)
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
 use rustls::pki_types::UnixTime;
 
@@ -28,6 +28,27 @@ impl FrontProxy {
     pub fn authenticate(&self, peer: &PeerCertificates, headers: &HeaderMap) -> Result<Option<Arc<User>>, String> {
         // Nearly all requests are not of a proxy: they do not pay for a look at their certificate.
         let Some(name) = values(headers, &self.config.user_headers).next() else { return Ok(None) };
+        self.check(peer)?;
+        let mut user = User {
+            name: name?,
+            uid: values(headers, &self.config.uid_headers).next().transpose()?.unwrap_or_default(),
+            groups: values(headers, &self.config.group_headers).collect::<Result<_, _>>()?,
+            ..User::default()
+        };
+        for prefix in &self.config.extra_prefixes {
+            for (key, values) in extra(headers, prefix)? {
+                user.extra.entry(key).or_default().extend(values);
+            }
+        }
+        Ok(Some(Arc::new(authenticated(user))))
+    }
+
+    /// Whether the request names a user. If it comes from the proxy, it must never run as the proxy itself.
+    pub fn is_proxied(&self, peer: &PeerCertificates, headers: &HeaderMap) -> bool {
+        values(headers, &self.config.user_headers).next().is_some() && self.check(peer).is_ok()
+    }
+
+    fn check(&self, peer: &PeerCertificates) -> Result<(), String> {
         self.authorities.verify(&peer.0, UnixTime::now())?;
         if !self.config.allowed_names.is_empty() {
             let name = common_name(&peer.0[0]).unwrap_or_default();
@@ -35,13 +56,7 @@ impl FrontProxy {
                 return Err(format!("x509: subject with cn={name} is not in the allowed list"));
             }
         }
-        let user = User {
-            name,
-            uid: values(headers, &self.config.uid_headers).next().unwrap_or_default(),
-            groups: values(headers, &self.config.group_headers).collect(),
-            extra: self.config.extra_prefixes.iter().flat_map(|prefix| extra(headers, prefix)).collect(),
-        };
-        Ok(Some(Arc::new(authenticated(user))))
+        Ok(())
     }
 
     /// Aggregated servers believe these headers when they come from this server.
@@ -58,21 +73,25 @@ impl FrontProxy {
     }
 }
 
-fn values(headers: &HeaderMap, names: &[String]) -> impl Iterator<Item = String> {
-    let all = names.iter().flat_map(|name| headers.get_all(name)).filter(|value| !value.is_empty());
-    all.filter_map(|value| String::from_utf8(value.as_bytes().to_vec()).ok())
+fn values(headers: &HeaderMap, names: &[String]) -> impl Iterator<Item = Result<String, String>> {
+    names.iter().flat_map(|name| headers.get_all(name)).filter(|value| !value.is_empty()).map(text)
+}
+
+/// A header that is part of an identity. One that cannot be read is an error: without it the user would be another.
+pub fn text(value: &HeaderValue) -> Result<String, String> {
+    String::from_utf8(value.as_bytes().to_vec()).map_err(|_| format!("the header value {value:?} is not valid UTF-8"))
 }
 
 /// The headers that begin with `prefix`, by the rest of their names, in which `%2f` and the like stand for characters
 /// that headers cannot have.
-pub fn extra(headers: &HeaderMap, prefix: &str) -> BTreeMap<String, Vec<String>> {
+pub fn extra(headers: &HeaderMap, prefix: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in headers {
-        if let (Some(key), Ok(value)) = (name.as_str().strip_prefix(prefix), value.to_str()) {
+        if let Some(key) = name.as_str().strip_prefix(prefix) {
             let decoded = percent_decode_str(key).decode_utf8();
             let key = decoded.map_or_else(|_| key.to_owned(), |key| key.into_owned());
-            extra.entry(key).or_default().push(value.to_owned());
+            extra.entry(key).or_default().push(text(value)?);
         }
     }
-    extra
+    Ok(extra)
 }

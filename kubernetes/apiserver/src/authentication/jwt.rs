@@ -55,7 +55,8 @@ impl<'a> Token<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let (signed, signature) = text.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
-        let header = part(header)?;
+        // No extension is understood, so none may be marked as critical (RFC 7515, 4.1.11).
+        let header = part(header).filter(|header| header.get("crit").is_none())?;
         let header_text = |name: &str| header[name].as_str().unwrap_or("").to_owned();
         Some(Self {
             algorithm: header_text("alg"),

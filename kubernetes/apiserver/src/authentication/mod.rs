@@ -14,6 +14,7 @@ mod front_proxy;
 mod issuer;
 mod jwt;
 mod keys;
+mod lookup;
 mod review;
 mod service_account;
 mod signer;
@@ -31,7 +32,8 @@ use parking_lot::{Mutex, RwLock};
 
 pub(crate) use self::{
     aggregate::texts as aggregate,
-    front_proxy::extra as extra_headers,
+    certificate::common_name,
+    front_proxy::{extra as extra_headers, text as header_text},
     review::user_info,
     service_account::{groups as groups_of_account, username},
 };
@@ -39,6 +41,7 @@ use self::{
     certificate::Certificates,
     configuration::{Anonymous, Configuration},
     front_proxy::FrontProxy,
+    lookup::Failure,
     tokens::Tokens,
 };
 use crate::{
@@ -133,14 +136,20 @@ impl Authenticator {
         }
     }
 
-    /// 401 for a credential that is not valid.
+    /// 401 for a credential that is not valid, 503 for a token that cannot be checked now.
     pub async fn authenticate(&self, parts: &Parts) -> Result<Arc<User>, Status> {
         let mut errors: Vec<String> = Vec::new();
         if let Some(peer) = parts.extensions.get::<PeerCertificates>().filter(|peer| !peer.0.is_empty()) {
-            match self.front_proxy.read().as_ref().map(|proxy| proxy.authenticate(peer, &parts.headers)) {
-                Some(Ok(Some(user))) => return Ok(user),
-                Some(Err(error)) => errors.push(error),
-                Some(Ok(None)) | None => {}
+            if let Some(proxy) = &*self.front_proxy.read() {
+                match proxy.authenticate(peer, &parts.headers) {
+                    Ok(Some(user)) => return Ok(user),
+                    Ok(None) => {}
+                    Err(error) if proxy.is_proxied(peer, &parts.headers) => {
+                        tracing::debug!(error, "the front proxy's headers are not valid");
+                        return Err(Status::unauthorized());
+                    }
+                    Err(error) => errors.push(error),
+                }
             }
             match self.certificates.read().as_ref().map(|certificates| certificates.authenticate(peer)) {
                 Some(Ok(Some(user))) => return Ok(user),
@@ -151,7 +160,8 @@ impl Authenticator {
         match tokens::of_request(&parts.headers) {
             Ok(Some(token)) => match self.tokens.authenticate(&token).await {
                 Ok(user) => return Ok(user),
-                Err(error) => errors.push(error),
+                Err(Failure::Invalid(error)) => errors.push(error),
+                Err(Failure::Unavailable(cause)) => return Err(lookup::unavailable(&cause)),
             },
             Ok(None) => {}
             Err(error) => errors.push(error),

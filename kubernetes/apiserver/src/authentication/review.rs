@@ -3,7 +3,10 @@
 use schema::{Object, ObjectExt, time};
 use serde_json::{Map, Value, json};
 
-use super::Authenticator;
+use super::{
+    Authenticator,
+    lookup::{Failure, unavailable},
+};
 use crate::{Status, User};
 
 /// A user as reviews show them.
@@ -56,7 +59,8 @@ impl Authenticator {
                 }
                 Ok(status)
             }
-            Err(error) => Ok(json!({"user": {}, "error": error})),
+            Err(Failure::Invalid(error)) => Ok(json!({"user": {}, "error": error})),
+            Err(Failure::Unavailable(cause)) => Err(unavailable(&cause)),
         }
     }
 }

@@ -11,7 +11,13 @@ use schema::{
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq;
 
-use super::{aggregate, jwt::Token, keys::Keys, signer::ExternalSigner};
+use super::{
+    aggregate,
+    jwt::Token,
+    keys::Keys,
+    lookup::{self, Failure, Living},
+    signer::ExternalSigner,
+};
 use crate::{Status, User, View};
 
 /// Who issues the tokens that are kept in secrets and never expire.
@@ -25,6 +31,7 @@ const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
 pub struct ServiceAccounts {
     pub(super) view: Arc<dyn View>,
+    living: Living,
     pub issuers: Vec<String>,
     pub keys: Keys,
     /// Whom tokens are for that do not say.
@@ -48,6 +55,7 @@ impl ServiceAccounts {
         let audiences = if config.audiences.is_empty() { &config.issuers } else { &config.audiences };
         Ok(Self {
             view,
+            living: Living::default(),
             issuers: config.issuers.clone(),
             keys: Keys::new(config)?,
             audiences: audiences.clone(),
@@ -57,8 +65,9 @@ impl ServiceAccounts {
         })
     }
 
-    /// Waits for the program that signs, if there is one.
+    /// Starts to follow accounts and pods, and waits for the program that signs, if there is one.
     pub async fn start(&self) -> Result<(), String> {
+        self.living.start(&*self.view);
         let Some(signer) = self.keys.external() else { return Ok(()) };
         let longest = signer.start().await.map_err(|why| format!("while setting up external-jwt-signer: {why}"))?;
         let needed = self.longest.unwrap_or(SHORTEST_SECONDS);
@@ -80,7 +89,7 @@ impl ServiceAccounts {
         text: &str,
         wanted: &[String],
         now: Time,
-    ) -> Result<Option<(User, Vec<String>)>, String> {
+    ) -> Result<Option<(User, Vec<String>)>, Failure> {
         let Some(token) = Token::parse(text) else { return Ok(None) };
         let claims = &token.claims;
         let issuer = claims.text("/iss");
@@ -101,7 +110,8 @@ impl ServiceAccounts {
                 "token audiences {} is invalid for the target audiences {}",
                 quoted(&audiences),
                 quoted(wanted)
-            ));
+            )
+            .into());
         }
         let user = match is_legacy {
             true => self.check_legacy(text, claims, now).await?,
@@ -122,42 +132,42 @@ impl ServiceAccounts {
         Ok(())
     }
 
-    async fn check(&self, claims: &Value, now: Time) -> Result<User, String> {
+    async fn account(&self, namespace: &str, name: &str) -> Result<Arc<Object>, Failure> {
+        let account = lookup::get(&*self.view, "serviceaccounts", namespace, name).await?;
+        account.ok_or_else(|| Status::not_found("", "serviceaccounts", name).message.into())
+    }
+
+    async fn check(&self, claims: &Value, now: Time) -> Result<User, Failure> {
         check_times(claims, now)?;
         let own = &claims["kubernetes.io"];
         let (namespace, name, uid) =
             (own.text("/namespace"), own.text("/serviceaccount/name"), own.text("/serviceaccount/uid"));
-        let get = |resource: &'static str, name: &str| {
-            let name = name.to_owned();
-            async move {
-                let namespace = if resource == "nodes" { "" } else { namespace };
-                self.view.get("", resource, namespace, &name).await
+        if !self.living.has("serviceaccounts", namespace, name, uid) {
+            let account = self.account(namespace, name).await?;
+            if account.uid() != uid {
+                return Err(format!("service account UID ({}) does not match claim ({uid})", account.uid()).into());
             }
-        };
-        let account = get("serviceaccounts", name).await.map_err(|status| status.message)?;
-        if account.uid() != uid {
-            return Err(format!("service account UID ({}) does not match claim ({uid})", account.uid()));
-        }
-        if is_gone(&account, now) {
-            return Err(format!("service account {namespace}/{name} has been deleted"));
+            if is_gone(&account, now) {
+                return Err(format!("service account {namespace}/{name} has been deleted").into());
+            }
         }
         for (field, resource) in [("secret", "secrets"), ("pod", "pods"), ("node", "nodes")] {
             let Some(reference) = own.get(field) else { continue };
+            let namespace = if field == "node" { "" } else { namespace };
+            let (name, uid) = (reference.text("/name"), reference.text("/uid"));
             // The node of a token that is bound to a pod is only told.
-            if field == "node" && own.get("pod").is_some() {
+            if field == "node" && own.get("pod").is_some() || self.living.has(resource, namespace, name, uid) {
                 continue;
             }
-            let invalidated = |_: Status| "service account token has been invalidated".to_owned();
-            let object = get(resource, reference.text("/name")).await.map_err(invalidated)?;
-            if object.uid() != reference.text("/uid") {
-                return Err(format!(
-                    "{field} UID ({}) does not match service account {field} ref claim ({})",
-                    object.uid(),
-                    reference.text("/uid")
-                ));
+            let invalidated = || "service account token has been invalidated".to_owned();
+            let object = lookup::get(&*self.view, resource, namespace, name).await?.ok_or_else(invalidated)?;
+            if object.uid() != uid {
+                let found = object.uid();
+                let why = format!("{field} UID ({found}) does not match service account {field} ref claim ({uid})");
+                return Err(why.into());
             }
             if is_gone(&object, now) {
-                return Err("service account token has been invalidated".to_owned());
+                return Err(invalidated().into());
             }
         }
         let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -180,7 +190,7 @@ impl ServiceAccounts {
     }
 
     /// A token that is kept in a secret, and valid as long as it stands there.
-    async fn check_legacy(&self, text: &str, claims: &Value, now: Time) -> Result<User, String> {
+    async fn check_legacy(&self, text: &str, claims: &Value, now: Time) -> Result<User, Failure> {
         let claim = |name: &str| claims[format!("kubernetes.io/serviceaccount/{name}")].as_str().unwrap_or("");
         let (namespace, secret_name) = (claim("namespace"), claim("secret.name"));
         let (name, uid) = (claim("service-account.name"), claim("service-account.uid"));
@@ -193,24 +203,25 @@ impl ServiceAccounts {
             (uid, "serviceAccountUID"),
         ] {
             if value.is_empty() {
-                return Err(format!("{what} claim is missing"));
+                return Err(format!("{what} claim is missing").into());
             }
         }
         if subject != username(namespace, name) {
-            return Err("sub claim is invalid".to_owned());
+            return Err("sub claim is invalid".to_owned().into());
         }
-        let secret = self.view.get("", "secrets", namespace, secret_name).await;
-        let secret = secret.ok().filter(|secret| !secret.is_deleted()).ok_or("Token has been invalidated")?;
+        let secret = lookup::get(&*self.view, "secrets", namespace, secret_name).await?;
+        let secret =
+            secret.filter(|secret| !secret.is_deleted()).ok_or_else(|| "Token has been invalidated".to_owned())?;
         let kept = BASE64_STANDARD.decode(secret.text("/data/token")).unwrap_or_default();
         if !bool::from(kept.ct_eq(text.as_bytes())) {
-            return Err("Token does not match server's copy".to_owned());
+            return Err("Token does not match server's copy".to_owned().into());
         }
-        let account = self.view.get("", "serviceaccounts", namespace, name).await.map_err(|status| status.message)?;
+        let account = self.account(namespace, name).await?;
         if account.is_deleted() {
-            return Err(format!("ServiceAccount {namespace}/{name} has been deleted"));
+            return Err(format!("ServiceAccount {namespace}/{name} has been deleted").into());
         }
         if account.uid() != uid {
-            return Err(format!("ServiceAccount UID ({}) does not match claim ({uid})", account.uid()));
+            return Err(format!("ServiceAccount UID ({}) does not match claim ({uid})", account.uid()).into());
         }
         self.mark_used(&secret, now).await;
         if secret.label(INVALID_SINCE).is_some_and(|since| !since.is_empty()) {
@@ -218,7 +229,8 @@ impl ServiceAccounts {
                 "the token in secret {namespace}/{secret_name} for service account {namespace}/{name} has been marked \
                  invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the \
                  '{INVALID_SINCE}' label from the secret to temporarily allow use of this token"
-            ));
+            )
+            .into());
         }
         Ok(User {
             name: username(namespace, name),

@@ -201,7 +201,7 @@ async fn a_token_in_a_secret_is_valid_while_it_stands_there() {
     assert!(secret.label("kubernetes.io/legacy-token-last-used").is_some());
     memory.put("secrets", json!({"metadata": metadata, "data": {"token": BASE64_STANDARD.encode("another")}}));
     let error = authenticator.tokens.review(&token, &[ISSUER.to_owned()]).await.unwrap_err();
-    assert_eq!(error, "[invalid bearer token, Token does not match server's copy]");
+    assert_eq!(error, Failure::Invalid("[invalid bearer token, Token does not match server's copy]".to_owned()));
 }
 
 #[test]
@@ -300,4 +300,49 @@ fn an_issuer_may_sign_with_p521() {
         let token = super::jwt::Token::parse(&token).unwrap();
         assert_eq!(super::jwt::PublicKey::from_jwk(&jwk).unwrap().verifies(&token), is_signed);
     }
+}
+
+#[tokio::test]
+async fn a_failing_store_does_not_make_a_token_invalid() {
+    let (authenticator, memory, _) = with_accounts();
+    let answer = authenticator.token("a", "default", json!({"spec": {}})).await.unwrap();
+    let token = answer.text("/status/token");
+    let bearer = |token: &str| request(None, &[("authorization", &format!("Bearer {token}"))]);
+    let review = async || {
+        let answer = authenticator.review(&User::default(), "tokenreviews", json!({"spec": {"token": token}})).await;
+        answer.map(|answer| answer.flag("/status/authenticated")).map_err(|status| status.code)
+    };
+    *memory.broken.lock() = Some("secrets");
+    assert_eq!(code(&authenticator, &bearer("abcdef.0123456789abcdef")).await, 503);
+    *memory.broken.lock() = Some("serviceaccounts");
+    assert_eq!((code(&authenticator, &bearer(token)).await, review().await), (503, Err(503)));
+
+    // Once the accounts are mirrored, the store is not needed. A deletion still ends the token.
+    authenticator.start().await.unwrap();
+    let until = async |expected| {
+        let waiting = async {
+            while review().await != Ok(expected) {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), waiting).await.unwrap();
+    };
+    until(true).await;
+    *memory.broken.lock() = None;
+    memory.remove("serviceaccounts", "a", "default");
+    until(false).await;
+}
+
+#[tokio::test]
+async fn a_front_proxy_never_runs_a_users_request_as_itself() {
+    let authority = Authority::new("both");
+    let front_proxy = Some(FrontProxyConfig::usual(authority.pem.clone(), "proxy"));
+    let config = Config { client_ca: Some(authority.pem.clone()), front_proxy, ..Config::default() };
+    let authenticator = Authenticator::new(&config, Memory::new()).unwrap();
+    let proxy = authority.issue("proxy", "system:masters", 2999);
+    let mut parts = request(Some(&proxy), &[("x-remote-user", "jörg"), ("x-remote-extra-city", "Köln")]);
+    let user = authenticator.authenticate(&parts).await.unwrap();
+    assert_eq!((user.name.as_str(), user.extra["city"][0].as_str()), ("jörg", "Köln"));
+    parts.headers.insert("x-remote-user", http::HeaderValue::from_bytes(b"j\xf6rg").unwrap());
+    assert_eq!(code(&authenticator, &parts).await, 401);
 }

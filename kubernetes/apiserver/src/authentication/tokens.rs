@@ -16,6 +16,7 @@ use super::{
     authenticated, bootstrap_token,
     configuration::Configuration,
     issuer::JwtIssuer,
+    lookup::Failure,
     service_account::{ServiceAccounts, refusal},
     token_file,
     webhook::Webhook,
@@ -79,7 +80,7 @@ impl Tokens {
         &self.audiences
     }
 
-    pub async fn authenticate(&self, token: &str) -> Result<Arc<User>, String> {
+    pub async fn authenticate(&self, token: &str) -> Result<Arc<User>, Failure> {
         let hash: [u8; 32] = digest(&SHA256, token.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes");
         if let Some((user, until)) = self.known.read().get(&hash)
             && Instant::now() < *until
@@ -101,7 +102,7 @@ impl Tokens {
     }
 
     /// Whose token it is, and for which of the `wanted` audiences; or all that speaks against it.
-    pub async fn review(&self, token: &str, wanted: &[String]) -> Result<(User, Vec<String>), String> {
+    pub async fn review(&self, token: &str, wanted: &[String]) -> Result<(User, Vec<String>), Failure> {
         let now = time::now();
         let mut errors: Vec<String> = Vec::new();
         // Most tokens do not say whom they are for: it is this server.
@@ -114,15 +115,15 @@ impl Tokens {
             match accounts.authenticate(token, wanted, now).await {
                 Ok(Some((user, audiences))) => return Ok((authenticated(user), audiences)),
                 Ok(None) => {}
-                Err(error) => errors.push(error),
+                Err(Failure::Invalid(error)) => errors.push(error),
+                Err(unavailable) => return Err(unavailable),
             }
         }
-        if self.bootstrap && is_for_us {
-            match bootstrap_token::authenticate(&*self.view, token, now).await {
-                Ok(Some(user)) => return Ok((authenticated(user), common)),
-                Ok(None) => {}
-                Err(error) => errors.push(error),
-            }
+        if self.bootstrap
+            && is_for_us
+            && let Some(user) = bootstrap_token::authenticate(&*self.view, token, now).await?
+        {
+            return Ok((authenticated(user), common));
         }
         let issuers = self.issuers.read().clone();
         for issuer in issuers.iter().filter(|_| is_for_us) {
@@ -146,7 +147,7 @@ impl Tokens {
                 Err(error) => errors.push(error),
             }
         }
-        Err(refusal(&errors))
+        Err(refusal(&errors).into())
     }
 }
 

@@ -26,7 +26,7 @@ impl Webhook {
     }
 
     pub async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<Answer, String> {
-        let question = format!("{}\n{token}", audiences.join("\n"));
+        let question = json!([audiences, token]).to_string();
         let hash: [u8; 32] = digest(&SHA256, question.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes");
         if let Some(answer) = self.reviewer.known(&hash) {
             return Ok(answer);

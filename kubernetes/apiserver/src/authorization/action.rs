@@ -38,13 +38,25 @@ impl<'a> From<&'a RequestInfo> for Action<'a> {
     }
 }
 
-impl Action<'_> {
+impl<'a> Action<'a> {
+    /// The field selector's terms: the field, whether it must equal the value, and the value. A selector with escapes
+    /// has none here, which makes the question broader and so cannot allow more.
+    pub(super) fn field_terms(&self) -> impl Iterator<Item = (&'a str, bool, &'a str)> + use<'a> {
+        let fields = if self.fields.contains('\\') { "" } else { self.fields };
+        fields.split(',').filter_map(|term| {
+            let (field, value) = term.split_once('=')?;
+            Some(match field.strip_suffix('!') {
+                Some(field) => (field, false, value),
+                None => (field, true, value.strip_prefix('=').unwrap_or(value)),
+            })
+        })
+    }
+
     /// With the name of the one object that a list or watch selects: rules are about that object then.
     pub fn with_selected_name(mut self) -> Self {
-        let is_collection = ["list", "watch", "deletecollection"].contains(&self.verb);
-        if self.name.is_empty() && is_collection && !self.fields.is_empty() {
-            let selected = self.fields.split(',').find_map(|term| term.trim().strip_prefix("metadata.name="));
-            self.name = selected.map_or("", |name| name.trim_start_matches('='));
+        if self.name.is_empty() && ["list", "watch"].contains(&self.verb) {
+            let selected = self.field_terms().find(|(field, is_equal, _)| *field == "metadata.name" && *is_equal);
+            self.name = selected.map_or("", |(_, _, name)| name);
         }
         self
     }

@@ -10,7 +10,7 @@ use http::HeaderMap;
 use super::{Action, Authorizer};
 use crate::{
     RequestInfo, Status, User,
-    authentication::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, extra_headers, groups_of_account},
+    authentication::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, extra_headers, groups_of_account, header_text},
 };
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
@@ -205,13 +205,13 @@ fn wrong_extra(key: &str, values: &[String]) -> Option<&'static str> {
 
 /// Whom the headers ask for.
 fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
-    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("").to_owned();
-    let groups = headers.get_all("impersonate-group").iter().filter_map(|group| group.to_str().ok());
+    let text = |name: &str| headers.get(name).map_or(Ok(String::new()), header_text).map_err(Status::bad_request);
+    let groups = headers.get_all("impersonate-group").iter().map(header_text);
     let user = User {
-        name: text("impersonate-user"),
-        uid: text("impersonate-uid"),
-        groups: groups.map(str::to_owned).collect(),
-        extra: extra_headers(headers, "impersonate-extra-"),
+        name: text("impersonate-user")?,
+        uid: text("impersonate-uid")?,
+        groups: groups.collect::<Result<_, _>>().map_err(Status::bad_request)?,
+        extra: extra_headers(headers, "impersonate-extra-").map_err(Status::bad_request)?,
     };
     if !user.name.is_empty() {
         return Ok(Some(user));

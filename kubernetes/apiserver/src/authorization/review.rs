@@ -145,6 +145,11 @@ fn selector(selector: &Value) -> String {
     }
     let requirements = selector.items("/requirements").iter().filter_map(|requirement| {
         let (key, values) = (requirement.text("/key"), requirement.items("/values"));
+        // Written out, such a text would read as further terms.
+        let has_syntax = |text: &str| text.contains([',', '=', '!', '(', ')', '\\', ' ']);
+        if has_syntax(key) || values.iter().filter_map(Value::as_str).any(has_syntax) {
+            return None;
+        }
         match (requirement.text("/operator"), values) {
             ("In", [value]) => Some(format!("{key}={}", value.as_str()?)),
             ("NotIn", [value]) => Some(format!("{key}!={}", value.as_str()?)),

@@ -63,13 +63,12 @@ fn requirement(key: &str, operator: &str, values: &[String]) -> Value {
 }
 
 /// `spec.nodeName=n1,metadata.name!=a`, term by term.
-fn fields(text: &str) -> Vec<Value> {
-    let terms = text.split(',').filter_map(|term| {
-        let (key, rest) = term.split_at(term.find(['=', '!'])?);
-        let operator = if rest.starts_with('!') { "NotIn" } else { "In" };
-        Some(requirement(key.trim(), operator, &[rest.trim_start_matches(['=', '!']).to_owned()]))
-    });
-    terms.collect()
+fn fields(action: &Action<'_>) -> Vec<Value> {
+    let operator = |is_equal: bool| if is_equal { "In" } else { "NotIn" };
+    action
+        .field_terms()
+        .map(|(key, is_equal, value)| requirement(key, operator(is_equal), &[value.to_owned()]))
+        .collect()
 }
 
 fn labels(text: &str) -> Vec<Value> {
@@ -102,7 +101,7 @@ fn question(user: &User, action: &Action<'_>) -> Value {
         "verb": action.verb, "group": action.group, "version": action.version, "resource": action.resource,
         "subresource": action.subresource, "namespace": action.namespace, "name": action.name,
     });
-    for (selector, terms) in [("fieldSelector", fields(action.fields)), ("labelSelector", labels(action.labels))] {
+    for (selector, terms) in [("fieldSelector", fields(action)), ("labelSelector", labels(action.labels))] {
         if !terms.is_empty() {
             attributes[selector] = json!({ "requirements": terms });
         }

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use super::{
     document::{document, type_of},
     negotiate::{Accepted, Form, Media},
+    pod_networks,
     query::Query,
 };
 use crate::{
@@ -42,6 +43,8 @@ pub struct Encoder {
     /// What a row of a table shows of its object.
     include: Include,
     scales: Option<&'static Table>,
+    /// Whether pods are cut down to their network fields.
+    is_reduced: bool,
     /// Whether a watch has told yet which columns there are.
     told_columns: Arc<AtomicBool>,
     /// Tells this form from all others.
@@ -61,12 +64,35 @@ impl Encoder {
         };
         let mut hasher = DefaultHasher::new();
         (&accepted, include as u8, &resource.group, &resource.version).hash(&mut hasher);
-        Ok(Encoder { resource, accepted, include, scales: None, told_columns: Arc::default(), number: hasher.finish() })
+        Ok(Encoder {
+            resource,
+            accepted,
+            include,
+            scales: None,
+            is_reduced: false,
+            told_columns: Arc::default(),
+            number: hasher.finish(),
+        })
     }
 
     /// For the resource's `Scale`.
     pub fn of_scales(self, scale: &TypeRef) -> Encoder {
         Encoder { scales: Some(Table::of(scale)), ..self }
+    }
+
+    /// For `podnetworks`. Events in this form are shared apart from those of whole pods.
+    pub fn of_pod_networks(self) -> Encoder {
+        Encoder { is_reduced: true, number: !self.number, ..self }
+    }
+
+    /// A stored value, as much of it as this form shows.
+    fn decode(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
+        if !self.is_reduced {
+            return self.resource.decode(value, revision);
+        }
+        let mut pod = pod_networks::read(value).ok_or_else(|| Status::internal("a stored Pod cannot be read"))?;
+        pod["metadata"]["resourceVersion"] = revision.to_string().into();
+        Ok(pod)
     }
 
     fn table(&self) -> &Table {
@@ -91,13 +117,13 @@ impl Encoder {
     /// Whether a stored value can be copied out as it is.
     fn copies(&self, value: &[u8]) -> bool {
         let is_settled = self.resource.custom.as_ref().is_none_or(|custom| custom.is_settled);
-        is_settled && self.accepted == Accepted::json() && value.starts_with(&self.resource.head)
+        !self.is_reduced && is_settled && self.accepted == Accepted::json() && value.starts_with(&self.resource.head)
     }
 
     /// Whether a stored value becomes protobuf without being decoded.
     fn transcodes(&self, value: &[u8]) -> bool {
         let Accepted { media, form, .. } = self.accepted;
-        (media, form) == (Media::Protobuf, Form::Whole) && value.starts_with(&self.resource.head)
+        !self.is_reduced && (media, form) == (Media::Protobuf, Form::Whole) && value.starts_with(&self.resource.head)
     }
 
     fn transcoded(&self, value: &[u8], revision: i64) -> Option<Vec<u8>> {
@@ -117,7 +143,7 @@ impl Encoder {
         if let Some(body) = self.transcoded(&item.value, item.revision) {
             return Ok(body.into());
         }
-        let mut object = self.resource.decode(&item.value, item.revision)?;
+        let mut object = self.decode(&item.value, item.revision)?;
         if item.revision == 0
             && let Some(metadata) = object["metadata"].as_object_mut()
         {
@@ -161,7 +187,7 @@ impl Encoder {
 
     /// Items of a list, which have the type `of`: in protobuf, or in JSON with a comma before each.
     pub fn items(&self, mut items: Vec<Stored>, of: Option<&TypeRef>) -> Result<Bytes, Status> {
-        let decode = |item: &Stored| self.resource.decode(&item.value, item.revision);
+        let decode = |item: &Stored| self.decode(&item.value, item.revision);
         if self.accepted.form == Form::Table && self.resource.is(flow::GROUP, "flowschemas") {
             items.sort_by_cached_key(|item| decode(item).ok()?.int("/spec/matchingPrecedence"));
         }
@@ -203,7 +229,15 @@ impl Encoder {
         if self.accepted.form == Form::Table && !self.told_columns.load(Ordering::Relaxed) {
             return self.frame(kind, event.value(kind)?, event.revision);
         }
-        event.encoded(self.number, kind, || self.frame(kind, event.value(kind)?, event.revision))
+        let frame = event.encoded(self.number, kind, || {
+            // Most changes of a pod leave its network fields alone. An empty frame records that for the other watchers.
+            let shown = |value: &Option<Bytes>| pod_networks::read(value.as_ref()?);
+            if self.is_reduced && kind == Kind::Modified && shown(&event.old) == shown(&event.new) {
+                return Some(Bytes::new());
+            }
+            self.frame(kind, event.value(kind)?, event.revision)
+        });
+        frame.filter(|frame| !frame.is_empty())
     }
 
     /// The frame for a stored value.
@@ -218,7 +252,7 @@ impl Encoder {
         if let Some(body) = self.transcoded(value, revision) {
             return Some(protobuf_frame(kind.as_str(), &body));
         }
-        let object = self.resource.decode(value, revision).ok()?;
+        let object = self.decode(value, revision).ok()?;
         self.told(kind.as_str(), object)
     }
 

@@ -12,6 +12,7 @@ mod list;
 pub mod negotiate;
 pub mod openapi;
 pub mod path;
+mod pod_networks;
 pub mod query;
 pub mod resources;
 pub mod root;
@@ -161,11 +162,11 @@ pub async fn serve(
             }
         }
     };
-    let action = Action {
-        fields: query.text("fieldSelector"),
-        labels: query.text("labelSelector"),
-        ..Action::from(&target.info)
-    };
+    let mut action = Action::from(&target.info);
+    // Other verbs ignore selectors, so an authorizer must not take them as narrowing the request.
+    if matches!(target.info.verb, Verb::List | Verb::Watch | Verb::DeleteCollection) {
+        (action.fields, action.labels) = (query.text("fieldSelector"), query.text("labelSelector"));
+    }
     let decision = server.guard.authorizer.authorize(&user, &action).await;
     remarks.decided(&decision);
     if !decision.allowed {

@@ -3,7 +3,10 @@
 use http::Method;
 use percent_encoding::percent_decode_str;
 
-use super::{query::Query, route::method_not_allowed};
+use super::{
+    query::Query,
+    route::{method_not_allowed, not_found},
+};
 use crate::{RequestInfo, Status, Verb};
 
 /// A request's address, taken apart.
@@ -80,7 +83,9 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
         rest.push('/');
     }
     match info.verb {
-        _ if is_watch_path => info.verb = Verb::Watch,
+        Verb::Get if is_watch_path => info.verb = Verb::Watch,
+        // The request would be authorized as a watch and then passed on with its own method.
+        _ if is_watch_path => return Err(if info.subresource.is_empty() { method_not_allowed() } else { not_found() }),
         Verb::Get if info.name.is_empty() => {
             info.verb = if query.flag("watch").unwrap_or(false) { Verb::Watch } else { Verb::List };
             // Who may see only one object may list it.

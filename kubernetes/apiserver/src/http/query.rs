@@ -139,6 +139,7 @@ pub const NOT_OLDER: &str = "NotOlderThan";
 /// How a write is to be made.
 #[derive(Debug, Clone, Default)]
 pub struct WriteOptions {
+    pub is_post: bool,
     pub is_patch: bool,
     pub is_apply: bool,
     pub is_for_collection: bool,
@@ -192,6 +193,7 @@ impl WriteOptions {
             .filter_map(|name| Some((name.to_owned(), query.find(name)?.into())))
             .collect();
         Ok(WriteOptions {
+            is_post: kind == "CreateOptions",
             is_patch: kind == "PatchOptions",
             is_apply,
             is_for_collection: false,

@@ -18,6 +18,7 @@ use super::{
     encode::Encoder,
     list,
     negotiate::{Media, Offer, unsupported},
+    pod_networks,
     query::{ListOptions, WriteOptions},
     route,
 };
@@ -39,9 +40,17 @@ use crate::{
 pub async fn serve(server: &Arc<Server>, asked: &Asked, body: Body) -> Result<Response<Body>, Status> {
     let info = &asked.target.info;
     let catalog = server.registry.catalog();
-    let Some(resource) = catalog.find(&info.group, &info.version, &info.resource) else {
+    let is_pod_networks = pod_networks::is_asked(info);
+    let found = match is_pod_networks {
+        true => catalog.find("", "v1", "pods"),
+        false => catalog.find(&info.group, &info.version, &info.resource),
+    };
+    let Some(resource) = found else {
         return route::unknown(&catalog, &info.group);
     };
+    if is_pod_networks {
+        pod_networks::check(asked, resource)?;
+    }
     route::check(&asked.target, resource)?;
     if !resource.deprecation.is_empty() {
         asked.notes.warn(resource.deprecation.as_ref());
@@ -83,7 +92,8 @@ impl<'a> Request<'a> {
         // What is only asked, as whether one may do something, has no columns.
         let tables = self.resource.has_verb("list");
         let offer = Offer { protobuf: self.resource.built_in.is_some(), stream, tables, ..Offer::OBJECT };
-        Encoder::new(self.resource.clone(), self.asked.accepted(offer)?, &self.asked.query)
+        let encoder = Encoder::new(self.resource.clone(), self.asked.accepted(offer)?, &self.asked.query)?;
+        Ok(if pod_networks::is_asked(&self.asked.target.info) { encoder.of_pod_networks() } else { encoder })
     }
 
     /// The objects' namespace; that of a namespace is none.

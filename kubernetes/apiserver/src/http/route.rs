@@ -20,7 +20,9 @@ pub fn check(target: &Target, resource: &Resource) -> Result<(), Status> {
         resource.namespaced && (is_read_of_many || info.name.is_empty() && resource.custom.is_none());
     let has_more = !target.rest.trim_matches('/').is_empty() && info.subresource != "proxy";
     let has_slash = info.name.contains('/') || info.namespace.contains('/');
-    if !is_in_scope && !is_of_all_namespaces || has_more || has_slash {
+    // No subresource can be listed or watched, and a proxy would take the request for a GET.
+    let is_read_of_parts = is_read_of_many && !info.subresource.is_empty();
+    if !is_in_scope && !is_of_all_namespaces || has_more || has_slash || is_read_of_parts {
         return Err(not_found());
     }
     let unknown = || match resource.custom {
@@ -51,7 +53,7 @@ pub fn unknown(catalog: &Catalog, group: &str) -> Result<Response<Body>, Status>
     if is_built_in { Err(not_found()) } else { Ok(nothing()) }
 }
 
-fn not_found() -> Status {
+pub fn not_found() -> Status {
     without_details(Status::new(404, "NotFound", "the server could not find the requested resource"))
 }
 

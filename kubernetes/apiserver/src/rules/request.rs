@@ -3,11 +3,7 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use schema::{Cause, Object, ObjectExt, time};
 use serde_json::json;
-use x509_parser::{
-    pem::{Pem, parse_x509_pem},
-    prelude::{FromDer, X509CertificationRequest, X509Error},
-    public_key::PublicKey,
-};
+use x509_parser::pem::Pem;
 
 use crate::{User, write::metadata::copy};
 
@@ -82,15 +78,11 @@ pub fn unreadable(new: &Object, old: Option<&Object>) -> Option<Cause> {
     })
 }
 
-/// Signatures of kinds that the library cannot check are left to the signer.
+/// Signatures of kinds that cannot be verified here are left to the signer.
 fn check_request(pem: &[u8]) -> Result<(), String> {
-    let (_, block) = parse_x509_pem(pem).map_err(|_| "PEM block type must be CERTIFICATE REQUEST")?;
-    let (_, request) = X509CertificationRequest::from_der(&block.contents).map_err(|error| error.to_string())?;
-    let key = request.certification_request_info.subject_pki.parsed();
-    let is_short = matches!(key, Ok(PublicKey::RSA(key)) if key.modulus.len() < 256);
-    match request.verify_signature() {
-        Err(error @ X509Error::SignatureVerificationError) if !is_short => Err(error.to_string()),
-        _ => Ok(()),
+    match pki::Request::from_pem(pem).and_then(|request| request.verified_key().map(drop)) {
+        Ok(()) | Err(pki::Error::UnsupportedAlgorithm) => Ok(()),
+        Err(error) => Err(error.to_string()),
     }
 }
 

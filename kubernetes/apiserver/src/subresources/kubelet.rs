@@ -2,13 +2,16 @@
 
 use form_urlencoded::Serializer;
 use http::{HeaderValue, Request as HttpRequest, Response, header};
+use rustls::pki_types::ServerName;
 use schema::{Object, ObjectExt};
 use serde_json::json;
 use streams::{Streams, forward};
+use tokio_rustls::TlsConnector;
 
 use crate::{
     Action, Cause, Status, Verb, View,
-    connect::{Connection, connect},
+    authentication::common_name,
+    connect::{CONNECT, Connection, connect},
     http::{
         body::{self, Body},
         query::Query,
@@ -20,23 +23,57 @@ use crate::{
 
 const PORT: u16 = 10250;
 
-/// A connection to the kubelet of a node, and the node's address.
-pub async fn reach(request: &Request<'_>, node: &str, port: Option<u16>) -> Result<(Connection, String), Status> {
-    let view = Inside(request.server.registry.clone());
-    let node = view.get("", "nodes", "", node).await?;
-    let all = node.items("/status/addresses");
-    let preferred = &request.server.registry.config.kubelet_addresses;
-    let found = preferred.iter().find_map(|kind| all.iter().find(|address| address["type"] == *kind));
-    let Some(address) = found.map(|address| address.text("/address").to_owned()) else {
-        return Err(Status::internal(&format!("no preferred addresses found; known addresses: {}", json!(all))));
-    };
-    let known = node.int("/status/daemonEndpoints/kubeletEndpoint/Port").and_then(|port| u16::try_from(port).ok());
-    let port = port.or(known.filter(|port| *port != 0)).unwrap_or(PORT);
-    let is_log = request.asked.target.info.subresource == "log";
-    let is_unchecked = is_log && request.asked.query.flag("insecureSkipTLSVerifyBackend") == Some(true);
-    let tls = request.server.kubelet_tls.read().with(is_unchecked);
-    let connection = connect(&view.0.config.egress, (&address, port), Some(&tls), &address).await?;
-    Ok((connection, format!("{address}:{port}")))
+/// Where a node's kubelet listens, as the node itself reports it.
+pub struct Kubelet<'a> {
+    node: &'a str,
+    pub host: String,
+    pub port: u16,
+}
+
+impl<'a> Kubelet<'a> {
+    pub async fn of(request: &Request<'_>, name: &'a str) -> Result<Self, Status> {
+        let node = Inside(request.server.registry.clone()).get("", "nodes", "", name).await?;
+        let all = node.items("/status/addresses");
+        let preferred = &request.server.registry.config.kubelet_addresses;
+        let found = preferred.iter().find_map(|kind| all.iter().find(|address| address["type"] == *kind));
+        let Some(host) = found.map(|address| address.text("/address").to_owned()) else {
+            return Err(Status::internal(&format!("no preferred addresses found; known addresses: {}", json!(all))));
+        };
+        let known = node.int("/status/daemonEndpoints/kubeletEndpoint/Port").and_then(|port| u16::try_from(port).ok());
+        Ok(Self { node: name, host, port: known.filter(|port| *port != 0).unwrap_or(PORT) })
+    }
+
+    /// Connects to `address`, which is the host or one of its addresses, with the kubelet client certificate.
+    pub async fn connect(&self, request: &Request<'_>, address: &str) -> Result<Connection, Status> {
+        let is_log = request.asked.target.info.subresource == "log";
+        let is_unchecked = is_log && request.asked.query.flag("insecureSkipTLSVerifyBackend") == Some(true);
+        let tls = TlsConnector::from(request.server.kubelet_tls.read().with(is_unchecked));
+        let name = ServerName::try_from(self.host.clone()).map_err(|error| unreachable(&error))?;
+        let stream = connect(&request.server.registry.config.egress, (address, self.port), None, "").await?;
+        let stream = tokio::time::timeout(CONNECT, tls.connect(name, stream)).await;
+        let stream = stream.map_err(|late| unreachable(&late))?.map_err(|error| unreachable(&error))?;
+        // A node can report the address and port of another node or of an API server, which would then run requests
+        // with this server's permissions.
+        let shown = stream.get_ref().1.peer_certificates().and_then(|chain| common_name(chain.first()?));
+        let is_other = |name: &String| {
+            name == "kube-apiserver" || name.strip_prefix("system:node:").is_some_and(|node| node != self.node)
+        };
+        if let Some(other) = shown.filter(is_other) {
+            let why = format!("the address that node {:?} reports is served by {other:?}", self.node);
+            return Err(unreachable(&std::io::Error::other(why)));
+        }
+        Ok(Box::new(stream))
+    }
+}
+
+/// A connection to the kubelet of a node, and its `host:port`.
+async fn reach(request: &Request<'_>, node: &str) -> Result<(Connection, String), Status> {
+    let kubelet = Kubelet::of(request, node).await?;
+    Ok((kubelet.connect(request, &kubelet.host).await?, authority(&kubelet.host, kubelet.port)))
+}
+
+pub fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// The container that is meant: the only one, if none is named.
@@ -104,7 +141,7 @@ pub async fn log(request: &Request<'_>) -> Result<Response<Body>, Status> {
         return Ok(body::response(204, "text/plain", ""));
     }
     let path = format!("/containerLogs/{}/{}/{container}?{wanted}", pod.namespace(), pod.name());
-    let (connection, host) = reach(request, node, None).await?;
+    let (connection, host) = reach(request, node).await?;
     let asked = HttpRequest::builder().uri(path).header(header::HOST, host).body(body::full(""));
     let asked = asked.map_err(|error| Status::bad_request(error.to_string()))?;
     let mut response = forward(asked, connection, None).await.map_err(|error| unreachable(&*error))?;
@@ -214,10 +251,18 @@ pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Res
     if !request.asked.header(header::CONNECTION).to_ascii_lowercase().contains("upgrade") {
         return Err(Status::bad_request("Upgrade request required"));
     }
-    let (connection, host) = reach(request, node, None).await?;
+    let (connection, host) = reach(request, node).await?;
     let asked = onward(request, &format!("{path}?{wanted}"), &host, body)?;
     let streams = (kind != "portforward").then_some(streams);
-    forward(asked, connection, streams).await.map_err(|error| unreachable(&*error))
+    upgraded(forward(asked, connection, streams).await.map_err(|error| unreachable(&*error))?)
+}
+
+/// Passes on an upgrade or an error. The client would follow a redirect with its own credentials.
+pub fn upgraded(response: Response<Body>) -> Result<Response<Body>, Status> {
+    match response.status().as_u16() {
+        101 | 400.. => Ok(response),
+        code => Err(Status::new(502, "", format!("invalid upgrade response: status code {code}"))),
+    }
 }
 
 /// The client's request as the other side is to get it.

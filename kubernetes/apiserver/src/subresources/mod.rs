@@ -3,6 +3,7 @@
 mod binding;
 mod eviction;
 mod kubelet;
+mod links;
 mod proxy;
 mod scale;
 
@@ -64,6 +65,9 @@ pub async fn create_virtual(request: &Request<'_>, body: Body) -> Result<Respons
     let encoder = request.encoder(false)?;
     let bytes = body::read(body).await?;
     let mut object = decode::object(request.asked, &bytes, resource, schema::Strictness::Warn)?;
+    if resource.namespaced {
+        write::metadata::place(&mut object, request.namespace())?;
+    }
     let options = request.options("CreateOptions", false)?;
     let name = object.name().to_owned();
     let call = Call { name: &name, ..request.call(&options) };

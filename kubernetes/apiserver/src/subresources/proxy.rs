@@ -8,10 +8,13 @@ use schema::{Object, ObjectExt};
 use serde_json::json;
 use streams::forward;
 
-use super::kubelet::{onward, reach, unreachable};
+use super::{
+    kubelet::{Kubelet, authority, onward, unreachable, upgraded},
+    links::Links,
+};
 use crate::{
-    Status, View,
-    connect::connect,
+    PeerAddress, Status, View,
+    connect::{Connection, connect},
     http::{
         body::{self, Body},
         resources::Request,
@@ -38,7 +41,7 @@ fn read(text: &str) -> Option<Name<'_>> {
     (!name.is_empty() && matches!(scheme, "" | "http" | "https")).then_some(Name { scheme, name, port })
 }
 
-/// Whether a pod may have this address. Nothing of the server's own machine can be reached by a false one.
+/// Whether a pod or node may have this address. Nothing of the server's own machine can be reached by a false one.
 fn is_allowed(address: IpAddr) -> bool {
     let address = address.to_canonical();
     let is_local = match address {
@@ -75,7 +78,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     let path = format!("{}{query}", if rest.is_empty() { "/" } else { rest });
     let (connection, host) = if singular == "node" {
         let port = if name.port.is_empty() { None } else { Some(name.port.parse().map_err(|_| invalid())?) };
-        reach(request, name.name, port).await?
+        to_node(request, &name, port).await?
     } else {
         let (address, port) = match singular.as_ref() {
             "pod" => of_pod(request, &name).await?,
@@ -84,19 +87,56 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
         let tls = (name.scheme == "https").then_some(&request.server.any_tls);
         let address = address.to_string();
         let egress = &request.server.registry.config.egress;
-        (connect(egress, (&address, port), tls, &address).await?, format!("{address}:{port}"))
+        (connect(egress, (&address, port), tls, &address).await?, authority(&address, port))
     };
-    let sent = onward(request, &path, &host, body)?;
-    let mut response = forward(sent, connection, None).await.map_err(|error| unreachable(&*error))?;
-    // A redirect to another path there is one below this path here.
-    let target = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
-    if let Some(target) = target.filter(|target| target.starts_with('/') && !target.starts_with("//")) {
-        let base = raw_path.strip_suffix(rest.as_str()).unwrap_or(raw_path);
-        if let Ok(target) = HeaderValue::from_str(&format!("{base}{target}")) {
-            response.headers_mut().insert(header::LOCATION, target);
+    let mut sent = onward(request, &path, &host, body)?;
+    add_forwarding_headers(&mut sent, raw_path);
+    let is_upgrade = sent.headers().contains_key(header::UPGRADE);
+    let response = forward(sent, connection, None).await.map_err(|error| unreachable(&*error))?;
+    if is_upgrade && asked.header(header::CONNECTION).to_ascii_lowercase().contains("upgrade") {
+        return upgraded(response);
+    }
+    let front = asked.parts.uri.authority().map_or(asked.header(header::HOST), |authority| authority.as_str());
+    let prefix = raw_path.strip_suffix(rest.as_str()).unwrap_or(raw_path).trim_end_matches('/');
+    Links { prefix, backend: &host, front }.rewrite(response).await.map_err(|error| unreachable(&*error))
+}
+
+/// Tells the backend under which path, and from where, it was asked.
+fn add_forwarding_headers(sent: &mut http::Request<Body>, path: &str) {
+    let peer = sent.extensions().get::<PeerAddress>().map(|peer| peer.0.to_string());
+    let headers = sent.headers_mut();
+    if let Ok(path) = HeaderValue::from_str(path) {
+        headers.insert("x-forwarded-uri", path);
+    }
+    if let Some(Ok(peer)) = peer.as_deref().map(HeaderValue::from_str) {
+        headers.append("x-forwarded-for", peer);
+    }
+}
+
+/// Only the kubelet's own port is shown the kubelet client certificate: any other server on the node, the API server
+/// included, would grant the caller that identity's permissions.
+async fn to_node(request: &Request<'_>, name: &Name<'_>, port: Option<u16>) -> Result<(Connection, String), Status> {
+    let kubelet = Kubelet::of(request, name.name).await?;
+    let port = port.unwrap_or(kubelet.port);
+    let found = tokio::net::lookup_host((kubelet.host.as_str(), port)).await;
+    let addresses: Vec<IpAddr> =
+        found.map_err(|error| Status::bad_request(error.to_string()))?.map(|at| at.ip()).collect();
+    let mut connected = Err(Status::bad_request("address not allowed"));
+    if addresses.iter().all(|address| is_allowed(*address)) {
+        // The checked addresses are dialled, because the name could resolve differently a second time.
+        for address in addresses.iter().map(IpAddr::to_string) {
+            connected = if port == kubelet.port {
+                kubelet.connect(request, &address).await
+            } else {
+                let tls = (name.scheme == "https").then_some(&request.server.any_tls);
+                connect(&request.server.registry.config.egress, (&address, port), tls, &kubelet.host).await
+            };
+            if connected.is_ok() {
+                break;
+            }
         }
     }
-    Ok(response)
+    Ok((connected?, authority(&kubelet.host, port)))
 }
 
 async fn of_pod(request: &Request<'_>, name: &Name<'_>) -> Result<(IpAddr, u16), Status> {

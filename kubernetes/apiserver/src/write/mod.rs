@@ -178,7 +178,7 @@ impl Call<'_> {
         let owners =
             guard.admission.has_mutating_webhooks().then(|| attributes.object["metadata"]["managedFields"].clone());
         let began = Instant::now();
-        let judged = guard.admission.mutate(&mut attributes).await;
+        let judged = guard.admission.mutate_request(&mut attributes, self.options.is_post).await;
         steps::admission(true, &attributes, began, judged.is_err());
         self.keep_notes(&mut attributes, began);
         judged?;

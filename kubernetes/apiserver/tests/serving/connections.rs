@@ -21,7 +21,7 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
 
-use crate::{MAPS, PROTOBUF, Server, backend, named, soon};
+use crate::{MAPS, PODS, PROTOBUF, Server, backend, named, pod, soon};
 
 pub fn identity(name: &str) -> Identity {
     let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
@@ -149,9 +149,13 @@ async fn certificates_are_chosen_by_name_and_renewed() {
 async fn the_authority_of_kubelets_is_renewed() {
     let listening = Listening::start(|config| config.kubelet_ca = Some(identity("other").certificates)).await;
     let (port, bundle) = backend::start("localhost", |_| Response::new(String::new())).await;
-    let status = json!({"addresses": [{"type": "Hostname", "address": "localhost"}]});
+    let addresses = json!([{"type": "Hostname", "address": "localhost"}]);
+    let status = json!({"addresses": addresses, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}});
     listening.server.create("/api/v1/nodes", &json!({"metadata": {"name": "a"}, "status": status})).await;
-    let path = format!("/api/v1/nodes/a:{port}/proxy/");
+    let mut pod = pod("a");
+    pod["spec"]["nodeName"] = "a".into();
+    listening.server.create(PODS, &pod).await;
+    let path = format!("{PODS}/a/log");
     assert_eq!(listening.server.get(&path).await.0, 503);
     let config = Config { kubelet_ca: BASE64_STANDARD.decode(bundle).ok(), ..listening.config.clone() };
     listening.server.handle.renew(&config).await.unwrap();

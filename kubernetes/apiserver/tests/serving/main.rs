@@ -1,5 +1,6 @@
 //! What a script of single requests cannot show: long lists, pressure, several servers, settings.
 
+mod access;
 mod admission;
 mod aggregation;
 mod allocation;
@@ -9,12 +10,14 @@ mod common;
 mod connections;
 mod conversion;
 mod definitions;
+mod events;
 mod guards;
 mod lists;
 mod operations;
 mod owners;
 mod plugins;
 mod pressure;
+mod proxies;
 mod relay;
 mod restarts;
 mod rights;

@@ -223,11 +223,7 @@ impl Request<'_> {
 
     /// Whether only objects are asked for that have the node in this field.
     fn selects_own(&self, field: &str) -> bool {
-        let value = |requirement: &str| {
-            let (name, value) = requirement.split_once('=')?;
-            (name.trim() == field).then(|| value.trim_start_matches('=').trim() == self.node)
-        };
-        self.action.fields.split(',').any(|requirement| value(requirement) == Some(true))
+        self.action.field_terms().any(|term| term == (field, true, self.node))
     }
 
     async fn resource_slice(&self) -> Answer {

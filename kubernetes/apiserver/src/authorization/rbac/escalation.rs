@@ -10,6 +10,11 @@ use crate::{Attributes, Authorizer, Status, User, admission::Operation, authoriz
 
 /// Refuses a role or binding that gives more than its writer has. Everything else passes.
 pub async fn check(authorizer: &Authorizer, attributes: &Attributes) -> Result<(), Status> {
+    check_at(authorizer, attributes, &attributes.name).await
+}
+
+/// The same with the name in the request's URL, which is what `escalate` must be granted for. A POST has none.
+pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, url_name: &str) -> Result<(), Status> {
     let (user, object) = (&*attributes.user, &attributes.object);
     let is_write = matches!(attributes.operation, Operation::Create | Operation::Update);
     if attributes.group != GROUP || !is_write || user.groups.iter().any(|group| group == "system:masters") {
@@ -24,7 +29,7 @@ pub async fn check(authorizer: &Authorizer, attributes: &Attributes) -> Result<(
     let refuse = |why: String| Status::forbidden(GROUP, resource, object.name(), &why);
     match resource {
         "roles" | "clusterroles" => {
-            let action = Action { verb: "escalate", resource, name: &attributes.name, ..action };
+            let action = Action { verb: "escalate", resource, name: url_name, ..action };
             if authorizer.authorize(user, &action).await.allowed {
                 return Ok(());
             }

@@ -1,0 +1,91 @@
+//! `podnetworks.rudder.io`: the list and watch of pods, cut down to what NetworkPolicy needs.
+//!
+//! Every node has to know the labels, addresses and named ports of all pods. A permission for pods would also show it
+//! their environment, arguments and annotations. This resource has a permission of its own, stores nothing and is not in
+//! discovery.
+
+use std::sync::LazyLock;
+
+use schema::{FieldSelector, Object};
+use serde_json::Value;
+
+use super::{Asked, route};
+use crate::{RequestInfo, Status, Verb, catalog::Resource, storage::Projection};
+
+/// All that is shown. A list stands for its items.
+const SHOWN: [&str; 15] = [
+    "/kind",
+    "/apiVersion",
+    "/metadata/name",
+    "/metadata/namespace",
+    "/metadata/uid",
+    "/metadata/labels",
+    "/metadata/creationTimestamp",
+    "/metadata/deletionTimestamp",
+    "/spec/nodeName",
+    "/spec/hostNetwork",
+    "/spec/containers/ports",
+    "/spec/initContainers/ports",
+    "/status/phase",
+    "/status/podIP",
+    "/status/podIPs",
+];
+
+pub fn is_asked(info: &RequestInfo) -> bool {
+    info.group == "rudder.io" && info.version == "v1" && info.resource == "podnetworks"
+}
+
+/// Refuses all but lists and watches, and field selectors that would reveal a hidden field.
+pub fn check(asked: &Asked, pods: &Resource) -> Result<(), Status> {
+    let info = &asked.target.info;
+    if !matches!(info.verb, Verb::List | Verb::Watch) || !info.subresource.is_empty() {
+        return Err(route::method_not_allowed());
+    }
+    let known = pods.built_in.ok_or_else(|| Status::internal("pods are not built in"))?;
+    let selector = FieldSelector::parse(asked.query.text("fieldSelector"), known);
+    let selector = selector.map_err(|error| Status::bad_request(error.to_string()))?;
+    match selector.pointers().find(|pointer| !SHOWN.contains(pointer)) {
+        Some(hidden) => {
+            Err(Status::bad_request(format!("field label not supported: {}", hidden[1..].replace('/', "."))))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The shown fields of a stored pod.
+pub fn read(value: &[u8]) -> Option<Object> {
+    static PROJECTION: LazyLock<Projection> = LazyLock::new(|| Projection::of(SHOWN));
+    let mut pod = PROJECTION.read(value).filter(|pod| pod["metadata"].is_object())?;
+    // A projection only saves work: it may return more than was asked for.
+    retain_shown(&mut pod, "");
+    Some(pod)
+}
+
+fn retain_shown(value: &mut Value, pointer: &str) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| retain_shown(item, pointer)),
+        Value::Object(fields) => fields.retain(|name, field| {
+            let pointer = format!("{pointer}/{name}");
+            let is_parent = |shown: &&str| shown.strip_prefix(&pointer).is_some_and(|rest| rest.starts_with('/'));
+            if SHOWN.iter().any(is_parent) {
+                retain_shown(field, &pointer);
+                return true;
+            }
+            SHOWN.contains(&pointer.as_str())
+        }),
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn a_value_that_the_projection_reads_whole_is_still_cut_down() {
+        let pod =
+            json!({"metadata": {"name": "a"}, "spec": {"containers": [{"env": [], "ports": []}]}, "status": null});
+        let expected = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"ports": []}]}, "status": null});
+        assert_eq!(super::read(pod.to_string().as_bytes()), Some(expected));
+    }
+}

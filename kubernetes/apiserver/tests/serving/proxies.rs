@@ -1,0 +1,134 @@
+//! The proxy to nodes and pods. It refuses loopback addresses, so an egress tunnel leads every address to a mock.
+
+use std::{convert::Infallible, sync::Arc};
+
+use apiserver::{Egress, Identity};
+use http::{Method, Request, Response};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use rcgen::{CertificateParams, DnType, KeyPair};
+use rustls::{
+    RootCertStore, ServerConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    server::WebPkiClientVerifier,
+};
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader},
+    net::{UnixListener, UnixStream},
+};
+use tokio_rustls::TlsAcceptor;
+
+use crate::{PODS, Server, connections::identity, pod};
+
+/// Speaks TLS, as the node `a`, on all ports but 80.
+async fn mock(stream: UnixStream, tls: TlsAcceptor) {
+    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    while !head.ends_with("\r\n\r\n") {
+        assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
+    }
+    stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+    if head.contains(":80 ") {
+        return respond(stream, "plain").await;
+    }
+    let Ok(stream) = tls.accept(stream).await else { return };
+    let client = if stream.get_ref().1.peer_certificates().is_some() { "certificate" } else { "anonymous" };
+    respond(stream, client).await;
+}
+
+async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin, client: &'static str) {
+    let service = service_fn(move |request: Request<Incoming>| async move {
+        let response = Response::builder();
+        let response = match request.uri().path() {
+            "/client" => response.body(client.to_owned()),
+            "/" => {
+                let response = response.header("content-type", "text/html; charset=utf-8");
+                response.body(r#"<a href="/rewriteme">test</a>"#.to_owned())
+            }
+            _ => response.status(302).header("location", "/elsewhere").body(String::new()),
+        };
+        Ok::<_, Infallible>(response.unwrap())
+    });
+    // The API server may hang up first.
+    let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+}
+
+async fn start() -> (Server, TempDir) {
+    let client: Identity = identity("client");
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(&client.certificates).unwrap()).unwrap();
+    let verifier = WebPkiClientVerifier::builder(Arc::new(roots)).allow_unauthenticated().build().unwrap();
+    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    params.distinguished_name.push(DnType::CommonName, "system:node:a");
+    let chain = vec![params.self_signed(&key).unwrap().der().clone()];
+    let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+    let tls = ServerConfig::builder().with_client_cert_verifier(verifier).with_single_cert(chain, key).unwrap();
+    let tls = TlsAcceptor::from(Arc::new(tls));
+
+    let directory = tempfile::tempdir().unwrap();
+    let (socket, file) = (directory.path().join("socket"), directory.path().join("egress.json"));
+    let listener = UnixListener::bind(&socket).unwrap();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(mock(stream, tls.clone()));
+        }
+    });
+    let connection = json!({"proxyProtocol": "HTTPConnect", "transport": {"uds": {"udsName": socket}}});
+    let egress = json!({
+        "apiVersion": "apiserver.k8s.io/v1beta1", "kind": "EgressSelectorConfiguration",
+        "egressSelections": [{"name": "cluster", "connection": connection}],
+    });
+    std::fs::write(&file, egress.to_string()).unwrap();
+    let server = Server::start(|config| {
+        config.egress = Egress::read(&file).unwrap();
+        config.kubelet_client = Some(client);
+    });
+    let server = server.await;
+    for (name, address) in [("a", "192.0.2.1"), ("thief", "192.0.2.1"), ("local", "127.0.0.1"), ("named", "localhost")]
+    {
+        let status = json!({"addresses": [{"type": "Hostname", "address": address}]});
+        server.create("/api/v1/nodes", &json!({"metadata": {"name": name}, "status": status})).await;
+    }
+    let mut pod = pod("web");
+    pod["spec"]["nodeName"] = "a".into();
+    server.create(PODS, &pod).await;
+    let status = json!({"status": {"podIP": "192.0.2.2", "podIPs": [{"ip": "192.0.2.2"}]}});
+    assert_eq!(server.merge(&format!("{PODS}/web/status"), &status).await.0, 200);
+    (server, directory)
+}
+
+#[tokio::test]
+async fn only_the_nodes_own_kubelet_is_asked_with_the_client_certificate() {
+    let (server, _directory) = start().await;
+    let client = async |node: &str| server.get(&format!("/api/v1/nodes/{node}/proxy/client")).await;
+    for (node, expected) in
+        [("a", "certificate"), ("a:10250", "certificate"), ("https:a:6443", "anonymous"), ("a:80", "plain")]
+    {
+        assert_eq!(client(node).await, (200, expected.into()), "{node}");
+    }
+    for (node, code) in [("thief", 503), ("local", 400), ("local:80", 400), ("named:80", 400)] {
+        assert_eq!(client(node).await.0, code, "{node}");
+    }
+}
+
+#[tokio::test]
+async fn links_and_redirects_lead_through_the_proxy() {
+    let (server, _directory) = start().await;
+    for name in ["web", "http:web:80", "https:web:443"] {
+        let proxy = format!("{PODS}/{name}/proxy");
+        assert_eq!(server.get(&format!("{proxy}/")).await.1, format!(r#"<a href="{proxy}/rewriteme">test</a>"#));
+        let redirect = server.open(&format!("{proxy}/x"), ("accept", "*/*")).await;
+        assert_eq!(redirect.headers()["location"], format!("{proxy}/elsewhere"));
+    }
+}
+
+#[tokio::test]
+async fn a_backend_cannot_redirect_an_upgrade() {
+    let (server, _directory) = start().await;
+    for path in ["exec?command=ls&stdout=1", "proxy/x"] {
+        let request = Request::builder().method(Method::POST).uri(format!("{PODS}/web/{path}"));
+        let request = request.header("connection", "Upgrade").header("upgrade", "SPDY/3.1");
+        assert_eq!(server.send(request.body(api_client::body("")).unwrap()).await.status(), 502, "{path}");
+    }
+}
