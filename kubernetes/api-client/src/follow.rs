@@ -10,7 +10,11 @@ use schema::ObjectExt;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::{Client, Error, Resource, Selection, WatchEvent, cache::Seen};
+use crate::{
+    Client, Error, Resource, Selection, WatchEvent,
+    cache::Seen,
+    resource::{POD_NETWORKS, PODS},
+};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
@@ -38,12 +42,20 @@ struct Follower {
 impl Follower {
     async fn list_and_watch(&mut self) -> Result<std::convert::Infallible, Error> {
         self.seen.begin_list();
-        let list = self.client.list(&self.resource, &self.selection).await?;
+        let mut resource = self.resource.clone();
+        let list = match self.client.list(&resource, &self.selection).await {
+            // An older API server lacks the reduced form, and older roles lack its permission. Each list tries it again.
+            Err(error) if resource == POD_NETWORKS && matches!(error.code(), Some(403 | 404)) => {
+                resource = PODS;
+                self.client.list(&resource, &self.selection).await?
+            }
+            list => list?,
+        };
         self.seen.replace(list.items, &list.resource_version);
         let mut revision = list.resource_version;
         loop {
             let began = Instant::now();
-            let ended = self.watch(&mut revision).await;
+            let ended = self.watch(&resource, &mut revision).await;
             if began.elapsed() >= STABLE {
                 self.failures = 0;
             }
@@ -57,8 +69,8 @@ impl Follower {
     }
 
     /// `Ok` if the watch ran until its timeout.
-    async fn watch(&mut self, revision: &mut String) -> Result<(), Error> {
-        let mut watcher = self.client.watch(&self.resource, &self.selection, revision).await?;
+    async fn watch(&mut self, resource: &Resource, revision: &mut String) -> Result<(), Error> {
+        let mut watcher = self.client.watch(resource, &self.selection, revision).await?;
         while let Some(event) = watcher.next().await {
             match event? {
                 WatchEvent::Added(object) | WatchEvent::Modified(object) => {

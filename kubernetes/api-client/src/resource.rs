@@ -82,7 +82,8 @@ impl Resource {
 }
 
 pub const PODS: Resource = Resource::built_in("", "v1", "pods", "Pod", true);
-/// Pods with only the fields that NetworkPolicy needs, to list and watch. Only Rudder's API server has it.
+/// Pods with only the fields that NetworkPolicy needs, to list and watch. Only Rudder's API server has it: where it
+/// is missing or forbidden, a cache of it holds whole pods.
 pub const POD_NETWORKS: Resource = Resource::built_in("rudder.io", "v1", "podnetworks", "Pod", true);
 pub const NODES: Resource = Resource::built_in("", "v1", "nodes", "Node", false);
 pub const NAMESPACES: Resource = Resource::built_in("", "v1", "namespaces", "Namespace", false);

@@ -17,6 +17,7 @@ use crate::{client, ok, status};
 
 /// A request that waits for the test to respond.
 struct Call {
+    path: String,
     query: HashMap<String, String>,
     response: oneshot::Sender<Response<Body>>,
 }
@@ -42,7 +43,7 @@ impl Server {
         let client = client(move |request| {
             let query = form_urlencoded::parse(request.uri().query().unwrap_or("").as_bytes()).into_owned().collect();
             let (response, responded) = oneshot::channel();
-            let _ = calls.send(Call { query, response });
+            let _ = calls.send(Call { path: request.uri().path().to_owned(), query, response });
             async move { Ok(responded.await?) }
         });
         (Self(received), client)
@@ -202,4 +203,21 @@ async fn a_list_follows_continue_and_starts_over_when_it_expires() {
         let items = listing.await.unwrap().unwrap().items;
         assert_eq!(items.iter().map(ObjectExt::name).collect::<Vec<_>>(), expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_of_pod_networks_falls_back_to_pods() {
+    let (mut server, client) = Server::start();
+    let _cache = Cache::start(client, api_client::resource::POD_NETWORKS, Selection::all());
+    for code in [404, 403] {
+        let reduced = server.list().await;
+        assert_eq!(reduced.path, "/apis/rudder.io/v1/podnetworks");
+        reduced.respond(status(code));
+        server.list().await.respond(list(100, &[]));
+        let watch = server.watch().await;
+        assert_eq!(watch.path, "/api/v1/pods");
+        watch.respond(status(403));
+    }
+    server.list().await.respond(list(100, &[]));
+    assert_eq!(server.watch().await.path, "/apis/rudder.io/v1/podnetworks");
 }

@@ -37,7 +37,7 @@ impl Cached {
                 slice.items("/endpoints").iter().flat_map(|endpoint| texts(endpoint.items("/addresses"))).collect()
             }),
             pods: (pods == PodNames::Verified).then(|| {
-                let pods = caches.of(&resource::PODS);
+                let pods = caches.of(&resource::POD_NETWORKS);
                 let at = pods.index(|pod| pod.items("/status/podIPs").iter().map(|ip| ip.text("/ip").into()).collect());
                 (pods, at)
             }),

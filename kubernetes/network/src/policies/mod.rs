@@ -82,7 +82,7 @@ async fn enforce(caches: &Caches, options: &Options, gate: &Gate) {
     loop {
         if selected.is_none() && !policies.list("").is_empty() {
             info!("enforcing network policies");
-            let (pods, namespaces) = (caches.of(&resource::PODS), caches.of(&resource::NAMESPACES));
+            let (pods, namespaces) = (caches.of(&resource::POD_NETWORKS), caches.of(&resource::NAMESPACES));
             changes.extend([pods.subscribe(), namespaces.subscribe()]);
             tokio::join!(pods.synced(), namespaces.synced());
             selected = Some((pods, namespaces));
