@@ -10,8 +10,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rustix::fs::{AtFlags, StatxFlags};
 
-use crate::node::machine::{Disk, disk};
+use crate::{
+    node::machine::{Disk, disk},
+    tree::{self, Kind},
+};
 
 /// How long a file system that may be on the network gets to report its size.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -65,29 +69,42 @@ impl std::iter::Sum for Space {
     }
 }
 
-/// All below a path that lies on the same disk. Files that come and go meanwhile are no error.
+/// All below a directory that lies on the same mount. A pod may be changing the tree, and may have made it deeper than
+/// any path can reach. Files that come and go meanwhile are no error.
 pub fn used(path: &Path) -> Space {
-    fs::symlink_metadata(path).map_or(Space::default(), |found| below(path, &found, found.dev()))
-}
-
-fn below(path: &Path, found: &fs::Metadata, disk: u64) -> Space {
-    if found.dev() != disk {
-        return Space::default();
-    }
-    // A file with more names counts for each of them in part.
-    let own = Space { bytes: found.blocks() * 512 / if found.is_dir() { 1 } else { found.nlink().max(1) }, files: 1 };
-    if !found.is_dir() {
-        return own;
-    }
-    let entries = fs::read_dir(path).into_iter().flatten().flatten();
-    let inside =
-        entries.map(|entry| entry.metadata().map_or(Space::default(), |found| below(&entry.path(), &found, disk)));
-    own + inside.sum()
+    let Ok(root) = fs::symlink_metadata(path) else { return Space::default() };
+    let mut total = Space { bytes: root.blocks() * 512, files: 1 };
+    let Some(directory) = tree::open_directory(path).ok().filter(|_| root.is_dir()) else { return total };
+    let _ = tree::walk(directory, path, |parent, name, kind| {
+        if kind != Kind::Mount {
+            let wanted = StatxFlags::BLOCKS | StatxFlags::NLINK;
+            let found = rustix::fs::statx(parent, name, AtFlags::SYMLINK_NOFOLLOW, wanted)?;
+            // A file with more names counts for each of them in part.
+            let names = if kind == Kind::Directory { 1 } else { u64::from(found.stx_nlink).max(1) };
+            total = total + Space { bytes: found.stx_blocks * 512 / names, files: 1 };
+        }
+        Ok(())
+    });
+    total
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn files_count_at_any_depth() {
+        let volume = tempfile::tempdir().unwrap();
+        let mut directory = tree::open_directory(volume.path()).unwrap();
+        let name = "d".repeat(200);
+        for _ in 0..30 {
+            fs::create_dir(tree::proc_path(&directory).join(&name)).unwrap();
+            directory = tree::open_child(&directory, name.as_ref()).unwrap();
+        }
+        fs::write(tree::proc_path(&directory).join("file"), vec![1; 1 << 20]).unwrap();
+        let found = used(volume.path());
+        assert!(found.files == 32 && found.bytes >= 1 << 20, "{found:?}");
+    }
 
     #[test]
     fn of_a_folder() {
