@@ -76,22 +76,23 @@ impl DataDir {
         self.0.join("cluster.json")
     }
 
+    /// Written once the first start has passed its checks, so it also marks the directory as Rudder's.
     fn node_name_file(&self) -> PathBuf {
-        self.0.join("node-name")
+        self.0.join("rudder-node-name")
     }
 
-    fn lock_file(&self) -> PathBuf {
+    pub fn lock_file(&self) -> PathBuf {
         self.0.join("rudder.lock")
     }
 
     /// The files that Rudder creates directly in the directory. Those that identify it as Rudder's come last.
     pub fn files(&self) -> Vec<PathBuf> {
         let mut files = vec![self.0.join("store.sock"), self.0.join("store-peer.sock")];
-        files.extend([self.replacement_marker(), self.node_name_file()]);
+        files.extend([self.replacement_marker(), self.lock_file()]);
         if self.node_conf().exists() || self.join_conf().exists() {
             files.extend([self.authority(), self.ranges(), self.join_conf(), self.node_conf()]);
         }
-        files.extend([self.admin_conf(), self.lock_file()]);
+        files.extend([self.admin_conf(), self.node_name_file()]);
         files
     }
 
@@ -99,7 +100,7 @@ impl DataDir {
     pub fn is_rudders(&self) -> bool {
         let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
         let is_ours = |config: &serde_json::Value| config.text("/clusters/0/name") == "rudder";
-        self.lock_file().exists()
+        self.node_name_file().exists()
             || kubeconfig::parse(&read(self.admin_conf())).is_some_and(|config| is_ours(&config))
             || read(self.ranges()).parse::<Ranges>().is_ok()
     }
@@ -130,6 +131,16 @@ impl DataDir {
             named()
         );
         Err(error).with_context(named)
+    }
+
+    /// Refuses a directory in which Rudder would replace another program's `admin.conf`.
+    pub fn check_is_free(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.is_rudders() || !self.admin_conf().exists(),
+            "--data-dir {} has an admin.conf that is not Rudder's: choose another directory",
+            self.0.display()
+        );
+        Ok(())
     }
 
     /// Closes the directories with keys and volumes to local users. The directory itself may hold other people's files,
@@ -185,7 +196,8 @@ mod tests {
         let data_dir = DataDir::at(directory.path());
         fs::write(data_dir.admin_conf(), "clusters:\n- name: kubernetes\n").unwrap();
         fs::write(data_dir.ranges(), "{}").unwrap();
-        assert!(!data_dir.is_rudders());
+        drop(data_dir.lock().unwrap());
+        assert!(!data_dir.is_rudders() && data_dir.check_is_free().is_err());
         fs::write(data_dir.admin_conf(), kubeconfig::with_token("https://10.0.0.1:6443", "", "")).unwrap();
         assert!(data_dir.is_rudders());
     }

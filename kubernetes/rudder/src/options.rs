@@ -33,6 +33,7 @@ pub struct CommandLine {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Makes this machine a worker of a cluster that runs elsewhere.
+    #[command(args_override_self = true)]
     Join(join::Options),
     /// Prints the command with which another machine joins this cluster.
     Token(join::TokenOptions),

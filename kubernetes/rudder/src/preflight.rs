@@ -3,12 +3,13 @@
 use std::{
     env, io,
     net::{IpAddr, Ipv4Addr, TcpListener},
+    path::Path,
 };
 
 use anyhow::{Context as _, bail, ensure};
 use ipnet::IpNet;
 
-use crate::{cluster::info::Ranges, node, options::NodeOptions};
+use crate::{cluster::info::Ranges, node, options::NodeOptions, runtime};
 
 pub fn root() -> anyhow::Result<()> {
     // SAFETY: geteuid cannot fail.
@@ -19,7 +20,7 @@ pub fn root() -> anyhow::Result<()> {
 /// Checks that the programs that a node runs are installed.
 pub fn programs(options: &NodeOptions) -> anyhow::Result<()> {
     let mut needed = vec![("nft", "nftables"), ("ip", "iproute2")];
-    if options.container_runtime_endpoint.is_none() {
+    if options.container_runtime_endpoint.is_none() && !Path::new(runtime::CONTAINERD).exists() {
         needed.push(("containerd", "containerd"));
     }
     let path = env::var_os("PATH").unwrap_or_default();

@@ -50,7 +50,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let shown = data_dir.path().display();
     let is_rudders = data_dir.is_rudders();
     if !is_rudders {
-        let is_unused = entries(data_dir.path())?.iter().all(|entry| entry == Path::new(VOLUMES));
+        let is_unused =
+            entries(data_dir.path())?.iter().all(|entry| entry == Path::new(VOLUMES) || *entry == data_dir.lock_file());
         ensure!(is_unused, "--data-dir {shown} is not a data directory of Rudder; nothing was removed");
     }
     // Without a trace of Rudder the pods on this machine are somebody else's.
@@ -69,7 +70,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     if !options.yes {
         let fate = if options.volumes { "are deleted too" } else { "are kept (--volumes deletes them)" };
         let consequences = format!(
-            "This ends all pods of this machine and deletes the cluster's objects and keys in {shown}.\n\
+            "This ends all pods of this machine and deletes the cluster's keys and embedded store in {shown}.\n\
              The volumes in {VOLUMES} {fate}."
         );
         confirm::ask(&consequences, stop).await?;
@@ -120,7 +121,9 @@ fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
         kubelet::remove_tree(entry)?;
     }
     remove_if_empty(&data_dir.store());
-    let is_pki = |path: &&PathBuf| **path == data_dir.pki() || name(path).starts_with(REPLACED_PKI);
+    // Keys behind a link are somebody's own authority.
+    let is_pki =
+        |path: &&PathBuf| !path.is_symlink() && (**path == data_dir.pki() || name(path).starts_with(REPLACED_PKI));
     for pki in entries(data_dir.path())?.iter().filter(is_pki) {
         let is_ours = |file: &&PathBuf| {
             let name = name(file);

@@ -102,7 +102,15 @@ pub async fn stop() -> io::Result<()> {
 
 /// Makes the unit run `rudder` with these arguments, now and after every boot.
 pub async fn install(arguments: &[String]) -> anyhow::Result<()> {
-    write(Path::new(DROP_IN), &drop_in(arguments), 0o644)?;
+    // Variables of the caller's shell go into the unit, except those that the settings file has given.
+    let file = fs::read_to_string(SETTINGS).unwrap_or_default();
+    let from_file = settings(&file);
+    let variables =
+        env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let variables =
+        variables.filter(|(name, value)| name.starts_with("RUDDER_") && !from_file.contains(&(name, value)));
+    let variables: Vec<String> = variables.map(|(name, value)| format!("{name}={value}")).collect();
+    write(Path::new(DROP_IN), &drop_in(&variables, arguments), 0o644)?;
     systemctl(&["daemon-reload"]).await?;
     systemctl(&["enable", UNIT]).await?;
     systemctl(&["restart", UNIT]).await.context("`journalctl -u rudder` has the cause")?;
@@ -118,21 +126,21 @@ pub async fn uninstall() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn drop_in(arguments: &[String]) -> String {
-    let quoted: Vec<String> = arguments.iter().map(|argument| quote(argument)).collect();
-    format!(
-        "# Written by `rudder join`; `rudder reset` removes it.\n[Service]\nExecStart=\nExecStart={PROGRAM} {}\n",
-        quoted.join(" ")
-    )
+fn drop_in(variables: &[String], arguments: &[String]) -> String {
+    let mut text = String::from("# Written by `rudder join`; `rudder reset` removes it.\n[Service]\n");
+    text.extend(variables.iter().map(|variable| format!("Environment={}\n", quote(variable))));
+    // Only command lines expand `$`.
+    let quoted: Vec<String> = arguments.iter().map(|argument| quote(argument).replace('$', "$$")).collect();
+    text + &format!("ExecStart=\nExecStart={PROGRAM} {}\n", quoted.join(" "))
 }
 
-/// One word of `ExecStart=`, in which systemd expands nothing (systemd.syntax(7)).
+/// One word of a unit's setting, with specifiers escaped (systemd.syntax(7)).
 fn quote(argument: &str) -> String {
     let mut quoted = String::from('"');
     for character in argument.chars() {
         match character {
             '"' | '\\' => quoted.extend(['\\', character]),
-            '%' | '$' => quoted.extend([character, character]),
+            '%' => quoted.push_str("%%"),
             _ if character.is_ascii_control() => quoted.push_str(&format!("\\x{:02x}", u32::from(character))),
             _ => quoted.push(character),
         }
@@ -164,13 +172,13 @@ mod tests {
 
     #[test]
     fn arguments_stay_text_in_the_unit() {
-        let text = drop_in(&[
-            "join".into(),
-            "--kubelet-arg=eviction-hard=nodefs.available<5%".into(),
-            "$A \"\\\nUser=x".into(),
-        ]);
+        let text = drop_in(
+            &["RUDDER_LOG=$5%".into()],
+            &["join".into(), "--kubelet-arg=eviction-hard=nodefs.available<5%".into(), "$A \"\\\nUser=x".into()],
+        );
         let expected = r#"ExecStart=/usr/bin/rudder "join" "--kubelet-arg=eviction-hard=nodefs.available<5%%" "$$A \"\\\x0aUser=x""#;
         assert_eq!(text.lines().last(), Some(expected));
+        assert!(text.contains("\nEnvironment=\"RUDDER_LOG=$5%%\"\n"), "{text}");
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! The objects that a cluster has in addition to the API server's own. Missing ones are created at each start, and the
-//! rules of roles are brought up to date.
+//! rules of roles and the subjects of bindings are brought up to date.
 
 pub mod old_nodes;
 
 use std::net::IpAddr;
 
 use api_client::{
-    Client, Error,
+    Client, DeleteOptions, Error,
     resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES, Resource, SERVICES, STORAGE_CLASSES},
 };
 use schema::{Object, ObjectExt as _};
@@ -132,14 +132,34 @@ async fn reconcile(client: &Client, resource: &Resource, wanted: &Object) -> Res
             tracing::info!(kind = %resource.kind, name = wanted.name(), "created");
         }
         found => {
-            let mut found = found?;
-            let is_pinned = found.annotation("rbac.authorization.kubernetes.io/autoupdate") == Some("false");
-            if !is_pinned && found["rules"] != wanted["rules"] {
-                found["rules"] = wanted["rules"].clone();
-                client.update(resource, &found).await?;
+            let found = found?;
+            if found.annotation("rbac.authorization.kubernetes.io/autoupdate") == Some("false") {
+                return Ok(());
+            }
+            if found["roleRef"] != wanted["roleRef"] {
+                // The field is immutable.
+                client.delete(resource, wanted.namespace(), wanted.name(), &DeleteOptions::default()).await?;
+                client.create(resource, wanted).await?;
+            } else if let Some(updated) = updated(&found, wanted) {
+                client.update(resource, &updated).await?;
                 tracing::info!(kind = %resource.kind, name = wanted.name(), "updated");
             }
         }
     }
     Ok(())
+}
+
+/// A role with the wanted rules, or a binding with the wanted subjects added. None if nothing changes.
+fn updated(found: &Object, wanted: &Object) -> Option<Object> {
+    let mut updated = found.clone();
+    let subjects = found.items("/subjects");
+    if found["rules"] != wanted["rules"] {
+        updated["rules"] = wanted["rules"].clone();
+    } else {
+        let missing: Vec<&Value> =
+            wanted.items("/subjects").iter().filter(|subject| !subjects.contains(subject)).collect();
+        missing.first()?;
+        updated["subjects"] = subjects.iter().chain(missing).cloned().collect();
+    }
+    Some(updated)
 }

@@ -33,7 +33,7 @@ impl Ranges {
         let stored_domain = stored.cluster_domain.as_ref().map(|name| name.trim_end_matches('.').to_ascii_lowercase());
         // The stored spelling is kept, since it is part of the issuer in service account tokens.
         let domain = choose("--cluster-domain", domain, stored_domain, "cluster.local")?;
-        Ok(Self {
+        let ranges = Self {
             cluster_cidr: choose(
                 "--cluster-cidr",
                 range(options.cluster_cidr),
@@ -47,7 +47,14 @@ impl Ranges {
                 "10.96.0.0/16",
             )?,
             cluster_domain: stored.cluster_domain.clone().unwrap_or(domain),
-        })
+        };
+        if let Some(part) = stored.node_cidr.filter(|part| !ranges.cluster_cidr.contains(part)) {
+            anyhow::bail!(
+                "--cluster-cidr {} does not contain {part}, where this node's pods are: give the range of the first start",
+                ranges.cluster_cidr
+            );
+        }
+        Ok(ranges)
     }
 
     pub fn both(&self) -> [IpNet; 2] {
@@ -143,6 +150,18 @@ pub fn ranges(info: &Object) -> anyhow::Result<Ranges> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_pod_range_must_contain_the_nodes_part() {
+        let stored = Stored { node_cidr: "10.50.0.0/24".parse().ok(), ..Stored::default() };
+        let with = |flags: &[&str]| {
+            Ranges::resolve(&<crate::options::CommandLine as clap::Parser>::parse_from(flags).options, &stored)
+        };
+        assert!(
+            with(&["rudder"]).unwrap_err().to_string().starts_with("--cluster-cidr 10.244.0.0/16 does not contain")
+        );
+        assert_eq!(with(&["rudder", "--cluster-cidr=10.50.0.1/16"]).unwrap().cluster_cidr.to_string(), "10.50.0.0/16");
+    }
 
     #[test]
     fn ranges_are_told_and_read() {

@@ -34,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     every_node::Node, info::Ranges, parts::Inside, readiness::Start, running::Parts, setup::Setup, store::Store,
+    stored::Stored,
 };
 use crate::{
     certificates::{Keys, read_if_there},
@@ -84,8 +85,13 @@ async fn work(options: &Options, stop: &CancellationToken) -> anyhow::Result<()>
         !data_dir.is_worker(),
         "this machine is a worker of another cluster: `rudder join` runs it, `rudder reset` takes it out"
     );
+    data_dir.check_is_free()?;
     let _lock = data_dir.lock()?;
     preflight::port_is_free("--port", options.port)?;
+    if options.etcd_servers.is_empty() && !data_dir.store().exists() {
+        // A first start that is refused leaves no store behind.
+        checked_node(options, &data_dir, &Stored::default())?;
+    }
     data_dir.secure()?;
 
     let mut store = Store::start(options, stop).await?;
@@ -96,17 +102,26 @@ async fn work(options: &Options, stop: &CancellationToken) -> anyhow::Result<()>
     ended
 }
 
-/// Checks the flags against the stored cluster, and opens its keys.
-async fn prepare(options: &Options, data_dir: &DataDir) -> anyhow::Result<(Node, Keys)> {
-    let store = stored::connect(options)?;
-    let setting = if options.etcd_servers.is_empty() { "store" } else { "--etcd-servers" };
-    let stored = stored::read(&store).await.context(setting)?;
-    let ranges = Ranges::resolve(options, &stored)?;
+/// The node that the flags describe, checked against the machine and the stored cluster.
+fn checked_node(options: &Options, data_dir: &DataDir, stored: &Stored) -> anyhow::Result<Node> {
+    let ranges = Ranges::resolve(options, stored)?;
     preflight::ranges(&ranges)?;
     preflight::host_networks(&ranges, stored.service_cidr.is_none())?;
     let node = Node::new(data_dir.node_name(options.node.node_name.as_deref())?, ranges, &options.node)?;
     let reserved = [node.kubelet.port, node.kubelet.healthz_port, 10249, 10256];
     ensure!(!reserved.contains(&options.port), "--port {} belongs to the kubelet or the service proxy", options.port);
+    preflight::port_is_free("the kubelet's port", node.kubelet.port)?;
+    Ok(node)
+}
+
+/// Checks the flags against the stored cluster, and opens its keys.
+async fn prepare(options: &Options, data_dir: &DataDir) -> anyhow::Result<(Node, Keys)> {
+    let store = stored::connect(options)?;
+    let setting = if options.etcd_servers.is_empty() { "store" } else { "--etcd-servers" };
+    let name = data_dir.node_name(options.node.node_name.as_deref())?;
+    let stored = stored::read(&store, &name).await.context(setting)?;
+    let node = checked_node(options, data_dir, &stored)?;
+    data_dir.keep_node_name(&name)?;
 
     let is_replaced = data_dir.replacement_marker().exists();
     if let Some(announced) = stored.authority.filter(|_| !is_replaced && !options.etcd_servers.is_empty()) {
@@ -123,7 +138,6 @@ async fn prepare(options: &Options, data_dir: &DataDir) -> anyhow::Result<(Node,
     if is_replaced {
         stored::revoke_enrollment(&store).await?;
     }
-    data_dir.keep_node_name(&node.name)?;
     Ok((node, keys))
 }
 

@@ -14,6 +14,8 @@ pub struct Stored {
     pub cluster_cidr: Option<IpNet>,
     pub service_cidr: Option<IpNet>,
     pub cluster_domain: Option<String>,
+    /// The part of the pod range that this machine's node has.
+    pub node_cidr: Option<IpNet>,
     /// The certificate authority (PEM) that the cluster last announced.
     pub authority: Option<String>,
 }
@@ -23,15 +25,20 @@ pub fn connect(options: &Options) -> anyhow::Result<Client> {
     Client::with_options(endpoints, client::Options { tls, ..client::Options::default() }).context("--etcd-servers")
 }
 
-pub async fn read(store: &Client) -> anyhow::Result<Stored> {
+pub async fn read(store: &Client, node: &str) -> anyhow::Result<Stored> {
     let key = format!("/registry/configmaps/{}/{}", info::NAMESPACE, info::NAME);
     let info = object(store, key, "core/v1.ConfigMap").await?;
     let ranges = info::ranges(&info).ok();
     // The ServiceCIDR decides which addresses Services get, whatever `cluster-info` says.
     let services =
         object(store, "/registry/servicecidrs/kubernetes".into(), "networking.k8s.io/v1.ServiceCIDR").await?;
+    let node = object(store, format!("/registry/minions/{node}"), "core/v1.Node").await?;
+    let node_cidr: Option<IpNet> = node.text("/spec/podCIDR").parse().ok();
+    // The first release wrote the flags of each start into `cluster-info`, wrong ones too.
+    let is_in_use = |range: &IpNet| node_cidr.is_none_or(|part| range.contains(&part));
     Ok(Stored {
-        cluster_cidr: ranges.as_ref().map(|ranges| ranges.cluster_cidr),
+        node_cidr,
+        cluster_cidr: ranges.as_ref().map(|ranges| ranges.cluster_cidr).filter(is_in_use),
         service_cidr: services.text("/spec/cidrs/0").parse().ok(),
         cluster_domain: ranges.map(|ranges| ranges.cluster_domain),
         authority: kubeconfig::parse(info.text("/data/kubeconfig")).and_then(|config| kubeconfig::authority(&config)),

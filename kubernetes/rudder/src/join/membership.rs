@@ -49,7 +49,12 @@ impl Membership {
         }
         let fingerprint = trust::fingerprint(&trust::der(&membership.authority)?)?;
         if let Some(token) = token.filter(|token| is_expired || token.authority != fingerprint) {
-            return Self::enroll(server, token, membership.name, false).await;
+            let enrolled = Self::enroll(server.clone(), token, membership.name.clone(), false).await;
+            match enrolled {
+                // A token of before `rudder replace-authority` may still be in a unit or in the environment.
+                Err(error) if !is_expired => tracing::warn!("--token is not used: {error:#}"),
+                enrolled => return enrolled,
+            }
         }
         ensure!(!is_expired, "this node's certificate has expired: join again with a new --token from `rudder token`");
         if server != membership.server {
@@ -81,17 +86,29 @@ impl Membership {
         Ok(Self { name, server, authority, ranges, token: Some(token.secret) })
     }
 
-    /// Writes the files, and waits for the node's certificate if it needs one. The token is not kept.
+    /// Whether this replaces a membership under another authority.
+    pub fn changes_authority(&self, data_dir: &DataDir) -> bool {
+        self.token.is_some()
+            && data_dir.is_worker()
+            && read(&data_dir.authority()).is_ok_and(|old| old != self.authority)
+    }
+
+    /// Writes the files, and waits for the node's certificate if it needs one. An earlier membership stays whole until the
+    /// new certificate is there. The caller removes `join.conf`, which has the token.
     pub async fn establish(&self, data_dir: &DataDir, node: &Node) -> anyhow::Result<()> {
         let node_conf = data_dir.node_conf();
         if let Some(token) = &self.token {
-            let kubelet = self.kubelet(data_dir, node);
-            remove_file(&node_conf)?;
-            remove_file(&kubelet.cert_dir.join("kubelet-server-current.pem"))?;
+            let next = node_conf.with_extension("next");
+            remove_file(&next)?;
+            write(&data_dir.join_conf(), &kubeconfig::with_token(&self.server, &self.authority, token), 0o600)?;
+            let (kubeconfig, bootstrap_kubeconfig) = (Some(next.clone()), Some(data_dir.join_conf()));
+            kubelet::connect(&kubelet::Options { kubeconfig, bootstrap_kubeconfig, ..self.kubelet(data_dir, node) })
+                .await?;
+            remove_file(&data_dir.pki().join("kubelet-server-current.pem"))?;
             write(&data_dir.authority(), &self.authority, 0o644)?;
             write(&data_dir.ranges(), &self.ranges.to_string(), 0o644)?;
-            write(&data_dir.join_conf(), &kubeconfig::with_token(&self.server, &self.authority, token), 0o600)?;
-            kubelet::connect(&kubelet::Options { bootstrap_kubeconfig: Some(data_dir.join_conf()), ..kubelet }).await?;
+            write(&node_conf, &read(&next)?, 0o600)?;
+            remove_file(&next)?;
         }
         let mut config = parse(&node_conf)?;
         if let Some(server) = config.pointer_mut("/clusters/0/cluster/server").filter(|server| **server != *self.server)
@@ -99,7 +116,7 @@ impl Membership {
             *server = self.server.as_str().into();
             write(&node_conf, &config.to_string(), 0o600)?;
         }
-        remove_file(&data_dir.join_conf())
+        Ok(())
     }
 
     /// The node's kubelet settings with its credentials.

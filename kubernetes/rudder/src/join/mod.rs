@@ -29,7 +29,8 @@ use crate::{
         readiness::Start,
         running::Parts,
     },
-    data_dir::DataDir,
+    confirm,
+    data_dir::{self, DataDir},
     options::NodeOptions,
     preflight, service,
 };
@@ -98,6 +99,11 @@ pub async fn run(options: Options, stop: CancellationToken) -> anyhow::Result<()
     let new_node = || Node::new(membership.name.clone(), membership.ranges.clone(), &options.node);
     let mut node = new_node()?;
 
+    if membership.changes_authority(&data_dir) {
+        let consequences = "The token is for another certificate authority than the one this node has joined.\n\
+                            If that is another cluster, the pods of this node end.";
+        confirm::ask(consequences, &stop).await?;
+    }
     let as_service = !options.foreground && service::is_available() && !service::is_main_process();
     if as_service && data_dir.is_worker() {
         service::stop().await?;
@@ -105,14 +111,19 @@ pub async fn run(options: Options, stop: CancellationToken) -> anyhow::Result<()
     let lock = data_dir.lock()?;
     preflight::port_is_free("the kubelet's port", node.kubelet.port)?;
     data_dir.secure()?;
-    let Some(established) = stop.run_until_cancelled(membership.establish(&data_dir, &node)).await else {
-        ensure!(!as_service, "interrupted before the node had its certificate");
+    let established = stop.run_until_cancelled(membership.establish(&data_dir, &node)).await;
+    data_dir::remove_file(&data_dir.join_conf())?;
+    if established.transpose()?.is_none() {
+        ensure!(!as_service, "interrupted before the node had its certificate; rudder.service is stopped");
         return Ok(());
-    };
-    established?;
+    }
     if as_service {
         drop(lock);
-        service::install(&service_arguments(&membership.server, &options.node)).await?;
+        // Values from /etc/default/rudder are left out, so that they can be changed there.
+        let arguments = without_token(env::args_os().skip(1));
+        let mut arguments: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+        arguments.extend(["--foreground".to_owned(), format!("--data-dir={}", data_dir.path().display())]);
+        service::install(&arguments).await?;
         println!("{} has joined the cluster at {}, and runs as rudder.service.", node.name, membership.server);
         return Ok(());
     }
@@ -122,20 +133,6 @@ pub async fn run(options: Options, stop: CancellationToken) -> anyhow::Result<()
         }
     }
     Ok(())
-}
-
-/// The command line with which the unit runs this node.
-fn service_arguments(server: &str, options: &NodeOptions) -> Vec<String> {
-    let NodeOptions { data, node_ip, node_name: _, container_runtime_endpoint, vxlan, mtu, kubelet_arg, log } = options;
-    let mut arguments: Vec<String> = ["join", server, "--foreground"].map(str::to_owned).into();
-    arguments.push(format!("--data-dir={}", data.data_dir.display()));
-    arguments.extend(node_ip.map(|address| format!("--node-ip={address}")));
-    arguments.extend(container_runtime_endpoint.iter().map(|socket| format!("--container-runtime-endpoint={socket}")));
-    arguments.extend(vxlan.then(|| "--vxlan".to_owned()));
-    arguments.extend(mtu.map(|mtu| format!("--mtu={mtu}")));
-    arguments.extend(kubelet_arg.iter().map(|flag| format!("--kubelet-arg={flag}")));
-    arguments.extend((log != "info").then(|| format!("--log={log}")));
-    arguments
 }
 
 /// Runs the node until `stop`, a renewed certificate or a new address. Returns whether the address has changed.

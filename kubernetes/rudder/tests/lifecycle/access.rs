@@ -58,6 +58,12 @@ pub async fn pretend_the_first_release(client: &Client) {
     client.patch(&NODES, "", "second", &forget).await.unwrap();
 }
 
+/// Takes the administrator's permissions away. The next start must restore them.
+pub async fn lock_the_administrator_out(client: &Client) {
+    let others = json!({"subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "others"}]});
+    client.patch(&CLUSTER_ROLE_BINDINGS, "", "kubeadm:cluster-admins", &Patch::Merge(others)).await.unwrap();
+}
+
 pub async fn an_old_worker_lists_pods_until_it_is_upgraded(client: &Client, worker: &mut Worker) {
     assert!(lists_pods(client, "second").await);
     assert!(!lists_pods(client, "another").await);

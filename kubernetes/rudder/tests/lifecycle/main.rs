@@ -36,6 +36,7 @@ async fn scenes() {
     worker.serves_pods(&rudder.client()).await;
     worker.changes_its_address(&rudder.client()).await;
     access::pretend_the_first_release(&rudder.client()).await;
+    access::lock_the_administrator_out(&rudder.client()).await;
     worker.stop().await;
     rudder.stop();
 

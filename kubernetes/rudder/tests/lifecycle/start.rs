@@ -22,6 +22,7 @@ pub fn impossible_flags_are_refused() {
     refused("--port 10250", "--port 10250");
     refused("--mtu 10", "--mtu");
     refused("--kubelet-arg max-pods=many", "--kubelet-arg");
+    assert_eq!(must("ls /var/lib/rudder"), "rudder.lock");
 }
 
 pub fn systemd_is_notified() -> Rudder {
