@@ -1,8 +1,12 @@
-//! Builds the program of the pause image.
+//! Builds the program of the pause image, and links the C++ runtime statically for `script/package`.
 
 use std::{env, path::Path, process::Command};
 
 fn main() {
+    println!("cargo::rerun-if-env-changed=PINTLE_STATIC_LIBRARIES");
+    if let Ok(directory) = env::var("PINTLE_STATIC_LIBRARIES") {
+        println!("cargo::rustc-link-arg-bins=-L{directory}");
+    }
     println!("cargo::rerun-if-changed=pause/main.rs");
     let folder = env::var("OUT_DIR").expect("cargo sets it");
     let (rustc, target) = (env::var("RUSTC").expect("cargo sets it"), env::var("TARGET").expect("cargo sets it"));
