@@ -48,7 +48,7 @@ impl Controller for VolumeBinder {
         if key.namespace.is_empty() {
             let volume = view.get(&PERSISTENT_VOLUMES, "", &key.name);
             let Some(volume) = volume else {
-                let cancel = remover::find(&key.name, view).and_then(|pod| remover::cancel(&pod));
+                let cancel = remover::find(&key.name, view).and_then(|pod| remover::cancel(&pod, view));
                 return Ok(cancel.map_or_else(Plan::none, Plan::from));
             };
             return persistent_volumes::plan(&volume, view, now);

@@ -49,11 +49,9 @@ pub fn plan(volume: &Arc<Object>, view: &dyn View, now: OffsetDateTime) -> Plann
 /// For a volume whose data must stay: cancels its remover. `None` when there is none any more.
 pub fn keep_data(volume: &Arc<Object>, view: &dyn View) -> Option<Plan> {
     let pod = remover::find(volume.name(), view)?;
-    let text = match pod.text("/status/phase") {
-        "Pending" => "Cancelled the removal of the volume's data",
-        _ => "Cancelled the removal of the volume's data after it had begun; files may be missing",
-    };
-    let cancel = remover::cancel(&pod).map(|write| write.done(Event::warning(volume, "VolumeDeleteCancelled", text)));
+    let text = "Cancelled the removal of the volume's data, which may have begun; files may be missing";
+    let cancel =
+        remover::cancel(&pod, view).map(|write| write.done(Event::warning(volume, "VolumeDeleteCancelled", text)));
     Some(cancel.map_or_else(Plan::none, Plan::from))
 }
 

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use api_client::{
     DeleteOptions,
-    resource::{PERSISTENT_VOLUMES, PODS},
+    resource::{NODES, PERSISTENT_VOLUMES, PODS},
 };
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
+use super::local_path;
 use crate::{View, Write};
 
 const NAMESPACE: &str = "kube-system";
@@ -43,10 +44,15 @@ pub fn is_for(pod: &Object, volume: &Object) -> bool {
     pod.items("/metadata/ownerReferences").iter().any(|owner| owner["uid"] == volume.uid())
 }
 
-/// A running remover stays in the API until its kubelet has stopped it, which keeps new claims off the volume. One that
-/// has not started goes at once, also while its node is down.
-pub fn cancel(pod: &Object) -> Option<Write> {
-    let grace_period_seconds = (pod["status"]["phase"] != "Running").then_some(0);
+/// A remover stays in the API until its kubelet has stopped it, which keeps new claims off the volume. That includes a
+/// Pending one, since the status lags behind the container, unless its node is down or gone.
+pub fn cancel(pod: &Object, view: &dyn View) -> Option<Write> {
+    let is_forced = match pod.text("/status/phase") {
+        "Succeeded" | "Failed" => true,
+        "Running" => false,
+        _ => view.get(&NODES, "", pod.text("/spec/nodeName")).is_none_or(|node| local_path::is_down(&node)),
+    };
+    let grace_period_seconds = is_forced.then_some(0);
     let options = DeleteOptions { grace_period_seconds, ..DeleteOptions::default() };
     (!pod.is_deleted()).then(|| Write::delete_with(&PODS, pod, options))
 }

@@ -1,6 +1,6 @@
 //! The default class: when a directory is removed, and when it must stay.
 
-use api_client::resource::{NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, STORAGE_CLASSES};
+use api_client::resource::{EVENTS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, STORAGE_CLASSES};
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
@@ -113,6 +113,34 @@ fn a_new_claim_waits_until_the_remover_has_stopped() {
         stage.wait(10).await;
         assert_eq!(stage.get(&PERSISTENT_VOLUME_CLAIMS, "data")["status"]["phase"], "Bound");
     });
+}
+
+#[test]
+fn a_pending_remover_is_deleted_by_force_only_if_its_node_is_down() {
+    for ready in ["True", "Unknown"] {
+        play(CONTROLLERS, async |stage| {
+            let pod = start_removal(stage).await;
+            stage.api.change(&NODES, "n1", |node| {
+                node["status"]["conditions"] = json!([{"type": "Ready", "status": ready}]);
+            });
+            stage.wait(5).await;
+            stage.api.change(&PODS, pod.name(), |pod| {
+                pod["metadata"]["annotations"]["fake/stay"] = "true".into();
+                pod["status"] = json!({"phase": "Pending"});
+            });
+            // The kubelet reports Running after a second; until then the controller sees a Pending pod.
+            stage.api.change(&PERSISTENT_VOLUMES, NAME, |volume| volume["spec"]["claimRef"] = Value::Null);
+            stage.wait(5).await;
+            let is_available = |stage: &Stage| stage.get(&PERSISTENT_VOLUMES, NAME)["status"]["phase"] == "Available";
+            let is_down = ready != "True";
+            assert_eq!((stage.api.list(&PODS).is_empty(), is_available(stage)), (is_down, is_down));
+            stage.wait(20).await;
+            assert!(is_available(stage));
+            for event in stage.api.list(&EVENTS).iter().filter(|event| event["reason"] == "VolumeDeleteCancelled") {
+                assert!(event.text("/message").ends_with("files may be missing"), "{event}");
+            }
+        });
+    }
 }
 
 #[test]
