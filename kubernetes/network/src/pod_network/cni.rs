@@ -58,8 +58,8 @@ pub fn scan(network: &PodNetwork) -> Result<Directory, Error> {
                 Ok(plugin) if plugin.starts_with("multus") => continue,
                 Ok(_) => {
                     directory.warnings.push(format!(
-                        "{} configures another pod network, so the built-in one is off; remove the file if it is left \
-                         over from an earlier installation",
+                        "{} configures another pod network, so the built-in one is off; if it is left over from an \
+                         earlier installation, remove the file and restart Rudder",
                         path.display()
                     ));
                     directory.foreign = Some(path);

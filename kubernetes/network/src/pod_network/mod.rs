@@ -7,9 +7,10 @@
 pub mod bridge;
 pub mod cni;
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use ipnet::IpNet;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::{
@@ -23,6 +24,8 @@ use crate::{
 pub const NAME: &str = "rudder";
 pub const BRIDGE: &str = "cni0";
 pub const TABLE: &str = "rudder-pods";
+/// Another network's installer may remove or rewrite its configuration and plugin during an upgrade.
+const FOREIGN_GRACE: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug)]
 pub struct PodNetwork {
@@ -71,12 +74,14 @@ pub struct Configurator {
     table: Table,
     /// Whether pods are on the bridge. Decided once, since running pods cannot move.
     bridged: Option<bool>,
+    /// Another network's configuration, and when it was last usable.
+    foreign: Option<(PathBuf, Instant)>,
     warnings: Warnings,
 }
 
 impl Default for Configurator {
     fn default() -> Self {
-        Self { table: Table::new(TABLE), bridged: None, warnings: Warnings::default() }
+        Self { table: Table::new(TABLE), bridged: None, foreign: None, warnings: Warnings::default() }
     }
 }
 
@@ -86,9 +91,10 @@ impl Configurator {
     }
 
     pub async fn sync(&mut self, network: &PodNetwork, service_ranges: &[IpNet]) -> Result<Configuration, Error> {
-        let directory = cni::scan(network)?;
+        let mut directory = cni::scan(network)?;
+        let foreign = self.foreign(&mut directory);
         self.warnings.set(directory.warnings);
-        if let Some(foreign) = directory.foreign {
+        if let Some(foreign) = foreign {
             cni::remove(&network.conf_dir, None)?;
             self.table.ensure("").await?;
             return Ok(Configuration::Foreign(foreign));
@@ -114,6 +120,21 @@ impl Configurator {
         }
         cni::remove(&network.conf_dir, Some(directory.file))?;
         Ok(Configuration::Ours(file))
+    }
+
+    /// The configuration of another network that is usable, or was within [`FOREIGN_GRACE`].
+    fn foreign(&mut self, directory: &mut cni::Directory) -> Option<PathBuf> {
+        if let Some(path) = &directory.foreign {
+            self.foreign = Some((path.clone(), Instant::now()));
+            return Some(path.clone());
+        }
+        let (path, _) = self.foreign.as_ref().filter(|(_, seen)| seen.elapsed() < FOREIGN_GRACE)?;
+        directory.warnings.push(format!(
+            "{} is gone or unusable; the built-in pod network takes over after {} minutes, or when Rudder restarts",
+            path.display(),
+            FOREIGN_GRACE.as_secs() / 60
+        ));
+        Some(path.clone())
     }
 }
 
@@ -196,6 +217,23 @@ fn definition(network: &PodNetwork) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn another_network_counts_until_it_has_been_absent_for_minutes() {
+        let mut configurator = Configurator::default();
+        let mut is_foreign = |found: bool| {
+            let foreign = found.then(|| "10-calico.conflist".into());
+            configurator.foreign(&mut cni::Directory { foreign, file: "", warnings: Vec::new() }).is_some()
+        };
+        assert!(!is_foreign(false));
+        for _ in 0..2 {
+            assert!(is_foreign(true));
+            tokio::time::advance(FOREIGN_GRACE - Duration::from_secs(1)).await;
+            assert!(is_foreign(false));
+        }
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert!(!is_foreign(false));
+    }
 
     #[test]
     fn only_traffic_that_leaves_the_cluster_is_masqueraded() {

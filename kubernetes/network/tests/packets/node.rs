@@ -110,6 +110,39 @@ fn the_mtu_and_the_range_follow_the_node() {
     world.node.eventually("ip address show cni0 | grep 10.1.5.1/24; ! ip address show cni0 | grep 10.1.0.1");
 }
 
+/// Installs another pod network. Returns its configuration file.
+fn install_foreign(world: &World) -> String {
+    let files = world.files.path().display();
+    let file = format!("{files}/net.d/10-other.conflist");
+    world.node.sh(&format!(r#"mkdir -p {files}/net.d; touch {files}/other; echo '{{"type": "other"}}' >{file}"#));
+    file
+}
+
+fn add_node(world: &World, name: &str, address: &str, range: &str) {
+    let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
+    let node = json!({"metadata": {"name": name}, "spec": {"podCIDRs": [range]}, "status": status});
+    world.api.put(&resource::NODES, node);
+}
+
+#[test]
+fn another_network_keeps_its_routes_while_its_configuration_is_missing() {
+    let world = World::new();
+    let file = install_foreign(&world);
+    world.node.sh("ip route add 10.1.1.0/24 via 192.168.7.9");
+    add_node(&world, "near", "192.168.7.2", "10.1.1.0/24");
+    add_node(&world, "before", "192.168.7.3", "10.1.2.0/24");
+    world.network();
+    world.node.eventually("ip route | grep 10.1.2.0/24");
+
+    world.node.sh(&format!("rm {file}"));
+    // The second of these routes comes from a pass that began after the removal.
+    for number in [3, 4] {
+        add_node(&world, &format!("after-{number}"), &format!("192.168.7.1{number}"), &format!("10.1.{number}.0/24"));
+        world.node.eventually(&format!("ip route | grep 10.1.{number}.0/24"));
+    }
+    world.node.sh(&format!("test ! -e {}; ip route | grep '10.1.1.0/24 via 192.168.7.9'", conflist(&world)));
+}
+
 #[test]
 fn remove_all_removes_what_is_ours_and_nothing_else() {
     let world = World::new();
