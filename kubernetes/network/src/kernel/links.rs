@@ -1,6 +1,6 @@
 //! The node's network interfaces, and other listings and batches of `ip` and `bridge`.
 
-use std::net::IpAddr;
+use std::{ffi::CString, net::IpAddr};
 
 use ipnet::IpNet;
 use schema::ObjectExt;
@@ -51,6 +51,13 @@ pub fn address(info: &Value) -> Option<IpNet> {
 
 pub fn named<'a>(links: &'a [Link], name: &str) -> Option<&'a Link> {
     links.iter().find(|link| link.name == name)
+}
+
+/// The index of an interface, without starting a process. One that is created again gets a new index.
+pub fn index(name: &str) -> Option<u32> {
+    let name = CString::new(name).ok()?;
+    // SAFETY: the pointer is to a C string that outlives the call.
+    Some(unsafe { libc::if_nametoindex(name.as_ptr()) }).filter(|index| *index != 0)
 }
 
 /// The entries of a listing.

@@ -7,7 +7,10 @@ use tracing::info;
 use super::BRIDGE;
 use crate::{
     Error,
-    kernel::links::{self, Link},
+    kernel::{
+        links::{self, Link},
+        sysctl,
+    },
     nft,
 };
 
@@ -46,6 +49,19 @@ pub async fn sync(links: &[Link], ranges: &[IpNet], mtu: u32) -> Result<(), Erro
         commands.push(format!("link set {BRIDGE} mtu {mtu}"));
     }
     links::batch("ip", &commands).await.and(result)
+}
+
+pub async fn load_netfilter() -> Result<(), Error> {
+    if !sysctl::exists("net/bridge") {
+        nft::run("modprobe", &["br_netfilter"], "").await?;
+    }
+    Ok(())
+}
+
+/// Has the kernel show this bridge's packets of both families to the packet filter, whatever the sysctls say.
+pub async fn filter() -> Result<(), Error> {
+    let command = format!("link set {BRIDGE} type bridge nf_call_iptables 1 nf_call_ip6tables 1");
+    links::batch("ip", &[command]).await
 }
 
 /// The first address after the network's, as `host-local` chooses it.

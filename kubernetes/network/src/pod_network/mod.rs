@@ -104,10 +104,10 @@ impl Configurator {
         }
         forward(&network.ranges)?;
         match self.bridged {
-            Some(true) => filter_bridges().await?,
+            Some(true) => filter_bridges(&network.ranges).await?,
             Some(false) => {}
             None => {
-                let filtered = filter_bridges().await;
+                let filtered = filter_bridges(&network.ranges).await;
                 let failed = |error: &Error| warn!(%error, "no packet filter for bridges, pods get links of their own");
                 self.bridged = Some(filtered.inspect_err(failed).is_ok());
             }
@@ -168,13 +168,14 @@ fn keep_router_advertisements() -> Result<(), Error> {
     Ok(())
 }
 
-/// Has the kernel show bridged packets to the packet filter. IPv6 too in an IPv4 cluster: pods have link-local addresses.
-pub async fn filter_bridges() -> Result<(), Error> {
-    if !sysctl::exists("net/bridge") {
-        nft::run("modprobe", &["br_netfilter"], "").await?;
-    }
-    sysctl::set("net/bridge/bridge-nf-call-iptables", 1)?;
-    if Family::V6.is_there() { sysctl::set("net/bridge/bridge-nf-call-ip6tables", 1) } else { Ok(()) }
+/// Has the kernel show bridged packets to the packet filter. The sysctls apply to all bridges of the host, such as those
+/// of virtual machines, so only the families of these ranges are turned on.
+async fn filter_bridges(ranges: &[IpNet]) -> Result<(), Error> {
+    bridge::load_netfilter().await?;
+    ranges.iter().try_for_each(|range| {
+        let tables = if range.addr().is_ipv4() { "iptables" } else { "ip6tables" };
+        sysctl::set(&format!("net/bridge/bridge-nf-call-{tables}"), 1)
+    })
 }
 
 /// The table that gives the pods' traffic to outside the node's address, and keeps pods from the node's loopback.

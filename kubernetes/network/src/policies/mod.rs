@@ -24,9 +24,9 @@ use self::{
 };
 use crate::{
     Error,
-    kernel::{self, Table},
+    kernel::{self, Table, links},
     nft::{self, Family},
-    pod_network::{BRIDGE, filter_bridges},
+    pod_network::{BRIDGE, bridge},
     retry::Retry,
 };
 
@@ -77,7 +77,8 @@ async fn enforce(caches: &Caches, options: &Options, gate: &Gate) {
     policies.synced().await;
     // Most clusters have no policy: then nobody needs to know all pods.
     let mut selected = None;
-    let mut applied = Applied { table: Table::new(TABLE), rulesets: BTreeMap::new(), whole: Instant::now() };
+    let mut applied =
+        Applied { table: Table::new(TABLE), rulesets: BTreeMap::new(), whole: Instant::now(), filtered_bridge: None };
     let (mut checks, mut retry) = (kernel::checks(), Retry::default());
     loop {
         if selected.is_none() && !policies.list("").is_empty() {
@@ -132,6 +133,8 @@ struct Applied {
     rulesets: BTreeMap<Family, Ruleset>,
     /// When the table is written anew, which drops unused chains.
     whole: Instant,
+    /// The interface index of the pods' bridge when its packet filter options were set.
+    filtered_bridge: Option<u32>,
 }
 
 impl Applied {
@@ -143,14 +146,15 @@ impl Applied {
         let anew = self.is_due().await;
         if anew {
             self.whole = Instant::now() + WHOLE_EVERY;
+            self.filtered_bridge = None;
         }
         if cluster.policies.is_empty() {
             self.rulesets.clear();
             return self.table.ensure("").await;
         }
-        // After a reboot the runtime starts pods from the old CNI file, possibly before the pod network has set this.
+        // After a reboot the runtime starts pods from the old CNI file, possibly before the pod network has loaded it.
         if (anew || self.rulesets.is_empty())
-            && let Err(error) = filter_bridges().await
+            && let Err(error) = bridge::load_netfilter().await
         {
             debug!(%error, "no packet filter for bridges; the pod network then uses no bridge");
         }
@@ -167,6 +171,13 @@ impl Applied {
             self.table.apply(&commands).await?;
         }
         self.rulesets = next;
+        // Pods have IPv6 link-local addresses in an IPv4 cluster too. The CNI plugin creates the bridge with the first
+        // sandbox, which is before that pod asks at the gate.
+        let index = links::index(BRIDGE);
+        if index.is_some() && index != self.filtered_bridge {
+            bridge::filter().await?;
+            self.filtered_bridge = index;
+        }
         Ok(())
     }
 

@@ -108,6 +108,33 @@ fn addresses_of_no_known_pod_are_dropped() {
 }
 
 #[test]
+fn an_ipv4_cluster_filters_ipv6_only_on_its_own_bridge() {
+    const SYSCTL: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
+    let world = World::new();
+    world.pods();
+    world.api.change_node("node", json!({"spec": {"podCIDRs": ["10.1.0.0/24"]}}));
+    world.node.sh(&format!("echo 0 >{SYSCTL}; ip link delete cni0"));
+    world.policy("closed", deny_all("new"));
+    world.network();
+    world.policies();
+    world.node.eventually("nft list table ip rudder-pods; nft list table ip6 rudder-policies");
+
+    // As the CNI plugin does for the first pod.
+    world.node.sh("ip link add cni0 up type bridge; ip link set pod1 master cni0; ip link set pod2 master cni0");
+    world.first.sh("ip addr add fe80::2/64 dev eth0 nodad");
+    world.second.sh("ip addr add fe80::3/64 dev eth0 nodad");
+    let index = world.first.sh("ip -o link show eth0 | cut -d: -f1");
+    let link_local = format!("[fe80::3%{}]:8080", index.trim());
+    crate::world::eventually(|| {
+        ask(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into())
+    });
+
+    pass_gate(&world, &pod("new", &[]), "10.1.0.2");
+    assert_eq!(ask(&world.first, &link_local), "nothing");
+    assert_eq!(world.node.sh(&format!("cat {SYSCTL}")), "0\n");
+}
+
+#[test]
 fn an_isolated_pod_reaches_dns_only_by_a_rule() {
     let world = World::new();
     world.pods();
