@@ -146,7 +146,6 @@ impl Router {
             if changed || next != self.plan {
                 self.uplink_mtu = uplink_mtu(&self.links, &next.own_addresses).await?;
                 self.warnings.set(next.warnings.clone());
-                self.table_definition = tunnel::definition(&next);
                 (self.plan, self.synced, changed) = (next, None, true);
             }
             self.own = own;
@@ -159,7 +158,11 @@ impl Router {
     /// and the tunnel too: nothing of its is then replaced or removed.
     pub async fn sync(&mut self, shared: bool) -> Result<(), Error> {
         let Some(own) = self.own.clone() else { return Ok(()) };
-        let guarded = self.table.ensure(if shared { "" } else { &self.table_definition }).await;
+        if self.synced != Some(shared) {
+            self.table_definition = tunnel::definition(&self.plan, &self.own_tunnels(shared).await?);
+            self.synced = None;
+        }
+        let guarded = self.table.ensure(&self.table_definition).await;
         if self.synced == Some(shared) {
             return guarded;
         }
@@ -181,6 +184,18 @@ impl Router {
         result.and(apply(&routes).await).and(self.announce(&own, annotations).await)?;
         self.synced = Some(shared);
         Ok(())
+    }
+
+    /// The families in which a device of ours is open after `sync`. Beside another network, an unused one stays.
+    async fn own_tunnels(&self, shared: bool) -> Result<Vec<Family>, Error> {
+        let mut families = Vec::new();
+        for family in Family::available() {
+            let device = if shared { tunnel::device(&self.links, family).await? } else { None };
+            if device.map_or(self.plan.tunnels.contains(&family), |device| device.is_ours) {
+                families.push(family);
+            }
+        }
+        Ok(families)
     }
 
     /// Returns whether our end of the tunnel is open.

@@ -152,13 +152,19 @@ pub fn annotate(annotations: &mut Map<String, Value>, family: Family, end: Optio
 
 /// The table that admits tunnel packets from nodes only. VXLAN has no authentication, and the sender chooses the inner
 /// source address, which NetworkPolicies rely on. A pod's packet to another node would be masqueraded as this node's.
-pub fn definition(plan: &Plan) -> String {
+pub fn definition(plan: &Plan, families: &[Family]) -> String {
     let mut text = String::new();
-    for family in &plan.tunnels {
+    for family in families {
         let ip = family.name();
         let peers = nft::list(plan.peers.iter().filter(|peer| Family::of(**peer) == *family));
         // The network identifier is 12 bytes into the UDP packet.
         let tunnel = format!("udp dport {PORT} @th,96,24 1");
+        // nft refuses an empty anonymous set.
+        if peers.is_empty() {
+            let input = format!("type filter hook input priority -2; {tunnel} drop;");
+            text += &format!("table {ip} {TABLE} {{\n    chain input {{ {input} }}\n}}\n");
+            continue;
+        }
         text += &format!(
             "table {ip} {TABLE} {{
     chain input {{

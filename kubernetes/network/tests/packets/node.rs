@@ -144,6 +144,25 @@ fn another_network_keeps_its_routes_while_its_configuration_is_missing() {
 }
 
 #[test]
+fn beside_another_network_only_our_own_tunnel_is_guarded() {
+    let world = World::new();
+    install_foreign(&world);
+    add_node(&world, "far", "192.168.8.1", "10.1.1.0/24");
+    world.network();
+    world.node.eventually("ip link show flannel.1");
+    world.node.sh("nft list table ip rudder-tunnel | grep 'saddr != .*192.168.8.1.* drop'");
+
+    // The device stays without a peer.
+    world.api.delete(&resource::NODES, "", "far");
+    world.node.eventually("nft list table ip rudder-tunnel | grep 'dport 8472' | grep -v 192.168.8.1 | grep -v cni0");
+
+    world.node.sh("ip link delete flannel.1; ip link add flannel.1 type vxlan id 1 dstport 8472 dev eth0");
+    add_node(&world, "far", "192.168.8.1", "10.1.1.0/24");
+    add_node(&world, "near", "192.168.7.2", "10.1.2.0/24");
+    world.node.eventually("ip route | grep 10.1.2.0/24; ! nft list table ip rudder-tunnel");
+}
+
+#[test]
 fn remove_all_removes_what_is_ours_and_nothing_else() {
     let world = World::new();
     world.node.sh("nft add table inet other; iptables-nft -P FORWARD DROP; iptables-legacy -P FORWARD DROP
