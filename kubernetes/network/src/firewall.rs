@@ -153,7 +153,8 @@ impl Firewall {
             let present = rules_of(&listing, built_in);
             let jumps: Vec<usize> = (0..present.len()).filter(|at| present[*at] == jump).collect();
             let others: Vec<&str> = present.into_iter().filter(|rule| *rule != jump).collect();
-            let Some(place) = place(&others, listing.lines().any(|line| line == format!("-P {built_in} DROP"))) else {
+            let policy_drops = listing.lines().any(|line| line == format!("-P {built_in} DROP"));
+            let Some(place) = place(&listing, &others, policy_drops) else {
                 commands += &iptables::delete_chains(&listing, |chain| chain == ours);
                 continue;
             };
@@ -191,16 +192,38 @@ fn own_lines(listing: &str) -> String {
 
 /// Where the jump to our chain belongs: after the administrator's specific rules, which keep their effect, and before
 /// the default verdict. None if the default is to accept.
-fn place(rules: &[&str], policy_drops: bool) -> Option<usize> {
-    let is_default = |rule: &&str| {
-        let Some((matches, target)) = rule.rsplit_once("-j ") else { return false };
-        let is_verdict = target == "DROP" || target.starts_with("REJECT");
-        // ufw logs what is left as blocked, and then rejects it or leaves it to the policy.
-        let is_ufw = target.starts_with("ufw") && target.contains("-after-logging-");
-        let only_comment = matches.starts_with("-m comment ") && matches.matches("-m ").count() == 1;
-        (matches.is_empty() || only_comment) && (is_verdict || is_ufw)
+fn place(listing: &str, rules: &[&str], policy_drops: bool) -> Option<usize> {
+    // ufw logs what is left as blocked, and then rejects it or leaves it to the policy.
+    let is_ufw = |target: &str| target.starts_with("ufw") && target.contains("-after-logging-");
+    let is_default = |at: &usize| {
+        let is_last = at + 1 == rules.len();
+        unconditional_target(rules[*at]).is_some_and(|target| is_ufw(target) || drops(listing, target, is_last))
     };
-    rules.iter().position(is_default).or(policy_drops.then_some(rules.len()))
+    (0..rules.len()).find(is_default).or(policy_drops.then_some(rules.len()))
+}
+
+fn unconditional_target(rule: &str) -> Option<&str> {
+    let (matches, target) = rule.rsplit_once("-j ").or_else(|| rule.rsplit_once("-g "))?;
+    let only_comment = matches.starts_with("-m comment ") && matches.matches("-m ").count() == 1;
+    (matches.is_empty() || only_comment).then_some(target)
+}
+
+/// Whether the target is DROP, REJECT or a chain that ends in one. A chain that returns some packets to later rules, such
+/// as a rate limit, is a specific rule and does not count. iptables refuses loops, so the recursion ends.
+fn drops(listing: &str, target: &str, is_last: bool) -> bool {
+    if target == "DROP" || target.split(' ').next() == Some("REJECT") {
+        return true;
+    }
+    let rules = rules_of(listing, target);
+    for (at, rule) in rules.iter().enumerate() {
+        match unconditional_target(rule) {
+            Some("ACCEPT" | "RETURN") => return false,
+            Some(next) if drops(listing, next, is_last && at + 1 == rules.len()) => return true,
+            None if !is_last && rule.ends_with("-j RETURN") => return false,
+            _ => {}
+        }
+    }
+    false
 }
 
 /// Warnings about the chains that may drop cluster traffic and have no openings.
@@ -238,12 +261,35 @@ mod tests {
     #[test]
     fn openings_come_after_specific_rules_and_before_the_default_verdict() {
         let specific = "-d 192.0.2.1/32 -j DROP";
-        assert_eq!(place(&[specific], false), None);
-        assert_eq!(place(&["-j DOCKER-USER", specific], true), Some(2));
-        assert_eq!(place(&[specific, "-j REJECT --reject-with icmp-host-prohibited"], false), Some(1));
-        assert_eq!(place(&["-m comment --comment \"the rest\" -j DROP"], false), Some(0));
+        assert_eq!(place("", &[specific], false), None);
+        assert_eq!(place("", &["-j DOCKER-USER", specific], true), Some(2));
+        assert_eq!(place("", &[specific, "-j REJECT --reject-with icmp-host-prohibited"], false), Some(1));
+        assert_eq!(place("", &["-m comment --comment \"the rest\" -j DROP"], false), Some(0));
         let ufw = ["-j ufw-before-input", "-j ufw-after-input", "-j ufw-after-logging-input", "-j ufw-reject-input"];
-        assert_eq!(place(&ufw, true), Some(2));
+        assert_eq!(place("", &ufw, true), Some(2));
+    }
+
+    #[test]
+    fn a_jump_to_a_chain_that_ends_in_a_drop_is_the_default_verdict() {
+        let listing = [
+            "-A LOGDROP -m limit --limit 5/min -j LOG",
+            "-A LOGDROP -j DROP",
+            "-A OUTER -p tcp -j ACCEPT",
+            "-A OUTER -j LOGDROP",
+            "-A LIMIT -m limit --limit 5/sec -j RETURN",
+            "-A LIMIT -j REJECT --reject-with icmp-port-unreachable",
+            "-A NESTED -j LIMIT",
+            "-A OPEN -j RETURN",
+            "-A OPEN -j DROP",
+            "-A REJECTED -s 192.0.2.1/32 -j DROP",
+        ]
+        .join("\n");
+        let specific = "-d 192.0.2.1/32 -j LOGDROP";
+        for last in ["-j LOGDROP", "-g LOGDROP", "-j OUTER", "-j LIMIT", "-j NESTED"] {
+            assert_eq!(place(&listing, &[specific, last], false), Some(1), "{last}");
+        }
+        assert_eq!(place(&listing, &["-j OUTER", specific], true), Some(0));
+        assert_eq!(place(&listing, &["-j LIMIT", "-j NESTED", "-j REJECTED", specific, "-j OPEN"], false), None);
     }
 
     #[test]

@@ -60,6 +60,16 @@ fn cluster_traffic_passes(backend: &str) {
 }
 
 #[test]
+fn cluster_traffic_passes_a_last_chain_that_drops() {
+    let world = World::new();
+    world.pods();
+    world.node.sh("iptables-nft -N REST; iptables-nft -A REST -j DROP; iptables-nft -A FORWARD -j REST");
+    assert_eq!(ask(&world.second, "10.1.0.2:8080"), "nothing");
+    world.network();
+    expect(&world.second, "10.1.0.2:8080", "first 10.1.0.3");
+}
+
+#[test]
 fn kube_proxys_rules_go_and_those_of_others_stay() {
     let world = World::new();
     world.node.sh("nft add table ip kube-proxy
