@@ -57,6 +57,8 @@ fn to_json(bytes: &[u8], is_strict: bool) -> Result<(Vec<u8>, Vec<String>), Deco
         };
         options.duplicate_keys = policy;
         options.with_snippet = false;
+        // Kubernetes reads YAML 1.1, where the file mode 0644 is octal.
+        options.legacy_octal_numbers = true;
         serde_saphyr::from_slice_with_options::<Value>(bytes, options)
     };
     let unreadable = |error: serde_saphyr::Error| {
@@ -113,6 +115,12 @@ mod tests {
     use super::super::{Encoding, Strictness, decode};
     use super::*;
     use crate::types::builtin;
+
+    #[test]
+    fn a_leading_zero_makes_a_number_octal() {
+        let (read, _) = read_untyped(b"mode: 0644\ntext: '0644'\n", false).unwrap();
+        assert_eq!(read, json!({"mode": 420, "text": "0644"}));
+    }
 
     #[test]
     fn yaml_is_read_like_json() {
