@@ -27,7 +27,9 @@ pub async fn remove_all(conf_dir: &Path) -> Result<(), Error> {
         nft::run("ip", &["link", "delete", BRIDGE], "").await?;
     }
     let path = Path::new("/var/lib/cni/networks").join(pod_network::NAME);
-    match fs::remove_dir_all(&path) {
+    // host-local keeps one file for each address and no directories.
+    let leases = fs::read_dir(&path).and_then(|mut leases| leases.try_for_each(|lease| fs::remove_file(lease?.path())));
+    match leases.and_then(|()| fs::remove_dir(&path)) {
         Err(source) if source.kind() != ErrorKind::NotFound => Err(Error::File { path, source }),
         _ => cni::remove(conf_dir, None),
     }
