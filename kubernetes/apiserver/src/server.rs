@@ -13,7 +13,10 @@ use std::{
 use client::{Client, Options};
 use http::{Request, Response};
 use parking_lot::RwLock;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{
+    ClientConfig, ServerConfig,
+    pki_types::{CertificateDer, pem::PemObject},
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::util::BoxCloneSyncService;
 use tracing::{info, warn};
@@ -177,12 +180,20 @@ pub struct ToKubelets {
     checked: Arc<ClientConfig>,
     /// For who wants a log from a kubelet whose certificate has expired.
     unchecked: Arc<ClientConfig>,
+    /// The leaves of this server's serving certificates.
+    own: Vec<CertificateDer<'static>>,
 }
 
 impl ToKubelets {
     fn new(config: &Config) -> Result<ToKubelets, Error> {
         let tls = |ca| connect::tls(config.kubelet_client.as_ref(), ca).map_err(Error::Tls);
-        Ok(ToKubelets { checked: tls(config.kubelet_ca.as_deref())?, unchecked: tls(None)? })
+        let serving = config.serving.iter().chain(config.serving_by_name.iter().map(|(identity, _)| identity));
+        let own = serving.filter_map(|identity| CertificateDer::from_pem_slice(&identity.certificates).ok()).collect();
+        Ok(ToKubelets { checked: tls(config.kubelet_ca.as_deref())?, unchecked: tls(None)?, own })
+    }
+
+    pub fn is_own(&self, leaf: &CertificateDer<'_>) -> bool {
+        self.own.iter().any(|own| own.as_ref() == leaf.as_ref())
     }
 
     pub fn with(&self, is_unchecked: bool) -> Arc<ClientConfig> {

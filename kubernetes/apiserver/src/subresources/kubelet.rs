@@ -54,7 +54,12 @@ impl<'a> Kubelet<'a> {
         let stream = stream.map_err(|late| unreachable(&late))?.map_err(|error| unreachable(&error))?;
         // A node can report the address and port of another node or of an API server, which would then run requests
         // with this server's permissions.
-        let shown = stream.get_ref().1.peer_certificates().and_then(|chain| common_name(chain.first()?));
+        let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        if leaf.is_some_and(|leaf| request.server.kubelet_tls.read().is_own(leaf)) {
+            let why = format!("the address that node {:?} reports shows this API server's certificate", self.node);
+            return Err(unreachable(&std::io::Error::other(why)));
+        }
+        let shown = leaf.and_then(common_name);
         let is_other = |name: &String| {
             name == "kube-apiserver" || name.strip_prefix("system:node:").is_some_and(|node| node != self.node)
         };

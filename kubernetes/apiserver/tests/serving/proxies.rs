@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, sync::Arc};
 
-use apiserver::{Egress, Identity};
+use apiserver::{Config, Egress, Identity};
 use http::{Method, Request, Response};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -55,13 +55,20 @@ async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin, client: &'static s
 }
 
 async fn start() -> (Server, TempDir) {
+    start_with(|_, _| {}).await
+}
+
+/// `change` also gets the mock's certificate and key.
+async fn start_with(change: impl FnOnce(&mut Config, Identity)) -> (Server, TempDir) {
     let client: Identity = identity("client");
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&client.certificates).unwrap()).unwrap();
     let verifier = WebPkiClientVerifier::builder(Arc::new(roots)).allow_unauthenticated().build().unwrap();
     let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
     params.distinguished_name.push(DnType::CommonName, "system:node:a");
-    let chain = vec![params.self_signed(&key).unwrap().der().clone()];
+    let certificate = params.self_signed(&key).unwrap();
+    let shown = Identity { certificates: certificate.pem().into_bytes(), key: key.serialize_pem().into_bytes() };
+    let chain = vec![certificate.der().clone()];
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let tls = ServerConfig::builder().with_client_cert_verifier(verifier).with_single_cert(chain, key).unwrap();
     let tls = TlsAcceptor::from(Arc::new(tls));
@@ -83,6 +90,7 @@ async fn start() -> (Server, TempDir) {
     let server = Server::start(|config| {
         config.egress = Egress::read(&file).unwrap();
         config.kubelet_client = Some(client);
+        change(config, shown);
     });
     let server = server.await;
     for (name, address) in [("a", "192.0.2.1"), ("thief", "192.0.2.1"), ("local", "127.0.0.1"), ("named", "localhost")]
@@ -109,6 +117,21 @@ async fn only_the_nodes_own_kubelet_is_asked_with_the_client_certificate() {
     }
     for (node, code) in [("thief", 503), ("local", 400), ("local:80", 400), ("named:80", 400)] {
         assert_eq!(client(node).await.0, code, "{node}");
+    }
+}
+
+#[tokio::test]
+async fn a_backend_with_one_of_this_servers_certificates_is_not_a_kubelet() {
+    let changes: [fn(&mut Config, Identity); 2] = [
+        |config, shown| config.serving = Some(shown),
+        |config, shown| config.serving_by_name = vec![(shown, vec!["api.example".to_owned()])],
+    ];
+    for change in changes {
+        let (server, _directory) = start_with(change).await;
+        for path in ["/api/v1/nodes/a/proxy/client".to_owned(), format!("{PODS}/web/log")] {
+            let (code, status) = server.get(&path).await;
+            assert!(code == 503 && status.to_string().contains("this API server's certificate"), "{path}: {status}");
+        }
     }
 }
 
