@@ -263,3 +263,41 @@ async fn repair_restores_what_is_missing_and_frees_what_has_leaked() {
     assert_taken(&server, 77, 30080).await;
     assert!(has_address(&server, 78).await);
 }
+
+#[tokio::test]
+async fn an_external_name_service_does_not_own_the_node_port_that_it_names() {
+    let (server, _) = start().await;
+    server.create(SERVICES, &service("owner", 77, 30080)).await;
+    let (path, mut external) = (format!("{SERVICES}/a"), service("a", 0, 30080));
+    external["spec"]["type"] = "ExternalName".into();
+    external["spec"]["externalName"] = "a.example".into();
+    server.create(SERVICES, &external).await;
+    assert_allocated(server.merge(&path, &json!({"spec": {"type": "NodePort"}})).await);
+    assert_eq!(server.ask(Method::DELETE, &path, "", "").await.0, 200);
+    assert_taken(&server, 77, 30080).await;
+}
+
+#[tokio::test]
+async fn an_external_name_service_does_not_own_the_cluster_ip_that_it_names() {
+    let (server, urls) = start().await;
+    server.create(SERVICES, &service("a", 77, 30080)).await;
+    let spec =
+        json!({"type": "ExternalName", "externalName": "a.example", "clusterIP": "10.96.0.78", "clusterIPs": null});
+    let (code, changed) = server.merge(&format!("{SERVICES}/a"), &json!({"spec": spec})).await;
+    assert_eq!((code, changed.text("/spec/clusterIP")), (200, "10.96.0.78"), "{changed}");
+    // A server repairs allocations when it starts.
+    let started = Server::start(|config| config.store = urls).await;
+    started.create(SERVICES, &service("b", 78, 30080)).await;
+}
+
+#[tokio::test]
+async fn servers_with_different_ranges_keep_each_others_node_ports() {
+    let (wide, urls) = start().await;
+    let narrow = Server::start(|config| (config.store, config.node_ports) = (urls, (31000, 31099))).await;
+    wide.create(SERVICES, &service("below", 77, 30080)).await;
+    wide.create(SERVICES, &service("above", 78, 32000)).await;
+    narrow.create(SERVICES, &service("inside", 79, 31000)).await;
+    for (host, node_port) in [(77, 30080), (78, 32000), (79, 31000)] {
+        assert_taken(&wide, host, node_port).await;
+    }
+}

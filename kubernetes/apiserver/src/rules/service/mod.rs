@@ -51,7 +51,15 @@ fn has_health_port(service: &Object) -> bool {
     service.text("/spec/type") == "LoadBalancer" && service.text("/spec/externalTrafficPolicy") == "Local"
 }
 
+fn is_open(service: &Object) -> bool {
+    matches!(service.text("/spec/type"), "NodePort" | "LoadBalancer")
+}
+
+/// The addresses that a Service owns. An ExternalName Service can store a `clusterIP` that was never allocated.
 fn addresses_of(service: &Object) -> Vec<IpAddr> {
+    if !needs_address(service) {
+        return Vec::new();
+    }
     // Services that were stored before Kubernetes 1.20 have only the single field.
     let addresses = match service.items("/spec/clusterIPs") {
         [] => std::slice::from_ref(&service["spec"]["clusterIP"]),
@@ -64,8 +72,13 @@ fn port(number: &Value) -> Option<u16> {
     number.as_u64().and_then(|number| u16::try_from(number).ok()).filter(|number| *number != 0)
 }
 
-/// All node ports of a service, that of health checks included.
+/// The node ports that a Service owns. An ExternalName Service can store a `nodePort` that was never allocated.
 pub fn ports_of(service: &Object) -> HashSet<u16> {
+    if is_open(service) { ports_in_spec(service) } else { HashSet::new() }
+}
+
+/// All node ports that a Service names, that of health checks included.
+fn ports_in_spec(service: &Object) -> HashSet<u16> {
     let ports = service.items("/spec/ports").iter().filter_map(|item| port(&item["nodePort"]));
     ports.chain(port(&service["spec"]["healthCheckNodePort"])).collect()
 }
@@ -113,7 +126,6 @@ fn drop_what_the_type_has_not(old: &Object, new: &mut Object) {
         gone.extend(["ipFamilies", "ipFamilyPolicy"].into_iter().filter(|field| is_same(new, field)));
     }
     let is_balanced = |service: &Object| service.text("/spec/type") == "LoadBalancer";
-    let is_open = |service: &Object| matches!(service.text("/spec/type"), "NodePort" | "LoadBalancer");
     if has_health_port(old) && !has_health_port(new) && is_same(new, "healthCheckNodePort") {
         gone.push("healthCheckNodePort");
     }
@@ -128,8 +140,7 @@ fn drop_what_the_type_has_not(old: &Object, new: &mut Object) {
         gone.push("externalTrafficPolicy");
     }
     gone.iter().for_each(|field| remove(new, &format!("spec.{field}")));
-    let had = ports_of(old);
-    if is_open(old) && !is_open(new) && ports_of(new).is_subset(&had) {
+    if is_open(old) && !is_open(new) && ports_in_spec(new).is_subset(&ports_in_spec(old)) {
         for item in new["spec"]["ports"].as_array_mut().into_iter().flatten() {
             remove(item, "nodePort");
         }
@@ -370,7 +381,7 @@ async fn take_ports(
     }
     let (mut wanted, mut shares) = (Vec::new(), Vec::new());
     let allocates = has_ports(service);
-    if matches!(service.text("/spec/type"), "NodePort" | "LoadBalancer")
+    if is_open(service)
         && let Some(items) = service["spec"]["ports"].as_array_mut()
     {
         match old {

@@ -114,9 +114,12 @@ fn decode(stored: &[u8]) -> Option<BTreeSet<u16>> {
     Some((first..=u16::MAX).zip(bits).filter_map(|(port, is_set)| is_set.then_some(port)).collect())
 }
 
+/// The stored range is this server's, widened to hold the ports that a server with another range has allocated.
 fn encode((first, last): (u16, u16), ports: &BTreeSet<u16>) -> Bytes {
+    let first = ports.first().map_or(first, |lowest| first.min(*lowest));
+    let last = ports.last().map_or(last, |highest| last.max(*highest));
     let mut data = Vec::<u8>::new();
-    for bit in ports.iter().filter(|port| (first..=last).contains(port)).map(|port| usize::from(port - first)) {
+    for bit in ports.iter().map(|port| usize::from(port - first)) {
         data.resize(bit / 8 + 1, 0);
         data[bit / 8] |= 1 << (bit % 8);
     }
@@ -133,10 +136,25 @@ mod tests {
 
     #[test]
     fn bits_are_those_of_a_big_number() {
-        let stored = encode((30000, 32767), &[80, 30000, 30009].into());
+        let stored = encode((30000, 32767), &[30000, 30009].into());
         let object: Object = serde_json::from_slice(&stored).unwrap();
         assert_eq!(STANDARD.decode(object.text("/data")).unwrap(), [2, 1]);
         assert_eq!(decode(&stored), Some([30000, 30009].into()));
+    }
+
+    #[test]
+    fn the_stored_range_is_widened_only_for_ports_outside_it() {
+        for (ports, range) in [
+            (vec![], "30000-32767"),
+            (vec![30080], "30000-32767"),
+            (vec![80, 30080], "80-32767"),
+            (vec![30080, 65535], "30000-65535"),
+        ] {
+            let ports = BTreeSet::from_iter(ports);
+            let stored = encode((30000, 32767), &ports);
+            assert_eq!(serde_json::from_slice::<Object>(&stored).unwrap()["range"], range);
+            assert_eq!(decode(&stored), Some(ports));
+        }
     }
 
     #[test]
