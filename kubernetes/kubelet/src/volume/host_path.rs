@@ -10,7 +10,7 @@ use std::{
 use schema::{Object, ObjectExt};
 use tracing::warn;
 
-use super::{Error, Mounted, Request, directories};
+use super::{Error, Mounted, Request, directories, users};
 use crate::tree::at;
 
 /// Where the default storage class keeps its volumes.
@@ -41,9 +41,7 @@ pub fn mount(request: &Request, source: &Object) -> Result<Mounted, Error> {
     // The claim's pods need not run as root.
     let is_new = directories::create(&path, 0o777)?;
     check_type(&path, kind)?;
-    if (is_new || request.first_use) && !persistent.read_only {
-        request.apply_fs_group(&path)?;
-    }
+    users::join(request, &path, (is_new || request.first_use) && !persistent.read_only)?;
     Ok(Mounted { path, relabel: true, ..Mounted::default() })
 }
 

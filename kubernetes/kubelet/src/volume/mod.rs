@@ -9,6 +9,7 @@ pub mod image;
 mod ownership;
 pub mod subpath;
 mod system;
+mod users;
 
 use std::{
     collections::HashMap,
@@ -112,10 +113,13 @@ impl Request<'_> {
         self.persistent.map_or(self.volume, |persistent| &persistent.spec).get(kind)
     }
 
-    /// Behind a claim, the directory has the name of the PersistentVolume.
+    /// Behind a claim, the name of the PersistentVolume.
+    fn name(&self) -> &str {
+        self.persistent.map_or(self.volume.text("/name"), |persistent| &persistent.name)
+    }
+
     fn directory(&self, plugin: &str) -> Result<PathBuf, Error> {
-        let name = self.persistent.map_or(self.volume.text("/name"), |persistent| &persistent.name);
-        directory(self.options, self.pod.uid(), plugin, name)
+        directory(self.options, self.pod.uid(), plugin, self.name())
     }
 
     fn fs_group(&self) -> Option<u32> {
@@ -237,12 +241,14 @@ fn local(request: &Request, source: &Object) -> Result<Mounted, Error> {
     }
     if is_new || request.first_use {
         let set_up = system::apply_bind_options(&path, &request.mount_options())
-            .and_then(|()| if system::is_read_only(&path)? { Ok(()) } else { request.apply_fs_group(&path) });
+            .and_then(|()| users::join(request, &path, !system::is_read_only(&path)?));
         if set_up.is_err() && is_new {
             // The next attempt must not take the mount for a finished one.
             system::unmount_below(&path)?;
         }
         set_up?;
+    } else {
+        users::join(request, &path, false)?;
     }
     // The runtime's bind mount would be writable again if it were not told.
     let read_only = system::is_read_only(&path)?;
@@ -297,7 +303,8 @@ pub async fn tear_down(options: &Options, runtime: &Runtime, uid: &str) -> Resul
     let unmounted = pod.clone();
     blocking(move || system::unmount_below(&unmounted)).await?;
     image::release(options, runtime, uid).await?;
-    let remove = move || remove_tree(&pod.join("volume-subpaths")).and_then(|()| remove_tree(&pod.join("volumes")));
+    let remove =
+        move || [users::MARKERS, "volume-subpaths", "volumes"].iter().try_for_each(|name| remove_tree(&pod.join(name)));
     Ok(blocking(remove).await?)
 }
 

@@ -87,6 +87,27 @@ pub async fn a_failed_fs_group_is_retried(api: &Api) {
     pod.delete().await;
 }
 
+pub async fn fs_group_spares_a_volume_in_use(api: &Api) {
+    sh("cd /run/data; mkdir -p busy busy-paths/pvc-1");
+    let volumes = vec![
+        claim(api, "busy", json!({}), json!({"local": {"path": "/run/data/busy"}})),
+        local_path(api, "busy-path", "/run/data/busy-paths/pvc-1"),
+    ];
+    let start = |name: &str, group: u32, script: &str| {
+        Pod::new(api, name, script, volumes.clone()).spec("securityContext", json!({"fsGroup": group})).create()
+    };
+    let show = "stat -c '%a %g' /busy/key /busy-path/key";
+    let owner = start("owner", 3000, &format!("umask 077; touch /busy/key /busy-path/key; {show}"));
+    assert_eq!(owner.output().await, "600 3000\n600 3000");
+    let backup = start("backup", 4000, show);
+    assert_eq!(backup.output().await, "600 3000\n600 3000");
+    tokio::join!(owner.delete(), backup.delete());
+
+    let (one, other) = (start("heir-1", 5000, show), start("heir-2", 5000, show));
+    assert_eq!([one.output().await, other.output().await], ["660 5000\n660 5000"; 2]);
+    tokio::join!(one.delete(), other.delete());
+}
+
 pub async fn a_sub_path_needs_its_variable(api: &Api) {
     let pod = Pod::new(api, "tenant", "true", vec![json!({"name": "all", "emptyDir": {}})])
         .container("env", json!([{"name": "TENANT", "value": ""}]))
