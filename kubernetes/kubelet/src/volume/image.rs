@@ -72,7 +72,7 @@ fn mount_snapshot(snapshot: &snapshots::Mount, target: &Path) -> Result<(), Erro
     // An image with one layer. The layer must not stay writable here: containers run from it.
     if snapshot.r#type == "bind" {
         system::bind(source, target, false)?;
-        return system::apply_bind_options(target, &["ro", "nodev"])
+        return system::apply_bind_options(target, &["ro", "nodev"], true)
             .inspect_err(|_| drop(system::unmount_below(target)));
     }
     let mut options: Vec<String> = snapshot.options.clone();

@@ -240,7 +240,7 @@ fn local(request: &Request, source: &Object) -> Result<Mounted, Error> {
         system::bind(source, &path, propagates_to_host(request.pod))?;
     }
     if is_new || request.first_use {
-        let set_up = system::apply_bind_options(&path, &request.mount_options())
+        let set_up = system::apply_bind_options(&path, &request.mount_options(), request.first_use)
             .and_then(|()| users::join(request, &path, !system::is_read_only(&path)?));
         if set_up.is_err() && is_new {
             // The next attempt must not take the mount for a finished one.

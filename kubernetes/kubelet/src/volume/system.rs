@@ -12,6 +12,7 @@ use libc::{
     MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY, MS_RELATIME, MS_STRICTATIME, c_int, c_ulong,
 };
 use rustix::fs::StatVfsMountFlags;
+use tracing::warn;
 
 use super::Error;
 use crate::tree::at;
@@ -78,12 +79,20 @@ pub fn flag_of(option: &str) -> Option<c_ulong> {
     })
 }
 
-/// Adds mount options to a bind mount. The restrictions that it has from its source stay.
-pub fn apply_bind_options(target: &Path, options: &[&str]) -> Result<(), Error> {
+/// Adds mount options to a bind mount. The restrictions that it has from its source stay. Unknown options are
+/// refused only on `first_use`: a pod that an earlier release ran with them has to come back after a reboot.
+pub fn apply_bind_options(target: &Path, options: &[&str], first_use: bool) -> Result<(), Error> {
     let mut flags = 0;
     for option in options.iter().flat_map(|option| option.split(',')) {
-        let unsupported = || Error::Unsupported(format!("file system options such as \"{option}\" on local volumes"));
-        flags |= flag_of(option).ok_or_else(unsupported)?;
+        match flag_of(option) {
+            Some(flag) => flags |= flag,
+            None if first_use => {
+                return Err(Error::Unsupported(format!("file system options such as \"{option}\" on local volumes")));
+            }
+            None => {
+                warn!(option, volume = %target.display(), "skipping a mount option that local volumes do not support")
+            }
+        }
     }
     if flags == 0 {
         return Ok(());

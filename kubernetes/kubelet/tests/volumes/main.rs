@@ -63,6 +63,7 @@ async fn run() {
         pods::images_are_mounted_and_released,
     );
     together!(pods::a_pod_outlasts_a_config_map_and_the_api_server);
+    pods::a_pod_that_ran_before_a_reboot_keeps_its_volume(&api, &mut kubelet).await;
     pods::a_restart_changes_no_ownership(&api, &mut kubelet).await;
     kubelet.stop().await;
     removal::reset_removes_only_what_the_kubelet_made(&mut containerd).await;

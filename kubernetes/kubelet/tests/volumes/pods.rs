@@ -216,6 +216,19 @@ async fn pod_reports(pod: &Pod, text: &str) {
     until(|| pod.describe(text), || said().then_some(())).await;
 }
 
+pub async fn a_pod_that_ran_before_a_reboot_keeps_its_volume(api: &Api, kubelet: &mut Kubelet) {
+    kubelet.stop().await;
+    let spec = json!({"local": {"path": "/run/data/trimmed"}, "mountOptions": ["discard", "noexec"]});
+    let volumes = vec![claim(api, "trimmed", json!({}), spec)];
+    let pod = Pod::new(api, "rebooted", "grep ' /trimmed ' /proc/mounts | grep -o noexec", volumes).create();
+    // A reboot leaves the pod's directory, without its mounts.
+    sh(&format!("mkdir /run/data/trimmed {0}; touch {0}/etc-hosts", pod.directory()));
+    *kubelet = Kubelet::start(api);
+    assert_eq!(pod.output().await, "noexec");
+    pod.delete().await;
+    println!("pods::a_pod_that_ran_before_a_reboot_keeps_its_volume: ok");
+}
+
 /// Leaves its pod running, for the reset.
 pub async fn a_restart_changes_no_ownership(api: &Api, kubelet: &mut Kubelet) {
     sh("mkdir /run/data/kept");
