@@ -1,6 +1,6 @@
 //! Reads what the runtime has of one pod.
 
-use std::collections::HashMap;
+use std::{cmp::Reverse, collections::HashMap};
 
 use tonic::Status;
 
@@ -38,8 +38,7 @@ impl Observer {
         for container in self.runtime.containers(Some(&self.uid)).await? {
             observed.containers.extend(self.container(container).await?);
         }
-        observed.sandboxes.sort_by_key(|sandbox| std::cmp::Reverse((sandbox.created, sandbox.attempt)));
-        observed.containers.sort_by_key(|container| std::cmp::Reverse((container.created, container.restarts)));
+        sort_newest_first(&mut observed);
         self.containers.retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
         self.sandboxes.retain(|id, _| observed.sandboxes.iter().any(|sandbox| sandbox.id == *id));
         Ok(observed)
@@ -113,5 +112,56 @@ impl Observer {
         };
         self.containers.insert(listed.id, container.clone());
         Ok(Some(container))
+    }
+}
+
+/// Attempts and restart counts take precedence over creation times, because the clock may have been set back.
+fn sort_newest_first(observed: &mut Observed) {
+    observed.sandboxes.sort_by_key(|sandbox| Reverse((sandbox.attempt, sandbox.created)));
+    let containers = &mut observed.containers;
+    containers.sort_by_key(|container| Reverse(container.created));
+    // Counts of different names are not comparable, so containers only trade places with those of the same name.
+    for first in 0..containers.len() {
+        for second in first + 1..containers.len() {
+            let (one, other) = (&containers[first], &containers[second]);
+            if one.name == other.name && (one.restarts, one.created) < (other.restarts, other.created) {
+                containers.swap(first, second);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_created_after_the_clock_was_set_back_is_newest() {
+        let sandbox = |attempt, created, ready| Sandbox {
+            attempt,
+            created: Time(created),
+            ready,
+            host_network: true,
+            ..Sandbox::default()
+        };
+        let container = |name: &str, restarts, created| Container {
+            name: name.into(),
+            restarts,
+            created: Time(created),
+            ..Container::default()
+        };
+        let mut observed = Observed {
+            sandboxes: vec![sandbox(0, 100, false), sandbox(1, 10, true)],
+            containers: vec![
+                container("sidecar", 7, 11),
+                container("app", 0, 101),
+                container("app", 1, 102),
+                container("app", 2, 12),
+            ],
+        };
+        sort_newest_first(&mut observed);
+        assert_eq!(observed.usable_sandbox(true).unwrap().attempt, 1);
+        let order: Vec<_> = observed.containers.iter().map(|one| (one.name.as_str(), one.restarts)).collect();
+        assert_eq!(order, [("app", 2), ("app", 1), ("app", 0), ("sidecar", 7)]);
     }
 }
