@@ -134,7 +134,7 @@ async fn pull_with_any(
         let mut images = host.runtime.images().await?;
         images.retain(|image| pull_records::repositories(image).any(|other| other == repository));
         let present = images.into_iter().map(|image| image.id).collect();
-        let pull = Pull { repository: repository.clone(), present, begun: Time::now().0 };
+        let pull = Pull { repository: repository.clone(), reference: image.to_owned(), present, begun: Time::now().0 };
         let begun = pull.clone();
         Records::update(root_dir, move |records| records.begin(&begun)).await.map_err(unrecorded)?;
         for secret in secrets {

@@ -65,6 +65,8 @@ struct Grant {
 #[derive(Clone, PartialEq, Deserialize, Serialize)]
 pub struct Pull {
     pub repository: String,
+    /// The image's name with its tag or digest.
+    pub reference: String,
     /// Ids of the repository's images that were on the node before the pull.
     pub present: BTreeSet<String>,
     /// Nanoseconds since 1970.
@@ -73,8 +75,17 @@ pub struct Pull {
 
 impl Pull {
     fn may_have_brought(&self, image: &cri::Image) -> bool {
-        !self.present.contains(&image.id) && repositories(image).any(|own| own == self.repository)
+        let in_repository = |name: &&String| repository(name) == self.repository;
+        let mut names = image.repo_tags.iter().chain(&image.repo_digests).filter(in_repository);
+        // A later pull may have moved the tag to another image, which leaves this one with only its digest.
+        let untagged = !image.repo_tags.iter().any(|name| in_repository(&name));
+        !self.present.contains(&image.id) && names.any(|name| untagged || version(name) == version(&self.reference))
     }
+}
+
+/// The digest of a reference, or else its tag.
+fn version(reference: &str) -> Option<&str> {
+    reference.split_once('@').or_else(|| reference.rsplit_once(':')).map(|(_, version)| version)
 }
 
 pub fn repositories(image: &cri::Image) -> impl Iterator<Item = String> {
@@ -192,6 +203,15 @@ mod tests {
         cri::Image { id: "sha256:1".into(), repo_tags: vec![format!("{PRIVATE}:1")], ..Default::default() }
     }
 
+    fn pull_of(version: &str) -> Pull {
+        Pull {
+            repository: PRIVATE.into(),
+            reference: format!("{PRIVATE}{version}"),
+            present: BTreeSet::new(),
+            begun: 0,
+        }
+    }
+
     fn secret(uid: &str, password: &str) -> FromSecret {
         let auth = cri::AuthConfig { username: "me".into(), password: password.into(), ..Default::default() };
         FromSecret { name: "s".into(), uid: uid.into(), auth }
@@ -200,7 +220,7 @@ mod tests {
     #[test]
     fn a_private_image_needs_the_secret_or_its_credentials() {
         let root = tempfile::tempdir().unwrap();
-        let pull = Pull { repository: PRIVATE.into(), present: BTreeSet::new(), begun: 0 };
+        let pull = pull_of(":1");
         let after = |change: &dyn Fn(&mut Records)| {
             Records::update_blocking(root.path(), change).unwrap();
             Records::read(root.path()).unwrap()
@@ -224,9 +244,30 @@ mod tests {
     }
 
     #[test]
+    fn an_interrupted_pull_locks_only_its_own_reference() {
+        let tagged = cri::Image { repo_digests: vec![format!("{PRIVATE}@sha256:a")], ..image() };
+        let untagged = cri::Image { repo_tags: Vec::new(), ..tagged.clone() };
+        let cases = [
+            (":2", &tagged, true),
+            (":1@sha256:b", &tagged, true),
+            (":1", &tagged, false),
+            (":2@sha256:a", &tagged, false),
+            (":1", &untagged, false),
+        ];
+        for (version, image, open) in cases {
+            let mut records = Records::default();
+            records.begin(&pull_of(version));
+            assert_eq!(records.is_open(image, PRIVATE), open, "{version}");
+            records.prune(std::slice::from_ref(image), Time(2 * 24 * 3600 * 1_000_000_000));
+            assert!(records.pending.is_empty());
+            assert_eq!(records.is_open(image, PRIVATE), open, "{version}, pruned");
+        }
+    }
+
+    #[test]
     fn a_pull_does_not_take_an_imported_image_from_other_pods() {
         let mut records = Records::default();
-        let pull = Pull { repository: PRIVATE.into(), present: BTreeSet::from([image().id]), begun: 0 };
+        let pull = Pull { present: BTreeSet::from([image().id]), ..pull_of(":1") };
         records.begin(&pull);
         records.pulled_with(&pull, &image(), "a", &secret("u", "right"));
         assert!(records.is_open(&image(), PRIVATE));
