@@ -23,6 +23,7 @@ use super::{
 use crate::{
     host::Host,
     runtime::{Events, labels},
+    volume,
 };
 
 /// How often sandboxes and logs without a pod are looked for.
@@ -229,12 +230,15 @@ impl Roster {
     }
 
     /// A sandbox outlives its worker if its removal failed, or if its creation was interrupted and completed later.
+    /// A pod's directory does if its clean-up failed.
     async fn collect_orphans(&mut self) {
         let Ok(Ok(sandboxes)) = tokio::time::timeout(LIST_TIMEOUT, self.host.runtime.sandboxes(None)).await else {
             return;
         };
         let known = self.known();
-        if sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(labels::POD_UID)).any(|uid| !known.contains(uid)) {
+        let on_disk = volume::left_behind(&self.host.options);
+        let in_runtime = sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(labels::POD_UID));
+        if in_runtime.chain(&on_disk).any(|uid| !known.contains(uid)) {
             self.end_unwanted().await;
         }
         garbage::remove_orphaned_logs(&self.host.options, &self.known());

@@ -43,11 +43,14 @@ async fn run() {
     let mut containerd = start_containerd();
     image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
     removal::leave_what_an_earlier_release_left();
+    let busy = removal::leave_a_busy_orphan();
     // SAFETY: the call cannot fail and touches no memory.
     unsafe { libc::umask(0o077) };
 
     let api = Api::default();
     let mut kubelet = Kubelet::start(&api);
+    // It may take a minute, so it runs beside the other cases.
+    let retried = tokio::spawn(removal::a_failed_clean_up_is_retried(busy));
     macro_rules! together {
         ($($case:path),+ $(,)?) => { together(vec![$((stringify!($case), $case(&api).boxed_local())),+]).await };
     }
@@ -63,6 +66,7 @@ async fn run() {
         pods::images_are_mounted_and_released,
     );
     together!(pods::a_pod_outlasts_a_config_map_and_the_api_server);
+    retried.await.unwrap();
     pods::a_pod_that_ran_before_a_reboot_keeps_its_volume(&api, &mut kubelet).await;
     pods::a_restart_changes_no_ownership(&api, &mut kubelet).await;
     kubelet.stop().await;

@@ -5,6 +5,7 @@ use std::{fs::File, io::ErrorKind, path::Path, process::Child, time::Duration};
 use crate::{Api, ROOT, exists, mode, mounts, options, sh, start_containerd, until};
 
 const OLD_POD: &str = "11111111-2222-3333-4444-555555555555";
+const BUSY_POD: &str = "11111111-2222-3333-4444-666666666666";
 
 pub async fn removal_stops_at_mounts(_: &Api) {
     // The binds are of the same file system as the tree, so device numbers do not show them.
@@ -37,6 +38,22 @@ pub async fn an_earlier_release_is_taken_over(_: &Api) {
     assert_eq!(sh("cd /run/data; cat old/file old/inner/file twice/file"), "1\n2\n3");
     assert_eq!([mode(ROOT), mode(&format!("{ROOT}/pods")), mode("/var/log/pods")], ["750 0"; 3]);
     assert_eq!([mode("/var/lib/rudder/volumes"), mode("/var/log/containers")], ["700 0", "755 0"]);
+}
+
+/// Two mounts of a pod that is gone. One cannot be unmounted while the result is open.
+pub fn leave_a_busy_orphan() -> File {
+    let volumes = format!("{ROOT}/pods/{BUSY_POD}/volumes/kubernetes.io~empty-dir");
+    sh(&format!(
+        "mkdir -p {volumes}; cd {volumes}; for name in held idle; do mkdir $name; mount -t tmpfs tmpfs $name; done"
+    ));
+    File::open(format!("{volumes}/held")).unwrap()
+}
+
+pub async fn a_failed_clean_up_is_retried(busy: File) {
+    until(|| "the first attempt".into(), || (mounts(BUSY_POD).len() == 1).then_some(())).await;
+    drop(busy);
+    until(|| "the orphan to go".into(), || (!exists(&format!("{ROOT}/pods/{BUSY_POD}"))).then_some(())).await;
+    println!("removal::a_failed_clean_up_is_retried: ok");
 }
 
 pub async fn reset_removes_only_what_the_kubelet_made(containerd: &mut Child) {
