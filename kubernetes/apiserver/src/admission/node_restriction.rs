@@ -205,7 +205,8 @@ impl Request<'_> {
         }
         // Stricter than Kubernetes, which lets a node fill them in: all other nodes route these ranges to it.
         let ranges = |node: &Object| (node.text("/spec/podCIDR").to_owned(), node.items("/spec/podCIDRs").to_vec());
-        if ranges(object) != ranges(old) {
+        // A write to the status ignores the spec in its body.
+        if self.attributes.subresource.is_empty() && ranges(object) != ranges(old) {
             return self.refuse(format!("node {node:?} is not allowed to set or modify podCIDRs"));
         }
         // An owner that the node can delete would let it have its Node collected, and register again without taints.
