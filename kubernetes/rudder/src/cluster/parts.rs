@@ -1,8 +1,8 @@
 //! What runs on top of the API server, and who each part is to it.
 
-use std::{collections::HashMap, net::SocketAddr, sync::Arc};
+use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use api_client::{Client, Service};
+use api_client::{Client, LeaseTimings, Service};
 use parking_lot::Mutex;
 use tower::ServiceExt as _;
 
@@ -46,6 +46,19 @@ impl Inside {
     }
 }
 
+/// The identity and timings for the leases of controllers and scheduler. The identity survives a restart, so the new
+/// process takes its leases over at once.
+fn leader_election(options: &Options, node: &Node) -> anyhow::Result<(String, LeaseTimings)> {
+    if !options.etcd_servers.is_empty() {
+        let identity = format!("{}_{}", node.name, SocketAddr::new(node.address, options.port));
+        return Ok((identity, LeaseTimings::default()));
+    }
+    // Only this process has the embedded store, so nobody waits to take over. With the usual 10 s to renew, an overloaded
+    // machine would restart its controllers, which adds to the load.
+    let seconds = Duration::from_secs;
+    Ok((node.name.clone(), LeaseTimings::new(seconds(180), seconds(150), seconds(10))?))
+}
+
 /// Starts them all. `setup` may write the cluster's own objects.
 pub fn start(
     parts: &mut Parts,
@@ -56,8 +69,7 @@ pub fn start(
     setup: &Client,
 ) -> anyhow::Result<()> {
     let authority = inside.authority.certificate();
-    // No two running processes have the same address and port, and one that is restarted takes its own leases over at once.
-    let identity = Some(format!("{}_{}", node.name, SocketAddr::new(node.address, options.port)));
+    let (identity, lease_timings) = leader_election(options, node)?;
     let manager = inside.client("system:kube-controller-manager", &[])?.with_user_agent("kube-controller-manager");
     let accounts = Mutex::new(HashMap::<String, Client>::new());
     let (own, fallback) = (inside.clone(), manager.clone());
@@ -93,7 +105,8 @@ pub fn start(
             reserved_node_names: vec![node.name.clone()],
             ..controllers::CertificateOptions::default()
         },
-        identity: identity.clone(),
+        identity: Some(identity.clone()),
+        lease_timings,
         ..controllers::Options::new(manager, account)
     };
     parts.add("controllers", move |stop| controllers::run(controllers.clone(), stop));
@@ -111,7 +124,7 @@ pub fn start(
     let (setup, reader) = (setup.clone(), inside.client(addons::METRICS, &[])?);
     parts.add("metrics", move |stop| usage::run(setup.clone(), reader.clone(), metrics.clone(), stop));
 
-    let scheduling = scheduler::Options { identity, ..scheduler::Options::default() };
+    let scheduling = scheduler::Options { identity: Some(identity), lease_timings, ..scheduler::Options::default() };
     let scheduler = inside.client("system:kube-scheduler", &[])?.with_user_agent("kube-scheduler");
     parts.add("scheduler", move |stop| scheduler::run(scheduler.clone(), scheduling.clone(), stop));
 

@@ -31,6 +31,7 @@ async fn scenes() {
     start::impossible_flags_are_refused();
     let rudder = start::systemd_is_notified();
     start::a_second_process_is_refused(&rudder.client()).await;
+    start::controllers_and_scheduler_hold_long_leases(&rudder.client()).await;
     access::nobody_has_more_than_needed(&rudder.client()).await;
     worker.joins(&rudder.client()).await;
     worker.serves_pods(&rudder.client()).await;

@@ -4,7 +4,7 @@ use std::{fs, os::unix::net::UnixDatagram, process::Command, time::Duration};
 
 use api_client::{
     Client,
-    resource::{ENDPOINTS, NODES, SERVICES},
+    resource::{ENDPOINTS, LEASES, NODES, SERVICES},
 };
 use schema::ObjectExt as _;
 
@@ -43,6 +43,17 @@ pub async fn a_second_process_is_refused(client: &Client) {
     refused("reset", "is in use by a running rudder");
     std::os::unix::net::UnixStream::connect("/var/lib/rudder/store.sock").unwrap();
     client.get(&NODES, "", "machine").await.unwrap();
+}
+
+/// The leases keep a stock controller manager or scheduler from acting too, and outlast minutes of overload.
+pub async fn controllers_and_scheduler_hold_long_leases(client: &Client) {
+    for name in ["kube-controller-manager", "kube-scheduler"] {
+        until(name, async || {
+            let lease = client.get(&LEASES, "kube-system", name).await.unwrap_or_default();
+            lease.text("/spec/holderIdentity") == "machine" && lease.int("/spec/leaseDurationSeconds") == Some(180)
+        })
+        .await;
+    }
 }
 
 pub fn other_ranges_are_refused() {
