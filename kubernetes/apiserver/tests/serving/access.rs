@@ -149,7 +149,9 @@ async fn a_node_does_not_choose_its_pod_range() {
     as_node(Method::PATCH, &format!("{own}/status"), range.clone()).await;
     assert_eq!(server.get(own).await.1.text("/spec/podCIDR"), "");
     assert_eq!(server.merge(own, &range).await.0, 200);
-    assert_eq!(as_node(Method::PUT, &format!("{own}/status"), named("a")).await, 200);
+    let without_range =
+        json!({"metadata": {"name": "a"}, "spec": {"taints": server.get(own).await.1["spec"]["taints"]}});
+    assert_eq!(as_node(Method::PUT, &format!("{own}/status"), without_range).await, 200);
     assert_eq!(server.get(own).await.1.text("/spec/podCIDR"), "10.0.0.0/24");
     assert_eq!(as_node(Method::PATCH, own, json!({"metadata": {"labels": {"a": "b"}}})).await, 200);
 }
