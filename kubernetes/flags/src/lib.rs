@@ -1,213 +1,46 @@
-//! Command lines as Kubernetes' own programs take them: `--name=value`, `--name value`, `--switch`.
+//! Command lines as Kubernetes' programs take them: `--name=value`, `--name value`, `--switch`.
 //!
-//! A program lists the flags it knows, stock names and all. Flags that mean nothing here are listed as such, so that a
-//! command line written for the original keeps working; those that nobody knows are refused in the stock words.
+//! A program declares each flag once, with its name, type, default and help text. Upstream's flags that mean nothing
+//! here are listed too, so that a command line written for upstream keeps working. Unknown flags are rejected with
+//! upstream's messages.
+//!
+//! ```
+//! use std::{path::PathBuf, time::Duration};
+//!
+//! use flags::{Flag, Flags};
+//!
+//! flags::declare! {
+//!     const DECLARATIONS = {
+//!         /// How long events are kept.
+//!         EVENT_TTL: Duration = "event-ttl", default "1h";
+//!         /// The file that audit events are written to.
+//!         AUDIT_LOG_PATH: Option<PathBuf> = "audit-log-path";
+//!     }
+//!     without_effect = [Flag::switch("profiling")]
+//! }
+//!
+//! let flags = Flags::parse(DECLARATIONS, ["--event-ttl=5m".to_owned()])?;
+//! assert_eq!(flags.get(EVENT_TTL)?, Duration::from_secs(300));
+//! assert_eq!(flags.get(AUDIT_LOG_PATH)?, None);
+//! assert!(flags::help(DECLARATIONS).contains("How long events are kept. [default: 1h]"));
+//! # Ok::<(), flags::Error>(())
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `parse` | splits the command line into text values |
+//! | `value` | converts text values to types |
+//! | `declare` | [`declare!`] and typed access |
+//! | `help` | the text of `--help` |
 
+mod declare;
 mod duration;
+mod help;
+mod parse;
+mod value;
 
-use std::{collections::BTreeMap, fmt::Display, str::FromStr};
-
+pub use declare::{Declaration, TypedFlag, untyped};
 pub use duration::duration;
-
-/// What a flag takes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Takes {
-    /// One value; the last one given counts.
-    Value,
-    /// `--name` alone is `--name=true`.
-    Switch,
-    /// Values with commas between; more of the same flag add to it.
-    List,
-    /// May be given several times; commas are part of a value.
-    Repeated,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub struct Flag {
-    pub name: &'static str,
-    pub takes: Takes,
-    /// False: it is taken, and changes nothing.
-    pub counts: bool,
-}
-
-impl Flag {
-    pub const fn value(name: &'static str) -> Self {
-        Self { name, takes: Takes::Value, counts: true }
-    }
-    pub const fn switch(name: &'static str) -> Self {
-        Self { name, takes: Takes::Switch, counts: true }
-    }
-    pub const fn list(name: &'static str) -> Self {
-        Self { name, takes: Takes::List, counts: true }
-    }
-    pub const fn repeated(name: &'static str) -> Self {
-        Self { name, takes: Takes::Repeated, counts: true }
-    }
-    /// Known, and without a meaning here.
-    pub const fn without_effect(mut self) -> Self {
-        self.counts = false;
-        self
-    }
-}
-
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    #[error("unknown flag: --{0}")]
-    Unknown(String),
-    #[error("unknown shorthand flag: {0:?} in {1}")]
-    Shorthand(char, String),
-    #[error("flag needs an argument: --{0}")]
-    NoValue(String),
-    #[error("unknown command {0:?}")]
-    Argument(String),
-    #[error("invalid argument {value:?} for \"--{name}\" flag: {why}")]
-    Invalid { name: String, value: String, why: String },
-    /// `--help` or `-h`.
-    #[error("help")]
-    Help,
-}
-
-/// What a command line says.
-#[derive(Debug, Default, Clone)]
-pub struct Flags {
-    given: BTreeMap<&'static str, Vec<String>>,
-    /// Given, known, and without effect here: worth a line in the log.
-    pub without_effect: Vec<&'static str>,
-}
-
-impl Flags {
-    /// `arguments` come without the program's name.
-    pub fn read(known: &[Flag], arguments: impl IntoIterator<Item = String>) -> Result<Self, Error> {
-        let mut flags = Self::default();
-        let mut arguments = arguments.into_iter();
-        while let Some(argument) = arguments.next() {
-            // The one short form: `-v 2`, `-v=2`.
-            let argument =
-                if argument == "-v" || argument.starts_with("-v=") { format!("-{argument}") } else { argument };
-            let Some(text) = argument.strip_prefix("--").filter(|text| !text.is_empty()) else {
-                return Err(match argument.strip_prefix('-').and_then(|rest| rest.chars().next()) {
-                    Some('h') => Error::Help,
-                    Some(letter) if letter != '-' => Error::Shorthand(letter, argument),
-                    _ => Error::Argument(argument),
-                });
-            };
-            let (name, value) = match text.split_once('=') {
-                Some((name, value)) => (name, Some(value.to_owned())),
-                None => (text, None),
-            };
-            // Underscores are taken for hyphens, as ever.
-            let name = name.replace('_', "-");
-            if name == "help" {
-                return Err(Error::Help);
-            }
-            let flag = known.iter().find(|flag| flag.name == name).ok_or_else(|| Error::Unknown(name.clone()))?;
-            let value = match (value, flag.takes) {
-                (Some(value), _) => value,
-                (None, Takes::Switch) => "true".to_owned(),
-                (None, Takes::Value | Takes::List | Takes::Repeated) => arguments.next().ok_or(Error::NoValue(name))?,
-            };
-            if flag.takes == Takes::Switch {
-                boolean(&value).ok_or_else(|| invalid(flag.name, &value, "it is neither true nor false"))?;
-            }
-            if !flag.counts {
-                flags.without_effect.push(flag.name);
-                continue;
-            }
-            let values = flags.given.entry(flag.name).or_default();
-            match flag.takes {
-                Takes::List => values.extend(value.split(',').filter(|one| !one.is_empty()).map(str::to_owned)),
-                Takes::Repeated => values.push(value),
-                Takes::Value | Takes::Switch => *values = vec![value],
-            }
-        }
-        Ok(flags)
-    }
-
-    pub fn is_given(&self, name: &str) -> bool {
-        self.given.contains_key(name)
-    }
-
-    /// The value, unless it is empty.
-    pub fn text(&self, name: &str) -> Option<&str> {
-        self.given.get(name)?.last().map(String::as_str).filter(|text| !text.is_empty())
-    }
-
-    pub fn list(&self, name: &str) -> &[String] {
-        self.given.get(name).map_or(&[], Vec::as_slice)
-    }
-
-    /// `a=b` of a list, as pairs.
-    pub fn pairs(&self, name: &str) -> Result<Vec<(String, String)>, Error> {
-        let pair = |text: &String| match text.split_once('=') {
-            Some((key, value)) => Ok((key.trim().to_owned(), value.trim().to_owned())),
-            None => Err(invalid(name, text, "it is not of the form key=value")),
-        };
-        self.list(name).iter().map(pair).collect()
-    }
-
-    /// None if it is not given.
-    pub fn switch(&self, name: &str) -> Option<bool> {
-        boolean(self.text(name)?)
-    }
-
-    /// A number, an address, a path. None if it is not given.
-    pub fn parsed<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Error> {
-        let Some(text) = self.text(name) else { return Ok(None) };
-        text.parse().map(Some).map_err(|error: T::Err| invalid(name, text, &error.to_string()))
-    }
-
-    /// As Go writes them: `1m30s`.
-    pub fn duration(&self, name: &str) -> Result<Option<std::time::Duration>, Error> {
-        let Some(text) = self.text(name) else { return Ok(None) };
-        duration(text).map(Some).ok_or_else(|| invalid(name, text, &format!("time: invalid duration {text:?}")))
-    }
-}
-
-/// An error about a flag's value.
-pub fn invalid(name: &str, value: &str, why: &str) -> Error {
-    Error::Invalid { name: name.to_owned(), value: value.to_owned(), why: why.to_owned() }
-}
-
-/// What Go's `strconv.ParseBool` takes.
-fn boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const KNOWN: &[Flag] = &[
-        Flag::value("bind-address"),
-        Flag::switch("profiling"),
-        Flag::list("tls-sans"),
-        Flag::value("v").without_effect(),
-    ];
-
-    fn read(line: &str) -> Result<Flags, Error> {
-        Flags::read(KNOWN, line.split_whitespace().map(str::to_owned))
-    }
-
-    #[test]
-    fn stock_command_lines_are_understood() {
-        let flags = read("--bind-address 10.0.0.1 --profiling --tls_sans=a,b --tls-sans c --v=2").unwrap();
-        assert_eq!(flags.parsed("bind-address"), Ok(Some(std::net::Ipv4Addr::new(10, 0, 0, 1))));
-        assert_eq!((flags.switch("profiling"), flags.is_given("v")), (Some(true), false));
-        assert_eq!((flags.list("tls-sans").len(), flags.without_effect), (3, vec!["v"]));
-    }
-
-    #[test]
-    fn faults_are_told_in_the_stock_words() {
-        let fault = |line: &str| read(line).map(drop).unwrap_err().to_string();
-        assert_eq!(fault("--bind-adress=1"), "unknown flag: --bind-adress");
-        assert_eq!(fault("--bind-address"), "flag needs an argument: --bind-address");
-        assert!(fault("--profiling=maybe").starts_with("invalid argument \"maybe\" for \"--profiling\" flag"));
-        assert_eq!(fault("-x"), "unknown shorthand flag: 'x' in -x");
-        assert_eq!(fault("start"), "unknown command \"start\"");
-        assert_eq!(read("-h").map(drop), Err(Error::Help));
-    }
-}
+pub use help::help;
+pub use parse::{Error, Flag, Flags, Takes, invalid};
+pub use value::{FlagType, Repeated, Value};
