@@ -1,7 +1,7 @@
-//! What an object must look like to be accepted, and what is said when it does not.
+//! Validation of API objects.
 //!
-//! A [`Change`] is a write to a built-in resource. Its faults have the field, reason and words that Kubernetes gives them, in
-//! its order: programs and people look for them.
+//! A [`Change`] is a write to a built-in resource. Its errors have upstream's field paths, reasons, messages and order,
+//! because clients and users match on them.
 
 mod access;
 mod amounts;
@@ -46,25 +46,25 @@ pub use shown::{go_json, go_text, quote};
 
 use crate::{Object, ResourceInfo};
 
-/// An object on its way into the store, with defaults and with all metadata that the server fills in.
+/// An object that is about to be stored, after defaulting and with all server-generated metadata.
 #[derive(Clone, Copy)]
 pub struct Change<'a> {
     pub resource: &'a ResourceInfo,
-    /// `""` for the object itself, else `status` and the like.
+    /// The subresource, such as `status`, or `""` for the object itself.
     pub subresource: &'a str,
     pub new: &'a Object,
-    /// `None` for a new object.
+    /// The stored object, or `None` on create.
     pub old: Option<&'a Object>,
 }
 
-/// What is wrong with the addresses and address families of a service, before it gets what it lacks.
+/// Validates a Service's cluster IPs and IP families before the missing ones are allocated.
 pub fn cluster_ips(service: &Object, old: Option<&Object>) -> Vec<Cause> {
     let report = Report::default();
     service::cluster_ips(report.root(service), old);
     report.take()
 }
 
-/// For kinds whose changed objects are judged as new ones first.
+/// Runs the create validation and, on update, the update validation after it.
 fn both<'a>(new: At<'a>, old: Option<At<'a>>, check: fn(At<'a>, Option<At<'a>>)) {
     check(new, None);
     if old.is_some() {
@@ -73,13 +73,13 @@ fn both<'a>(new: At<'a>, old: Option<At<'a>>, check: fn(At<'a>, Option<At<'a>>))
 }
 
 impl Change<'_> {
-    /// All that is wrong. Nothing is written if there is anything.
+    /// Returns all validation errors. The write is rejected if there are any.
     pub fn faults(&self) -> Vec<Cause> {
         let report = Report::default();
         let new = report.root(self.new);
         let old = self.old.map(|old| report.root(old));
         match old {
-            // Updates are checked for what all types have in common before anything else …
+            // On update, the generic metadata validation runs before that of the resource.
             Some(old) if !self.is_other_kind() => {
                 self.common(new);
                 meta::plain_updated(new.at("metadata"), old.at("metadata"));
@@ -87,7 +87,7 @@ impl Change<'_> {
             }
             _ => {
                 self.by_type(new, old);
-                // … but new objects only if their type has nothing to say.
+                // On create, the generic metadata validation runs only if that of the resource found no errors.
                 if new.count() == 0 && !self.is_other_kind() && self.resource.stored.is_some() {
                     self.common(new);
                 }
@@ -100,7 +100,7 @@ impl Change<'_> {
         meta::plain_created(new.at("metadata"), self.resource.namespaced, formats::path_segment);
     }
 
-    /// Whether what is sent is not the resource's own object, but a `Scale`, say.
+    /// Whether the subresource has a different kind than its resource, such as `Scale`.
     fn is_other_kind(&self) -> bool {
         let subresource = self.resource.subresource(self.subresource);
         subresource.is_some_and(|subresource| subresource.kind != self.resource.kind)
@@ -224,7 +224,7 @@ impl Change<'_> {
         }
     }
 
-    /// What tells the API server how to work.
+    /// Validates the resources that configure the API server, and those of the remaining groups.
     fn server<'a>(&self, new: At<'a>, old: Option<At<'a>>) {
         match (self.resource.plural, self.subresource, old) {
             ("validatingwebhookconfigurations", ..) => hooks::webhooks(new, old, false),
@@ -256,7 +256,7 @@ impl Change<'_> {
         }
     }
 
-    /// For what has no rules but those of all objects.
+    /// Validates only `ObjectMeta`, for resources without rules of their own.
     fn metadata(&self, new: At<'_>, old: Option<At<'_>>) {
         match old {
             Some(old) => meta::updated(new.at("metadata"), old.at("metadata")),

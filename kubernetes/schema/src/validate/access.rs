@@ -1,4 +1,4 @@
-//! Roles, their bindings, and questions about what somebody may do.
+//! Validation of RBAC roles and bindings, access reviews and token requests.
 
 use serde_json::Value;
 
@@ -86,7 +86,7 @@ pub fn binding(binding: At<'_>, old: Option<At<'_>>, is_namespaced: bool) {
     }
 }
 
-/// A review asks one question. `is_own`: about whoever asks. `is_local`: in one namespace.
+/// Validates a SubjectAccessReview. `is_self` selects SelfSubjectAccessReview, `is_local` LocalSubjectAccessReview.
 pub fn review(review: At<'_>, is_own: bool, is_local: bool) {
     let spec = review.at("spec");
     let (resource, other) = (spec.at("resourceAttributes"), spec.at("nonResourceAttributes"));

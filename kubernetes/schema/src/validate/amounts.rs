@@ -1,4 +1,4 @@
-//! Amounts of resources: cpu, memory, storage, and what a quota counts.
+//! Validation of resource names and quantities: CPU, memory, storage and a quota's object counts.
 
 use serde_json::Value;
 
@@ -41,7 +41,7 @@ pub fn is_quota_resource(name: &str) -> bool {
     FOR_CONTAINERS.contains(&name) || COUNTED.contains(&name) || REQUESTED.contains(&name) || is_quota_huge_page(name)
 }
 
-/// Kubernetes' own resources, not those of a device plugin.
+/// Whether Kubernetes itself defines the resource, as opposed to a device plugin (`IsNativeResource`).
 pub fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
@@ -52,12 +52,12 @@ pub fn is_extended(name: &str) -> bool {
         && formats::qualified_name(&format!("requests.{name}")).is_empty()
 }
 
-/// A limit may be more than what is requested.
+/// Whether the resource's limit may exceed its request.
 pub fn is_overcommitted(name: &str) -> bool {
     is_native(name) && !is_huge_page(name)
 }
 
-/// The name of a resource. `at` is the amount under its name.
+/// Validates a resource name and returns whether it is valid. `at` is the quantity stored under that name.
 pub fn resource_name(at: At<'_>, name: &str) -> bool {
     let before = at.count();
     for fault in formats::qualified_name(name) {
@@ -106,7 +106,7 @@ pub fn positive(at: At<'_>) {
     }
 }
 
-/// An amount of a resource: not negative, and whole where things are counted.
+/// Validates a resource quantity: it must be non-negative, and an integer for object counts and extended resources.
 pub fn amount(at: At<'_>, name: &str) {
     not_negative(at);
     if (COUNTED.contains(&name) || is_extended(name)) && at.quantity().milli_value() % 1000 != 0 {
@@ -114,14 +114,14 @@ pub fn amount(at: At<'_>, name: &str) {
     }
 }
 
-/// The older check of amounts.
+/// Rejects a negative quantity with the message of upstream's `validateBasicResource`.
 pub fn basic(at: At<'_>) {
     if at.quantity().value() < 0 {
         at.invalid_as(at.quantity().value(), "must be a valid resource quantity");
     }
 }
 
-/// What of old pods is let through.
+/// Checks that are relaxed because the old pod already violates them.
 #[derive(Clone, Copy, Default)]
 pub struct Leniency {
     pub indivisible_huge_pages: bool,
@@ -178,7 +178,7 @@ fn is_divisible(resource: &str, amount: Quantity) -> bool {
     page.value() > 0 && page.milli_value() % 1000 == 0 && amount.value() % page.value() == 0
 }
 
-/// The claims of a container must be claims of its pod.
+/// Checks that a container refers only to resource claims of its pod.
 fn claimed(at: At<'_>, pod_claims: &[&str]) {
     let mut seen: Vec<String> = Vec::new();
     for claim in at.items() {
@@ -213,7 +213,7 @@ fn claimed(at: At<'_>, pod_claims: &[&str]) {
     }
 }
 
-/// The requests of all containers of a pod together, at the moment when they are most.
+/// Returns the peak total of a pod's container requests or limits (`kind`), including init containers and sidecars.
 pub fn of_containers(spec: &Value, kind: &str, resource: &str) -> Quantity {
     let of = |container: &Value| {
         container.pointer(&format!("/resources/{kind}/{}", resource.replace('/', "~1"))).map(quantity)

@@ -1,7 +1,7 @@
-//! Walking through an object and noting what is wrong with it.
+//! A cursor that walks an object and records field errors, like upstream's `field.Path` and `field.ErrorList`.
 //!
 //! ```text
-//! let port = at.at("spec").at("ports").item(0).at("port");   knows its path and its value, also where nothing is
+//! let port = at.at("spec").at("ports").item(0).at("port");   has a path and a value, even if the field is absent
 //! port.invalid("must be …");                                 spec.ports[0].port: Invalid value: 0: must be …
 //! ```
 
@@ -16,7 +16,7 @@ use crate::Quantity;
 
 static NOTHING: Value = Value::Null;
 
-/// All that was found wrong, and the places that were looked at.
+/// The errors recorded so far, and the path segments of all visited fields.
 #[derive(Default)]
 pub struct Report<'a> {
     trail: RefCell<Vec<(u32, Part<'a>)>>,
@@ -30,11 +30,11 @@ enum Part<'a> {
     Key(&'a str),
 }
 
-/// A place in an object. Absent values read as empty.
+/// A field of an object, with its path. Absent values read as empty.
 #[derive(Clone, Copy)]
 pub struct At<'a> {
     pub value: &'a Value,
-    /// Behind the last step in the trail; 0 for the object itself.
+    /// The 1-based index of the last path segment in the report, or 0 for the root.
     place: u32,
     report: &'a Report<'a>,
 }
@@ -60,7 +60,7 @@ impl<'a> At<'a> {
         self.step(Part::Name(name), self.value.get(name).unwrap_or(&NOTHING))
     }
 
-    /// The value under a key of a map.
+    /// Returns the map entry with this key.
     pub fn key(self, key: &'a str) -> At<'a> {
         self.step(Part::Key(key), self.value.get(key).unwrap_or(&NOTHING))
     }
@@ -69,33 +69,33 @@ impl<'a> At<'a> {
         self.step(Part::Index(at), self.value.get(at).unwrap_or(&NOTHING))
     }
 
-    /// The same value, under the name that messages have for it.
+    /// Returns the same value with another field name, for errors in which upstream uses that name.
     pub fn called(self, name: &'a str) -> At<'a> {
         let above = self.above();
         above.step(Part::Name(name), self.value)
     }
 
-    /// The same place with another value.
+    /// Returns the same path with another value.
     pub fn with(self, value: &'a Value) -> At<'a> {
         At { value, ..self }
     }
 
-    /// This value, where messages have it: in a field of another place.
+    /// Returns the same value at the path `parent.name`, for errors that upstream reports there.
     pub fn under(self, place: At<'a>, name: &'a str) -> At<'a> {
         place.step(Part::Name(name), self.value)
     }
 
-    /// This value, with the last part of its path as a key.
+    /// Returns the same value with the last path segment replaced by a map key.
     pub fn as_key(self, key: &'a str) -> At<'a> {
         self.above().step(Part::Key(key), self.value)
     }
 
-    /// For faults of the object as a whole.
+    /// Returns the same value with an empty path, for errors about the whole object.
     pub fn nowhere(self) -> At<'a> {
         At { place: 0, ..self }
     }
 
-    /// The place around this one, without its value.
+    /// Returns the parent's path, without its value.
     fn above(self) -> At<'a> {
         let trail = self.report.trail.borrow();
         let place = (self.place as usize).checked_sub(1).map_or(0, |at| trail[at].0);
@@ -107,7 +107,7 @@ impl<'a> At<'a> {
         items.iter().enumerate().map(move |(at, item)| self.step(Part::Index(at), item))
     }
 
-    /// The entries of a map: key, and value at its place.
+    /// Iterates over the keys and values of a map.
     pub fn entries(self) -> impl Iterator<Item = (&'a str, At<'a>)> + use<'a> {
         self.value.as_object().into_iter().flatten().map(move |(key, value)| {
             let key = key.as_str();
@@ -123,7 +123,7 @@ impl<'a> At<'a> {
         !self.value.is_null()
     }
 
-    /// Absent, `""`, 0, false, `[]` or `{}`.
+    /// Whether the value is absent, `""`, 0, false, `[]` or `{}`.
     pub fn is_empty(self) -> bool {
         match self.value {
             Value::Null => true,
@@ -180,17 +180,17 @@ impl<'a> At<'a> {
         path
     }
 
-    /// How many faults there are by now, to see whether a check finds some.
+    /// Returns the number of errors so far. Callers compare it before and after a check.
     pub fn count(self) -> usize {
         self.report.causes.borrow().len()
     }
 
-    /// Forgets all faults but the first `count`.
+    /// Drops all errors after the first `count`.
     pub fn forget(self, count: usize) {
         self.report.causes.borrow_mut().truncate(count);
     }
 
-    /// Puts all faults but the first `count` in the order of their texts.
+    /// Sorts the errors after the first `count` by their text.
     pub fn sort(self, count: usize) {
         self.report.causes.borrow_mut()[count..].sort_by_cached_key(Cause::to_string);
     }
@@ -204,7 +204,7 @@ impl<'a> At<'a> {
         self.report.causes.borrow_mut().push(Cause { reason, field: self.path(), message });
     }
 
-    /// The value as messages show it; what is absent as empty text.
+    /// Formats the value for a message. An absent value appears as an empty string.
     fn shown(self) -> String {
         if self.value.is_null() { "\"\"".to_owned() } else { shown(self.value) }
     }
@@ -221,22 +221,22 @@ impl<'a> At<'a> {
         self.note("FieldValueInvalid", "Invalid value", Some(self.shown()), detail);
     }
 
-    /// The same, with another value in the message.
+    /// Like [`Self::invalid`], with another value in the message.
     pub fn invalid_as(self, value: impl Into<Value>, detail: &str) {
         self.note("FieldValueInvalid", "Invalid value", Some(shown(&value.into())), detail);
     }
 
-    /// The same, with a value that is text already.
+    /// Like [`Self::invalid`], with a value that is already formatted.
     pub fn invalid_text(self, shown: &str, detail: &str) {
         self.note("FieldValueInvalid", "Invalid value", Some(shown.to_owned()), detail);
     }
 
-    /// The same, without a value.
+    /// Like [`Self::invalid`], without a value in the message.
     pub fn invalid_whole(self, detail: &str) {
         self.note("FieldValueInvalid", "Invalid value", None, detail);
     }
 
-    /// Takes over what was found below this place by itself.
+    /// Records an error whose path is relative to this field.
     pub fn adopt(self, cause: Cause) {
         let path = self.path();
         let dot = if path.is_empty() || cause.field.is_empty() { "" } else { "." };
@@ -244,7 +244,7 @@ impl<'a> At<'a> {
         self.report.causes.borrow_mut().push(Cause { field, ..cause });
     }
 
-    /// One fault for each text.
+    /// Records one `Invalid value` error for each message.
     pub fn each(self, faults: Faults) {
         for fault in faults {
             self.invalid(&fault);
@@ -269,7 +269,7 @@ impl<'a> At<'a> {
         self.note("FieldValueDuplicate", "Duplicate value", Some(shown(&value.into())), detail);
     }
 
-    /// The same, with a value that is text already.
+    /// Like [`Self::duplicate`], with a value that is already formatted.
     pub fn duplicate_text(self, shown: &str) {
         self.duplicate_detail(shown, "");
     }
@@ -301,9 +301,9 @@ impl<'a> At<'a> {
         self.note("InternalError", "Internal error", None, detail);
     }
 
-    // What most places are checked for.
+    // Common checks.
 
-    /// Refuses empty values.
+    /// Rejects an empty value, and returns whether there is a value.
     pub fn need(self) -> bool {
         if self.is_empty() {
             self.required("");
@@ -311,14 +311,14 @@ impl<'a> At<'a> {
         !self.is_empty()
     }
 
-    /// Refuses those of these fields that are empty.
+    /// Rejects each of the named fields that is empty.
     pub fn needs(self, names: &[&'static str]) {
         for name in names {
             self.at(name).need();
         }
     }
 
-    /// Refuses all but these values.
+    /// Rejects a value that is not in `supported`, and returns whether it is.
     pub fn one_of(self, supported: &[&str]) -> bool {
         let is_supported = supported.contains(&self.text());
         if !is_supported {
@@ -331,7 +331,7 @@ impl<'a> At<'a> {
         self.each(format(self.text()));
     }
 
-    /// The same, if there is a text at all.
+    /// Checks the format of the string unless it is empty.
     pub fn if_set(self, format: fn(&str) -> Faults) {
         if !self.is_empty() {
             self.checked(format);
@@ -356,12 +356,12 @@ impl<'a> At<'a> {
         }
     }
 
-    /// Refuses a change of what may be absent.
+    /// Rejects a change to an immutable optional field.
     pub fn unchanged(self, old: At<'_>) {
         super::internal::unchanged(self, old, "*j");
     }
 
-    /// Refuses a change of a text.
+    /// Rejects a change to an immutable string.
     pub fn unchanged_text(self, old: At<'_>) {
         super::internal::unchanged(self, old, "s");
     }
@@ -371,7 +371,7 @@ pub fn quantity(value: &Value) -> Quantity {
     value.as_str().and_then(|text| text.parse().ok()).unwrap_or(Quantity::new(0, crate::Format::Decimal))
 }
 
-/// A value in a message.
+/// Formats a value for an error message.
 fn shown(value: &Value) -> String {
     value.as_str().map_or_else(|| super::internal::shown(value, "j"), quote)
 }

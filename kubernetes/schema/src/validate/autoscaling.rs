@@ -1,4 +1,4 @@
-//! Horizontal autoscalers, in version 2, and scales (`pkg/apis/autoscaling/validation`).
+//! Validation of HorizontalPodAutoscaler (v2) and Scale (`pkg/apis/autoscaling/validation`).
 
 use super::at::At;
 use super::{amounts, formats, meta};
@@ -32,7 +32,7 @@ pub fn autoscaler(scaler: At<'_>, old: Option<At<'_>>) {
         old.is_some_and(|old| old.at("spec").at("scaleTargetRef").at(name).text() == target.at(name).text())
     };
     let is_core = !target.at("apiVersion").text().contains('/');
-    // Of the core group's kinds, only this one has replicas.
+    // ReplicationController is the only scalable kind in the core group.
     if is_core && target.at("kind").text() != "ReplicationController" && !(is_known("apiVersion") && is_known("kind")) {
         target.at("apiVersion").invalid("apiVersion must specify API group");
     }

@@ -1,4 +1,4 @@
-//! Jobs and cron jobs (`pkg/apis/batch/validation`).
+//! Validation of Job and CronJob (`pkg/apis/batch/validation`).
 
 mod status;
 
@@ -26,7 +26,7 @@ pub fn job(job: At<'_>) {
     }
 }
 
-/// The labels that the server gives to a job's pods.
+/// Validates the selector and the pod labels that the API server generates for a Job.
 fn generated_selector(job: At<'_>) {
     let (spec, metadata) = (job.at("spec"), job.at("metadata"));
     if spec.at("manualSelector").flag() || !spec.at("selector").is_set() {
@@ -160,7 +160,7 @@ fn indexed(at: At<'_>) {
     }
 }
 
-/// `valid values: ["A" "B"]`, as lists are shown where something is missing.
+/// Formats the detail of a `Required value` error: `valid values: ["A" "B"]`.
 fn valid(values: &[&str]) -> String {
     let values: Vec<String> = values.iter().map(|value| quote(value)).collect();
     format!("valid values: [{}]", values.join(" "))
@@ -277,7 +277,7 @@ fn success_policy(policy: At<'_>, completions: i64) {
     }
 }
 
-/// How many indexes `1,3-5` names.
+/// Counts the completion indexes in a list of intervals such as `1,3-5`.
 fn index_count(text: &str, completions: i64) -> Result<i64, String> {
     let number = |text: &str| {
         let number: i64 =
@@ -331,7 +331,7 @@ pub fn job_updated(job: At<'_>, old: At<'_>) {
     }
 }
 
-/// While a job is suspended, one may say where its pods go and what they need.
+/// Rejects changes to the pod template. A suspended Job may still change scheduling directives and resources.
 fn template_kept(new: At<'_>, old: At<'_>) {
     let before = old.at("spec");
     let (template, was) = (new.at("template"), before.at("template"));

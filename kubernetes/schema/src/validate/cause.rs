@@ -1,15 +1,15 @@
-//! What is wrong at one place of an object, in the words of `apimachinery/pkg/util/validation/field`.
+//! A field error, in the format of `apimachinery/pkg/util/validation/field`.
 
 use std::fmt;
 
-/// One fault. Programs match on all three parts.
+/// One validation error. Clients match on all three fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {
-    /// `FieldValueInvalid` and the like.
+    /// The error type, such as `FieldValueInvalid`.
     pub reason: &'static str,
-    /// `spec.containers[0].image`.
+    /// The field path, such as `spec.containers[0].image`.
     pub field: String,
-    /// Without the field's path: `Invalid value: "x": must be …`.
+    /// The message without the field path: `Invalid value: "x": must be …`.
     pub message: String,
 }
 

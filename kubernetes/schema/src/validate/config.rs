@@ -1,4 +1,4 @@
-//! Config maps and secrets.
+//! Validation of ConfigMap and Secret.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,7 @@ use super::{formats, meta};
 
 const BYTES_MAX: usize = 1 << 20;
 
-/// The length of a value that stands in Base64.
+/// Returns the decoded length of a Base64 string.
 fn decoded_len(text: &str) -> usize {
     text.len() / 4 * 3 - text.bytes().rev().take_while(|byte| *byte == b'=').count()
 }
@@ -44,7 +44,7 @@ pub fn config_map(map: At<'_>) {
     }
 }
 
-/// What is marked as immutable stays as it is.
+/// Rejects changes to the named fields of an object that has `immutable` set.
 fn kept(new: At<'_>, old: At<'_>, names: &[&'static str]) {
     const WHY: &str = "field is immutable when `immutable` is set";
     if !old.at("immutable").flag() {
@@ -108,7 +108,7 @@ fn docker_config(at: At<'_>) {
     }
 }
 
-/// The commonest faults in the words that clients know.
+/// Translates the most common JSON errors into the messages of Go's `encoding/json`.
 fn go_error(bytes: &[u8], error: &serde_json::Error) -> String {
     if error.is_eof() {
         return "unexpected end of JSON input".to_owned();

@@ -1,4 +1,4 @@
-//! Custom resources against the schema of their definition.
+//! Validation of custom resources against the schema of their CustomResourceDefinition (CRD).
 
 mod check;
 mod invariants;
@@ -14,7 +14,7 @@ use check::Fault;
 pub use rules::{Rule, Rules};
 pub use text::{Format as TextFormat, loose_duration};
 
-/// What a definition says of the objects of one of its versions, made ready for many of them.
+/// The validator for one version of a CRD. It is compiled once and used for many objects.
 #[derive(Debug)]
 pub struct CustomType {
     api_version: String,
@@ -32,11 +32,11 @@ struct Scale {
     selector: Option<String>,
 }
 
-/// For faults of an object as a whole.
+/// The field path of errors about the whole object.
 const NOWHERE: &str = "<nil>";
 
 impl CustomType {
-    /// `definition` is a `CustomResourceDefinition`. `None` if it has no such version.
+    /// Compiles `version` of a `CustomResourceDefinition`. Returns `None` if there is no such version.
     pub fn new(definition: &Object, version: &str) -> Option<CustomType> {
         let spec = definition.get("spec")?;
         let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap_or("").to_owned();
@@ -60,12 +60,12 @@ impl CustomType {
         })
     }
 
-    /// The rules of the whole object, for those who evaluate its expressions.
+    /// Returns the root schema, for the evaluation of its CEL rules.
     pub fn rules(&self) -> &Rules {
         &self.rules
     }
 
-    /// All that is wrong with an object on its way into the store, but for expressions.
+    /// Returns all validation errors of an object that is about to be stored, except those of CEL rules.
     pub fn faults(&self, new: &Object, old: Option<&Object>, subresource: &str) -> Vec<Cause> {
         let report = Report::default();
         let (at, before) = (report.root(new), old.map(|old| report.root(old)));
@@ -137,14 +137,14 @@ impl CustomType {
     }
 }
 
-/// Checks a value that is not a whole object against a schema.
+/// Validates a value that is not a whole object, such as a default, against a schema.
 pub fn part(at: At<'_>, schema: &Value) {
     let (rules, place) = (Rules::new(schema), at.path());
     invariants::embedded(&rules, at);
     tell(at, rules.check(at.value, None, true), &place);
 }
 
-/// Whether expressions are not to be evaluated for these faults, and what is said of it then.
+/// Returns the error to add if `causes` prevent the evaluation of CEL rules (upstream's `hasBlockingErr`).
 pub fn blocks_expressions(causes: &[Cause]) -> Option<Cause> {
     const BLOCKING: [&str; 5] = [
         "FieldValueNotSupported",
@@ -160,7 +160,7 @@ pub fn blocks_expressions(causes: &[Cause]) -> Option<Cause> {
     })
 }
 
-/// `place`: where the checked value is in the object.
+/// Records schema errors. `field_path` is the path of the validated value in the object.
 fn tell(at: At<'_>, faults: Vec<Fault>, place: &str) {
     for Fault { mut cause, .. } in faults {
         if cause.field.is_empty() || cause.field == NOWHERE {
@@ -177,7 +177,7 @@ fn fault(at: At<'_>, field: &str, value: &str, detail: &str) {
     at.nowhere().adopt(Cause { reason: "FieldValueInvalid", field: field.to_owned(), message });
 }
 
-/// What a path like `.spec.replicas` leads to.
+/// Resolves a simple JSON path such as `.spec.replicas`.
 fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     path.trim_start_matches('.').split('.').try_fold(value, |value, name| value.get(name))
 }
@@ -208,7 +208,7 @@ fn replicas(at: At<'_>, path: &str) {
     }
 }
 
-/// A finalizer that other programs may use too, in words of warning.
+/// Returns warnings for added finalizers whose names are malformed or not domain-qualified.
 pub fn finalizer_warnings(new: &Object, old: Option<&Object>) -> Vec<String> {
     let finalizers = |object: &Object| -> Vec<String> {
         let list = object.pointer("/metadata/finalizers").and_then(Value::as_array);

@@ -1,4 +1,4 @@
-//! Definitions of custom resources, but for their expressions (`apiextensions-apiserver/pkg/apis/apiextensions/validation`).
+//! Validation of CRDs, except their CEL rules (`apiextensions-apiserver/pkg/apis/apiextensions/validation`).
 
 mod structure;
 
@@ -14,7 +14,7 @@ const COLUMN_FORMATS: [&str; 8] = ["byte", "date", "date-time", "double", "float
 const APPROVAL: &str = "api-approved.kubernetes.io";
 const SELECTABLE_MAX: usize = 8;
 
-/// All faults in one, as definitions have them.
+/// Joins all messages into one error, as upstream does for CRDs.
 fn joined(at: At<'_>, faults: &Faults) {
     if !faults.is_empty() {
         at.invalid(&faults.join(","));
@@ -117,7 +117,8 @@ fn spec<'a>(spec: At<'a>) {
     conversion(spec.at("conversion"));
 }
 
-/// A part of a version. If all versions have it alike, the server keeps it once, above them, and messages name it there.
+/// A per-version field. If it is identical in all versions, upstream's internal type moves it to the top level of the
+/// spec, and errors use that path.
 struct Part {
     name: &'static str,
     above: &'static str,
@@ -135,7 +136,8 @@ fn is_shared(versions: At<'_>, name: &'static str) -> bool {
     versions.items().all(|version| version.at(name).value == first)
 }
 
-/// Where messages have the schema of a version. `None` if it is that of the first version, too.
+/// Returns the field path that errors use for a version's schema. If all versions share one schema, only the first has
+/// a path.
 pub fn schema_place(definition: &Value, version: usize) -> Option<String> {
     let report = Report::default();
     if !is_shared(report.root(definition).at("spec").at("versions"), "schema") {
@@ -144,7 +146,7 @@ pub fn schema_place(definition: &Value, version: usize) -> Option<String> {
     (version == 0).then(|| "spec.validation.openAPIV3Schema".to_owned())
 }
 
-/// Formats in the schemas that no text is checked for.
+/// Returns the formats in a CRD's schemas that are not recognized, and so not validated.
 pub fn unknown_formats(definition: &Value) -> Vec<&str> {
     let mut found = Vec::new();
     for version in definition.items("/spec/versions") {
@@ -178,7 +180,7 @@ fn formats_in<'v>(schema: &'v Value, found: &mut Vec<&'v str>) {
 }
 
 impl Part {
-    /// `schema`: if it is kept at the same place.
+    /// Validates the field. `schema` is the version's schema if it is on the same level (per-version or top-level).
     fn check<'a>(&self, at: At<'a>, schema: Option<At<'a>>, has_status: bool) {
         match self.name {
             "schema" => structure::schema(at.at("openAPIV3Schema"), has_status),
@@ -196,7 +198,7 @@ impl Part {
     }
 }
 
-/// The versions as the server keeps them.
+/// Formats the versions as upstream's internal type.
 fn shown(versions: At<'_>, shared: &[bool]) -> String {
     if !versions.is_set() {
         return "null".to_owned();
@@ -323,7 +325,7 @@ fn conversion(conversion: At<'_>) {
         return;
     }
     let (strategy, hook) = (conversion.at("strategy"), conversion.at("webhook"));
-    // Messages have the fields where the server keeps them.
+    // Errors use the field paths of upstream's internal type.
     let client = hook.at("clientConfig").under(conversion, "webhookClientConfig");
     let versions = hook.at("conversionReviewVersions").under(conversion, "conversionReviewVersions");
     if strategy.need() {
@@ -364,7 +366,7 @@ fn stored_versions(stored: At<'_>, versions: At<'_>) {
     }
 }
 
-/// Groups of the Kubernetes community need its approval, which an annotation links to.
+/// Checks that a CRD in a protected Kubernetes group has the API approval annotation.
 fn approval(definition: At<'_>, old: Option<At<'_>>) {
     let Some((reason, message)) = approval_of(definition.value) else { return };
     let note = definition.at("metadata").at("annotations").key(APPROVAL);
@@ -376,7 +378,8 @@ fn approval(definition: At<'_>, old: Option<At<'_>>) {
     }
 }
 
-/// For a definition in one of Kubernetes' own groups: the reason and message of the condition that tells of its approval.
+/// Returns the reason and message of the `KubernetesAPIApprovalPolicyConformant` condition for a CRD in a protected
+/// group.
 pub fn approval_of(definition: &Value) -> Option<(&'static str, String)> {
     const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
     let group = definition.text("/spec/group");
@@ -397,7 +400,8 @@ pub fn approval_of(definition: &Value) -> Option<(&'static str, String)> {
     })
 }
 
-/// What keeps a definition from before `apiextensions.k8s.io/v1` from being structural.
+/// Returns the message of the `NonStructuralSchema` condition, which only CRDs from before `apiextensions.k8s.io/v1`
+/// can have.
 pub fn violations_of_structure(definition: &Value) -> Option<String> {
     let report = Report::default();
     let spec = report.root(definition).at("spec");

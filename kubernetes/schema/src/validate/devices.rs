@@ -1,4 +1,4 @@
-//! Classes of devices and claims on them (`pkg/apis/resource/validation`).
+//! Validation of Dynamic Resource Allocation: DeviceClass and ResourceClaim (`pkg/apis/resource/validation`).
 
 mod slice;
 mod status;
@@ -17,7 +17,7 @@ const ALTERNATIVES_MAX: usize = 8;
 const EXPRESSION_BYTES_MAX: usize = 10 << 10;
 const PARAMETERS_BYTES_MAX: usize = 10 << 10;
 
-/// Checks each item, unless there are too many.
+/// Checks each item unless the list is too long. Returns whether the items were checked.
 fn each(list: At<'_>, most: usize, mut check: impl FnMut(At<'_>)) -> bool {
     if list.len() > most {
         list.too_many(most);
@@ -27,7 +27,7 @@ fn each(list: At<'_>, most: usize, mut check: impl FnMut(At<'_>)) -> bool {
     true
 }
 
-/// The same, and refuses items with the same key.
+/// Like [`each`], and also rejects items with duplicate keys.
 fn distinct<'a>(list: At<'a>, most: usize, key: impl Fn(At<'a>) -> At<'a>, check: impl FnMut(At<'_>)) {
     if !each(list, most, check) {
         return;
@@ -84,7 +84,7 @@ pub fn claim_template(template: At<'_>, old: Option<At<'_>>) {
     }
 }
 
-/// What a claim asks for.
+/// Validates a claim's device requests, constraints and configuration.
 fn devices(devices: At<'_>) {
     let requests = devices.at("requests");
     distinct(requests, REQUESTS_MAX, |request| request.at("name"), request);
@@ -127,7 +127,7 @@ fn request(request: At<'_>) {
     }
 }
 
-/// Devices of a class, and how many of them.
+/// Validates the device class, selectors, count and tolerations of a request or subrequest.
 fn wanted(at: At<'_>) {
     let (class, mode, count) = (at.at("deviceClassName"), at.at("allocationMode"), at.at("count"));
     if class.need() {
@@ -175,7 +175,7 @@ fn effect(at: At<'_>) {
     at.one_of(&["NoExecute", "NoSchedule", "None"]);
 }
 
-/// `request`, or `request/alternative`.
+/// Validates a reference of the form `request` or `request/subrequest`.
 fn request_reference(name: At<'_>, requests: At<'_>) {
     const UNKNOWN: &str =
         "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
@@ -207,7 +207,7 @@ fn configuration(config: At<'_>, is_stored: bool) {
     parameters(opaque.at("parameters"), if is_stored { usize::MAX } else { PARAMETERS_BYTES_MAX });
 }
 
-/// What only a driver can read.
+/// Validates opaque driver parameters.
 fn parameters(at: At<'_>, bytes_max: usize) {
     if !at.is_set() {
         at.required("");
@@ -230,7 +230,7 @@ fn pool_name(at: At<'_>) {
     }
 }
 
-/// An attribute's name: `model`, or `example.com/model`.
+/// Validates a qualified attribute name: `model` or `example.com/model`.
 fn attribute_name(at: At<'_>, name: &str) {
     let identifier = |name: &str| {
         if name.len() > 32 {
@@ -262,7 +262,7 @@ fn full_name(at: At<'_>) {
     }
 }
 
-/// Conditions before and after which a pod is bound to a device.
+/// Validates a device's `bindingConditions` and `bindingFailureConditions`.
 fn binding_conditions(device: At<'_>) {
     let (ready, failed) = (device.at("bindingConditions"), device.at("bindingFailureConditions"));
     for list in [ready, failed] {

@@ -1,5 +1,5 @@
-//! The lines in which two texts differ, with three lines around them, as Python's `difflib` finds them: the longest run of
-//! equal lines, then the same before and behind it.
+//! Unified diffs with three lines of context, by the algorithm of Python's `difflib`: find the longest matching run of
+//! lines, then recurse before and after it.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -8,13 +8,13 @@ use std::ops::Range;
 use similar::udiff::UnifiedHunkHeader;
 use similar::{DiffOp, group_diff_ops};
 
-/// In a text of so many lines, those that come up again and again do not count when a run is looked for.
+/// From this many lines on, frequent lines are ignored in the search for a run (`difflib`'s autojunk heuristic).
 const LONG: usize = 200;
 
 struct Texts<'a> {
     old: Vec<&'a str>,
     new: Vec<&'a str>,
-    /// Where a line is in the new text.
+    /// The indexes of each line in the new text.
     places: HashMap<&'a str, Vec<usize>>,
 }
 
@@ -40,7 +40,7 @@ impl<'a> Texts<'a> {
 
     fn longest(&self, old: Range<usize>, new: Range<usize>) -> Run {
         let mut best = Run { old: old.start, new: new.start, len: 0 };
-        // How long the run is that ends with the last line of the old text, by its end in the new one.
+        // The lengths of the runs that end at the previous old line, by their last index in the new text.
         let mut ending: HashMap<usize, usize> = HashMap::new();
         for at in old.clone() {
             let mut longer = HashMap::new();

@@ -1,9 +1,9 @@
-//! Events of both groups (`pkg/apis/core/validation/events.go`).
+//! Validation of Event in the core and `events.k8s.io` groups (`pkg/apis/core/validation/events.go`).
 
 use super::at::At;
 use super::{formats, internal, meta};
 
-/// `is_new`: an event of the newer group, whose rules are stricter.
+/// Validates an Event. `is_events_group` selects the stricter rules of `events.k8s.io`.
 pub fn event(event: At<'_>, old: Option<At<'_>>, is_new: bool) {
     let part = |new: &'static str, old: &'static str| event.at(if is_new { new } else { old }).called(old);
     common(event, is_new);

@@ -1,4 +1,5 @@
-//! Priority and fairness of requests (`pkg/apis/flowcontrol/validation`).
+//! Validation of API Priority and Fairness: FlowSchema and PriorityLevelConfiguration
+//! (`pkg/apis/flowcontrol/validation`).
 
 use super::at::At;
 use super::{formats, meta};
@@ -74,7 +75,7 @@ fn rule(rule: At<'_>) {
     }
 }
 
-/// Something, or all by a star alone. Says whether there is a star.
+/// Requires a non-empty list in which `*` stands alone. Returns whether the list has the wildcard.
 fn some_of(list: At<'_>, missing: &str, what: &str) -> bool {
     let has_star = list.texts().any(|text| text == "*");
     if list.is_empty() {

@@ -1,17 +1,17 @@
-//! The formats of names, labels, ports and other short texts (`apimachinery/pkg/util/validation`).
+//! The formats of names, labels, ports and other short strings (`apimachinery/pkg/util/validation`).
 //!
-//! Each function gives what is wrong with a text, in stock words, and nothing (without an allocation) if all is well.
+//! Each function returns upstream's error messages. For a valid string, it returns none and does not allocate.
 
 use super::at::At;
 
-/// All that is wrong with one text.
+/// The error messages for one string.
 pub type Faults = Vec<String>;
 
 const DNS_LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
 const DNS_SUBDOMAIN: &str = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*";
 const LABEL_KEY: &str = "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]";
 
-/// How a pattern is explained: `… (e.g. 'a',  or 'b', regex used for validation is '…')`.
+/// Formats upstream's `RegexError`: `… (e.g. 'a',  or 'b', regex used for validation is '…')`.
 pub fn pattern(message: &str, pattern: &str, examples: &[&str]) -> String {
     if examples.is_empty() {
         return format!("{message} (regex used for validation is '{pattern}')");
@@ -28,7 +28,7 @@ fn is_lower(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
-/// Not empty, `ends` at both ends, `inner` or `-` between.
+/// Whether `text` is non-empty, its first and last bytes satisfy `ends`, and all bytes are `-` or satisfy `inner`.
 fn is_word(text: &str, ends: fn(u8) -> bool, inner: fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
     let (Some(&first), Some(&last)) = (bytes.first(), bytes.last()) else { return false };
@@ -55,7 +55,7 @@ fn longer_than(text: &str, most: usize, unit: &str) -> Faults {
     if text.len() > most { vec![format!("must be no more than {most} {unit}")] } else { Faults::new() }
 }
 
-/// `my-name`: names of services, namespaces, containers.
+/// Validates a DNS-1123 label such as `my-name`, the format of Service, Namespace and container names.
 pub fn dns_label(text: &str) -> Faults {
     let mut faults = longer_than(text, 63, "characters");
     if !is_dns_label(text) {
@@ -72,12 +72,12 @@ pub fn dns_label(text: &str) -> Faults {
     faults
 }
 
-/// `example.com`: names of most objects.
+/// Validates a DNS-1123 subdomain such as `example.com`, the format of most object names.
 pub fn dns_subdomain(text: &str) -> Faults {
     subdomain(text, "characters")
 }
 
-/// The same for names whose rule is declared in the type.
+/// Like [`dns_subdomain`], with the messages of declarative validation (`k8s-long-name`).
 pub fn long_name(text: &str) -> Faults {
     subdomain(text, "bytes")
 }
@@ -94,7 +94,7 @@ fn subdomain(text: &str, unit: &str) -> Faults {
     faults
 }
 
-/// A subdomain whose labels may have underscores: DNS search paths.
+/// Validates a subdomain whose labels may contain underscores, as in DNS search paths.
 pub fn dns_subdomain_with_underscore(text: &str) -> Faults {
     let mut faults = longer_than(text, 253, "characters");
     let is_label = |label: &str| {
@@ -110,7 +110,7 @@ pub fn dns_subdomain_with_underscore(text: &str) -> Faults {
     faults
 }
 
-/// A label that starts with a letter: the older rule for names of services.
+/// Validates a DNS-1035 label, which starts with a letter. Service names used to require this.
 pub fn dns1035_label(text: &str) -> Faults {
     let mut faults = longer_than(text, 63, "characters");
     if !is_dns_label(text) || text.starts_with(|c: char| c.is_ascii_digit()) {
@@ -123,7 +123,7 @@ pub fn dns1035_label(text: &str) -> Faults {
     faults
 }
 
-/// `*.example.com`.
+/// Validates a wildcard subdomain such as `*.example.com`.
 pub fn wildcard_subdomain(text: &str) -> Faults {
     let mut faults = longer_than(text, 253, "characters");
     if !text.strip_prefix("*.").is_some_and(is_subdomain) {
@@ -136,7 +136,7 @@ pub fn wildcard_subdomain(text: &str) -> Faults {
     faults
 }
 
-/// `example.com/MyName`, or without the domain: keys of labels and annotations, resources, finalizers.
+/// Validates `example.com/MyName` or `MyName`, the format of label and annotation keys, resource names and finalizers.
 pub fn qualified_name(text: &str) -> Faults {
     const MESSAGE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character";
     let explained = || pattern(MESSAGE, LABEL_KEY, &["MyName", "my.name", "123-abc"]);
@@ -182,7 +182,7 @@ pub fn label_value(text: &str) -> Faults {
     faults
 }
 
-/// `my_name`.
+/// Validates a C identifier such as `my_name`.
 pub fn c_identifier(text: &str) -> Faults {
     let is_ok = !text.starts_with(|c: char| c.is_ascii_digit())
         && !text.is_empty()
@@ -201,7 +201,7 @@ pub fn port(port: i64) -> Faults {
     within(port, 1, 65535)
 }
 
-/// Numbers of users and groups.
+/// Validates a Unix user or group ID.
 pub fn user_id(id: i64) -> Faults {
     within(id, 0, i64::from(i32::MAX))
 }
@@ -210,7 +210,7 @@ pub fn within(value: i64, least: i64, most: i64) -> Faults {
     if (least..=most).contains(&value) { Faults::new() } else { vec![range(least, most)] }
 }
 
-/// The name of a port: `http`.
+/// Validates a port name such as `http`.
 pub fn port_name(text: &str) -> Faults {
     let mut faults = longer_than(text, 15, "characters");
     if text.is_empty() || !text.bytes().all(|byte| is_lower(byte) || byte == b'-') {
@@ -228,7 +228,7 @@ pub fn port_name(text: &str) -> Faults {
     faults
 }
 
-/// `10%`.
+/// Validates a percentage such as `10%`.
 pub fn percent(text: &str) -> Faults {
     if text.strip_suffix('%').is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())) {
         return Faults::new();
@@ -255,7 +255,7 @@ fn is_key_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')
 }
 
-/// Names that would leave a folder.
+/// Rejects `.` and names that start with `..`, which could escape a directory (upstream's `hasChDirPrefix`).
 fn leaves_folder(text: &str) -> Option<String> {
     match text {
         "." => Some("must not be '.'".to_owned()),
@@ -278,7 +278,7 @@ pub fn env_name(text: &str) -> Faults {
     faults
 }
 
-/// The wider rule for the environment of containers.
+/// Validates an environment variable name by the relaxed rule that applies to containers.
 pub fn relaxed_env_name(text: &str) -> Faults {
     let mut faults = Faults::new();
     if text.is_empty() {
@@ -293,7 +293,7 @@ pub fn relaxed_env_name(text: &str) -> Faults {
     faults
 }
 
-/// Keys of config maps and secrets.
+/// Validates a ConfigMap or Secret key.
 pub fn config_key(text: &str) -> Faults {
     let mut faults = longer_than(text, 253, "characters");
     if text.is_empty() || !text.bytes().all(is_key_byte) {
@@ -307,7 +307,7 @@ pub fn config_key(text: &str) -> Faults {
     faults
 }
 
-/// What may stand between two slashes of a URL: names of RBAC objects.
+/// Validates a URL path segment, the format of the names of RBAC objects.
 pub fn path_segment(text: &str) -> Faults {
     match text {
         "." | ".." => return vec![format!("may not be '{text}'")],
@@ -320,7 +320,7 @@ pub fn path_segment(text: &str) -> Faults {
         .collect()
 }
 
-/// `example.com/name`: who is in charge of an object.
+/// Validates a domain-prefixed path such as `example.com/name`, the format of controller names.
 pub fn domain_prefixed_path(at: At<'_>) {
     if !at.need() {
         return;
@@ -335,7 +335,7 @@ pub fn domain_prefixed_path(at: At<'_>) {
     }
 }
 
-/// A domain of two or more parts.
+/// Validates a domain name with at least two labels.
 pub fn fully_qualified_domain(at: At<'_>) {
     if !at.need() {
         return;

@@ -1,4 +1,5 @@
-//! Webhooks and policies of admission, but for their expressions (`pkg/apis/admissionregistration/validation`).
+//! Validation of admission webhooks and policies, except their CEL expressions
+//! (`pkg/apis/admissionregistration/validation`).
 
 use serde_json::Value;
 
@@ -13,7 +14,7 @@ const CONDITIONS_MAX: usize = 64;
 
 pub fn webhooks(configuration: At<'_>, old: Option<At<'_>>, is_mutating: bool) {
     meta::plain_created(configuration.at("metadata"), false, formats::dns_subdomain);
-    // What was not right before need not be now.
+    // A rule that the old object already violates is not enforced.
     let all_had = |check: &dyn Fn(At<'_>) -> bool| old.is_none_or(|old| old.at("webhooks").items().all(check));
     let has_no_effects = |hook: At<'_>| ["None", "NoneOnDryRun"].contains(&hook.at("sideEffects").text());
     let needs_no_effects = all_had(&has_no_effects);
@@ -65,7 +66,7 @@ fn policy(at: At<'_>, supported: &[&str]) {
     }
 }
 
-/// Versions of reviews that a webhook understands. `missing` says what to do if there are none.
+/// Validates the review versions that a webhook accepts. `missing` is the error detail for an empty list.
 pub fn review_versions(at: At<'_>, needs_known: bool, missing: &str) {
     if at.is_empty() {
         return at.required(missing);
@@ -84,7 +85,7 @@ pub fn review_versions(at: At<'_>, needs_known: bool, missing: &str) {
     }
 }
 
-/// Where a webhook is: at a URL or a service.
+/// Validates a webhook's `clientConfig`, which has either a URL or a service reference.
 pub fn client(at: At<'_>) {
     let (url, service) = (at.at("url"), at.at("service"));
     if url.is_set() == service.is_set() {
@@ -122,7 +123,7 @@ fn url(at: At<'_>) {
 }
 
 fn service(at: At<'_>) {
-    // Stock asks for these two under each other's names.
+    // Upstream reports each of these two fields under the other's name.
     for (asked, told) in [("namespace", "name"), ("name", "namespace")] {
         if at.at(asked).is_empty() {
             at.at(asked).called(told).required("");
@@ -338,7 +339,7 @@ pub fn admission_policy(policy: At<'_>, is_mutating: bool) {
     }
 }
 
-/// A deletion leaves nothing to change.
+/// Rejects operations that a mutating policy cannot match: a DELETE has no object to mutate.
 fn only_mutating(at: At<'_>, is_mutating: bool) {
     let operations = at.at("resourceRules").items().flat_map(|rule| rule.at("operations").items());
     for operation in

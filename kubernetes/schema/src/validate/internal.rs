@@ -1,9 +1,12 @@
-//! Values in messages that show them as the server's own structs: fields in their order, also those that are not set.
+//! Formats values as upstream's internal Go structs, as some messages show them: all fields in order, even unset ones.
 //!
-//! `internal.txt` has a line for each struct: `Name[=json]:kind` for each field. Kinds: `s` text, `n` number, `b` flag, `m`
-//! map, `i` number or text, `q` quantity, `t` time, `j` JSON as the API has it, else the name of a struct; `*` before it may
-//! be absent, `l` is a list, `k` a map of structs. The name `.` puts the value's fields in the place of the field; `/` finds it in the pod's spec.
-//! `@` is the value itself: it may be a flag, a list or an object, of which one field each holds one.
+//! `internal.txt` has one line per struct, with `Name[=json]:kind` for each field.
+//!
+//! - Kinds: `s` string, `n` number, `b` boolean, `m` map, `i` int-or-string, `q` quantity, `t` time, `j` JSON as in
+//!   the API, or the name of a struct.
+//! - Prefixes of a kind: `*` pointer, `l` list, `k` map of structs.
+//! - The name `.` inlines the value's fields. A JSON name that starts with `/` is looked up in the pod spec.
+//! - The JSON name `@` is the value itself, in a union with one field each for a boolean, a list or an object.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -43,7 +46,7 @@ fn field(text: &'static str) -> Option<Field> {
     Some(Field { name, json, is_in_pod, is_pointer, is_list, is_map, kind })
 }
 
-/// What a value looks like, before it is written on one line or on many.
+/// A formatted value, before it is written in compact or indented form.
 enum Node {
     Text(String),
     List(Vec<Node>),
@@ -52,7 +55,7 @@ enum Node {
 
 static NOTHING: Value = Value::Null;
 
-/// `pod` is the spec around the value, if there is one.
+/// Converts a value of the given kind. `pod` is the enclosing pod spec, if there is one.
 fn node(value: &Value, kind: &str, pod: &Value) -> Node {
     let zero = match kind {
         "s" => "\"\"",
@@ -97,7 +100,7 @@ fn structure(value: &Value, kind: &str, pod: &Value) -> Node {
 
 fn itself<'a>(value: &'a Value, field: &Field) -> &'a Value {
     match value {
-        // What has a schema is allowed.
+        // In `JSONSchemaPropsOrBool`, a schema implies `Allows`.
         Value::Object(_) if field.kind == "b" => &Value::Bool(true),
         Value::Bool(_) if field.kind == "b" => value,
         Value::Array(_) if field.is_list => value,
@@ -106,7 +109,7 @@ fn itself<'a>(value: &'a Value, field: &Field) -> &'a Value {
     }
 }
 
-/// These come before others, which are in alphabetical order.
+/// These fields come first. The others follow in alphabetical order.
 const FIRST: [&str; 5] = ["name", "generateName", "namespace", "matchLabels", "labels"];
 
 fn plain(value: &Value) -> Node {
@@ -122,7 +125,7 @@ fn plain(value: &Value) -> Node {
     }
 }
 
-/// Writes on one line, or on many with this depth.
+/// Writes a node on one line, or indented if `depth` is given.
 fn write(out: &mut String, node: &Node, depth: Option<usize>) {
     let inner = depth.map(|depth| depth + 1);
     let (open, close, count) = match node {
@@ -159,16 +162,16 @@ fn line(out: &mut String, depth: Option<usize>) {
     }
 }
 
-/// The value on one line.
+/// Formats a value on one line.
 pub fn shown(value: &Value, kind: &str) -> String {
     let mut text = String::new();
     write(&mut text, &node(value, kind, &NOTHING), None);
     text
 }
 
-/// Refuses a change.
+/// Rejects a change to an immutable field.
 pub fn unchanged(new: At<'_>, old: At<'_>, kind: &str) {
-    // Where a number may be absent, 0 is something else.
+    // For an optional number, 0 differs from absent.
     let is_nothing = |at: At<'_>| at.is_empty() && !(kind.starts_with('*') && at.value.is_number());
     if new.value == old.value || is_nothing(new) && is_nothing(old) {
         return;
@@ -181,7 +184,7 @@ pub fn unchanged(new: At<'_>, old: At<'_>, kind: &str) {
     new.invalid_text(&shown, "field is immutable");
 }
 
-/// The lines in which two values differ, with those around them.
+/// Returns a unified diff of two values.
 pub fn difference(old: &Value, new: &Value, kind: &str) -> String {
     let lines = |value: &Value| {
         let mut text = String::new();

@@ -1,10 +1,10 @@
-//! IP addresses and networks. Old objects may have spellings that new ones may not.
+//! Validation of IP addresses and CIDRs. Existing objects may keep spellings that are rejected in new ones.
 
 use std::net::{IpAddr, Ipv6Addr};
 
 use super::at::At;
 
-/// Reads an address as Kubernetes always did: parts of an IPv4 address may start with zeros.
+/// Parses an address like upstream's `ParseIPSloppy`: IPv4 octets may have leading zeros.
 pub fn parse(text: &str) -> Option<IpAddr> {
     if let Ok(address) = text.parse() {
         return Some(address);
@@ -19,12 +19,12 @@ pub fn parse(text: &str) -> Option<IpAddr> {
     format!("{start}{}", parts.join(".")).parse().ok()
 }
 
-/// An IPv4 address, also if it is written as IPv6.
+/// Whether the address is IPv4 or IPv4-mapped IPv6.
 pub fn is_ipv4(address: IpAddr) -> bool {
     address.to_canonical().is_ipv4()
 }
 
-/// Reads `10.0.0.0/8` into the address and the length of the prefix.
+/// Parses a CIDR such as `10.0.0.0/8` into its address and prefix length.
 pub fn parse_network(text: &str) -> Option<(IpAddr, u8)> {
     let (address, length) = text.split_once('/')?;
     let address = parse(address)?;
@@ -32,7 +32,7 @@ pub fn parse_network(text: &str) -> Option<(IpAddr, u8)> {
     (length <= if address.is_ipv4() { 32 } else { 128 }).then_some((address, length))
 }
 
-/// The first address of a network.
+/// Returns the network address: the host bits are cleared.
 pub fn masked(address: IpAddr, length: u8) -> IpAddr {
     match address {
         IpAddr::V4(address) => {
@@ -50,7 +50,7 @@ fn is_mapped(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.to_ipv4_mapped().is_some())
 }
 
-/// An address in a field that is older than the strict rules. Those of `old` stay.
+/// Validates an address in a field that predates strict IP validation. The values in `old` remain valid.
 pub fn legacy_address(at: At<'_>, old: &[&str]) -> bool {
     let text = at.text();
     if old.contains(&text) {
@@ -70,7 +70,7 @@ pub fn legacy_address(at: At<'_>, old: &[&str]) -> bool {
     at.count() == before
 }
 
-/// An address in its one canonical form.
+/// Validates an address that must be in canonical form.
 pub fn address(at: At<'_>) -> bool {
     if !legacy_address(at, &[]) {
         return false;
@@ -114,13 +114,13 @@ pub fn network(at: At<'_>) -> bool {
     at.text() == canonical
 }
 
-/// One address of each family.
+/// Whether there are addresses of both IP families.
 pub fn is_dual_stack<'a>(texts: impl Iterator<Item = &'a str>) -> bool {
     let families: Vec<bool> = texts.filter_map(parse).map(is_ipv4).collect();
     families.contains(&true) && families.contains(&false)
 }
 
-/// An address that others can reach a service at.
+/// Validates an endpoint address, which may not be unspecified, loopback or link-local.
 pub fn endpoint_address(at: At<'_>) {
     let text = at.text();
     let Some(address) = parse(text).map(|address| address.to_canonical()) else {

@@ -1,4 +1,4 @@
-//! What all objects have in common: names, labels, annotations, owners, finalizers, conditions; and label selectors.
+//! Validation of `ObjectMeta`, conditions and label selectors.
 
 use serde_json::Value;
 
@@ -6,12 +6,12 @@ use super::at::At;
 use super::formats::{self, Faults};
 use crate::LabelSelector;
 
-/// How a type's names look.
+/// A function that validates the names of one kind.
 pub type Name = fn(&str) -> Faults;
 
 const ANNOTATIONS_BYTES_MAX: usize = 256 << 10;
 
-/// A name's start, to which something will be added, may end with a dash.
+/// Masks the trailing dash of a `generateName` prefix, which is valid because a suffix follows.
 fn generated(start: &str) -> String {
     match start.strip_suffix('-') {
         Some(rest) if !rest.is_empty() => {
@@ -23,13 +23,13 @@ fn generated(start: &str) -> String {
     }
 }
 
-/// The metadata of a new object.
+/// Validates the metadata of a new object.
 pub fn created(meta: At<'_>, is_namespaced: bool, name: Name) {
     plain_created(meta, is_namespaced, name);
     standard_finalizers(meta);
 }
 
-/// The same for types that do not ask for standard finalizers.
+/// Like [`create`], for kinds that do not require standard or qualified finalizer names.
 pub fn plain_created(meta: At<'_>, is_namespaced: bool, name: Name) {
     let start = meta.at("generateName");
     if !start.is_empty() {
@@ -93,7 +93,7 @@ pub fn plain_updated(meta: At<'_>, old: At<'_>) {
     for name in ["name", "namespace"] {
         meta.at(name).unchanged(old.at(name));
     }
-    // An update need not repeat what the server itself has set, and cannot take it back.
+    // An update may omit the fields that the server has set, and cannot clear them.
     for name in ["uid", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         let is_kept = name == "deletionTimestamp" && old.at(name).is_set();
         if meta.at(name).is_set() && !is_kept {
@@ -112,7 +112,7 @@ fn standard_finalizers(meta: At<'_>) {
     }
 }
 
-/// A finalizer without a domain is one of Kubernetes' own.
+/// Checks that a finalizer without a domain is one of the standard finalizers.
 pub fn standard_finalizer(finalizer: At<'_>) {
     let text = finalizer.text();
     if !text.contains('/') && !["kubernetes", "orphan", "foregroundDeletion"].contains(&text) {
@@ -153,7 +153,7 @@ pub fn annotations(at: At<'_>) {
 fn owners(at: At<'_>) {
     let mut controller = String::new();
     for owner in at.items() {
-        // Messages do not say which owner it is.
+        // Upstream's field paths omit the index of the owner reference.
         let owner = at.with(owner.value);
         let (api_version, kind, name) = (owner.at("apiVersion"), owner.at("kind"), owner.at("name"));
         if api_version.text().rsplit('/').next().is_none_or(str::is_empty) {
@@ -196,7 +196,7 @@ fn managers(at: At<'_>) {
     }
 }
 
-/// The name by which a client is known as an owner of fields.
+/// Validates the name of a field manager.
 pub fn field_manager(at: At<'_>) {
     if at.len() > 128 {
         at.too_long(128);
@@ -206,7 +206,7 @@ pub fn field_manager(at: At<'_>) {
     }
 }
 
-/// What of a label selector is let through, because an object already has it.
+/// Label selector checks that are relaxed because the old object already violates them.
 #[derive(Clone, Copy, Default)]
 pub struct Leniency {
     pub invalid_values: bool,
@@ -241,14 +241,14 @@ pub fn label_selector(at: At<'_>, leniency: Leniency) {
     }
 }
 
-/// Whether a selector has values that new objects may not have.
+/// Whether a selector has invalid label values, which are rejected in new objects.
 pub fn has_invalid_values(selector: Option<&Value>) -> bool {
     let expressions = selector.and_then(|selector| selector.get("matchExpressions")).and_then(Value::as_array);
     let values = expressions.into_iter().flatten().filter_map(|expression| expression.get("values")?.as_array());
     values.flatten().filter_map(Value::as_str).any(|value| !formats::label_value(value).is_empty())
 }
 
-/// A selector must select the template's labels.
+/// Checks that a selector matches the template's labels.
 pub fn selects_template(selector: At<'_>, template: At<'_>) {
     let labels = template.at("metadata").at("labels");
     let selects = LabelSelector::from_object(selector.value)
@@ -301,7 +301,7 @@ fn condition_reason(text: &str) -> Faults {
     )]
 }
 
-/// Refuses all fields of a template's metadata but labels and annotations.
+/// Validates a template's metadata, in which only labels and annotations may be set.
 pub fn template_metadata(at: At<'_>) {
     annotations(at.at("annotations"));
     labels(at.at("labels"));

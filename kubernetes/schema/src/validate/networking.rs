@@ -1,4 +1,5 @@
-//! Ingresses, network policies, endpoint slices and addresses of services (`pkg/apis/networking/validation`).
+//! Validation of Ingress, IngressClass, NetworkPolicy, EndpointSlice, IPAddress and ServiceCIDR
+//! (`pkg/apis/networking/validation`).
 
 use serde_json::Value;
 

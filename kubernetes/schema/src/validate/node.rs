@@ -1,4 +1,4 @@
-//! Nodes, namespaces, and other small things of the core.
+//! Validation of Node, Namespace and Binding.
 
 use serde_json::Value;
 
@@ -154,7 +154,7 @@ pub fn namespace_finalized(namespace: At<'_>, old: At<'_>) {
     }
 }
 
-/// A pod goes to a node.
+/// Validates the Binding of a pod to a node.
 pub fn binding(binding: At<'_>) {
     let target = binding.at("target");
     if !["", "Node"].contains(&target.at("kind").text()) {

@@ -1,4 +1,4 @@
-//! Pods, and the templates that pods are made of (`pkg/apis/core/validation`).
+//! Validation of pods and pod templates (`pkg/apis/core/validation`).
 
 mod container;
 mod env;
@@ -29,7 +29,7 @@ pub use volume::{driver_name, kind_in_messages, path_without_backsteps, source};
 
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// A new pod.
+/// Validates a new pod.
 pub fn created(pod: At<'_>) {
     let rules = Rules::of_pod(None);
     whole(pod, &rules);
@@ -43,7 +43,7 @@ pub fn created(pod: At<'_>) {
     security::annotations_agree(pod.at("metadata").at("annotations"), spec);
 }
 
-/// Metadata and spec of a pod, new or changed.
+/// Validates a pod's metadata and spec, on create and on update.
 fn whole(pod: At<'_>, rules: &Rules<'_>) {
     let (metadata, spec_at) = (pod.at("metadata"), pod.at("spec"));
     meta::created(metadata, true, formats::dns_subdomain);
@@ -65,7 +65,7 @@ fn whole(pod: At<'_>, rules: &Rules<'_>) {
     }
 }
 
-/// The template of a workload. `old` is what it was.
+/// Validates a workload's pod template. `old` is the template before the update.
 pub fn template(template: At<'_>, old: Option<&Value>) {
     let rules = Rules::of_template(old);
     template_by(template, &rules);
@@ -73,7 +73,7 @@ pub fn template(template: At<'_>, old: Option<&Value>) {
 
 fn template_by(template: At<'_>, rules: &Rules<'_>) {
     let metadata = template.at("metadata");
-    // Messages have these two without `metadata`.
+    // Upstream's field paths for labels and annotations omit `metadata`.
     meta::labels(metadata.at("labels").under(template, "labels"));
     let notes = metadata.at("annotations").under(template, "annotations");
     meta::annotations(notes);
@@ -86,7 +86,7 @@ fn template_by(template: At<'_>, rules: &Rules<'_>) {
     }
 }
 
-/// Annotations that mean something to Kubernetes.
+/// Validates the pod annotations that Kubernetes interprets.
 fn annotations(at: At<'_>, spec: At<'_>, rules: &Rules<'_>) {
     let mirror = at.key(MIRROR);
     if mirror.is_set() && spec.at("nodeName").is_empty() {
@@ -348,12 +348,12 @@ fn operating_system(spec: At<'_>) {
     }
 }
 
-/// The containers of all kinds, in the order in which Kubernetes visits them.
+/// Iterates over init, regular and ephemeral containers, in the order of upstream's `VisitContainers`.
 pub fn all_containers<'a>(spec: At<'a>) -> impl Iterator<Item = At<'a>> {
     ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(move |kind| spec.at(kind).items())
 }
 
-/// The same in a document.
+/// Like [`all_containers`], for a plain JSON value.
 pub fn all_in(spec: &Value) -> impl Iterator<Item = &Value> {
     ["/initContainers", "/containers", "/ephemeralContainers"].into_iter().flat_map(move |kind| spec.items(kind))
 }

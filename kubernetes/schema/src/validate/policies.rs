@@ -1,4 +1,4 @@
-//! Disruption budgets, priorities, runtimes and leases.
+//! Validation of PodDisruptionBudget (`pkg/apis/policy/validation`).
 
 use super::at::At;
 use super::workloads::{at_most_all, int_or_percent};

@@ -1,4 +1,4 @@
-//! Persistent volumes.
+//! Validation of PersistentVolume.
 
 use serde_json::{Map, Value};
 
@@ -37,7 +37,7 @@ pub fn created(volume: At<'_>) {
     mount_options(volume);
 }
 
-/// The annotation was there before the field, and is for these kinds alone.
+/// Checks the mount options annotation, which predates the field and supports only these volume types.
 fn mount_options(volume: At<'_>) {
     const KINDS: [&str; 13] = [
         "gcePersistentDisk",
@@ -65,7 +65,7 @@ fn whole(volume: At<'_>, old: Option<&Value>) {
     spec(volume.at("spec"), volume.at("metadata").at("name").text(), false, old);
 }
 
-/// The spec of a volume, or of one that stands in another object (`is_inline`).
+/// Validates a PersistentVolume's spec, or one that is embedded in another object (`is_inline`).
 pub fn spec(at: At<'_>, name: &str, is_inline: bool, old: Option<&Value>) {
     const INLINE: &str = "may not be specified in the context of inline volumes";
     let (capacity, affinity) = (at.at("capacity"), at.at("nodeAffinity"));
@@ -201,7 +201,7 @@ fn sources(spec: At<'_>, name: &str, has_affinity: bool) {
 pub fn updated(volume: At<'_>, old: At<'_>) {
     whole(volume, Some(old.value));
     mount_options(volume);
-    // Faults are told twice, as clients know it.
+    // Upstream reports these errors twice on update.
     whole(volume, Some(old.value));
     let (new, before) = (volume.at("spec"), old.at("spec"));
     let only_sources = |spec: &Value| {
@@ -209,7 +209,7 @@ pub fn updated(volume: At<'_>, old: At<'_>) {
         Value::Object(sources.collect())
     };
     let (mut source, old_source) = (only_sources(new.value), only_sources(before.value));
-    // A secret for growing the volume may come later.
+    // `controllerExpandSecretRef` may be added after creation.
     if before.at("csi").is_set()
         && !before.at("csi").at("controllerExpandSecretRef").is_set()
         && let Some(csi) = source.get_mut("csi").and_then(Value::as_object_mut)
@@ -237,7 +237,7 @@ pub fn updated(volume: At<'_>, old: At<'_>) {
     }
 }
 
-/// Old names of labels may become the new ones.
+/// Whether node affinity is unchanged, except for beta labels that are replaced by their GA names.
 fn is_same_affinity(new: &Value, old: &Value) -> bool {
     const RENAMED: [(&str, &str); 5] = [
         ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
@@ -251,7 +251,7 @@ fn is_same_affinity(new: &Value, old: &Value) -> bool {
             new.len() == old.len()
                 && old.iter().all(|(name, old)| {
                     new.get(name).is_some_and(|new| {
-                        // Labels without a new name may lose theirs: so it is in Kubernetes.
+                        // As upstream, a key without a GA name may become empty.
                         let renamed = RENAMED.iter().find(|(before, _)| old == before).map_or("", |(_, after)| *after);
                         name == "key" && new == renamed || is_same_affinity(new, old)
                     })

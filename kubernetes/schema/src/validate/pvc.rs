@@ -1,4 +1,4 @@
-//! Claims of persistent volumes.
+//! Validation of PersistentVolumeClaim.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use crate::ObjectExt;
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 pub const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
-/// What an old claim may keep.
+/// Checks that are relaxed because the old claim already violates them.
 #[derive(Clone, Copy, Default)]
 struct Leniency {
     selector: meta::Leniency,
@@ -37,13 +37,13 @@ fn whole(claim: At<'_>, leniency: Leniency) {
     spec(claim.at("spec"), leniency);
 }
 
-/// The template of a claim in a pod or a stateful set.
+/// Validates the claim template of an ephemeral volume.
 pub fn template(at: At<'_>) {
     meta::template_metadata(at.at("metadata"));
     spec(at.at("spec"), Leniency::default());
 }
 
-/// The spec of a claim that a stateful set makes.
+/// Validates the spec of a StatefulSet's volume claim template.
 pub fn spec_created(at: At<'_>) {
     spec(at, Leniency::default());
 }

@@ -1,4 +1,4 @@
-//! Quotas and limit ranges.
+//! Validation of ResourceQuota and LimitRange.
 
 use std::collections::BTreeSet;
 
@@ -88,7 +88,7 @@ fn spec(at: At<'_>) {
     }
     let list = selector.at("matchExpressions");
     for requirement in list.items() {
-        // Messages name the list, not the requirement.
+        // Upstream's field paths omit the index of the requirement.
         let part = |name: &'static str| requirement.at(name).under(list, name);
         let (scope, operator, values) = (part("scopeName"), part("operator"), part("values"));
         if !SCOPES.contains(&scope.text()) {
@@ -175,7 +175,7 @@ fn limits(limit: At<'_>, kind: &str) {
     }
 }
 
-/// The bounds and defaults of one resource must fit each other.
+/// Checks that the minimum, maximum, defaults and ratio of one resource are consistent.
 fn compare(name: &str, limit: At<'_>, is_pod: bool) {
     type Amount<'a> = Option<(At<'a>, Quantity, &'a str)>;
     let of = |kind: &'static str| -> Amount<'_> {
@@ -185,7 +185,7 @@ fn compare(name: &str, limit: At<'_>, is_pod: bool) {
     };
     let (min, max, ratio) = (of("min"), of("max"), of("maxLimitRequestRatio"));
     let (default, request) = if is_pod { (None, None) } else { (of("default"), of("defaultRequest")) };
-    // Where the first is more than the second, the place is told, with a value.
+    // If `more` exceeds `less`, this reports an error at `field_path` with the value `rendered`.
     let check = |more: Amount<'_>, less: Amount<'_>, place: Amount<'_>, shown: Amount<'_>, texts: [&str; 2]| {
         if let (Some(more), Some(less), Some(place), Some(shown)) = (more, less, place, shown)
             && more.1 > less.1

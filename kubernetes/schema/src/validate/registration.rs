@@ -1,4 +1,4 @@
-//! Other API servers, certificates, candidates for leases and migrations of storage.
+//! Validation of APIService (`kube-aggregator/pkg/apis/apiregistration/validation`).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -78,7 +78,7 @@ const USAGES: [&str; 23] = [
     "timestamping",
 ];
 
-/// `part` is the subresource it is written through.
+/// Validates a CertificateSigningRequest that is written through `subresource`.
 pub fn signing_request(request: At<'_>, old: Option<At<'_>>, part: &str) {
     meta::created(request.at("metadata"), false, |_| Vec::new());
     let (spec, conditions) = (request.at("spec"), request.at("status").at("conditions"));

@@ -1,4 +1,4 @@
-//! Services, and endpoints of the older kind.
+//! Validation of Service and Endpoints.
 
 use serde_json::Value;
 
@@ -130,7 +130,7 @@ fn unique_ports(ports: At<'_>) {
     for port in ports.items() {
         let key = (port.at("protocol").text(), port.at("port").int());
         if seen.contains(&key) {
-            // As the server itself has a port, with only these two set.
+            // Upstream shows its internal `ServicePort` with only the protocol and port set.
             let shown = format!(
                 "{{\"Name\":\"\",\"Protocol\":\"{}\",\"AppProtocol\":null,\"Port\":{},\"TargetPort\":0,\"NodePort\":0}}",
                 key.0, key.1
@@ -403,7 +403,7 @@ pub fn endpoints(endpoints: At<'_>, old: Option<At<'_>>) {
     }
     meta::created(endpoints.at("metadata"), true, formats::dns_subdomain);
     let subsets = endpoints.at("subsets");
-    // What is there already may stay.
+    // Unchanged subsets are not validated again.
     if old.is_some_and(|old| old.at("subsets").value == subsets.value) {
         return;
     }

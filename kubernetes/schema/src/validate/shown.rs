@@ -1,10 +1,10 @@
-//! Values as messages show them, which is as Go prints them.
+//! Formats values as Go prints them, for messages.
 
 use std::fmt::Write;
 
 use serde_json::Value;
 
-/// Text in quotes.
+/// Quotes a string like Go's `%q`.
 pub fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
@@ -29,7 +29,7 @@ pub fn quote(text: &str) -> String {
     quoted
 }
 
-/// A value without quotes: `map[a:1 b:[x y]]`.
+/// Formats a value like Go's `%v`: `map[a:1 b:[x y]]`.
 pub fn go_text(value: &Value) -> String {
     let joined = |parts: Vec<String>| parts.join(" ");
     match value {
@@ -46,7 +46,7 @@ pub fn go_text(value: &Value) -> String {
     }
 }
 
-/// A value as JSON, with the escapes that Go adds for browsers.
+/// Formats a value as JSON, with the HTML escapes of Go's `encoding/json`.
 pub fn go_json(value: &Value) -> String {
     let text = value.to_string();
     if !text.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {

@@ -1,4 +1,4 @@
-//! Names of those who sign certificates, and of the trust bundles that they publish.
+//! Validation of signer names and ClusterTrustBundle names.
 
 use super::at::At;
 use super::formats::{self, Faults};
@@ -9,7 +9,7 @@ pub fn is_kubernetes(name: &str) -> bool {
     host == "kubernetes.io" || host.ends_with(".kubernetes.io")
 }
 
-/// `example.com/signer-name`.
+/// Validates a signer name such as `example.com/signer-name`.
 pub fn signer_name(at: At<'_>) {
     if !at.need() {
         return;
@@ -37,7 +37,7 @@ pub fn signer_name(at: At<'_>) {
     }
 }
 
-/// The name of a trust bundle, which starts with its signer's if it has one.
+/// Validates a ClusterTrustBundle's name, which is prefixed with the signer name if there is one.
 pub fn bundle_name(signer: &str, name: &str) -> Faults {
     if signer.is_empty() {
         if name.contains(':') {

@@ -1,4 +1,4 @@
-//! Classes and drivers of storage (`pkg/apis/storage/validation`).
+//! Validation of the `storage.k8s.io` group (`pkg/apis/storage/validation`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +64,7 @@ pub fn class(class: At<'_>, old: Option<At<'_>>) {
     }
     type Term<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
     let topologies = class.at("allowedTopologies");
-    // A term that asks for nothing counts as one that is there already.
+    // The list starts with empty terms, so a term without requirements is reported as a duplicate.
     let mut terms: Vec<Term<'_>> = vec![Term::new(); topologies.len()];
     for term in topologies.items() {
         let mut keys = Term::new();
@@ -241,7 +241,7 @@ pub fn capacity(capacity: At<'_>, old: Option<At<'_>>) {
     match old {
         Some(old) => {
             meta::updated(capacity.at("metadata"), old.at("metadata"));
-            // An empty selector is all nodes, and none is no node.
+            // An empty selector matches all nodes and an absent one matches none, so the two differ.
             if topology.value != old.at("nodeTopology").value {
                 topology.invalid_as(topology.value.clone(), "field is immutable");
             }

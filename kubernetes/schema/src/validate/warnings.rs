@@ -1,4 +1,4 @@
-//! What is accepted, but not as it should be.
+//! Warnings about deprecated or ineffective fields in objects that are accepted.
 
 mod paths;
 mod pod;
@@ -7,7 +7,7 @@ use super::at::{At, Report};
 use super::{definition, formats, ip};
 use crate::validate::Change;
 
-/// Labels of nodes that have other names now.
+/// Deprecated node labels, with the warning for each.
 const OLD_LABELS: [(&str, &str); 8] = [
     ("beta.kubernetes.io/arch", "deprecated since v1.14; use \"kubernetes.io/arch\" instead"),
     ("beta.kubernetes.io/os", "deprecated since v1.14; use \"kubernetes.io/os\" instead"),
@@ -28,7 +28,7 @@ fn old_label(name: &str) -> Option<&'static str> {
     OLD_LABELS.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
 }
 
-/// The texts so far.
+/// The warnings collected so far.
 #[derive(Default)]
 struct Notes(Vec<String>);
 
@@ -72,7 +72,7 @@ impl Notes {
         }
     }
 
-    /// A part of a byte is no amount of memory.
+    /// Warns about quantities with a fractional number of bytes.
     fn whole_bytes(&mut self, amounts: At<'_>, names: &[&'static str]) {
         for amount in names.iter().map(|name| amounts.key(name)).filter(|amount| amount.is_set()) {
             if amount.quantity().milli_value() % 1000 != 0 {
@@ -113,7 +113,7 @@ impl Notes {
 }
 
 impl Change<'_> {
-    /// What to tell a client about what it has written. There must be no faults.
+    /// Returns the warnings for the response. The object must have passed validation.
     pub fn warnings(&self) -> Vec<String> {
         let report = Report::default();
         let (new, old) = (report.root(self.new), self.old.map(|old| report.root(old)));
@@ -254,7 +254,7 @@ impl Change<'_> {
     }
 }
 
-/// A template that nobody has touched is not spoken of.
+/// Warns about a pod template unless the update leaves the spec and the template unchanged.
 fn template<'a>(notes: &mut Notes, new: At<'a>, template: At<'a>, old: Option<At<'a>>) {
     if old.is_none_or(|old| {
         old.at("spec").value != new.at("spec").value || old.at("template").value != new.at("template").value

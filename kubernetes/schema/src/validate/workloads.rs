@@ -1,4 +1,5 @@
-//! Deployments, replica sets, stateful sets, daemon sets and what they are made of (`pkg/apis/apps/validation`).
+//! Validation of Deployment, ReplicaSet, ReplicationController, StatefulSet, DaemonSet and ControllerRevision
+//! (`pkg/apis/apps/validation`).
 
 use std::collections::HashSet;
 
@@ -8,7 +9,7 @@ use super::at::At;
 use super::{formats, internal, meta, pod, pvc};
 use crate::{LabelSelector, ObjectExt};
 
-/// A number, or a share of one.
+/// Validates a non-negative integer or a percentage.
 pub fn int_or_percent(at: At<'_>) {
     match at.value {
         Value::String(text) => at.each(formats::percent(text)),
@@ -34,7 +35,7 @@ fn is_empty_selector(selector: At<'_>) -> bool {
     selector.at("matchLabels").is_empty() && selector.at("matchExpressions").is_empty()
 }
 
-/// Pods of these workloads run for ever.
+/// Requires `restartPolicy: Always` and forbids `activeDeadlineSeconds`.
 fn runs_for_ever(template: At<'_>, kind: &str) {
     let (restart, deadline) =
         (template.at("spec").at("restartPolicy"), template.at("spec").at("activeDeadlineSeconds"));
@@ -57,7 +58,7 @@ fn not_negative(at: At<'_>, names: &[&'static str]) {
     names.iter().for_each(|name| at.at(name).not_negative());
 }
 
-/// Some counts are parts of others.
+/// Checks that none of the counters in `parts` exceeds the counter `total`.
 fn at_most(status: At<'_>, parts: &[&'static str], whole: &'static str, named: &str) {
     let most = status.at(whole).int();
     for part in parts.iter().map(|part| status.at(part)).filter(|part| part.int() > most) {
@@ -115,7 +116,7 @@ fn selector_kept(spec: At<'_>, old: Option<At<'_>>) {
     }
 }
 
-/// What deployments and replica sets share.
+/// Validates the spec fields that Deployment and ReplicaSet share.
 fn replicated(spec: At<'_>, old: Option<At<'_>>, kind: &str) {
     spec.at("replicas").not_negative();
     if kind == "replicaset" {
@@ -288,7 +289,7 @@ fn stateful_strategy(at: At<'_>) {
     }
 }
 
-/// A template whose claims are volumes of each pod.
+/// Validates a StatefulSet's pod template, with a volume added for each volume claim template.
 fn stateful_template(spec: At<'_>, old: Option<At<'_>>) {
     let template = spec.at("template");
     meta::selects_template(spec.at("selector"), template);
@@ -319,14 +320,14 @@ fn stateful_template(spec: At<'_>, old: Option<At<'_>>) {
         report.take()
     };
     let before = old.map(|old| complete(old.at("spec").value));
-    // A template that was wrong before may stay so.
+    // The template is not validated if the old one was already invalid.
     if before.as_ref().is_some_and(|before| !check(before, Some(before)).is_empty()) {
         return;
     }
     for cause in check(&whole, before.as_ref()) {
         template.adopt(cause);
     }
-    // The original looks at these twice.
+    // Upstream validates the labels and annotations twice.
     let metadata = template.at("metadata");
     meta::labels(metadata.at("labels").under(template, "labels"));
     meta::annotations(metadata.at("annotations").under(template, "annotations"));

@@ -1,4 +1,4 @@
-//! What a job's controller may say. A rule counts only when what it is about changes.
+//! Validation of Job status updates. Most rules apply only when the fields that they cover change.
 
 use super::index_count;
 use crate::ObjectExt;
@@ -36,7 +36,7 @@ fn uncounted(status: At<'_>) -> impl Iterator<Item = At<'_>> {
     ["succeeded", "failed"].into_iter().flat_map(move |kind| status.at("uncountedTerminatedPods").at(kind).items())
 }
 
-/// `names` are fields of the status, or conditions.
+/// Whether any of the named status fields or conditions changed.
 fn changes(job: At<'_>, old: At<'_>, names: &[&str]) -> bool {
     let (new, old) = (job.value, old.value);
     names.iter().any(|name| {
@@ -119,7 +119,7 @@ fn no_way_back(job: At<'_>, old: At<'_>) {
         let terminal = if kind == MET { "" } else { "terminal " };
         status.at("conditions").invalid_whole(&format!("cannot disable the {terminal}{kind}=True condition"));
     }
-    // Such a job may shrink, and forgets the indexes that it loses.
+    // An elastic Indexed Job may scale down, which drops the removed indexes from `succeeded`.
     let is_elastic =
         spec.at("completionMode").text() == "Indexed" && spec.at("completions").value == spec.at("parallelism").value;
     for name in ["failed", "succeeded"].into_iter().filter(|name| *name == "failed" || !is_elastic) {

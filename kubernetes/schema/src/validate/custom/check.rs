@@ -1,4 +1,4 @@
-//! A value against its rules, in the words and the order of `kube-openapi/pkg/validation`.
+//! Validation of a value against an OpenAPI schema, with the messages and order of `kube-openapi/pkg/validation`.
 
 use serde_json::{Number, Value};
 
@@ -8,11 +8,12 @@ use crate::validate::{Cause, go_json, quote};
 
 pub struct Fault {
     pub cause: Cause,
-    /// What tells this fault from others, whatever its kind.
+    /// The key by which errors are deduplicated, regardless of their type.
     text: String,
 }
 
-/// What a schema found. Of several schemas, the one that has most in common with a value explains best what is wrong.
+/// The result of validating against one schema. Among alternatives, the errors of the one with most matches are
+/// reported.
 #[derive(Default)]
 struct Outcome {
     faults: Vec<Fault>,
@@ -36,7 +37,7 @@ impl Outcome {
         self.add(Fault { cause: Cause { reason, field, message }, text: format!("{path}{text}") });
     }
 
-    /// `what` follows the path: `in body must be …`.
+    /// Records `<path> in body <what>`.
     fn invalid(&mut self, path: &str, shown: &str, what: &str) {
         self.note("FieldValueInvalid", path, format!("Invalid value: {shown}: {path} in body {what}"), what);
     }
@@ -51,7 +52,7 @@ impl Outcome {
         );
     }
 
-    /// A fault that stock does not tie to a field.
+    /// Records an error that upstream reports without a field path.
     fn whole(&mut self, detail: &str) {
         let message = format!("Invalid value: \"\": {detail}");
         let cause = Cause { reason: "FieldValueInvalid", field: NOWHERE.to_owned(), message };
@@ -59,7 +60,7 @@ impl Outcome {
     }
 }
 
-/// The names of a value's type, in schemas and as a format.
+/// Returns a value's OpenAPI type and format.
 fn kind(value: &Value) -> (&'static str, &'static str) {
     match value {
         Value::Null => ("null", ""),
@@ -72,18 +73,18 @@ fn kind(value: &Value) -> (&'static str, &'static str) {
     }
 }
 
-/// A number as Go's `%v` writes it.
+/// Formats a number like Go's `%v`.
 pub fn shown(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 1e21 { format!("{number:.0}") } else { number.to_string() }
 }
 
 impl Rules {
-    /// `is_part`: the value is not a whole object.
+    /// Validates a value. `is_part` means that it is not a whole object.
     pub fn check(&self, value: &Value, old: Option<&Value>, is_part: bool) -> Vec<Fault> {
         self.changed("", value, old, !is_part).faults
     }
 
-    /// Nothing is said of a value that is as it was.
+    /// Validates with ratcheting: errors in an unchanged value are dropped.
     fn changed(&self, path: &str, value: &Value, old: Option<&Value>, is_root: bool) -> Outcome {
         let mut outcome = self.value(path, value, old, is_root);
         if !outcome.faults.is_empty() && !is_root && old.is_some_and(|old| self.is_same(value, old)) {
@@ -135,7 +136,7 @@ impl Rules {
         if !self.format.is_empty() && !is_listed && !fits && format != self.format {
             outcome.wrong_type(path, &self.format, format);
         } else if !self.format.is_empty() && is_listed && !has("number") && !has("integer") {
-            // The format says what is wrong.
+            // The format check reports the error.
         } else if !fits {
             outcome.wrong_type(path, &self.types.join(","), name);
         } else {
@@ -256,7 +257,7 @@ impl Rules {
                 (None, Some(rules)) => (&**rules, format!("{path}.{name}")),
                 (None, None) => continue,
             };
-            // The server itself says what these two are.
+            // The API server sets `kind` and `apiVersion` itself, so they are not ratcheted.
             let is_own = is_root && (name == "kind" || name == "apiVersion");
             let old = old.filter(|_| !is_own).and_then(|old| old.get(name));
             outcome.merge(rules.changed(&place, value, old, false));

@@ -1,4 +1,4 @@
-//! What schemas cannot say of themselves: keys of lists are unique, and objects within objects are objects.
+//! Invariants that OpenAPI cannot express: unique list keys, and valid metadata in embedded resources.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use super::rules::Rules;
 use crate::validate::at::At;
 use crate::validate::{formats, go_json, meta};
 
-/// Lists that are sets or maps have each item once.
+/// Rejects duplicates in lists whose `x-kubernetes-list-type` is `set` or `map`.
 pub fn lists(rules: &Rules, at: At<'_>) {
     match at.value {
         Value::Array(items) => {
@@ -49,7 +49,7 @@ fn keys(rules: &Rules, at: At<'_>, items: &[Value]) {
     }
 }
 
-/// Where values are that were there once before.
+/// Returns the index of the second occurrence of each repeated value.
 fn repeated<'a>(values: impl Iterator<Item = &'a Value>) -> Vec<usize> {
     let mut seen: HashMap<String, usize> = HashMap::new();
     let mut found = Vec::new();
@@ -63,7 +63,7 @@ fn repeated<'a>(values: impl Iterator<Item = &'a Value>) -> Vec<usize> {
     found
 }
 
-/// Whole objects within an object.
+/// Validates the values marked with `x-kubernetes-embedded-resource`.
 pub fn embedded(rules: &Rules, at: At<'_>) {
     match at.value {
         Value::Array(_) => {
@@ -105,7 +105,7 @@ fn resource(at: At<'_>) {
     if !kind.is_empty() && !faults.is_empty() {
         kind.invalid(&format!("may have mixed case, but should otherwise match: {}", faults.join(",")));
     }
-    // It needs neither a name nor a namespace.
+    // An embedded resource needs neither a name nor a namespace.
     let metadata = at.at("metadata");
     metadata.at("name").if_set(formats::path_segment);
     metadata.at("namespace").if_set(formats::dns_label);

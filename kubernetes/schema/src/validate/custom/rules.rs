@@ -1,4 +1,4 @@
-//! A definition's schema, read once.
+//! The compiled form of a CRD's OpenAPI schema.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use serde_json::Value;
 
 use super::text::Format;
 
-/// What a schema says of a value.
+/// The constraints that a schema puts on one value.
 #[derive(Debug, Default)]
 pub struct Rules {
     pub types: Vec<&'static str>,
     pub is_nullable: bool,
-    /// As the schema has it, without dashes, for messages and for numbers.
+    /// The format if it is a known one, for messages and numeric range checks.
     pub format: String,
     pub text_format: Option<Format>,
     pub allowed: Vec<Value>,
@@ -30,7 +30,7 @@ pub struct Rules {
     pub min_properties: Option<u64>,
     pub required: Vec<String>,
     pub properties: BTreeMap<String, Rules>,
-    /// Of entries that `properties` does not name.
+    /// The schema of `additionalProperties`.
     pub additional: Option<Box<Rules>>,
     pub items: Option<Box<Rules>>,
     pub all_of: Vec<Rules>,
@@ -41,7 +41,7 @@ pub struct Rules {
     pub list_keys: Vec<String>,
     pub is_embedded: bool,
     pub keeps_unknown: bool,
-    /// `x-kubernetes-validations`.
+    /// The CEL rules of `x-kubernetes-validations`.
     pub expressions: Vec<Rule>,
 }
 
@@ -51,7 +51,7 @@ pub struct Bound {
     pub is_exclusive: bool,
 }
 
-/// An expression that must hold.
+/// A CEL validation rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
     pub rule: String,
@@ -133,12 +133,12 @@ impl Rules {
         }
     }
 
-    /// What is said of the value of a field or entry.
+    /// Returns the schema of a property or map entry.
     pub fn of(&self, name: &str) -> Option<&Rules> {
         self.properties.get(name).or(self.additional.as_deref())
     }
 
-    /// The item of an older list that is the same one by its keys.
+    /// Finds the item of the old list that has the same `x-kubernetes-list-map-keys` as `item`.
     pub fn same_item<'a>(&self, item: &Value, old: &'a Value) -> Option<&'a Value> {
         if self.list_type != "map" {
             return None;
@@ -147,7 +147,7 @@ impl Rules {
         old.as_array()?.iter().find(is_same)
     }
 
-    /// Whether a value is as it was, but for the order of lists that are maps.
+    /// Whether a value is unchanged, ignoring the order of lists of type `map`.
     pub fn is_same(&self, value: &Value, old: &Value) -> bool {
         match (value, old) {
             _ if value == old => true,

@@ -1,4 +1,4 @@
-//! Formats of texts that schemas may ask for (`kube-openapi/pkg/validation/strfmt`).
+//! The string formats of OpenAPI schemas (`kube-openapi/pkg/validation/strfmt`).
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;
@@ -10,16 +10,16 @@ use regex::Regex;
 use crate::url;
 use crate::validate::{formats, ip};
 
-/// As in Go, bits that are left over may be set.
+/// Like Go's decoder, this one accepts non-zero trailing bits.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
-/// Looks whether a text has a format.
+/// A validator for one string format.
 #[derive(Clone, Copy, Debug)]
 pub struct Format(fn(&str) -> bool);
 
 impl Format {
-    /// By its name without dashes. `None` if it is not known: then it is not checked.
+    /// Looks up a format by its name without dashes. Returns `None` for unknown formats, which are not validated.
     pub fn named(name: &str) -> Option<Format> {
         Some(Format(match name {
             "datetime" => date_time,
@@ -98,10 +98,10 @@ fn date_time(text: &str) -> bool {
         && PATTERNS.time.captures(clock).is_some_and(|part| &part[1] <= "23" && &part[2] <= "59" && &part[3] <= "59")
 }
 
-/// Nanoseconds of a text of the format `duration`: as Go writes them, or numbers with words anywhere, `2 days 1h`.
+/// Parses the `duration` format into nanoseconds: a Go duration, or numbers with units anywhere, as in `2 days 1h`.
 pub fn loose_duration(text: &str) -> Option<i64> {
     const SECOND: i64 = 1_000_000_000;
-    // The last name of each may go on: `hours`.
+    // The last name of each unit matches as a prefix, so `hours` is accepted.
     let units: [(&[&str], i64); 8] = [
         (&["ns", "nano"], 1),
         (&["us", "µs", "micro"], 1000),
@@ -123,7 +123,7 @@ pub fn loose_duration(text: &str) -> Option<i64> {
     })
 }
 
-/// `a@b.c`, `a@b.c (Name)` or `Name <a@b.c>`.
+/// Accepts `a@b.c`, `a@b.c (Name)` and `Name <a@b.c>`.
 fn email(text: &str) -> bool {
     let text = text.trim().strip_suffix(')').and_then(|rest| rest.rsplit_once('(')).map_or(text, |(rest, _)| rest);
     let address = match text.trim().strip_suffix('>') {

@@ -1,4 +1,4 @@
-//! Whether a schema is structural: each field has one type, and whatever says more of it says nothing else.
+//! Validation of structural schemas: every field has one type, and logical junctors only add value validations.
 
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ enum Level {
     Field,
 }
 
-/// What may stand at the root of a schema from which that of the status is taken: names as messages have them.
+/// The fields allowed at the schema's root when the status subresource is enabled, by their Go names.
 const BESIDE_STATUS: [&str; 22] = [
     "Description",
     "Type",
@@ -66,7 +66,7 @@ pub fn schema(schema: At<'_>, has_status: bool) {
     }
 }
 
-/// Whether a schema says of each field what it is.
+/// Checks that a schema is structural, which means that it specifies the type of every field.
 pub fn structural(schema: At<'_>) {
     let before = schema.count();
     structure(schema, Level::Root);
@@ -74,7 +74,7 @@ pub fn structural(schema: At<'_>) {
     schema.sort(before);
 }
 
-/// Whether there are only fields that the rules for the structure know. [`details`] refuses the others, but for `$schema`.
+/// Whether the schema converts to a structural one. [`openapi_schema`] rejects the other fields, except `$schema`.
 fn is_readable(schema: &Value) -> bool {
     const UNKNOWN: [&str; 7] =
         ["id", "$schema", "$ref", "patternProperties", "dependencies", "additionalItems", "definitions"];
@@ -91,7 +91,7 @@ fn is_readable(schema: &Value) -> bool {
     fields.iter().all(is_known)
 }
 
-/// What alternatives say of a value, the schema around them must have said before.
+/// Checks that every field named inside a logical junctor is also specified outside of it.
 fn alternatives_complete<'a>(at: At<'a>, schema: At<'a>) {
     complete(at.at("not"), schema);
     for name in ["allOf", "anyOf", "oneOf"] {
@@ -136,7 +136,7 @@ fn beside_status(schema: At<'_>) {
     }
 }
 
-/// Defaults must fit the schema that they are in. That of metadata need not list its fields.
+/// Validates defaults against their schemas. A default inside `metadata` may have fields that the schema does not list.
 fn default_values(at: At<'_>, is_metadata: bool) {
     let default = at.at("default");
     if default.is_set() {
@@ -231,7 +231,7 @@ fn structure(at: At<'_>, level: Level) {
     }
 }
 
-/// `either`: what a number or a text may say of its types.
+/// Validates the logical junctors and the pattern. `int_or_string` is the one `anyOf` that may specify types.
 fn alternatives(at: At<'_>, either: Option<&Value>) {
     for name in ["anyOf", "allOf", "oneOf"] {
         let list = at.at(name);
@@ -254,7 +254,7 @@ fn alternatives(at: At<'_>, either: Option<&Value>) {
     }
 }
 
-/// What says more of a value may not say again what it is.
+/// Validates a schema inside a logical junctor, which may not specify types, defaults or extensions.
 fn nested(at: At<'_>, either: Option<&Value>) {
     alternatives(at, either);
     if at.at("items").value.is_object() {
@@ -296,7 +296,7 @@ fn nested(at: At<'_>, either: Option<&Value>) {
     }
 }
 
-/// `no_default`: why a default may not be here.
+/// Validates the OpenAPI fields of a schema. `no_default` is the reason why defaults are forbidden here, if they are.
 fn details(at: At<'_>, is_root: bool, no_default: Option<&str>) {
     let (kind, more, properties) = (at.at("type"), at.at("additionalProperties"), at.at("properties"));
     if !kind.is_empty() && !TYPES.contains(&kind.text()) {
@@ -346,7 +346,7 @@ fn details(at: At<'_>, is_root: bool, no_default: Option<&str>) {
     rules(at.at("x-kubernetes-validations"), at.value);
 }
 
-/// Refuses all but this type for what `name` says.
+/// Requires the type that the extension `name` applies to, and returns whether the schema has it.
 fn typed(kind: At<'_>, wanted: &str, name: &str) -> bool {
     let why = format!("must be {wanted} if {name} is specified");
     match kind.text() {
@@ -398,7 +398,7 @@ fn lists(at: At<'_>) {
     }
 }
 
-/// What tells the items of a list apart.
+/// Validates `x-kubernetes-list-map-keys`.
 fn keys<'a>(at: At<'a>, list: At<'a>, items: At<'a>) {
     let keys = at.at("x-kubernetes-list-map-keys");
     if !keys.is_empty() && list.text() != "map" {
@@ -466,7 +466,7 @@ fn rules(list: At<'_>, schema: &Value) {
     }
 }
 
-/// The schema of the field that a path like `.spec['a-b']` leads to, or why there is none.
+/// Returns the schema of the field at a JSON path such as `.spec['a-b']` (upstream's `ValidFieldPath`).
 pub fn target<'s>(path: &str, schema: &'s Value, allows_brackets: bool) -> Result<&'s Value, String> {
     const END: &str = "unexpected end of JSON path";
     let (mut rest, mut schema) = (path, schema);

@@ -1,4 +1,4 @@
-//! The devices that a driver has on a node or elsewhere, and taints on them.
+//! Validation of ResourceSlice and DeviceTaintRule.
 
 use regex::Regex;
 use serde_json::Value;
@@ -10,7 +10,7 @@ use crate::validate::at::{At, quantity};
 use crate::validate::{formats, meta, pod};
 
 const DEVICES_MAX: usize = 128;
-/// Of devices with taints or shared counters.
+/// The limit if any device has taints or consumes shared counters.
 const ADVANCED_DEVICES_MAX: usize = 64;
 const ATTRIBUTES_MAX: usize = 32;
 const ATTRIBUTE_VALUES_MAX: usize = 48;
@@ -73,7 +73,7 @@ pub fn slice(slice: At<'_>, old: Option<At<'_>>) {
     distinct(counters, 8, |set| set.at("name"), |set| counter_set(set, "name"));
 }
 
-/// The fields that say on which nodes devices are.
+/// Validates the node selection fields and returns the names of those that are set.
 fn places(at: At<'_>, no_name: &str, last: &'static str) -> Vec<String> {
     let (name, selector) = (at.at("nodeName"), at.at("nodeSelector"));
     let mut set = Vec::new();
@@ -175,7 +175,7 @@ fn attribute(at: At<'_>) {
     }
 }
 
-/// Which shares of a device's capacity may be asked for.
+/// Validates the policy for requests of a device's consumable capacity.
 fn request_policy(policy: At<'_>, capacity: Quantity) {
     let (values, range, default) = (policy.at("validValues"), policy.at("validRange"), policy.at("default"));
     if !values.is_empty() && range.is_set() {

@@ -1,4 +1,4 @@
-//! What is said of a claim: which devices it got, who uses them, how they are.
+//! Validation of ResourceClaim status: the allocation, the consumers and the status of each device.
 
 use serde_json::Value;
 
@@ -79,7 +79,7 @@ fn allocation(allocation: At<'_>, requests: At<'_>) {
     }
 }
 
-/// A device's name through its driver and pool, with the share of it.
+/// Formats a device's `SharedDeviceID`: driver, pool, device and share.
 fn device_id(device: &Value) -> String {
     internal::shown(device, "resource.k8s.io/v1.SharedDeviceID")
 }

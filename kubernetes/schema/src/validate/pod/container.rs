@@ -1,4 +1,4 @@
-//! Containers of all kinds.
+//! Validation of regular, init and ephemeral containers.
 
 use std::collections::HashSet;
 
@@ -7,7 +7,7 @@ use super::{Rules, env, handler, mounts, security};
 use crate::validate::at::At;
 use crate::validate::{amounts, formats};
 
-/// What containers are checked against.
+/// The parts of a pod that its containers are validated against.
 pub struct Pod<'p, 'a> {
     pub spec: At<'a>,
     pub volumes: &'p Volumes<'a>,
@@ -40,7 +40,7 @@ pub fn pull_policy(at: At<'_>) {
     }
 }
 
-/// A pod's image, unlike a template's, may not have spaces around it.
+/// Rejects whitespace around an image name. This applies to pods but not to templates.
 pub fn trimmed_image(container: At<'_>) {
     let image = container.at("image");
     if image.text().trim() != image.text() {
@@ -97,7 +97,7 @@ fn resize_policy(at: At<'_>, restart: &str) {
     }
 }
 
-/// No two containers may want the same port of the node.
+/// Rejects host ports that are used more than once.
 fn host_ports<'a>(containers: impl Iterator<Item = (At<'a>, usize)>, list: At<'a>) {
     let mut taken: HashSet<String> = HashSet::new();
     for (container, index) in containers {
@@ -153,7 +153,7 @@ pub fn init_containers(pod: &Pod<'_, '_>) {
         } else if !name.is_empty() {
             names.insert(name.text());
         }
-        // Paths start at the first container here, as in the original.
+        // As upstream, the field path always has index 0 here.
         host_ports(std::iter::once((container, 0)), list);
         let is_sidecar = restart.text() == "Always";
         if is_sidecar {

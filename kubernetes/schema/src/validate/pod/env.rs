@@ -1,4 +1,4 @@
-//! A container's environment.
+//! Validation of a container's `env` and `envFrom`.
 
 use super::all_containers;
 use super::volume::path_without_backsteps;
@@ -82,12 +82,12 @@ fn key_of_file(at: At<'_>) {
     }
 }
 
-/// `metadata.labels['a']` into path and subscript.
+/// Splits `metadata.labels['a']` into path and subscript.
 fn subscripted(path: &str) -> Option<(&str, &str)> {
     path.strip_suffix("']")?.split_once("['").filter(|(path, _)| !path.is_empty())
 }
 
-/// A field of the pod itself, which must be one of `supported`.
+/// Validates a downward API `fieldRef`, whose path must be one of `supported`.
 pub fn field(at: At<'_>, supported: &[&str]) {
     const KNOWN: [&str; 14] = [
         "metadata.annotations",
@@ -133,7 +133,7 @@ pub fn field(at: At<'_>, supported: &[&str]) {
     }
 }
 
-/// An amount that the pod has of a resource.
+/// Validates a downward API `resourceFieldRef`.
 pub fn resource_field(at: At<'_>, is_volume: bool) {
     let (container, resource) = (at.at("containerName"), at.at("resource"));
     let name = resource.text();
@@ -187,7 +187,7 @@ pub fn sources(at: At<'_>) {
     }
 }
 
-/// Variables from files need a volume that containers can write to.
+/// Checks that each `fileKeyRef` refers to an `emptyDir` volume.
 pub fn file_volumes(spec: At<'_>) {
     for container in all_containers(spec) {
         for variable in container.at("env").items() {

@@ -1,4 +1,4 @@
-//! Probes, hooks, and what becomes of a container that ends.
+//! Validation of probes, lifecycle hooks and container restart rules.
 
 use serde_json::Value;
 
@@ -73,7 +73,7 @@ fn handler(at: At<'_>, kinds: &[&'static str], grace: At<'_>) {
     }
 }
 
-/// A port by its number or its name.
+/// Validates a port number or name.
 pub fn port(at: At<'_>) {
     match at.value {
         Value::String(name) => at.each(formats::port_name(name)),
@@ -114,7 +114,7 @@ const SIGNALS: [&str; 36] = [
     "URG", "USR1", "USR2", "VTALRM", "WINCH", "XCPU", "XFSZ",
 ];
 
-/// When a container starts again, other than its pod says.
+/// Validates a container's own `restartPolicy` and `restartPolicyRules`.
 pub fn restart_policy(container: At<'_>) {
     let (policy, rules) = (container.at("restartPolicy"), container.at("restartPolicyRules"));
     if policy.is_set() {

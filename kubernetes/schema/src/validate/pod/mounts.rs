@@ -1,4 +1,4 @@
-//! Where a container sees volumes.
+//! Validation of a container's `volumeMounts` and `volumeDevices`.
 
 use std::collections::HashSet;
 
@@ -24,7 +24,7 @@ pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
         if devices.items().any(|device| device.at("devicePath").text() == path.text()) {
             path.invalid("must not already exist as a path in volumeDevices");
         }
-        // From here on messages name the list, not the mount.
+        // From here on, upstream's field paths mostly omit the index of the mount.
         let (below, expression) = (mount.at("subPath"), mount.at("subPathExpr"));
         if !below.is_empty() {
             local_path_up(below.under(list, "subPath"));

@@ -1,4 +1,4 @@
-//! Where a pod may run: affinities, tolerations, spreading.
+//! Validation of scheduling constraints: affinity, tolerations and topology spread.
 
 use serde_json::Value;
 
@@ -101,7 +101,7 @@ fn pod_term(at: At<'_>, rules: &Rules<'_>) {
     meta::label_name(key);
 }
 
-/// Labels of the pod itself that are added to the selector.
+/// Validates `matchLabelKeys` and `mismatchLabelKeys`, which add the pod's own labels to the selector.
 fn label_keys(at: At<'_>, has_mismatch: bool) {
     let selector = at.at("labelSelector");
     let (matching, other) = (at.at("matchLabelKeys"), at.at("mismatchLabelKeys"));
@@ -204,7 +204,7 @@ pub fn spread_constraints(list: At<'_>, rules: &Rules<'_>) {
     }
 }
 
-/// A pod that waits for gates may narrow where it goes, not widen it.
+/// Checks that an update of a pod with scheduling gates only narrows its required node affinity.
 pub fn node_affinity_narrowed(new: At<'_>, old: &Value) {
     use crate::ObjectExt;
     let pointer = format!("/{REQUIRED}/nodeSelectorTerms");

@@ -1,4 +1,4 @@
-//! Volumes that are put together from several sources.
+//! Validation of projected volumes.
 
 use std::collections::HashSet;
 

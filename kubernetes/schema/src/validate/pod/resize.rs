@@ -1,4 +1,4 @@
-//! Changing the resources of a running pod.
+//! Validation of in-place pod resize, through the `resize` subresource.
 
 use serde_json::{Map, Value};
 
@@ -74,7 +74,7 @@ pub fn resized<'a>(pod: At<'a>, old: At<'a>) {
     }
 }
 
-/// The resources with the old amounts of cpu and memory.
+/// Returns the new resources with CPU and memory reset to their old values.
 fn keep_compute(new: &Value, old: &Value) -> Value {
     let mut kept = Map::new();
     for kind in ["limits", "requests"] {
@@ -87,7 +87,7 @@ fn keep_compute(new: &Value, old: &Value) -> Value {
             kept.insert(kind.to_owned(), amounts);
         }
     }
-    // Claims stay out of it, as in the original.
+    // As upstream, the result omits `claims`.
     Value::Object(kept)
 }
 

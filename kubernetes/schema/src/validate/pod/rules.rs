@@ -1,4 +1,4 @@
-//! What is let through because the old pod has it already.
+//! Upstream's `PodValidationOptions`: checks that are relaxed because the old pod already violates them.
 
 use serde_json::Value;
 
@@ -8,9 +8,9 @@ use crate::validate::{amounts, formats, meta};
 
 #[derive(Clone, Copy, Default)]
 pub struct Rules<'a> {
-    /// A pod itself, not a template.
+    /// Whether the object is a pod rather than a template.
     pub is_pod: bool,
-    /// The spec as it was.
+    /// The pod spec before the update.
     pub old: Option<&'a Value>,
     pub allows_invalid_deletion_cost: bool,
 }
@@ -20,7 +20,7 @@ impl<'a> Rules<'a> {
         Rules { is_pod: true, ..Rules::of_template(old) }
     }
 
-    /// `old` is the pod, or the template.
+    /// Returns the options for a template. `old` is the pod or template before the update.
     pub fn of_template(old: Option<&'a Value>) -> Rules<'a> {
         let cost = old.and_then(|old| old.annotation("controller.kubernetes.io/pod-deletion-cost"));
         Rules {
@@ -35,11 +35,11 @@ impl<'a> Rules<'a> {
     }
 
     pub fn amounts(&self) -> amounts::Leniency {
-        // Old pods keep their amounts.
+        // A pod that already uses huge pages may keep quantities that are not multiples of the page size.
         amounts::Leniency { indivisible_huge_pages: self.old_has(uses_huge_pages) }
     }
 
-    /// Selectors of affinities with values that labels cannot have.
+    /// Allows invalid label values in pod affinity selectors if the old pod has any.
     pub fn selectors(&self) -> meta::Leniency {
         let has_invalid = |spec: &Value| {
             let affinities = ["podAffinity", "podAntiAffinity"].into_iter().flat_map(|kind| {
@@ -56,7 +56,7 @@ impl<'a> Rules<'a> {
         meta::Leniency { invalid_values: self.old_has(has_invalid) }
     }
 
-    /// Required node affinity with such values.
+    /// Whether the old pod's required node affinity has invalid label values.
     pub fn allows_invalid_node_values(&self) -> bool {
         self.old_has(|spec| {
             let terms = "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
@@ -80,7 +80,7 @@ impl<'a> Rules<'a> {
         })
     }
 
-    /// The old pod already changes labels of files by mounting.
+    /// Whether the old pod already sets `seLinuxChangePolicy`, which allows `MountOption`.
     pub fn allows_mount_labels(&self) -> bool {
         self.old_has(|spec| spec.pointer("/securityContext/seLinuxChangePolicy").is_some())
     }
@@ -102,7 +102,7 @@ impl<'a> Rules<'a> {
         self.old_has(|spec| spec.pointer("/hostUsers") == Some(&Value::Bool(false)) && spec.flag("/hostNetwork"))
     }
 
-    /// Init containers that restart when they are resized.
+    /// Whether the old pod has a non-sidecar init container with the resize policy `RestartContainer`.
     pub fn allows_init_restart(&self) -> bool {
         self.old_has(|spec| {
             let mut inits =

@@ -1,4 +1,4 @@
-//! What containers may do: users, profiles, namespaces of the node.
+//! Validation of security contexts, seccomp and AppArmor profiles, host namespaces and OS-specific fields.
 
 use std::sync::LazyLock;
 
@@ -18,7 +18,7 @@ fn ids(at: At<'_>, names: &[&'static str]) {
     }
 }
 
-/// The security context of a pod.
+/// Validates a pod's security context.
 pub fn of_pod(spec: At<'_>, rules: &Rules<'_>) {
     let at = spec.at("securityContext");
     if !at.is_set() {
@@ -113,7 +113,7 @@ pub fn of_container(at: At<'_>, spec: At<'_>) {
     apparmor(at.at("appArmorProfile"));
 }
 
-/// A security context as the server itself has it, which is how messages show it.
+/// Formats a security context as upstream's internal type, for messages.
 fn internal(at: At<'_>) -> String {
     crate::validate::internal::shown(at.value, "core/v1.SecurityContext")
 }
@@ -174,7 +174,7 @@ fn apparmor(at: At<'_>) {
     }
 }
 
-/// The profiles that stood in annotations once.
+/// Validates the deprecated seccomp and AppArmor annotations.
 pub fn annotations(at: At<'_>, spec: At<'_>) {
     let seccomp = |note: At<'_>| match note.text() {
         "runtime/default" | "docker/default" | "unconfined" => {}
@@ -201,7 +201,7 @@ pub fn annotations(at: At<'_>, spec: At<'_>) {
     }
 }
 
-/// The path of a profile in an annotation stays below the folder of profiles.
+/// Checks that the path of a localhost profile stays inside the profile directory.
 fn profile_path(note: At<'_>, path: &str) {
     if path.starts_with('/') {
         note.invalid_as(path, "must be a relative path");
@@ -211,7 +211,7 @@ fn profile_path(note: At<'_>, path: &str) {
     }
 }
 
-/// Profiles in annotations and in fields must be the same.
+/// Checks that seccomp and AppArmor annotations match the corresponding fields.
 pub fn annotations_agree(notes: At<'_>, spec: At<'_>) {
     let agree = |note: &str, profile: At<'_>, what: &str, default: &[&str]| {
         let is_same = match profile.at("type").text() {
@@ -316,7 +316,7 @@ fn windows_user(at: At<'_>) {
     }
 }
 
-/// Pods that are processes of a Windows node.
+/// Validates Windows HostProcess pods.
 pub fn host_process(spec: At<'_>) {
     let of = |at: At<'_>| at.at("securityContext").at("windowsOptions").at("hostProcess").value.as_bool();
     let pod = of(spec);
@@ -347,7 +347,7 @@ pub fn host_process(spec: At<'_>) {
     }
 }
 
-/// Pods with users of their own.
+/// Validates pods in a user namespace (`hostUsers: false`).
 pub fn host_users(spec: At<'_>, rules: &Rules<'_>) {
     const WHY: &str = "when `hostUsers` is false";
     if spec.at("hostUsers").value != false {

@@ -1,4 +1,4 @@
-//! What kubelets, schedulers and others may say about a pod.
+//! Validation of pod status updates.
 
 use std::collections::HashSet;
 
@@ -59,7 +59,7 @@ fn observed(at: At<'_>) {
     }
 }
 
-/// A container that has ended for good stays so.
+/// Checks that a terminated container stays terminated unless it may restart (`ValidateContainerStateTransition`).
 fn still_terminated(new: At<'_>, old: At<'_>, spec: At<'_>, kind: &str) {
     let containers = || spec.value.items("/containers").iter().chain(spec.value.items("/initContainers"));
     let restarts_all = |container: &Value| {
@@ -89,7 +89,7 @@ fn still_terminated(new: At<'_>, old: At<'_>, spec: At<'_>, kind: &str) {
     }
 }
 
-/// Whether a container starts again after it ended with this code.
+/// Whether a container restarts after it exits with this code.
 fn restarts(container: &Value, spec: At<'_>, code: i64) -> bool {
     for rule in container.items("/restartPolicyRules").iter().filter(|rule| rule["action"] == "Restart") {
         let is_listed = rule.items("/exitCodes/values").iter().any(|value| value.as_i64() == Some(code));
@@ -186,7 +186,7 @@ fn users(list: At<'_>, os: At<'_>) {
     }
 }
 
-/// The health of devices is that of devices which the container has.
+/// Validates `allocatedResourcesStatus`, which may only name the container's own requests and claims.
 fn allocated(list: At<'_>, containers: At<'_>) {
     for status in list.items() {
         let resources = status.at("allocatedResourcesStatus");

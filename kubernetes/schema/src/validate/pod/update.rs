@@ -1,4 +1,4 @@
-//! What of a pod may change.
+//! Validation of pod updates.
 
 use serde_json::Value;
 
@@ -55,7 +55,7 @@ pub fn updated<'a>(pod: At<'a>, old: At<'a>) {
     }
 }
 
-/// Puts a field back to what it was.
+/// Resets a field to its old value, so that a later comparison ignores it.
 pub fn keep(new: &mut Value, old: &Value, name: &str) {
     let Some(fields) = new.as_object_mut() else { return };
     match old.get(name) {
@@ -68,7 +68,7 @@ pub fn keep(new: &mut Value, old: &Value, name: &str) {
     }
 }
 
-/// Annotations that cannot come, go or change.
+/// Rejects adding, changing or removing the AppArmor and mirror pod annotations.
 pub fn annotations_kept<'a>(pod: At<'a>, old: At<'a>, rules: &Rules<'_>) {
     const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
     let (new, before) = (pod.at("metadata").at("annotations"), old.at("metadata").at("annotations"));
@@ -94,7 +94,7 @@ pub fn annotations_kept<'a>(pod: At<'a>, old: At<'a>, rules: &Rules<'_>) {
     annotations(new, pod.at("spec"), rules);
 }
 
-/// A deadline may only come nearer. False if no more needs to be looked at.
+/// Checks that `activeDeadlineSeconds` only decreases. Returns false if validation should stop.
 fn deadline(new: At<'_>, old: At<'_>) -> bool {
     if !new.is_set() {
         if old.is_set() {
@@ -131,7 +131,7 @@ fn gates_only_removed(new: At<'_>, old: At<'_>) {
     }
 }
 
-/// While it waits to be scheduled, a pod may be sent to fewer nodes.
+/// Checks that a pod with scheduling gates only narrows its node selector and node affinity.
 fn waiting(spec: At<'_>, before: At<'_>, rest: &mut Value) {
     let (new, old) = (spec.at("nodeSelector"), before.at("nodeSelector"));
     if new.value != old.value {
@@ -158,7 +158,7 @@ fn waiting(spec: At<'_>, before: At<'_>, rest: &mut Value) {
     }
 }
 
-/// Containers for looking into a pod can be added, and then stay.
+/// Validates an update of ephemeral containers, which can be added but not changed or removed.
 pub fn ephemeral_updated<'a>(pod: At<'a>, old: At<'a>) {
     let rules = Rules::of_pod(Some(old.value));
     meta::updated(pod.at("metadata"), old.at("metadata"));

@@ -1,4 +1,4 @@
-//! Volumes of pods, and their sources, most of which persistent volumes have too.
+//! Validation of pod volumes and of volume sources, most of which PersistentVolumes share.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
@@ -9,7 +9,7 @@ use super::{Rules, container, env, projected};
 use crate::validate::at::At;
 use crate::validate::{formats, pvc};
 
-/// By name, those without a fault.
+/// The valid volumes of a pod, by name.
 pub type Volumes<'a> = HashMap<&'a str, At<'a>>;
 
 const ONLY_ONE: &str = "may not specify more than 1 volume type";
@@ -146,12 +146,12 @@ fn of_pod(volume: At<'_>, pod: &str, rules: &Rules<'_>) {
     }
 }
 
-/// Where messages about a second source differ from the field.
+/// Returns the field name that upstream uses in the error about more than one volume source.
 pub fn kind_in_messages(kind: &'static str) -> &'static str {
     if kind == "cephfs" { "cephFS" } else { kind }
 }
 
-/// The sources that pods and persistent volumes share. `volume` is the volume's name.
+/// Validates a volume source that pods and PersistentVolumes share. `volume` is the volume's name.
 pub fn source(at: At<'_>, kind: &str, volume: &str, is_persistent: bool) {
     match kind {
         "hostPath" if at.at("path").need() => {
@@ -346,7 +346,7 @@ fn azure_disk(at: At<'_>) {
     }
 }
 
-/// The name of a CSI driver.
+/// Validates the name of a CSI driver.
 pub fn driver_name(at: At<'_>) {
     if !at.need() {
         return;
@@ -357,7 +357,7 @@ pub fn driver_name(at: At<'_>) {
     at.each(formats::dns_subdomain(&at.text().to_lowercase()));
 }
 
-/// Permissions of a file.
+/// Validates a file mode.
 pub fn mode(at: At<'_>) {
     if at.is_set() && !(0..=0o777).contains(&at.int()) {
         at.invalid("must be a number between 0 and 0777 (octal), both inclusive");
@@ -375,7 +375,7 @@ pub fn key_to_path(at: At<'_>) {
     mode(at.at("mode"));
 }
 
-/// A file with something about the pod. Messages are about `place`.
+/// Validates a file of a downward API volume. Errors are reported under `field_path`.
 pub fn downward_file<'a>(file: At<'a>, place: At<'a>) {
     let path = file.at("path").under(place, "path");
     path.need();
@@ -410,7 +410,7 @@ pub fn local_path_up(at: At<'_>) {
     path_without_backsteps(at);
 }
 
-/// A path that stays below where it starts.
+/// Validates a relative path that neither contains a `..` segment nor starts with `..`.
 pub fn local_path(at: At<'_>) {
     local_path_up(at);
     if at.text().starts_with("..") && !at.text().starts_with("../") {

@@ -1,4 +1,4 @@
-//! Files of one volume that are in each other's way.
+//! Warnings about overlapping file paths in a volume.
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ fn file(path: At<'_>, source: &str) -> File {
     File { path: path.text().trim_end_matches('/').to_owned(), source: source.to_owned() }
 }
 
-/// Two paths of which one is, or is in, the other.
+/// Finds the pairs of paths that are equal or of which one contains the other.
 fn collisions(files: Vec<File>) -> Vec<String> {
     let mut found = Vec::new();
     let is_in = |inner: &File, outer: &File| format!("{}/", inner.path).starts_with(&format!("{}/", outer.path));

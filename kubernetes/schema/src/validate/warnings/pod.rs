@@ -1,4 +1,4 @@
-//! Warnings about pods and what they are made from.
+//! Warnings about pods and pod templates.
 
 use super::{Notes, old_label, paths};
 use crate::validate::at::At;
@@ -12,7 +12,7 @@ const OLD_ANNOTATIONS: [(&str, &str); 3] = [
     ("security.alpha.kubernetes.io/unsafe-sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
 ];
 
-/// Kinds of volumes that are no longer there.
+/// Deprecated and removed volume types, with the warning for each.
 const OLD_VOLUMES: [(&str, &str); 9] = [
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
