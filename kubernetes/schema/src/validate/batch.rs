@@ -277,28 +277,40 @@ fn success_policy(policy: At<'_>, completions: i64) {
     }
 }
 
+/// An error in a list of completion indexes. The messages are upstream's.
+#[derive(Debug, thiserror::Error)]
+enum IndexesError {
+    #[error("cannot convert string to integer for index: {}", quote(.0))]
+    NotAnInteger(String),
+    #[error("too large index: {}", quote(.0))]
+    TooLarge(String),
+    #[error(
+        "the fragment {} violates the requirement that an index interval can have at most two parts separated by '-'",
+        quote(.0)
+    )]
+    TooManyParts(String),
+    #[error("non-increasing order, previous: {previous}, current: {current}")]
+    NotIncreasing { previous: i64, current: i64 },
+}
+
 /// Counts the completion indexes in a list of intervals such as `1,3-5`.
-fn index_count(text: &str, completions: i64) -> Result<i64, String> {
+fn index_count(text: &str, completions: i64) -> Result<i64, IndexesError> {
     let number = |text: &str| {
-        let number: i64 =
-            text.parse().map_err(|_| format!("cannot convert string to integer for index: {}", quote(text)))?;
-        if number >= completions { Err(format!("too large index: {}", quote(text))) } else { Ok(number) }
+        let number: i64 = text.parse().map_err(|_| IndexesError::NotAnInteger(text.to_owned()))?;
+        if number >= completions { Err(IndexesError::TooLarge(text.to_owned())) } else { Ok(number) }
     };
     let (mut total, mut last) = (0, None);
     for interval in text.split(',').filter(|_| !text.is_empty()) {
         let parts: Vec<&str> = interval.split('-').collect();
         if parts.len() > 2 {
-            return Err(format!(
-                "the fragment {} violates the requirement that an index interval can have at most two parts separated by '-'",
-                quote(interval)
-            ));
+            return Err(IndexesError::TooManyParts(interval.to_owned()));
         }
         let first = number(parts[0])?;
         let end = parts.get(1).map_or(Ok(first), |end| number(end))?;
         let previous = if parts.len() > 1 && first >= end { Some((first, end)) } else { None };
         let previous = previous.or_else(|| last.filter(|last| *last >= first).map(|last| (last, first)));
         if let Some((previous, current)) = previous {
-            return Err(format!("non-increasing order, previous: {previous}, current: {current}"));
+            return Err(IndexesError::NotIncreasing { previous, current });
         }
         total += end - first + 1;
         last = Some(end);

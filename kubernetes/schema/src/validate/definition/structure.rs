@@ -466,13 +466,29 @@ fn rules(list: At<'_>, schema: &Value) {
     }
 }
 
+/// The reason why a JSON path names no field of a schema. The messages are upstream's.
+#[derive(Debug, thiserror::Error)]
+pub enum FieldPathError {
+    #[error("unexpected end of JSON path")]
+    UnexpectedEnd,
+    #[error("array notation is not allowed")]
+    ArrayNotation,
+    #[error("expected single quoted string but got {0}")]
+    ExpectedQuote(String),
+    #[error("expected [ or . but got: {0}")]
+    ExpectedSeparator(String),
+    #[error("does not refer to a valid field")]
+    UnknownField,
+}
+
 /// Returns the schema of the field at a JSON path such as `.spec['a-b']` (upstream's `ValidFieldPath`).
-pub fn target<'s>(path: &str, schema: &'s Value, allows_brackets: bool) -> Result<&'s Value, String> {
-    const END: &str = "unexpected end of JSON path";
+pub fn target<'s>(path: &str, schema: &'s Value, allows_brackets: bool) -> Result<&'s Value, FieldPathError> {
     let (mut rest, mut schema) = (path, schema);
     let token = |text: &str| {
         let end = text.find(['.', '[', ']']).unwrap_or(text.len()).max(1);
-        text.split_at_checked(end).map(|(token, rest)| (token.to_owned(), rest.len())).ok_or(END)
+        text.split_at_checked(end)
+            .map(|(token, rest)| (token.to_owned(), rest.len()))
+            .ok_or(FieldPathError::UnexpectedEnd)
     };
     while !rest.is_empty() {
         let name;
@@ -481,21 +497,21 @@ pub fn target<'s>(path: &str, schema: &'s Value, allows_brackets: bool) -> Resul
             (name, rest) = (token, &after[after.len() - left..]);
         } else if let Some(after) = rest.strip_prefix('[') {
             if !allows_brackets {
-                return Err("array notation is not allowed".to_owned());
+                return Err(FieldPathError::ArrayNotation);
             }
             let Some(quoted) = after.strip_prefix('\'') else {
-                return Err(format!("expected single quoted string but got {}", token(after)?.0));
+                return Err(FieldPathError::ExpectedQuote(token(after)?.0));
             };
-            let end = quoted.find("']").ok_or(END)?;
+            let end = quoted.find("']").ok_or(FieldPathError::UnexpectedEnd)?;
             (name, rest) = (quoted[..end].replace("\\'", "'"), &quoted[end + 2..]);
         } else {
-            return Err(format!("expected [ or . but got: {}", token(rest)?.0));
+            return Err(FieldPathError::ExpectedSeparator(token(rest)?.0));
         }
         let found = match schema.get("properties") {
             Some(properties) => properties.get(&name),
             None => schema.get("additionalProperties"),
         };
-        schema = found.ok_or("does not refer to a valid field")?;
+        schema = found.ok_or(FieldPathError::UnknownField)?;
     }
     Ok(schema)
 }
