@@ -3,46 +3,51 @@
 //! A [`Change`] is a write to a built-in resource. Its errors have upstream's field paths, reasons, messages and order,
 //! because clients and users match on them.
 
-mod access;
-mod amounts;
+mod admission_registration;
+mod api_registration;
 mod at;
+mod authorization;
 mod autoscaling;
 mod batch;
 mod cause;
+mod certificates;
 mod config;
+mod coordination;
+mod crd;
 mod custom;
-mod definition;
 mod devices;
-mod difference;
+mod diff;
+mod disruption_budget;
 mod event;
-mod flow;
+mod flow_control;
 pub mod formats;
-mod hooks;
+mod go_format;
 mod internal;
 mod ip;
 mod meta;
 mod networking;
 mod node;
 mod pod;
-mod policies;
+mod priority_class;
 mod pv;
 mod pvc;
 pub mod qos;
 mod quota;
-mod registration;
+mod resources;
+mod runtime_class;
 mod schedule;
 mod service;
-mod shown;
 mod signer;
 mod storage;
+mod storage_migration;
 mod warnings;
 mod workloads;
 
 use at::{At, Report};
 pub use cause::Cause;
+pub use crd::{approval_of, schema_place, violations_of_structure};
 pub use custom::{CustomType, Rule, Rules, TextFormat, blocks_expressions, finalizer_warnings, loose_duration};
-pub use definition::{approval_of, schema_place, violations_of_structure};
-pub use shown::{go_json, go_text, quote};
+pub use go_format::{go_json, go_text, quote};
 
 use crate::{Object, ResourceInfo};
 
@@ -65,7 +70,7 @@ pub fn cluster_ips(service: &Object, old: Option<&Object>) -> Vec<Cause> {
 }
 
 /// Runs the create validation and, on update, the update validation after it.
-fn both<'a>(new: At<'a>, old: Option<At<'a>>, check: fn(At<'a>, Option<At<'a>>)) {
+fn create_then_update<'a>(new: At<'a>, old: Option<At<'a>>, check: fn(At<'a>, Option<At<'a>>)) {
     check(new, None);
     if old.is_some() {
         check(new, old);
@@ -81,23 +86,23 @@ impl Change<'_> {
         match old {
             // On update, the generic metadata validation runs before that of the resource.
             Some(old) if !self.is_other_kind() => {
-                self.common(new);
-                meta::plain_updated(new.at("metadata"), old.at("metadata"));
-                self.by_type(new, Some(old));
+                self.generic_metadata(new);
+                meta::generic_update(new.at("metadata"), old.at("metadata"));
+                self.by_group(new, Some(old));
             }
             _ => {
-                self.by_type(new, old);
+                self.by_group(new, old);
                 // On create, the generic metadata validation runs only if that of the resource found no errors.
                 if new.count() == 0 && !self.is_other_kind() && self.resource.stored.is_some() {
-                    self.common(new);
+                    self.generic_metadata(new);
                 }
             }
         }
         report.take()
     }
 
-    fn common(&self, new: At<'_>) {
-        meta::plain_created(new.at("metadata"), self.resource.namespaced, formats::path_segment);
+    fn generic_metadata(&self, new: At<'_>) {
+        meta::generic_create(new.at("metadata"), self.resource.namespaced, formats::path_segment);
     }
 
     /// Whether the subresource has a different kind than its resource, such as `Scale`.
@@ -106,60 +111,60 @@ impl Change<'_> {
         subresource.is_some_and(|subresource| subresource.kind != self.resource.kind)
     }
 
-    fn by_type<'a>(&self, new: At<'a>, old: Option<At<'a>>) {
+    fn by_group<'a>(&self, new: At<'a>, old: Option<At<'a>>) {
         match self.resource.group {
             "" => self.core(new, old),
             "apps" | "batch" | "autoscaling" | "policy" => self.workloads(new, old),
-            _ => self.others(new, old),
+            _ => self.other_groups(new, old),
         }
     }
 
     fn core<'a>(&self, new: At<'a>, old: Option<At<'a>>) {
         match (self.resource.plural, self.subresource, old) {
-            ("pods", "", None) => pod::created(new),
-            ("pods", "", Some(old)) => pod::updated(new, old),
-            ("pods", "status", Some(old)) => pod::status_updated(new, old),
-            ("pods", "ephemeralcontainers", Some(old)) => pod::ephemeral_updated(new, old),
-            ("pods", "resize", Some(old)) => pod::resized(new, old),
+            ("pods", "", None) => pod::create(new),
+            ("pods", "", Some(old)) => pod::update(new, old),
+            ("pods", "status", Some(old)) => pod::status_update(new, old),
+            ("pods", "ephemeralcontainers", Some(old)) => pod::ephemeral_containers_update(new, old),
+            ("pods", "resize", Some(old)) => pod::resize(new, old),
             ("pods", "binding", _) | ("bindings", ..) => node::binding(new),
             ("podtemplates", "", _) => {
                 self.metadata(new, old);
                 pod::template(new.at("template"), old.map(|old| old.at("template").value));
             }
-            ("services", "", None) => service::created(new),
-            ("services", "", Some(old)) => service::updated(new, old),
-            ("services", "status", Some(old)) => service::status_updated(new, old),
+            ("services", "", None) => service::create(new),
+            ("services", "", Some(old)) => service::update(new, old),
+            ("services", "status", Some(old)) => service::status_update(new, old),
             ("endpoints", "", _) => service::endpoints(new, old),
             ("configmaps", "", None) => config::config_map(new),
-            ("configmaps", "", Some(old)) => config::config_map_updated(new, old),
+            ("configmaps", "", Some(old)) => config::config_map_update(new, old),
             ("secrets", "", None) => config::secret(new),
-            ("secrets", "", Some(old)) => config::secret_updated(new, old),
-            ("serviceaccounts", "token", _) => access::token_request(new),
-            ("persistentvolumeclaims", "", None) => pvc::created(new),
-            ("persistentvolumeclaims", "", Some(old)) => pvc::updated(new, old),
-            ("persistentvolumeclaims", "status", Some(old)) => pvc::status_updated(new, old),
-            ("persistentvolumes", "", None) => pv::created(new),
-            ("persistentvolumes", "", Some(old)) => pv::updated(new, old),
-            ("persistentvolumes", "status", Some(old)) => pv::status_updated(new, old),
+            ("secrets", "", Some(old)) => config::secret_update(new, old),
+            ("serviceaccounts", "token", _) => authorization::token_request(new),
+            ("persistentvolumeclaims", "", None) => pvc::create(new),
+            ("persistentvolumeclaims", "", Some(old)) => pvc::update(new, old),
+            ("persistentvolumeclaims", "status", Some(old)) => pvc::status_update(new, old),
+            ("persistentvolumes", "", None) => pv::create(new),
+            ("persistentvolumes", "", Some(old)) => pv::update(new, old),
+            ("persistentvolumes", "status", Some(old)) => pv::status_update(new, old),
             ("replicationcontrollers", "", _) => workloads::replication_controller(new, old),
             ("replicationcontrollers", "status", Some(old)) => workloads::replica_set_status(new, old),
             ("resourcequotas", "", None) => quota::quota(new),
-            ("resourcequotas", "", Some(old)) => quota::quota_updated(new, old),
-            ("resourcequotas", "status", Some(old)) => quota::quota_status_updated(new, old),
+            ("resourcequotas", "", Some(old)) => quota::quota_update(new, old),
+            ("resourcequotas", "status", Some(old)) => quota::quota_status_update(new, old),
             ("limitranges", "", _) => quota::limit_range(new),
-            ("nodes", "", None) => node::created(new),
+            ("nodes", "", None) => node::create(new),
             ("nodes", "", Some(old)) => {
-                node::created(new);
-                node::updated(new, old);
+                node::create(new);
+                node::update(new, old);
             }
-            ("nodes", "status", Some(old)) => node::updated(new, old),
+            ("nodes", "status", Some(old)) => node::update(new, old),
             ("namespaces", "", None) => node::namespace(new),
             ("namespaces", "", Some(old)) => {
                 node::namespace(new);
-                meta::updated(new.at("metadata"), old.at("metadata"));
+                meta::update(new.at("metadata"), old.at("metadata"));
             }
-            ("namespaces", "status", Some(old)) => node::namespace_status_updated(new, old),
-            ("namespaces", "finalize", Some(old)) => node::namespace_finalized(new, old),
+            ("namespaces", "status", Some(old)) => node::namespace_status_update(new, old),
+            ("namespaces", "finalize", Some(old)) => node::namespace_finalize(new, old),
             ("events", ..) => event::event(new, old, false),
             (_, "scale", _) => autoscaling::scale(new),
             _ => self.metadata(new, old),
@@ -181,77 +186,77 @@ impl Change<'_> {
             ("jobs", "", None) => batch::job(new),
             ("jobs", "", Some(old)) => {
                 batch::job(new);
-                batch::job_updated(new, old);
+                batch::job_update(new, old);
             }
             ("jobs", "status", Some(old)) => batch::job_status(new, old),
             ("cronjobs", "", _) => batch::cron_job(new, old),
             ("cronjobs", "status", _) => {}
             ("horizontalpodautoscalers", "", _) => autoscaling::autoscaler(new, old),
             ("horizontalpodautoscalers", "status", Some(old)) => autoscaling::autoscaler_status(new, old),
-            ("poddisruptionbudgets", "", _) => policies::disruption_budget(new, old),
-            ("poddisruptionbudgets", "status", Some(_)) => policies::disruption_budget_status(new),
+            ("poddisruptionbudgets", "", _) => disruption_budget::disruption_budget(new, old),
+            ("poddisruptionbudgets", "status", Some(_)) => disruption_budget::disruption_budget_status(new),
             _ => self.metadata(new, old),
         }
     }
 
-    fn others<'a>(&self, new: At<'a>, old: Option<At<'a>>) {
+    fn other_groups<'a>(&self, new: At<'a>, old: Option<At<'a>>) {
         let is_namespaced = self.resource.namespaced;
         match (self.resource.plural, self.subresource, old) {
             ("networkpolicies", "", _) => networking::network_policy(new, old),
             ("ingresses", "", _) => networking::ingress(new, old),
             ("ingresses", "status", Some(old)) => networking::ingress_status(new, old),
             ("ingressclasses", "", _) => networking::ingress_class(new, old),
-            ("ipaddresses", "", _) => both(new, old, networking::ip_address),
+            ("ipaddresses", "", _) => create_then_update(new, old, networking::ip_address),
             ("servicecidrs", "", _) => networking::service_cidr(new, old),
             ("endpointslices", "", _) => networking::endpoint_slice(new, old),
-            ("roles" | "clusterroles", "", _) => access::role(new, old, is_namespaced),
-            ("rolebindings" | "clusterrolebindings", "", _) => access::binding(new, old, is_namespaced),
-            ("subjectaccessreviews", ..) => access::review(new, false, false),
-            ("selfsubjectaccessreviews", ..) => access::review(new, true, false),
-            ("localsubjectaccessreviews", ..) => access::review(new, false, true),
+            ("roles" | "clusterroles", "", _) => authorization::role(new, old, is_namespaced),
+            ("rolebindings" | "clusterrolebindings", "", _) => authorization::binding(new, old, is_namespaced),
+            ("subjectaccessreviews", ..) => authorization::review(new, false, false),
+            ("selfsubjectaccessreviews", ..) => authorization::review(new, true, false),
+            ("localsubjectaccessreviews", ..) => authorization::review(new, false, true),
             ("selfsubjectrulesreviews" | "selfsubjectreviews" | "tokenreviews", ..) => {}
-            ("storageclasses", "", _) => both(new, old, storage::class),
+            ("storageclasses", "", _) => create_then_update(new, old, storage::class),
             ("volumeattributesclasses", "", _) => storage::attributes_class(new, old),
             ("volumeattachments", "" | "status", _) => storage::attachment(new, old),
             ("csinodes", "", _) => storage::csi_node(new, old),
             ("csidrivers", "", _) => storage::csi_driver(new, old),
-            ("csistoragecapacities", "", _) => both(new, old, storage::capacity),
-            ("priorityclasses", "", _) => policies::priority_class(new, old),
-            ("runtimeclasses", "", _) => both(new, old, policies::runtime_class),
-            ("leases", "", _) => policies::lease(new, old),
+            ("csistoragecapacities", "", _) => create_then_update(new, old, storage::capacity),
+            ("priorityclasses", "", _) => priority_class::priority_class(new, old),
+            ("runtimeclasses", "", _) => create_then_update(new, old, runtime_class::runtime_class),
+            ("leases", "", _) => coordination::lease(new, old),
             ("events", ..) => event::event(new, old, true),
-            _ => self.server(new, old),
+            _ => self.control_plane(new, old),
         }
     }
 
     /// Validates the resources that configure the API server, and those of the remaining groups.
-    fn server<'a>(&self, new: At<'a>, old: Option<At<'a>>) {
+    fn control_plane<'a>(&self, new: At<'a>, old: Option<At<'a>>) {
         match (self.resource.plural, self.subresource, old) {
-            ("validatingwebhookconfigurations", ..) => hooks::webhooks(new, old, false),
-            ("mutatingwebhookconfigurations", ..) => hooks::webhooks(new, old, true),
-            ("validatingadmissionpolicies", "", _) => hooks::admission_policy(new, false),
-            ("mutatingadmissionpolicies", "", _) => hooks::admission_policy(new, true),
-            ("validatingadmissionpolicybindings", ..) => hooks::policy_binding(new, false),
-            ("mutatingadmissionpolicybindings", ..) => hooks::policy_binding(new, true),
-            ("validatingadmissionpolicies", "status", _) => hooks::policy_status(new.at("status")),
-            ("flowschemas", "", _) => flow::schema(new),
-            ("prioritylevelconfigurations", "", _) => flow::level(new),
-            ("flowschemas" | "prioritylevelconfigurations", "status", _) => flow::conditions(new),
-            ("apiservices", "", _) => registration::api_service(new),
-            ("apiservices", "status", _) => registration::api_service_status(new),
-            ("customresourcedefinitions", "status", Some(old)) => definition::status(new, old),
-            ("customresourcedefinitions", ..) => definition::definition(new, old),
-            ("certificatesigningrequests", part, _) => registration::signing_request(new, old, part),
-            ("clustertrustbundles", ..) => registration::trust_bundle(new, old),
+            ("validatingwebhookconfigurations", ..) => admission_registration::webhooks(new, old, false),
+            ("mutatingwebhookconfigurations", ..) => admission_registration::webhooks(new, old, true),
+            ("validatingadmissionpolicies", "", _) => admission_registration::admission_policy(new, false),
+            ("mutatingadmissionpolicies", "", _) => admission_registration::admission_policy(new, true),
+            ("validatingadmissionpolicybindings", ..) => admission_registration::policy_binding(new, false),
+            ("mutatingadmissionpolicybindings", ..) => admission_registration::policy_binding(new, true),
+            ("validatingadmissionpolicies", "status", _) => admission_registration::policy_status(new.at("status")),
+            ("flowschemas", "", _) => flow_control::flow_schema(new),
+            ("prioritylevelconfigurations", "", _) => flow_control::priority_level(new),
+            ("flowschemas" | "prioritylevelconfigurations", "status", _) => flow_control::conditions(new),
+            ("apiservices", "", _) => api_registration::api_service(new),
+            ("apiservices", "status", _) => api_registration::api_service_status(new),
+            ("customresourcedefinitions", "status", Some(old)) => crd::status(new, old),
+            ("customresourcedefinitions", ..) => crd::definition(new, old),
+            ("certificatesigningrequests", part, _) => certificates::signing_request(new, old, part),
+            ("clustertrustbundles", ..) => certificates::trust_bundle(new, old),
             ("deviceclasses", "", _) => devices::class(new, old),
             ("resourceclaims", "", _) => devices::claim(new, old),
             ("resourceclaims", "status", Some(old)) => devices::claim_status(new, old),
-            ("resourceclaimtemplates", "", _) => both(new, old, devices::claim_template),
+            ("resourceclaimtemplates", "", _) => create_then_update(new, old, devices::claim_template),
             ("resourceslices", "", _) => devices::slice(new, old),
             ("devicetaintrules", "", _) => devices::taint_rule(new, old),
             ("devicetaintrules", "status", Some(old)) => devices::taint_rule_status(new, old),
-            ("leasecandidates", ..) => registration::lease_candidate(new, old),
-            ("storageversionmigrations", "", _) => registration::storage_migration(new, old),
+            ("leasecandidates", ..) => coordination::lease_candidate(new, old),
+            ("storageversionmigrations", "", _) => storage_migration::storage_migration(new, old),
             _ => self.metadata(new, old),
         }
     }
@@ -259,8 +264,8 @@ impl Change<'_> {
     /// Validates only `ObjectMeta`, for resources without rules of their own.
     fn metadata(&self, new: At<'_>, old: Option<At<'_>>) {
         match old {
-            Some(old) => meta::updated(new.at("metadata"), old.at("metadata")),
-            None => meta::created(new.at("metadata"), self.resource.namespaced, formats::dns_subdomain),
+            Some(old) => meta::update(new.at("metadata"), old.at("metadata")),
+            None => meta::create(new.at("metadata"), self.resource.namespaced, formats::dns_subdomain),
         }
     }
 }

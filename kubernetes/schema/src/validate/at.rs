@@ -10,21 +10,21 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use super::formats::Faults;
+use super::formats::Messages;
 use super::{Cause, quote};
 use crate::Quantity;
 
-static NOTHING: Value = Value::Null;
+static NULL: Value = Value::Null;
 
 /// The errors recorded so far, and the path segments of all visited fields.
 #[derive(Default)]
 pub struct Report<'a> {
-    trail: RefCell<Vec<(u32, Part<'a>)>>,
+    segments: RefCell<Vec<(u32, Segment<'a>)>>,
     causes: RefCell<Vec<Cause>>,
 }
 
 #[derive(Clone, Copy)]
-enum Part<'a> {
+enum Segment<'a> {
     Name(&'a str),
     Index(usize),
     Key(&'a str),
@@ -35,13 +35,13 @@ enum Part<'a> {
 pub struct At<'a> {
     pub value: &'a Value,
     /// The 1-based index of the last path segment in the report, or 0 for the root.
-    place: u32,
+    position: u32,
     report: &'a Report<'a>,
 }
 
 impl<'a> Report<'a> {
     pub fn root(&'a self, object: &'a Value) -> At<'a> {
-        At { value: object, place: 0, report: self }
+        At { value: object, position: 0, report: self }
     }
 
     pub fn take(&self) -> Vec<Cause> {
@@ -50,29 +50,29 @@ impl<'a> Report<'a> {
 }
 
 impl<'a> At<'a> {
-    fn step(self, part: Part<'a>, value: &'a Value) -> At<'a> {
-        let mut trail = self.report.trail.borrow_mut();
-        trail.push((self.place, part));
-        At { value, place: u32::try_from(trail.len()).unwrap_or(u32::MAX), report: self.report }
+    fn step(self, part: Segment<'a>, value: &'a Value) -> At<'a> {
+        let mut segments = self.report.segments.borrow_mut();
+        segments.push((self.position, part));
+        At { value, position: u32::try_from(segments.len()).unwrap_or(u32::MAX), report: self.report }
     }
 
     pub fn at(self, name: &'a str) -> At<'a> {
-        self.step(Part::Name(name), self.value.get(name).unwrap_or(&NOTHING))
+        self.step(Segment::Name(name), self.value.get(name).unwrap_or(&NULL))
     }
 
     /// Returns the map entry with this key.
     pub fn key(self, key: &'a str) -> At<'a> {
-        self.step(Part::Key(key), self.value.get(key).unwrap_or(&NOTHING))
+        self.step(Segment::Key(key), self.value.get(key).unwrap_or(&NULL))
     }
 
     pub fn item(self, at: usize) -> At<'a> {
-        self.step(Part::Index(at), self.value.get(at).unwrap_or(&NOTHING))
+        self.step(Segment::Index(at), self.value.get(at).unwrap_or(&NULL))
     }
 
     /// Returns the same value with another field name, for errors in which upstream uses that name.
-    pub fn called(self, name: &'a str) -> At<'a> {
-        let above = self.above();
-        above.step(Part::Name(name), self.value)
+    pub fn renamed(self, name: &'a str) -> At<'a> {
+        let parent = self.parent();
+        parent.step(Segment::Name(name), self.value)
     }
 
     /// Returns the same path with another value.
@@ -81,37 +81,37 @@ impl<'a> At<'a> {
     }
 
     /// Returns the same value at the path `parent.name`, for errors that upstream reports there.
-    pub fn under(self, place: At<'a>, name: &'a str) -> At<'a> {
-        place.step(Part::Name(name), self.value)
+    pub fn under(self, parent: At<'a>, name: &'a str) -> At<'a> {
+        parent.step(Segment::Name(name), self.value)
     }
 
     /// Returns the same value with the last path segment replaced by a map key.
     pub fn as_key(self, key: &'a str) -> At<'a> {
-        self.above().step(Part::Key(key), self.value)
+        self.parent().step(Segment::Key(key), self.value)
     }
 
     /// Returns the same value with an empty path, for errors about the whole object.
-    pub fn nowhere(self) -> At<'a> {
-        At { place: 0, ..self }
+    pub fn at_root(self) -> At<'a> {
+        At { position: 0, ..self }
     }
 
     /// Returns the parent's path, without its value.
-    fn above(self) -> At<'a> {
-        let trail = self.report.trail.borrow();
-        let place = (self.place as usize).checked_sub(1).map_or(0, |at| trail[at].0);
-        At { value: &NOTHING, place, report: self.report }
+    fn parent(self) -> At<'a> {
+        let segments = self.report.segments.borrow();
+        let position = (self.position as usize).checked_sub(1).map_or(0, |at| segments[at].0);
+        At { value: &NULL, position, report: self.report }
     }
 
     pub fn items(self) -> impl ExactSizeIterator<Item = At<'a>> + use<'a> {
         let items = self.value.as_array().map_or(&[][..], Vec::as_slice);
-        items.iter().enumerate().map(move |(at, item)| self.step(Part::Index(at), item))
+        items.iter().enumerate().map(move |(at, item)| self.step(Segment::Index(at), item))
     }
 
     /// Iterates over the keys and values of a map.
     pub fn entries(self) -> impl Iterator<Item = (&'a str, At<'a>)> + use<'a> {
         self.value.as_object().into_iter().flatten().map(move |(key, value)| {
             let key = key.as_str();
-            (key, self.step(Part::Key(key), value))
+            (key, self.step(Segment::Key(key), value))
         })
     }
 
@@ -161,20 +161,20 @@ impl<'a> At<'a> {
     }
 
     pub fn path(self) -> String {
-        let trail = self.report.trail.borrow();
+        let segments = self.report.segments.borrow();
         let mut parts = Vec::new();
-        let mut place = self.place;
-        while let Some(at) = (place as usize).checked_sub(1) {
-            parts.push(trail[at].1);
-            place = trail[at].0;
+        let mut position = self.position;
+        while let Some(at) = (position as usize).checked_sub(1) {
+            parts.push(segments[at].1);
+            position = segments[at].0;
         }
         let mut path = String::new();
         for part in parts.into_iter().rev() {
             let _ = match part {
-                Part::Name(name) if path.is_empty() => write!(path, "{name}"),
-                Part::Name(name) => write!(path, ".{name}"),
-                Part::Index(at) => write!(path, "[{at}]"),
-                Part::Key(key) => write!(path, "[{key}]"),
+                Segment::Name(name) if path.is_empty() => write!(path, "{name}"),
+                Segment::Name(name) => write!(path, ".{name}"),
+                Segment::Index(at) => write!(path, "[{at}]"),
+                Segment::Key(key) => write!(path, "[{key}]"),
             };
         }
         path
@@ -186,7 +186,7 @@ impl<'a> At<'a> {
     }
 
     /// Drops all errors after the first `count`.
-    pub fn forget(self, count: usize) {
+    pub fn truncate(self, count: usize) {
         self.report.causes.borrow_mut().truncate(count);
     }
 
@@ -195,7 +195,7 @@ impl<'a> At<'a> {
         self.report.causes.borrow_mut()[count..].sort_by_cached_key(Cause::to_string);
     }
 
-    fn note(self, reason: &'static str, kind: &str, value: Option<String>, detail: &str) {
+    fn record(self, reason: &'static str, kind: &str, value: Option<String>, detail: &str) {
         let mut message = kind.to_owned();
         for part in [value.as_deref(), Some(detail).filter(|detail| !detail.is_empty())].into_iter().flatten() {
             message.push_str(": ");
@@ -205,35 +205,35 @@ impl<'a> At<'a> {
     }
 
     /// Formats the value for a message. An absent value appears as an empty string.
-    fn shown(self) -> String {
-        if self.value.is_null() { "\"\"".to_owned() } else { shown(self.value) }
+    fn rendered(self) -> String {
+        if self.value.is_null() { "\"\"".to_owned() } else { rendered(self.value) }
     }
 
     pub fn required(self, detail: &str) {
-        self.note("FieldValueRequired", "Required value", None, detail);
+        self.record("FieldValueRequired", "Required value", None, detail);
     }
 
     pub fn forbidden(self, detail: &str) {
-        self.note("FieldValueForbidden", "Forbidden", None, detail);
+        self.record("FieldValueForbidden", "Forbidden", None, detail);
     }
 
     pub fn invalid(self, detail: &str) {
-        self.note("FieldValueInvalid", "Invalid value", Some(self.shown()), detail);
+        self.record("FieldValueInvalid", "Invalid value", Some(self.rendered()), detail);
     }
 
     /// Like [`Self::invalid`], with another value in the message.
     pub fn invalid_as(self, value: impl Into<Value>, detail: &str) {
-        self.note("FieldValueInvalid", "Invalid value", Some(shown(&value.into())), detail);
+        self.record("FieldValueInvalid", "Invalid value", Some(rendered(&value.into())), detail);
     }
 
     /// Like [`Self::invalid`], with a value that is already formatted.
-    pub fn invalid_text(self, shown: &str, detail: &str) {
-        self.note("FieldValueInvalid", "Invalid value", Some(shown.to_owned()), detail);
+    pub fn invalid_text(self, rendered: &str, detail: &str) {
+        self.record("FieldValueInvalid", "Invalid value", Some(rendered.to_owned()), detail);
     }
 
     /// Like [`Self::invalid`], without a value in the message.
-    pub fn invalid_whole(self, detail: &str) {
-        self.note("FieldValueInvalid", "Invalid value", None, detail);
+    pub fn invalid_without_value(self, detail: &str) {
+        self.record("FieldValueInvalid", "Invalid value", None, detail);
     }
 
     /// Records an error whose path is relative to this field.
@@ -245,66 +245,66 @@ impl<'a> At<'a> {
     }
 
     /// Records one `Invalid value` error for each message.
-    pub fn each(self, faults: Faults) {
-        for fault in faults {
-            self.invalid(&fault);
+    pub fn each(self, errors: Messages) {
+        for error in errors {
+            self.invalid(&error);
         }
     }
 
     pub fn unsupported(self, supported: &[&str]) {
-        self.unsupported_as(self.shown(), supported);
+        self.unsupported_as(self.rendered(), supported);
     }
 
-    pub fn unsupported_as(self, shown: String, supported: &[&str]) {
+    pub fn unsupported_as(self, rendered: String, supported: &[&str]) {
         let supported: Vec<String> = supported.iter().map(|value| quote(value)).collect();
         let detail = format!("supported values: {}", supported.join(", "));
-        self.note("FieldValueNotSupported", "Unsupported value", Some(shown), &detail);
+        self.record("FieldValueNotSupported", "Unsupported value", Some(rendered), &detail);
     }
 
     pub fn duplicate(self) {
-        self.note("FieldValueDuplicate", "Duplicate value", Some(self.shown()), "");
+        self.record("FieldValueDuplicate", "Duplicate value", Some(self.rendered()), "");
     }
 
     pub fn duplicate_as(self, value: impl Into<Value>, detail: &str) {
-        self.note("FieldValueDuplicate", "Duplicate value", Some(shown(&value.into())), detail);
+        self.record("FieldValueDuplicate", "Duplicate value", Some(rendered(&value.into())), detail);
     }
 
     /// Like [`Self::duplicate`], with a value that is already formatted.
-    pub fn duplicate_text(self, shown: &str) {
-        self.duplicate_detail(shown, "");
+    pub fn duplicate_text(self, rendered: &str) {
+        self.duplicate_detail(rendered, "");
     }
 
-    pub fn duplicate_detail(self, shown: &str, detail: &str) {
-        self.note("FieldValueDuplicate", "Duplicate value", Some(shown.to_owned()), detail);
+    pub fn duplicate_detail(self, rendered: &str, detail: &str) {
+        self.record("FieldValueDuplicate", "Duplicate value", Some(rendered.to_owned()), detail);
     }
 
     pub fn not_found(self, value: impl Into<Value>, detail: &str) {
-        self.note("FieldValueNotFound", "Not found", Some(shown(&value.into())), detail);
+        self.record("FieldValueNotFound", "Not found", Some(rendered(&value.into())), detail);
     }
 
-    pub fn too_long(self, most: usize) {
-        let bytes = if most == 1 { "byte" } else { "bytes" };
-        self.note("FieldValueTooLong", "Too long", None, &format!("may not be more than {most} {bytes}"));
+    pub fn too_long(self, max: usize) {
+        let bytes = if max == 1 { "byte" } else { "bytes" };
+        self.record("FieldValueTooLong", "Too long", None, &format!("may not be more than {max} {bytes}"));
     }
 
-    pub fn too_many(self, most: usize) {
-        self.too_many_of(self.len(), most);
+    pub fn too_many(self, max: usize) {
+        self.too_many_of(self.len(), max);
     }
 
-    pub fn too_many_of(self, actual: usize, most: usize) {
-        let items = if most == 1 { "item" } else { "items" };
-        let detail = format!("must have at most {most} {items}");
-        self.note("FieldValueTooMany", "Too many", Some(actual.to_string()), &detail);
+    pub fn too_many_of(self, actual: usize, max: usize) {
+        let items = if max == 1 { "item" } else { "items" };
+        let detail = format!("must have at most {max} {items}");
+        self.record("FieldValueTooMany", "Too many", Some(actual.to_string()), &detail);
     }
 
     pub fn internal(self, detail: &str) {
-        self.note("InternalError", "Internal error", None, detail);
+        self.record("InternalError", "Internal error", None, detail);
     }
 
     // Common checks.
 
     /// Rejects an empty value, and returns whether there is a value.
-    pub fn need(self) -> bool {
+    pub fn require(self) -> bool {
         if self.is_empty() {
             self.required("");
         }
@@ -312,9 +312,9 @@ impl<'a> At<'a> {
     }
 
     /// Rejects each of the named fields that is empty.
-    pub fn needs(self, names: &[&'static str]) {
+    pub fn require_all(self, names: &[&'static str]) {
         for name in names {
-            self.at(name).need();
+            self.at(name).require();
         }
     }
 
@@ -327,14 +327,14 @@ impl<'a> At<'a> {
         is_supported
     }
 
-    pub fn checked(self, format: fn(&str) -> Faults) {
+    pub fn check_format(self, format: fn(&str) -> Messages) {
         self.each(format(self.text()));
     }
 
     /// Checks the format of the string unless it is empty.
-    pub fn if_set(self, format: fn(&str) -> Faults) {
+    pub fn check_format_if_set(self, format: fn(&str) -> Messages) {
         if !self.is_empty() {
-            self.checked(format);
+            self.check_format(format);
         }
     }
 
@@ -350,20 +350,20 @@ impl<'a> At<'a> {
         }
     }
 
-    pub fn within(self, least: i64, most: i64) {
-        if !(least..=most).contains(&self.int()) {
-            self.invalid_as(self.int(), &super::formats::range(least, most));
+    pub fn within(self, min: i64, max: i64) {
+        if !(min..=max).contains(&self.int()) {
+            self.invalid_as(self.int(), &super::formats::range(min, max));
         }
     }
 
     /// Rejects a change to an immutable optional field.
-    pub fn unchanged(self, old: At<'_>) {
-        super::internal::unchanged(self, old, "*j");
+    pub fn immutable(self, old: At<'_>) {
+        super::internal::immutable(self, old, "*j");
     }
 
     /// Rejects a change to an immutable string.
-    pub fn unchanged_text(self, old: At<'_>) {
-        super::internal::unchanged(self, old, "s");
+    pub fn immutable_string(self, old: At<'_>) {
+        super::internal::immutable(self, old, "s");
     }
 }
 
@@ -372,8 +372,8 @@ pub fn quantity(value: &Value) -> Quantity {
 }
 
 /// Formats a value for an error message.
-fn shown(value: &Value) -> String {
-    value.as_str().map_or_else(|| super::internal::shown(value, "j"), quote)
+fn rendered(value: &Value) -> String {
+    value.as_str().map_or_else(|| super::internal::rendered(value, "j"), quote)
 }
 
 #[cfg(test)]
@@ -383,15 +383,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_know_their_path_and_faults_their_words() {
+    fn errors_have_field_paths_and_upstream_messages() {
         let object = json!({"spec": {"ports": [{"port": 0}], "type": "X"}, "data": {"a/b": "c"}});
         let report = Report::default();
         let root = report.root(&object);
         root.at("spec").at("ports").item(0).at("port").within(1, 9);
         root.at("spec").at("type").one_of(&["A", "B"]);
         root.at("data").key("a/b").duplicate();
-        root.at("spec").at("absent").at("too").need();
-        root.at("spec").at("type").called("Kind").too_long(1);
+        root.at("spec").at("absent").at("too").require();
+        root.at("spec").at("type").renamed("Kind").too_long(1);
         let texts: Vec<String> = report.take().iter().map(Cause::to_string).collect();
         assert_eq!(
             texts,

@@ -1,30 +1,30 @@
 //! Validation of HorizontalPodAutoscaler (v2) and Scale (`pkg/apis/autoscaling/validation`).
 
 use super::at::At;
-use super::{amounts, formats, meta};
+use super::{formats, meta, resources};
 
 pub fn scale(scale: At<'_>) {
-    meta::created(scale.at("metadata"), true, formats::dns_subdomain);
+    meta::create(scale.at("metadata"), true, formats::dns_subdomain);
     scale.at("spec").at("replicas").not_negative();
 }
 
 pub fn autoscaler(scaler: At<'_>, old: Option<At<'_>>) {
     match old {
-        Some(old) => meta::updated(scaler.at("metadata"), old.at("metadata")),
-        None => meta::created(scaler.at("metadata"), true, formats::dns_subdomain),
+        Some(old) => meta::update(scaler.at("metadata"), old.at("metadata")),
+        None => meta::create(scaler.at("metadata"), true, formats::dns_subdomain),
     }
     let spec = scaler.at("spec");
-    let (least, most) = (spec.at("minReplicas"), spec.at("maxReplicas"));
-    if least.is_set() && least.int() < 1 {
-        least.invalid("must be greater than or equal to 1");
+    let (min, max) = (spec.at("minReplicas"), spec.at("maxReplicas"));
+    if min.is_set() && min.int() < 1 {
+        min.invalid("must be greater than or equal to 1");
     }
-    match most.int() {
-        0 => most.required("must be set and greater than 0"),
-        ..0 => most.invalid("must be greater than or equal to 1"),
+    match max.int() {
+        0 => max.required("must be set and greater than 0"),
+        ..0 => max.invalid("must be greater than or equal to 1"),
         _ => {}
     }
-    if least.is_set() && most.int() < least.int() {
-        most.invalid_as(most.int(), "must be greater than or equal to `minReplicas`");
+    if min.is_set() && max.int() < min.int() {
+        max.invalid_as(max.int(), "must be greater than or equal to `minReplicas`");
     }
     let target = spec.at("scaleTargetRef");
     reference(target);
@@ -37,11 +37,11 @@ pub fn autoscaler(scaler: At<'_>, old: Option<At<'_>>) {
         target.at("apiVersion").invalid("apiVersion must specify API group");
     }
     spec.at("metrics").items().for_each(metric);
-    if least.is_set() && least.int() == 0 {
+    if min.is_set() && min.int() == 0 {
         let has_other = |metric: At<'_>| ["Object", "External"].contains(&metric.at("type").text());
         if !spec.at("metrics").items().any(has_other) {
-            let why = "must specify at least one Object or External metric to support scaling to zero replicas";
-            spec.at("metrics").forbidden(why);
+            let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
+            spec.at("metrics").forbidden(detail);
         }
     }
     for direction in ["scaleUp", "scaleDown"] {
@@ -50,15 +50,15 @@ pub fn autoscaler(scaler: At<'_>, old: Option<At<'_>>) {
 }
 
 pub fn autoscaler_status(scaler: At<'_>, old: At<'_>) {
-    meta::updated(scaler.at("metadata"), old.at("metadata"));
+    meta::update(scaler.at("metadata"), old.at("metadata"));
     scaler.at("status").at("currentReplicas").not_negative();
     scaler.at("status").at("desiredReplicas").not_negative();
 }
 
 fn reference(at: At<'_>) {
     for name in ["kind", "name"] {
-        if at.at(name).need() {
-            at.at(name).checked(formats::path_segment);
+        if at.at(name).require() {
+            at.at(name).check_format(formats::path_segment);
         }
     }
     let version = at.at("apiVersion");
@@ -93,7 +93,7 @@ fn rules(at: At<'_>) {
         }
     }
     if at.at("tolerance").is_set() {
-        amounts::not_negative(at.at("tolerance"));
+        resources::not_negative(at.at("tolerance"));
     }
 }
 
@@ -142,13 +142,13 @@ fn source(at: At<'_>, kind: &str) {
         if name.is_empty() {
             name.required("must specify a resource name");
         } else if kind == "containerResource" {
-            amounts::container_resource_name(name, name.text());
+            resources::container_resource_name(name, name.text());
         }
         if kind == "containerResource" {
             if container.is_empty() {
                 container.required("must specify a container");
             } else {
-                container.checked(formats::dns_label);
+                container.check_format(formats::dns_label);
             }
         }
     } else {
@@ -156,7 +156,7 @@ fn source(at: At<'_>, kind: &str) {
         if name.is_empty() {
             name.required("must specify a metric name");
         } else {
-            name.checked(formats::path_segment);
+            name.check_format(formats::path_segment);
         }
     }
     let target = at.at("target");

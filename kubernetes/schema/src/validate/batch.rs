@@ -12,7 +12,7 @@ pub use status::job_status;
 const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
 
 pub fn job(job: At<'_>) {
-    meta::created(job.at("metadata"), true, formats::dns_subdomain);
+    meta::create(job.at("metadata"), true, formats::dns_subdomain);
     generated_selector(job);
     spec(job.at("spec"), None);
     selector(job.at("spec"));
@@ -33,7 +33,7 @@ fn generated_selector(job: At<'_>) {
         return;
     }
     let (uid, name) = (metadata.at("uid"), metadata.at("name").text());
-    uid.need();
+    uid.require();
     let labels = spec.at("template").at("metadata").at("labels");
     let expected = [
         ("controller-uid", uid.text()),
@@ -59,7 +59,7 @@ fn generated_selector(job: At<'_>) {
 fn selector(spec: At<'_>) {
     let selector = spec.at("selector");
     if selector.is_set() {
-        meta::label_selector(selector, meta::Leniency::default());
+        meta::label_selector(selector, meta::Options::default());
     } else {
         selector.required("");
     }
@@ -112,8 +112,8 @@ fn spec(at: At<'_>, old_template: Option<&Value>) {
         if mode.text() == "Indexed" {
             success_policy(success, at.at("completions").int());
         } else {
-            let shown = internal::shown(success.value, "batch/v1.SuccessPolicy");
-            success.invalid_text(&shown, "requires indexed completion mode");
+            let rendered = internal::rendered(success.value, "batch/v1.SuccessPolicy");
+            success.invalid_text(&rendered, "requires indexed completion mode");
         }
     }
     let replacement = at.at("podReplacementPolicy");
@@ -161,14 +161,14 @@ fn indexed(at: At<'_>) {
 }
 
 /// Formats the detail of a `Required value` error: `valid values: ["A" "B"]`.
-fn valid(values: &[&str]) -> String {
+fn valid_values(values: &[&str]) -> String {
     let values: Vec<String> = values.iter().map(|value| quote(value)).collect();
     format!("valid values: [{}]", values.join(" "))
 }
 
-fn choice(at: At<'_>, values: &[&str]) {
+fn required_enum(at: At<'_>, values: &[&str]) {
     if at.is_empty() {
-        at.required(&valid(values));
+        at.required(&valid_values(values));
     } else {
         at.one_of(values);
     }
@@ -192,10 +192,10 @@ fn failure_policy(policy: At<'_>, spec: At<'_>) {
                 action.invalid("requires the backoffLimitPerIndex to be set");
             }
         } else {
-            choice(action, &ACTIONS);
+            required_enum(action, &ACTIONS);
         }
         if codes.is_set() {
-            choice(codes.at("operator"), &["In", "NotIn"]);
+            required_enum(codes.at("operator"), &["In", "NotIn"]);
             let container = codes.at("containerName");
             if container.is_set() && !is_container(container.text()) {
                 container.invalid("must be one of the container or initContainer names in the pod template");
@@ -206,12 +206,16 @@ fn failure_policy(policy: At<'_>, spec: At<'_>) {
             conditions.too_many(20);
         }
         for condition in conditions.items() {
-            condition.at("type").checked(formats::qualified_name);
-            choice(condition.at("status"), &["False", "True", "Unknown"]);
+            condition.at("type").check_format(formats::qualified_name);
+            required_enum(condition.at("status"), &["False", "True", "Unknown"]);
         }
         match (codes.is_set(), !conditions.is_empty()) {
-            (true, true) => rule.invalid_whole("specifying both OnExitCodes and OnPodConditions is not supported"),
-            (false, false) => rule.invalid_whole("specifying one of OnExitCodes and OnPodConditions is required"),
+            (true, true) => {
+                rule.invalid_without_value("specifying both OnExitCodes and OnPodConditions is not supported")
+            }
+            (false, false) => {
+                rule.invalid_without_value("specifying one of OnExitCodes and OnPodConditions is required")
+            }
             _ => {}
         }
     }
@@ -260,7 +264,7 @@ fn success_policy(policy: At<'_>, completions: i64) {
             }
             match index_count(indexes.text(), completions) {
                 Ok(found) => total = found,
-                Err(why) => indexes.invalid(&format!("error parsing succeededIndexes: {why}")),
+                Err(detail) => indexes.invalid(&format!("error parsing succeededIndexes: {detail}")),
             }
         }
         if count.is_set() {
@@ -318,20 +322,20 @@ fn index_count(text: &str, completions: i64) -> Result<i64, IndexesError> {
     Ok(total)
 }
 
-pub fn job_updated(job: At<'_>, old: At<'_>) {
-    meta::updated(job.at("metadata"), old.at("metadata"));
+pub fn job_update(job: At<'_>, old: At<'_>) {
+    meta::update(job.at("metadata"), old.at("metadata"));
     let (new, before) = (job.at("spec"), old.at("spec"));
     spec(new, Some(before.at("template").value));
     selector(new);
     let (completions, was) = (new.at("completions"), before.at("completions"));
     if new.at("completionMode").text() != "Indexed" {
-        completions.unchanged(was);
+        completions.immutable(was);
     } else if completions.is_set() && completions.value != was.value && completions.int() != new.at("parallelism").int()
     {
         completions.invalid("can only be modified in tandem with spec.parallelism");
     }
-    new.at("selector").unchanged(before.at("selector"));
-    template_kept(new, old);
+    new.at("selector").immutable(before.at("selector"));
+    template_update(new, old);
     for (name, kind) in [
         ("completionMode", "*s"),
         ("podFailurePolicy", "*batch/v1.PodFailurePolicy"),
@@ -339,12 +343,12 @@ pub fn job_updated(job: At<'_>, old: At<'_>) {
         ("managedBy", "*s"),
         ("successPolicy", "*batch/v1.SuccessPolicy"),
     ] {
-        internal::unchanged(new.at(name), before.at(name), kind);
+        internal::immutable(new.at(name), before.at(name), kind);
     }
 }
 
 /// Rejects changes to the pod template. A suspended Job may still change scheduling directives and resources.
-fn template_kept(new: At<'_>, old: At<'_>) {
+fn template_update(new: At<'_>, old: At<'_>) {
     let before = old.at("spec");
     let (template, was) = (new.at("template"), before.at("template"));
     let mut allowed = was.value.clone();
@@ -353,16 +357,16 @@ fn template_kept(new: At<'_>, old: At<'_>) {
     if before.at("suspend").flag() && is_idle && status.at("active").int() == 0 {
         for name in ["annotations", "labels"] {
             if let Some(metadata) = allowed.get_mut("metadata") {
-                pod::keep(metadata, template.at("metadata").value, name);
+                pod::reset_field(metadata, template.at("metadata").value, name);
             }
         }
         if let Some(spec) = allowed.get_mut("spec") {
             let wanted = template.at("spec");
             for name in ["nodeSelector", "tolerations", "schedulingGates"] {
-                pod::keep(spec, wanted.value, name);
+                pod::reset_field(spec, wanted.value, name);
             }
             let mut affinity = spec.get("affinity").cloned().unwrap_or_else(|| serde_json::json!({}));
-            pod::keep(&mut affinity, wanted.at("affinity").value, "nodeAffinity");
+            pod::reset_field(&mut affinity, wanted.at("affinity").value, "nodeAffinity");
             let is_nothing =
                 affinity.as_object().is_some_and(serde_json::Map::is_empty) && !wanted.at("affinity").is_set();
             spec["affinity"] = affinity;
@@ -373,34 +377,34 @@ fn template_kept(new: At<'_>, old: At<'_>) {
                 let wanted = wanted.value.items(kind);
                 let Some(containers) = spec.pointer_mut(kind).and_then(Value::as_array_mut) else { continue };
                 for (container, wanted) in containers.iter_mut().zip(wanted).filter(|(a, b)| a["name"] == b["name"]) {
-                    pod::keep(container, wanted, "resources");
+                    pod::reset_field(container, wanted, "resources");
                 }
             }
         }
-        let (place, allowed) =
-            (template.at("spec").called("template.spec"), allowed.get("spec").unwrap_or(&Value::Null));
-        if place.value != allowed {
-            let shown = internal::shown(place.value, "core/v1.PodSpec");
-            template.called("template.spec").invalid_text(&shown, "field is immutable");
+        let (field_path, allowed) =
+            (template.at("spec").renamed("template.spec"), allowed.get("spec").unwrap_or(&Value::Null));
+        if field_path.value != allowed {
+            let rendered = internal::rendered(field_path.value, "core/v1.PodSpec");
+            template.renamed("template.spec").invalid_text(&rendered, "field is immutable");
         }
         return;
     }
     if *template.value != allowed {
-        let shown = internal::shown(template.value, "core/v1.PodTemplateSpec");
-        template.invalid_text(&shown, "field is immutable");
+        let rendered = internal::rendered(template.value, "core/v1.PodTemplateSpec");
+        template.invalid_text(&rendered, "field is immutable");
     }
 }
 
 pub fn cron_job(job: At<'_>, old: Option<At<'_>>) {
     match old {
-        Some(old) => meta::updated(job.at("metadata"), old.at("metadata")),
-        None => meta::created(job.at("metadata"), true, formats::dns_subdomain),
+        Some(old) => meta::update(job.at("metadata"), old.at("metadata")),
+        None => meta::create(job.at("metadata"), true, formats::dns_subdomain),
     }
     let (at, before) = (job.at("spec"), old.map(|old| old.at("spec")));
     let (when, zone) = (at.at("schedule"), at.at("timeZone"));
-    if when.need() {
-        if let Err(why) = schedule::parse(when.text()) {
-            when.invalid(&why);
+    if when.require() {
+        if let Err(detail) = schedule::parse(when.text()) {
+            when.invalid(&detail);
         }
         let had_zone = before.is_some_and(|before| before.at("schedule").text().contains("TZ"));
         if when.text().contains("TZ") {
@@ -416,7 +420,7 @@ pub fn cron_job(job: At<'_>, old: Option<At<'_>>) {
         schedule::time_zone(zone);
     }
     let policy = at.at("concurrencyPolicy");
-    if policy.need() {
+    if policy.require() {
         policy.one_of(&["Allow", "Forbid", "Replace"]);
     }
     let template = at.at("jobTemplate").at("spec");

@@ -17,8 +17,8 @@ fn decoded_len(text: &str) -> usize {
 fn keys(data: At<'_>) -> usize {
     let mut size = 0;
     for (key, value) in data.entries() {
-        for fault in formats::config_key(key) {
-            value.invalid_as(key, &fault);
+        for error in formats::config_key(key) {
+            value.invalid_as(key, &error);
         }
         size += decoded_len(value.text());
     }
@@ -26,12 +26,12 @@ fn keys(data: At<'_>) -> usize {
 }
 
 pub fn config_map(map: At<'_>) {
-    meta::created(map.at("metadata"), true, formats::dns_subdomain);
+    meta::create(map.at("metadata"), true, formats::dns_subdomain);
     let (data, binary) = (map.at("data"), map.at("binaryData"));
     let mut size = 0;
     for (key, value) in data.entries() {
-        for fault in formats::config_key(key) {
-            value.invalid_as(key, &fault);
+        for error in formats::config_key(key) {
+            value.invalid_as(key, &error);
         }
         if binary.value.get(key).is_some() {
             value.invalid_as(key, "duplicate of key present in binaryData");
@@ -45,36 +45,36 @@ pub fn config_map(map: At<'_>) {
 }
 
 /// Rejects changes to the named fields of an object that has `immutable` set.
-fn kept(new: At<'_>, old: At<'_>, names: &[&'static str]) {
-    const WHY: &str = "field is immutable when `immutable` is set";
+fn immutable_fields(new: At<'_>, old: At<'_>, names: &[&'static str]) {
+    const DETAIL: &str = "field is immutable when `immutable` is set";
     if !old.at("immutable").flag() {
         return;
     }
     if !new.at("immutable").flag() {
-        new.at("immutable").forbidden(WHY);
+        new.at("immutable").forbidden(DETAIL);
     }
     for name in names {
         if new.at(name).value != old.at(name).value {
-            new.at(name).forbidden(WHY);
+            new.at(name).forbidden(DETAIL);
         }
     }
 }
 
-pub fn config_map_updated(map: At<'_>, old: At<'_>) {
-    meta::updated(map.at("metadata"), old.at("metadata"));
-    kept(map, old, &["data", "binaryData"]);
+pub fn config_map_update(map: At<'_>, old: At<'_>) {
+    meta::update(map.at("metadata"), old.at("metadata"));
+    immutable_fields(map, old, &["data", "binaryData"]);
     config_map(map);
 }
 
 pub fn secret(secret: At<'_>) {
-    meta::created(secret.at("metadata"), true, formats::dns_subdomain);
+    meta::create(secret.at("metadata"), true, formats::dns_subdomain);
     let data = secret.at("data");
     if keys(data) > BYTES_MAX {
         data.too_long(BYTES_MAX);
     }
     match secret.at("type").text() {
         "kubernetes.io/service-account-token" => {
-            secret.at("metadata").at("annotations").key("kubernetes.io/service-account.name").need();
+            secret.at("metadata").at("annotations").key("kubernetes.io/service-account.name").require();
         }
         "kubernetes.io/dockercfg" => docker_config(data.key(".dockercfg")),
         "kubernetes.io/dockerconfigjson" => docker_config(data.key(".dockerconfigjson")),
@@ -86,7 +86,7 @@ pub fn secret(secret: At<'_>) {
             }
         }
         "kubernetes.io/ssh-auth" => {
-            data.key("ssh-privatekey").need();
+            data.key("ssh-privatekey").require();
         }
         "kubernetes.io/tls" => {
             for key in ["tls.crt", "tls.key"].map(|key| data.key(key)).into_iter().filter(|key| !key.is_set()) {
@@ -103,8 +103,9 @@ fn docker_config(at: At<'_>) {
     }
     let bytes = STANDARD.decode(at.text()).unwrap_or_default();
     if let Err(error) = serde_json::from_slice::<Map<String, Value>>(&bytes) {
-        let why = if bytes.is_empty() { "unexpected end of JSON input".to_owned() } else { go_error(&bytes, &error) };
-        at.invalid_as("<secret contents redacted>", &why);
+        let detail =
+            if bytes.is_empty() { "unexpected end of JSON input".to_owned() } else { go_error(&bytes, &error) };
+        at.invalid_as("<secret contents redacted>", &detail);
     }
 }
 
@@ -123,9 +124,9 @@ fn go_error(bytes: &[u8], error: &serde_json::Error) -> String {
     }
 }
 
-pub fn secret_updated(new: At<'_>, old: At<'_>) {
-    meta::updated(new.at("metadata"), old.at("metadata"));
-    new.at("type").unchanged_text(old.at("type"));
-    kept(new, old, &["data"]);
+pub fn secret_update(new: At<'_>, old: At<'_>) {
+    meta::update(new.at("metadata"), old.at("metadata"));
+    new.at("type").immutable_string(old.at("type"));
+    immutable_fields(new, old, &["data"]);
     secret(new);
 }

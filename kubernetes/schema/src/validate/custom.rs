@@ -3,16 +3,16 @@
 mod check;
 mod invariants;
 mod rules;
-mod text;
+mod strfmt;
 
 use serde_json::Value;
 
 use super::at::{At, Report};
 use super::{Cause, formats, meta, quote};
 use crate::Object;
-use check::Fault;
+use check::SchemaError;
 pub use rules::{Rule, Rules};
-pub use text::{Format as TextFormat, loose_duration};
+pub use strfmt::{Format as TextFormat, loose_duration};
 
 /// The validator for one version of a CRD. It is compiled once and used for many objects.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ struct Scale {
 }
 
 /// The field path of errors about the whole object.
-const NOWHERE: &str = "<nil>";
+const ROOT_PATH: &str = "<nil>";
 
 impl CustomType {
     /// Compiles `version` of a `CustomResourceDefinition`. Returns `None` if there is no such version.
@@ -69,24 +69,24 @@ impl CustomType {
     pub fn faults(&self, new: &Object, old: Option<&Object>, subresource: &str) -> Vec<Cause> {
         let report = Report::default();
         let (at, before) = (report.root(new), old.map(|old| report.root(old)));
-        let common = || meta::plain_created(at.at("metadata"), self.is_namespaced, formats::path_segment);
+        let common = || meta::generic_create(at.at("metadata"), self.is_namespaced, formats::path_segment);
         if let Some(before) = before {
             common();
-            meta::plain_updated(at.at("metadata"), before.at("metadata"));
+            meta::generic_update(at.at("metadata"), before.at("metadata"));
         }
         if self.names(at) {
             match before {
-                Some(before) => meta::plain_updated(at.at("metadata"), before.at("metadata")),
-                None => meta::plain_created(at.at("metadata"), self.is_namespaced, formats::dns_subdomain),
+                Some(before) => meta::generic_update(at.at("metadata"), before.at("metadata")),
+                None => meta::generic_create(at.at("metadata"), self.is_namespaced, formats::dns_subdomain),
             }
             if subresource == "status" {
                 if let Some(status) = new.get("status") {
                     let rules = self.rules.properties.get("status");
-                    let faults = rules.map(|rules| rules.check(status, old.and_then(|old| old.get("status")), true));
-                    tell(at, faults.unwrap_or_default(), "status");
+                    let errors = rules.map(|rules| rules.check(status, old.and_then(|old| old.get("status")), true));
+                    record_errors(at, errors.unwrap_or_default(), "status");
                 }
             } else {
-                tell(at, self.rules.check(new, old, false), "");
+                record_errors(at, self.rules.check(new, old, false), "");
                 self.scale_spec(at);
             }
             self.scale_status(at);
@@ -132,16 +132,16 @@ impl CustomType {
         replicas(at, &scale.status);
         let Some(path) = &scale.selector else { return };
         if let Some(value) = find(at.value, path).filter(|value| !value.is_string()) {
-            fault(at, path, "\"\"", &accessor(path, value, "string"));
+            record_invalid(at, path, "\"\"", &accessor_error(path, value, "string"));
         }
     }
 }
 
 /// Validates a value that is not a whole object, such as a default, against a schema.
-pub fn part(at: At<'_>, schema: &Value) {
-    let (rules, place) = (Rules::new(schema), at.path());
+pub fn value_against_schema(at: At<'_>, schema: &Value) {
+    let (rules, field_path) = (Rules::new(schema), at.path());
     invariants::embedded(&rules, at);
-    tell(at, rules.check(at.value, None, true), &place);
+    record_errors(at, rules.check(at.value, None, true), &field_path);
 }
 
 /// Returns the error to add if `causes` prevent the evaluation of CEL rules (upstream's `hasBlockingErr`).
@@ -155,26 +155,26 @@ pub fn blocks_expressions(causes: &[Cause]) -> Option<Cause> {
     ];
     causes.iter().any(|cause| BLOCKING.contains(&cause.reason)).then(|| Cause {
         reason: "FieldValueInvalid",
-        field: NOWHERE.to_owned(),
+        field: ROOT_PATH.to_owned(),
         message: "Invalid value: null: some validation rules were not checked because the object was invalid; correct the existing errors to complete validation".to_owned(),
     })
 }
 
 /// Records schema errors. `field_path` is the path of the validated value in the object.
-fn tell(at: At<'_>, faults: Vec<Fault>, place: &str) {
-    for Fault { mut cause, .. } in faults {
-        if cause.field.is_empty() || cause.field == NOWHERE {
-            cause.field = if place.is_empty() { NOWHERE } else { place }.to_owned();
-        } else if !place.is_empty() {
-            cause.field = format!("{place}.{}", cause.field);
+fn record_errors(at: At<'_>, errors: Vec<SchemaError>, field_path: &str) {
+    for SchemaError { mut cause, .. } in errors {
+        if cause.field.is_empty() || cause.field == ROOT_PATH {
+            cause.field = if field_path.is_empty() { ROOT_PATH } else { field_path }.to_owned();
+        } else if !field_path.is_empty() {
+            cause.field = format!("{field_path}.{}", cause.field);
         }
-        at.nowhere().adopt(cause);
+        at.at_root().adopt(cause);
     }
 }
 
-fn fault(at: At<'_>, field: &str, value: &str, detail: &str) {
+fn record_invalid(at: At<'_>, field: &str, value: &str, detail: &str) {
     let message = format!("Invalid value: {value}: {detail}");
-    at.nowhere().adopt(Cause { reason: "FieldValueInvalid", field: field.to_owned(), message });
+    at.at_root().adopt(Cause { reason: "FieldValueInvalid", field: field.to_owned(), message });
 }
 
 /// Resolves a simple JSON path such as `.spec.replicas`.
@@ -182,7 +182,7 @@ fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     path.trim_start_matches('.').split('.').try_fold(value, |value, name| value.get(name))
 }
 
-fn accessor(path: &str, value: &Value, wanted: &str) -> String {
+fn accessor_error(path: &str, value: &Value, wanted: &str) -> String {
     let kind = match value {
         Value::Null => "<nil>",
         Value::Bool(_) => "bool",
@@ -199,10 +199,10 @@ fn accessor(path: &str, value: &Value, wanted: &str) -> String {
 fn replicas(at: At<'_>, path: &str) {
     let Some(value) = find(at.value, path) else { return };
     match value.as_i64() {
-        None => fault(at, path, "0", &accessor(path, value, "int64")),
-        Some(count) if count < 0 => fault(at, path, &count.to_string(), "should be a non-negative integer"),
+        None => record_invalid(at, path, "0", &accessor_error(path, value, "int64")),
+        Some(count) if count < 0 => record_invalid(at, path, &count.to_string(), "should be a non-negative integer"),
         Some(count) if count > i64::from(i32::MAX) => {
-            fault(at, path, &count.to_string(), &format!("should be less than or equal to {}", i32::MAX));
+            record_invalid(at, path, &count.to_string(), &format!("should be less than or equal to {}", i32::MAX));
         }
         Some(_) => {}
     }
@@ -220,12 +220,12 @@ pub fn finalizer_warnings(new: &Object, old: Option<&Object>) -> Vec<String> {
     added.dedup();
     let mut warnings = Vec::new();
     for name in added {
-        let place = format!("metadata.finalizers: {}", quote(&name));
-        warnings.extend(formats::qualified_name(&name).into_iter().map(|fault| format!("{place}: {fault}")));
+        let field_path = format!("metadata.finalizers: {}", quote(&name));
+        warnings.extend(formats::qualified_name(&name).into_iter().map(|error| format!("{field_path}: {error}")));
         if !name.contains('/') && !["orphan", "foregroundDeletion", "kubernetes"].contains(&name.as_str()) {
             let path = if name.contains('.') { " including a path (/)" } else { "" };
             warnings.push(format!(
-                "{place}: prefer a domain-qualified finalizer name{path} to avoid accidental conflicts with other finalizer writers"
+                "{field_path}: prefer a domain-qualified finalizer name{path} to avoid accidental conflicts with other finalizer writers"
             ));
         }
     }
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_have_the_words_of_openapi() {
+    fn errors_have_the_messages_of_kube_openapi() {
         let kind = widget(&schema());
         assert_eq!(
             texts(&kind, &object(&json!({"size": "small", "replicas": 2, "port": "80"})), None),
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_wrong_before_may_stay() {
+    fn errors_in_unchanged_values_are_ratcheted() {
         let kind = widget(&schema());
         let old = object(&json!({"size": "huge", "replicas": 9, "rows": [{"id": "x", "n": "1"}]}));
         assert_eq!(texts(&kind, &old, Some(&old)), Vec::<String>::new());
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn other_kinds_and_finalizers_are_told() {
+    fn a_wrong_kind_is_an_error_and_an_unqualified_finalizer_a_warning() {
         let kind = widget(&schema());
         let mut other = object(&json!({"size": "small"}));
         other["kind"] = json!("Gadget");

@@ -6,21 +6,21 @@ mod status;
 use serde_json::Value;
 
 use super::at::At;
-use super::{amounts, formats, internal, meta, pod};
+use super::{formats, internal, meta, pod, resources};
 pub use slice::{slice, taint_rule, taint_rule_status};
 pub use status::claim_status;
 
 const REQUESTS_MAX: usize = 32;
 const SELECTORS_MAX: usize = 32;
 const CONFIGURATIONS_MAX: usize = 32;
-const ALTERNATIVES_MAX: usize = 8;
+const SUBREQUESTS_MAX: usize = 8;
 const EXPRESSION_BYTES_MAX: usize = 10 << 10;
 const PARAMETERS_BYTES_MAX: usize = 10 << 10;
 
 /// Checks each item unless the list is too long. Returns whether the items were checked.
-fn each(list: At<'_>, most: usize, mut check: impl FnMut(At<'_>)) -> bool {
-    if list.len() > most {
-        list.too_many(most);
+fn each(list: At<'_>, max: usize, mut check: impl FnMut(At<'_>)) -> bool {
+    if list.len() > max {
+        list.too_many(max);
         return false;
     }
     list.items().for_each(&mut check);
@@ -28,8 +28,8 @@ fn each(list: At<'_>, most: usize, mut check: impl FnMut(At<'_>)) -> bool {
 }
 
 /// Like [`each`], and also rejects items with duplicate keys.
-fn distinct<'a>(list: At<'a>, most: usize, key: impl Fn(At<'a>) -> At<'a>, check: impl FnMut(At<'_>)) {
-    if !each(list, most, check) {
+fn distinct<'a>(list: At<'a>, max: usize, key: impl Fn(At<'a>) -> At<'a>, check: impl FnMut(At<'_>)) {
+    if !each(list, max, check) {
         return;
     }
     let mut seen: Vec<&Value> = Vec::new();
@@ -44,26 +44,26 @@ fn distinct<'a>(list: At<'a>, most: usize, key: impl Fn(At<'a>) -> At<'a>, check
 }
 
 pub fn class(class: At<'_>, old: Option<At<'_>>) {
-    meta::created(class.at("metadata"), false, formats::long_name);
+    meta::create(class.at("metadata"), false, formats::long_name);
     if let Some(old) = old {
-        meta::updated(class.at("metadata"), old.at("metadata"));
+        meta::update(class.at("metadata"), old.at("metadata"));
     }
     let spec = class.at("spec");
     each(spec.at("selectors"), SELECTORS_MAX, selector);
     let is_stored = old.is_some_and(|old| old.at("spec").at("config").value == spec.at("config").value);
     each(spec.at("config"), CONFIGURATIONS_MAX, |config| configuration(config, is_stored));
     let name = spec.at("extendedResourceName");
-    if name.is_set() && !amounts::is_extended(name.text()) {
+    if name.is_set() && !resources::is_extended(name.text()) {
         name.invalid("must be a valid extended resource name");
     }
 }
 
 pub fn claim(claim: At<'_>, old: Option<At<'_>>) {
-    meta::created(claim.at("metadata"), true, formats::dns_subdomain);
+    meta::create(claim.at("metadata"), true, formats::dns_subdomain);
     match old {
         Some(old) => {
-            meta::updated(claim.at("metadata"), old.at("metadata"));
-            internal::unchanged(claim.at("spec"), old.at("spec"), "resource.k8s.io/v1.ResourceClaimSpec");
+            meta::update(claim.at("metadata"), old.at("metadata"));
+            internal::immutable(claim.at("spec"), old.at("spec"), "resource.k8s.io/v1.ResourceClaimSpec");
         }
         None => devices(claim.at("spec").at("devices")),
     }
@@ -73,11 +73,11 @@ pub fn claim_template(template: At<'_>, old: Option<At<'_>>) {
     let spec = template.at("spec");
     match old {
         Some(old) => {
-            meta::updated(template.at("metadata"), old.at("metadata"));
-            internal::unchanged(spec, old.at("spec"), "resource.k8s.io/v1.ResourceClaimTemplateSpec");
+            meta::update(template.at("metadata"), old.at("metadata"));
+            internal::immutable(spec, old.at("spec"), "resource.k8s.io/v1.ResourceClaimTemplateSpec");
         }
         None => {
-            meta::created(template.at("metadata"), true, formats::dns_subdomain);
+            meta::create(template.at("metadata"), true, formats::dns_subdomain);
             meta::template_metadata(spec.at("metadata"));
             devices(spec.at("spec").at("devices"));
         }
@@ -110,28 +110,28 @@ fn devices(devices: At<'_>) {
 fn request(request: At<'_>) {
     const ONE: &str = "exactly one of `exactly` or `firstAvailable` is required";
     let (exactly, alternatives) = (request.at("exactly"), request.at("firstAvailable"));
-    request.at("name").checked(formats::dns_label);
+    request.at("name").check_format(formats::dns_label);
     match (exactly.is_set(), !alternatives.is_empty()) {
         (false, false) => request.required(ONE),
         (true, true) => request.invalid_text("null", &format!("{ONE}, but multiple fields are set")),
-        (true, false) => wanted(exactly),
+        (true, false) => device_request(exactly),
         (false, true) => distinct(
             alternatives,
-            ALTERNATIVES_MAX,
+            SUBREQUESTS_MAX,
             |part| part.at("name"),
             |part| {
-                part.at("name").checked(formats::dns_label);
-                wanted(part);
+                part.at("name").check_format(formats::dns_label);
+                device_request(part);
             },
         ),
     }
 }
 
 /// Validates the device class, selectors, count and tolerations of a request or subrequest.
-fn wanted(at: At<'_>) {
+fn device_request(at: At<'_>) {
     let (class, mode, count) = (at.at("deviceClassName"), at.at("allocationMode"), at.at("count"));
-    if class.need() {
-        class.checked(formats::dns_subdomain);
+    if class.require() {
+        class.check_format(formats::dns_subdomain);
     }
     each(at.at("selectors"), SELECTORS_MAX, selector);
     match mode.text() {
@@ -162,7 +162,7 @@ fn toleration(toleration: At<'_>) {
     match operator.text() {
         "Exists" if !value.is_empty() => value.invalid("must be empty for operator `Exists`"),
         "Exists" => {}
-        "Equal" => value.checked(formats::label_value),
+        "Equal" => value.check_format(formats::label_value),
         "" => operator.required(""),
         _ => operator.unsupported(&["Equal", "Exists"]),
     }
@@ -184,7 +184,7 @@ fn request_reference(name: At<'_>, requests: At<'_>) {
         return name.invalid(UNKNOWN);
     }
     for part in &parts {
-        formats::dns_label(part).iter().for_each(|fault| name.invalid_as(*part, fault));
+        formats::dns_label(part).iter().for_each(|error| name.invalid_as(*part, error));
     }
     let named = |list: At<'_>, wanted: &str| list.items().any(|item| item.at("name").text() == wanted);
     let is_known = match parts.as_slice() {
@@ -219,14 +219,14 @@ fn parameters(at: At<'_>, bytes_max: usize) {
 }
 
 fn pool_name(at: At<'_>) {
-    if !at.need() {
+    if !at.require() {
         return;
     }
     if at.len() > 253 {
         at.too_long(253);
     }
     for part in at.text().split('/') {
-        formats::dns_subdomain(part).iter().for_each(|fault| at.invalid_as(part, fault));
+        formats::dns_subdomain(part).iter().for_each(|error| at.invalid_as(part, error));
     }
 }
 
@@ -236,7 +236,7 @@ fn attribute_name(at: At<'_>, name: &str) {
         if name.len() > 32 {
             at.too_long(32);
         }
-        formats::c_identifier(name).iter().for_each(|fault| at.invalid_as(name, fault));
+        formats::c_identifier(name).iter().for_each(|error| at.invalid_as(name, error));
     };
     match name.split('/').collect::<Vec<&str>>().as_slice() {
         [name] => identifier(name),
@@ -247,7 +247,7 @@ fn attribute_name(at: At<'_>, name: &str) {
                 if domain.len() > 63 {
                     at.too_long(63);
                 }
-                formats::dns_subdomain(&domain.to_lowercase()).iter().for_each(|fault| at.invalid_as(*domain, fault));
+                formats::dns_subdomain(&domain.to_lowercase()).iter().for_each(|error| at.invalid_as(*domain, error));
             }
             if name.is_empty() { at.invalid_as("", "the name must not be empty") } else { identifier(name) }
         }
@@ -280,11 +280,11 @@ fn binding_conditions(device: At<'_>) {
             }
         }
     }
-    let shown = |list: At<'_>| if list.is_set() { list.value.to_string() } else { "null".to_owned() };
+    let rendered = |list: At<'_>| if list.is_set() { list.value.to_string() } else { "null".to_owned() };
     if ready.is_empty() && !failed.is_empty() {
-        ready.invalid_text(&shown(ready), "bindingConditions are required to use bindingFailureConditions");
+        ready.invalid_text(&rendered(ready), "bindingConditions are required to use bindingFailureConditions");
     }
     if failed.is_empty() && !ready.is_empty() {
-        failed.invalid_text(&shown(failed), "bindingFailureConditions are required to use bindingConditions");
+        failed.invalid_text(&rendered(failed), "bindingFailureConditions are required to use bindingConditions");
     }
 }

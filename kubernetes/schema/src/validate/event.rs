@@ -4,10 +4,10 @@ use super::at::At;
 use super::{formats, internal, meta};
 
 /// Validates an Event. `is_events_group` selects the stricter rules of `events.k8s.io`.
-pub fn event(event: At<'_>, old: Option<At<'_>>, is_new: bool) {
-    let part = |new: &'static str, old: &'static str| event.at(if is_new { new } else { old }).called(old);
-    common(event, is_new);
-    if !is_new {
+pub fn event(event: At<'_>, old: Option<At<'_>>, is_events_group: bool) {
+    let part = |new: &'static str, old: &'static str| event.at(if is_events_group { new } else { old }).renamed(old);
+    common(event, is_events_group);
+    if !is_events_group {
         return;
     }
     let series = event.at("series");
@@ -22,11 +22,11 @@ pub fn event(event: At<'_>, old: Option<At<'_>>, is_new: bool) {
         }
     };
     if let Some(old) = old {
-        meta::updated(event.at("metadata"), old.at("metadata"));
+        meta::update(event.at("metadata"), old.at("metadata"));
         if series.value != old.at("series").value {
             check_series();
         }
-        const KEPT: [(&str, &str); 14] = [
+        const IMMUTABLE: [(&str, &str); 14] = [
             ("regarding", "involvedObject"),
             ("reason", "reason"),
             ("note", "message"),
@@ -42,7 +42,7 @@ pub fn event(event: At<'_>, old: Option<At<'_>>, is_new: bool) {
             ("reportingController", "reportingController"),
             ("reportingInstance", "reportingInstance"),
         ];
-        for (name, called) in KEPT {
+        for (name, renamed) in IMMUTABLE {
             let kind = match name {
                 "regarding" => "core/v1.ObjectReference",
                 "related" => "*core/v1.ObjectReference",
@@ -51,11 +51,11 @@ pub fn event(event: At<'_>, old: Option<At<'_>>, is_new: bool) {
                 "deprecatedFirstTimestamp" | "deprecatedLastTimestamp" | "eventTime" => "t",
                 _ => "s",
             };
-            internal::unchanged(part(name, called), old.at(name), kind);
+            internal::immutable(part(name, renamed), old.at(name), kind);
         }
         return;
     }
-    meta::created(event.at("metadata"), true, formats::dns_subdomain);
+    meta::create(event.at("metadata"), true, formats::dns_subdomain);
     check_series();
     if !event.at("eventTime").is_set() {
         event.at("eventTime").required("");
@@ -64,40 +64,47 @@ pub fn event(event: At<'_>, old: Option<At<'_>>, is_new: bool) {
     if !["Normal", "Warning"].contains(&kind.text()) {
         kind.invalid_as("", &format!("has invalid value: {}", kind.text()));
     }
-    for (name, called) in [
+    for (name, renamed) in [
         ("deprecatedFirstTimestamp", "firstTimestamp"),
         ("deprecatedLastTimestamp", "lastTimestamp"),
         ("deprecatedCount", "count"),
     ] {
         if !event.at(name).is_empty() {
-            part(name, called).invalid_as("", "needs to be unset");
+            part(name, renamed).invalid_as("", "needs to be unset");
         }
     }
     let source = event.at("deprecatedSource");
     if !source.at("component").is_empty() || !source.at("host").is_empty() {
-        source.called("source").invalid_as("", "needs to be unset");
+        source.renamed("source").invalid_as("", "needs to be unset");
     }
 }
 
-fn common(event: At<'_>, is_new: bool) {
+fn common(event: At<'_>, is_events_group: bool) {
     let namespace = event.at("metadata").at("namespace").text();
-    let about = event.at(if is_new { "regarding" } else { "involvedObject" }).called("involvedObject").at("namespace");
+    let involved_namespace = event
+        .at(if is_events_group { "regarding" } else { "involvedObject" })
+        .renamed("involvedObject")
+        .at("namespace");
     const OTHER: &str = "does not match event.namespace";
     if !event.at("eventTime").is_set() {
-        let is_same = if about.is_empty() { ["", "default"].contains(&namespace) } else { about.text() == namespace };
+        let is_same = if involved_namespace.is_empty() {
+            ["", "default"].contains(&namespace)
+        } else {
+            involved_namespace.text() == namespace
+        };
         if !is_same {
-            about.invalid(OTHER);
+            involved_namespace.invalid(OTHER);
         }
     } else {
-        if about.is_empty() && !["default", "kube-system"].contains(&namespace) {
-            about.invalid(OTHER);
+        if involved_namespace.is_empty() && !["default", "kube-system"].contains(&namespace) {
+            involved_namespace.invalid(OTHER);
         }
-        let reporter = event.at(if is_new { "reportingController" } else { "reportingComponent" });
-        reporter.need();
-        reporter.checked(formats::qualified_name);
-        let note = event.at(if is_new { "note" } else { "message" }).called("message");
+        let reporter = event.at(if is_events_group { "reportingController" } else { "reportingComponent" });
+        reporter.require();
+        reporter.check_format(formats::qualified_name);
+        let note = event.at(if is_events_group { "note" } else { "message" }).renamed("message");
         for at in [event.at("reportingInstance"), event.at("action"), event.at("reason")] {
-            at.need();
+            at.require();
             if at.len() > 128 {
                 at.invalid_as("", "can have at most 128 characters");
             }
@@ -106,6 +113,6 @@ fn common(event: At<'_>, is_new: bool) {
             note.invalid_as("", "can have at most 1024 characters");
         }
     }
-    let place = event.at("metadata").at("namespace").under(event, "namespace");
-    place.checked(formats::dns_subdomain);
+    let field_path = event.at("metadata").at("namespace").under(event, "namespace");
+    field_path.check_format(formats::dns_subdomain);
 }

@@ -5,7 +5,11 @@
 use super::at::At;
 
 /// The error messages for one string.
-pub type Faults = Vec<String>;
+pub type Messages = Vec<String>;
+
+/// The former name of [`Messages`].
+#[deprecated(note = "renamed to `Messages`")]
+pub type Faults = Messages;
 
 const DNS_LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
 const DNS_SUBDOMAIN: &str = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*";
@@ -20,8 +24,8 @@ pub fn pattern(message: &str, pattern: &str, examples: &[&str]) -> String {
     format!("{message} (e.g. {}regex used for validation is '{pattern}')", examples.join(" or "))
 }
 
-pub fn range(least: i64, most: i64) -> String {
-    format!("must be between {least} and {most}, inclusive")
+pub fn range(min: i64, max: i64) -> String {
+    format!("must be between {min} and {max}, inclusive")
 }
 
 fn is_lower(byte: u8) -> bool {
@@ -51,15 +55,15 @@ fn is_label_word(text: &str) -> bool {
     )
 }
 
-fn longer_than(text: &str, most: usize, unit: &str) -> Faults {
-    if text.len() > most { vec![format!("must be no more than {most} {unit}")] } else { Faults::new() }
+fn longer_than(text: &str, max: usize, unit: &str) -> Messages {
+    if text.len() > max { vec![format!("must be no more than {max} {unit}")] } else { Messages::new() }
 }
 
 /// Validates a DNS-1123 label such as `my-name`, the format of Service, Namespace and container names.
-pub fn dns_label(text: &str) -> Faults {
-    let mut faults = longer_than(text, 63, "characters");
+pub fn dns_label(text: &str) -> Messages {
+    let mut errors = longer_than(text, 63, "characters");
     if !is_dns_label(text) {
-        faults.push(if is_subdomain(text) {
+        errors.push(if is_subdomain(text) {
             "must not contain dots".to_owned()
         } else {
             pattern(
@@ -69,126 +73,126 @@ pub fn dns_label(text: &str) -> Faults {
             )
         });
     }
-    faults
+    errors
 }
 
 /// Validates a DNS-1123 subdomain such as `example.com`, the format of most object names.
-pub fn dns_subdomain(text: &str) -> Faults {
+pub fn dns_subdomain(text: &str) -> Messages {
     subdomain(text, "characters")
 }
 
 /// Like [`dns_subdomain`], with the messages of declarative validation (`k8s-long-name`).
-pub fn long_name(text: &str) -> Faults {
+pub fn long_name(text: &str) -> Messages {
     subdomain(text, "bytes")
 }
 
-fn subdomain(text: &str, unit: &str) -> Faults {
-    let mut faults = longer_than(text, 253, unit);
+fn subdomain(text: &str, unit: &str) -> Messages {
+    let mut errors = longer_than(text, 253, unit);
     if !is_subdomain(text) {
-        faults.push(pattern(
+        errors.push(pattern(
             "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character",
             DNS_SUBDOMAIN,
             &["example.com"],
         ));
     }
-    faults
+    errors
 }
 
 /// Validates a subdomain whose labels may contain underscores, as in DNS search paths.
-pub fn dns_subdomain_with_underscore(text: &str) -> Faults {
-    let mut faults = longer_than(text, 253, "characters");
+pub fn dns_subdomain_with_underscore(text: &str) -> Messages {
+    let mut errors = longer_than(text, 253, "characters");
     let is_label = |label: &str| {
         is_word(label.strip_prefix('_').unwrap_or(label), is_lower, |byte| is_lower(byte) || byte == b'_')
     };
     if !text.split('.').all(is_label) {
-        faults.push(pattern(
+        errors.push(pattern(
             "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character",
             r"_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*",
             &["example.com"],
         ));
     }
-    faults
+    errors
 }
 
 /// Validates a DNS-1035 label, which starts with a letter. Service names used to require this.
-pub fn dns1035_label(text: &str) -> Faults {
-    let mut faults = longer_than(text, 63, "characters");
+pub fn dns1035_label(text: &str) -> Messages {
+    let mut errors = longer_than(text, 63, "characters");
     if !is_dns_label(text) || text.starts_with(|c: char| c.is_ascii_digit()) {
-        faults.push(pattern(
+        errors.push(pattern(
             "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character",
             "[a-z]([-a-z0-9]*[a-z0-9])?",
             &["my-name", "abc-123"],
         ));
     }
-    faults
+    errors
 }
 
 /// Validates a wildcard subdomain such as `*.example.com`.
-pub fn wildcard_subdomain(text: &str) -> Faults {
-    let mut faults = longer_than(text, 253, "characters");
+pub fn wildcard_subdomain(text: &str) -> Messages {
+    let mut errors = longer_than(text, 253, "characters");
     if !text.strip_prefix("*.").is_some_and(is_subdomain) {
-        faults.push(pattern(
+        errors.push(pattern(
             "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character",
             &format!(r"\*\.{DNS_SUBDOMAIN}"),
             &["*.example.com"],
         ));
     }
-    faults
+    errors
 }
 
 /// Validates `example.com/MyName` or `MyName`, the format of label and annotation keys, resource names and finalizers.
-pub fn qualified_name(text: &str) -> Faults {
+pub fn qualified_name(text: &str) -> Messages {
     const MESSAGE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character";
     let explained = || pattern(MESSAGE, LABEL_KEY, &["MyName", "my.name", "123-abc"]);
-    let mut faults = Faults::new();
+    let mut errors = Messages::new();
     let (prefix, name) = match text.split_once('/') {
         Some((prefix, name)) => (Some(prefix), name),
         None => (None, text),
     };
     if name.contains('/') {
-        faults.push(format!(
+        errors.push(format!(
             "a valid label key {} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')",
             explained()
         ));
-        return faults;
+        return errors;
     }
     match prefix {
-        Some("") => faults.push("prefix part must be non-empty".to_owned()),
+        Some("") => errors.push("prefix part must be non-empty".to_owned()),
         Some(prefix) => {
-            faults.extend(subdomain(prefix, "bytes").into_iter().map(|fault| format!("prefix part {fault}")));
+            errors.extend(subdomain(prefix, "bytes").into_iter().map(|error| format!("prefix part {error}")));
         }
         None => {}
     }
     if name.is_empty() {
-        faults.push("name part must be non-empty".to_owned());
+        errors.push("name part must be non-empty".to_owned());
     } else if name.len() > 63 {
-        faults.push("name part must be no more than 63 bytes".to_owned());
+        errors.push("name part must be no more than 63 bytes".to_owned());
     }
     if !is_label_word(name) {
-        faults.push(format!("name part {}", explained()));
+        errors.push(format!("name part {}", explained()));
     }
-    faults
+    errors
 }
 
-pub fn label_value(text: &str) -> Faults {
-    let mut faults = longer_than(text, 63, "bytes");
+pub fn label_value(text: &str) -> Messages {
+    let mut errors = longer_than(text, 63, "bytes");
     if !text.is_empty() && !is_label_word(text) {
-        faults.push(pattern(
+        errors.push(pattern(
             "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character",
             &format!("({LABEL_KEY})?"),
             &["MyValue", "my_value", "12345"],
         ));
     }
-    faults
+    errors
 }
 
 /// Validates a C identifier such as `my_name`.
-pub fn c_identifier(text: &str) -> Faults {
+pub fn c_identifier(text: &str) -> Messages {
     let is_ok = !text.starts_with(|c: char| c.is_ascii_digit())
         && !text.is_empty()
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if is_ok {
-        return Faults::new();
+        return Messages::new();
     }
     vec![pattern(
         "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_'",
@@ -197,41 +201,41 @@ pub fn c_identifier(text: &str) -> Faults {
     )]
 }
 
-pub fn port(port: i64) -> Faults {
+pub fn port(port: i64) -> Messages {
     within(port, 1, 65535)
 }
 
 /// Validates a Unix user or group ID.
-pub fn user_id(id: i64) -> Faults {
+pub fn user_id(id: i64) -> Messages {
     within(id, 0, i64::from(i32::MAX))
 }
 
-pub fn within(value: i64, least: i64, most: i64) -> Faults {
-    if (least..=most).contains(&value) { Faults::new() } else { vec![range(least, most)] }
+pub fn within(value: i64, min: i64, max: i64) -> Messages {
+    if (min..=max).contains(&value) { Messages::new() } else { vec![range(min, max)] }
 }
 
 /// Validates a port name such as `http`.
-pub fn port_name(text: &str) -> Faults {
-    let mut faults = longer_than(text, 15, "characters");
+pub fn port_name(text: &str) -> Messages {
+    let mut errors = longer_than(text, 15, "characters");
     if text.is_empty() || !text.bytes().all(|byte| is_lower(byte) || byte == b'-') {
-        faults.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned());
+        errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned());
     }
     if !text.bytes().any(|byte| byte.is_ascii_lowercase()) {
-        faults.push("must contain at least one letter (a-z)".to_owned());
+        errors.push("must contain at least one letter (a-z)".to_owned());
     }
     if text.contains("--") {
-        faults.push("must not contain consecutive hyphens".to_owned());
+        errors.push("must not contain consecutive hyphens".to_owned());
     }
     if text.starts_with('-') || text.ends_with('-') {
-        faults.push("must not begin or end with a hyphen".to_owned());
+        errors.push("must not begin or end with a hyphen".to_owned());
     }
-    faults
+    errors
 }
 
 /// Validates a percentage such as `10%`.
-pub fn percent(text: &str) -> Faults {
+pub fn percent(text: &str) -> Messages {
     if text.strip_suffix('%').is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())) {
-        return Faults::new();
+        return Messages::new();
     }
     vec![pattern(
         "a valid percent string must be a numeric string followed by an ending '%'",
@@ -240,9 +244,9 @@ pub fn percent(text: &str) -> Faults {
     )]
 }
 
-pub fn http_header_name(text: &str) -> Faults {
+pub fn http_header_name(text: &str) -> Messages {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-        return Faults::new();
+        return Messages::new();
     }
     vec![pattern(
         "a valid HTTP header must consist of alphanumeric characters or '-'",
@@ -256,7 +260,7 @@ fn is_key_byte(byte: u8) -> bool {
 }
 
 /// Rejects `.` and names that start with `..`, which could escape a directory (upstream's `hasChDirPrefix`).
-fn leaves_folder(text: &str) -> Option<String> {
+fn chdir_prefix_error(text: &str) -> Option<String> {
     match text {
         "." => Some("must not be '.'".to_owned()),
         ".." => Some("must not be '..'".to_owned()),
@@ -265,50 +269,50 @@ fn leaves_folder(text: &str) -> Option<String> {
     }
 }
 
-pub fn env_name(text: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn env_name(text: &str) -> Messages {
+    let mut errors = Messages::new();
     if text.is_empty() || text.starts_with(|c: char| c.is_ascii_digit()) || !text.bytes().all(is_key_byte) {
-        faults.push(pattern(
+        errors.push(pattern(
             "a valid environment variable name must consist of alphabetic characters, digits, '_', '-', or '.', and must not start with a digit",
             "[-._a-zA-Z][-._a-zA-Z0-9]*",
             &["my.env-name", "MY_ENV.NAME", "MyEnvName1"],
         ));
     }
-    faults.extend(leaves_folder(text));
-    faults
+    errors.extend(chdir_prefix_error(text));
+    errors
 }
 
 /// Validates an environment variable name by the relaxed rule that applies to containers.
-pub fn relaxed_env_name(text: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn relaxed_env_name(text: &str) -> Messages {
+    let mut errors = Messages::new();
     if text.is_empty() {
-        faults.push("environment variable name must be non-empty".to_owned());
+        errors.push("environment variable name must be non-empty".to_owned());
     }
     if text.bytes().any(|byte| !(b' '..=b'~').contains(&byte) || byte == b'=') {
-        faults.push(
+        errors.push(
             "a valid environment variable name must consist only of printable ASCII characters other than '='"
                 .to_owned(),
         );
     }
-    faults
+    errors
 }
 
 /// Validates a ConfigMap or Secret key.
-pub fn config_key(text: &str) -> Faults {
-    let mut faults = longer_than(text, 253, "characters");
+pub fn config_key(text: &str) -> Messages {
+    let mut errors = longer_than(text, 253, "characters");
     if text.is_empty() || !text.bytes().all(is_key_byte) {
-        faults.push(pattern(
+        errors.push(pattern(
             "a valid config key must consist of alphanumeric characters, '-', '_' or '.'",
             "[-._a-zA-Z0-9]+",
             &["key.name", "KEY_NAME", "key-name"],
         ));
     }
-    faults.extend(leaves_folder(text));
-    faults
+    errors.extend(chdir_prefix_error(text));
+    errors
 }
 
 /// Validates a URL path segment, the format of the names of RBAC objects.
-pub fn path_segment(text: &str) -> Faults {
+pub fn path_segment(text: &str) -> Messages {
     match text {
         "." | ".." => return vec![format!("may not be '{text}'")],
         _ => {}
@@ -322,14 +326,14 @@ pub fn path_segment(text: &str) -> Faults {
 
 /// Validates a domain-prefixed path such as `example.com/name`, the format of controller names.
 pub fn domain_prefixed_path(at: At<'_>) {
-    if !at.need() {
+    if !at.require() {
         return;
     }
     let Some((host, path)) = at.text().split_once('/').filter(|(host, path)| !host.is_empty() && !path.is_empty())
     else {
         return at.invalid("must be a domain-prefixed path (such as \"acme.io/foo\")");
     };
-    dns_subdomain(host).iter().for_each(|fault| at.invalid_as(host, fault));
+    dns_subdomain(host).iter().for_each(|error| at.invalid_as(host, error));
     if !path.chars().all(|c| c.is_ascii_alphanumeric() || r"/-._~%!$&'()*+,;=:".contains(c)) {
         at.invalid_as(path, &pattern("Invalid path", r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+", &[]));
     }
@@ -337,13 +341,13 @@ pub fn domain_prefixed_path(at: At<'_>) {
 
 /// Validates a domain name with at least two labels.
 pub fn fully_qualified_domain(at: At<'_>) {
-    if !at.need() {
+    if !at.require() {
         return;
     }
     let name = at.text().strip_suffix('.').unwrap_or(at.text());
-    let faults = dns_subdomain(name);
-    if !faults.is_empty() {
-        return at.invalid_as(name, &faults.join(","));
+    let errors = dns_subdomain(name);
+    if !errors.is_empty() {
+        return at.invalid_as(name, &errors.join(","));
     }
     if !name.contains('.') {
         return at.invalid_as(name, "should be a domain with at least two segments separated by dots");
@@ -357,17 +361,17 @@ pub fn fully_qualified_domain(at: At<'_>) {
 mod tests {
     use super::*;
 
-    fn all(check: fn(&str) -> Faults, good: &[&str], bad: &[&str]) {
+    fn all(check: fn(&str) -> Messages, good: &[&str], bad: &[&str]) {
         for text in good {
-            assert_eq!(check(text), Faults::new(), "{text:?}");
+            assert_eq!(check(text), Messages::new(), "{text:?}");
         }
         for text in bad {
-            assert_ne!(check(text), Faults::new(), "{text:?}");
+            assert_ne!(check(text), Messages::new(), "{text:?}");
         }
     }
 
     #[test]
-    fn good_and_bad_texts_are_told_apart() {
+    fn formats_accept_valid_and_reject_invalid_strings() {
         let long = "a".repeat(64);
         all(dns_label, &["a", "0", "a--1"], &["", "A", "-a", "a-", "a.b", "a_b", "é", &long]);
         all(dns_subdomain, &["a", "a.b-c.1", &long], &["", "a..b", ".a", "a.", "A.a", "a.-b"]);
@@ -382,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_explained_in_stock_words() {
+    fn errors_have_upstream_messages() {
         assert_eq!(
             dns_label("A_b"),
             [

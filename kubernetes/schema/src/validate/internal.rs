@@ -53,7 +53,7 @@ enum Node {
     Fields(Vec<(String, Node)>),
 }
 
-static NOTHING: Value = Value::Null;
+static NULL: Value = Value::Null;
 
 /// Converts a value of the given kind. `pod` is the enclosing pod spec, if there is one.
 fn node(value: &Value, kind: &str, pod: &Value) -> Node {
@@ -77,7 +77,7 @@ fn structure(value: &Value, kind: &str, pod: &Value) -> Node {
         let source = if field.is_in_pod { pod } else { value };
         let value = match field.json.as_str() {
             "@" => itself(value, field),
-            name => source.get(name).unwrap_or(&NOTHING),
+            name => source.get(name).unwrap_or(&NULL),
         };
         let node = match value {
             Value::Array(items) if field.is_list => {
@@ -105,7 +105,7 @@ fn itself<'a>(value: &'a Value, field: &Field) -> &'a Value {
         Value::Bool(_) if field.kind == "b" => value,
         Value::Array(_) if field.is_list => value,
         Value::Object(_) if !field.is_list => value,
-        _ => &NOTHING,
+        _ => &NULL,
     }
 }
 
@@ -163,35 +163,35 @@ fn line(out: &mut String, depth: Option<usize>) {
 }
 
 /// Formats a value on one line.
-pub fn shown(value: &Value, kind: &str) -> String {
+pub fn rendered(value: &Value, kind: &str) -> String {
     let mut text = String::new();
-    write(&mut text, &node(value, kind, &NOTHING), None);
+    write(&mut text, &node(value, kind, &NULL), None);
     text
 }
 
 /// Rejects a change to an immutable field.
-pub fn unchanged(new: At<'_>, old: At<'_>, kind: &str) {
+pub fn immutable(new: At<'_>, old: At<'_>, kind: &str) {
     // For an optional number, 0 differs from absent.
     let is_nothing = |at: At<'_>| at.is_empty() && !(kind.starts_with('*') && at.value.is_number());
     if new.value == old.value || is_nothing(new) && is_nothing(old) {
         return;
     }
-    let shown = match kind.strip_prefix('*') {
+    let rendered = match kind.strip_prefix('*') {
         Some(_) if !new.is_set() => "null".to_owned(),
-        Some(kind) => shown(new.value, kind),
-        None => shown(new.value, kind),
+        Some(kind) => rendered(new.value, kind),
+        None => rendered(new.value, kind),
     };
-    new.invalid_text(&shown, "field is immutable");
+    new.invalid_text(&rendered, "field is immutable");
 }
 
 /// Returns a unified diff of two values.
 pub fn difference(old: &Value, new: &Value, kind: &str) -> String {
     let lines = |value: &Value| {
         let mut text = String::new();
-        write(&mut text, &node(value, kind, &NOTHING), Some(0));
+        write(&mut text, &node(value, kind, &NULL), Some(0));
         text
     };
-    super::difference::difference(&lines(old), &lines(new))
+    super::diff::difference(&lines(old), &lines(new))
 }
 
 #[cfg(test)]
@@ -203,13 +203,16 @@ mod tests {
     #[test]
     fn structs_show_all_their_fields() {
         let taint = json!({"key": "a", "effect": "NoSchedule"});
-        assert_eq!(shown(&taint, "core/v1.Taint"), r#"{"Key":"a","Value":"","Effect":"NoSchedule","TimeAdded":null}"#);
+        assert_eq!(
+            rendered(&taint, "core/v1.Taint"),
+            r#"{"Key":"a","Value":"","Effect":"NoSchedule","TimeAdded":null}"#
+        );
     }
 
     #[test]
-    fn schemas_are_in_schemas() {
+    fn nested_schemas_are_formatted_as_structs() {
         let schema = json!({"items": {"type": "string"}, "additionalProperties": true, "properties": {"a": {}}});
-        let text = shown(&schema, "apiextensions.k8s.io/v1.JSONSchemaProps");
+        let text = rendered(&schema, "apiextensions.k8s.io/v1.JSONSchemaProps");
         assert!(
             text.contains(r#""Items":{"Schema":{"ID":"","Schema":"","Ref":null,"Description":"","Type":"string","#)
         );
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn differences_have_the_lines_around_them() {
+    fn diffs_have_context_lines() {
         let strategy = |kind: &str| json!({"type": kind});
         assert_eq!(
             difference(&strategy("Recreate"), &strategy("RollingUpdate"), "apps/v1.DeploymentStrategy"),

@@ -25,7 +25,7 @@ pub fn is_ipv4(address: IpAddr) -> bool {
 }
 
 /// Parses a CIDR such as `10.0.0.0/8` into its address and prefix length.
-pub fn parse_network(text: &str) -> Option<(IpAddr, u8)> {
+pub fn parse_cidr(text: &str) -> Option<(IpAddr, u8)> {
     let (address, length) = text.split_once('/')?;
     let address = parse(address)?;
     let length: u8 = length.bytes().all(|byte| byte.is_ascii_digit()).then(|| length.parse().ok())??;
@@ -82,12 +82,12 @@ pub fn address(at: At<'_>) -> bool {
     at.text() == canonical
 }
 
-pub fn legacy_network(at: At<'_>, text: &str, old: &[&str]) -> bool {
+pub fn legacy_cidr(at: At<'_>, text: &str, old: &[&str]) -> bool {
     if old.contains(&text) {
         return true;
     }
     let before = at.count();
-    match parse_network(text) {
+    match parse_cidr(text) {
         None => at.invalid_as(text, "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)"),
         Some((address, length)) => {
             let (written, digits) = text.split_once('/').unwrap_or((text, ""));
@@ -103,11 +103,11 @@ pub fn legacy_network(at: At<'_>, text: &str, old: &[&str]) -> bool {
     at.count() == before
 }
 
-pub fn network(at: At<'_>) -> bool {
-    if !legacy_network(at, at.text(), &[]) {
+pub fn cidr(at: At<'_>) -> bool {
+    if !legacy_cidr(at, at.text(), &[]) {
         return false;
     }
-    let canonical = parse_network(at.text()).map(|(address, length)| format!("{address}/{length}")).unwrap_or_default();
+    let canonical = parse_cidr(at.text()).map(|(address, length)| format!("{address}/{length}")).unwrap_or_default();
     if at.text() != canonical {
         at.invalid(&format!("must be in canonical form ({})", super::quote(&canonical)));
     }
@@ -147,10 +147,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_and_new_spellings_are_told_apart() {
+    fn addresses_and_cidrs_are_parsed_like_upstream() {
         assert_eq!(parse("010.0.0.01"), "10.0.0.1".parse().ok());
         assert_eq!((parse("10.0.0"), parse("10.0.0.256"), parse("a"), parse("")), (None, None, None, None));
-        assert_eq!(parse_network("10.0.0.0/33"), None);
+        assert_eq!(parse_cidr("10.0.0.0/33"), None);
         assert_eq!(masked("10.1.2.3".parse().unwrap(), 8).to_string(), "10.0.0.0");
         assert!(is_dual_stack(["10.0.0.1", "fd00::1"].into_iter()));
     }

@@ -3,16 +3,16 @@
 use serde_json::Value;
 
 use super::at::At;
-use super::formats::{self, Faults};
+use super::formats::{self, Messages};
 use crate::LabelSelector;
 
 /// A function that validates the names of one kind.
-pub type Name = fn(&str) -> Faults;
+pub type Name = fn(&str) -> Messages;
 
 const ANNOTATIONS_BYTES_MAX: usize = 256 << 10;
 
 /// Masks the trailing dash of a `generateName` prefix, which is valid because a suffix follows.
-fn generated(start: &str) -> String {
+fn mask_trailing_dash(start: &str) -> String {
     match start.strip_suffix('-') {
         Some(rest) if !rest.is_empty() => {
             let mut masked: String = rest.to_owned();
@@ -24,53 +24,53 @@ fn generated(start: &str) -> String {
 }
 
 /// Validates the metadata of a new object.
-pub fn created(meta: At<'_>, is_namespaced: bool, name: Name) {
-    plain_created(meta, is_namespaced, name);
+pub fn create(meta: At<'_>, is_namespaced: bool, name: Name) {
+    generic_create(meta, is_namespaced, name);
     standard_finalizers(meta);
 }
 
 /// Like [`create`], for kinds that do not require standard or qualified finalizer names.
-pub fn plain_created(meta: At<'_>, is_namespaced: bool, name: Name) {
+pub fn generic_create(meta: At<'_>, is_namespaced: bool, name: Name) {
     let start = meta.at("generateName");
     if !start.is_empty() {
-        start.each(name(&generated(start.text())));
+        start.each(name(&mask_trailing_dash(start.text())));
     }
     if meta.at("name").is_empty() {
         meta.at("name").required("name or generateName is required");
     } else {
-        meta.at("name").checked(name);
+        meta.at("name").check_format(name);
     }
     let namespace = meta.at("namespace");
     if !is_namespaced {
         if !namespace.is_empty() {
             namespace.forbidden("not allowed on this type");
         }
-    } else if namespace.need() {
-        namespace.checked(formats::dns_label);
+    } else if namespace.require() {
+        namespace.check_format(formats::dns_label);
     }
     meta.at("generation").not_negative();
     labels(meta.at("labels"));
     annotations(meta.at("annotations"));
-    owners(meta.at("ownerReferences"));
+    owner_references(meta.at("ownerReferences"));
     let finalizers = meta.at("finalizers");
     for finalizer in finalizers.texts() {
-        for fault in formats::qualified_name(finalizer) {
-            finalizers.invalid_as(finalizer, &fault);
+        for error in formats::qualified_name(finalizer) {
+            finalizers.invalid_as(finalizer, &error);
         }
     }
     let has = |name: &str| finalizers.texts().any(|finalizer| finalizer == name);
     if has("orphan") && has("foregroundDeletion") {
         finalizers.invalid("finalizer orphan and foregroundDeletion cannot be both set");
     }
-    managers(meta.at("managedFields"));
+    managed_fields(meta.at("managedFields"));
 }
 
-pub fn updated(meta: At<'_>, old: At<'_>) {
-    plain_updated(meta, old);
+pub fn update(meta: At<'_>, old: At<'_>) {
+    generic_update(meta, old);
     standard_finalizers(meta);
 }
 
-pub fn plain_updated(meta: At<'_>, old: At<'_>) {
+pub fn generic_update(meta: At<'_>, old: At<'_>) {
     let finalizers = meta.at("finalizers");
     if old.at("deletionTimestamp").is_set() {
         let before: Vec<&str> = old.at("finalizers").texts().collect();
@@ -91,19 +91,19 @@ pub fn plain_updated(meta: At<'_>, old: At<'_>) {
         meta.at("generation").invalid_as(meta.at("generation").int(), "must not be decremented");
     }
     for name in ["name", "namespace"] {
-        meta.at(name).unchanged(old.at(name));
+        meta.at(name).immutable(old.at(name));
     }
     // An update may omit the fields that the server has set, and cannot clear them.
     for name in ["uid", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         let is_kept = name == "deletionTimestamp" && old.at(name).is_set();
         if meta.at(name).is_set() && !is_kept {
-            meta.at(name).unchanged(old.at(name));
+            meta.at(name).immutable(old.at(name));
         }
     }
     labels(meta.at("labels"));
     annotations(meta.at("annotations"));
-    owners(meta.at("ownerReferences"));
-    managers(meta.at("managedFields"));
+    owner_references(meta.at("ownerReferences"));
+    managed_fields(meta.at("managedFields"));
 }
 
 fn standard_finalizers(meta: At<'_>) {
@@ -121,16 +121,16 @@ pub fn standard_finalizer(finalizer: At<'_>) {
 }
 
 pub fn label_name(at: At<'_>) {
-    at.checked(formats::qualified_name);
+    at.check_format(formats::qualified_name);
 }
 
 pub fn labels(at: At<'_>) {
     for (key, value) in at.value.as_object().into_iter().flatten() {
-        for fault in formats::qualified_name(key) {
-            at.invalid_as(key.as_str(), &fault);
+        for error in formats::qualified_name(key) {
+            at.invalid_as(key.as_str(), &error);
         }
-        for fault in formats::label_value(value.as_str().unwrap_or("")) {
-            at.invalid_as(value.clone(), &fault);
+        for error in formats::label_value(value.as_str().unwrap_or("")) {
+            at.invalid_as(value.clone(), &error);
         }
     }
 }
@@ -139,9 +139,9 @@ pub fn annotations(at: At<'_>) {
     let mut size = 0;
     for (key, value) in at.value.as_object().into_iter().flatten() {
         let is_plain = key.bytes().all(|byte| !byte.is_ascii_uppercase());
-        let faults = if is_plain { formats::qualified_name(key) } else { formats::qualified_name(&key.to_lowercase()) };
-        for fault in faults {
-            at.invalid_as(key.as_str(), &fault);
+        let errors = if is_plain { formats::qualified_name(key) } else { formats::qualified_name(&key.to_lowercase()) };
+        for error in errors {
+            at.invalid_as(key.as_str(), &error);
         }
         size += key.len() + value.as_str().map_or(0, str::len);
     }
@@ -150,7 +150,7 @@ pub fn annotations(at: At<'_>) {
     }
 }
 
-fn owners(at: At<'_>) {
+fn owner_references(at: At<'_>) {
     let mut controller = String::new();
     for owner in at.items() {
         // Upstream's field paths omit the index of the owner reference.
@@ -180,7 +180,7 @@ fn owners(at: At<'_>) {
     }
 }
 
-fn managers(at: At<'_>) {
+fn managed_fields(at: At<'_>) {
     for entry in at.items() {
         let operation = entry.at("operation");
         if !["Apply", "Update"].contains(&operation.text()) {
@@ -208,11 +208,11 @@ pub fn field_manager(at: At<'_>) {
 
 /// Label selector checks that are relaxed because the old object already violates them.
 #[derive(Clone, Copy, Default)]
-pub struct Leniency {
+pub struct Options {
     pub invalid_values: bool,
 }
 
-pub fn label_selector(at: At<'_>, leniency: Leniency) {
+pub fn label_selector(at: At<'_>, options: Options) {
     if !at.is_set() {
         return;
     }
@@ -233,9 +233,9 @@ pub fn label_selector(at: At<'_>, leniency: Leniency) {
             _ => requirement.at("operator").invalid("not a valid selector operator"),
         }
         label_name(requirement.at("key"));
-        if !leniency.invalid_values {
+        if !options.invalid_values {
             for value in values.items() {
-                value.checked(formats::label_value);
+                value.check_format(formats::label_value);
             }
         }
     }
@@ -272,9 +272,9 @@ pub fn conditions(at: At<'_>) {
         if condition.at("observedGeneration").int() < 0 {
             condition.at("observedGeneration").invalid("must be greater than or equal to zero");
         }
-        condition.at("lastTransitionTime").need();
+        condition.at("lastTransitionTime").require();
         let reason = condition.at("reason");
-        if reason.need() {
+        if reason.require() {
             reason.each(condition_reason(reason.text()));
             if reason.len() > 1 << 10 {
                 reason.too_long(1 << 10);
@@ -286,13 +286,13 @@ pub fn conditions(at: At<'_>) {
     }
 }
 
-fn condition_reason(text: &str) -> Faults {
+fn condition_reason(text: &str) -> Messages {
     let is_inner = |c: char| c.is_ascii_alphanumeric() || "_,:".contains(c);
     let is_ok = text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
         && text.chars().all(is_inner);
     if is_ok {
-        return Faults::new();
+        return Messages::new();
     }
     vec![formats::pattern(
         "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_'",

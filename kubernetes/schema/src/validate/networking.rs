@@ -9,8 +9,8 @@ use crate::ObjectExt;
 
 fn metadata(object: At<'_>, old: Option<At<'_>>, is_namespaced: bool, name: meta::Name) {
     match old {
-        Some(old) => meta::updated(object.at("metadata"), old.at("metadata")),
-        None => meta::created(object.at("metadata"), is_namespaced, name),
+        Some(old) => meta::update(object.at("metadata"), old.at("metadata")),
+        None => meta::create(object.at("metadata"), is_namespaced, name),
     }
 }
 
@@ -18,16 +18,16 @@ pub fn network_policy(policy: At<'_>, old: Option<At<'_>>) {
     metadata(policy, old, true, formats::dns_subdomain);
     let spec = policy.at("spec");
     let before = old.map(|old| old.at("spec").value);
-    let leniency = meta::Leniency {
+    let options = meta::Options {
         invalid_values: before.is_some_and(|before| meta::has_invalid_values(before.get("podSelector"))),
     };
-    let blocks: Vec<&str> = before.map(blocks_of).unwrap_or_default();
-    meta::label_selector(spec.at("podSelector"), leniency);
+    let blocks: Vec<&str> = before.map(ip_blocks).unwrap_or_default();
+    meta::label_selector(spec.at("podSelector"), options);
     for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
         for rule in spec.at(direction).items() {
             rule.at("ports").items().for_each(port);
             for peer in rule.at(peers).items() {
-                self::peer(peer, leniency, &blocks);
+                self::peer(peer, options, &blocks);
             }
         }
     }
@@ -40,7 +40,7 @@ pub fn network_policy(policy: At<'_>, old: Option<At<'_>>) {
     }
 }
 
-fn blocks_of(spec: &Value) -> Vec<&str> {
+fn ip_blocks(spec: &Value) -> Vec<&str> {
     let peers = [("/ingress", "/from"), ("/egress", "/to")]
         .into_iter()
         .flat_map(|(rules, peers)| spec.items(rules).iter().flat_map(move |rule| rule.items(peers)));
@@ -79,13 +79,13 @@ fn port(at: At<'_>) {
     }
 }
 
-fn peer(at: At<'_>, leniency: meta::Leniency, old: &[&str]) {
+fn peer(at: At<'_>, options: meta::Options, old: &[&str]) {
     let block = at.at("ipBlock");
     let mut count = 0;
     for selector in [at.at("podSelector"), at.at("namespaceSelector")].into_iter().filter(|selector| selector.is_set())
     {
         count += 1;
-        meta::label_selector(selector, leniency);
+        meta::label_selector(selector, options);
     }
     if block.is_set() {
         count += 1;
@@ -100,14 +100,14 @@ fn peer(at: At<'_>, leniency: meta::Leniency, old: &[&str]) {
 
 fn ip_block(at: At<'_>, old: &[&str]) {
     let network = at.at("cidr");
-    if !network.need() {
+    if !network.require() {
         return;
     }
-    ip::legacy_network(network, network.text(), old);
-    let Some((address, length)) = ip::parse_network(network.text()) else { return };
+    ip::legacy_cidr(network, network.text(), old);
+    let Some((address, length)) = ip::parse_cidr(network.text()) else { return };
     for except in at.at("except").items() {
-        ip::legacy_network(except, except.text(), old);
-        let Some((inner, inner_length)) = ip::parse_network(except.text()) else { continue };
+        ip::legacy_cidr(except, except.text(), old);
+        let Some((inner, inner_length)) = ip::parse_cidr(except.text()) else { continue };
         let is_inside =
             inner.is_ipv4() == address.is_ipv4() && ip::masked(inner, length) == ip::masked(address, length);
         if !is_inside || length >= inner_length {
@@ -118,9 +118,9 @@ fn ip_block(at: At<'_>, old: &[&str]) {
 
 pub fn ingress(ingress: At<'_>, old: Option<At<'_>>) {
     if let Some(old) = old {
-        meta::updated(ingress.at("metadata"), old.at("metadata"));
+        meta::update(ingress.at("metadata"), old.at("metadata"));
     }
-    meta::created(ingress.at("metadata"), true, formats::dns_subdomain);
+    meta::create(ingress.at("metadata"), true, formats::dns_subdomain);
     let spec = ingress.at("spec");
     let (rules, default, class) = (spec.at("rules"), spec.at("defaultBackend"), spec.at("ingressClassName"));
     if rules.is_empty() && !default.is_set() {
@@ -139,31 +139,33 @@ pub fn ingress(ingress: At<'_>, old: Option<At<'_>>) {
         }
         let http = rule.at("http");
         if http.is_set() {
-            http.at("paths").need();
+            http.at("paths").require();
             http.at("paths").items().for_each(path);
         }
     }
     let is_secret = |name: &str| name.is_empty() || formats::dns_subdomain(name).is_empty();
-    let had_odd_secret =
+    let had_invalid_secret_name =
         old.is_some_and(|old| old.value.items("/spec/tls").iter().any(|tls| !is_secret(tls.text("/secretName"))));
     for tls in spec.at("tls").items() {
         tls.at("hosts").items().for_each(host);
-        if !had_odd_secret {
-            tls.at("secretName").if_set(formats::dns_subdomain);
+        if !had_invalid_secret_name {
+            tls.at("secretName").check_format_if_set(formats::dns_subdomain);
         }
     }
     if class.is_set() {
-        class.checked(formats::dns_subdomain);
+        class.check_format(formats::dns_subdomain);
     }
-    let note = ingress.value.annotation("kubernetes.io/ingress.class");
-    if let Some(note) = note.filter(|note| old.is_none() && class.is_set() && *note != class.text()) {
-        let place = ingress.at("annotations").at("kubernetes.io/ingress.class");
-        place.invalid_as(note, "must match `ingressClassName` when both are specified");
+    let annotation = ingress.value.annotation("kubernetes.io/ingress.class");
+    if let Some(annotation) =
+        annotation.filter(|annotation| old.is_none() && class.is_set() && *annotation != class.text())
+    {
+        let field_path = ingress.at("annotations").at("kubernetes.io/ingress.class");
+        field_path.invalid_as(annotation, "must match `ingressClassName` when both are specified");
     }
 }
 
 fn host(at: At<'_>) {
-    at.checked(if at.text().contains('*') { formats::wildcard_subdomain } else { formats::dns_subdomain });
+    at.check_format(if at.text().contains('*') { formats::wildcard_subdomain } else { formats::dns_subdomain });
 }
 
 fn path(at: At<'_>) {
@@ -200,13 +202,13 @@ fn backend(at: At<'_>) {
         (true, false) => return reference(resource),
         (false, true) => {}
     }
-    if service.at("name").need() {
-        service.at("name").checked(formats::dns_label);
+    if service.at("name").require() {
+        service.at("name").check_format(formats::dns_label);
     }
     let (name, number) = (service.at("port").at("name"), service.at("port").at("number"));
     match (!name.is_empty(), !number.is_empty()) {
         (true, true) => at.invalid_as("", "cannot set both port name & port number"),
-        (true, false) => name.checked(formats::port_name),
+        (true, false) => name.check_format(formats::port_name),
         (false, true) => number.within(1, 65535),
         (false, false) => at.required("port name or number is required"),
     }
@@ -214,17 +216,17 @@ fn backend(at: At<'_>) {
 
 fn reference(at: At<'_>) {
     if at.at("apiGroup").is_set() {
-        at.at("apiGroup").checked(formats::dns_subdomain);
+        at.at("apiGroup").check_format(formats::dns_subdomain);
     }
     for name in ["kind", "name"] {
-        if at.at(name).need() {
-            at.at(name).checked(formats::path_segment);
+        if at.at(name).require() {
+            at.at(name).check_format(formats::path_segment);
         }
     }
 }
 
 pub fn ingress_status(ingress: At<'_>, old: At<'_>) {
-    meta::updated(ingress.at("metadata"), old.at("metadata"));
+    meta::update(ingress.at("metadata"), old.at("metadata"));
     let before = old.value.items("/status/loadBalancer/ingress");
     let before: Vec<&str> = before.iter().map(|item| item.text("/ip")).filter(|ip| !ip.is_empty()).collect();
     for item in ingress.at("status").at("loadBalancer").at("ingress").items() {
@@ -233,7 +235,7 @@ pub fn ingress_status(ingress: At<'_>, old: At<'_>) {
         }
         let name = item.at("hostname");
         if !name.is_empty() {
-            name.checked(formats::dns_subdomain);
+            name.check_format(formats::dns_subdomain);
             if ip::parse(name.text()).is_some() {
                 name.invalid("must be a DNS name, not an IP address");
             }
@@ -244,10 +246,10 @@ pub fn ingress_status(ingress: At<'_>, old: At<'_>) {
 pub fn ingress_class(class: At<'_>, old: Option<At<'_>>) {
     let (spec, controller) = (class.at("spec"), class.at("spec").at("controller"));
     if let Some(old) = old {
-        meta::updated(class.at("metadata"), old.at("metadata"));
-        controller.unchanged_text(old.at("spec").at("controller"));
+        meta::update(class.at("metadata"), old.at("metadata"));
+        controller.immutable_string(old.at("spec").at("controller"));
     }
-    meta::created(class.at("metadata"), false, formats::dns_subdomain);
+    meta::create(class.at("metadata"), false, formats::dns_subdomain);
     if controller.len() > 250 {
         controller.too_long(250);
     }
@@ -261,7 +263,7 @@ pub fn ingress_class(class: At<'_>, old: Option<At<'_>>) {
     match scope.text() {
         _ if !scope.is_set() => scope.required(""),
         "Namespace" if !namespace.is_set() => namespace.required("`parameters.scope` is set to 'Namespace'"),
-        "Namespace" => namespace.checked(formats::dns_label),
+        "Namespace" => namespace.check_format(formats::dns_label),
         "Cluster" if namespace.is_set() => namespace.forbidden("`parameters.scope` is set to 'Cluster'"),
         "Cluster" => {}
         _ => scope.unsupported(&["Cluster", "Namespace"]),
@@ -279,32 +281,32 @@ pub fn ip_address(address: At<'_>, old: Option<At<'_>>) {
     metadata(address, old, false, name);
     let parent = address.at("spec").at("parentRef");
     if let Some(old) = old {
-        return internal::unchanged(parent, old.at("spec").at("parentRef"), "*networking.k8s.io/v1.ParentReference");
+        return internal::immutable(parent, old.at("spec").at("parentRef"), "*networking.k8s.io/v1.ParentReference");
     }
     if !parent.is_set() {
         return parent.required("");
     }
-    parent.at("group").if_set(formats::dns_subdomain);
+    parent.at("group").check_format_if_set(formats::dns_subdomain);
     for name in ["resource", "name"] {
-        if parent.at(name).need() {
-            parent.at(name).checked(formats::path_segment);
+        if parent.at(name).require() {
+            parent.at(name).check_format(formats::path_segment);
         }
     }
-    parent.at("namespace").if_set(formats::path_segment);
+    parent.at("namespace").check_format_if_set(formats::path_segment);
 }
 
 pub fn service_cidr(range: At<'_>, old: Option<At<'_>>) {
     metadata(range, old, false, formats::dns_subdomain);
     let networks = range.at("spec").at("cidrs");
     if let Some(old) = old {
-        const WHY: &str = "field is immutable";
+        const DETAIL: &str = "field is immutable";
         let before = old.at("spec").at("cidrs");
         if before.len() == networks.len() || (before.len(), networks.len()) == (1, 2) {
             for (new, _) in networks.items().zip(before.texts()).filter(|(new, old)| new.text() != *old) {
-                new.invalid(WHY);
+                new.invalid(DETAIL);
             }
         } else {
-            return networks.invalid_as(networks.value.clone(), WHY);
+            return networks.invalid_as(networks.value.clone(), DETAIL);
         }
         if before.len() == networks.len() {
             return;
@@ -314,13 +316,13 @@ pub fn service_cidr(range: At<'_>, old: Option<At<'_>>) {
         return networks.required("at least one CIDR required");
     }
     if networks.len() > 2 {
-        let shown = internal::shown(range.at("spec").value, "networking.k8s.io/v1.ServiceCIDRSpec");
-        return networks.invalid_text(&shown, "may only hold up to 2 values");
+        let rendered = internal::rendered(range.at("spec").value, "networking.k8s.io/v1.ServiceCIDRSpec");
+        return networks.invalid_text(&rendered, "may only hold up to 2 values");
     }
     networks.items().for_each(|network| {
-        ip::network(network);
+        ip::cidr(network);
     });
-    let families: Vec<bool> = networks.texts().filter_map(ip::parse_network).map(|(ip, _)| ip.is_ipv4()).collect();
+    let families: Vec<bool> = networks.texts().filter_map(ip::parse_cidr).map(|(ip, _)| ip.is_ipv4()).collect();
     if let [a, b] = families.as_slice()
         && a == b
     {
@@ -329,9 +331,9 @@ pub fn service_cidr(range: At<'_>, old: Option<At<'_>>) {
 }
 
 pub fn endpoint_slice(slice: At<'_>, old: Option<At<'_>>) {
-    meta::created(slice.at("metadata"), true, formats::dns_subdomain);
+    meta::create(slice.at("metadata"), true, formats::dns_subdomain);
     let kind = slice.at("addressType");
-    if kind.need() {
+    if kind.require() {
         kind.one_of(&["FQDN", "IPv4", "IPv6"]);
     }
     let ports = slice.at("ports");
@@ -340,7 +342,7 @@ pub fn endpoint_slice(slice: At<'_>, old: Option<At<'_>>) {
     } else {
         let mut names: Vec<&str> = Vec::new();
         for port in ports.items() {
-            port.at("name").if_set(formats::dns_label);
+            port.at("name").check_format_if_set(formats::dns_label);
             if names.contains(&port.at("name").text()) {
                 port.at("name").duplicate();
             }
@@ -351,7 +353,7 @@ pub fn endpoint_slice(slice: At<'_>, old: Option<At<'_>>) {
                 port.at("protocol").required("");
             }
             if port.at("appProtocol").is_set() {
-                port.at("appProtocol").checked(formats::qualified_name);
+                port.at("appProtocol").check_format(formats::qualified_name);
             }
         }
     }
@@ -364,7 +366,7 @@ pub fn endpoint_slice(slice: At<'_>, old: Option<At<'_>>) {
         }
     }
     if let Some(old) = old {
-        kind.unchanged_text(old.at("addressType"));
+        kind.immutable_string(old.at("addressType"));
     }
 }
 
@@ -391,7 +393,7 @@ fn endpoint(at: At<'_>, kind: &str) {
         ip::endpoint_address(address);
     }
     if at.at("nodeName").is_set() {
-        at.at("nodeName").checked(formats::dns_subdomain);
+        at.at("nodeName").check_format(formats::dns_subdomain);
     }
     let topology = at.at("deprecatedTopology");
     if topology.len() > 16 {
@@ -399,7 +401,7 @@ fn endpoint(at: At<'_>, kind: &str) {
     }
     meta::labels(topology);
     if at.at("hostname").is_set() {
-        at.at("hostname").checked(formats::dns_label);
+        at.at("hostname").check_format(formats::dns_label);
     }
     for (list, format) in [("forZones", formats::label_value as meta::Name), ("forNodes", formats::dns_subdomain)] {
         let list = at.at("hints").at(list);
@@ -412,7 +414,7 @@ fn endpoint(at: At<'_>, kind: &str) {
                 name.duplicate();
             }
             seen.push(name.text());
-            name.checked(format);
+            name.check_format(format);
         }
     }
 }

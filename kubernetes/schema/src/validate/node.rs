@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::at::At;
 use super::pod::taint_effect;
-use super::{amounts, formats, ip, meta};
+use super::{formats, ip, meta, resources};
 
 const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
 
@@ -13,15 +13,15 @@ fn taints(at: At<'_>) {
     for taint in at.items() {
         let (key, value, effect) = (taint.at("key"), taint.at("value"), taint.at("effect"));
         meta::label_name(key);
-        let faults = formats::label_value(value.text());
-        if !faults.is_empty() {
-            value.invalid(&faults.join(";"));
+        let errors = formats::label_value(value.text());
+        if !errors.is_empty() {
+            value.invalid(&errors.join(";"));
         }
         taint_effect(effect);
         let this = (effect.text(), key.text());
         if seen.contains(&this) {
-            let shown = super::internal::shown(taint.value, "core/v1.Taint");
-            taint.duplicate_detail(&shown, "taints must be unique by key and effect pair");
+            let rendered = super::internal::rendered(taint.value, "core/v1.Taint");
+            taint.duplicate_detail(&rendered, "taints must be unique by key and effect pair");
             continue;
         }
         seen.push(this);
@@ -29,11 +29,11 @@ fn taints(at: At<'_>) {
 }
 
 fn annotations(metadata: At<'_>) {
-    let note = metadata.at("annotations").at(TAINTS);
-    if note.is_empty() {
+    let annotation = metadata.at("annotations").at(TAINTS);
+    if annotation.is_empty() {
         return;
     }
-    if let Err(error) = serde_json::from_str::<Vec<Value>>(note.text()) {
+    if let Err(error) = serde_json::from_str::<Vec<Value>>(annotation.text()) {
         metadata.at("annotations").invalid_as(TAINTS, &error.to_string());
     }
 }
@@ -41,7 +41,7 @@ fn annotations(metadata: At<'_>) {
 fn status(node: At<'_>) {
     for kind in ["capacity", "allocatable"] {
         for (name, amount) in node.at("status").at(kind).entries() {
-            amounts::amount(amount.under(node.at("status").at(kind), name), name);
+            resources::quantity_value(amount.under(node.at("status").at(kind), name), name);
         }
     }
 }
@@ -49,15 +49,15 @@ fn status(node: At<'_>) {
 fn features(at: At<'_>) {
     let list: Vec<At<'_>> = at.items().collect();
     for (index, feature) in list.iter().enumerate() {
-        let (text, shown) = (feature.text(), super::quote(feature.text()));
+        let (text, rendered) = (feature.text(), super::quote(feature.text()));
         let is_name = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let is_ok = text.starts_with(|c: char| c.is_ascii_uppercase())
             && text.split('/').all(is_name)
             && text.split('/').all(|part| part.starts_with(|c: char| c.is_ascii_alphabetic()));
         if text.len() > 253 {
-            feature.invalid(&format!("invalid feature name {shown}: must be no more than 253 characters"));
+            feature.invalid(&format!("invalid feature name {rendered}: must be no more than 253 characters"));
         } else if !is_ok {
-            feature.invalid(&format!("invalid feature name {shown}: must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters and slashes"));
+            feature.invalid(&format!("invalid feature name {rendered}: must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters and slashes"));
         }
         if let Some(next) = list.get(index + 1) {
             if next.text() == text {
@@ -69,9 +69,9 @@ fn features(at: At<'_>) {
     }
 }
 
-pub fn created(node: At<'_>) {
+pub fn create(node: At<'_>) {
     let (metadata, spec) = (node.at("metadata"), node.at("spec"));
-    meta::created(metadata, false, formats::dns_subdomain);
+    meta::create(metadata, false, formats::dns_subdomain);
     annotations(metadata);
     taints(spec.at("taints").under(metadata, "taints"));
     status(node);
@@ -82,7 +82,7 @@ pub fn created(node: At<'_>) {
     features(node.at("status").at("declaredFeatures"));
     let networks = spec.at("podCIDRs");
     for network in networks.items() {
-        ip::legacy_network(network, network.text(), &[]);
+        ip::legacy_cidr(network, network.text(), &[]);
     }
     let addresses = || networks.texts().map(|text| text.split('/').next().unwrap_or(""));
     if networks.len() > 1 && (networks.len() > 2 || !ip::is_dual_stack(addresses())) {
@@ -90,28 +90,28 @@ pub fn created(node: At<'_>) {
     }
 }
 
-pub fn updated(node: At<'_>, old: At<'_>) {
+pub fn update(node: At<'_>, old: At<'_>) {
     let (metadata, spec, before) = (node.at("metadata"), node.at("spec"), old.at("spec"));
-    meta::updated(metadata, old.at("metadata"));
+    meta::update(metadata, old.at("metadata"));
     annotations(metadata);
     status(node);
     features(node.at("status").at("declaredFeatures"));
     let mut seen: Vec<&Value> = Vec::new();
     for address in node.at("status").at("addresses").items() {
         if seen.contains(&address.value) {
-            address.duplicate_text(&super::internal::shown(address.value, "core/v1.NodeAddress"));
+            address.duplicate_text(&super::internal::rendered(address.value, "core/v1.NodeAddress"));
         }
         seen.push(address.value);
     }
     let networks = (spec.at("podCIDRs"), before.at("podCIDRs"));
-    const WHY: &str = "node updates may not change podCIDR except from \"\" to valid";
+    const DETAIL: &str = "node updates may not change podCIDR except from \"\" to valid";
     if !networks.1.is_empty() {
         if networks.0.len() == networks.1.len() {
             for _ in networks.0.texts().zip(networks.1.texts()).filter(|(new, old)| new != old) {
-                networks.0.forbidden(WHY);
+                networks.0.forbidden(DETAIL);
             }
         } else {
-            networks.0.forbidden(WHY);
+            networks.0.forbidden(DETAIL);
         }
     }
     let provider = spec.at("providerID");
@@ -125,18 +125,18 @@ pub fn updated(node: At<'_>, old: At<'_>) {
 }
 
 pub fn namespace(namespace: At<'_>) {
-    meta::created(namespace.at("metadata"), false, formats::dns_label);
+    meta::create(namespace.at("metadata"), false, formats::dns_label);
     let finalizers = namespace.at("spec").at("finalizers");
     for finalizer in finalizers.items() {
         let at = finalizers.with(finalizer.value);
-        at.checked(formats::qualified_name);
+        at.check_format(formats::qualified_name);
         meta::standard_finalizer(at);
     }
 }
 
-pub fn namespace_status_updated(namespace: At<'_>, old: At<'_>) {
-    meta::updated(namespace.at("metadata"), old.at("metadata"));
-    let phase = namespace.at("status").at("phase").called("Phase");
+pub fn namespace_status_update(namespace: At<'_>, old: At<'_>) {
+    meta::update(namespace.at("metadata"), old.at("metadata"));
+    let phase = namespace.at("status").at("phase").renamed("Phase");
     if !namespace.at("metadata").at("deletionTimestamp").is_set() {
         if phase.text() != "Active" {
             phase.invalid("may only be 'Active' if `deletionTimestamp` is empty");
@@ -146,10 +146,10 @@ pub fn namespace_status_updated(namespace: At<'_>, old: At<'_>) {
     }
 }
 
-pub fn namespace_finalized(namespace: At<'_>, old: At<'_>) {
-    meta::updated(namespace.at("metadata"), old.at("metadata"));
+pub fn namespace_finalize(namespace: At<'_>, old: At<'_>) {
+    meta::update(namespace.at("metadata"), old.at("metadata"));
     for finalizer in namespace.at("spec").at("finalizers").items() {
-        finalizer.checked(formats::qualified_name);
+        finalizer.check_format(formats::qualified_name);
         meta::standard_finalizer(finalizer);
     }
 }
@@ -160,5 +160,5 @@ pub fn binding(binding: At<'_>) {
     if !["", "Node"].contains(&target.at("kind").text()) {
         target.at("kind").unsupported(&["Node", "<empty>"]);
     }
-    target.at("name").need();
+    target.at("name").require();
 }

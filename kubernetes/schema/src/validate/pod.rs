@@ -4,10 +4,10 @@ mod container;
 mod env;
 mod handler;
 mod mounts;
-mod placement;
+mod options;
 mod projected;
 mod resize;
-mod rules;
+mod scheduling;
 mod security;
 mod status;
 mod update;
@@ -16,23 +16,23 @@ mod volume;
 use serde_json::Value;
 
 use super::at::At;
-use super::{amounts, formats, ip, meta};
+use super::{formats, ip, meta, resources};
 use crate::ObjectExt;
 pub use container::{containers, protocol};
 pub use handler::port;
-pub use placement::{node_selector, taint_effect, tolerations};
-pub use resize::resized;
-pub use rules::{Rules, has_invalid_node_values};
-pub use status::status_updated;
-pub use update::{ephemeral_updated, keep, updated};
-pub use volume::{driver_name, kind_in_messages, path_without_backsteps, source};
+pub use options::{Options, has_invalid_node_values};
+pub use resize::resize;
+pub use scheduling::{node_selector, taint_effect, tolerations};
+pub use status::status_update;
+pub use update::{ephemeral_containers_update, reset_field, update};
+pub use volume::{driver_name, path_without_backsteps, source, source_name_in_errors};
 
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Validates a new pod.
-pub fn created(pod: At<'_>) {
-    let rules = Rules::of_pod(None);
-    whole(pod, &rules);
+pub fn create(pod: At<'_>) {
+    let options = Options::of_pod(None);
+    metadata_and_spec(pod, &options);
     let spec = pod.at("spec");
     if !spec.at("ephemeralContainers").is_empty() {
         spec.at("ephemeralContainers").forbidden("cannot be set on create");
@@ -40,15 +40,15 @@ pub fn created(pod: At<'_>) {
     if !spec.at("nodeName").is_empty() && !spec.at("schedulingGates").is_empty() {
         spec.at("nodeName").forbidden("cannot be set until all schedulingGates have been cleared");
     }
-    security::annotations_agree(pod.at("metadata").at("annotations"), spec);
+    security::annotations_match_fields(pod.at("metadata").at("annotations"), spec);
 }
 
 /// Validates a pod's metadata and spec, on create and on update.
-fn whole(pod: At<'_>, rules: &Rules<'_>) {
+fn metadata_and_spec(pod: At<'_>, options: &Options<'_>) {
     let (metadata, spec_at) = (pod.at("metadata"), pod.at("spec"));
-    meta::created(metadata, true, formats::dns_subdomain);
-    annotations(metadata.at("annotations"), spec_at, rules);
-    spec(spec_at, Some(metadata), rules);
+    meta::create(metadata, true, formats::dns_subdomain);
+    annotations(metadata.at("annotations"), spec_at, options);
+    spec(spec_at, Some(metadata), options);
     if spec_at.at("serviceAccountName").is_empty() {
         for volume in spec_at.at("volumes").items() {
             for source in volume.at("projected").at("sources").items() {
@@ -67,19 +67,19 @@ fn whole(pod: At<'_>, rules: &Rules<'_>) {
 
 /// Validates a workload's pod template. `old` is the template before the update.
 pub fn template(template: At<'_>, old: Option<&Value>) {
-    let rules = Rules::of_template(old);
-    template_by(template, &rules);
+    let options = Options::of_template(old);
+    template_with_options(template, &options);
 }
 
-fn template_by(template: At<'_>, rules: &Rules<'_>) {
+fn template_with_options(template: At<'_>, options: &Options<'_>) {
     let metadata = template.at("metadata");
     // Upstream's field paths for labels and annotations omit `metadata`.
     meta::labels(metadata.at("labels").under(template, "labels"));
-    let notes = metadata.at("annotations").under(template, "annotations");
-    meta::annotations(notes);
-    annotations(notes, template.at("spec"), rules);
-    spec(template.at("spec"), None, rules);
-    security::annotations_agree(metadata.at("annotations"), template.at("spec"));
+    let pod_annotations = metadata.at("annotations").under(template, "annotations");
+    meta::annotations(pod_annotations);
+    annotations(pod_annotations, template.at("spec"), options);
+    spec(template.at("spec"), None, options);
+    security::annotations_match_fields(metadata.at("annotations"), template.at("spec"));
     let ephemeral = template.at("spec").at("ephemeralContainers");
     if !ephemeral.is_empty() {
         ephemeral.forbidden("ephemeral containers not allowed in pod template");
@@ -87,7 +87,7 @@ fn template_by(template: At<'_>, rules: &Rules<'_>) {
 }
 
 /// Validates the pod annotations that Kubernetes interprets.
-fn annotations(at: At<'_>, spec: At<'_>, rules: &Rules<'_>) {
+fn annotations(at: At<'_>, spec: At<'_>, options: &Options<'_>) {
     let mirror = at.key(MIRROR);
     if mirror.is_set() && spec.at("nodeName").is_empty() {
         mirror.invalid("must set spec.nodeName if mirror pod annotation is set");
@@ -99,7 +99,7 @@ fn annotations(at: At<'_>, spec: At<'_>, rules: &Rules<'_>) {
         at.invalid_as("scheduler.alpha.kubernetes.io/tolerations", &error.to_string());
     }
     let cost = at.key("controller.kubernetes.io/pod-deletion-cost");
-    if cost.is_set() && !rules.allows_invalid_deletion_cost && !is_deletion_cost(cost.text()) {
+    if cost.is_set() && !options.allows_invalid_deletion_cost && !is_deletion_cost(cost.text()) {
         cost.invalid("must be a 32bit integer");
     }
     security::annotations(at, spec);
@@ -109,57 +109,57 @@ pub fn is_deletion_cost(text: &str) -> bool {
     (text == "0" || text.starts_with(|c| matches!(c, '-' | '1'..='9'))) && text.parse::<i32>().is_ok()
 }
 
-pub fn spec<'a>(at: At<'a>, metadata: Option<At<'a>>, rules: &Rules<'_>) {
+pub fn spec<'a>(at: At<'a>, metadata: Option<At<'a>>, options: &Options<'_>) {
     let grace = at.at("terminationGracePeriodSeconds");
     if !grace.is_set() {
         grace.required("");
     }
-    let volumes = volume::volumes(at.at("volumes"), metadata, rules);
+    let volumes = volume::volumes(at.at("volumes"), metadata, options);
     let claims: Vec<&str> =
         at.at("resourceClaims").items().map(|claim| claim.at("name").text()).filter(|name| !name.is_empty()).collect();
     resource_claims(at.at("resourceClaims"), metadata);
-    let pod = container::Pod { spec: at, volumes: &volumes, claims: &claims, rules };
+    let pod = container::Pod { spec: at, volumes: &volumes, claims: &claims, options };
     containers(&pod);
     container::init_containers(&pod);
     container::ephemeral_containers(&pod);
-    pod_resources(at, &claims, rules);
-    host_ports(at, rules);
+    pod_resources(at, &claims, options);
+    host_ports(at, options);
     let restart = at.at("restartPolicy");
-    if restart.need() {
+    if restart.require() {
         restart.one_of(&["Always", "OnFailure", "Never"]);
     }
-    if at.at("dnsPolicy").need() {
+    if at.at("dnsPolicy").require() {
         at.at("dnsPolicy").one_of(&["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"]);
     }
     meta::labels(at.at("nodeSelector"));
-    security::of_pod(at, rules);
-    placement::affinity(at.at("affinity"), rules);
+    security::of_pod(at, options);
+    scheduling::affinity(at.at("affinity"), options);
     dns_config(at);
     for gate in at.at("readinessGates").items() {
-        gate.at("conditionType").checked(formats::qualified_name);
+        gate.at("conditionType").check_format(formats::qualified_name);
     }
     scheduling_gates(at.at("schedulingGates"));
-    placement::spread_constraints(at.at("topologySpreadConstraints"), rules);
+    scheduling::spread_constraints(at.at("topologySpreadConstraints"), options);
     security::host_process(at);
-    security::host_users(at, rules);
+    security::host_users(at, options);
     hostname_override(at);
-    at.at("serviceAccountName").if_set(formats::dns_subdomain);
-    at.at("nodeName").if_set(formats::dns_subdomain);
+    at.at("serviceAccountName").check_format_if_set(formats::dns_subdomain);
+    at.at("nodeName").check_format_if_set(formats::dns_subdomain);
     if at.at("activeDeadlineSeconds").is_set() {
         at.at("activeDeadlineSeconds").within(1, i64::from(i32::MAX));
     }
-    at.at("hostname").if_set(formats::dns_label);
-    at.at("subdomain").if_set(formats::dns_label);
+    at.at("hostname").check_format_if_set(formats::dns_label);
+    at.at("subdomain").check_format_if_set(formats::dns_label);
     tolerations(at.at("tolerations"));
     for alias in at.at("hostAliases").items() {
         ip::legacy_address(alias.at("ip"), &[]);
-        alias.at("hostnames").items().for_each(|name| name.checked(formats::dns_subdomain));
+        alias.at("hostnames").items().for_each(|name| name.check_format(formats::dns_subdomain));
     }
-    at.at("priorityClassName").if_set(formats::dns_subdomain);
+    at.at("priorityClassName").check_format_if_set(formats::dns_subdomain);
     if at.at("runtimeClassName").is_set() {
-        at.at("runtimeClassName").checked(formats::dns_subdomain);
+        at.at("runtimeClassName").check_format(formats::dns_subdomain);
     }
-    if at.at("preemptionPolicy").is_set() && at.at("preemptionPolicy").need() {
+    if at.at("preemptionPolicy").is_set() && at.at("preemptionPolicy").require() {
         at.at("preemptionPolicy").one_of(&["PreemptLowerPriority", "Never"]);
     }
     overhead(at.at("overhead"));
@@ -167,7 +167,7 @@ pub fn spec<'a>(at: At<'a>, metadata: Option<At<'a>>, rules: &Rules<'_>) {
     if at.at("schedulingGroup").is_set() {
         let group = at.at("schedulingGroup").at("podGroupName");
         if group.is_set() {
-            group.checked(formats::dns_subdomain);
+            group.check_format(formats::dns_subdomain);
         } else {
             group.invalid_as(Value::Null, "must specify one of: `podGroupName`");
         }
@@ -178,8 +178,8 @@ pub fn spec<'a>(at: At<'a>, metadata: Option<At<'a>>, rules: &Rules<'_>) {
 fn overhead(at: At<'_>) {
     for (name, amount) in at.entries() {
         let amount = amount.under(at.at("limits"), name).as_key(name);
-        amounts::container_resource_name(amount, name);
-        amounts::amount(amount, name);
+        resources::container_resource_name(amount, name);
+        resources::quantity_value(amount, name);
     }
 }
 
@@ -188,7 +188,7 @@ fn resource_claims(at: At<'_>, metadata: Option<At<'_>>) {
     let is_mirror = metadata.is_some_and(|metadata| metadata.at("annotations").at(MIRROR).is_set());
     for claim in at.items() {
         if is_mirror {
-            claim.nowhere().forbidden("static pods do not support resource claims");
+            claim.at_root().forbidden("static pods do not support resource claims");
             continue;
         }
         let name = claim.at("name");
@@ -197,29 +197,29 @@ fn resource_claims(at: At<'_>, metadata: Option<At<'_>>) {
         } else if seen.contains(&name.text()) {
             name.duplicate();
         } else {
-            name.checked(formats::dns_label);
+            name.check_format(formats::dns_label);
             seen.push(name.text());
         }
         let (direct, template) = (claim.at("resourceClaimName"), claim.at("resourceClaimTemplateName"));
-        let shown = || serde_json::json!({"Name": name.text(), "ResourceClaimName": direct.value, "ResourceClaimTemplateName": template.value});
+        let rendered = || serde_json::json!({"Name": name.text(), "ResourceClaimName": direct.value, "ResourceClaimTemplateName": template.value});
         if direct.is_set() && template.is_set() {
             claim.invalid_as(
-                shown(),
+                rendered(),
                 "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
             );
         }
         if !direct.is_set() && !template.is_set() {
-            claim.invalid_as(shown(), "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`");
+            claim.invalid_as(rendered(), "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`");
         }
         for name in [direct, template] {
             if name.is_set() {
-                name.checked(formats::dns_subdomain);
+                name.check_format(formats::dns_subdomain);
             }
         }
     }
 }
 
-fn pod_resources(spec: At<'_>, claims: &[&str], rules: &Rules<'_>) {
+fn pod_resources(spec: At<'_>, claims: &[&str], options: &Options<'_>) {
     let at = spec.at("resources");
     if !at.is_set() {
         return;
@@ -230,38 +230,39 @@ fn pod_resources(spec: At<'_>, claims: &[&str], rules: &Rules<'_>) {
     if at.at("claims").is_set() {
         at.at("claims").forbidden("claims may not be set for Resources at pod-level");
     }
-    amounts::requirements(at, true, claims, rules.amounts());
+    resources::requirements(at, true, claims, options.resources());
     for (name, request) in at.at("requests").entries() {
-        let sum = amounts::of_containers(spec.value, "requests", name);
+        let sum = resources::container_total(spec.value, "requests", name);
         if sum > request.quantity() {
             request.invalid(&format!("must be greater than or equal to aggregate container requests of {sum}"));
         }
     }
-    for (name, limit) in at.at("limits").entries().filter(|(name, _)| amounts::is_huge_page(name)) {
-        let sum = amounts::of_containers(spec.value, "limits", name);
+    for (name, limit) in at.at("limits").entries().filter(|(name, _)| resources::is_huge_page(name)) {
+        let sum = resources::container_total(spec.value, "limits", name);
         if sum > limit.quantity() {
             limit.invalid(&format!("must be greater than or equal to aggregate container limits of {sum}"));
         }
     }
     for (index, container) in spec.at("containers").items().enumerate() {
         for (name, limit) in container.at("resources").at("limits").entries() {
-            let most = at.at("limits").at(name);
-            if most.is_set() && limit.quantity() > most.quantity() {
-                let place = at.at("containers").item(index).key(name).at("limits");
-                place.invalid_as(limit.text(), &format!("must be less than or equal to pod limits of {}", most.text()));
+            let max = at.at("limits").at(name);
+            if max.is_set() && limit.quantity() > max.quantity() {
+                let field_path = at.at("containers").item(index).key(name).at("limits");
+                field_path
+                    .invalid_as(limit.text(), &format!("must be less than or equal to pod limits of {}", max.text()));
             }
         }
     }
 }
 
-fn host_ports(spec: At<'_>, rules: &Rules<'_>) {
+fn host_ports(spec: At<'_>, options: &Options<'_>) {
     if !spec.at("hostNetwork").flag() {
         return;
     }
     for container in spec.at("containers").items() {
         for port in container.at("ports").items() {
             let (host, inside) = (port.at("hostPort"), port.at("containerPort"));
-            if (rules.is_pod || host.int() != 0) && host.int() != inside.int() {
+            if (options.is_pod || host.int() != 0) && host.int() != inside.int() {
                 host.invalid_as(host.int(), "must match `containerPort` when `hostNetwork` is true");
             }
         }
@@ -275,8 +276,8 @@ fn dns_config(spec: At<'_>) {
             return at.required("must provide `dnsConfig` when `dnsPolicy` is None");
         }
         if at.at("nameservers").is_empty() {
-            let why = "must provide at least one DNS nameserver when `dnsPolicy` is None";
-            return at.at("nameservers").required(why);
+            let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
+            return at.at("nameservers").required(detail);
         }
     }
     let (servers, searches) = (at.at("nameservers"), at.at("searches"));
@@ -295,8 +296,8 @@ fn dns_config(spec: At<'_>) {
     }
     for search in searches.items().filter(|search| search.text() != ".") {
         let text = search.text().strip_suffix('.').unwrap_or(search.text());
-        for fault in formats::dns_subdomain_with_underscore(text) {
-            search.invalid_as(text, &fault);
+        for error in formats::dns_subdomain_with_underscore(text) {
+            search.invalid_as(text, &error);
         }
     }
     for option in at.at("options").items().filter(|option| option.at("name").is_empty()) {
@@ -308,8 +309,8 @@ fn scheduling_gates(at: At<'_>) {
     let mut seen: Vec<&str> = Vec::new();
     for gate in at.items() {
         let name = gate.at("name").text();
-        for fault in formats::qualified_name(name) {
-            gate.invalid_as(name, &fault);
+        for error in formats::qualified_name(name) {
+            gate.invalid_as(name, &error);
         }
         if seen.contains(&name) {
             gate.duplicate_as(name, "");
@@ -332,7 +333,7 @@ fn hostname_override(spec: At<'_>) {
     if at.len() > 64 {
         at.too_long(64);
     }
-    at.checked(formats::dns_subdomain);
+    at.check_format(formats::dns_subdomain);
 }
 
 fn operating_system(spec: At<'_>) {
@@ -354,6 +355,6 @@ pub fn all_containers<'a>(spec: At<'a>) -> impl Iterator<Item = At<'a>> {
 }
 
 /// Like [`all_containers`], for a plain JSON value.
-pub fn all_in(spec: &Value) -> impl Iterator<Item = &Value> {
+pub fn all_container_values(spec: &Value) -> impl Iterator<Item = &Value> {
     ["/initContainers", "/containers", "/ephemeralContainers"].into_iter().flat_map(move |kind| spec.items(kind))
 }

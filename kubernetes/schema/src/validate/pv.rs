@@ -3,8 +3,8 @@
 use serde_json::{Map, Value};
 
 use super::at::At;
-use super::pod::{driver_name, kind_in_messages, node_selector, path_without_backsteps, source};
-use super::{amounts, formats, internal, meta, pod, pvc};
+use super::pod::{driver_name, node_selector, path_without_backsteps, source, source_name_in_errors};
+use super::{formats, internal, meta, pod, pvc, resources};
 use crate::ObjectExt;
 
 const KINDS: [&str; 22] = [
@@ -32,8 +32,8 @@ const KINDS: [&str; 22] = [
     "csi",
 ];
 
-pub fn created(volume: At<'_>) {
-    whole(volume, None);
+pub fn create(volume: At<'_>) {
+    metadata_and_spec(volume, None);
     mount_options(volume);
 }
 
@@ -54,14 +54,14 @@ fn mount_options(volume: At<'_>) {
         "azureDisk",
         "photonPersistentDisk",
     ];
-    let note = volume.at("metadata").at("annotations").at("volume.beta.kubernetes.io/mount-options");
-    if note.is_set() && !KINDS.iter().any(|kind| volume.at("spec").at(kind).is_set()) {
-        note.forbidden("may not specify mount options for this volume type");
+    let annotation = volume.at("metadata").at("annotations").at("volume.beta.kubernetes.io/mount-options");
+    if annotation.is_set() && !KINDS.iter().any(|kind| volume.at("spec").at(kind).is_set()) {
+        annotation.forbidden("may not specify mount options for this volume type");
     }
 }
 
-fn whole(volume: At<'_>, old: Option<&Value>) {
-    meta::created(volume.at("metadata"), false, formats::dns_subdomain);
+fn metadata_and_spec(volume: At<'_>, old: Option<&Value>) {
+    meta::create(volume.at("metadata"), false, formats::dns_subdomain);
     spec(volume.at("spec"), volume.at("metadata").at("name").text(), false, old);
 }
 
@@ -77,19 +77,19 @@ pub fn spec(at: At<'_>, name: &str, is_inline: bool, old: Option<&Value>) {
             at.at("csi").required("has to be specified in the context of inline volumes");
         }
     }
-    at.needs(&["accessModes"]);
+    at.require_all(&["accessModes"]);
     pvc::access_modes(at.at("accessModes"));
     if !is_inline {
-        capacity.need();
+        capacity.require();
         if !capacity.at("storage").is_set() || capacity.len() > 1 {
             let empty = Value::Object(Map::new());
-            let shown = if capacity.is_set() { capacity.value } else { &empty };
-            let shown = if capacity.is_set() { super::go_json(shown) } else { "null".to_owned() };
-            capacity.unsupported_as(shown, &["storage"]);
+            let rendered = if capacity.is_set() { capacity.value } else { &empty };
+            let rendered = if capacity.is_set() { super::go_json(rendered) } else { "null".to_owned() };
+            capacity.unsupported_as(rendered, &["storage"]);
         }
         for (_, amount) in capacity.entries() {
-            amounts::basic(amount);
-            amounts::positive(amount);
+            resources::basic_resource(amount);
+            resources::positive(amount);
         }
     }
     let reclaim = at.at("persistentVolumeReclaimPolicy");
@@ -126,7 +126,7 @@ pub fn spec(at: At<'_>, name: &str, is_inline: bool, old: Option<&Value>) {
         if is_inline {
             class.forbidden(INLINE);
         } else {
-            class.checked(formats::dns_subdomain);
+            class.check_format(formats::dns_subdomain);
         }
     }
     if mode.is_set() {
@@ -140,7 +140,7 @@ pub fn spec(at: At<'_>, name: &str, is_inline: bool, old: Option<&Value>) {
         if attributes.is_empty() {
             attributes.required("an empty string is disallowed");
         } else {
-            attributes.checked(formats::dns_subdomain);
+            attributes.check_format(formats::dns_subdomain);
         }
         if !at.at("csi").is_set() {
             at.at("csi").required("has to be specified when using volumeAttributesClassName");
@@ -156,13 +156,13 @@ fn sources(spec: At<'_>, name: &str, has_affinity: bool) {
             continue;
         }
         if count > 0 && kind != "flexVolume" {
-            at.called(kind_in_messages(kind)).forbidden("may not specify more than 1 volume type");
+            at.renamed(source_name_in_errors(kind)).forbidden("may not specify more than 1 volume type");
             continue;
         }
         count += 1;
         match kind {
             "local" => {
-                if at.at("path").need() {
+                if at.at("path").require() {
                     path_without_backsteps(at.at("path"));
                 }
                 if !has_affinity {
@@ -171,7 +171,7 @@ fn sources(spec: At<'_>, name: &str, has_affinity: bool) {
             }
             "csi" => {
                 driver_name(at.at("driver"));
-                at.needs(&["volumeHandle"]);
+                at.require_all(&["volumeHandle"]);
                 for secret in [
                     "controllerPublishSecretRef",
                     "controllerExpandSecretRef",
@@ -182,11 +182,11 @@ fn sources(spec: At<'_>, name: &str, has_affinity: bool) {
                     if !secret.is_set() {
                         continue;
                     }
-                    if secret.at("name").need() {
-                        secret.at("name").checked(formats::dns_subdomain);
+                    if secret.at("name").require() {
+                        secret.at("name").check_format(formats::dns_subdomain);
                     }
-                    if secret.at("namespace").need() {
-                        secret.at("namespace").checked(formats::dns_label);
+                    if secret.at("namespace").require() {
+                        secret.at("namespace").check_format(formats::dns_label);
                     }
                 }
             }
@@ -198,11 +198,11 @@ fn sources(spec: At<'_>, name: &str, has_affinity: bool) {
     }
 }
 
-pub fn updated(volume: At<'_>, old: At<'_>) {
-    whole(volume, Some(old.value));
+pub fn update(volume: At<'_>, old: At<'_>) {
+    metadata_and_spec(volume, Some(old.value));
     mount_options(volume);
     // Upstream reports these errors twice on update.
-    whole(volume, Some(old.value));
+    metadata_and_spec(volume, Some(old.value));
     let (new, before) = (volume.at("spec"), old.at("spec"));
     let only_sources = |spec: &Value| {
         let sources = KINDS.iter().filter_map(|kind| Some(((*kind).to_owned(), spec.get(kind)?.clone())));
@@ -218,18 +218,18 @@ pub fn updated(volume: At<'_>, old: At<'_>) {
     }
     if source != old_source {
         let difference = internal::difference(&old_source, &source, "core/v1.PersistentVolumeSource");
-        let place = volume.at("spec").at("persistentvolumesource");
-        place.forbidden(&format!("spec.persistentvolumesource is immutable after creation\n{difference}"));
+        let field_path = volume.at("spec").at("persistentvolumesource");
+        field_path.forbidden(&format!("spec.persistentvolumesource is immutable after creation\n{difference}"));
     }
-    new.at("volumeMode").under(volume, "volumeMode").unchanged(before.at("volumeMode"));
+    new.at("volumeMode").under(volume, "volumeMode").immutable(before.at("volumeMode"));
     let affinity = before.at("nodeAffinity");
     if affinity.is_set() && !is_same_affinity(new.at("nodeAffinity").value, affinity.value) {
-        let place = new.at("nodeAffinity").under(volume, "nodeAffinity");
-        let shown = match place.value {
+        let field_path = new.at("nodeAffinity").under(volume, "nodeAffinity");
+        let rendered = match field_path.value {
             Value::Null => "null".to_owned(),
-            value => internal::shown(value, "core/v1.VolumeNodeAffinity"),
+            value => internal::rendered(value, "core/v1.VolumeNodeAffinity"),
         };
-        place.invalid_text(&shown, "field is immutable, except for updating from beta label to GA");
+        field_path.invalid_text(&rendered, "field is immutable, except for updating from beta label to GA");
     }
     let attributes = new.at("volumeAttributesClassName");
     if before.at("volumeAttributesClassName").is_set() && !attributes.is_set() {
@@ -264,6 +264,6 @@ fn is_same_affinity(new: &Value, old: &Value) -> bool {
     }
 }
 
-pub fn status_updated(volume: At<'_>, old: At<'_>) {
-    meta::updated(volume.at("metadata"), old.at("metadata"));
+pub fn status_update(volume: At<'_>, old: At<'_>) {
+    meta::update(volume.at("metadata"), old.at("metadata"));
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::at::{At, quantity};
-use super::{amounts, formats, internal, meta};
+use super::{formats, internal, meta, resources};
 use crate::ObjectExt;
 
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
@@ -11,41 +11,41 @@ pub const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWrite
 
 /// Checks that are relaxed because the old claim already violates them.
 #[derive(Clone, Copy, Default)]
-struct Leniency {
-    selector: meta::Leniency,
+struct Options {
+    selector: meta::Options,
     any_data_source: bool,
 }
 
-impl Leniency {
-    fn of(old: Option<&Value>) -> Leniency {
-        let Some(old) = old else { return Leniency::default() };
+impl Options {
+    fn of(old: Option<&Value>) -> Options {
+        let Some(old) = old else { return Options::default() };
         let has_group =
             |name: &str| old.pointer(&format!("/spec/{name}/apiGroup")).is_some_and(|group| !group.is_null());
-        Leniency {
-            selector: meta::Leniency { invalid_values: meta::has_invalid_values(old.pointer("/spec/selector")) },
+        Options {
+            selector: meta::Options { invalid_values: meta::has_invalid_values(old.pointer("/spec/selector")) },
             any_data_source: has_group("dataSource") || has_group("dataSourceRef"),
         }
     }
 }
 
-pub fn created(claim: At<'_>) {
-    whole(claim, Leniency::default());
+pub fn create(claim: At<'_>) {
+    metadata_and_spec(claim, Options::default());
 }
 
-fn whole(claim: At<'_>, leniency: Leniency) {
-    meta::created(claim.at("metadata"), true, formats::dns_subdomain);
-    spec(claim.at("spec"), leniency);
+fn metadata_and_spec(claim: At<'_>, options: Options) {
+    meta::create(claim.at("metadata"), true, formats::dns_subdomain);
+    spec(claim.at("spec"), options);
 }
 
 /// Validates the claim template of an ephemeral volume.
 pub fn template(at: At<'_>) {
     meta::template_metadata(at.at("metadata"));
-    spec(at.at("spec"), Leniency::default());
+    spec(at.at("spec"), Options::default());
 }
 
 /// Validates the spec of a StatefulSet's volume claim template.
-pub fn spec_created(at: At<'_>) {
-    spec(at, Leniency::default());
+pub fn spec_create(at: At<'_>) {
+    spec(at, Options::default());
 }
 
 pub fn access_modes(at: At<'_>) {
@@ -58,30 +58,30 @@ pub fn access_modes(at: At<'_>) {
     }
 }
 
-fn spec(at: At<'_>, leniency: Leniency) {
+fn spec(at: At<'_>, options: Options) {
     if at.at("accessModes").is_empty() {
         at.at("accessModes").required("at least 1 access mode is required");
     }
-    meta::label_selector(at.at("selector"), leniency.selector);
+    meta::label_selector(at.at("selector"), options.selector);
     access_modes(at.at("accessModes"));
     let size = at.at("resources").at("requests").at("storage");
-    let shown = at.at("resources").key("storage").with(size.value);
+    let rendered = at.at("resources").key("storage").with(size.value);
     if !size.is_set() {
-        shown.required("");
+        rendered.required("");
     } else {
-        amounts::positive(shown);
+        resources::positive(rendered);
     }
-    at.at("storageClassName").if_set(formats::dns_subdomain);
+    at.at("storageClassName").check_format_if_set(formats::dns_subdomain);
     if at.at("volumeMode").is_set() {
         at.at("volumeMode").one_of(&["Block", "Filesystem"]);
     }
     let (source, reference) = (at.at("dataSource"), at.at("dataSourceRef"));
     for source in [source, reference].into_iter().filter(|source| source.is_set()) {
-        data_source(source, leniency);
+        data_source(source, options);
     }
     let namespace = reference.at("namespace");
     if !namespace.is_empty() {
-        namespace.checked(formats::dns_label);
+        namespace.check_format(formats::dns_label);
         if source.is_set() {
             at.invalid_text("{}", "may not be specified when dataSourceRef.namespace is specified");
         }
@@ -92,30 +92,30 @@ fn spec(at: At<'_>, leniency: Leniency) {
             at.invalid_text("{}", "must match dataSourceRef");
         }
     }
-    at.at("volumeAttributesClassName").if_set(formats::dns_subdomain);
+    at.at("volumeAttributesClassName").check_format_if_set(formats::dns_subdomain);
 }
 
-fn data_source(at: At<'_>, leniency: Leniency) {
-    at.needs(&["name", "kind"]);
+fn data_source(at: At<'_>, options: Options) {
+    at.require_all(&["name", "kind"]);
     let group = at.at("apiGroup");
     if group.is_empty() {
         if at.at("kind").text() != "PersistentVolumeClaim" {
             let kind = at.at("kind").text();
             at.invalid_as(kind, "must be 'PersistentVolumeClaim' when referencing the default apiGroup");
         }
-    } else if !leniency.any_data_source {
-        group.checked(formats::dns_subdomain);
+    } else if !options.any_data_source {
+        group.check_format(formats::dns_subdomain);
     }
 }
 
-pub fn updated(claim: At<'_>, old: At<'_>) {
-    meta::updated(claim.at("metadata"), old.at("metadata"));
-    whole(claim, Leniency::of(Some(old.value)));
+pub fn update(claim: At<'_>, old: At<'_>) {
+    meta::update(claim.at("metadata"), old.at("metadata"));
+    metadata_and_spec(claim, Options::of(Some(old.value)));
     let (new, before) = (claim.at("spec"), old.at("spec"));
     let (mut rest, mut kept) = (new.value.clone(), before.value.clone());
-    let keep = super::pod::keep;
+    let reset_field = super::pod::reset_field;
     if before.at("volumeName").is_empty() {
-        keep(&mut kept, new.value, "volumeName");
+        reset_field(&mut kept, new.value, "volumeName");
     }
     let class = |object: At<'_>| object.value.annotation(CLASS).map(str::to_owned);
     let (old_class, new_class) = (class(old), class(claim));
@@ -125,14 +125,14 @@ pub fn updated(claim: At<'_>, old: At<'_>) {
         && is.value.as_str() == old_class.as_deref()
         && (new_class.is_none() || new_class == old_class);
     if is_moved {
-        keep(&mut rest, before.value, "storageClassName");
+        reset_field(&mut rest, before.value, "storageClassName");
     } else {
         if old_class.clone().unwrap_or_default() != new_class.clone().unwrap_or_default() {
-            let place = claim.at("metadata").at("annotations").at(CLASS);
-            place.invalid_as(new_class.unwrap_or_default(), "field is immutable");
+            let field_path = claim.at("metadata").at("annotations").at(CLASS);
+            field_path.invalid_as(new_class.unwrap_or_default(), "field is immutable");
         }
         if is.is_set() && !was.is_set() && old_class.is_none_or(|class| class == is.text()) {
-            keep(&mut rest, before.value, "storageClassName");
+            reset_field(&mut rest, before.value, "storageClassName");
         }
     }
     let size = |spec: &Value| spec.pointer("/resources/requests/storage").cloned().unwrap_or_default();
@@ -140,7 +140,7 @@ pub fn updated(claim: At<'_>, old: At<'_>) {
         if let Some(requests) = rest.pointer_mut("/resources/requests") {
             requests["storage"] = size(before.value);
         }
-        keep(&mut rest, before.value, "volumeAttributesClassName");
+        reset_field(&mut rest, before.value, "volumeAttributesClassName");
     }
     if rest != kept {
         let difference = internal::difference(&kept, &rest, "core/v1.PersistentVolumeClaimSpec");
@@ -149,10 +149,10 @@ pub fn updated(claim: At<'_>, old: At<'_>) {
     let (new_size, old_size) = (quantity(&size(new.value)), quantity(&size(before.value)));
     let capacity = old.at("status").at("capacity").at("storage").quantity();
     if new_size < old_size && new_size <= capacity {
-        let place = new.at("resources").at("requests").at("storage");
-        place.forbidden("field can not be less than status.capacity");
+        let field_path = new.at("resources").at("requests").at("storage");
+        field_path.forbidden("field can not be less than status.capacity");
     }
-    new.at("volumeMode").under(claim, "volumeMode").unchanged(before.at("volumeMode"));
+    new.at("volumeMode").under(claim, "volumeMode").immutable(before.at("volumeMode"));
     let attributes = new.at("volumeAttributesClassName");
     let is_changed = attributes.value != before.at("volumeAttributesClassName").value;
     if is_changed && old.at("status").at("currentVolumeAttributesClassName").is_set() && attributes.is_empty() {
@@ -163,16 +163,16 @@ pub fn updated(claim: At<'_>, old: At<'_>) {
     }
 }
 
-pub fn status_updated(claim: At<'_>, old: At<'_>) {
-    meta::updated(claim.at("metadata"), old.at("metadata"));
+pub fn status_update(claim: At<'_>, old: At<'_>) {
+    meta::update(claim.at("metadata"), old.at("metadata"));
     let status = claim.at("status");
-    status.at("capacity").entries().for_each(|(_, amount)| amounts::basic(amount));
+    status.at("capacity").entries().for_each(|(_, amount)| resources::basic_resource(amount));
     let key = |at: At<'_>, name: &str| {
         let before = at.count();
-        for fault in formats::qualified_name(name) {
-            at.invalid_as(name, &fault);
+        for error in formats::qualified_name(name) {
+            at.invalid_as(name, &error);
         }
-        if at.count() == before && amounts::is_native(name) && name != "storage" {
+        if at.count() == before && resources::is_native(name) && name != "storage" {
             at.unsupported_as(super::quote(name), &["storage"]);
         }
         at.count() == before
@@ -193,7 +193,7 @@ pub fn status_updated(claim: At<'_>, old: At<'_>) {
     }
     for (name, amount) in status.at("allocatedResources").entries() {
         if key(status.at("allocatedResources"), name) {
-            amounts::basic(amount);
+            resources::basic_resource(amount);
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::amounts::{self, amount, quota_resource_name};
 use super::at::At;
+use super::resources::{self, quantity_value, quota_resource_name};
 use super::{formats, meta};
 use crate::Quantity;
 
@@ -17,34 +17,34 @@ const SCOPES: [&str; 7] = [
     "CrossNamespacePodAffinity",
 ];
 
-fn amounts_of(at: At<'_>) {
+fn resource_list(at: At<'_>) {
     for (name, value) in at.entries() {
         quota_resource_name(value, name);
-        amount(value, name);
+        quantity_value(value, name);
     }
 }
 
 pub fn quota(quota: At<'_>) {
-    meta::created(quota.at("metadata"), true, formats::dns_subdomain);
+    meta::create(quota.at("metadata"), true, formats::dns_subdomain);
     spec(quota.at("spec"));
-    amounts_of(quota.at("status").at("hard"));
-    amounts_of(quota.at("status").at("used"));
+    resource_list(quota.at("status").at("hard"));
+    resource_list(quota.at("status").at("used"));
 }
 
-pub fn quota_updated(quota: At<'_>, old: At<'_>) {
-    meta::updated(quota.at("metadata"), old.at("metadata"));
+pub fn quota_update(quota: At<'_>, old: At<'_>) {
+    meta::update(quota.at("metadata"), old.at("metadata"));
     spec(quota.at("spec"));
     let scopes = |at: At<'_>| -> BTreeSet<String> { at.at("spec").at("scopes").texts().map(str::to_owned).collect() };
     if scopes(quota) != scopes(old) {
-        let place = quota.at("spec").at("scopes");
-        place.invalid_as(place.value.clone(), "field is immutable");
+        let field_path = quota.at("spec").at("scopes");
+        field_path.invalid_as(field_path.value.clone(), "field is immutable");
     }
 }
 
-pub fn quota_status_updated(quota: At<'_>, old: At<'_>) {
-    meta::updated(quota.at("metadata"), old.at("metadata"));
-    amounts_of(quota.at("status").at("hard"));
-    amounts_of(quota.at("status").at("used"));
+pub fn quota_status_update(quota: At<'_>, old: At<'_>) {
+    meta::update(quota.at("metadata"), old.at("metadata"));
+    resource_list(quota.at("status").at("hard"));
+    resource_list(quota.at("status").at("used"));
 }
 
 fn is_valid_for(scope: &str, resource: &str) -> bool {
@@ -58,15 +58,15 @@ fn is_valid_for(scope: &str, resource: &str) -> bool {
 }
 
 fn spec(at: At<'_>) {
-    amounts_of(at.at("hard"));
+    resource_list(at.at("hard"));
     let unfit = |scope: &str| {
         let names = at.at("hard").entries().map(|(name, _)| name);
-        names.filter(|name| amounts::is_quota_resource(name) && !is_valid_for(scope, name)).count()
+        names.filter(|name| resources::is_quota_resource(name) && !is_valid_for(scope, name)).count()
     };
-    let conflicting = |place: At<'_>, has: &dyn Fn(&str) -> bool| {
+    let conflicting = |field_path: At<'_>, has: &dyn Fn(&str) -> bool| {
         for pair in [["BestEffort", "NotBestEffort"], ["NotTerminating", "Terminating"]] {
             if pair.into_iter().all(has) {
-                place.invalid_as(at.at("scopes").value.clone(), "conflicting scopes");
+                field_path.invalid_as(at.at("scopes").value.clone(), "conflicting scopes");
             }
         }
     };
@@ -95,8 +95,8 @@ fn spec(at: At<'_>) {
             scope.invalid("unsupported scope");
         }
         for _ in 0..unfit(scope.text()) {
-            let shown = super::internal::shown(selector.value, "core/v1.ScopeSelector");
-            list.invalid_text(&shown, "unsupported scope applied to resource");
+            let rendered = super::internal::rendered(selector.value, "core/v1.ScopeSelector");
+            list.invalid_text(&rendered, "unsupported scope applied to resource");
         }
         let needs_exists = !["PriorityClass", "VolumeAttributesClass"].contains(&scope.text());
         if needs_exists && SCOPES.contains(&scope.text()) && operator.text() != "Exists" {
@@ -120,12 +120,12 @@ fn spec(at: At<'_>) {
 }
 
 pub fn limit_range(range: At<'_>) {
-    meta::created(range.at("metadata"), true, formats::dns_subdomain);
+    meta::create(range.at("metadata"), true, formats::dns_subdomain);
     let mut kinds: Vec<&str> = Vec::new();
     for limit in range.at("spec").at("limits").items() {
         let kind = limit.at("type");
         let before = kind.count();
-        kind.checked(formats::qualified_name);
+        kind.check_format(formats::qualified_name);
         if kind.count() == before
             && !kind.text().contains('/')
             && !["Pod", "Container", "PersistentVolumeClaim"].contains(&kind.text())
@@ -144,9 +144,9 @@ fn limits(limit: At<'_>, kind: &str) {
     let check = |at: At<'_>| {
         for (name, value) in at.entries() {
             if ["Pod", "Container"].contains(&kind) {
-                amounts::container_resource_name(value, name);
+                resources::container_resource_name(value, name);
             } else {
-                amounts::resource_name(value, name);
+                resources::resource_name(value, name);
             }
         }
     };
@@ -163,8 +163,8 @@ fn limits(limit: At<'_>, kind: &str) {
         check(request);
     }
     if kind == "PersistentVolumeClaim" && !min.at("storage").is_set() && !max.at("storage").is_set() {
-        let why = "either minimum or maximum storage value is required, but neither was provided";
-        limit.at("limits").required(why);
+        let detail = "either minimum or maximum storage value is required, but neither was provided";
+        limit.at("limits").required(detail);
     }
     check(ratio);
     let defaults = if kind == "Pod" { vec![] } else { vec![default, request] };
@@ -186,12 +186,12 @@ fn compare(name: &str, limit: At<'_>, is_pod: bool) {
     let (min, max, ratio) = (of("min"), of("max"), of("maxLimitRequestRatio"));
     let (default, request) = if is_pod { (None, None) } else { (of("default"), of("defaultRequest")) };
     // If `more` exceeds `less`, this reports an error at `field_path` with the value `rendered`.
-    let check = |more: Amount<'_>, less: Amount<'_>, place: Amount<'_>, shown: Amount<'_>, texts: [&str; 2]| {
-        if let (Some(more), Some(less), Some(place), Some(shown)) = (more, less, place, shown)
+    let check = |more: Amount<'_>, less: Amount<'_>, field_path: Amount<'_>, rendered: Amount<'_>, texts: [&str; 2]| {
+        if let (Some(more), Some(less), Some(field_path), Some(rendered)) = (more, less, field_path, rendered)
             && more.1 > less.1
         {
             let [what, than] = texts;
-            place.0.invalid_as(shown.2, &format!("{what} {} is {than} {}", more.2, less.2));
+            field_path.0.invalid_as(rendered.2, &format!("{what} {} is {than} {}", more.2, less.2));
         }
     };
     check(min, max, min, min, ["min value", "greater than max value"]);
@@ -212,7 +212,7 @@ fn compare(name: &str, limit: At<'_>, is_pod: bool) {
         }
     }
     if let (Some(default), Some(request)) = (default, request)
-        && !amounts::is_overcommitted(name)
+        && !resources::is_overcommit_allowed(name)
         && default.1 != request.1
     {
         let (limit, wanted) = (default.2, request.2);

@@ -11,18 +11,18 @@ const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 const TOPOLOGY: &str = "service.kubernetes.io/topology-mode";
 const RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-pub fn created(service: At<'_>) {
-    meta::created(service.at("metadata"), true, formats::dns_label);
-    whole(service, None);
+pub fn create(service: At<'_>) {
+    meta::create(service.at("metadata"), true, formats::dns_label);
+    annotations_and_spec(service, None);
 }
 
 fn is_headless(service: &Value) -> bool {
     matches!(service.items("/spec/clusterIPs"), [address] if address == "None")
 }
 
-fn whole(service: At<'_>, old: Option<&Value>) {
-    let (notes, spec) = (service.at("metadata").at("annotations"), service.at("spec"));
-    let (hints, mode) = (notes.key(HINTS), notes.key(TOPOLOGY));
+fn annotations_and_spec(service: At<'_>, old: Option<&Value>) {
+    let (annotations, spec) = (service.at("metadata").at("annotations"), service.at("spec"));
+    let (hints, mode) = (annotations.key(HINTS), annotations.key(TOPOLOGY));
     if hints.is_set() && mode.is_set() && hints.text() != mode.text() {
         mode.invalid(&format!("must match annotations[{HINTS}] when both are specified"));
     }
@@ -46,7 +46,7 @@ fn whole(service: At<'_>, old: Option<&Value>) {
             if text.is_empty() {
                 name.required("");
             } else {
-                formats::dns_subdomain(text).iter().for_each(|fault| name.invalid_as(text, fault));
+                formats::dns_subdomain(text).iter().for_each(|error| name.invalid_as(text, error));
             }
         }
         _ => {}
@@ -62,7 +62,7 @@ fn whole(service: At<'_>, old: Option<&Value>) {
             ip::endpoint_address(address);
         }
     }
-    if spec.at("type").need() {
+    if spec.at("type").require() {
         spec.at("type").one_of(&["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"]);
     }
     if kind == "ClusterIP" {
@@ -82,7 +82,7 @@ fn whole(service: At<'_>, old: Option<&Value>) {
     let class = spec.at("loadBalancerClass");
     if class.is_set() {
         if kind == "LoadBalancer" {
-            class.checked(formats::qualified_name);
+            class.check_format(formats::qualified_name);
         } else {
             class.forbidden("may only be used when `type` is 'LoadBalancer'");
         }
@@ -99,7 +99,7 @@ fn service_ports(ports: At<'_>) {
                 name.required("");
             }
         } else {
-            name.checked(formats::dns_label);
+            name.check_format(formats::dns_label);
             if names.contains(&name.text()) {
                 name.duplicate();
             }
@@ -109,7 +109,7 @@ fn service_ports(ports: At<'_>) {
         protocol(port.at("protocol"));
         super::pod::port(port.at("targetPort"));
         if port.at("appProtocol").is_set() {
-            port.at("appProtocol").checked(formats::qualified_name);
+            port.at("appProtocol").check_format(formats::qualified_name);
         }
     }
 }
@@ -131,11 +131,11 @@ fn unique_ports(ports: At<'_>) {
         let key = (port.at("protocol").text(), port.at("port").int());
         if seen.contains(&key) {
             // Upstream shows its internal `ServicePort` with only the protocol and port set.
-            let shown = format!(
+            let rendered = format!(
                 "{{\"Name\":\"\",\"Protocol\":\"{}\",\"AppProtocol\":null,\"Port\":{},\"TargetPort\":0,\"NodePort\":0}}",
                 key.0, key.1
             );
-            port.duplicate_text(&shown);
+            port.duplicate_text(&rendered);
         }
         seen.push(key);
     }
@@ -143,15 +143,15 @@ fn unique_ports(ports: At<'_>) {
 
 fn affinity(spec: At<'_>) {
     let (affinity, config) = (spec.at("sessionAffinity"), spec.at("sessionAffinityConfig"));
-    if affinity.need() {
+    if affinity.require() {
         affinity.one_of(&["ClientIP", "None"]);
     }
     match affinity.text() {
         "ClientIP" => {
             let seconds = config.at("clientIP").at("timeoutSeconds");
-            for place in [config, config.at("clientIP"), seconds] {
-                if !place.is_set() {
-                    return place.required("when session affinity type is ClientIP");
+            for field_path in [config, config.at("clientIP"), seconds] {
+                if !field_path.is_set() {
+                    return field_path.required("when session affinity type is ClientIP");
                 }
             }
             if !(1..=86400).contains(&seconds.int()) {
@@ -225,27 +225,27 @@ pub fn cluster_ips(service: At<'_>, old: Option<&Value>) {
 
 fn source_ranges(service: At<'_>, old: Option<&Value>) {
     let spec = service.at("spec");
-    let is_balanced = spec.at("type").text() == "LoadBalancer";
-    let list = spec.at("loadBalancerSourceRanges").called("LoadBalancerSourceRanges");
-    let note = service.at("metadata").at("annotations").key(RANGES);
+    let is_load_balancer = spec.at("type").text() == "LoadBalancer";
+    let list = spec.at("loadBalancerSourceRanges").renamed("LoadBalancerSourceRanges");
+    let annotation = service.at("metadata").at("annotations").key(RANGES);
     const ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
     if !list.is_empty() {
-        if !is_balanced {
+        if !is_load_balancer {
             list.forbidden(ONLY);
         }
         let before = old.map(|old| old.items("/spec/loadBalancerSourceRanges")).unwrap_or_default();
         let before: Vec<&str> = before.iter().filter_map(Value::as_str).map(str::trim).collect();
         for range in list.items() {
-            ip::legacy_network(range, range.text().trim(), &before);
+            ip::legacy_cidr(range, range.text().trim(), &before);
         }
-    } else if note.is_set() {
-        if !is_balanced {
-            note.forbidden(ONLY);
+    } else if annotation.is_set() {
+        if !is_load_balancer {
+            annotation.forbidden(ONLY);
         }
-        let is_old = old.and_then(|old| old.annotation(RANGES)) == Some(note.text());
-        if !is_old && !note.text().trim().is_empty() {
-            for range in note.text().split(',') {
-                ip::legacy_network(note, range.trim(), &[]);
+        let is_old = old.and_then(|old| old.annotation(RANGES)) == Some(annotation.text());
+        if !is_old && !annotation.text().trim().is_empty() {
+            for range in annotation.text().split(',') {
+                ip::legacy_cidr(annotation, range.trim(), &[]);
             }
         }
     }
@@ -264,14 +264,14 @@ fn traffic(spec: At<'_>) {
         if !external.is_empty() {
             external.invalid("may only be set for externally-accessible services");
         }
-    } else if external.need() {
+    } else if external.require() {
         external.one_of(&["Cluster", "Local"]);
     }
     if !needs_health_check(spec.value) {
         if !check.is_empty() {
             check.invalid("may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'");
         }
-    } else if check.need() {
+    } else if check.require() {
         check.within(1, 65535);
     }
     let internal = spec.at("internalTrafficPolicy");
@@ -285,17 +285,17 @@ fn traffic(spec: At<'_>) {
     }
 }
 
-pub fn updated(service: At<'_>, old: At<'_>) {
-    meta::updated(service.at("metadata"), old.at("metadata"));
+pub fn update(service: At<'_>, old: At<'_>) {
+    meta::update(service.at("metadata"), old.at("metadata"));
     let (spec, before) = (service.at("spec"), old.at("spec"));
     let kinds = [spec.at("type").text(), before.at("type").text()];
     let headless = [is_headless(service.value), is_headless(old.value)];
     if !kinds.contains(&"ExternalName") {
         if headless != [true, true] {
-            addresses_kept(spec, before);
+            cluster_ips_update(spec, before);
         }
         if headless == [false, false] {
-            families_kept(spec, before);
+            ip_families_update(spec, before);
         }
     }
     let class = spec.at("loadBalancerClass");
@@ -304,7 +304,7 @@ pub fn updated(service: At<'_>, old: At<'_>) {
     }
     if class.is_set() {
         if kinds[0] == "LoadBalancer" {
-            class.checked(formats::qualified_name);
+            class.check_format(formats::qualified_name);
         } else {
             class.forbidden("may only be used when `type` is 'LoadBalancer'");
         }
@@ -316,12 +316,12 @@ pub fn updated(service: At<'_>, old: At<'_>) {
     {
         check.forbidden("field is immutable");
     }
-    whole(service, Some(old.value));
+    annotations_and_spec(service, Some(old.value));
 }
 
 const SET_ONCE: &str = "may not change once set";
 
-fn addresses_kept(spec: At<'_>, before: At<'_>) {
+fn cluster_ips_update(spec: At<'_>, before: At<'_>) {
     let (new, old) = (spec.at("clusterIPs"), before.at("clusterIPs"));
     let all = if new.is_set() { new.value.clone() } else { Value::Null };
     if new.len() == old.len() {
@@ -342,7 +342,7 @@ fn addresses_kept(spec: At<'_>, before: At<'_>) {
     }
 }
 
-fn families_kept(spec: At<'_>, before: At<'_>) {
+fn ip_families_update(spec: At<'_>, before: At<'_>) {
     let (new, old) = (spec.at("ipFamilies"), before.at("ipFamilies"));
     let (first, addresses) = (new.item(0), spec.at("clusterIPs"));
     if new.len() == old.len() {
@@ -363,8 +363,8 @@ fn families_kept(spec: At<'_>, before: At<'_>) {
     }
 }
 
-pub fn status_updated(service: At<'_>, old: At<'_>) {
-    meta::updated(service.at("metadata"), old.at("metadata"));
+pub fn status_update(service: At<'_>, old: At<'_>) {
+    meta::update(service.at("metadata"), old.at("metadata"));
     let before = old.at("status").at("loadBalancer");
     load_balancer(service.at("status").at("loadBalancer"), before, service.at("spec").at("type").text());
 }
@@ -389,7 +389,7 @@ fn load_balancer(at: At<'_>, before: At<'_>, kind: &str) {
             (false, true) => {}
         }
         if !name.is_empty() {
-            name.checked(formats::dns_subdomain);
+            name.check_format(formats::dns_subdomain);
             if ip::parse(name.text()).is_some() {
                 name.invalid("must be a DNS name, not an IP address");
             }
@@ -399,9 +399,9 @@ fn load_balancer(at: At<'_>, before: At<'_>, kind: &str) {
 
 pub fn endpoints(endpoints: At<'_>, old: Option<At<'_>>) {
     if let Some(old) = old {
-        meta::updated(endpoints.at("metadata"), old.at("metadata"));
+        meta::update(endpoints.at("metadata"), old.at("metadata"));
     }
-    meta::created(endpoints.at("metadata"), true, formats::dns_subdomain);
+    meta::create(endpoints.at("metadata"), true, formats::dns_subdomain);
     let subsets = endpoints.at("subsets");
     // Unchanged subsets are not validated again.
     if old.is_some_and(|old| old.at("subsets").value == subsets.value) {
@@ -414,21 +414,21 @@ pub fn endpoints(endpoints: At<'_>, old: Option<At<'_>>) {
         }
         for address in lists.into_iter().flat_map(At::items) {
             ip::legacy_address(address.at("ip"), &[]);
-            address.at("hostname").if_set(formats::dns_label);
+            address.at("hostname").check_format_if_set(formats::dns_label);
             if address.at("nodeName").is_set() {
-                address.at("nodeName").checked(formats::dns_subdomain);
+                address.at("nodeName").check_format(formats::dns_subdomain);
             }
             ip::endpoint_address(address.at("ip"));
         }
         let ports = subset.at("ports");
         for port in ports.items() {
-            if !port.at("name").is_empty() || (ports.len() > 1 && port.at("name").need()) {
-                port.at("name").checked(formats::dns_label);
+            if !port.at("name").is_empty() || (ports.len() > 1 && port.at("name").require()) {
+                port.at("name").check_format(formats::dns_label);
             }
             port.at("port").within(1, 65535);
             protocol(port.at("protocol"));
             if port.at("appProtocol").is_set() {
-                port.at("appProtocol").checked(formats::qualified_name);
+                port.at("appProtocol").check_format(formats::qualified_name);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Validation of signer names and ClusterTrustBundle names.
 
 use super::at::At;
-use super::formats::{self, Faults};
+use super::formats::{self, Messages};
 use super::quote;
 
 pub fn is_kubernetes(name: &str) -> bool {
@@ -11,7 +11,7 @@ pub fn is_kubernetes(name: &str) -> bool {
 
 /// Validates a signer name such as `example.com/signer-name`.
 pub fn signer_name(at: At<'_>) {
-    if !at.need() {
+    if !at.require() {
         return;
     }
     let Some((domain, path)) = at.text().split_once('/').filter(|(_, path)| !path.contains('/')) else {
@@ -20,10 +20,10 @@ pub fn signer_name(at: At<'_>) {
     if domain.len() > 253 {
         at.too_long(253);
     }
-    let labels = |text: &'_ str, format: fn(&str) -> Faults| {
+    let labels = |text: &'_ str, format: fn(&str) -> Messages| {
         if let Some(label) = text.split('.').find(|label| !format(label).is_empty()) {
-            for fault in format(label) {
-                at.invalid_as(text, &format!("validating label {}: {fault}", quote(label)));
+            for error in format(label) {
+                at.invalid_as(text, &format!("validating label {}: {error}", quote(label)));
             }
         }
     };
@@ -38,7 +38,7 @@ pub fn signer_name(at: At<'_>) {
 }
 
 /// Validates a ClusterTrustBundle's name, which is prefixed with the signer name if there is one.
-pub fn bundle_name(signer: &str, name: &str) -> Faults {
+pub fn bundle_name(signer: &str, name: &str) -> Messages {
     if signer.is_empty() {
         if name.contains(':') {
             return vec!["ClusterTrustBundle without signer name must not have \":\" in its name".to_owned()];

@@ -5,21 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::at::At;
-use super::{amounts, formats, internal, meta, pod, pv};
+use super::{formats, internal, meta, pod, pv, resources};
 
 const BYTES_MAX: usize = 256 << 10;
 
 fn metadata(object: At<'_>, old: Option<At<'_>>) {
     match old {
-        Some(old) => meta::updated(object.at("metadata"), old.at("metadata")),
-        None => meta::created(object.at("metadata"), false, formats::dns_subdomain),
+        Some(old) => meta::update(object.at("metadata"), old.at("metadata")),
+        None => meta::create(object.at("metadata"), false, formats::dns_subdomain),
     }
 }
 
 fn provisioner(at: At<'_>) {
-    if at.need() {
+    if at.require() {
         let name = at.text().to_lowercase();
-        formats::qualified_name(&name).iter().for_each(|fault| at.invalid_as(name.as_str(), fault));
+        formats::qualified_name(&name).iter().for_each(|error| at.invalid_as(name.as_str(), error));
     }
 }
 
@@ -45,10 +45,10 @@ fn parameters(at: At<'_>, may_be_empty: bool) {
 pub fn class(class: At<'_>, old: Option<At<'_>>) {
     metadata(class, old);
     if let Some(old) = old {
-        class.at("parameters").unchanged(old.at("parameters"));
-        class.at("provisioner").unchanged_text(old.at("provisioner"));
-        class.at("reclaimPolicy").unchanged(old.at("reclaimPolicy"));
-        class.at("volumeBindingMode").unchanged(old.at("volumeBindingMode"));
+        class.at("parameters").immutable(old.at("parameters"));
+        class.at("provisioner").immutable_string(old.at("provisioner"));
+        class.at("reclaimPolicy").immutable(old.at("reclaimPolicy"));
+        class.at("volumeBindingMode").immutable(old.at("volumeBindingMode"));
         return;
     }
     provisioner(class.at("provisioner"));
@@ -70,7 +70,7 @@ pub fn class(class: At<'_>, old: Option<At<'_>>) {
         let mut keys = Term::new();
         for requirement in term.at("matchLabelExpressions").items() {
             let (key, values) = (requirement.at("key"), requirement.at("values"));
-            values.need();
+            values.require();
             let mut seen: Vec<&str> = Vec::new();
             for value in values.items() {
                 if seen.contains(&value.text()) {
@@ -92,20 +92,20 @@ pub fn class(class: At<'_>, old: Option<At<'_>>) {
 
 pub fn attributes_class(class: At<'_>, old: Option<At<'_>>) {
     if let Some(old) = old {
-        meta::updated(class.at("metadata"), old.at("metadata"));
+        meta::update(class.at("metadata"), old.at("metadata"));
         for name in ["driverName", "parameters"] {
             if class.at(name).value != old.at(name).value {
                 class.at(name).forbidden(&format!("updates to {name} are forbidden."));
             }
         }
     }
-    meta::created(class.at("metadata"), false, formats::dns_subdomain);
+    meta::create(class.at("metadata"), false, formats::dns_subdomain);
     provisioner(class.at("driverName"));
     parameters(class.at("parameters"), false);
 }
 
 pub fn attachment(attachment: At<'_>, old: Option<At<'_>>) {
-    meta::created(attachment.at("metadata"), false, formats::dns_subdomain);
+    meta::create(attachment.at("metadata"), false, formats::dns_subdomain);
     let (spec, status) = (attachment.at("spec"), attachment.at("status"));
     pod::driver_name(spec.at("attacher"));
     let source = spec.at("source");
@@ -121,7 +121,7 @@ pub fn attachment(attachment: At<'_>, old: Option<At<'_>>) {
         }
         (true, false) => pv::spec(inline, "", true, None),
     }
-    spec.at("nodeName").checked(formats::dns_subdomain);
+    spec.at("nodeName").check_format(formats::dns_subdomain);
     let size: usize = status.at("attachmentMetadata").entries().map(|(key, value)| key.len() + value.len()).sum();
     if size > BYTES_MAX {
         status.at("attachmentMetadata").too_long(BYTES_MAX);
@@ -135,21 +135,21 @@ pub fn attachment(attachment: At<'_>, old: Option<At<'_>>) {
         }
     }
     if name.is_set() {
-        name.checked(formats::dns_subdomain);
+        name.check_format(formats::dns_subdomain);
     }
     if let Some(old) = old {
-        internal::unchanged(spec, old.at("spec"), "storage.k8s.io/v1.VolumeAttachmentSpec");
+        internal::immutable(spec, old.at("spec"), "storage.k8s.io/v1.VolumeAttachmentSpec");
     }
 }
 
 pub fn csi_node(node: At<'_>, old: Option<At<'_>>) {
-    meta::created(node.at("metadata"), false, formats::dns_subdomain);
+    meta::create(node.at("metadata"), false, formats::dns_subdomain);
     let mut names: Vec<&str> = Vec::new();
     let drivers = node.at("spec").at("drivers");
     for driver in drivers.items() {
         let (name, id) = (driver.at("name"), driver.at("nodeID"));
         pod::driver_name(name);
-        id.need();
+        id.require();
         if id.len() > 256 {
             id.invalid("must be 256 characters or less");
         }
@@ -167,7 +167,7 @@ pub fn csi_node(node: At<'_>, old: Option<At<'_>>) {
                 driver.duplicate_as(key, "");
             }
             keys.push(key);
-            formats::qualified_name(key).iter().for_each(|fault| driver.invalid_as(key, fault));
+            formats::qualified_name(key).iter().for_each(|error| driver.invalid_as(key, error));
         }
     }
     let without_count = |driver: &Value| {
@@ -178,8 +178,8 @@ pub fn csi_node(node: At<'_>, old: Option<At<'_>>) {
     for before in old.iter().flat_map(|old| old.at("spec").at("drivers").items()) {
         let same = drivers.items().filter(|driver| driver.at("name").text() == before.at("name").text());
         for driver in same.map(|driver| without_count(driver.value)).filter(|new| *new != without_count(before.value)) {
-            let shown = internal::shown(&driver, "storage.k8s.io/v1.CSINodeDriver");
-            drivers.invalid_text(&shown, "field is immutable");
+            let rendered = internal::rendered(&driver, "storage.k8s.io/v1.CSINodeDriver");
+            drivers.invalid_text(&rendered, "field is immutable");
         }
     }
 }
@@ -187,13 +187,13 @@ pub fn csi_node(node: At<'_>, old: Option<At<'_>>) {
 pub fn csi_driver(driver: At<'_>, old: Option<At<'_>>) {
     metadata(driver, old);
     let spec = driver.at("spec");
-    for (name, called) in [
+    for (name, renamed) in [
         ("attachRequired", "attachedRequired"),
         ("podInfoOnMount", "podInfoOnMount"),
         ("storageCapacity", "storageCapacity"),
     ] {
         if !spec.at(name).is_set() {
-            spec.at(called).required("");
+            spec.at(renamed).required("");
         }
     }
     if spec.at("fsGroupPolicy").is_set() {
@@ -231,8 +231,8 @@ pub fn csi_driver(driver: At<'_>, old: Option<At<'_>>) {
         in_secrets.invalid("serviceAccountTokenInSecrets is set but no tokenRequests are specified");
     }
     if let Some(old) = old {
-        spec.at("attachRequired").called("attachedRequired").unchanged(old.at("spec").at("attachRequired"));
-        modes.unchanged(old.at("spec").at("volumeLifecycleModes"));
+        spec.at("attachRequired").renamed("attachedRequired").immutable(old.at("spec").at("attachRequired"));
+        modes.immutable(old.at("spec").at("volumeLifecycleModes"));
     }
 }
 
@@ -240,20 +240,20 @@ pub fn capacity(capacity: At<'_>, old: Option<At<'_>>) {
     let topology = capacity.at("nodeTopology");
     match old {
         Some(old) => {
-            meta::updated(capacity.at("metadata"), old.at("metadata"));
+            meta::update(capacity.at("metadata"), old.at("metadata"));
             // An empty selector matches all nodes and an absent one matches none, so the two differ.
             if topology.value != old.at("nodeTopology").value {
                 topology.invalid_as(topology.value.clone(), "field is immutable");
             }
-            capacity.at("storageClassName").unchanged_text(old.at("storageClassName"));
+            capacity.at("storageClassName").immutable_string(old.at("storageClassName"));
         }
         None => {
-            meta::created(capacity.at("metadata"), true, formats::dns_subdomain);
-            meta::label_selector(topology, meta::Leniency::default());
-            capacity.at("storageClassName").checked(formats::dns_subdomain);
+            meta::create(capacity.at("metadata"), true, formats::dns_subdomain);
+            meta::label_selector(topology, meta::Options::default());
+            capacity.at("storageClassName").check_format(formats::dns_subdomain);
             for name in ["capacity", "maximumVolumeSize"] {
                 if capacity.at(name).is_set() {
-                    amounts::not_negative(capacity.at(name));
+                    resources::not_negative(capacity.at(name));
                 }
             }
         }

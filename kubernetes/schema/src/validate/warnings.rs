@@ -4,11 +4,11 @@ mod paths;
 mod pod;
 
 use super::at::{At, Report};
-use super::{definition, formats, ip};
+use super::{crd, formats, ip};
 use crate::validate::Change;
 
 /// Deprecated node labels, with the warning for each.
-const OLD_LABELS: [(&str, &str); 8] = [
+const DEPRECATED_LABELS: [(&str, &str); 8] = [
     ("beta.kubernetes.io/arch", "deprecated since v1.14; use \"kubernetes.io/arch\" instead"),
     ("beta.kubernetes.io/os", "deprecated since v1.14; use \"kubernetes.io/os\" instead"),
     (
@@ -24,56 +24,59 @@ const OLD_LABELS: [(&str, &str); 8] = [
 
 const STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
-fn old_label(name: &str) -> Option<&'static str> {
-    OLD_LABELS.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
+fn deprecated_label(name: &str) -> Option<&'static str> {
+    DEPRECATED_LABELS.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
 }
 
 /// The warnings collected so far.
 #[derive(Default)]
-struct Notes(Vec<String>);
+struct Warnings(Vec<String>);
 
-impl Notes {
-    fn say(&mut self, text: impl Into<String>) {
+impl Warnings {
+    fn push(&mut self, text: impl Into<String>) {
         self.0.push(text.into());
     }
 
-    fn at(&mut self, place: At<'_>, text: &str) {
-        self.0.push(format!("{}: {text}", place.path()));
+    fn at(&mut self, field_path: At<'_>, text: &str) {
+        self.0.push(format!("{}: {text}", field_path.path()));
     }
 
-    fn address(&mut self, place: At<'_>) {
-        let Some(address) = ip::parse(place.text()) else { return };
-        let text = place.text();
+    fn address(&mut self, field_path: At<'_>) {
+        let Some(address) = ip::parse(field_path.text()) else { return };
+        let text = field_path.text();
         let is_plain = text.parse::<std::net::IpAddr>().is_ok() && !(text.contains(':') && ip::is_ipv4(address));
         if !is_plain {
-            self.at(place, &format!("non-standard IP address {text:?} is invalid: use \"{address}\""));
+            self.at(field_path, &format!("non-standard IP address {text:?} is invalid: use \"{address}\""));
         } else if text.contains(':') && address.to_string() != text {
-            self.at(place, &format!("IPv6 address {text:?} should be in RFC 5952 canonical format (\"{address}\")"));
+            self.at(
+                field_path,
+                &format!("IPv6 address {text:?} should be in RFC 5952 canonical format (\"{address}\")"),
+            );
         }
     }
 
-    fn network(&mut self, place: At<'_>) {
-        let text = place.text();
-        let Some((address, length)) = ip::parse_network(text) else { return };
+    fn network(&mut self, field_path: At<'_>) {
+        let text = field_path.text();
+        let Some((address, length)) = ip::parse_cidr(text) else { return };
         let start = ip::masked(address, length);
         let width = if ip::is_ipv4(address) { 32 } else { 128 };
         if start != address {
             self.at(
-                place,
+                field_path,
                 &format!(
                     "CIDR value {text:?} is ambiguous in this context (should be \"{start}/{length}\" or \"{address}/{width}\"?)"
                 ),
             );
         } else if text.contains(':') && format!("{start}/{length}") != text {
             self.at(
-                place,
+                field_path,
                 &format!("IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{start}/{length}\")"),
             );
         }
     }
 
     /// Warns about quantities with a fractional number of bytes.
-    fn whole_bytes(&mut self, amounts: At<'_>, names: &[&'static str]) {
+    fn fractional_bytes(&mut self, amounts: At<'_>, names: &[&'static str]) {
         for amount in names.iter().map(|name| amounts.key(name)).filter(|amount| amount.is_set()) {
             if amount.quantity().milli_value() % 1000 != 0 {
                 let text = format!("fractional byte value {:?} is invalid, must be an integer", amount.text());
@@ -85,28 +88,28 @@ impl Notes {
     fn node_term(&mut self, term: At<'_>, checks_values: bool) {
         for expression in term.at("matchExpressions").items() {
             let key = expression.at("key");
-            if let Some(text) = old_label(key.text()) {
+            if let Some(text) = deprecated_label(key.text()) {
                 self.at(key, &format!("{} is {text}", key.text()));
             }
             for value in expression.at("values").items().filter(|_| checks_values) {
-                for fault in formats::label_value(value.text()) {
-                    self.at(value, &format!("{} is invalid, {fault}", value.text()));
+                for error in formats::label_value(value.text()) {
+                    self.at(value, &format!("{} is invalid, {error}", value.text()));
                 }
             }
         }
     }
 
     fn claim(&mut self, spec: At<'_>) {
-        self.whole_bytes(spec.at("resources").at("requests"), &["storage"]);
-        self.whole_bytes(spec.at("resources").at("limits"), &["storage"]);
+        self.fractional_bytes(spec.at("resources").at("requests"), &["storage"]);
+        self.fractional_bytes(spec.at("resources").at("limits"), &["storage"]);
     }
 
     fn long_name(&mut self, object: At<'_>, where_used: &str) {
-        let faults = formats::dns_label(object.at("metadata").at("name").text());
-        if !faults.is_empty() {
-            self.say(format!(
+        let errors = formats::dns_label(object.at("metadata").at("name").text());
+        if !errors.is_empty() {
+            self.push(format!(
                 "metadata.name: this is used in {where_used}, which can result in surprising behavior; a DNS label is recommended: [{}]",
-                faults.join(" ")
+                errors.join(" ")
             ));
         }
     }
@@ -117,62 +120,62 @@ impl Change<'_> {
     pub fn warnings(&self) -> Vec<String> {
         let report = Report::default();
         let (new, old) = (report.root(self.new), self.old.map(|old| report.root(old)));
-        let mut notes = Notes::default();
+        let mut warnings = Warnings::default();
         let spec = new.at("spec");
         match (self.resource.plural, self.subresource) {
             ("pods", "status") => {
                 for list in ["podIPs", "hostIPs"] {
-                    new.at("status").at(list).items().for_each(|address| notes.address(address.at("ip")));
+                    new.at("status").at(list).items().for_each(|address| warnings.address(address.at("ip")));
                 }
             }
             ("services" | "ingresses", "status") => {
                 let addresses = new.at("status").at("loadBalancer").at("ingress").items();
                 addresses
                     .filter(|address| !address.at("ip").is_empty())
-                    .for_each(|address| notes.address(address.at("ip")));
+                    .for_each(|address| warnings.address(address.at("ip")));
             }
             (_, subresource) if !subresource.is_empty() => {}
             ("pods", _) if old.is_none() => {
-                notes.long_name(new, "the Pod's hostname");
-                pod::pod(&mut notes, new, false);
+                warnings.long_name(new, "the Pod's hostname");
+                pod::pod(&mut warnings, new, false);
             }
-            ("podtemplates", _) => template(&mut notes, new, new.at("template"), old),
+            ("podtemplates", _) => template(&mut warnings, new, new.at("template"), old),
             ("deployments" | "replicasets" | "replicationcontrollers", _) => {
                 if old.is_none() {
-                    notes.long_name(new, "Pod names and hostnames");
+                    warnings.long_name(new, "Pod names and hostnames");
                 }
-                template(&mut notes, new, spec.at("template"), old);
+                template(&mut warnings, new, spec.at("template"), old);
             }
-            ("daemonsets", _) => template(&mut notes, new, spec.at("template"), old),
+            ("daemonsets", _) => template(&mut warnings, new, spec.at("template"), old),
             ("statefulsets", _) => {
-                template(&mut notes, new, spec.at("template"), old);
-                spec.at("volumeClaimTemplates").items().for_each(|claim| notes.claim(claim.at("spec")));
+                template(&mut warnings, new, spec.at("template"), old);
+                spec.at("volumeClaimTemplates").items().for_each(|claim| warnings.claim(claim.at("spec")));
                 if spec.at("revisionHistoryLimit").int() < 0 {
                     let text = "a negative value retains all historical revisions; a value >= 0 is recommended";
-                    notes.at(spec.at("revisionHistoryLimit"), text);
+                    warnings.at(spec.at("revisionHistoryLimit"), text);
                 }
             }
-            ("jobs", _) => job(&mut notes, new, spec, old),
+            ("jobs", _) => job(&mut warnings, new, spec, old),
             ("cronjobs", _) => {
-                job(&mut notes, new, spec.at("jobTemplate").at("spec"), old);
+                job(&mut warnings, new, spec.at("jobTemplate").at("spec"), old);
                 if old.is_some() && spec.at("schedule").text().contains("TZ") {
-                    notes.say("cannot use TZ or CRON_TZ in spec.schedule, use timeZone instead, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details");
+                    warnings.push("cannot use TZ or CRON_TZ in spec.schedule, use timeZone instead, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details");
                 }
             }
-            ("services", _) => service(&mut notes, new),
+            ("services", _) => service(&mut warnings, new),
             ("endpoints", _) => {
                 for subset in new.at("subsets").items() {
                     for list in ["addresses", "notReadyAddresses"] {
-                        subset.at(list).items().for_each(|address| notes.address(address.at("ip")));
+                        subset.at(list).items().for_each(|address| warnings.address(address.at("ip")));
                     }
                 }
             }
             ("endpointslices", _) => {
                 if old.is_none() && new.at("addressType").text() == "FQDN" {
-                    notes.say("spec.addressType: FQDN endpoints are deprecated");
+                    warnings.push("spec.addressType: FQDN endpoints are deprecated");
                 }
                 for endpoint in new.at("endpoints").items() {
-                    endpoint.at("addresses").items().for_each(|address| notes.address(address));
+                    endpoint.at("addresses").items().for_each(|address| warnings.address(address));
                 }
             }
             ("networkpolicies", _) => {
@@ -180,8 +183,8 @@ impl Change<'_> {
                     for block in
                         spec.at(rules).items().flat_map(|rule| rule.at(peers).items()).map(|peer| peer.at("ipBlock"))
                     {
-                        notes.network(block.at("cidr"));
-                        block.at("except").items().for_each(|except| notes.network(except));
+                        warnings.network(block.at("cidr"));
+                        block.at("except").items().for_each(|except| warnings.network(except));
                     }
                 }
             }
@@ -190,166 +193,169 @@ impl Change<'_> {
                     && !spec.at("ingressClassName").is_set()
                     && new.at("metadata").at("annotations").key("kubernetes.io/ingress.class").is_set() =>
             {
-                notes.say("annotation \"kubernetes.io/ingress.class\" is deprecated, please use 'spec.ingressClassName' instead");
+                warnings.push("annotation \"kubernetes.io/ingress.class\" is deprecated, please use 'spec.ingressClassName' instead");
             }
             ("nodes", _) => {
                 if spec.at("configSource").is_set() {
-                    notes.at(spec.at("configSource"), "the feature is removed");
+                    warnings.at(spec.at("configSource"), "the feature is removed");
                 }
                 if !spec.at("externalID").is_empty() {
-                    notes.at(spec.at("externalID"), "this field is deprecated, and is unused by Kubernetes");
+                    warnings.at(spec.at("externalID"), "this field is deprecated, and is unused by Kubernetes");
                 }
-                spec.at("podCIDRs").items().for_each(|network| notes.network(network));
+                spec.at("podCIDRs").items().for_each(|network| warnings.network(network));
             }
             ("persistentvolumeclaims", _) => {
-                let note = new.at("metadata").at("annotations").key(STORAGE_CLASS);
-                if note.is_set() {
-                    notes.at(note, "deprecated since v1.8; use \"storageClassName\" attribute instead");
+                let annotation = new.at("metadata").at("annotations").key(STORAGE_CLASS);
+                if annotation.is_set() {
+                    warnings.at(annotation, "deprecated since v1.8; use \"storageClassName\" attribute instead");
                 }
-                notes.claim(spec);
+                warnings.claim(spec);
             }
-            ("persistentvolumes", _) => volume(&mut notes, new),
+            ("persistentvolumes", _) => volume(&mut warnings, new),
             ("serviceaccounts", _) => {
                 const KEY: &str = "kubernetes.io/enforce-mountable-secrets";
-                let note = |at: At<'_>| {
-                    at.value.pointer("/metadata/annotations").is_some_and(|notes| notes.get(KEY).is_some())
+                let annotation = |at: At<'_>| {
+                    at.value.pointer("/metadata/annotations").is_some_and(|warnings| warnings.get(KEY).is_some())
                 };
-                if note(new) && !old.is_some_and(note) {
-                    notes.say(format!("metadata.annotations[{KEY}]: deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets"));
+                if annotation(new) && !old.is_some_and(annotation) {
+                    warnings.push(format!("metadata.annotations[{KEY}]: deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets"));
                 }
             }
             ("runtimeclasses", _) => {
                 let selector = new.at("scheduling").at("nodeSelector");
-                for text in selector.entries().filter_map(|(name, _)| old_label(name)) {
-                    notes.at(selector, text);
+                for text in selector.entries().filter_map(|(name, _)| deprecated_label(name)) {
+                    warnings.at(selector, text);
                 }
             }
             ("storageclasses", _) => {
                 for topology in new.at("allowedTopologies").items() {
                     for key in topology.at("matchLabelExpressions").items().map(|expression| expression.at("key")) {
-                        if let Some(text) = old_label(key.text()) {
-                            notes.at(key, text);
+                        if let Some(text) = deprecated_label(key.text()) {
+                            warnings.at(key, text);
                         }
                     }
                 }
             }
             ("customresourcedefinitions", _) => {
-                let before = self.old.map(definition::unknown_formats).unwrap_or_default();
-                let now = definition::unknown_formats(self.new);
+                let before = self.old.map(crd::unknown_formats).unwrap_or_default();
+                let now = crd::unknown_formats(self.new);
                 for format in now.iter().filter(|format| !before.contains(format)) {
-                    notes.say(format!("unrecognized format {format:?}"));
+                    warnings.push(format!("unrecognized format {format:?}"));
                 }
             }
             ("csidrivers", _) => {
                 let (tokens, hidden) = (spec.at("tokenRequests"), spec.at("serviceAccountTokenInSecrets"));
                 let is_kept = old.is_some_and(|old| old.at("spec").at("tokenRequests").value == tokens.value);
                 if !tokens.is_empty() && !hidden.is_set() && !is_kept {
-                    notes.say("spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes");
+                    warnings.push("spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes");
                 }
             }
-            ("resourcequotas", _) if old.is_none() => quota(&mut notes, spec.at("hard")),
+            ("resourcequotas", _) if old.is_none() => quota(&mut warnings, spec.at("hard")),
             _ => {}
         }
-        notes.0
+        warnings.0
     }
 }
 
 /// Warns about a pod template unless the update leaves the spec and the template unchanged.
-fn template<'a>(notes: &mut Notes, new: At<'a>, template: At<'a>, old: Option<At<'a>>) {
+fn template<'a>(warnings: &mut Warnings, new: At<'a>, template: At<'a>, old: Option<At<'a>>) {
     if old.is_none_or(|old| {
         old.at("spec").value != new.at("spec").value || old.at("template").value != new.at("template").value
     }) {
-        pod::pod(notes, template, true);
+        pod::pod(warnings, template, true);
     }
 }
 
-fn job<'a>(notes: &mut Notes, new: At<'a>, spec: At<'a>, old: Option<At<'a>>) {
+fn job<'a>(warnings: &mut Warnings, new: At<'a>, spec: At<'a>, old: Option<At<'a>>) {
     if old.is_none() {
-        notes.long_name(new, "Pod names and hostnames");
+        warnings.long_name(new, "Pod names and hostnames");
     }
     if old.is_some_and(|old| old.at("spec").value == new.at("spec").value) {
         return;
     }
     let is_indexed = spec.at("completionMode").text() == "Indexed";
     if is_indexed && spec.at("completions").int() > 100_000 && spec.at("parallelism").int() > 10_000 {
-        notes.at(spec, "In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes fail");
+        warnings.at(spec, "In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes fail");
     }
-    pod::pod(notes, spec.at("template"), true);
+    pod::pod(warnings, spec.at("template"), true);
 }
 
-fn service(notes: &mut Notes, service: At<'_>) {
+fn service(warnings: &mut Warnings, service: At<'_>) {
     let spec = service.at("spec");
     let kind = spec.at("type").text();
     let is_headless = kind == "ClusterIP" && spec.at("clusterIP").text() == "None";
     let is_external = kind == "ExternalName";
     const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
     if service.at("metadata").at("annotations").key(HINTS).is_set() {
-        notes.say(format!("annotation {HINTS} is deprecated, please use service.kubernetes.io/topology-mode instead"));
+        warnings
+            .push(format!("annotation {HINTS} is deprecated, please use service.kubernetes.io/topology-mode instead"));
     }
     if !is_headless {
-        spec.at("clusterIPs").items().for_each(|address| notes.address(address));
+        spec.at("clusterIPs").items().for_each(|address| warnings.address(address));
     }
     let (balancer, external) = (spec.at("loadBalancerIP"), spec.at("externalIPs"));
     if is_headless {
         if !balancer.is_empty() {
-            notes.say("spec.loadBalancerIP is ignored for headless services");
+            warnings.push("spec.loadBalancerIP is ignored for headless services");
         }
         if !external.is_empty() {
-            notes.say("spec.externalIPs is ignored for headless services");
+            warnings.push("spec.externalIPs is ignored for headless services");
         }
         if spec.at("sessionAffinity").text() != "None" {
-            notes.say("spec.SessionAffinity is ignored for headless services");
+            warnings.push("spec.SessionAffinity is ignored for headless services");
         }
     }
-    external.items().for_each(|address| notes.address(address));
+    external.items().for_each(|address| warnings.address(address));
     if !external.is_empty() && !is_headless && !is_external {
-        notes.say("spec.externalIPs is deprecated and may no longer be implemented in some clusters");
+        warnings.push("spec.externalIPs is deprecated and may no longer be implemented in some clusters");
     }
-    notes.address(balancer);
-    spec.at("loadBalancerSourceRanges").items().for_each(|network| notes.network(network));
+    warnings.address(balancer);
+    spec.at("loadBalancerSourceRanges").items().for_each(|network| warnings.network(network));
     if is_external && !external.is_empty() {
-        notes.say("spec.externalIPs is ignored when spec.type is \"ExternalName\"");
+        warnings.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"");
     }
     if !is_external && !spec.at("externalName").is_empty() {
-        notes.say("spec.externalName is ignored when spec.type is not \"ExternalName\"");
+        warnings.push("spec.externalName is ignored when spec.type is not \"ExternalName\"");
     }
     if spec.at("trafficDistribution").text() == "PreferClose" {
-        notes.say("spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"");
+        warnings.push("spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"");
     }
 }
 
-fn volume(notes: &mut Notes, volume: At<'_>) {
+fn volume(warnings: &mut Warnings, volume: At<'_>) {
     let (spec, annotations) = (volume.at("spec"), volume.at("metadata").at("annotations"));
     const OLD: [(&str, &str); 2] = [
         (STORAGE_CLASS, "deprecated since v1.8; use \"storageClassName\" attribute instead"),
         ("volume.beta.kubernetes.io/mount-options", "deprecated since v1.31; use \"mountOptions\" attribute instead"),
     ];
-    for (note, text) in OLD.into_iter().map(|(key, text)| (annotations.key(key), text)) {
-        if note.is_set() {
-            notes.at(note, text);
+    for (annotation, text) in OLD.into_iter().map(|(key, text)| (annotations.key(key), text)) {
+        if annotation.is_set() {
+            warnings.at(annotation, text);
         }
     }
     if spec.at("persistentVolumeReclaimPolicy").text() == "Recycle" {
         let text = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.";
-        notes.at(spec.at("persistentVolumeReclaimPolicy"), text);
+        warnings.at(spec.at("persistentVolumeReclaimPolicy"), text);
     }
     let terms = spec.at("nodeAffinity").at("required").at("nodeSelectorTerms");
-    terms.items().for_each(|term| notes.node_term(term, false));
-    pod::old_volumes(notes, spec);
+    terms.items().for_each(|term| warnings.node_term(term, false));
+    pod::deprecated_volumes(warnings, spec);
 }
 
-fn quota(notes: &mut Notes, hard: At<'_>) {
+fn quota(warnings: &mut Warnings, hard: At<'_>) {
     for name in ["cpu", "memory", "ephemeral-storage"] {
-        let (asked, limited) = (format!("requests.{name}"), format!("limits.{name}"));
+        let (request_name, limit_name) = (format!("requests.{name}"), format!("limits.{name}"));
         let has = |name: &str| hard.value.get(name).is_some();
-        let asked = if has(&asked) || name == "ephemeral-storage" { asked } else { name.to_owned() };
-        if !has(&asked) || !has(&limited) {
+        let request_name =
+            if has(&request_name) || name == "ephemeral-storage" { request_name } else { name.to_owned() };
+        if !has(&request_name) || !has(&limit_name) {
             continue;
         }
         let amount = |name: &str| super::at::quantity(&hard.value[name]);
-        let (request, limit) = (amount(&asked), amount(&limited));
+        let (request, limit) = (amount(&request_name), amount(&limit_name));
         if request > limit {
-            notes.say(format!("ResourceQuota {asked} ({request}) should be less than {limited} ({limit})"));
+            warnings
+                .push(format!("ResourceQuota {request_name} ({request}) should be less than {limit_name} ({limit})"));
         }
     }
 }
@@ -367,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_warned_of() {
+    fn pods_get_warnings() {
         let pod = json!({"metadata": {"name": "a.b", "annotations": {}}, "spec": {
             "nodeSelector": {"beta.kubernetes.io/os": "linux"},
             "containers": [
@@ -397,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_hide_each_other_are_warned_of() {
+    fn overlapping_volume_paths_get_a_warning() {
         let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [], "volumes": [
             {"name": "v", "configMap": {"name": "c", "items": [{"key": "a", "path": "x"}, {"key": "b", "path": "x/y"}]}},
         ]}});
@@ -408,15 +414,15 @@ mod tests {
     }
 
     #[test]
-    fn formats_that_nobody_checks_are_warned_of() {
+    fn unrecognized_formats_get_a_warning() {
         let schema = json!({"properties": {"a": {"type": "string", "format": "date"}, "b": {"type": "integer", "format": "int8"}}});
         let definition = json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}});
-        let told = warnings("apiextensions.k8s.io", "customresourcedefinitions", &definition);
-        assert_eq!(told, ["unrecognized format \"int8\""]);
+        let found = warnings("apiextensions.k8s.io", "customresourcedefinitions", &definition);
+        assert_eq!(found, ["unrecognized format \"int8\""]);
     }
 
     #[test]
-    fn services_are_warned_of() {
+    fn services_get_warnings() {
         let service = json!({"spec": {"type": "ClusterIP", "clusterIP": "None", "sessionAffinity": "None",
             "externalIPs": ["1.2.3.4"], "loadBalancerSourceRanges": ["10.0.0.1/8"]}});
         assert_eq!(

@@ -21,13 +21,13 @@ fn percent(at: At<'_>) -> Option<i64> {
     at.text().strip_suffix('%')?.parse().ok()
 }
 
-pub fn at_most_all(at: At<'_>) {
+pub fn at_most_100_percent(at: At<'_>) {
     if percent(at).is_some_and(|percent| percent > 100) {
         at.invalid("must not be greater than 100%");
     }
 }
 
-fn is_nothing(at: At<'_>) -> bool {
+fn is_zero(at: At<'_>) -> bool {
     percent(at).or_else(|| at.text().parse().ok()).unwrap_or(at.int()) == 0
 }
 
@@ -36,7 +36,7 @@ fn is_empty_selector(selector: At<'_>) -> bool {
 }
 
 /// Requires `restartPolicy: Always` and forbids `activeDeadlineSeconds`.
-fn runs_for_ever(template: At<'_>, kind: &str) {
+fn long_running_template(template: At<'_>, kind: &str) {
     let (restart, deadline) =
         (template.at("spec").at("restartPolicy"), template.at("spec").at("activeDeadlineSeconds"));
     if restart.text() != "Always" {
@@ -59,9 +59,9 @@ fn not_negative(at: At<'_>, names: &[&'static str]) {
 }
 
 /// Checks that none of the counters in `parts` exceeds the counter `total`.
-fn at_most(status: At<'_>, parts: &[&'static str], whole: &'static str, named: &str) {
-    let most = status.at(whole).int();
-    for part in parts.iter().map(|part| status.at(part)).filter(|part| part.int() > most) {
+fn at_most(status: At<'_>, parts: &[&'static str], total: &'static str, named: &str) {
+    let max = status.at(total).int();
+    for part in parts.iter().map(|part| status.at(part)).filter(|part| part.int() > max) {
         part.invalid_as(part.int(), &format!("cannot be greater than {named}"));
     }
 }
@@ -69,7 +69,7 @@ fn at_most(status: At<'_>, parts: &[&'static str], whole: &'static str, named: &
 pub fn deployment(deployment: At<'_>, old: Option<At<'_>>) {
     let spec = deployment.at("spec");
     metadata(deployment, old, formats::dns_subdomain);
-    replicated(spec, old, "deployment");
+    replicated_spec(spec, old, "deployment");
     let (strategy, rolling) = (spec.at("strategy"), spec.at("strategy").at("rollingUpdate"));
     match strategy.at("type").text() {
         "Recreate" => {
@@ -82,13 +82,13 @@ pub fn deployment(deployment: At<'_>, old: Option<At<'_>>) {
             let (unavailable, surge) = (rolling.at("maxUnavailable"), rolling.at("maxSurge"));
             int_or_percent(unavailable);
             int_or_percent(surge);
-            if is_nothing(unavailable) && is_nothing(surge) {
+            if is_zero(unavailable) && is_zero(surge) {
                 unavailable.invalid_as(unavailable.value.clone(), "may not be 0 when `maxSurge` is 0");
             }
-            at_most_all(unavailable);
+            at_most_100_percent(unavailable);
         }
         _ => strategy.unsupported_as(
-            internal::shown(strategy.value, "apps/v1.DeploymentStrategy"),
+            internal::rendered(strategy.value, "apps/v1.DeploymentStrategy"),
             &["Recreate", "RollingUpdate"],
         ),
     }
@@ -100,31 +100,31 @@ pub fn deployment(deployment: At<'_>, old: Option<At<'_>>) {
             deadline.invalid("must be greater than minReadySeconds");
         }
     }
-    selector_kept(spec, old);
+    immutable_selector(spec, old);
 }
 
 fn metadata(object: At<'_>, old: Option<At<'_>>, name: meta::Name) {
     match old {
-        Some(old) => meta::updated(object.at("metadata"), old.at("metadata")),
-        None => meta::created(object.at("metadata"), true, name),
+        Some(old) => meta::update(object.at("metadata"), old.at("metadata")),
+        None => meta::create(object.at("metadata"), true, name),
     }
 }
 
-fn selector_kept(spec: At<'_>, old: Option<At<'_>>) {
+fn immutable_selector(spec: At<'_>, old: Option<At<'_>>) {
     if let Some(old) = old {
-        spec.at("selector").unchanged(old.at("spec").at("selector"));
+        spec.at("selector").immutable(old.at("spec").at("selector"));
     }
 }
 
 /// Validates the spec fields that Deployment and ReplicaSet share.
-fn replicated(spec: At<'_>, old: Option<At<'_>>, kind: &str) {
+fn replicated_spec(spec: At<'_>, old: Option<At<'_>>, kind: &str) {
     spec.at("replicas").not_negative();
     if kind == "replicaset" {
         spec.at("minReadySeconds").not_negative();
     }
     let (selector, template) = (spec.at("selector"), spec.at("template"));
     if selector.is_set() {
-        meta::label_selector(selector, meta::Leniency::default());
+        meta::label_selector(selector, meta::Options::default());
         if is_empty_selector(selector) {
             selector.invalid("empty selector is invalid for deployment");
         }
@@ -136,11 +136,11 @@ fn replicated(spec: At<'_>, old: Option<At<'_>>, kind: &str) {
     }
     meta::selects_template(selector, template);
     pod::template(template, old.map(|old| old.at("spec").at("template").value));
-    runs_for_ever(template, "ReplicaSet");
+    long_running_template(template, "ReplicaSet");
 }
 
 pub fn deployment_status(deployment: At<'_>, old: At<'_>) {
-    meta::updated(deployment.at("metadata"), old.at("metadata"));
+    meta::update(deployment.at("metadata"), old.at("metadata"));
     let status = deployment.at("status");
     const COUNTS: [&str; 8] = [
         "observedGeneration",
@@ -160,12 +160,12 @@ pub fn deployment_status(deployment: At<'_>, old: At<'_>) {
 
 pub fn replica_set(set: At<'_>, old: Option<At<'_>>) {
     metadata(set, old, formats::dns_subdomain);
-    replicated(set.at("spec"), old, "replicaset");
-    selector_kept(set.at("spec"), old);
+    replicated_spec(set.at("spec"), old, "replicaset");
+    immutable_selector(set.at("spec"), old);
 }
 
 pub fn replica_set_status(set: At<'_>, old: At<'_>) {
-    meta::updated(set.at("metadata"), old.at("metadata"));
+    meta::update(set.at("metadata"), old.at("metadata"));
     let status = set.at("status");
     const COUNTS: [&str; 6] = [
         "replicas",
@@ -184,7 +184,7 @@ pub fn replication_controller(controller: At<'_>, old: Option<At<'_>>) {
     metadata(controller, old, formats::long_name);
     let spec = controller.at("spec");
     spec.at("minReadySeconds").not_negative();
-    spec.at("selector").need();
+    spec.at("selector").require();
     if spec.at("replicas").is_set() {
         spec.at("replicas").not_negative();
     } else {
@@ -200,14 +200,14 @@ pub fn replication_controller(controller: At<'_>, old: Option<At<'_>>) {
         labels.invalid_as(labels.value.clone(), "`selector` does not match template `labels`");
     }
     pod::template(template, old.map(|old| old.at("spec").at("template").value));
-    runs_for_ever(template, "ReplicationController");
+    long_running_template(template, "ReplicationController");
 }
 
 pub fn stateful_set(set: At<'_>, old: Option<At<'_>>) {
     metadata(set, old, formats::dns_label);
     let spec = set.at("spec");
     let management = spec.at("podManagementPolicy");
-    if management.need() && !["OrderedReady", "Parallel"].contains(&management.text()) {
+    if management.require() && !["OrderedReady", "Parallel"].contains(&management.text()) {
         management.invalid("must be 'OrderedReady' or 'Parallel'");
     }
     stateful_strategy(spec.at("updateStrategy"));
@@ -219,7 +219,7 @@ pub fn stateful_set(set: At<'_>, old: Option<At<'_>>) {
     }
     if old.is_none() {
         for claim in spec.at("volumeClaimTemplates").items() {
-            pvc::spec_created(claim.at("spec"));
+            pvc::spec_create(claim.at("spec"));
         }
     }
     not_negative(spec, &["replicas", "minReadySeconds"]);
@@ -227,11 +227,11 @@ pub fn stateful_set(set: At<'_>, old: Option<At<'_>>) {
         spec.at("ordinals").at("start").not_negative();
     }
     if old.is_none() {
-        spec.at("serviceName").if_set(formats::dns_label);
+        spec.at("serviceName").check_format_if_set(formats::dns_label);
     }
     let selector = spec.at("selector");
     if selector.is_set() {
-        meta::label_selector(selector, meta::Leniency::default());
+        meta::label_selector(selector, meta::Options::default());
         if is_empty_selector(selector) {
             selector.invalid("empty selector is invalid for statefulset");
         }
@@ -243,10 +243,10 @@ pub fn stateful_set(set: At<'_>, old: Option<At<'_>>) {
     } else {
         stateful_template(spec, old);
     }
-    runs_for_ever(spec.at("template"), "StatefulSet");
+    long_running_template(spec.at("template"), "StatefulSet");
     let Some(old) = old.map(|old| old.at("spec")) else { return };
     let mut rest = spec.value.clone();
-    const CHANGEABLE: [&str; 7] = [
+    const MUTABLE_FIELDS: [&str; 7] = [
         "replicas",
         "template",
         "updateStrategy",
@@ -255,7 +255,7 @@ pub fn stateful_set(set: At<'_>, old: Option<At<'_>>) {
         "revisionHistoryLimit",
         "persistentVolumeClaimRetentionPolicy",
     ];
-    CHANGEABLE.iter().for_each(|name| pod::keep(&mut rest, old.value, name));
+    MUTABLE_FIELDS.iter().for_each(|name| pod::reset_field(&mut rest, old.value, name));
     if rest != *old.value {
         spec.forbidden("updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden");
     }
@@ -267,8 +267,8 @@ fn stateful_strategy(at: At<'_>) {
         "" => at.required(""),
         "OnDelete" => {
             if rolling.is_set() {
-                let shown = internal::shown(rolling.value, "apps/v1.RollingUpdateStatefulSetStrategy");
-                rolling.invalid_text(&shown, "only allowed for updateStrategy 'RollingUpdate'");
+                let rendered = internal::rendered(rolling.value, "apps/v1.RollingUpdateStatefulSetStrategy");
+                rolling.invalid_text(&rendered, "only allowed for updateStrategy 'RollingUpdate'");
             }
         }
         "RollingUpdate" => {
@@ -276,15 +276,15 @@ fn stateful_strategy(at: At<'_>) {
             let unavailable = rolling.at("maxUnavailable");
             if unavailable.is_set() {
                 int_or_percent(unavailable);
-                if is_nothing(unavailable) {
+                if is_zero(unavailable) {
                     unavailable.invalid("cannot be 0");
                 }
-                at_most_all(unavailable);
+                at_most_100_percent(unavailable);
             }
         }
         _ => {
-            let shown = internal::shown(at.value, "apps/v1.StatefulSetUpdateStrategy");
-            at.invalid_text(&shown, "must be 'RollingUpdate' or 'OnDelete'");
+            let rendered = internal::rendered(at.value, "apps/v1.StatefulSetUpdateStrategy");
+            at.invalid_text(&rendered, "must be 'RollingUpdate' or 'OnDelete'");
         }
     }
 }
@@ -313,7 +313,7 @@ fn stateful_template(spec: At<'_>, old: Option<At<'_>>) {
         }
         template
     };
-    let whole = complete(spec.value);
+    let completed = complete(spec.value);
     let check = |value: &Value, old: Option<&Value>| {
         let report = super::Report::default();
         pod::template(report.root(value), old);
@@ -324,7 +324,7 @@ fn stateful_template(spec: At<'_>, old: Option<At<'_>>) {
     if before.as_ref().is_some_and(|before| !check(before, Some(before)).is_empty()) {
         return;
     }
-    for cause in check(&whole, before.as_ref()) {
+    for cause in check(&completed, before.as_ref()) {
         template.adopt(cause);
     }
     // Upstream validates the labels and annotations twice.
@@ -347,15 +347,15 @@ pub fn stateful_set_status(set: At<'_>, old: At<'_>) {
     not_negative(status, &COUNTS);
     at_most(status, &COUNTS[1..5], "replicas", "status.replicas");
     at_most(status, &["availableReplicas"], "readyReplicas", "status.readyReplicas");
-    meta::updated(set.at("metadata"), old.at("metadata"));
+    meta::update(set.at("metadata"), old.at("metadata"));
     not_decremented(set, old);
 }
 
 pub fn daemon_set(set: At<'_>, old: Option<At<'_>>) {
     metadata(set, old, formats::dns_subdomain);
-    selector_kept(set.at("spec"), old);
+    immutable_selector(set.at("spec"), old);
     let (spec, selector) = (set.at("spec"), set.at("spec").at("selector"));
-    meta::label_selector(selector, meta::Leniency::default());
+    meta::label_selector(selector, meta::Options::default());
     let template = spec.at("template");
     if let Ok(found) = LabelSelector::from_object(selector.value) {
         let labels = template.at("metadata").at("labels");
@@ -367,7 +367,7 @@ pub fn daemon_set(set: At<'_>, old: Option<At<'_>>) {
         selector.invalid("empty selector is invalid for daemonset");
     }
     pod::template(template, old.map(|old| old.at("spec").at("template").value));
-    runs_for_ever(template, "DaemonSet");
+    long_running_template(template, "DaemonSet");
     spec.at("minReadySeconds").not_negative();
     let (strategy, rolling) = (spec.at("updateStrategy"), spec.at("updateStrategy").at("rollingUpdate"));
     match strategy.at("type").text() {
@@ -379,16 +379,16 @@ pub fn daemon_set(set: At<'_>, old: Option<At<'_>>) {
                 int_or_percent(at);
             }
             for at in [unavailable, surge] {
-                at_most_all(at);
+                at_most_100_percent(at);
             }
-            match (is_nothing(unavailable), is_nothing(surge)) {
+            match (is_zero(unavailable), is_zero(surge)) {
                 (false, false) => surge.invalid("may not be set when maxUnavailable is non-zero"),
                 (true, true) => unavailable.required("cannot be 0 when maxSurge is 0"),
                 _ => {}
             }
         }
         _ => strategy.unsupported_as(
-            internal::shown(strategy.value, "apps/v1.DaemonSetUpdateStrategy"),
+            internal::rendered(strategy.value, "apps/v1.DaemonSetUpdateStrategy"),
             &["RollingUpdate", "OnDelete"],
         ),
     }
@@ -396,7 +396,7 @@ pub fn daemon_set(set: At<'_>, old: Option<At<'_>>) {
 }
 
 pub fn daemon_set_status(set: At<'_>, old: At<'_>) {
-    meta::updated(set.at("metadata"), old.at("metadata"));
+    meta::update(set.at("metadata"), old.at("metadata"));
     const COUNTS: [&str; 9] = [
         "currentNumberScheduled",
         "numberMisscheduled",
@@ -414,13 +414,13 @@ pub fn daemon_set_status(set: At<'_>, old: At<'_>) {
 
 pub fn controller_revision(revision: At<'_>, old: Option<At<'_>>) {
     if let Some(old) = old {
-        meta::updated(revision.at("metadata"), old.at("metadata"));
+        meta::update(revision.at("metadata"), old.at("metadata"));
     }
-    meta::created(revision.at("metadata"), true, formats::dns_subdomain);
+    meta::create(revision.at("metadata"), true, formats::dns_subdomain);
     revision.at("revision").not_negative();
     let data = revision.at("data");
     match old {
-        Some(old) => data.unchanged(old.at("data")),
+        Some(old) => data.immutable(old.at("data")),
         None if !data.is_set() => data.required("data is mandatory"),
         None if !data.value.is_object() => data.required("data must be a valid JSON object"),
         None => {}

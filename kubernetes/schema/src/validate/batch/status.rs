@@ -8,7 +8,7 @@ use crate::validate::meta;
 const MET: &str = "SuccessCriteriaMet";
 
 pub fn job_status(job: At<'_>, old: At<'_>) {
-    meta::updated(job.at("metadata"), old.at("metadata"));
+    meta::update(job.at("metadata"), old.at("metadata"));
     let status = job.at("status");
     ["active", "succeeded", "failed", "ready", "terminating"].iter().for_each(|name| status.at(name).not_negative());
     let mut seen: Vec<&str> = Vec::new();
@@ -20,16 +20,16 @@ pub fn job_status(job: At<'_>, old: At<'_>) {
         }
         seen.push(uid.text());
     }
-    outcome(job, old);
-    finished(job, old);
-    if changes(job, old, &["completedIndexes", "failedIndexes"]) {
+    terminal_conditions(job, old);
+    finished_job(job, old);
+    if has_changed(job, old, &["completedIndexes", "failedIndexes"]) {
         indexes(status, job.at("spec"));
     }
     let ready = status.at("ready");
-    if changes(job, old, &["ready", "active"]) && ready.is_set() && ready.int() > status.at("active").int() {
+    if has_changed(job, old, &["ready", "active"]) && ready.is_set() && ready.int() > status.at("active").int() {
         ready.invalid("cannot set more ready pods than active");
     }
-    no_way_back(job, old);
+    irreversible_transitions(job, old);
 }
 
 fn uncounted(status: At<'_>) -> impl Iterator<Item = At<'_>> {
@@ -37,23 +37,23 @@ fn uncounted(status: At<'_>) -> impl Iterator<Item = At<'_>> {
 }
 
 /// Whether any of the named status fields or conditions changed.
-fn changes(job: At<'_>, old: At<'_>, names: &[&str]) -> bool {
+fn has_changed(job: At<'_>, old: At<'_>, names: &[&str]) -> bool {
     let (new, old) = (job.value, old.value);
     names.iter().any(|name| {
         new["status"][name] != old["status"][name] || new.is_condition_true(name) != old.is_condition_true(name)
     })
 }
 
-fn outcome(job: At<'_>, old: At<'_>) {
+fn terminal_conditions(job: At<'_>, old: At<'_>) {
     let is = |kind: &str| job.value.is_condition_true(kind);
     let [conditions, start, end] = ["conditions", "startTime", "completionTime"].map(|name| job.at("status").at(name));
     for (good, bad) in [("Complete", "Failed"), ("Complete", "FailureTarget"), (MET, "Failed"), (MET, "FailureTarget")]
     {
-        if is(good) && is(bad) && changes(job, old, &[good, bad]) {
-            conditions.invalid_whole(&format!("cannot set {good}=True and {bad}=true conditions"));
+        if is(good) && is(bad) && has_changed(job, old, &[good, bad]) {
+            conditions.invalid_without_value(&format!("cannot set {good}=True and {bad}=true conditions"));
         }
     }
-    if changes(job, old, &["Complete", "completionTime", "startTime"]) {
+    if has_changed(job, old, &["Complete", "completionTime", "startTime"]) {
         match (end.is_set(), is("Complete")) {
             (true, false) => end.invalid("cannot set completionTime when there is no Complete=True condition"),
             (false, true) => end.required("completionTime is required for Complete jobs"),
@@ -64,16 +64,17 @@ fn outcome(job: At<'_>, old: At<'_>) {
         }
     }
     for (last, first) in [("Failed", "FailureTarget"), ("Complete", MET)] {
-        if is(last) && !is(first) && changes(job, old, &[last]) {
-            conditions.invalid_whole(&format!("cannot set {last}=True condition without the {first}=true condition"));
+        if is(last) && !is(first) && has_changed(job, old, &[last]) {
+            conditions
+                .invalid_without_value(&format!("cannot set {last}=True condition without the {first}=true condition"));
         }
     }
 }
 
-fn finished(job: At<'_>, old: At<'_>) {
+fn finished_job(job: At<'_>, old: At<'_>) {
     let (status, spec) = (job.at("status"), job.at("spec"));
     let is_finished = job.value.is_condition_true("Complete") || job.value.is_condition_true("Failed");
-    let counts = |name: &str| is_finished && changes(job, old, &["Complete", "Failed", name]);
+    let counts = |name: &str| is_finished && has_changed(job, old, &["Complete", "Failed", name]);
     for name in ["active", "terminating"].into_iter().filter(|name| counts(name) && status.at(name).int() > 0) {
         status.at(name).invalid(&format!("{name}>0 is invalid for finished job"));
     }
@@ -90,8 +91,8 @@ fn indexes(status: At<'_>, spec: At<'_>) {
     let (completed, failed, completions) =
         (status.at("completedIndexes"), status.at("failedIndexes"), spec.at("completions"));
     for name in ["completedIndexes", "failedIndexes"].into_iter().filter(|_| completions.is_set()) {
-        if let Err(why) = index_count(status.at(name).text(), completions.int()) {
-            status.at(name).invalid(&format!("error parsing {name}: {why}"));
+        if let Err(detail) = index_count(status.at(name).text(), completions.int()) {
+            status.at(name).invalid(&format!("error parsing {name}: {detail}"));
         }
     }
     if !completed.is_empty() && spec.at("completionMode").text() != "Indexed" {
@@ -112,12 +113,12 @@ fn indexes(status: At<'_>, spec: At<'_>) {
     }
 }
 
-fn no_way_back(job: At<'_>, old: At<'_>) {
+fn irreversible_transitions(job: At<'_>, old: At<'_>) {
     let (status, before, spec) = (job.at("status"), old.at("status"), job.at("spec"));
     let ends = |kind: &str| old.value.is_condition_true(kind) && !job.value.is_condition_true(kind);
     for kind in ["Failed", "Complete", "FailureTarget", MET].into_iter().filter(|kind| ends(kind)) {
         let terminal = if kind == MET { "" } else { "terminal " };
-        status.at("conditions").invalid_whole(&format!("cannot disable the {terminal}{kind}=True condition"));
+        status.at("conditions").invalid_without_value(&format!("cannot disable the {terminal}{kind}=True condition"));
     }
     // An elastic Indexed Job may scale down, which drops the removed indexes from `succeeded`.
     let is_elastic =
@@ -129,10 +130,10 @@ fn no_way_back(job: At<'_>, old: At<'_>) {
     }
     let (start, end) = (status.at("startTime"), status.at("completionTime"));
     if end.is_set() && before.at("completionTime").is_set() {
-        end.unchanged(before.at("completionTime"));
+        end.immutable(before.at("completionTime"));
     }
     let may_restart = spec.at("suspend").flag() || ends("Suspended");
-    if before.at("startTime").is_set() && changes(job, old, &["startTime"]) && !may_restart {
+    if before.at("startTime").is_set() && has_changed(job, old, &["startTime"]) && !may_restart {
         start.invalid_as(start.value.clone(), "field is immutable for unsuspended job once set");
     }
 }
@@ -145,16 +146,16 @@ mod tests {
     use crate::validate::at::Report;
 
     #[test]
-    fn only_an_elastic_job_forgets_successes_and_no_index_ends_twice() {
-        let faults = |parallelism: u8, status: Value| {
+    fn succeeded_decreases_only_in_elastic_jobs_and_indexes_may_not_overlap() {
+        let errors = |parallelism: u8, status: Value| {
             let spec = json!({"completionMode": "Indexed", "completions": 3, "parallelism": parallelism, "backoffLimitPerIndex": 1});
             let job = |status: Value| json!({"metadata": {"resourceVersion": "1"}, "spec": spec, "status": status});
             let (new, old, report) = (job(status), job(json!({"succeeded": 2})), Report::default());
             job_status(report.root(&new), report.root(&old));
             report.take().into_iter().map(|cause| cause.field).collect::<String>()
         };
-        assert_eq!(faults(3, json!({"succeeded": 1})), "");
-        assert_eq!(faults(2, json!({"succeeded": 1})), "status.succeeded");
-        assert_eq!(faults(3, json!({"completedIndexes": "0-2", "failedIndexes": "1"})), "status.failedIndexes");
+        assert_eq!(errors(3, json!({"succeeded": 1})), "");
+        assert_eq!(errors(2, json!({"succeeded": 1})), "status.succeeded");
+        assert_eq!(errors(3, json!({"completedIndexes": "0-2", "failedIndexes": "1"})), "status.failedIndexes");
     }
 }

@@ -101,14 +101,14 @@ fn resource(at: At<'_>) {
     if version.text().matches('/').count() > 1 {
         version.invalid(&format!("unexpected GroupVersion string: {}", version.text()));
     }
-    let faults = formats::dns1035_label(&kind.text().to_lowercase());
-    if !kind.is_empty() && !faults.is_empty() {
-        kind.invalid(&format!("may have mixed case, but should otherwise match: {}", faults.join(",")));
+    let errors = formats::dns1035_label(&kind.text().to_lowercase());
+    if !kind.is_empty() && !errors.is_empty() {
+        kind.invalid(&format!("may have mixed case, but should otherwise match: {}", errors.join(",")));
     }
     // An embedded resource needs neither a name nor a namespace.
     let metadata = at.at("metadata");
-    metadata.at("name").if_set(formats::path_segment);
-    metadata.at("namespace").if_set(formats::dns_label);
+    metadata.at("name").check_format_if_set(formats::path_segment);
+    metadata.at("namespace").check_format_if_set(formats::dns_label);
     meta::labels(metadata.at("labels"));
     meta::annotations(metadata.at("annotations"));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use regex::Regex;
 use serde_json::Value;
 
-use super::text::Format;
+use super::strfmt::Format;
 
 /// The constraints that a schema puts on one value.
 #[derive(Debug, Default)]

@@ -27,8 +27,8 @@ static VERSION: LazyLock<Regex> = LazyLock::new(|| {
 pub fn slice(slice: At<'_>, old: Option<At<'_>>) {
     let (spec, pool) = (slice.at("spec"), slice.at("spec").at("pool"));
     match old {
-        Some(old) => meta::updated(slice.at("metadata"), old.at("metadata")),
-        None => meta::created(slice.at("metadata"), false, formats::dns_subdomain),
+        Some(old) => meta::update(slice.at("metadata"), old.at("metadata")),
+        None => meta::create(slice.at("metadata"), false, formats::dns_subdomain),
     }
     pod::driver_name(spec.at("driver"));
     pool_name(pool.at("name"));
@@ -37,12 +37,12 @@ pub fn slice(slice: At<'_>, old: Option<At<'_>>) {
         pool.at("generation").invalid("must be greater than or equal to zero");
     }
     if let Some(old) = old.map(|old| old.at("spec")) {
-        pool.at("name").unchanged_text(old.at("pool").at("name"));
-        spec.at("driver").unchanged_text(old.at("driver"));
-        spec.at("nodeName").unchanged_text(old.at("nodeName"));
+        pool.at("name").immutable_string(old.at("pool").at("name"));
+        spec.at("driver").immutable_string(old.at("driver"));
+        spec.at("nodeName").immutable_string(old.at("nodeName"));
     }
     const ONE: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
-    let set = places(spec, "must be either unset or set to a non-empty string", "perDeviceNodeSelection");
+    let set = node_selection(spec, "must be either unset or set to a non-empty string", "perDeviceNodeSelection");
     let terms = spec.at("nodeSelector").at("nodeSelectorTerms");
     if spec.at("nodeSelector").is_set() && terms.len() != 1 {
         terms.invalid_as(terms.value.clone(), "must have exactly one node selector term");
@@ -74,14 +74,14 @@ pub fn slice(slice: At<'_>, old: Option<At<'_>>) {
 }
 
 /// Validates the node selection fields and returns the names of those that are set.
-fn places(at: At<'_>, no_name: &str, last: &'static str) -> Vec<String> {
+fn node_selection(at: At<'_>, no_name: &str, last: &'static str) -> Vec<String> {
     let (name, selector) = (at.at("nodeName"), at.at("nodeSelector"));
     let mut set = Vec::new();
     if name.is_set() && name.is_empty() {
         name.invalid(no_name);
     } else if name.is_set() {
         set.push("`nodeName`".to_owned());
-        name.checked(formats::dns_subdomain);
+        name.check_format(formats::dns_subdomain);
     }
     if selector.is_set() {
         set.push("`nodeSelector`".to_owned());
@@ -99,31 +99,31 @@ fn places(at: At<'_>, no_name: &str, last: &'static str) -> Vec<String> {
 }
 
 fn counter_set(set: At<'_>, name: &'static str) {
-    if set.at(name).need() {
-        set.at(name).checked(formats::dns_label);
+    if set.at(name).require() {
+        set.at(name).check_format(formats::dns_label);
     }
     let counters = set.at("counters");
-    if counters.need() {
+    if counters.require() {
         if counters.len() > 32 {
             return counters.too_many(32);
         }
         for (name, _) in counters.entries() {
-            formats::dns_label(name).iter().for_each(|fault| counters.invalid_as(name, fault));
+            formats::dns_label(name).iter().for_each(|error| counters.invalid_as(name, error));
         }
     }
 }
 
 fn device(device: At<'_>, old: Option<&Value>, is_by_device: bool) {
     let (attributes, capacity, taints) = (device.at("attributes"), device.at("capacity"), device.at("taints"));
-    device.at("name").checked(formats::dns_label);
+    device.at("name").check_format(formats::dns_label);
     let count = attributes.len() + capacity.len();
     if count > ATTRIBUTES_MAX {
-        let why = format!("the total number of attributes and capacities must not exceed {ATTRIBUTES_MAX}");
-        device.invalid_as(count, &why);
+        let detail = format!("the total number of attributes and capacities must not exceed {ATTRIBUTES_MAX}");
+        device.invalid_as(count, &detail);
     }
     if attributes.len() > ATTRIBUTE_VALUES_MAX {
-        let why = format!("the total number of attribute values must not exceed {ATTRIBUTE_VALUES_MAX}");
-        device.invalid_as(attributes.len(), &why);
+        let detail = format!("the total number of attribute values must not exceed {ATTRIBUTE_VALUES_MAX}");
+        device.invalid_as(attributes.len(), &detail);
     }
     for (name, value) in attributes.entries() {
         attribute_name(attributes, name);
@@ -145,7 +145,7 @@ fn device(device: At<'_>, old: Option<&Value>, is_by_device: bool) {
     distinct(device.at("consumesCounters"), 2, |set| set.at("counterSet"), |set| counter_set(set, "counterSet"));
     if is_by_device {
         const ONE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
-        let set = places(device, "must not be empty", "allNodes");
+        let set = node_selection(device, "must not be empty", "allNodes");
         match set.len() {
             0 => device.required(ONE),
             1 => {}
@@ -213,38 +213,38 @@ fn request_policy(policy: At<'_>, capacity: Quantity) {
 }
 
 fn request_range<'a>(range: At<'a>, default: At<'a>, capacity: Quantity) {
-    let (least, most, step) = (range.at("min"), range.at("max"), range.at("step"));
-    if !least.is_set() {
-        return least.required("required when validRange is defined");
+    let (min, max, step) = (range.at("min"), range.at("max"), range.at("step"));
+    if !min.is_set() {
+        return min.required("required when validRange is defined");
     }
     let amount = |at: At<'_>| quantity(at.value);
-    if amount(least) > capacity {
-        least.invalid(&format!("min is larger than capacity value: {capacity}"));
+    if amount(min) > capacity {
+        min.invalid(&format!("min is larger than capacity value: {capacity}"));
     }
-    if amount(default) < amount(least) {
-        least.invalid_as(default.text(), &format!("default is less than min: {}", least.text()));
+    if amount(default) < amount(min) {
+        min.invalid_as(default.text(), &format!("default is less than min: {}", min.text()));
     }
-    if most.is_set() {
-        if amount(least) > amount(most) {
-            most.invalid_as(least.text(), &format!("min is larger than max: {}", most.text()));
+    if max.is_set() {
+        if amount(min) > amount(max) {
+            max.invalid_as(min.text(), &format!("min is larger than max: {}", max.text()));
         }
-        if amount(most) > capacity {
-            most.invalid(&format!("max is larger than capacity value: {capacity}"));
+        if amount(max) > capacity {
+            max.invalid(&format!("max is larger than capacity value: {capacity}"));
         }
-        if amount(default) > amount(most) {
-            most.invalid_as(default.text(), &format!("default is more than max: {}", most.text()));
+        if amount(default) > amount(max) {
+            max.invalid_as(default.text(), &format!("default is more than max: {}", max.text()));
         }
     }
     if step.is_set() {
         let whole = |at: At<'_>| amount(at).value();
-        let added = whole(least).saturating_add(whole(step));
+        let added = whole(min).saturating_add(whole(step));
         if Quantity::new(added, crate::Format::Decimal) > capacity {
             step.invalid(&format!("one step {added} is larger than capacity value: {capacity}"));
         }
-        for value in [default, most].into_iter().filter(|value| value.is_set()) {
-            if whole(value).saturating_sub(whole(least)).checked_rem(whole(step)) != Some(0) {
-                let why = format!("value is not a multiple of a given step ({}) from ({})", step.text(), least.text());
-                step.invalid_as(value.text(), &why);
+        for value in [default, max].into_iter().filter(|value| value.is_set()) {
+            if whole(value).saturating_sub(whole(min)).checked_rem(whole(step)) != Some(0) {
+                let detail = format!("value is not a multiple of a given step ({}) from ({})", step.text(), min.text());
+                step.invalid_as(value.text(), &detail);
             }
         }
     }
@@ -252,17 +252,17 @@ fn request_range<'a>(range: At<'a>, default: At<'a>, capacity: Quantity) {
 
 fn taint(taint: At<'_>, old: Option<At<'_>>) {
     meta::label_name(taint.at("key"));
-    taint.at("value").if_set(formats::label_value);
+    taint.at("value").check_format_if_set(formats::label_value);
     let new = taint.at("effect");
-    if old.is_none_or(|old| old.at("effect").value != new.value) && new.need() {
+    if old.is_none_or(|old| old.at("effect").value != new.value) && new.require() {
         effect(new);
     }
 }
 
 pub fn taint_rule(rule: At<'_>, old: Option<At<'_>>) {
     match old {
-        Some(old) => meta::updated(rule.at("metadata"), old.at("metadata")),
-        None => meta::created(rule.at("metadata"), false, formats::dns_subdomain),
+        Some(old) => meta::update(rule.at("metadata"), old.at("metadata")),
+        None => meta::create(rule.at("metadata"), false, formats::dns_subdomain),
     }
     let (spec, chosen) = (rule.at("spec"), rule.at("spec").at("deviceSelector"));
     if chosen.at("driver").is_set() {
@@ -272,13 +272,13 @@ pub fn taint_rule(rule: At<'_>, old: Option<At<'_>>) {
         pool_name(chosen.at("pool"));
     }
     if chosen.at("device").is_set() {
-        chosen.at("device").checked(formats::dns_label);
+        chosen.at("device").check_format(formats::dns_label);
     }
     taint(spec.at("taint"), old.map(|old| old.at("spec").at("taint")));
 }
 
 pub fn taint_rule_status(rule: At<'_>, old: At<'_>) {
-    meta::updated(rule.at("metadata"), old.at("metadata"));
+    meta::update(rule.at("metadata"), old.at("metadata"));
     let conditions = rule.at("status").at("conditions");
     meta::conditions(conditions);
     if conditions.len() > 8 {

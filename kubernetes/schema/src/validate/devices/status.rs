@@ -13,14 +13,14 @@ const CONSUMERS_MAX: usize = 256;
 const RESULTS_MAX: usize = 32;
 
 pub fn claim_status(claim: At<'_>, old: At<'_>) {
-    meta::updated(claim.at("metadata"), old.at("metadata"));
+    meta::update(claim.at("metadata"), old.at("metadata"));
     let (status, before) = (claim.at("status"), old.at("status"));
     let (allocation, consumers) = (status.at("allocation"), status.at("reservedFor"));
     distinct(
         consumers,
         CONSUMERS_MAX,
         |consumer| consumer.at("uid"),
-        |consumer| consumer.needs(&["resource", "name", "uid"]),
+        |consumer| consumer.require_all(&["resource", "name", "uid"]),
     );
     let results = allocation.at("devices").at("results");
     let mut seen: Vec<String> = Vec::new();
@@ -49,8 +49,8 @@ pub fn claim_status(claim: At<'_>, old: At<'_>) {
     }
     if allocation.is_set() && before.at("allocation").is_set() {
         if allocation.value != before.at("allocation").value {
-            let shown = internal::shown(allocation.value, "resource.k8s.io/v1.AllocationResult");
-            allocation.invalid_text(&shown, "field is immutable");
+            let rendered = internal::rendered(allocation.value, "resource.k8s.io/v1.AllocationResult");
+            allocation.invalid_text(&rendered, "field is immutable");
         }
     } else if allocation.is_set() {
         self::allocation(allocation, claim.at("spec").at("devices").at("requests"));
@@ -63,12 +63,12 @@ fn allocation(allocation: At<'_>, requests: At<'_>) {
         request_reference(result.at("request"), requests);
         pod::driver_name(result.at("driver"));
         pool_name(result.at("pool"));
-        result.at("device").checked(formats::dns_label);
+        result.at("device").check_format(formats::dns_label);
         binding_conditions(result);
         share(result.at("shareID"));
     });
     each(devices.at("config"), 2 * CONFIGURATIONS_MAX, |config| {
-        if config.at("source").need() {
+        if config.at("source").require() {
             config.at("source").one_of(&["FromClaim", "FromClass"]);
         }
         distinct(config.at("requests"), REQUESTS_MAX, |name| name, |name| request_reference(name, requests));
@@ -81,14 +81,14 @@ fn allocation(allocation: At<'_>, requests: At<'_>) {
 
 /// Formats a device's `SharedDeviceID`: driver, pool, device and share.
 fn device_id(device: &Value) -> String {
-    internal::shown(device, "resource.k8s.io/v1.SharedDeviceID")
+    internal::rendered(device, "resource.k8s.io/v1.SharedDeviceID")
 }
 
 fn share(at: At<'_>) {
     if !at.is_set() {
         return;
     }
-    let is_at_dash = |place: usize| [8, 13, 18, 23].contains(&place);
+    let is_at_dash = |index: usize| [8, 13, 18, 23].contains(&index);
     let is_id = |digit: fn(&u8) -> bool| {
         at.len() == 36
             && at.text().bytes().enumerate().all(|(n, byte)| if is_at_dash(n) { byte == b'-' } else { digit(&byte) })
@@ -103,7 +103,7 @@ fn share(at: At<'_>) {
 fn device_status(device: At<'_>, results: At<'_>) {
     pod::driver_name(device.at("driver"));
     pool_name(device.at("pool"));
-    device.at("device").checked(formats::dns_label);
+    device.at("device").check_format(formats::dns_label);
     share(device.at("shareID"));
     let id = device_id(device.value);
     if !results.items().any(|result| device_id(result.value) == id) {
@@ -117,16 +117,16 @@ fn device_status(device: At<'_>, results: At<'_>) {
     if data.is_set() {
         parameters(data, 10 << 10);
     }
-    for (name, most) in [("interfaceName", 256), ("hardwareAddress", 128)] {
-        if network.at(name).len() > most {
-            network.at(name).too_long(most);
+    for (name, max) in [("interfaceName", 256), ("hardwareAddress", 128)] {
+        if network.at(name).len() > max {
+            network.at(name).too_long(max);
         }
     }
     distinct(
         network.at("ips"),
         16,
         |address| address,
-        |address| match ip::parse_network(address.text()) {
+        |address| match ip::parse_cidr(address.text()) {
             None => address.invalid("must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)"),
             Some((parsed, length)) => {
                 let length = if parsed.is_ipv6() && ip::is_ipv4(parsed) { length.saturating_sub(96) } else { length };

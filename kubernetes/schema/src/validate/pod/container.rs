@@ -3,24 +3,24 @@
 use std::collections::HashSet;
 
 use super::volume::Volumes;
-use super::{Rules, env, handler, mounts, security};
+use super::{Options, env, handler, mounts, security};
 use crate::validate::at::At;
-use crate::validate::{amounts, formats};
+use crate::validate::{formats, resources};
 
 /// The parts of a pod that its containers are validated against.
 pub struct Pod<'p, 'a> {
     pub spec: At<'a>,
     pub volumes: &'p Volumes<'a>,
     pub claims: &'p [&'a str],
-    pub rules: &'p Rules<'p>,
+    pub options: &'p Options<'p>,
 }
 
 fn common(pod: &Pod<'_, '_>, at: At<'_>) {
-    if at.at("name").need() {
-        at.at("name").checked(formats::dns_label);
+    if at.at("name").require() {
+        at.at("name").check_format(formats::dns_label);
     }
-    at.at("image").need();
-    if at.at("terminationMessagePolicy").need() {
+    at.at("image").require();
+    if at.at("terminationMessagePolicy").require() {
         at.at("terminationMessagePolicy").one_of(&["File", "FallbackToLogsOnError"]);
     }
     ports(at.at("ports"));
@@ -29,13 +29,13 @@ fn common(pod: &Pod<'_, '_>, at: At<'_>) {
     mounts::mounts(at, pod.volumes);
     mounts::devices(at, pod.volumes);
     pull_policy(at.at("imagePullPolicy"));
-    amounts::requirements(at.at("resources"), false, pod.claims, pod.rules.amounts());
+    resources::requirements(at.at("resources"), false, pod.claims, pod.options.resources());
     resize_policy(at.at("resizePolicy"), pod.spec.at("restartPolicy").text());
     security::of_container(at.at("securityContext"), pod.spec);
 }
 
 pub fn pull_policy(at: At<'_>) {
-    if at.need() {
+    if at.require() {
         at.one_of(&["Always", "IfNotPresent", "Never"]);
     }
 }
@@ -53,14 +53,14 @@ fn ports(at: At<'_>) {
     for port in at.items() {
         let name = port.at("name");
         if !name.is_empty() {
-            let faults = formats::port_name(name.text());
-            if !faults.is_empty() {
-                name.each(faults);
+            let errors = formats::port_name(name.text());
+            if !errors.is_empty() {
+                name.each(errors);
             } else if !names.insert(name.text()) {
                 name.duplicate();
             }
         }
-        if port.at("containerPort").need() {
+        if port.at("containerPort").require() {
             port.at("containerPort").within(1, 65535);
         }
         if !port.at("hostPort").is_empty() {
@@ -71,7 +71,7 @@ fn ports(at: At<'_>) {
 }
 
 pub fn protocol(at: At<'_>) {
-    if at.need() {
+    if at.require() {
         at.one_of(&["SCTP", "TCP", "UDP"]);
     }
 }
@@ -165,7 +165,7 @@ pub fn init_containers(pod: &Pod<'_, '_>) {
                     container.at(name).forbidden("may not be set for init containers without restartPolicy=Always");
                 }
             }
-            if !pod.rules.allows_init_restart() {
+            if !pod.options.allows_init_restart() {
                 for policy in list.item(index).at("resizePolicy").items() {
                     if policy.at("restartPolicy").text() == "RestartContainer" {
                         policy

@@ -28,8 +28,8 @@ const RESOURCES: [&str; 6] = [
 
 pub fn variables(at: At<'_>) {
     for variable in at.items() {
-        if variable.at("name").need() {
-            variable.at("name").checked(formats::relaxed_env_name);
+        if variable.at("name").require() {
+            variable.at("name").check_format(formats::relaxed_env_name);
         }
         let from = variable.at("valueFrom");
         if from.is_set() {
@@ -64,20 +64,20 @@ fn value_from(at: At<'_>, value: At<'_>) {
 }
 
 fn key_of_object(at: At<'_>) {
-    at.at("name").checked(formats::dns_subdomain);
-    if at.at("key").need() {
-        at.at("key").checked(formats::config_key);
+    at.at("name").check_format(formats::dns_subdomain);
+    if at.at("key").require() {
+        at.at("key").check_format(formats::config_key);
     }
 }
 
 fn key_of_file(at: At<'_>) {
-    if at.at("key").need() {
-        at.at("key").checked(formats::relaxed_env_name);
+    if at.at("key").require() {
+        at.at("key").check_format(formats::relaxed_env_name);
     }
-    if at.at("volumeName").need() {
-        at.at("volumeName").checked(formats::dns_label);
+    if at.at("volumeName").require() {
+        at.at("volumeName").check_format(formats::dns_label);
     }
-    if at.at("path").need() {
+    if at.at("path").require() {
         path_without_backsteps(at.at("path"));
     }
 }
@@ -106,21 +106,21 @@ pub fn field(at: At<'_>, supported: &[&str]) {
         "status.podIPs",
     ];
     let (version, path) = (at.at("apiVersion"), at.at("fieldPath"));
-    if !version.need() || !path.need() {
+    if !version.require() || !path.require() {
         return;
     }
     let text = if path.text() == "spec.host" { "spec.nodeName" } else { path.text() };
-    let failed = |why: String| path.invalid(&format!("error converting fieldPath: {why}"));
+    let failed = |detail: String| path.invalid(&format!("error converting fieldPath: {detail}"));
     if version.text() != "v1" {
         return failed(format!("unsupported pod version: {}", version.text()));
     }
     match subscripted(text) {
         Some(("metadata.annotations", key)) => {
             let key = key.to_lowercase();
-            formats::qualified_name(&key).iter().for_each(|fault| at.invalid_as(key.as_str(), fault));
+            formats::qualified_name(&key).iter().for_each(|error| at.invalid_as(key.as_str(), error));
         }
         Some(("metadata.labels", key)) => {
-            formats::qualified_name(key).iter().for_each(|fault| at.invalid_as(key, fault));
+            formats::qualified_name(key).iter().for_each(|error| at.invalid_as(key, error));
         }
         Some(_) => failed(format!("field label does not support subscript: {text}")),
         None if !KNOWN.contains(&text) => failed(format!("field label not supported: {text}")),
@@ -140,7 +140,7 @@ pub fn resource_field(at: At<'_>, is_volume: bool) {
     let is_huge_page = name.starts_with("requests.hugepages-") || name.starts_with("limits.hugepages-");
     if is_volume && container.is_empty() {
         container.required("");
-    } else if resource.need() && !is_huge_page {
+    } else if resource.require() && !is_huge_page {
         resource.one_of(&RESOURCES);
     }
     let divisor = at.at("divisor");
@@ -168,14 +168,14 @@ pub fn resource_field(at: At<'_>, is_volume: bool) {
 
 pub fn sources(at: At<'_>) {
     for source in at.items() {
-        source.at("prefix").if_set(formats::relaxed_env_name);
+        source.at("prefix").check_format_if_set(formats::relaxed_env_name);
         let mut count = 0;
         for name in ["configMapRef", "secretRef"] {
             let from = source.at(name);
             if from.is_set() {
                 count += 1;
-                if from.at("name").need() {
-                    from.at("name").checked(formats::dns_subdomain);
+                if from.at("name").require() {
+                    from.at("name").check_format(formats::dns_subdomain);
                 }
             }
         }

@@ -44,25 +44,25 @@ fn handler(at: At<'_>, kinds: &[&'static str], grace: At<'_>) {
         }
         match *kind {
             "exec" => {
-                action.at("command").need();
+                action.at("command").require();
             }
             "httpGet" => {
-                action.at("path").need();
+                action.at("path").require();
                 port(action.at("port"));
                 action.at("scheme").one_of(&["HTTP", "HTTPS"]);
                 for header in action.at("httpHeaders").items() {
                     let name = header.at("name").text();
-                    for fault in formats::http_header_name(name) {
-                        action.at("httpHeaders").invalid_as(name, &fault);
+                    for error in formats::http_header_name(name) {
+                        action.at("httpHeaders").invalid_as(name, &error);
                     }
                 }
             }
             "sleep" => {
                 let seconds = action.at("seconds").int();
                 if grace.is_set() && !(0..=grace.int()).contains(&seconds) {
-                    let most = grace.int();
-                    let why = format!("must be non-negative and less than terminationGracePeriodSeconds ({most})");
-                    action.invalid_as(seconds, &why);
+                    let max = grace.int();
+                    let detail = format!("must be non-negative and less than terminationGracePeriodSeconds ({max})");
+                    action.invalid_as(seconds, &detail);
                 }
             }
             _ => port(action.at("port")),

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::volume::{Volumes, local_path_up, path_without_backsteps};
+use super::volume::{Volumes, local_descending_path, path_without_backsteps};
 use crate::validate::at::At;
 
 pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
@@ -10,11 +10,11 @@ pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
     let mut paths: HashSet<&str> = HashSet::new();
     for mount in list.items() {
         let (name, path) = (mount.at("name"), mount.at("mountPath"));
-        name.need();
+        name.require();
         if !volumes.contains_key(name.text()) {
             name.not_found(name.text(), "");
         }
-        path.need();
+        path.require();
         if !paths.insert(path.text()) {
             path.invalid("must be unique");
         }
@@ -27,13 +27,13 @@ pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
         // From here on, upstream's field paths mostly omit the index of the mount.
         let (below, expression) = (mount.at("subPath"), mount.at("subPathExpr"));
         if !below.is_empty() {
-            local_path_up(below.under(list, "subPath"));
+            local_descending_path(below.under(list, "subPath"));
         }
         if !expression.is_empty() {
             if !below.is_empty() {
                 expression.invalid("subPathExpr and subPath are mutually exclusive");
             }
-            local_path_up(expression.under(list, "subPathExpr"));
+            local_descending_path(expression.under(list, "subPathExpr"));
         }
         let propagation = mount.at("mountPropagation").under(list, "mountPropagation");
         if propagation.is_set() {
@@ -64,7 +64,7 @@ pub fn devices(container: At<'_>, volumes: &Volumes<'_>) {
     let (mut names, mut paths): (HashSet<&str>, HashSet<&str>) = (HashSet::new(), HashSet::new());
     for device in list.items() {
         let (name, path) = (device.at("name"), device.at("devicePath"));
-        name.need();
+        name.require();
         if names.contains(name.text()) {
             name.invalid("must be unique");
         }
@@ -75,14 +75,14 @@ pub fn devices(container: At<'_>, volumes: &Volumes<'_>) {
             Some(_) => {}
             None => name.not_found(name.text(), ""),
         }
-        path.need();
+        path.require();
         if paths.contains(path.text()) {
             path.invalid("must be unique");
         }
         let before = path.count();
         path_without_backsteps(path);
         if path.count() > before {
-            path.forget(before);
+            path.truncate(before);
             path.invalid("can not contain backsteps ('..')");
         } else {
             paths.insert(path.text());

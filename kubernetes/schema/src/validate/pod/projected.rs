@@ -2,12 +2,12 @@
 
 use std::collections::HashSet;
 
-use super::Rules;
+use super::Options;
 use super::volume::{downward_file, key_to_path, local_path, mode};
 use crate::validate::at::At;
 use crate::validate::{formats, meta, signer};
 
-pub fn sources(at: At<'_>, rules: &Rules<'_>) {
+pub fn sources(at: At<'_>, options: &Options<'_>) {
     mode(at.at("defaultMode"));
     let mut paths: HashSet<&str> = HashSet::new();
     for source in at.at("sources").items() {
@@ -18,7 +18,7 @@ pub fn sources(at: At<'_>, rules: &Rules<'_>) {
                 continue;
             }
             count += 1;
-            from.needs(&["name"]);
+            from.require_all(&["name"]);
             for item in from.at("items").items() {
                 key_to_path(item);
                 let path = item.at("path").text();
@@ -44,14 +44,14 @@ pub fn sources(at: At<'_>, rules: &Rules<'_>) {
         let token = source.at("serviceAccountToken");
         if token.is_set() {
             count += 1;
-            service_account_token(token, at, rules);
+            service_account_token(token, at, options);
         }
         let bundle = source.at("clusterTrustBundle");
         if bundle.is_set() {
             count += 1;
             trust_bundle(bundle);
             let path = bundle.at("path");
-            path.need();
+            path.require();
             local_path(path);
             take(path.text(), !paths.insert(path.text()));
         }
@@ -77,7 +77,7 @@ pub fn sources(at: At<'_>, rules: &Rules<'_>) {
     }
 }
 
-fn service_account_token<'a>(token: At<'a>, volume: At<'a>, rules: &Rules<'_>) {
+fn service_account_token<'a>(token: At<'a>, volume: At<'a>, options: &Options<'_>) {
     let seconds = token.at("expirationSeconds");
     if seconds.int() < 600 {
         seconds.invalid_as(seconds.int(), "may not specify a duration less than 10 minutes");
@@ -86,7 +86,7 @@ fn service_account_token<'a>(token: At<'a>, volume: At<'a>, rules: &Rules<'_>) {
         seconds.invalid("may not specify a duration larger than 2^32 seconds");
     }
     let path = token.at("path").under(volume, "path");
-    if path.need() && !rules.allows_any_token_path() {
+    if path.require() && !options.allows_any_token_path() {
         local_path(path);
     }
 }
@@ -101,8 +101,8 @@ fn trust_bundle(at: At<'_>) {
             }
             let of_signer =
                 name.text().rsplit_once(':').map(|(signer, _)| signer.replace(':', "/")).unwrap_or_default();
-            for fault in signer::bundle_name(&of_signer, name.text()) {
-                name.invalid(&format!("not a valid clustertrustbundlename: {fault}"));
+            for error in signer::bundle_name(&of_signer, name.text()) {
+                name.invalid(&format!("not a valid clustertrustbundlename: {error}"));
             }
             if selector.is_set() {
                 selector.invalid("labelSelector must be unset if name is specified");
@@ -113,7 +113,7 @@ fn trust_bundle(at: At<'_>) {
                 signer_name.required("must be a valid signer name");
             }
             signer::signer_name(signer_name);
-            meta::label_selector(selector, meta::Leniency::default());
+            meta::label_selector(selector, meta::Options::default());
         }
         (false, false) => at.required("either name or signerName must be specified"),
     }
@@ -125,11 +125,11 @@ fn pod_certificate(at: At<'_>) {
     for (key, value) in at.at("userAnnotations").entries() {
         size += key.len() + value.len();
         let (annotations, key) = (at.at("userAnnotations"), key.to_lowercase());
-        let faults = formats::qualified_name(&key);
-        for fault in &faults {
-            annotations.invalid_as(key.as_str(), fault);
+        let errors = formats::qualified_name(&key);
+        for error in &errors {
+            annotations.invalid_as(key.as_str(), error);
         }
-        if faults.is_empty() && !key.contains('/') {
+        if errors.is_empty() && !key.contains('/') {
             annotations.invalid_as(key.as_str(), "must be a domain-prefixed key (such as \"acme.io/foo\")");
         }
     }
@@ -143,9 +143,9 @@ fn pod_certificate(at: At<'_>) {
             seconds.invalid("if provided, maxExpirationSeconds must be >= 3600");
         }
         let days = if signer::is_kubernetes(at.at("signerName").text()) { 1 } else { 91 };
-        let most = days * 24 * 3600;
-        if seconds.int() > most {
-            seconds.invalid(&format!("if provided, maxExpirationSeconds must be <= {most}"));
+        let max = days * 24 * 3600;
+        if seconds.int() > max {
+            seconds.invalid(&format!("if provided, maxExpirationSeconds must be <= {max}"));
         }
     }
 }

@@ -2,22 +2,22 @@
 
 use serde_json::{Map, Value};
 
-use super::update::keep;
-use super::{MIRROR, Rules, whole};
+use super::update::reset_field;
+use super::{MIRROR, Options, metadata_and_spec};
 use crate::ObjectExt;
 use crate::validate::at::At;
 use crate::validate::{meta, qos};
 
 const ONLY_COMPUTE: &str = "only cpu and memory resources are mutable";
 
-pub fn resized<'a>(pod: At<'a>, old: At<'a>) {
-    let rules = Rules::of_pod(Some(old.value));
-    meta::updated(pod.at("metadata"), old.at("metadata"));
-    whole(pod, &rules);
+pub fn resize<'a>(pod: At<'a>, old: At<'a>) {
+    let options = Options::of_pod(Some(old.value));
+    meta::update(pod.at("metadata"), old.at("metadata"));
+    metadata_and_spec(pod, &options);
     let (spec, before) = (pod.at("spec"), old.at("spec"));
-    let refuse = |why: &str| {
-        pod.forget(0);
-        pod.key("").forbidden(why);
+    let refuse = |detail: &str| {
+        pod.truncate(0);
+        pod.key("").forbidden(detail);
     };
     if old.at("metadata").at("annotations").at(MIRROR).is_set() {
         return refuse("static pods cannot be resized");
@@ -53,7 +53,7 @@ pub fn resized<'a>(pod: At<'a>, old: At<'a>) {
         for (container, (new, old)) in containers.iter_mut().zip(places) {
             let is_changed = container != old.value;
             let resources = container.get("resources").cloned().unwrap_or_default();
-            let kept = keep_compute(&resources, old.at("resources").value);
+            let kept = reset_cpu_and_memory(&resources, old.at("resources").value);
             container["resources"] = kept;
             if container != old.value {
                 if kind == "containers" {
@@ -64,8 +64,8 @@ pub fn resized<'a>(pod: At<'a>, old: At<'a>) {
             }
             let restarts = new.at("resizePolicy").items().any(|at| at.at("restartPolicy").text() == "RestartContainer");
             if kind == "initContainers" && is_changed && restarts && new.at("restartPolicy").text() != "Always" {
-                let why = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
-                new.forbidden(why);
+                let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+                new.forbidden(detail);
             }
         }
     }
@@ -75,14 +75,14 @@ pub fn resized<'a>(pod: At<'a>, old: At<'a>) {
 }
 
 /// Returns the new resources with CPU and memory reset to their old values.
-fn keep_compute(new: &Value, old: &Value) -> Value {
+fn reset_cpu_and_memory(new: &Value, old: &Value) -> Value {
     let mut kept = Map::new();
     for kind in ["limits", "requests"] {
         let mut amounts = new.get(kind).cloned().unwrap_or_else(|| Value::Object(Map::new()));
         let nothing = Value::Object(Map::new());
         let before = old.get(kind).unwrap_or(&nothing);
-        keep(&mut amounts, before, "cpu");
-        keep(&mut amounts, before, "memory");
+        reset_field(&mut amounts, before, "cpu");
+        reset_field(&mut amounts, before, "memory");
         if amounts.as_object().is_some_and(|amounts| !amounts.is_empty()) {
             kept.insert(kind.to_owned(), amounts);
         }
@@ -109,12 +109,12 @@ fn pod_level(spec: At<'_>, before: At<'_>, rest: &mut Value) {
         return new.forbidden("pod-level resources cannot be removed");
     }
     not_removed(new, old, "pod-level resource");
-    let kept = keep_compute(new.value, old.value);
+    let kept = reset_cpu_and_memory(new.value, old.value);
     let has_kept = kept.as_object().is_some_and(|kept| !kept.is_empty());
     if (has_kept || old.is_set()) && kept != *old.value {
         spec.forbidden("only cpu and memory resources are mutable at pod-level");
     }
-    keep(rest, before.value, "resources");
+    reset_field(rest, before.value, "resources");
 }
 
 fn same_containers(spec: At<'_>, before: At<'_>) -> bool {

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::{Rules, all_containers};
+use super::{Options, all_containers};
 use crate::validate::at::At;
 use crate::validate::formats;
 
@@ -19,7 +19,7 @@ fn ids(at: At<'_>, names: &[&'static str]) {
 }
 
 /// Validates a pod's security context.
-pub fn of_pod(spec: At<'_>, rules: &Rules<'_>) {
+pub fn of_pod(spec: At<'_>, options: &Options<'_>) {
     let at = spec.at("securityContext");
     if !at.is_set() {
         return;
@@ -30,7 +30,7 @@ pub fn of_pod(spec: At<'_>, rules: &Rules<'_>) {
         let shared = spec.at("shareProcessNamespace").under(at, "shareProcessNamespace");
         shared.invalid("ShareProcessNamespace and HostPID cannot both be enabled");
     }
-    sysctls(at.at("sysctls"), spec, rules);
+    sysctls(at.at("sysctls"), spec, options);
     if at.at("fsGroupChangePolicy").is_set() {
         at.at("fsGroupChangePolicy").one_of(&["Always", "OnRootMismatch"]);
     }
@@ -42,11 +42,15 @@ pub fn of_pod(spec: At<'_>, rules: &Rules<'_>) {
     }
     let labels = at.at("seLinuxChangePolicy");
     if labels.is_set() {
-        labels.one_of(if rules.allows_mount_labels() { &["MountOption", "Recursive"] } else { &["Recursive"] });
+        labels.one_of(if options.allows_selinux_mount_option() {
+            &["MountOption", "Recursive"]
+        } else {
+            &["Recursive"]
+        });
     }
 }
 
-fn sysctls(at: At<'_>, spec: At<'_>, rules: &Rules<'_>) {
+fn sysctls(at: At<'_>, spec: At<'_>, options: &Options<'_>) {
     static NAME: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r"^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$")
             .expect("the pattern is valid")
@@ -73,7 +77,7 @@ fn sysctls(at: At<'_>, spec: At<'_>, rules: &Rules<'_>) {
         } else if seen.contains(&name.text()) {
             name.duplicate();
         }
-        if !rules.allows_host_sysctls() {
+        if !options.allows_host_sysctls() {
             let dotted = name.text().replace('/', ".");
             let of = dotted.split('*').next().unwrap_or("");
             if of.starts_with("net.") && spec.at("hostNetwork").flag() {
@@ -105,8 +109,8 @@ pub fn of_container(at: At<'_>, spec: At<'_>) {
             at.invalid_text(&internal(at), "cannot set `allowPrivilegeEscalation` to false and `privileged` to true");
         }
         for _ in at.at("capabilities").at("add").texts().filter(|capability| *capability == "CAP_SYS_ADMIN") {
-            let why = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
-            at.invalid_text(&internal(at), why);
+            let detail = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
+            at.invalid_text(&internal(at), detail);
         }
     }
     windows_options(at.at("windowsOptions"));
@@ -115,7 +119,7 @@ pub fn of_container(at: At<'_>, spec: At<'_>) {
 
 /// Formats a security context as upstream's internal type, for messages.
 fn internal(at: At<'_>) -> String {
-    crate::validate::internal::shown(at.value, "core/v1.SecurityContext")
+    crate::validate::internal::rendered(at.value, "core/v1.SecurityContext")
 }
 
 fn seccomp(at: At<'_>) {
@@ -131,7 +135,7 @@ fn seccomp(at: At<'_>) {
     if kind.text() != "Localhost" {
         if profile.is_set() {
             profile.invalid_text(
-                &crate::validate::internal::shown(at.value, "core/v1.SeccompProfile"),
+                &crate::validate::internal::rendered(at.value, "core/v1.SeccompProfile"),
                 "can only be set when seccomp type is Localhost",
             );
         }
@@ -176,11 +180,11 @@ fn apparmor(at: At<'_>) {
 
 /// Validates the deprecated seccomp and AppArmor annotations.
 pub fn annotations(at: At<'_>, spec: At<'_>) {
-    let seccomp = |note: At<'_>| match note.text() {
+    let seccomp = |annotation: At<'_>| match annotation.text() {
         "runtime/default" | "docker/default" | "unconfined" => {}
         text => match text.strip_prefix("localhost/") {
-            Some(path) => profile_path(note, path),
-            None => note.invalid("must be a valid seccomp profile"),
+            Some(path) => profile_path(annotation, path),
+            None => annotation.invalid("must be a valid seccomp profile"),
         },
     };
     if at.at(SECCOMP).is_set() {
@@ -189,39 +193,39 @@ pub fn annotations(at: At<'_>, spec: At<'_>) {
     for (key, _) in at.entries().filter(|(key, _)| key.starts_with(SECCOMP_CONTAINER)) {
         seccomp(at.at(key));
     }
-    for (key, note) in at.entries() {
+    for (key, annotation) in at.entries() {
         let Some(name) = key.strip_prefix(APPARMOR) else { continue };
         if !all_containers(spec).any(|container| container.at("name").text() == name) {
-            note.invalid_as(name, "container not found");
+            annotation.invalid_as(name, "container not found");
         }
-        let text = note.text();
+        let text = annotation.text();
         if !["", "runtime/default", "unconfined"].contains(&text) && !text.starts_with("localhost/") {
-            note.invalid(&format!("invalid AppArmor profile name: {}", crate::validate::quote(text)));
+            annotation.invalid(&format!("invalid AppArmor profile name: {}", crate::validate::quote(text)));
         }
     }
 }
 
 /// Checks that the path of a localhost profile stays inside the profile directory.
-fn profile_path(note: At<'_>, path: &str) {
+fn profile_path(annotation: At<'_>, path: &str) {
     if path.starts_with('/') {
-        note.invalid_as(path, "must be a relative path");
+        annotation.invalid_as(path, "must be a relative path");
     }
     if path.split('/').any(|part| part == "..") {
-        note.invalid_as(path, "must not contain '..'");
+        annotation.invalid_as(path, "must not contain '..'");
     }
 }
 
 /// Checks that seccomp and AppArmor annotations match the corresponding fields.
-pub fn annotations_agree(notes: At<'_>, spec: At<'_>) {
-    let agree = |note: &str, profile: At<'_>, what: &str, default: &[&str]| {
+pub fn annotations_match_fields(annotations: At<'_>, spec: At<'_>) {
+    let agree = |annotation: &str, profile: At<'_>, what: &str, default: &[&str]| {
         let is_same = match profile.at("type").text() {
-            "Unconfined" => note == "unconfined",
-            "RuntimeDefault" => default.contains(&note),
-            "Localhost" => match note.strip_prefix("localhost/") {
+            "Unconfined" => annotation == "unconfined",
+            "RuntimeDefault" => default.contains(&annotation),
+            "Localhost" => match annotation.strip_prefix("localhost/") {
                 Some(path) => {
                     if path != profile.at("localhostProfile").text() {
-                        let why = format!("{what} profile in annotation and field must match");
-                        profile.at("localhostProfile").forbidden(&why);
+                        let detail = format!("{what} profile in annotation and field must match");
+                        profile.at("localhostProfile").forbidden(&detail);
                     }
                     return;
                 }
@@ -235,14 +239,17 @@ pub fn annotations_agree(notes: At<'_>, spec: At<'_>) {
     };
     const DEFAULTS: [&str; 2] = ["runtime/default", "docker/default"];
     let pod = spec.at("securityContext");
-    if let Some(note) = notes.at(SECCOMP).value.as_str().filter(|_| pod.at("seccompProfile").is_set()) {
-        agree(note, pod.at("seccompProfile"), "seccomp", &DEFAULTS);
+    if let Some(annotation) = annotations.at(SECCOMP).value.as_str().filter(|_| pod.at("seccompProfile").is_set()) {
+        agree(annotation, pod.at("seccompProfile"), "seccomp", &DEFAULTS);
     }
-    let note = |start: &str, name: &str| notes.value.get(format!("{start}{name}")).and_then(serde_json::Value::as_str);
+    let annotation =
+        |start: &str, name: &str| annotations.value.get(format!("{start}{name}")).and_then(serde_json::Value::as_str);
     for container in all_containers(spec) {
         let profile = container.at("securityContext").at("seccompProfile");
-        if let Some(note) = note(SECCOMP_CONTAINER, container.at("name").text()).filter(|_| profile.is_set()) {
-            agree(note, profile, "seccomp", &DEFAULTS);
+        if let Some(annotation) =
+            annotation(SECCOMP_CONTAINER, container.at("name").text()).filter(|_| profile.is_set())
+        {
+            agree(annotation, profile, "seccomp", &DEFAULTS);
         }
     }
     if spec.at("os").at("name").text() == "windows" {
@@ -251,8 +258,8 @@ pub fn annotations_agree(notes: At<'_>, spec: At<'_>) {
     for container in all_containers(spec) {
         let own = container.at("securityContext").at("appArmorProfile");
         let profile = if own.is_set() { own } else { own.with(pod.at("appArmorProfile").value) };
-        if let Some(note) = note(APPARMOR, container.at("name").text()).filter(|_| profile.is_set()) {
-            agree(note, profile, "apparmor", &DEFAULTS[..1]);
+        if let Some(annotation) = annotation(APPARMOR, container.at("name").text()).filter(|_| profile.is_set()) {
+            agree(annotation, profile, "apparmor", &DEFAULTS[..1]);
         }
     }
 }
@@ -263,7 +270,7 @@ fn windows_options(at: At<'_>) {
     }
     let (name, spec, user) = (at.at("gmsaCredentialSpecName"), at.at("gmsaCredentialSpec"), at.at("runAsUserName"));
     if name.is_set() {
-        name.checked(formats::dns_subdomain);
+        name.check_format(formats::dns_subdomain);
     }
     if spec.is_set() {
         if spec.is_empty() {
@@ -342,35 +349,35 @@ pub fn host_process(spec: At<'_>) {
         );
     }
     if !spec.at("hostNetwork").flag() {
-        let why = "hostNetwork must be true if pod contains any hostProcess containers";
-        spec.at("hostNetwork").invalid_as(false, why);
+        let detail = "hostNetwork must be true if pod contains any hostProcess containers";
+        spec.at("hostNetwork").invalid_as(false, detail);
     }
 }
 
 /// Validates pods in a user namespace (`hostUsers: false`).
-pub fn host_users(spec: At<'_>, rules: &Rules<'_>) {
-    const WHY: &str = "when `hostUsers` is false";
+pub fn host_users(spec: At<'_>, options: &Options<'_>) {
+    const DETAIL: &str = "when `hostUsers` is false";
     if spec.at("hostUsers").value != false {
         return;
     }
-    if spec.at("hostNetwork").flag() && !rules.allows_host_network_of_other_users() {
-        spec.at("hostNetwork").forbidden(WHY);
+    if spec.at("hostNetwork").flag() && !options.allows_host_network_in_user_namespace() {
+        spec.at("hostNetwork").forbidden(DETAIL);
     }
-    for (name, called) in [("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
+    for (name, renamed) in [("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
         if spec.at(name).flag() {
-            spec.at(called).forbidden(WHY);
+            spec.at(renamed).forbidden(DETAIL);
         }
     }
-    if !rules.allows_devices_of_other_users() {
+    if !options.allows_volume_devices_in_user_namespace() {
         for container in all_containers(spec).filter(|container| !container.at("volumeDevices").is_empty()) {
-            container.at("volumeDevices").forbidden(WHY);
+            container.at("volumeDevices").forbidden(DETAIL);
         }
     }
 }
 
 pub fn only_linux(spec: At<'_>) {
-    for place in std::iter::once(spec).chain(all_containers(spec)) {
-        let options = place.at("securityContext").at("windowsOptions");
+    for field_path in std::iter::once(spec).chain(all_containers(spec)) {
+        let options = field_path.at("securityContext").at("windowsOptions");
         if options.is_set() {
             options.forbidden("windows options cannot be set for a linux pod");
         }
@@ -378,21 +385,21 @@ pub fn only_linux(spec: At<'_>) {
 }
 
 pub fn only_windows(spec: At<'_>) {
-    const WHY: &str = "cannot be set for a windows pod";
+    const DETAIL: &str = "cannot be set for a windows pod";
     let forbid = |at: At<'_>, names: &[&'static str]| {
         for field in names.iter().map(|name| at.at(name)).filter(|field| field.is_set() && field.value != false) {
-            field.forbidden(WHY);
+            field.forbidden(DETAIL);
         }
     };
     let context = spec.at("securityContext");
     forbid(context, &["appArmorProfile", "seLinuxOptions"]);
     if spec.at("hostUsers").is_set() {
-        spec.at("hostUsers").forbidden(WHY);
+        spec.at("hostUsers").forbidden(DETAIL);
     }
     forbid(spec, &["hostPID", "hostIPC"]);
     forbid(context, &["seccompProfile", "fsGroup", "fsGroupChangePolicy", "sysctls"]);
     if spec.at("shareProcessNamespace").is_set() {
-        spec.at("shareProcessNamespace").forbidden(WHY);
+        spec.at("shareProcessNamespace").forbidden(DETAIL);
     }
     forbid(
         context,
@@ -413,7 +420,7 @@ pub fn only_windows(spec: At<'_>) {
     for container in all_containers(spec) {
         let context = container.at("securityContext");
         for field in OF_CONTAINER.iter().map(|name| context.at(name)).filter(|field| field.is_set()) {
-            field.forbidden(WHY);
+            field.forbidden(DETAIL);
         }
     }
 }

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::Rules;
-use super::update::annotations_kept;
+use super::Options;
+use super::update::annotations_update;
 use crate::ObjectExt;
 use crate::validate::at::At;
 use crate::validate::{formats, ip, meta};
@@ -16,16 +16,16 @@ const STATUSES: [(&str, &str); 3] = [
     ("ephemeralContainerStatuses", "ephemeralContainers"),
 ];
 
-pub fn status_updated<'a>(pod: At<'a>, old: At<'a>) {
-    let rules = Rules::of_pod(Some(old.value));
-    meta::updated(pod.at("metadata"), old.at("metadata"));
-    annotations_kept(pod, old, &rules);
+pub fn status_update<'a>(pod: At<'a>, old: At<'a>) {
+    let options = Options::of_pod(Some(old.value));
+    meta::update(pod.at("metadata"), old.at("metadata"));
+    annotations_update(pod, old, &options);
     let (status, before) = (pod.at("status"), old.at("status"));
     for condition in status.at("conditions").items() {
-        observed(condition.at("observedGeneration"));
+        observed_generation(condition.at("observedGeneration"));
         let kind = condition.at("type");
         if !["PodScheduled", "Ready", "Initialized"].contains(&kind.text()) {
-            kind.called("Type").checked(formats::qualified_name);
+            kind.renamed("Type").check_format(formats::qualified_name);
         }
     }
     if pod.at("spec").at("nodeName").text() != old.at("spec").at("nodeName").text() {
@@ -33,15 +33,15 @@ pub fn status_updated<'a>(pod: At<'a>, old: At<'a>) {
     }
     let node = status.at("nominatedNodeName");
     if !node.is_empty() && node.text() != before.at("nominatedNodeName").text() {
-        node.checked(formats::dns_subdomain);
+        node.check_format(formats::dns_subdomain);
         if !old.at("spec").at("nodeName").is_empty() {
             node.forbidden("may not be set on pods that are already bound to a node");
         }
     }
-    observed(status.at("observedGeneration"));
-    status.at("qosClass").unchanged_text(before.at("qosClass"));
+    observed_generation(status.at("observedGeneration"));
+    status.at("qosClass").immutable_string(before.at("qosClass"));
     for (kind, containers) in STATUSES {
-        still_terminated(status.at(kind), before.at(kind), old.at("spec"), containers);
+        container_state_transitions(status.at(kind), before.at(kind), old.at("spec"), containers);
     }
     claims(pod);
     addresses(status, before);
@@ -49,18 +49,18 @@ pub fn status_updated<'a>(pod: At<'a>, old: At<'a>) {
         users(status.at(kind), pod.at("spec").at("os"));
     }
     for (kind, containers) in STATUSES {
-        allocated(status.at(kind), pod.at("spec").at(containers));
+        allocated_resources_status(status.at(kind), pod.at("spec").at(containers));
     }
 }
 
-fn observed(at: At<'_>) {
+fn observed_generation(at: At<'_>) {
     if at.int() < 0 {
         at.invalid("must be a non-negative integer");
     }
 }
 
 /// Checks that a terminated container stays terminated unless it may restart (`ValidateContainerStateTransition`).
-fn still_terminated(new: At<'_>, old: At<'_>, spec: At<'_>, kind: &str) {
+fn container_state_transitions(new: At<'_>, old: At<'_>, spec: At<'_>, kind: &str) {
     let containers = || spec.value.items("/containers").iter().chain(spec.value.items("/initContainers"));
     let restarts_all = |container: &Value| {
         container.items("/restartPolicyRules").iter().any(|rule| rule["action"] == "RestartAllContainers")
@@ -117,7 +117,7 @@ fn claims(pod: At<'_>) {
         }
         seen.push(name.text());
         if claim.at("resourceClaimName").is_set() {
-            claim.at("resourceClaimName").checked(formats::dns_subdomain);
+            claim.at("resourceClaimName").check_format(formats::dns_subdomain);
         }
     }
     let extended = status.at("extendedResourceClaimStatus");
@@ -131,7 +131,7 @@ fn claims(pod: At<'_>) {
     let mut mapped: HashSet<&Value> = HashSet::new();
     for mapping in mappings.items() {
         let (container, resource) = (mapping.at("containerName"), mapping.at("resourceName"));
-        let found = super::all_in(pod.at("spec").value).find(|at| at["name"] == container.text());
+        let found = super::all_container_values(pod.at("spec").value).find(|at| at["name"] == container.text());
         match found {
             None => {
                 container.invalid("must match the name of an entry in spec.initContainers.name or spec.containers.name")
@@ -141,13 +141,13 @@ fn claims(pod: At<'_>) {
             }
             Some(_) => {}
         }
-        mapping.at("requestName").under(extended, "requestName").checked(formats::dns_label);
+        mapping.at("requestName").under(extended, "requestName").check_format(formats::dns_label);
         if !mapped.insert(mapping.value) {
             [container, resource, mapping.at("requestName")].into_iter().for_each(At::duplicate);
         }
     }
-    if extended.at("resourceClaimName").need() {
-        extended.at("resourceClaimName").checked(formats::dns_subdomain);
+    if extended.at("resourceClaimName").require() {
+        extended.at("resourceClaimName").check_format(formats::dns_subdomain);
     }
 }
 
@@ -164,8 +164,8 @@ fn addresses(status: At<'_>, before: At<'_>) {
         }
         let all = || list.items().map(|address| address.at("ip").text());
         if list.len() > 1 && (list.len() > 2 || !ip::is_dual_stack(all())) {
-            let shown: Vec<Value> = all().map(|ip| serde_json::json!({"IP": ip})).collect();
-            list.invalid_as(shown, "may specify no more than one IP for each IP family");
+            let rendered: Vec<Value> = all().map(|ip| serde_json::json!({"IP": ip})).collect();
+            list.invalid_as(rendered, "may specify no more than one IP for each IP family");
         }
     }
 }
@@ -187,7 +187,7 @@ fn users(list: At<'_>, os: At<'_>) {
 }
 
 /// Validates `allocatedResourcesStatus`, which may only name the container's own requests and claims.
-fn allocated(list: At<'_>, containers: At<'_>) {
+fn allocated_resources_status(list: At<'_>, containers: At<'_>) {
     for status in list.items() {
         let resources = status.at("allocatedResourcesStatus");
         if containers.value.items("").is_empty() && resources.is_empty() {
@@ -203,7 +203,7 @@ fn allocated(list: At<'_>, containers: At<'_>) {
                     let text = if request.is_empty() { format!("claim:{of}") } else { format!("claim:{of}/{request}") };
                     text == name.text()
                 };
-                let (is_known, why) = if name.text().starts_with("claim:") {
+                let (is_known, detail) = if name.text().starts_with("claim:") {
                     (
                         claims.items().any(is_claim),
                         "must match one of the container's resource claims in a format 'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty",
@@ -213,7 +213,7 @@ fn allocated(list: At<'_>, containers: At<'_>) {
                     (requests.value.get(name.text()).is_some(), "must match one of the container's resource requests")
                 };
                 if !is_known {
-                    name.invalid(why);
+                    name.invalid(detail);
                 }
             }
             let mut seen: Vec<&str> = Vec::new();

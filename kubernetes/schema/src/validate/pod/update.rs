@@ -2,18 +2,18 @@
 
 use serde_json::Value;
 
-use super::{MIRROR, Rules, annotations, placement, whole};
+use super::{MIRROR, Options, annotations, metadata_and_spec, scheduling};
 use crate::ObjectExt;
 use crate::validate::at::At;
 use crate::validate::{internal, meta, quote};
 
-const CHANGEABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
+const MUTABLE_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-pub fn updated<'a>(pod: At<'a>, old: At<'a>) {
-    let rules = Rules::of_pod(Some(old.value));
-    meta::updated(pod.at("metadata"), old.at("metadata"));
-    whole(pod, &rules);
-    annotations_kept(pod, old, &rules);
+pub fn update<'a>(pod: At<'a>, old: At<'a>) {
+    let options = Options::of_pod(Some(old.value));
+    meta::update(pod.at("metadata"), old.at("metadata"));
+    metadata_and_spec(pod, &options);
+    annotations_update(pod, old, &options);
     let (spec, before) = (pod.at("spec"), old.at("spec"));
     for kind in ["containers", "initContainers"] {
         let (new, old) = (spec.at(kind), before.at(kind));
@@ -21,14 +21,14 @@ pub fn updated<'a>(pod: At<'a>, old: At<'a>) {
             return new.forbidden("pod updates may not add or remove containers");
         }
         for container in new.items() {
-            container.at("image").need();
+            container.at("image").require();
             super::container::trimmed_image(container);
         }
     }
-    if !deadline(spec.at("activeDeadlineSeconds"), before.at("activeDeadlineSeconds")) {
+    if !active_deadline_update(spec.at("activeDeadlineSeconds"), before.at("activeDeadlineSeconds")) {
         return;
     }
-    tolerations_kept(spec, before);
+    tolerations_update(spec, before);
     gates_only_removed(spec.at("schedulingGates"), before.at("schedulingGates"));
     if spec.value == before.value {
         return;
@@ -37,26 +37,26 @@ pub fn updated<'a>(pod: At<'a>, old: At<'a>) {
     for kind in ["/containers", "/initContainers"] {
         let Some(containers) = rest.pointer_mut(kind).and_then(Value::as_array_mut) else { continue };
         for (container, old) in containers.iter_mut().zip(before.value.items(kind)) {
-            keep(container, old, "image");
+            reset_field(container, old, "image");
         }
     }
     for name in ["activeDeadlineSeconds", "schedulingGates", "tolerations"] {
-        keep(&mut rest, before.value, name);
+        reset_field(&mut rest, before.value, name);
     }
     if before.at("terminationGracePeriodSeconds").int() < 0 && spec.at("terminationGracePeriodSeconds").int() == 1 {
-        keep(&mut rest, before.value, "terminationGracePeriodSeconds");
+        reset_field(&mut rest, before.value, "terminationGracePeriodSeconds");
     }
     if !before.at("schedulingGates").is_empty() {
-        waiting(spec, before, &mut rest);
+        gated_pod_update(spec, before, &mut rest);
     }
     if rest != *before.value {
         let difference = internal::difference(before.value, &rest, "core/v1.PodSpec");
-        spec.forbidden(&format!("pod updates may not change fields other than {CHANGEABLE}\n{difference}"));
+        spec.forbidden(&format!("pod updates may not change fields other than {MUTABLE_FIELDS}\n{difference}"));
     }
 }
 
 /// Resets a field to its old value, so that a later comparison ignores it.
-pub fn keep(new: &mut Value, old: &Value, name: &str) {
+pub fn reset_field(new: &mut Value, old: &Value, name: &str) {
     let Some(fields) = new.as_object_mut() else { return };
     match old.get(name) {
         Some(value) => {
@@ -69,7 +69,7 @@ pub fn keep(new: &mut Value, old: &Value, name: &str) {
 }
 
 /// Rejects adding, changing or removing the AppArmor and mirror pod annotations.
-pub fn annotations_kept<'a>(pod: At<'a>, old: At<'a>, rules: &Rules<'_>) {
+pub fn annotations_update<'a>(pod: At<'a>, old: At<'a>, options: &Options<'_>) {
     const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
     let (new, before) = (pod.at("metadata").at("annotations"), old.at("metadata").at("annotations"));
     for (key, value) in before.entries() {
@@ -91,11 +91,11 @@ pub fn annotations_kept<'a>(pod: At<'a>, old: At<'a>, rules: &Rules<'_>) {
             value.forbidden("may not add mirror pod annotation");
         }
     }
-    annotations(new, pod.at("spec"), rules);
+    annotations(new, pod.at("spec"), options);
 }
 
 /// Checks that `activeDeadlineSeconds` only decreases. Returns false if validation should stop.
-fn deadline(new: At<'_>, old: At<'_>) -> bool {
+fn active_deadline_update(new: At<'_>, old: At<'_>) -> bool {
     if !new.is_set() {
         if old.is_set() {
             new.invalid_as(Value::Null, "must not update from a positive integer to nil value");
@@ -110,18 +110,18 @@ fn deadline(new: At<'_>, old: At<'_>) -> bool {
     new.count() == before
 }
 
-fn tolerations_kept(spec: At<'_>, before: At<'_>) {
-    let timeless = |toleration: &Value| {
+fn tolerations_update(spec: At<'_>, before: At<'_>) {
+    let without_seconds = |toleration: &Value| {
         let mut toleration = toleration.clone();
         toleration.as_object_mut().map(|fields| fields.remove("tolerationSeconds"));
         toleration
     };
-    let new: Vec<Value> = spec.value.items("/tolerations").iter().map(timeless).collect();
-    if !before.value.items("/tolerations").iter().all(|old| new.contains(&timeless(old))) {
-        let why = "existing toleration can not be modified except its tolerationSeconds";
-        return spec.at("tolerations").forbidden(why);
+    let new: Vec<Value> = spec.value.items("/tolerations").iter().map(without_seconds).collect();
+    if !before.value.items("/tolerations").iter().all(|old| new.contains(&without_seconds(old))) {
+        let detail = "existing toleration can not be modified except its tolerationSeconds";
+        return spec.at("tolerations").forbidden(detail);
     }
-    placement::tolerations(spec.at("tolerations"));
+    scheduling::tolerations(spec.at("tolerations"));
 }
 
 fn gates_only_removed(new: At<'_>, old: At<'_>) {
@@ -132,22 +132,22 @@ fn gates_only_removed(new: At<'_>, old: At<'_>) {
 }
 
 /// Checks that a pod with scheduling gates only narrows its node selector and node affinity.
-fn waiting(spec: At<'_>, before: At<'_>, rest: &mut Value) {
+fn gated_pod_update(spec: At<'_>, before: At<'_>, rest: &mut Value) {
     let (new, old) = (spec.at("nodeSelector"), before.at("nodeSelector"));
     if new.value != old.value {
         if old.entries().any(|(key, value)| new.value.get(key) != Some(value.value)) {
-            let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
-            new.invalid_as(new.value.clone(), why);
+            let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
+            new.invalid_as(new.value.clone(), detail);
         }
-        keep(rest, before.value, "nodeSelector");
+        reset_field(rest, before.value, "nodeSelector");
     }
     let (new, old) = (spec.at("affinity").at("nodeAffinity"), before.at("affinity").at("nodeAffinity"));
     if new.value == old.value {
         return;
     }
-    placement::node_affinity_narrowed(new, old.value);
+    scheduling::node_affinity_narrowed(new, old.value);
     let mut affinity = rest.get("affinity").cloned().unwrap_or_else(|| Value::Object(serde_json::Map::new()));
-    keep(&mut affinity, before.at("affinity").value, "nodeAffinity");
+    reset_field(&mut affinity, before.at("affinity").value, "nodeAffinity");
     let is_nothing = affinity.as_object().is_some_and(serde_json::Map::is_empty) && !before.at("affinity").is_set();
     if let Some(fields) = rest.as_object_mut() {
         if is_nothing {
@@ -159,13 +159,13 @@ fn waiting(spec: At<'_>, before: At<'_>, rest: &mut Value) {
 }
 
 /// Validates an update of ephemeral containers, which can be added but not changed or removed.
-pub fn ephemeral_updated<'a>(pod: At<'a>, old: At<'a>) {
-    let rules = Rules::of_pod(Some(old.value));
-    meta::updated(pod.at("metadata"), old.at("metadata"));
-    whole(pod, &rules);
-    annotations_kept(pod, old, &rules);
+pub fn ephemeral_containers_update<'a>(pod: At<'a>, old: At<'a>) {
+    let options = Options::of_pod(Some(old.value));
+    meta::update(pod.at("metadata"), old.at("metadata"));
+    metadata_and_spec(pod, &options);
+    annotations_update(pod, old, &options);
     if old.at("metadata").at("annotations").at(MIRROR).is_set() {
-        pod.forget(0);
+        pod.truncate(0);
         return pod.key("").forbidden("static pods do not support ephemeral containers");
     }
     let list = pod.at("spec").at("ephemeralContainers");

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::{Rules, container, env, projected};
+use super::{Options, container, env, projected};
 use crate::validate::at::At;
 use crate::validate::{formats, pvc};
 
@@ -14,7 +14,7 @@ pub type Volumes<'a> = HashMap<&'a str, At<'a>>;
 
 const ONLY_ONE: &str = "may not specify more than 1 volume type";
 
-pub fn volumes<'a>(list: At<'a>, metadata: Option<At<'a>>, rules: &Rules<'_>) -> Volumes<'a> {
+pub fn volumes<'a>(list: At<'a>, metadata: Option<At<'a>>, options: &Options<'_>) -> Volumes<'a> {
     let pod = metadata.map_or("", |metadata| metadata.at("name").text());
     let created: HashSet<String> = list
         .items()
@@ -24,10 +24,10 @@ pub fn volumes<'a>(list: At<'a>, metadata: Option<At<'a>>, rules: &Rules<'_>) ->
     let mut volumes = Volumes::new();
     for volume in list.items() {
         let before = volume.count();
-        of_pod(volume, pod, rules);
+        of_pod(volume, pod, options);
         let name = volume.at("name");
-        if name.need() {
-            name.checked(formats::dns_label);
+        if name.require() {
+            name.check_format(formats::dns_label);
         }
         if volumes.contains_key(name.text()) {
             name.duplicate();
@@ -43,7 +43,7 @@ pub fn volumes<'a>(list: At<'a>, metadata: Option<At<'a>>, rules: &Rules<'_>) ->
     volumes
 }
 
-fn of_pod(volume: At<'_>, pod: &str, rules: &Rules<'_>) {
+fn of_pod(volume: At<'_>, pod: &str, options: &Options<'_>) {
     let mut count = 0;
     let empty = volume.at("emptyDir");
     if empty.is_set() {
@@ -90,23 +90,24 @@ fn of_pod(volume: At<'_>, pod: &str, rules: &Rules<'_>) {
             continue;
         }
         if count > 0 {
-            at.called(if kind == "downwardAPI" { "downwarAPI" } else { kind_in_messages(kind) }).forbidden(ONLY_ONE);
+            at.renamed(if kind == "downwardAPI" { "downwarAPI" } else { source_name_in_errors(kind) })
+                .forbidden(ONLY_ONE);
             continue;
         }
         count += 1;
         match kind {
             "secret" => {
-                at.at("secretName").need();
+                at.at("secretName").require();
                 keys(at);
             }
             "configMap" => {
-                at.at("name").need();
+                at.at("name").require();
                 keys(at);
             }
-            "persistentVolumeClaim" => at.needs(&["claimName"]),
+            "persistentVolumeClaim" => at.require_all(&["claimName"]),
             "gitRepo" => {
-                at.needs(&["repository"]);
-                local_path_up(at.at("directory"));
+                at.require_all(&["repository"]);
+                local_descending_path(at.at("directory"));
             }
             "downwardAPI" => {
                 mode(at.at("defaultMode"));
@@ -114,7 +115,7 @@ fn of_pod(volume: At<'_>, pod: &str, rules: &Rules<'_>) {
                     downward_file(file, at);
                 }
             }
-            "projected" => projected::sources(at, rules),
+            "projected" => projected::sources(at, options),
             "ephemeral" => {
                 let template = at.at("volumeClaimTemplate");
                 if template.is_set() {
@@ -124,14 +125,14 @@ fn of_pod(volume: At<'_>, pod: &str, rules: &Rules<'_>) {
                 }
                 if !pod.is_empty() && !name.is_empty() {
                     let claim = format!("{pod}-{}", name.text());
-                    for fault in formats::dns_subdomain(&claim) {
-                        name.invalid(&format!("PVC name {}: {fault}", crate::validate::quote(&claim)));
+                    for error in formats::dns_subdomain(&claim) {
+                        name.invalid(&format!("PVC name {}: {error}", crate::validate::quote(&claim)));
                     }
                 }
             }
             "image" => {
-                if rules.is_pod {
-                    at.needs(&["reference"]);
+                if options.is_pod {
+                    at.require_all(&["reference"]);
                 }
                 container::pull_policy(at.at("pullPolicy"));
             }
@@ -147,14 +148,14 @@ fn of_pod(volume: At<'_>, pod: &str, rules: &Rules<'_>) {
 }
 
 /// Returns the field name that upstream uses in the error about more than one volume source.
-pub fn kind_in_messages(kind: &'static str) -> &'static str {
+pub fn source_name_in_errors(kind: &'static str) -> &'static str {
     if kind == "cephfs" { "cephFS" } else { kind }
 }
 
 /// Validates a volume source that pods and PersistentVolumes share. `volume` is the volume's name.
 pub fn source(at: At<'_>, kind: &str, volume: &str, is_persistent: bool) {
     match kind {
-        "hostPath" if at.at("path").need() => {
+        "hostPath" if at.at("path").require() => {
             path_without_backsteps(at.at("path"));
             const TYPES: [&str; 8] =
                 ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
@@ -162,22 +163,22 @@ pub fn source(at: At<'_>, kind: &str, volume: &str, is_persistent: bool) {
                 at.at("type").one_of(&TYPES);
             }
         }
-        "gcePersistentDisk" => partition(at.called("persistentDisk"), "pdName"),
+        "gcePersistentDisk" => partition(at.renamed("persistentDisk"), "pdName"),
         "awsElasticBlockStore" => partition(at, "volumeID"),
         "nfs" => {
-            at.needs(&["server", "path"]);
+            at.require_all(&["server", "path"]);
             if !at.at("path").text().starts_with('/') {
                 at.at("path").invalid("must be an absolute path");
             }
         }
         "iscsi" => iscsi(at, volume, is_persistent),
         "glusterfs" => {
-            at.needs(&["endpoints", "path"]);
+            at.require_all(&["endpoints", "path"]);
             let namespace = at.at("endpointsNamespace");
             if namespace.is_set() && namespace.is_empty() {
                 namespace.invalid("if the endpointnamespace is set, it must be a valid namespace name");
             } else if namespace.is_set() {
-                namespace.checked(formats::dns_label);
+                namespace.check_format(formats::dns_label);
             }
         }
         "flocker" => {
@@ -192,16 +193,16 @@ pub fn source(at: At<'_>, kind: &str, volume: &str, is_persistent: bool) {
                 name.invalid("must not contain '/'");
             }
         }
-        "rbd" => at.needs(&["monitors", "image"]),
-        "cephfs" => at.needs(&["monitors"]),
+        "rbd" => at.require_all(&["monitors", "image"]),
+        "cephfs" => at.require_all(&["monitors"]),
         "cinder" => {
-            at.needs(&["volumeID"]);
+            at.require_all(&["volumeID"]);
             secret(at, is_persistent);
         }
         "quobyte" => quobyte(at),
         "fc" => fibre_channel(at),
         "flexVolume" => {
-            at.needs(&["driver"]);
+            at.require_all(&["driver"]);
             for (key, option) in at.at("options").entries() {
                 let domain = format!(".{}", key.split('/').next().unwrap_or(key).to_lowercase());
                 if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
@@ -210,29 +211,29 @@ pub fn source(at: At<'_>, kind: &str, volume: &str, is_persistent: bool) {
             }
         }
         "azureFile" => {
-            at.needs(&["secretName", "shareName"]);
+            at.require_all(&["secretName", "shareName"]);
             let namespace = at.at("secretNamespace");
             if namespace.is_set() {
-                namespace.need();
+                namespace.require();
             }
         }
         "azureDisk" => azure_disk(at),
-        "vsphereVolume" => at.needs(&["volumePath"]),
-        "photonPersistentDisk" => at.needs(&["pdID"]),
-        "portworxVolume" => at.needs(&["volumeID"]),
-        "scaleIO" => at.needs(&["gateway", "system", "volumeName"]),
+        "vsphereVolume" => at.require_all(&["volumePath"]),
+        "photonPersistentDisk" => at.require_all(&["pdID"]),
+        "portworxVolume" => at.require_all(&["volumeID"]),
+        "scaleIO" => at.require_all(&["gateway", "system", "volumeName"]),
         "storageos" => {
-            if at.at("volumeName").need() {
-                at.at("volumeName").checked(formats::dns_label);
+            if at.at("volumeName").require() {
+                at.at("volumeName").check_format(formats::dns_label);
             }
-            at.at("volumeNamespace").if_set(formats::dns_label);
+            at.at("volumeNamespace").check_format_if_set(formats::dns_label);
             secret(at, is_persistent);
         }
         "csi" if !is_persistent => {
             driver_name(at.at("driver"));
             let name = at.at("nodePublishSecretRef").at("name");
-            if at.at("nodePublishSecretRef").is_set() && name.need() {
-                name.under(at, "name").checked(formats::dns_subdomain);
+            if at.at("nodePublishSecretRef").is_set() && name.require() {
+                name.under(at, "name").check_format(formats::dns_subdomain);
             }
         }
         _ => {}
@@ -242,12 +243,12 @@ pub fn source(at: At<'_>, kind: &str, volume: &str, is_persistent: bool) {
 fn secret(at: At<'_>, is_persistent: bool) {
     let secret = at.at("secretRef");
     if secret.is_set() {
-        secret.needs(if is_persistent { &["name", "namespace"] } else { &["name"] });
+        secret.require_all(if is_persistent { &["name", "namespace"] } else { &["name"] });
     }
 }
 
 fn partition(at: At<'_>, id: &'static str) {
-    at.needs(&[id]);
+    at.require_all(&[id]);
     if !(0..=255).contains(&at.at("partition").int()) {
         at.at("partition").invalid("must be between 1 and 255, inclusive");
     }
@@ -270,11 +271,11 @@ fn iscsi(at: At<'_>, volume: &str, is_persistent: bool) {
     let unknown =
         if is_persistent { "must be valid format" } else { "must be valid format starting with iqn, eui, or naa" };
     let (portal, initiator) = (at.at("targetPortal"), at.at("initiatorName"));
-    portal.need();
+    portal.require();
     if is_persistent && initiator.is_set() && volume.len() + 1 + portal.len() > 64 {
-        portal.called("targetportal").invalid("Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.");
+        portal.renamed("targetportal").invalid("Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.");
     }
-    if at.at("iqn").need() {
+    if at.at("iqn").require() {
         name(at.at("iqn"), unknown);
     }
     at.at("lun").within(0, 255);
@@ -283,10 +284,10 @@ fn iscsi(at: At<'_>, volume: &str, is_persistent: bool) {
         secret.required("");
     }
     if is_persistent && secret.is_set() {
-        secret.needs(&["name"]);
+        secret.require_all(&["name"]);
     }
     if initiator.is_set() {
-        name(initiator.called("initiatorname"), unknown);
+        name(initiator.renamed("initiatorname"), unknown);
     }
 }
 
@@ -322,11 +323,11 @@ fn quobyte(at: At<'_>) {
             }
         }
     }
-    at.needs(&["volume"]);
+    at.require_all(&["volume"]);
 }
 
 fn azure_disk(at: At<'_>) {
-    at.needs(&["diskName", "diskURI"]);
+    at.require_all(&["diskName", "diskURI"]);
     let (caching, kind, uri) = (at.at("cachingMode"), at.at("kind"), at.at("diskURI"));
     if caching.is_set() {
         caching.one_of(&["None", "ReadOnly", "ReadWrite"]);
@@ -348,7 +349,7 @@ fn azure_disk(at: At<'_>) {
 
 /// Validates the name of a CSI driver.
 pub fn driver_name(at: At<'_>) {
-    if !at.need() {
+    if !at.require() {
         return;
     }
     if at.len() > 63 {
@@ -370,31 +371,33 @@ fn keys(at: At<'_>) {
 }
 
 pub fn key_to_path(at: At<'_>) {
-    at.needs(&["key", "path"]);
+    at.require_all(&["key", "path"]);
     local_path(at.at("path"));
     mode(at.at("mode"));
 }
 
 /// Validates a file of a downward API volume. Errors are reported under `field_path`.
-pub fn downward_file<'a>(file: At<'a>, place: At<'a>) {
-    let path = file.at("path").under(place, "path");
-    path.need();
+pub fn downward_file<'a>(file: At<'a>, field_path: At<'a>) {
+    let path = file.at("path").under(field_path, "path");
+    path.require();
     local_path(path);
-    let (field, resource) =
-        (file.at("fieldRef").under(place, "fieldRef"), file.at("resourceFieldRef").under(place, "resourceFieldRef"));
+    let (field, resource) = (
+        file.at("fieldRef").under(field_path, "fieldRef"),
+        file.at("resourceFieldRef").under(field_path, "resourceFieldRef"),
+    );
     if field.is_set() {
         const FIELDS: [&str; 5] =
             ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
         env::field(field, &FIELDS);
         if resource.is_set() {
-            place.invalid_as("resource", "fieldRef and resourceFieldRef can not be specified simultaneously");
+            field_path.invalid_as("resource", "fieldRef and resourceFieldRef can not be specified simultaneously");
         }
     } else if resource.is_set() {
         env::resource_field(resource, true);
     } else {
-        place.required("one of fieldRef and resourceFieldRef is required");
+        field_path.required("one of fieldRef and resourceFieldRef is required");
     }
-    mode(file.at("mode").under(place, "mode"));
+    mode(file.at("mode").under(field_path, "mode"));
 }
 
 pub fn path_without_backsteps(at: At<'_>) {
@@ -403,7 +406,7 @@ pub fn path_without_backsteps(at: At<'_>) {
     }
 }
 
-pub fn local_path_up(at: At<'_>) {
+pub fn local_descending_path(at: At<'_>) {
     if at.text().starts_with('/') {
         at.invalid("must be a relative path");
     }
@@ -412,7 +415,7 @@ pub fn local_path_up(at: At<'_>) {
 
 /// Validates a relative path that neither contains a `..` segment nor starts with `..`.
 pub fn local_path(at: At<'_>) {
-    local_path_up(at);
+    local_descending_path(at);
     if at.text().starts_with("..") && !at.text().starts_with("../") {
         at.invalid("must not start with '..'");
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::Notes;
+use super::Warnings;
 use crate::validate::at::At;
 
 #[derive(Clone, PartialEq, Eq)]
@@ -40,7 +40,7 @@ fn collisions(files: Vec<File>) -> Vec<String> {
     found
 }
 
-pub fn overlapping(notes: &mut Notes, volumes: At<'_>) {
+pub fn overlapping(warnings: &mut Warnings, volumes: At<'_>) {
     for volume in volumes.items() {
         let name = volume.at("name").text();
         let (map, secret) = (volume.at("configMap"), volume.at("secret"));
@@ -51,18 +51,18 @@ pub fn overlapping(notes: &mut Notes, volumes: At<'_>) {
         ];
         for (source, kind) in plain {
             for found in collisions(files(source.at("items"), "")) {
-                notes.say(format!("volume {name:?} ({kind}): overlapping paths: {found}"));
+                warnings.push(format!("volume {name:?} ({kind}): overlapping paths: {found}"));
             }
         }
         let mut all = Vec::new();
         for source in volume.at("projected").at("sources").items() {
             if source.is_empty() {
-                notes.say(format!("volume {name:?} (Projected) has no sources provided"));
+                warnings.push(format!("volume {name:?} (Projected) has no sources provided"));
             }
             all.extend(projected(source));
         }
         for found in collisions(all) {
-            notes.say(format!("volume {name:?} (Projected): overlapping paths: {found}"));
+            warnings.push(format!("volume {name:?} (Projected): overlapping paths: {found}"));
         }
     }
 }

@@ -15,7 +15,7 @@ struct Texts<'a> {
     old: Vec<&'a str>,
     new: Vec<&'a str>,
     /// The indexes of each line in the new text.
-    places: HashMap<&'a str, Vec<usize>>,
+    indexes: HashMap<&'a str, Vec<usize>>,
 }
 
 #[derive(Clone, Copy)]
@@ -28,14 +28,14 @@ struct Run {
 impl<'a> Texts<'a> {
     fn new(old: &'a str, new: &'a str) -> Self {
         let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
-        let mut places: HashMap<&str, Vec<usize>> = HashMap::new();
+        let mut indexes: HashMap<&str, Vec<usize>> = HashMap::new();
         for (at, line) in new.iter().enumerate() {
-            places.entry(line).or_default().push(at);
+            indexes.entry(line).or_default().push(at);
         }
         if new.len() >= LONG {
-            places.retain(|_, places| places.len() <= new.len() / 100 + 1);
+            indexes.retain(|_, indexes| indexes.len() <= new.len() / 100 + 1);
         }
-        Texts { old, new, places }
+        Texts { old, new, indexes }
     }
 
     fn longest(&self, old: Range<usize>, new: Range<usize>) -> Run {
@@ -44,12 +44,12 @@ impl<'a> Texts<'a> {
         let mut ending: HashMap<usize, usize> = HashMap::new();
         for at in old.clone() {
             let mut longer = HashMap::new();
-            let places = self.places.get(self.old[at]).into_iter().flatten();
-            for &place in places.filter(|place| new.contains(place)) {
-                let len = 1 + place.checked_sub(1).and_then(|before| ending.get(&before)).unwrap_or(&0);
-                longer.insert(place, len);
+            let indexes = self.indexes.get(self.old[at]).into_iter().flatten();
+            for &index in indexes.filter(|index| new.contains(index)) {
+                let len = 1 + index.checked_sub(1).and_then(|before| ending.get(&before)).unwrap_or(&0);
+                longer.insert(index, len);
                 if len > best.len {
-                    best = Run { old: at + 1 - len, new: place + 1 - len, len };
+                    best = Run { old: at + 1 - len, new: index + 1 - len, len };
                 }
             }
             ending = longer;
@@ -101,16 +101,16 @@ impl<'a> Texts<'a> {
 
 pub fn difference(old: &str, new: &str) -> String {
     let texts = Texts::new(old, new);
-    let mut shown = String::new();
+    let mut rendered = String::new();
     for hunk in group_diff_ops(texts.steps(), 3) {
-        let _ = writeln!(shown, "{}", UnifiedHunkHeader::new(&hunk));
+        let _ = writeln!(rendered, "{}", UnifiedHunkHeader::new(&hunk));
         for (tag, lines) in hunk.iter().flat_map(|step| step.iter_slices(&texts.old[..], &texts.new[..])) {
             lines.iter().for_each(|line| {
-                let _ = writeln!(shown, "{tag}{line}");
+                let _ = writeln!(rendered, "{tag}{line}");
             });
         }
     }
-    shown
+    rendered
 }
 
 #[cfg(test)]
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_are_everywhere_start_no_run_in_a_long_text() {
+    fn frequent_lines_start_no_run_in_a_long_text() {
         let long = |middle: &str| {
             let lines: Vec<String> =
                 (0..200).map(|at| if at % 2 == 0 { "}".to_owned() } else { at.to_string() }).collect();

@@ -1,12 +1,12 @@
 //! Validation of CRDs, except their CEL rules (`apiextensions-apiserver/pkg/apis/apiextensions/validation`).
 
-mod structure;
+mod structural;
 
 use serde_json::Value;
 
 use super::at::{At, Report};
-use super::formats::{self, Faults};
-use super::{TextFormat, hooks, internal, meta, quote};
+use super::formats::{self, Messages};
+use super::{TextFormat, admission_registration, internal, meta, quote};
 use crate::ObjectExt;
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
@@ -15,9 +15,9 @@ const APPROVAL: &str = "api-approved.kubernetes.io";
 const SELECTABLE_MAX: usize = 8;
 
 /// Joins all messages into one error, as upstream does for CRDs.
-fn joined(at: At<'_>, faults: &Faults) {
-    if !faults.is_empty() {
-        at.invalid(&faults.join(","));
+fn joined(at: At<'_>, errors: &Messages) {
+    if !errors.is_empty() {
+        at.invalid(&errors.join(","));
     }
 }
 
@@ -25,9 +25,9 @@ pub fn definition(definition: At<'_>, old: Option<At<'_>>) {
     let (metadata, spec) = (definition.at("metadata"), definition.at("spec"));
     let names = spec.at("names");
     match old {
-        Some(old) => meta::plain_updated(metadata, old.at("metadata")),
+        Some(old) => meta::generic_update(metadata, old.at("metadata")),
         None => {
-            meta::plain_created(metadata, false, formats::dns_subdomain);
+            meta::generic_create(metadata, false, formats::dns_subdomain);
             let name = metadata.at("name").text();
             if !name.is_empty() && name != format!("{}.{}", names.at("plural").text(), spec.at("group").text()) {
                 metadata.at("name").invalid("must be spec.names.plural+\".\"+spec.group");
@@ -38,38 +38,38 @@ pub fn definition(definition: At<'_>, old: Option<At<'_>>) {
     if let Some(old) = old {
         let before = old.at("spec");
         if old.value.is_condition_true("Established") {
-            spec.at("scope").unchanged_text(before.at("scope"));
-            names.at("kind").unchanged_text(before.at("names").at("kind"));
+            spec.at("scope").immutable_string(before.at("scope"));
+            names.at("kind").immutable_string(before.at("names").at("kind"));
         }
-        spec.at("group").unchanged_text(before.at("group"));
-        names.at("plural").unchanged_text(before.at("names").at("plural"));
+        spec.at("group").immutable_string(before.at("group"));
+        names.at("plural").immutable_string(before.at("names").at("plural"));
     }
-    names_of(definition.at("status").at("acceptedNames"));
+    resource_names(definition.at("status").at("acceptedNames"));
     stored_versions(definition.at("status").at("storedVersions"), spec.at("versions"));
     approval(definition, old);
-    let keeps = spec.at("preserveUnknownFields");
-    if keeps.flag() && !old.is_some_and(|old| old.at("spec").at("preserveUnknownFields").flag()) {
-        keeps.invalid(
+    let preserves_unknown = spec.at("preserveUnknownFields");
+    if preserves_unknown.flag() && !old.is_some_and(|old| old.at("spec").at("preserveUnknownFields").flag()) {
+        preserves_unknown.invalid(
             "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead",
         );
     }
 }
 
 pub fn status(definition: At<'_>, old: At<'_>) {
-    meta::plain_updated(definition.at("metadata"), old.at("metadata"));
-    names_of(definition.at("status").at("acceptedNames"));
+    meta::generic_update(definition.at("metadata"), old.at("metadata"));
+    resource_names(definition.at("status").at("acceptedNames"));
 }
 
 fn spec<'a>(spec: At<'a>) {
     let (group, scope, versions, names) = (spec.at("group"), spec.at("scope"), spec.at("versions"), spec.at("names"));
-    if group.need() {
-        let faults = formats::dns_subdomain(group.text());
-        joined(group, &faults);
-        if faults.is_empty() && !group.text().contains('.') {
+    if group.require() {
+        let errors = formats::dns_subdomain(group.text());
+        joined(group, &errors);
+        if errors.is_empty() && !group.text().contains('.') {
             group.invalid("should be a domain with at least one dot");
         }
     }
-    if scope.need() {
+    if scope.require() {
         scope.one_of(&["Cluster", "Namespaced"]);
     }
     for version in versions.items() {
@@ -77,16 +77,16 @@ fn spec<'a>(spec: At<'a>) {
             version.at("schema").at("openAPIV3Schema").required("");
         }
     }
-    let shared: Vec<bool> = PARTS.iter().map(|part| is_shared(versions, part.name)).collect();
-    let parts = |is_shared: bool| PARTS.iter().zip(&shared).filter(move |(_, shared)| **shared == is_shared);
+    let shared: Vec<bool> = VERSION_FIELDS.iter().map(|part| is_shared(versions, part.name)).collect();
+    let parts = |is_shared: bool| VERSION_FIELDS.iter().zip(&shared).filter(move |(_, shared)| **shared == is_shared);
     let schema_of = |version: At<'a>| version.at("schema").at("openAPIV3Schema");
     let has_status = |version: At<'a>| version.at("subresources").at("status").is_set();
     let mut seen: Vec<&str> = Vec::new();
     for version in versions.items() {
         let name = version.at("name");
-        let faults = formats::dns1035_label(name.text());
-        if !faults.is_empty() {
-            name.invalid(&faults.join(","));
+        let errors = formats::dns1035_label(name.text());
+        if !errors.is_empty() {
+            name.invalid(&errors.join(","));
         }
         seen.push(name.text());
         deprecation(version);
@@ -97,21 +97,21 @@ fn spec<'a>(spec: At<'a>) {
     }
     seen.sort_unstable();
     if seen.windows(2).any(|pair| pair[0] == pair[1]) {
-        versions.invalid_text(&shown(versions, &shared), "must contain unique version names");
+        versions.invalid_text(&rendered(versions, &shared), "must contain unique version names");
     }
     if versions.items().filter(|version| version.at("storage").flag()).count() != 1 {
-        versions.invalid_text(&shown(versions, &shared), "must have exactly one version marked as storage version");
+        versions.invalid_text(&rendered(versions, &shared), "must have exactly one version marked as storage version");
     }
     let first = versions.item(0).at("name");
-    let faults = formats::dns1035_label(first.text());
-    if !first.is_empty() && !faults.is_empty() {
-        spec.at("version").invalid_as(first.text(), &faults.join(","));
+    let errors = formats::dns1035_label(first.text());
+    if !first.is_empty() && !errors.is_empty() {
+        spec.at("version").invalid_as(first.text(), &errors.join(","));
     }
-    names.needs(&["plural", "singular", "kind", "listKind"]);
-    names_of(names);
+    names.require_all(&["plural", "singular", "kind", "listKind"]);
+    resource_names(names);
     let schema = shared[0].then(|| schema_of(versions.item(0)));
     for (part, _) in parts(true) {
-        let at = versions.item(0).at(part.name).under(spec, part.above);
+        let at = versions.item(0).at(part.name).under(spec, part.top_level);
         part.check(at, schema, versions.items().any(has_status));
     }
     conversion(spec.at("conversion"));
@@ -119,16 +119,16 @@ fn spec<'a>(spec: At<'a>) {
 
 /// A per-version field. If it is identical in all versions, upstream's internal type moves it to the top level of the
 /// spec, and errors use that path.
-struct Part {
+struct VersionField {
     name: &'static str,
-    above: &'static str,
+    top_level: &'static str,
 }
 
-const PARTS: [Part; 4] = [
-    Part { name: "schema", above: "validation" },
-    Part { name: "subresources", above: "subresources" },
-    Part { name: "additionalPrinterColumns", above: "additionalPrinterColumns" },
-    Part { name: "selectableFields", above: "selectableFields" },
+const VERSION_FIELDS: [VersionField; 4] = [
+    VersionField { name: "schema", top_level: "validation" },
+    VersionField { name: "subresources", top_level: "subresources" },
+    VersionField { name: "additionalPrinterColumns", top_level: "additionalPrinterColumns" },
+    VersionField { name: "selectableFields", top_level: "selectableFields" },
 ];
 
 fn is_shared(versions: At<'_>, name: &'static str) -> bool {
@@ -179,11 +179,11 @@ fn formats_in<'v>(schema: &'v Value, found: &mut Vec<&'v str>) {
     }
 }
 
-impl Part {
+impl VersionField {
     /// Validates the field. `schema` is the version's schema if it is on the same level (per-version or top-level).
     fn check<'a>(&self, at: At<'a>, schema: Option<At<'a>>, has_status: bool) {
         match self.name {
-            "schema" => structure::schema(at.at("openAPIV3Schema"), has_status),
+            "schema" => structural::schema(at.at("openAPIV3Schema"), has_status),
             "subresources" => scale(at.at("scale")),
             "additionalPrinterColumns" => at.items().for_each(column),
             _ if at.is_empty() => {}
@@ -199,18 +199,18 @@ impl Part {
 }
 
 /// Formats the versions as upstream's internal type.
-fn shown(versions: At<'_>, shared: &[bool]) -> String {
+fn rendered(versions: At<'_>, shared: &[bool]) -> String {
     if !versions.is_set() {
         return "null".to_owned();
     }
-    let shown = versions.items().map(|version| {
+    let rendered = versions.items().map(|version| {
         let mut version = version.value.clone();
-        for (part, _) in PARTS.iter().zip(shared).filter(|(_, shared)| **shared) {
+        for (part, _) in VERSION_FIELDS.iter().zip(shared).filter(|(_, shared)| **shared) {
             version[part.name] = Value::Null;
         }
-        internal::shown(&version, "apiextensions.k8s.io/v1.CustomResourceDefinitionVersion")
+        internal::rendered(&version, "apiextensions.k8s.io/v1.CustomResourceDefinitionVersion")
     });
-    format!("[{}]", shown.collect::<Vec<String>>().join(","))
+    format!("[{}]", rendered.collect::<Vec<String>>().join(","))
 }
 
 fn deprecation(version: At<'_>) {
@@ -234,13 +234,13 @@ fn deprecation(version: At<'_>) {
     }
 }
 
-fn path(at: At<'_>, starts: &[&str], why: &str) {
+fn path(at: At<'_>, starts: &[&str], detail: &str) {
     if at.is_empty() {
         at.required("");
     } else if !at.text().starts_with('.') {
         at.invalid("must be a simple json path starting with .");
     } else if !starts.iter().any(|start| at.text().starts_with(start)) {
-        at.invalid(why);
+        at.invalid(detail);
     }
 }
 
@@ -251,14 +251,14 @@ fn scale(scale: At<'_>) {
     path(scale.at("specReplicasPath"), &[".spec."], "should be a json path under .spec");
     path(scale.at("statusReplicasPath"), &[".status."], "should be a json path under .status");
     if !scale.at("labelSelectorPath").is_empty() {
-        let why = "should be a json path under either .spec or .status";
-        path(scale.at("labelSelectorPath"), &[".spec.", ".status."], why);
+        let detail = "should be a json path under either .spec or .status";
+        path(scale.at("labelSelectorPath"), &[".spec.", ".status."], detail);
     }
 }
 
 fn column(column: At<'_>) {
     let (kind, format) = (column.at("type"), column.at("format"));
-    column.at("name").need();
+    column.at("name").require();
     let types = format!("must be one of {}", COLUMN_TYPES.join(","));
     if kind.is_empty() {
         kind.required(&types);
@@ -268,19 +268,19 @@ fn column(column: At<'_>) {
     if !format.is_empty() && !COLUMN_FORMATS.contains(&format.text()) {
         format.invalid(&format!("must be one of {}", COLUMN_FORMATS.join(",")));
     }
-    path(column.at("jsonPath").called("JSONPath"), &["."], "");
+    path(column.at("jsonPath").renamed("JSONPath"), &["."], "");
 }
 
 fn selectable(list: At<'_>, schema: At<'_>) {
     let mut seen: Vec<&str> = Vec::new();
     for path in list.items().map(|field| field.at("jsonPath")) {
-        if !path.need() {
+        if !path.require() {
             continue;
         }
-        let found = match structure::target(path.text(), schema.value, false) {
+        let found = match structural::field_schema(path.text(), schema.value, false) {
             Ok(found) => found,
-            Err(why) => {
-                path.invalid(&format!("is an invalid path: {why}"));
+            Err(detail) => {
+                path.invalid(&format!("is an invalid path: {detail}"));
                 continue;
             }
         };
@@ -301,16 +301,16 @@ fn selectable(list: At<'_>, schema: At<'_>) {
     }
 }
 
-fn names_of(names: At<'_>) {
+fn resource_names(names: At<'_>) {
     const MIXED: &str = "may have mixed case, but should otherwise match: ";
     let (kind, list) = (names.at("kind"), names.at("listKind"));
     for name in [names.at("plural"), names.at("singular")].into_iter().filter(|name| !name.is_empty()) {
         joined(name, &formats::dns1035_label(name.text()));
     }
     for name in [kind, list].into_iter().filter(|name| !name.is_empty()) {
-        let faults = formats::dns1035_label(&name.text().to_lowercase());
-        if !faults.is_empty() {
-            name.invalid(&format!("{MIXED}{}", faults.join(",")));
+        let errors = formats::dns1035_label(&name.text().to_lowercase());
+        if !errors.is_empty() {
+            name.invalid(&format!("{MIXED}{}", errors.join(",")));
         }
     }
     names.at("shortNames").items().for_each(|name| joined(name, &formats::dns1035_label(name.text())));
@@ -328,16 +328,16 @@ fn conversion(conversion: At<'_>) {
     // Errors use the field paths of upstream's internal type.
     let client = hook.at("clientConfig").under(conversion, "webhookClientConfig");
     let versions = hook.at("conversionReviewVersions").under(conversion, "conversionReviewVersions");
-    if strategy.need() {
+    if strategy.require() {
         strategy.one_of(&["None", "Webhook"]);
     }
     if strategy.text() == "Webhook" {
         if client.is_set() {
-            hooks::client(client);
+            admission_registration::client_config(client);
         } else {
             client.required("required when strategy is set to Webhook");
         }
-        return hooks::review_versions(versions, true, "");
+        return admission_registration::review_versions(versions, true, "");
     }
     const NOT_SET: &str = "should not be set when strategy is not set to Webhook";
     if client.is_set() {
@@ -369,11 +369,11 @@ fn stored_versions(stored: At<'_>, versions: At<'_>) {
 /// Checks that a CRD in a protected Kubernetes group has the API approval annotation.
 fn approval(definition: At<'_>, old: Option<At<'_>>) {
     let Some((reason, message)) = approval_of(definition.value) else { return };
-    let note = definition.at("metadata").at("annotations").key(APPROVAL);
+    let annotation = definition.at("metadata").at("annotations").key(APPROVAL);
     match reason {
         _ if old.and_then(|old| approval_of(old.value)).is_some_and(|(was, _)| was == reason) => {}
-        "MissingAnnotation" => note.required(&message),
-        "InvalidAnnotation" => note.invalid(&message),
+        "MissingAnnotation" => annotation.required(&message),
+        "InvalidAnnotation" => annotation.invalid(&message),
         _ => {}
     }
 }
@@ -409,9 +409,10 @@ pub fn violations_of_structure(definition: &Value) -> Option<String> {
         spec.at("preserveUnknownFields").invalid("must be false");
     }
     let schemas = spec.at("versions").items().map(|version| version.at("schema").at("openAPIV3Schema"));
-    schemas.filter(|schema| schema.is_set()).for_each(structure::structural);
-    let told: Vec<String> = report.take().iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
-    match told.as_slice() {
+    schemas.filter(|schema| schema.is_set()).for_each(structural::structural);
+    let messages: Vec<String> =
+        report.take().iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
+    match messages.as_slice() {
         [] => None,
         [one] => Some(one.clone()),
         all => Some(format!("[{}]", all.join(", "))),

@@ -29,7 +29,7 @@ fn rule(at: At<'_>, is_namespaced: bool) {
 }
 
 pub fn role(role: At<'_>, old: Option<At<'_>>, is_namespaced: bool) {
-    meta::created(role.at("metadata"), is_namespaced, formats::path_segment);
+    meta::create(role.at("metadata"), is_namespaced, formats::path_segment);
     role.at("rules").items().for_each(|at| rule(at, is_namespaced));
     let aggregation = role.at("aggregationRule");
     if aggregation.is_set() {
@@ -39,36 +39,36 @@ pub fn role(role: At<'_>, old: Option<At<'_>>, is_namespaced: bool) {
         }
         for selector in selectors.items() {
             let before = selector.count();
-            meta::label_selector(selector, meta::Leniency::default());
+            meta::label_selector(selector, meta::Options::default());
             if selector.count() > before {
                 selector.invalid_text("null", "invalid label selector.");
             }
         }
     }
     if let Some(old) = old {
-        meta::updated(role.at("metadata"), old.at("metadata"));
+        meta::update(role.at("metadata"), old.at("metadata"));
     }
 }
 
 pub fn binding(binding: At<'_>, old: Option<At<'_>>, is_namespaced: bool) {
-    meta::created(binding.at("metadata"), is_namespaced, formats::path_segment);
+    meta::create(binding.at("metadata"), is_namespaced, formats::path_segment);
     let role = binding.at("roleRef");
     role.at("apiGroup").one_of(&[GROUP]);
     role.at("kind").one_of(if is_namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] });
-    if role.at("name").need() {
-        role.at("name").checked(formats::path_segment);
+    if role.at("name").require() {
+        role.at("name").check_format(formats::path_segment);
     }
     for subject in binding.at("subjects").items() {
         let (name, group) = (subject.at("name"), subject.at("apiGroup"));
-        name.need();
+        name.require();
         match subject.at("kind").text() {
             "ServiceAccount" => {
-                name.if_set(formats::dns_subdomain);
+                name.check_format_if_set(formats::dns_subdomain);
                 if !group.is_empty() {
                     group.unsupported(&[""]);
                 }
                 if !is_namespaced {
-                    subject.at("namespace").need();
+                    subject.at("namespace").require();
                 }
             }
             "User" | "Group" => {
@@ -78,27 +78,27 @@ pub fn binding(binding: At<'_>, old: Option<At<'_>>, is_namespaced: bool) {
         }
     }
     if let Some(old) = old {
-        meta::updated(binding.at("metadata"), old.at("metadata"));
+        meta::update(binding.at("metadata"), old.at("metadata"));
         if role.value != old.at("roleRef").value {
-            let shown = internal::shown(role.value, "rbac.authorization.k8s.io/v1.RoleRef");
-            role.invalid_text(&shown, "cannot change roleRef");
+            let rendered = internal::rendered(role.value, "rbac.authorization.k8s.io/v1.RoleRef");
+            role.invalid_text(&rendered, "cannot change roleRef");
         }
     }
 }
 
 /// Validates a SubjectAccessReview. `is_self` selects SelfSubjectAccessReview, `is_local` LocalSubjectAccessReview.
-pub fn review(review: At<'_>, is_own: bool, is_local: bool) {
+pub fn review(review: At<'_>, is_self: bool, is_local: bool) {
     let spec = review.at("spec");
     let (resource, other) = (spec.at("resourceAttributes"), spec.at("nonResourceAttributes"));
-    let shown = |at: At<'_>| internal::shown(at.value, "authorization.k8s.io/v1.NonResourceAttributes");
+    let rendered = |at: At<'_>| internal::rendered(at.value, "authorization.k8s.io/v1.NonResourceAttributes");
     if resource.is_set() && other.is_set() {
-        other.invalid_text(&shown(other), "cannot be specified in combination with resourceAttributes");
+        other.invalid_text(&rendered(other), "cannot be specified in combination with resourceAttributes");
     }
     if !resource.is_set() && !other.is_set() {
-        let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-        resource.invalid_as(Value::Null, why);
+        let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+        resource.invalid_as(Value::Null, detail);
     }
-    if !is_own && spec.at("user").is_empty() && spec.at("groups").is_empty() {
+    if !is_self && spec.at("user").is_empty() && spec.at("groups").is_empty() {
         spec.at("user").invalid("at least one of user or group must be specified");
     }
     for kind in ["fieldSelector", "labelSelector"] {
@@ -118,7 +118,7 @@ pub fn review(review: At<'_>, is_own: bool, is_local: bool) {
         resource.at("namespace").invalid("must match metadata.namespace");
     }
     if other.is_set() {
-        other.invalid_text(&shown(other), "disallowed on this kind of request");
+        other.invalid_text(&rendered(other), "disallowed on this kind of request");
     }
 }
 
@@ -131,8 +131,8 @@ fn selector(at: At<'_>) {
         raw.invalid("may not specified at the same time as requirements");
     }
     if raw.is_empty() && requirements.is_empty() {
-        let place = at.path();
-        requirements.required(&format!("when {place} is specified, requirements or rawSelector is required"));
+        let field_path = at.path();
+        requirements.required(&format!("when {field_path} is specified, requirements or rawSelector is required"));
     }
     for requirement in requirements.items() {
         let (key, values) = (requirement.at("key"), requirement.at("values"));

@@ -17,7 +17,7 @@ enum Level {
 }
 
 /// The fields allowed at the schema's root when the status subresource is enabled, by their Go names.
-const BESIDE_STATUS: [&str; 22] = [
+const ROOT_FIELDS_WITH_STATUS: [&str; 22] = [
     "Description",
     "Type",
     "Format",
@@ -47,21 +47,21 @@ pub fn schema(schema: At<'_>, has_status: bool) {
         return;
     }
     if has_status {
-        beside_status(schema);
+        root_with_status(schema);
     }
     if schema.at("nullable").flag() {
         schema.at("nullable").forbidden("nullable cannot be true at the root");
     }
     let before = schema.count();
-    let is_readable = is_readable(schema.value);
-    if is_readable {
+    let is_convertible = is_convertible(schema.value);
+    if is_convertible {
         structural(schema);
         if schema.count() == before {
             default_values(schema, false);
         }
     }
-    details(schema, true, None);
-    if !is_readable && schema.count() == before {
+    openapi_schema(schema, true, None);
+    if !is_convertible && schema.count() == before {
         schema.invalid_as("", "OpenAPIV3Schema 'schema' is not supported");
     }
 }
@@ -70,29 +70,29 @@ pub fn schema(schema: At<'_>, has_status: bool) {
 pub fn structural(schema: At<'_>) {
     let before = schema.count();
     structure(schema, Level::Root);
-    alternatives_complete(schema, schema);
+    junctors_complete(schema, schema);
     schema.sort(before);
 }
 
 /// Whether the schema converts to a structural one. [`openapi_schema`] rejects the other fields, except `$schema`.
-fn is_readable(schema: &Value) -> bool {
+fn is_convertible(schema: &Value) -> bool {
     const UNKNOWN: [&str; 7] =
         ["id", "$schema", "$ref", "patternProperties", "dependencies", "additionalItems", "definitions"];
     let Value::Object(fields) = schema else { return true };
     let is_known = |(name, value): (&String, &Value)| match name.as_str() {
         name if UNKNOWN.contains(&name) => false,
         "x-kubernetes-preserve-unknown-fields" => value == &Value::Bool(true),
-        "items" => value.is_object() && is_readable(value),
-        "not" | "additionalProperties" => is_readable(value),
-        "allOf" | "anyOf" | "oneOf" => value.as_array().is_none_or(|parts| parts.iter().all(is_readable)),
-        "properties" => value.as_object().is_none_or(|properties| properties.values().all(is_readable)),
+        "items" => value.is_object() && is_convertible(value),
+        "not" | "additionalProperties" => is_convertible(value),
+        "allOf" | "anyOf" | "oneOf" => value.as_array().is_none_or(|parts| parts.iter().all(is_convertible)),
+        "properties" => value.as_object().is_none_or(|properties| properties.values().all(is_convertible)),
         _ => true,
     };
     fields.iter().all(is_known)
 }
 
 /// Checks that every field named inside a logical junctor is also specified outside of it.
-fn alternatives_complete<'a>(at: At<'a>, schema: At<'a>) {
+fn junctors_complete<'a>(at: At<'a>, schema: At<'a>) {
     complete(at.at("not"), schema);
     for name in ["allOf", "anyOf", "oneOf"] {
         at.at(name).items().for_each(|part| complete(part, schema));
@@ -106,14 +106,14 @@ fn complete<'a>(part: At<'a>, schema: At<'a>) {
     if !schema.is_set() {
         return schema.required(&format!("because it is defined in {}", part.path()));
     }
-    alternatives_complete(part, schema);
+    junctors_complete(part, schema);
     complete(part.at("items"), schema.at("items"));
     for (name, property) in part.at("properties").entries() {
         complete(property, schema.at("properties").key(name));
     }
 }
 
-fn beside_status(schema: At<'_>) {
+fn root_with_status(schema: At<'_>) {
     let kind = schema.at("type");
     if !kind.is_empty() && kind.text() != "object" {
         return kind.invalid(
@@ -122,15 +122,15 @@ fn beside_status(schema: At<'_>) {
     }
     let is_allowed = |name: &str| {
         let name = name.replace("x-kubernetes-", "x").replace('-', "");
-        BESIDE_STATUS.iter().any(|allowed| allowed.eq_ignore_ascii_case(&name))
+        ROOT_FIELDS_WITH_STATUS.iter().any(|allowed| allowed.eq_ignore_ascii_case(&name))
     };
     if schema.entries().any(|(name, value)| !value.is_empty() && !is_allowed(name)) {
-        let shown = internal::shown(schema.value, "apiextensions.k8s.io/v1.JSONSchemaProps");
+        let rendered = internal::rendered(schema.value, "apiextensions.k8s.io/v1.JSONSchemaProps");
         schema.invalid_text(
-            &shown,
+            &rendered,
             &format!(
                 "only [{}] fields are allowed at the root of the schema if the status subresource is enabled",
-                BESIDE_STATUS.join(" ")
+                ROOT_FIELDS_WITH_STATUS.join(" ")
             ),
         );
     }
@@ -143,7 +143,7 @@ fn default_values(at: At<'_>, is_metadata: bool) {
         if !is_metadata && custom::pruned(default.value, at.value) != *default.value {
             default.invalid("must not have unknown fields");
         }
-        validate::custom::part(default, at.value);
+        validate::custom::value_against_schema(default, at.value);
     }
     if at.at("items").value.is_object() {
         default_values(at.at("items"), is_metadata);
@@ -155,7 +155,7 @@ fn default_values(at: At<'_>, is_metadata: bool) {
 }
 
 fn structure(at: At<'_>, level: Level) {
-    let (kind, items, more) = (at.at("type"), at.at("items"), at.at("additionalProperties"));
+    let (kind, items, additional) = (at.at("type"), at.at("items"), at.at("additionalProperties"));
     let is = |name: &'static str| at.at(name).flag();
     if kind.text() == "array" && !items.is_set() {
         items.required("must be specified");
@@ -166,39 +166,39 @@ fn structure(at: At<'_>, level: Level) {
     for (_, property) in at.at("properties").entries() {
         structure(property, Level::Field);
     }
-    if more.is_set() {
+    if additional.is_set() {
         if level == Level::Root {
-            more.forbidden("must not be used at the root");
+            additional.forbidden("must not be used at the root");
         }
-        if more.value.is_object() {
-            structure(more, Level::Field);
+        if additional.value.is_object() {
+            structure(additional, Level::Field);
         }
     }
-    let (is_mixed, is_embedded, keeps) = (
+    let (is_int_or_string, is_embedded, preserves_unknown) = (
         is("x-kubernetes-int-or-string"),
         is("x-kubernetes-embedded-resource"),
         is("x-kubernetes-preserve-unknown-fields"),
     );
-    if is_mixed && keeps {
+    if is_int_or_string && preserves_unknown {
         at.at("x-kubernetes-preserve-unknown-fields").invalid("must be false if x-kubernetes-int-or-string is true");
     }
-    if is_mixed && is_embedded {
+    if is_int_or_string && is_embedded {
         at.at("x-kubernetes-embedded-resource").invalid("must be false if x-kubernetes-int-or-string is true");
     }
-    let either = json!([{"type": "integer"}, {"type": "string"}]);
-    alternatives(at, Some(&either));
+    let int_or_string = json!([{"type": "integer"}, {"type": "string"}]);
+    junctors(at, Some(&int_or_string));
     if is_embedded && kind.text() != "object" {
-        const WHY: &str = "must be object if x-kubernetes-embedded-resource is true";
-        if kind.is_empty() { kind.required(WHY) } else { kind.invalid(WHY) }
-    } else if kind.is_empty() && !is_mixed && !keeps {
+        const DETAIL: &str = "must be object if x-kubernetes-embedded-resource is true";
+        if kind.is_empty() { kind.required(DETAIL) } else { kind.invalid(DETAIL) }
+    } else if kind.is_empty() && !is_int_or_string && !preserves_unknown {
         kind.required(match level {
             Level::Root => "must not be empty at the root",
             Level::Item => "must not be empty for specified array items",
             Level::Field => "must not be empty for specified object fields",
         });
     }
-    if is_embedded && more.is_set() {
-        more.forbidden("must not be used if x-kubernetes-embedded-resource is set");
+    if is_embedded && additional.is_set() {
+        additional.forbidden("must not be used if x-kubernetes-embedded-resource is set");
     }
     if level == Level::Root && !kind.is_empty() && kind.text() != "object" {
         kind.invalid("must be object at the root");
@@ -224,7 +224,7 @@ fn structure(at: At<'_>, level: Level) {
             "must not specify anything other than name and generateName, but metadata is implicitly specified",
         );
     }
-    if is_embedded && !keeps && at.at("properties").is_empty() {
+    if is_embedded && !preserves_unknown && at.at("properties").is_empty() {
         at.at("properties").required(
             "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields",
         );
@@ -232,19 +232,19 @@ fn structure(at: At<'_>, level: Level) {
 }
 
 /// Validates the logical junctors and the pattern. `int_or_string` is the one `anyOf` that may specify types.
-fn alternatives(at: At<'_>, either: Option<&Value>) {
+fn junctors(at: At<'_>, int_or_string: Option<&Value>) {
     for name in ["anyOf", "allOf", "oneOf"] {
         let list = at.at(name);
-        if name == "anyOf" && either.is_some_and(|either| either == list.value) {
+        if name == "anyOf" && int_or_string.is_some_and(|int_or_string| int_or_string == list.value) {
             continue;
         }
         for (number, part) in list.items().enumerate() {
             let is_first = name == "allOf" && number == 0;
-            nested(part, either.filter(|_| is_first));
+            nested_value_validation(part, int_or_string.filter(|_| is_first));
         }
     }
     if at.at("not").is_set() {
-        nested(at.at("not"), None);
+        nested_value_validation(at.at("not"), None);
     }
     let pattern = at.at("pattern");
     if pattern.is_set()
@@ -255,20 +255,20 @@ fn alternatives(at: At<'_>, either: Option<&Value>) {
 }
 
 /// Validates a schema inside a logical junctor, which may not specify types, defaults or extensions.
-fn nested(at: At<'_>, either: Option<&Value>) {
-    alternatives(at, either);
+fn nested_value_validation(at: At<'_>, int_or_string: Option<&Value>) {
+    junctors(at, int_or_string);
     if at.at("items").value.is_object() {
-        nested(at.at("items"), None);
+        nested_value_validation(at.at("items"), None);
     }
     for (_, property) in at.at("properties").entries() {
-        nested(property, None);
+        nested_value_validation(property, None);
     }
     if !at.at("type").is_empty() {
         at.at("type").forbidden("must be empty to be structural");
     }
-    let more = at.at("additionalProperties");
-    if more.is_set() && more.value != &Value::Bool(false) {
-        more.forbidden("must be undefined to be structural");
+    let additional = at.at("additionalProperties");
+    if additional.is_set() && additional.value != &Value::Bool(false) {
+        additional.forbidden("must be undefined to be structural");
     }
     for name in ["default", "x-kubernetes-list-type", "x-kubernetes-map-type"] {
         if at.at(name).is_set() {
@@ -297,13 +297,13 @@ fn nested(at: At<'_>, either: Option<&Value>) {
 }
 
 /// Validates the OpenAPI fields of a schema. `no_default` is the reason why defaults are forbidden here, if they are.
-fn details(at: At<'_>, is_root: bool, no_default: Option<&str>) {
-    let (kind, more, properties) = (at.at("type"), at.at("additionalProperties"), at.at("properties"));
+fn openapi_schema(at: At<'_>, is_root: bool, no_default: Option<&str>) {
+    let (kind, additional, properties) = (at.at("type"), at.at("additionalProperties"), at.at("properties"));
     if !kind.is_empty() && !TYPES.contains(&kind.text()) {
         kind.unsupported(&TYPES);
     }
-    if let Some(why) = no_default.filter(|_| at.at("default").is_set()) {
-        at.at("default").forbidden(&format!("must not be set {why}"));
+    if let Some(detail) = no_default.filter(|_| at.at("default").is_set()) {
+        at.at("default").forbidden(&format!("must not be set {detail}"));
     }
     for name in ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"] {
         if at.at(name).is_set() {
@@ -320,24 +320,24 @@ fn details(at: At<'_>, is_root: bool, no_default: Option<&str>) {
         at.at("uniqueItems")
             .forbidden("uniqueItems cannot be set to true since the runtime complexity becomes quadratic");
     }
-    if more.is_set() && more.value != &Value::Bool(true) && !properties.is_empty() {
-        more.forbidden("additionalProperties and properties are mutual exclusive");
+    if additional.is_set() && additional.value != &Value::Bool(true) && !properties.is_empty() {
+        additional.forbidden("additionalProperties and properties are mutual exclusive");
     }
-    if more.value.is_object() {
-        details(more, false, no_default);
+    if additional.value.is_object() {
+        openapi_schema(additional, false, no_default);
     }
     for (name, property) in properties.entries() {
-        let why = format!("in top-level {name}");
-        details(property, false, if is_root && METADATA.contains(&name) { Some(&why) } else { no_default });
+        let detail = format!("in top-level {name}");
+        openapi_schema(property, false, if is_root && METADATA.contains(&name) { Some(&detail) } else { no_default });
     }
     if at.at("not").is_set() {
-        details(at.at("not"), false, no_default);
+        openapi_schema(at.at("not"), false, no_default);
     }
     for name in ["allOf", "oneOf", "anyOf"] {
-        at.at(name).items().for_each(|part| details(part, false, no_default));
+        at.at(name).items().for_each(|part| openapi_schema(part, false, no_default));
     }
     if at.at("items").value.is_object() {
-        details(at.at("items"), false, no_default);
+        openapi_schema(at.at("items"), false, no_default);
     }
     if at.at("x-kubernetes-preserve-unknown-fields").value == &Value::Bool(false) {
         at.at("x-kubernetes-preserve-unknown-fields").invalid("must be true or undefined");
@@ -347,12 +347,12 @@ fn details(at: At<'_>, is_root: bool, no_default: Option<&str>) {
 }
 
 /// Requires the type that the extension `name` applies to, and returns whether the schema has it.
-fn typed(kind: At<'_>, wanted: &str, name: &str) -> bool {
-    let why = format!("must be {wanted} if {name} is specified");
+fn require_type(kind: At<'_>, wanted: &str, name: &str) -> bool {
+    let detail = format!("must be {wanted} if {name} is specified");
     match kind.text() {
         text if text == wanted => return true,
-        "" => kind.required(&why),
-        _ => kind.invalid(&why),
+        "" => kind.required(&detail),
+        _ => kind.invalid(&detail),
     }
     false
 }
@@ -361,16 +361,16 @@ fn lists(at: At<'_>) {
     let (kind, items) = (at.at("type"), at.at("items"));
     let (map, list) = (at.at("x-kubernetes-map-type"), at.at("x-kubernetes-list-type"));
     if map.is_set() {
-        typed(kind, "object", "x-kubernetes-map-type");
+        require_type(kind, "object", "x-kubernetes-map-type");
         map.one_of(&["atomic", "granular"]);
     }
     if list.is_set() {
-        if typed(kind, "array", "x-kubernetes-list-type") && list.text() == "set" {
-            const WHY: &str = "must be atomic as item of a list with x-kubernetes-list-type=set";
+        if require_type(kind, "array", "x-kubernetes-list-type") && list.text() == "set" {
+            const DETAIL: &str = "must be atomic as item of a list with x-kubernetes-list-type=set";
             let (inner_map, inner_list) = (items.at("x-kubernetes-map-type"), items.at("x-kubernetes-list-type"));
             match items.at("type").text() {
-                "array" if inner_list.is_set() && inner_list.text() != "atomic" => inner_list.invalid(WHY),
-                "object" if inner_map.text() != "atomic" => inner_map.invalid_as(inner_list.value.clone(), WHY),
+                "array" if inner_list.is_set() && inner_list.text() != "atomic" => inner_list.invalid(DETAIL),
+                "object" if inner_map.text() != "atomic" => inner_map.invalid_as(inner_list.value.clone(), DETAIL),
                 _ => {}
             }
         }
@@ -402,8 +402,8 @@ fn lists(at: At<'_>) {
 fn keys<'a>(at: At<'a>, list: At<'a>, items: At<'a>) {
     let keys = at.at("x-kubernetes-list-map-keys");
     if !keys.is_empty() && list.text() != "map" {
-        const WHY: &str = "must be map if x-kubernetes-list-map-keys is non-empty";
-        if list.is_set() { list.invalid(WHY) } else { list.required(WHY) }
+        const DETAIL: &str = "must be map if x-kubernetes-list-map-keys is non-empty";
+        if list.is_set() { list.invalid(DETAIL) } else { list.required(DETAIL) }
     }
     if list.text() != "map" {
         return;
@@ -424,8 +424,8 @@ fn keys<'a>(at: At<'a>, list: At<'a>, items: At<'a>) {
         if !property.is_set() {
             keys.invalid("entries must all be names of item properties");
         } else if ["array", "object"].contains(&property.at("type").text()) {
-            const WHY: &str = "must be a scalar type if parent array's x-kubernetes-list-type is map";
-            property.at("type").invalid_as("object", WHY);
+            const DETAIL: &str = "must be a scalar type if parent array's x-kubernetes-list-type is map";
+            property.at("type").invalid_as("object", DETAIL);
         }
         if seen.contains(&key) {
             keys.invalid("must not contain duplicate entries");
@@ -460,7 +460,7 @@ fn rules(list: At<'_>, schema: &Value) {
         if path.text().contains(['\n', '\r']) {
             path.invalid("must not contain line breaks");
         }
-        if !path.is_empty() && target(path.text(), schema, true).is_err() {
+        if !path.is_empty() && field_schema(path.text(), schema, true).is_err() {
             path.invalid("must be a valid path");
         }
     }
@@ -482,7 +482,7 @@ pub enum FieldPathError {
 }
 
 /// Returns the schema of the field at a JSON path such as `.spec['a-b']` (upstream's `ValidFieldPath`).
-pub fn target<'s>(path: &str, schema: &'s Value, allows_brackets: bool) -> Result<&'s Value, FieldPathError> {
+pub fn field_schema<'s>(path: &str, schema: &'s Value, allows_brackets: bool) -> Result<&'s Value, FieldPathError> {
     let (mut rest, mut schema) = (path, schema);
     let token = |text: &str| {
         let end = text.find(['.', '[', ']']).unwrap_or(text.len()).max(1);

@@ -30,7 +30,7 @@ impl Format {
             "hostname" => hostname,
             "ipv4" => |text| text.contains('.') && ip::parse(text).is_some(),
             "ipv6" => |text| text.contains(':') && text.parse::<Ipv6Addr>().is_ok(),
-            "cidr" => |text| ip::parse_network(text).is_some(),
+            "cidr" => |text| ip::parse_cidr(text).is_some(),
             "mac" => mac,
             "uuid" => |text| uuid(text, None),
             "uuid3" => |text| uuid(text, Some('3')),
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_know_their_texts() {
+    fn formats_accept_valid_and_reject_invalid_strings() {
         let rows = [
             ("datetime", "2024-01-02T03:04:05Z", "2024-01-02 03:04:05"),
             ("date", "2024-02-29", "2023-02-29"),

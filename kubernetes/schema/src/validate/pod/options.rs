@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 
-use super::all_in;
+use super::all_container_values;
 use crate::ObjectExt;
-use crate::validate::{amounts, formats, meta};
+use crate::validate::{formats, meta, resources};
 
 #[derive(Clone, Copy, Default)]
-pub struct Rules<'a> {
+pub struct Options<'a> {
     /// Whether the object is a pod rather than a template.
     pub is_pod: bool,
     /// The pod spec before the update.
@@ -15,15 +15,15 @@ pub struct Rules<'a> {
     pub allows_invalid_deletion_cost: bool,
 }
 
-impl<'a> Rules<'a> {
-    pub fn of_pod(old: Option<&'a Value>) -> Rules<'a> {
-        Rules { is_pod: true, ..Rules::of_template(old) }
+impl<'a> Options<'a> {
+    pub fn of_pod(old: Option<&'a Value>) -> Options<'a> {
+        Options { is_pod: true, ..Options::of_template(old) }
     }
 
     /// Returns the options for a template. `old` is the pod or template before the update.
-    pub fn of_template(old: Option<&'a Value>) -> Rules<'a> {
+    pub fn of_template(old: Option<&'a Value>) -> Options<'a> {
         let cost = old.and_then(|old| old.annotation("controller.kubernetes.io/pod-deletion-cost"));
-        Rules {
+        Options {
             is_pod: false,
             old: old.and_then(|old| old.get("spec")),
             allows_invalid_deletion_cost: cost.is_some_and(|cost| !super::is_deletion_cost(cost)),
@@ -34,13 +34,13 @@ impl<'a> Rules<'a> {
         self.old.is_some_and(has)
     }
 
-    pub fn amounts(&self) -> amounts::Leniency {
+    pub fn resources(&self) -> resources::Options {
         // A pod that already uses huge pages may keep quantities that are not multiples of the page size.
-        amounts::Leniency { indivisible_huge_pages: self.old_has(uses_huge_pages) }
+        resources::Options { indivisible_huge_pages: self.old_has(uses_huge_pages) }
     }
 
     /// Allows invalid label values in pod affinity selectors if the old pod has any.
-    pub fn selectors(&self) -> meta::Leniency {
+    pub fn selectors(&self) -> meta::Options {
         let has_invalid = |spec: &Value| {
             let affinities = ["podAffinity", "podAntiAffinity"].into_iter().flat_map(|kind| {
                 let required = format!("/affinity/{kind}/requiredDuringSchedulingIgnoredDuringExecution");
@@ -53,7 +53,7 @@ impl<'a> Rules<'a> {
                     || meta::has_invalid_values(term.get("namespaceSelector"))
             })
         };
-        meta::Leniency { invalid_values: self.old_has(has_invalid) }
+        meta::Options { invalid_values: self.old_has(has_invalid) }
     }
 
     /// Whether the old pod's required node affinity has invalid label values.
@@ -81,7 +81,7 @@ impl<'a> Rules<'a> {
     }
 
     /// Whether the old pod already sets `seLinuxChangePolicy`, which allows `MountOption`.
-    pub fn allows_mount_labels(&self) -> bool {
+    pub fn allows_selinux_mount_option(&self) -> bool {
         self.old_has(|spec| spec.pointer("/securityContext/seLinuxChangePolicy").is_some())
     }
 
@@ -91,14 +91,14 @@ impl<'a> Rules<'a> {
         })
     }
 
-    pub fn allows_devices_of_other_users(&self) -> bool {
+    pub fn allows_volume_devices_in_user_namespace(&self) -> bool {
         self.old_has(|spec| {
             spec.pointer("/hostUsers") == Some(&Value::Bool(false))
-                && all_in(spec).any(|container| !container.items("/volumeDevices").is_empty())
+                && all_container_values(spec).any(|container| !container.items("/volumeDevices").is_empty())
         })
     }
 
-    pub fn allows_host_network_of_other_users(&self) -> bool {
+    pub fn allows_host_network_in_user_namespace(&self) -> bool {
         self.old_has(|spec| spec.pointer("/hostUsers") == Some(&Value::Bool(false)) && spec.flag("/hostNetwork"))
     }
 
@@ -121,9 +121,9 @@ pub fn has_invalid_node_values(terms: &[Value]) -> bool {
 }
 
 fn uses_huge_pages(spec: &Value) -> bool {
-    all_in(spec).any(|container| {
+    all_container_values(spec).any(|container| {
         ["/resources/limits", "/resources/requests"].into_iter().any(|kind| {
-            container.map(kind).is_some_and(|amounts| amounts.keys().any(|name| amounts::is_huge_page(name)))
+            container.map(kind).is_some_and(|amounts| amounts.keys().any(|name| resources::is_huge_page(name)))
         })
     })
 }

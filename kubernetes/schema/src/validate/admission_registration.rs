@@ -13,7 +13,7 @@ const EXPRESSION_BYTES_MAX: usize = 5 * 1024;
 const CONDITIONS_MAX: usize = 64;
 
 pub fn webhooks(configuration: At<'_>, old: Option<At<'_>>, is_mutating: bool) {
-    meta::plain_created(configuration.at("metadata"), false, formats::dns_subdomain);
+    meta::generic_create(configuration.at("metadata"), false, formats::dns_subdomain);
     // A rule that the old object already violates is not enforced.
     let all_had = |check: &dyn Fn(At<'_>) -> bool| old.is_none_or(|old| old.at("webhooks").items().all(check));
     let has_no_effects = |hook: At<'_>| ["None", "NoneOnDryRun"].contains(&hook.at("sideEffects").text());
@@ -40,12 +40,12 @@ pub fn webhooks(configuration: At<'_>, old: Option<At<'_>>, is_mutating: bool) {
         if timeout.is_set() && !(1..=30).contains(&timeout.int()) {
             timeout.invalid("the timeout value must be between 1 and 30 seconds");
         }
-        meta::label_selector(hook.at("namespaceSelector"), meta::Leniency::default());
-        meta::label_selector(hook.at("objectSelector"), meta::Leniency::default());
+        meta::label_selector(hook.at("namespaceSelector"), meta::Options::default());
+        meta::label_selector(hook.at("objectSelector"), meta::Options::default());
         if is_mutating {
             policy(hook.at("reinvocationPolicy"), &["IfNeeded", "Never"]);
         }
-        client(hook.at("clientConfig"));
+        client_config(hook.at("clientConfig"));
         match_conditions(hook.at("matchConditions"));
         review_versions(
             hook.at("admissionReviewVersions"),
@@ -78,7 +78,7 @@ pub fn review_versions(at: At<'_>, needs_known: bool, missing: &str) {
             continue;
         }
         seen.push(version.text());
-        version.checked(formats::dns1035_label);
+        version.check_format(formats::dns1035_label);
     }
     if needs_known && !seen.iter().any(|version| REVIEW_VERSIONS.contains(version)) {
         at.invalid(&format!("must include at least one of {}", REVIEW_VERSIONS.join(", ")));
@@ -86,7 +86,7 @@ pub fn review_versions(at: At<'_>, needs_known: bool, missing: &str) {
 }
 
 /// Validates a webhook's `clientConfig`, which has either a URL or a service reference.
-pub fn client(at: At<'_>) {
+pub fn client_config(at: At<'_>) {
     let (url, service) = (at.at("url"), at.at("service"));
     if url.is_set() == service.is_set() {
         at.required("exactly one of url or service is required");
@@ -124,15 +124,15 @@ fn url(at: At<'_>) {
 
 fn service(at: At<'_>) {
     // Upstream reports each of these two fields under the other's name.
-    for (asked, told) in [("namespace", "name"), ("name", "namespace")] {
-        if at.at(asked).is_empty() {
-            at.at(asked).called(told).required("");
+    for (checked, reported) in [("namespace", "name"), ("name", "namespace")] {
+        if at.at(checked).is_empty() {
+            at.at(checked).renamed(reported).required("");
         }
     }
     let port = at.at("port");
-    let faults = formats::port(port.int());
-    if port.is_set() && !faults.is_empty() {
-        port.invalid(&format!("port is not valid: {}", faults.join(", ")));
+    let errors = formats::port(port.int());
+    if port.is_set() && !errors.is_empty() {
+        port.invalid(&format!("port is not valid: {}", errors.join(", ")));
     }
     let path = at.at("path");
     let text = path.text();
@@ -151,13 +151,13 @@ fn service(at: At<'_>) {
             path.invalid(&format!("segment[{number}] may not be empty"));
             continue;
         }
-        for fault in formats::dns_subdomain(step) {
-            path.invalid(&format!("segment[{number}]: {fault}"));
+        for error in formats::dns_subdomain(step) {
+            path.invalid(&format!("segment[{number}]: {error}"));
         }
     }
 }
 
-fn alone(list: At<'_>, what: &str) {
+fn wildcard_alone(list: At<'_>, what: &str) {
     if list.len() > 1 && list.texts().any(|text| text == "*") {
         list.invalid(&format!("if '*' is present, must not specify other {what}"));
     }
@@ -165,43 +165,43 @@ fn alone(list: At<'_>, what: &str) {
 
 fn rule(rule: At<'_>) {
     let operations = rule.at("operations");
-    operations.need();
-    alone(operations, "operations");
+    operations.require();
+    wildcard_alone(operations, "operations");
     for operation in operations.items() {
         operation.one_of(&["*", "CONNECT", "CREATE", "DELETE", "UPDATE"]);
     }
-    rule.at("apiGroups").need();
-    alone(rule.at("apiGroups"), "API groups");
-    rule.at("apiVersions").need();
-    alone(rule.at("apiVersions"), "API versions");
+    rule.at("apiGroups").require();
+    wildcard_alone(rule.at("apiGroups"), "API groups");
+    rule.at("apiVersions").require();
+    wildcard_alone(rule.at("apiVersions"), "API versions");
     rule.at("apiVersions").items().for_each(|version| {
-        version.need();
+        version.require();
     });
     resources(rule.at("resources"));
     policy(rule.at("scope"), &["*", "Cluster", "Namespaced"]);
 }
 
 fn resources(list: At<'_>) {
-    list.need();
-    let mut with_all_parts: Vec<&str> = Vec::new();
-    let mut parts_of_all: Vec<&str> = Vec::new();
-    for place in list.items() {
-        let text = place.text();
-        if !place.need() {
+    list.require();
+    let mut with_all_subresources: Vec<&str> = Vec::new();
+    let mut subresources_of_all: Vec<&str> = Vec::new();
+    for field_path in list.items() {
+        let text = field_path.text();
+        if !field_path.require() {
             continue;
         }
         let Some((resource, part)) = text.split_once('/') else { continue };
-        if with_all_parts.contains(&resource) {
-            place.invalid(&format!("if '{resource}/*' is present, must not specify {text}"));
+        if with_all_subresources.contains(&resource) {
+            field_path.invalid(&format!("if '{resource}/*' is present, must not specify {text}"));
         }
-        if parts_of_all.contains(&part) {
-            place.invalid(&format!("if '*/{part}' is present, must not specify {text}"));
+        if subresources_of_all.contains(&part) {
+            field_path.invalid(&format!("if '*/{part}' is present, must not specify {text}"));
         }
         if part == "*" {
-            with_all_parts.push(resource);
+            with_all_subresources.push(resource);
         }
         if resource == "*" {
-            parts_of_all.push(part);
+            subresources_of_all.push(part);
         }
     }
     let has = |wanted: &str| list.texts().any(|text| text == wanted);
@@ -223,8 +223,8 @@ fn match_conditions(list: At<'_>) {
         if expression.text().trim().is_empty() {
             expression.required("");
         }
-        if name.need() {
-            name.checked(formats::qualified_name);
+        if name.require() {
+            name.check_format(formats::qualified_name);
             if names.contains(&name.text()) {
                 name.duplicate();
             }
@@ -242,7 +242,11 @@ fn name(at: At<'_>) {
 }
 
 pub fn policy_status(status: At<'_>) {
-    status.at("typeChecking").at("expressionWarnings").items().for_each(|one| one.needs(&["warning", "fieldRef"]));
+    status
+        .at("typeChecking")
+        .at("expressionWarnings")
+        .items()
+        .for_each(|one| one.require_all(&["warning", "fieldRef"]));
     meta::conditions(status.at("conditions"));
 }
 
@@ -250,20 +254,20 @@ fn match_resources(at: At<'_>) {
     if !at.is_set() {
         return;
     }
-    if at.at("matchPolicy").is_set() || at.at("matchPolicy").need() {
+    if at.at("matchPolicy").is_set() || at.at("matchPolicy").require() {
         at.at("matchPolicy").one_of(&MATCH_POLICIES);
     }
     for selector in [at.at("namespaceSelector"), at.at("objectSelector")] {
         if !selector.is_set() {
             selector.required("");
         }
-        meta::label_selector(selector, meta::Leniency::default());
+        meta::label_selector(selector, meta::Options::default());
     }
     for rules in ["resourceRules", "excludeResourceRules"] {
         for named in at.at(rules).items() {
             let mut names: Vec<&str> = Vec::new();
             for name in named.at("resourceNames").items() {
-                name.checked(formats::path_segment);
+                name.check_format(formats::path_segment);
                 if names.contains(&name.text()) {
                     name.duplicate();
                 }
@@ -276,33 +280,33 @@ fn match_resources(at: At<'_>) {
 
 fn param_kind(at: At<'_>) {
     let (version, kind) = (at.at("apiVersion"), at.at("kind"));
-    if version.need() {
+    if version.require() {
         let (group, name) = version.text().split_once('/').unwrap_or(("", version.text()));
         if name.contains('/') {
             version.invalid(&format!("unexpected GroupVersion string: {}", version.text()));
         } else {
-            let faults = formats::dns_subdomain(group);
-            if !group.is_empty() && !faults.is_empty() {
-                version.invalid_as(group, &faults.join(","));
+            let errors = formats::dns_subdomain(group);
+            if !group.is_empty() && !errors.is_empty() {
+                version.invalid_as(group, &errors.join(","));
             }
-            let faults = formats::dns1035_label(name);
+            let errors = formats::dns1035_label(name);
             if name.is_empty() {
                 version.invalid("version must be specified");
-            } else if !faults.is_empty() {
-                version.invalid_as(name, &faults.join(","));
+            } else if !errors.is_empty() {
+                version.invalid_as(name, &errors.join(","));
             }
         }
     }
-    if kind.need() {
-        let faults = formats::dns1035_label(&kind.text().to_lowercase());
-        if !faults.is_empty() {
-            kind.invalid(&format!("may have mixed case, but should otherwise match: {}", faults.join(",")));
+    if kind.require() {
+        let errors = formats::dns1035_label(&kind.text().to_lowercase());
+        if !errors.is_empty() {
+            kind.invalid(&format!("may have mixed case, but should otherwise match: {}", errors.join(",")));
         }
     }
 }
 
 pub fn admission_policy(policy: At<'_>, is_mutating: bool) {
-    meta::plain_created(policy.at("metadata"), false, formats::dns_subdomain);
+    meta::generic_create(policy.at("metadata"), false, formats::dns_subdomain);
     let spec = policy.at("spec");
     if spec.at("failurePolicy").is_set() {
         spec.at("failurePolicy").one_of(&FAILURE_POLICIES);
@@ -315,7 +319,7 @@ pub fn admission_policy(policy: At<'_>, is_mutating: bool) {
     let constraints = spec.at("matchConstraints");
     if constraints.is_set() {
         match_resources(constraints);
-        constraints.at("resourceRules").need();
+        constraints.at("resourceRules").require();
         only_mutating(constraints, is_mutating);
     } else {
         constraints.required("");
@@ -350,11 +354,11 @@ fn only_mutating(at: At<'_>, is_mutating: bool) {
 }
 
 fn validations(spec: At<'_>, policy: At<'_>) {
-    let (validations, notes) = (spec.at("validations"), spec.at("auditAnnotations"));
-    if validations.is_empty() && notes.is_empty() {
-        const WHY: &str = "validations or auditAnnotations must contain at least one item";
-        validations.required(WHY);
-        return notes.required(WHY);
+    let (validations, annotations) = (spec.at("validations"), spec.at("auditAnnotations"));
+    if validations.is_empty() && annotations.is_empty() {
+        const DETAIL: &str = "validations or auditAnnotations must contain at least one item";
+        validations.required(DETAIL);
+        return annotations.required(DETAIL);
     }
     for validation in validations.items() {
         let message = validation.at("message");
@@ -371,17 +375,17 @@ fn validations(spec: At<'_>, policy: At<'_>) {
         }
         self::policy(validation.at("reason"), &["Forbidden", "Invalid", "RequestEntityTooLarge"]);
     }
-    if notes.len() > 20 {
-        notes.invalid("must not have more than 20 auditAnnotations");
+    if annotations.len() > 20 {
+        annotations.invalid("must not have more than 20 auditAnnotations");
     }
     let mut keys: Vec<&str> = Vec::new();
-    for note in notes.items() {
-        let (key, value) = (note.at("key"), note.at("valueExpression"));
+    for annotation in annotations.items() {
+        let (key, value) = (annotation.at("key"), annotation.at("valueExpression"));
         if policy.is_empty() {
             key.invalid("requires metadata.name be non-empty");
         } else {
             let name = format!("{}/{}", policy.text(), key.text());
-            formats::qualified_name(&name).iter().for_each(|fault| key.invalid_as(name.as_str(), fault));
+            formats::qualified_name(&name).iter().for_each(|error| key.invalid_as(name.as_str(), error));
         }
         if value.text().trim().is_empty() {
             value.required("valueExpression is not specified");
@@ -419,20 +423,20 @@ fn mutations(spec: At<'_>) {
             mutation.at(used).at("expression").required("");
         }
         if mutation.at(other).is_set() {
-            let why = format!("must not be specified when patchType is {}", kind.text());
-            mutation.at(other).invalid_as(format!("{{{other}}}"), &why);
+            let detail = format!("must not be specified when patchType is {}", kind.text());
+            mutation.at(other).invalid_as(format!("{{{other}}}"), &detail);
         }
     }
-    if spec.at("reinvocationPolicy").need() {
+    if spec.at("reinvocationPolicy").require() {
         spec.at("reinvocationPolicy").one_of(&["IfNeeded", "Never"]);
     }
 }
 
 pub fn policy_binding(binding: At<'_>, is_mutating: bool) {
-    meta::plain_created(binding.at("metadata"), false, formats::dns_subdomain);
+    meta::generic_create(binding.at("metadata"), false, formats::dns_subdomain);
     let spec = binding.at("spec");
-    if spec.at("policyName").need() {
-        spec.at("policyName").checked(formats::dns_subdomain);
+    if spec.at("policyName").require() {
+        spec.at("policyName").check_format(formats::dns_subdomain);
     }
     param_ref(spec.at("paramRef"));
     match_resources(spec.at("matchResources"));
@@ -464,18 +468,18 @@ fn param_ref(at: At<'_>) {
     }
     let (name, selector, action) = (at.at("name"), at.at("selector"), at.at("parameterNotFoundAction"));
     const BOTH: &str = "name and selector are mutually exclusive";
-    name.if_set(formats::path_segment);
+    name.check_format_if_set(formats::path_segment);
     if !name.is_empty() && selector.is_set() {
         name.forbidden(BOTH);
     }
-    meta::label_selector(selector, meta::Leniency::default());
+    meta::label_selector(selector, meta::Options::default());
     if !name.is_empty() && selector.is_set() {
         selector.forbidden(BOTH);
     }
     if name.is_empty() && !selector.is_set() {
         at.required("one of name or selector must be specified");
     }
-    if action.need() {
+    if action.require() {
         action.one_of(&["Deny", "Allow"]);
     }
 }

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_shown_as_go_shows_them() {
+    fn values_are_formatted_like_go() {
         assert_eq!(quote("a\"b\\\n\0é\u{200b}"), r#""a\"b\\\n\x00é\u200b""#);
         assert_eq!(go_text(&json!({"b": [1, "x y", null], "a": true})), "map[a:true b:[1 x y <nil>]]");
         assert_eq!(go_json(&json!("<&>")), r#""\u003c\u0026\u003e""#);

@@ -2,17 +2,17 @@
 
 use serde_json::Value;
 
-use super::Rules;
+use super::Options;
 use crate::validate::at::At;
 use crate::validate::{formats, meta};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-pub fn affinity(at: At<'_>, rules: &Rules<'_>) {
+pub fn affinity(at: At<'_>, options: &Options<'_>) {
     let node = at.at("nodeAffinity");
     if node.at(REQUIRED).is_set() {
-        node_selector(node.at(REQUIRED), rules.allows_invalid_node_values());
+        node_selector(node.at(REQUIRED), options.allows_invalid_node_values());
     }
     for term in node.at(PREFERRED).items() {
         weight(term);
@@ -20,11 +20,11 @@ pub fn affinity(at: At<'_>, rules: &Rules<'_>) {
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
         for term in at.at(kind).at(REQUIRED).items() {
-            pod_term(term, rules);
+            pod_term(term, options);
         }
         for term in at.at(kind).at(PREFERRED).items() {
             weight(term);
-            pod_term(term.at("podAffinityTerm"), rules);
+            pod_term(term.at("podAffinityTerm"), options);
         }
     }
 }
@@ -67,7 +67,7 @@ pub fn node_selector_term(at: At<'_>, allows_invalid_values: bool) {
         }
         meta::label_name(requirement.at("key"));
         if !allows_invalid_values {
-            values.items().for_each(|value| value.checked(formats::label_value));
+            values.items().for_each(|value| value.check_format(formats::label_value));
         }
     }
     for requirement in at.at("matchFields").items() {
@@ -78,19 +78,19 @@ pub fn node_selector_term(at: At<'_>, allows_invalid_values: bool) {
             values.required("must be only one value when `operator` is 'In' or 'NotIn' for node field selector");
         }
         if key.text() == "metadata.name" {
-            values.items().for_each(|value| value.checked(formats::dns_subdomain));
+            values.items().for_each(|value| value.check_format(formats::dns_subdomain));
         } else {
             key.invalid("not a valid field selector key");
         }
     }
 }
 
-fn pod_term(at: At<'_>, rules: &Rules<'_>) {
-    meta::label_selector(at.at("labelSelector"), rules.selectors());
-    meta::label_selector(at.at("namespaceSelector"), rules.selectors());
+fn pod_term(at: At<'_>, options: &Options<'_>) {
+    meta::label_selector(at.at("labelSelector"), options.selectors());
+    meta::label_selector(at.at("namespaceSelector"), options.selectors());
     for namespace in at.at("namespaces").texts() {
-        for fault in formats::dns_label(namespace) {
-            at.at("namespace").invalid_as(namespace, &fault);
+        for error in formats::dns_label(namespace) {
+            at.at("namespace").invalid_as(namespace, &error);
         }
     }
     label_keys(at, true);
@@ -133,7 +133,7 @@ pub fn tolerations(at: At<'_>) {
     for toleration in at.items() {
         let (key, operator, value, effect) =
             (toleration.at("key"), toleration.at("operator"), toleration.at("value"), toleration.at("effect"));
-        key.if_set(formats::qualified_name);
+        key.check_format_if_set(formats::qualified_name);
         if key.is_empty() && operator.text() != "Exists" {
             operator
                 .invalid("operator must be Exists when `key` is empty, which means \"match all values and all keys\"");
@@ -143,9 +143,9 @@ pub fn tolerations(at: At<'_>) {
         }
         match operator.text() {
             "Equal" | "" => {
-                let faults = formats::label_value(value.text());
-                if !faults.is_empty() {
-                    operator.invalid_as(value.text(), &faults.join(";"));
+                let errors = formats::label_value(value.text());
+                if !errors.is_empty() {
+                    operator.invalid_as(value.text(), &errors.join(";"));
                 }
             }
             "Exists" => {
@@ -163,12 +163,12 @@ pub fn tolerations(at: At<'_>) {
 }
 
 pub fn taint_effect(at: At<'_>) {
-    if at.need() {
+    if at.require() {
         at.one_of(&["NoSchedule", "PreferNoSchedule", "NoExecute"]);
     }
 }
 
-pub fn spread_constraints(list: At<'_>, rules: &Rules<'_>) {
+pub fn spread_constraints(list: At<'_>, options: &Options<'_>) {
     let constraints: Vec<At<'_>> = list.items().collect();
     for (index, at) in constraints.iter().enumerate() {
         at.at("maxSkew").positive();
@@ -198,8 +198,8 @@ pub fn spread_constraints(list: At<'_>, rules: &Rules<'_>) {
             }
         }
         label_keys(*at, false);
-        if !rules.allows_invalid_spread_selectors() {
-            meta::label_selector(at.at("labelSelector"), meta::Leniency::default());
+        if !options.allows_invalid_spread_selectors() {
+            meta::label_selector(at.at("labelSelector"), meta::Options::default());
         }
     }
 }
@@ -213,11 +213,11 @@ pub fn node_affinity_narrowed(new: At<'_>, old: &Value) {
     if before.is_empty() {
         return;
     }
-    let shown = |term: At<'_>| crate::validate::internal::shown(term.value, "core/v1.NodeSelectorTerm");
+    let rendered = |term: At<'_>| crate::validate::internal::rendered(term.value, "core/v1.NodeSelectorTerm");
     if before.len() != terms.len() {
-        let shown: Vec<String> = terms.items().map(shown).collect();
-        let shown = if terms.is_set() { format!("[{}]", shown.join(",")) } else { "null".to_owned() };
-        return terms.invalid_text(&shown, "no additions/deletions to non-empty NodeSelectorTerms list are allowed");
+        let rendered: Vec<String> = terms.items().map(rendered).collect();
+        let rendered = if terms.is_set() { format!("[{}]", rendered.join(",")) } else { "null".to_owned() };
+        return terms.invalid_text(&rendered, "no additions/deletions to non-empty NodeSelectorTerms list are allowed");
     }
     for (term, old) in terms.items().zip(before) {
         let starts = |name: &'static str| {
@@ -229,7 +229,7 @@ pub fn node_affinity_narrowed(new: At<'_>, old: &Value) {
         let was_empty = expressions.0 && fields.0;
         let is_narrowed = expressions.2 && fields.2 && !(was_empty && !(expressions.1 && fields.1));
         if !is_narrowed {
-            term.invalid_text(&shown(term), "only additions are allowed (no mutations or deletions)");
+            term.invalid_text(&rendered(term), "only additions are allowed (no mutations or deletions)");
         }
     }
 }

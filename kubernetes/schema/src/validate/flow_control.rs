@@ -7,8 +7,8 @@ use super::{formats, meta};
 const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 const QUEUES_MAX: i64 = 10_000_000;
 
-pub fn schema(schema: At<'_>) {
-    meta::created(schema.at("metadata"), false, formats::dns_subdomain);
+pub fn flow_schema(schema: At<'_>) {
+    meta::create(schema.at("metadata"), false, formats::dns_subdomain);
     let spec = schema.at("spec");
     let order = spec.at("matchingPrecedence");
     if order.int() <= 0 {
@@ -32,7 +32,7 @@ pub fn schema(schema: At<'_>) {
     if level.is_empty() {
         level.required("must reference a priority level");
     } else {
-        level.checked(formats::dns_subdomain);
+        level.check_format(formats::dns_subdomain);
     }
     spec.at("rules").items().for_each(rule);
     conditions(schema);
@@ -48,35 +48,35 @@ fn rule(rule: At<'_>) {
         rule.required("at least one of resourceRules and nonResourceRules has to be non-empty");
     }
     for rule in resources.items() {
-        some_of(rule.at("verbs"), "verbs must contain at least one value", "verbs");
+        values_or_wildcard(rule.at("verbs"), "verbs must contain at least one value", "verbs");
         verbs(rule.at("verbs"));
-        some_of(rule.at("apiGroups"), "resource rules must supply at least one api group", "api groups");
-        some_of(rule.at("resources"), "resource rules must supply at least one resource", "resources");
+        values_or_wildcard(rule.at("apiGroups"), "resource rules must supply at least one api group", "api groups");
+        values_or_wildcard(rule.at("resources"), "resource rules must supply at least one resource", "resources");
         let namespaces = rule.at("namespaces");
         if namespaces.is_empty() {
             if !rule.at("clusterScope").flag() {
                 namespaces.required("resource rules that are not cluster scoped must supply at least one namespace");
             }
-        } else if !some_of(namespaces, "", "namespaces") {
+        } else if !values_or_wildcard(namespaces, "", "namespaces") {
             for name in namespaces.items() {
-                for fault in formats::dns_label(name.text()) {
-                    name.invalid(&format!("each member of this list must be '*' or a DNS-1123 label; {fault}"));
+                for error in formats::dns_label(name.text()) {
+                    name.invalid(&format!("each member of this list must be '*' or a DNS-1123 label; {error}"));
                 }
             }
         }
     }
     for rule in urls.items() {
-        some_of(rule.at("verbs"), "verbs must contain at least one value", "verbs");
+        values_or_wildcard(rule.at("verbs"), "verbs must contain at least one value", "verbs");
         verbs(rule.at("verbs"));
         let paths = rule.at("nonResourceURLs");
-        if !some_of(paths, "nonResourceURLs must contain at least one value", "non-resource URLs") {
+        if !values_or_wildcard(paths, "nonResourceURLs must contain at least one value", "non-resource URLs") {
             paths.items().for_each(path);
         }
     }
 }
 
 /// Requires a non-empty list in which `*` stands alone. Returns whether the list has the wildcard.
-fn some_of(list: At<'_>, missing: &str, what: &str) -> bool {
+fn values_or_wildcard(list: At<'_>, missing: &str, what: &str) -> bool {
     let has_star = list.texts().any(|text| text == "*");
     if list.is_empty() {
         list.required(missing);
@@ -95,7 +95,7 @@ fn verbs(list: At<'_>) {
 fn path(at: At<'_>) {
     let text = at.text();
     let stars = text.matches('*').count();
-    let why = match text {
+    let detail = match text {
         "" => "must not be empty",
         "/" => return,
         _ if !text.starts_with('/') => "must start with slash",
@@ -104,7 +104,7 @@ fn path(at: At<'_>) {
         _ if stars > 1 || (stars == 1 && !text.ends_with("/*")) => "wildcard can only do suffix matching",
         _ => return,
     };
-    at.invalid(why);
+    at.invalid(detail);
 }
 
 fn subject(subject: At<'_>) {
@@ -116,15 +116,15 @@ fn subject(subject: At<'_>) {
     let own = subject.at(field);
     if !own.is_set() {
         own.required(&format!("{field} is required when subject kind is '{}'", kind.text()));
-    } else if own.at("name").need() && *field == "serviceAccount" && own.at("name").text() != "*" {
-        own.at("name").checked(formats::dns_subdomain);
+    } else if own.at("name").require() && *field == "serviceAccount" && own.at("name").text() != "*" {
+        own.at("name").check_format(formats::dns_subdomain);
     }
     if own.is_set() && *field == "serviceAccount" {
         let namespace = own.at("namespace");
         if namespace.is_empty() {
             namespace.required("must specify namespace for service account");
         } else {
-            namespace.checked(formats::dns_label);
+            namespace.check_format(formats::dns_label);
         }
     }
     for (kind, other) in KINDS {
@@ -141,12 +141,12 @@ pub fn conditions(object: At<'_>) {
             kind.duplicate();
         }
         seen.push(kind.text());
-        kind.need();
+        kind.require();
     }
 }
 
-pub fn level(level: At<'_>) {
-    meta::created(level.at("metadata"), false, formats::dns_subdomain);
+pub fn priority_level(level: At<'_>) {
+    meta::create(level.at("metadata"), false, formats::dns_subdomain);
     let spec = level.at("spec");
     let (kind, limited, exempt) = (spec.at("type"), spec.at("limited"), spec.at("exempt"));
     if (level.at("metadata").at("name").text() == "exempt") != (kind.text() == "Exempt") {

@@ -7,8 +7,8 @@ use super::formats;
 use super::quote;
 use crate::Quantity;
 
-const FOR_CONTAINERS: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-const COUNTED: [&str; 9] = [
+const CONTAINER_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+const OBJECT_COUNTS: [&str; 9] = [
     "pods",
     "resourcequotas",
     "services",
@@ -19,7 +19,7 @@ const COUNTED: [&str; 9] = [
     "services.nodeports",
     "services.loadbalancers",
 ];
-const REQUESTED: [&str; 7] = [
+const QUOTA_RESOURCES: [&str; 7] = [
     "requests.cpu",
     "requests.memory",
     "requests.ephemeral-storage",
@@ -38,7 +38,10 @@ fn is_quota_huge_page(name: &str) -> bool {
 }
 
 pub fn is_quota_resource(name: &str) -> bool {
-    FOR_CONTAINERS.contains(&name) || COUNTED.contains(&name) || REQUESTED.contains(&name) || is_quota_huge_page(name)
+    CONTAINER_RESOURCES.contains(&name)
+        || OBJECT_COUNTS.contains(&name)
+        || QUOTA_RESOURCES.contains(&name)
+        || is_quota_huge_page(name)
 }
 
 /// Whether Kubernetes itself defines the resource, as opposed to a device plugin (`IsNativeResource`).
@@ -53,15 +56,15 @@ pub fn is_extended(name: &str) -> bool {
 }
 
 /// Whether the resource's limit may exceed its request.
-pub fn is_overcommitted(name: &str) -> bool {
+pub fn is_overcommit_allowed(name: &str) -> bool {
     is_native(name) && !is_huge_page(name)
 }
 
 /// Validates a resource name and returns whether it is valid. `at` is the quantity stored under that name.
 pub fn resource_name(at: At<'_>, name: &str) -> bool {
     let before = at.count();
-    for fault in formats::qualified_name(name) {
-        at.invalid_as(name, &fault);
+    for error in formats::qualified_name(name) {
+        at.invalid_as(name, &error);
     }
     if at.count() == before && !name.contains('/') && !is_quota_resource(name) && name != "storage" {
         at.invalid_as(name, "must be a standard resource type or fully qualified");
@@ -72,7 +75,7 @@ pub fn resource_name(at: At<'_>, name: &str) -> bool {
 pub fn container_resource_name(at: At<'_>, name: &str) {
     resource_name(at, name);
     if !name.contains('/') {
-        if !FOR_CONTAINERS.contains(&name) && !is_huge_page(name) {
+        if !CONTAINER_RESOURCES.contains(&name) && !is_huge_page(name) {
             at.invalid_as(name, "must be a standard resource for containers");
         }
     } else if !is_native(name) && !is_extended(name) {
@@ -107,15 +110,15 @@ pub fn positive(at: At<'_>) {
 }
 
 /// Validates a resource quantity: it must be non-negative, and an integer for object counts and extended resources.
-pub fn amount(at: At<'_>, name: &str) {
+pub fn quantity_value(at: At<'_>, name: &str) {
     not_negative(at);
-    if (COUNTED.contains(&name) || is_extended(name)) && at.quantity().milli_value() % 1000 != 0 {
+    if (OBJECT_COUNTS.contains(&name) || is_extended(name)) && at.quantity().milli_value() % 1000 != 0 {
         at.invalid("must be an integer");
     }
 }
 
 /// Rejects a negative quantity with the message of upstream's `validateBasicResource`.
-pub fn basic(at: At<'_>) {
+pub fn basic_resource(at: At<'_>) {
     if at.quantity().value() < 0 {
         at.invalid_as(at.quantity().value(), "must be a valid resource quantity");
     }
@@ -123,18 +126,18 @@ pub fn basic(at: At<'_>) {
 
 /// Checks that are relaxed because the old pod already violates them.
 #[derive(Clone, Copy, Default)]
-pub struct Leniency {
+pub struct Options {
     pub indivisible_huge_pages: bool,
 }
 
-pub fn requirements(at: At<'_>, is_pod_level: bool, claims: &[&str], leniency: Leniency) {
+pub fn requirements(at: At<'_>, is_pod_level: bool, claims: &[&str], options: Options) {
     let name = if is_pod_level { pod_resource_name } else { container_resource_name };
     let (limits, requests) = (at.at("limits"), at.at("requests"));
     let (mut has_compute, mut has_huge_pages) = (false, false);
     let mut note = |resource: &str, amount: At<'_>| {
         if is_huge_page(resource) {
             has_huge_pages = true;
-            if !leniency.indivisible_huge_pages && !is_divisible(resource, amount.quantity()) {
+            if !options.indivisible_huge_pages && !is_divisible(resource, amount.quantity()) {
                 let text = amount.text();
                 amount.invalid(&format!("{text} is not positive integer multiple of {resource}"));
             }
@@ -143,24 +146,24 @@ pub fn requirements(at: At<'_>, is_pod_level: bool, claims: &[&str], leniency: L
     };
     for (resource, limit) in limits.entries() {
         name(limit, resource);
-        amount(limit, resource);
+        quantity_value(limit, resource);
         note(resource, limit);
     }
     for (resource, request) in requests.entries() {
         name(request, resource);
-        amount(request, resource);
+        quantity_value(request, resource);
         match limits.value.get(resource) {
             Some(limit) => {
-                let (wanted, most) = (request.quantity(), quantity(limit));
-                let most_text = limit.as_str().unwrap_or("");
-                if wanted != most && !is_overcommitted(resource) {
-                    requests.invalid_as(request.text(), &format!("must be equal to {resource} limit of {most_text}"));
-                } else if wanted > most {
-                    let why = format!("must be less than or equal to {resource} limit of {most_text}");
-                    requests.invalid_as(request.text(), &why);
+                let (requested, max) = (request.quantity(), quantity(limit));
+                let max_text = limit.as_str().unwrap_or("");
+                if requested != max && !is_overcommit_allowed(resource) {
+                    requests.invalid_as(request.text(), &format!("must be equal to {resource} limit of {max_text}"));
+                } else if requested > max {
+                    let detail = format!("must be less than or equal to {resource} limit of {max_text}");
+                    requests.invalid_as(request.text(), &detail);
                 }
             }
-            None if !is_overcommitted(resource) => {
+            None if !is_overcommit_allowed(resource) => {
                 limits.required("Limit must be set for non overcommitable resources")
             }
             None => {}
@@ -170,7 +173,7 @@ pub fn requirements(at: At<'_>, is_pod_level: bool, claims: &[&str], leniency: L
     if has_huge_pages && !has_compute {
         at.forbidden("HugePages require cpu or memory");
     }
-    claimed(at.at("claims"), claims);
+    resource_claims(at.at("claims"), claims);
 }
 
 fn is_divisible(resource: &str, amount: Quantity) -> bool {
@@ -179,7 +182,7 @@ fn is_divisible(resource: &str, amount: Quantity) -> bool {
 }
 
 /// Checks that a container refers only to resource claims of its pod.
-fn claimed(at: At<'_>, pod_claims: &[&str]) {
+fn resource_claims(at: At<'_>, pod_claims: &[&str]) {
     let mut seen: Vec<String> = Vec::new();
     for claim in at.items() {
         let (name, request) = (claim.at("name").text(), claim.at("request"));
@@ -192,7 +195,7 @@ fn claimed(at: At<'_>, pod_claims: &[&str]) {
         } else {
             let mut key = name.to_owned();
             if !request.is_empty() {
-                request.checked(formats::dns_label);
+                request.check_format(formats::dns_label);
                 key = format!("{name}/{}", request.text());
             }
             if seen.contains(&key) {
@@ -214,22 +217,22 @@ fn claimed(at: At<'_>, pod_claims: &[&str]) {
 }
 
 /// Returns the peak total of a pod's container requests or limits (`kind`), including init containers and sidecars.
-pub fn of_containers(spec: &Value, kind: &str, resource: &str) -> Quantity {
+pub fn container_total(spec: &Value, kind: &str, resource: &str) -> Quantity {
     let of = |container: &Value| {
         container.pointer(&format!("/resources/{kind}/{}", resource.replace('/', "~1"))).map(quantity)
     };
     let zero = Quantity::new(0, crate::Format::Decimal);
     let containers = |name: &str| spec.get(name).and_then(Value::as_array).into_iter().flatten();
-    let (mut lasting, mut peak) = (zero, zero);
+    let (mut sidecars, mut peak) = (zero, zero);
     for container in containers("initContainers") {
         let amount = of(container).unwrap_or(zero);
         if container["restartPolicy"] == "Always" {
-            lasting += amount;
-            peak = peak.max(lasting);
+            sidecars += amount;
+            peak = peak.max(sidecars);
         } else {
-            peak = peak.max(lasting + amount);
+            peak = peak.max(sidecars + amount);
         }
     }
-    let running = containers("containers").filter_map(of).fold(lasting, |sum, amount| sum + amount);
+    let running = containers("containers").filter_map(of).fold(sidecars, |sum, amount| sum + amount);
     running.max(peak)
 }
