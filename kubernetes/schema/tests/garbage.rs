@@ -99,13 +99,9 @@ fn depth_has_an_end_in_every_form() {
     }
 }
 
-fn varint(mut number: u64) -> Vec<u8> {
+fn varint(number: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
-    while number > 0x7f {
-        bytes.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
-    }
-    bytes.push(number.to_le_bytes()[0]);
+    prost::encoding::encode_varint(number, &mut bytes);
     bytes
 }
 

@@ -1,5 +1,6 @@
 //! An OpenAPI 2 document in protobuf, the form that `kubectl` reads (gnostic's `openapi.v2.Document`).
 
+use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::Value;
 
 /// How a field is written.
@@ -127,17 +128,9 @@ pub fn v2_protobuf(document: &Value) -> Vec<u8> {
     message(Message::Document, document)
 }
 
-fn varint(mut value: u64, out: &mut Vec<u8>) {
-    while value > 0x7f {
-        out.push(value.to_le_bytes()[0] | 0x80);
-        value >>= 7;
-    }
-    out.push(value.to_le_bytes()[0]);
-}
-
 fn bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
-    varint(u64::from(number) << 3 | 2, out);
-    varint(bytes.len() as u64, out);
+    encode_key(number, WireType::LengthDelimited, out);
+    encode_varint(bytes.len() as u64, out);
     out.extend_from_slice(bytes);
 }
 
@@ -219,15 +212,15 @@ fn fields(rows: &[Row], extensions: u32, value: &Value, out: &mut Vec<u8>) {
             Form::Text => bytes(*number, value.as_str().unwrap_or("").as_bytes(), out),
             Form::Texts => items().for_each(|item| bytes(*number, item.as_str().unwrap_or("").as_bytes(), out)),
             Form::Flag => {
-                varint(u64::from(*number) << 3, out);
-                varint(u64::from(value == &Value::Bool(true)), out);
+                encode_key(*number, WireType::Varint, out);
+                encode_varint(u64::from(value == &Value::Bool(true)), out);
             }
             Form::Whole => {
-                varint(u64::from(*number) << 3, out);
-                varint(value.as_i64().unwrap_or(0).cast_unsigned(), out);
+                encode_key(*number, WireType::Varint, out);
+                encode_varint(value.as_i64().unwrap_or(0).cast_unsigned(), out);
             }
             Form::Real => {
-                varint(u64::from(*number) << 3 | 1, out);
+                encode_key(*number, WireType::SixtyFourBit, out);
                 out.extend_from_slice(&value.as_f64().unwrap_or(0.0).to_le_bytes());
             }
             Form::One(of) => bytes(*number, &message(*of, value), out),

@@ -5,6 +5,8 @@
 
 use std::borrow::Cow;
 
+use prost::encoding::encode_varint;
+
 use super::{BYTES, Backwards, VARINT, value_to};
 use crate::codec::MAX_DEPTH;
 use crate::types::{Field, Shape, Type};
@@ -144,7 +146,7 @@ impl<'a> Transcoder<'a> {
         self.out.push(0);
         write(self)?;
         let end = self.out.len();
-        self.put_varint((end - at - 1) as u64);
+        encode_varint((end - at - 1) as u64, self.out);
         self.out[at] = self.out.remove(end);
         let further = self.out.len() - end;
         self.out[at + 1..].rotate_right(further);
@@ -153,25 +155,17 @@ impl<'a> Transcoder<'a> {
 
     fn put_text(&mut self, number: u32, text: &str) {
         self.put_tag(number, BYTES);
-        self.put_varint(text.len() as u64);
+        encode_varint(text.len() as u64, self.out);
         self.out.extend_from_slice(text.as_bytes());
     }
 
     fn put_number(&mut self, number: u32, value: i64) {
         self.put_tag(number, VARINT);
-        self.put_varint(value.cast_unsigned());
+        encode_varint(value.cast_unsigned(), self.out);
     }
 
     fn put_tag(&mut self, number: u32, wire: u8) {
-        self.put_varint(u64::from(number) << 3 | u64::from(wire));
-    }
-
-    fn put_varint(&mut self, mut value: u64) {
-        while value > 0x7f {
-            self.out.push(value.to_le_bytes()[0] | 0x80);
-            value >>= 7;
-        }
-        self.out.push(value.to_le_bytes()[0]);
+        encode_varint(u64::from(number) << 3 | u64::from(wire), self.out);
     }
 }
 
