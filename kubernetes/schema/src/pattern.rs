@@ -7,6 +7,29 @@ use regex::Regex;
 
 const REPEATS_MAX: u32 = 1000;
 
+/// Why a pattern is invalid.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum PatternError {
+    #[error("invalid named capture")]
+    NamedCapture,
+    #[error("invalid character class range")]
+    ClassRange,
+    #[error("trailing backslash at end of expression: ``")]
+    TrailingBackslash,
+    #[error("invalid repeat count: `{{{0}}}`")]
+    RepeatCount(String),
+    #[error("missing closing ]: `{0}`")]
+    UnclosedClass(String),
+    #[error("invalid nested repetition operator: `{0}`")]
+    NestedRepetition(String),
+    #[error("invalid or unsupported Perl syntax: `{0}`")]
+    PerlSyntax(String),
+    #[error("invalid escape sequence: `\\{0}`")]
+    Escape(char),
+    #[error("{reason}: `{pattern}`")]
+    Compile { reason: String, pattern: String },
+}
+
 /// The fault is in Go's words, where they are known.
 pub fn compile(pattern: &str) -> Result<Regex, String> {
     let translated = Reader { rest: pattern }.translate();
@@ -15,14 +38,14 @@ pub fn compile(pattern: &str) -> Result<Regex, String> {
 }
 
 /// The library's message would show the translation.
-fn told(error: &regex::Error, pattern: &str) -> String {
+fn told(error: &regex::Error, pattern: &str) -> PatternError {
     let message = error.to_string();
     let why = match message.rsplit("error: ").next().unwrap_or_default() {
         "unclosed group" => "missing closing )",
         "unopened group" => "unexpected )",
         other => other,
     };
-    format!("{why}: `{pattern}`")
+    PatternError::Compile { reason: why.to_owned(), pattern: pattern.to_owned() }
 }
 
 enum Atom {
@@ -64,22 +87,24 @@ impl<'a> Reader<'a> {
         self.rest.split_once(end).inspect(|(_, rest)| self.rest = rest).map(|(before, _)| before)
     }
 
-    fn translate(mut self) -> Result<String, String> {
+    fn translate(mut self) -> Result<String, PatternError> {
         let mut out = String::new();
         while !self.rest.is_empty() {
             if let Some(repeat) = self.repeat()? {
                 if let Some(again) = self.repeat()? {
-                    return Err(format!("invalid nested repetition operator: `{repeat}{again}`"));
+                    return Err(PatternError::NestedRepetition([repeat, again].concat()));
                 }
                 out += repeat;
                 continue;
             }
             out += &match self.rest.as_bytes() {
                 [b'(', b'?', b'=' | b'!', ..] => {
-                    return Err(format!("invalid or unsupported Perl syntax: `{}`", self.take(3)));
+                    return Err(PatternError::PerlSyntax(self.take(3).to_owned()));
                 }
                 // Nobody asks for a group by its name, and Go lets two have the same.
-                [b'(', b'?', b'P', b'<', ..] => self.until(">").map(|_| "(").ok_or("invalid named capture")?.to_owned(),
+                [b'(', b'?', b'P', b'<', ..] => {
+                    self.until(">").map(|_| "(").ok_or(PatternError::NamedCapture)?.to_owned()
+                }
                 [b'(', b'?', ..] | [b'\\', b'A' | b'z', ..] => self.take(2).to_owned(),
                 [b'\\', b'b' | b'B', ..] => format!("(?-u:{})", self.take(2)),
                 [b'\\', b'Q', ..] => {
@@ -94,7 +119,7 @@ impl<'a> Reader<'a> {
     }
 
     /// `*`, `+?`, `{2,}` and the like.
-    fn repeat(&mut self) -> Result<Option<&'a str>, String> {
+    fn repeat(&mut self) -> Result<Option<&'a str>, PatternError> {
         let mut length = 1;
         if let Some(after) = self.rest.strip_prefix('{') {
             let counts = after.split(|c: char| !c.is_ascii_digit() && c != ',').next().unwrap_or_default();
@@ -104,7 +129,7 @@ impl<'a> Reader<'a> {
             }
             let is_fine = |count: &str| count.is_empty() || count.parse().is_ok_and(|count: u32| count <= REPEATS_MAX);
             if !is_fine(least) || !is_fine(most) {
-                return Err(format!("invalid repeat count: `{{{counts}}}`"));
+                return Err(PatternError::RepeatCount(counts.to_owned()));
             }
             length = counts.len() + 2;
         } else if !self.rest.starts_with(['*', '+', '?']) {
@@ -113,19 +138,19 @@ impl<'a> Reader<'a> {
         Ok(Some(self.take(length + usize::from(self.rest[length..].starts_with('?')))))
     }
 
-    fn class(&mut self) -> Result<String, String> {
+    fn class(&mut self) -> Result<String, PatternError> {
         let whole = self.rest;
         let mut out = self.take(if whole.starts_with("[^") { 2 } else { 1 }).to_owned();
         loop {
             if self.rest.is_empty() {
-                return Err(format!("missing closing ]: `{whole}`"));
+                return Err(PatternError::UnclosedClass(whole.to_owned()));
             }
             let atom = self.named_class().map_or_else(|| self.atom(), Ok)?;
             let may_be_range = matches!(atom, Atom::Letter(_)) && self.rest.len() > 1 && !self.rest.starts_with("-]");
             out += &atom.text();
             if may_be_range && self.skip("-") {
                 let last @ Atom::Letter(_) = self.atom()? else {
-                    return Err("invalid character class range".to_owned());
+                    return Err(PatternError::ClassRange);
                 };
                 out = out + "-" + &last.text();
             }
@@ -142,13 +167,13 @@ impl<'a> Reader<'a> {
         Some(Atom::Class(self.take(self.rest.len() - after.len()).to_owned()))
     }
 
-    fn atom(&mut self) -> Result<Atom, String> {
+    fn atom(&mut self) -> Result<Atom, PatternError> {
         let is_escaped = self.skip("\\");
-        let letter = self.letter().ok_or("trailing backslash at end of expression: ``")?;
+        let letter = self.letter().ok_or(PatternError::TrailingBackslash)?;
         if !is_escaped || letter.is_ascii() && !letter.is_ascii_alphanumeric() {
             return Ok(Atom::Letter(letter));
         }
-        self.escape(letter).ok_or_else(|| format!("invalid escape sequence: `\\{letter}`"))
+        self.escape(letter).ok_or(PatternError::Escape(letter))
     }
 
     fn escape(&mut self, letter: char) -> Option<Atom> {

@@ -4,6 +4,33 @@ use std::net::Ipv6Addr;
 
 use crate::validate::quote;
 
+/// Why a URL is invalid. The messages are those of Go's `net/url`.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum UrlError {
+    #[error("empty url")]
+    Empty,
+    #[error("missing protocol scheme")]
+    MissingScheme,
+    #[error("net/url: invalid control character in URL")]
+    ControlCharacter,
+    #[error("invalid URI for request")]
+    RequestUri,
+    #[error("missing ']' in host")]
+    UnclosedBracket,
+    #[error("invalid IP-literal")]
+    IpLiteral,
+    #[error("net/url: invalid userinfo")]
+    UserInfo,
+    #[error("invalid port {} after host", quote(.0))]
+    Port(String),
+    #[error("invalid character {} in host name", quote(.0))]
+    HostCharacter(String),
+    #[error("invalid host: ParseAddr({}): unable to parse IP", quote(.0))]
+    Address(String),
+    #[error("invalid URL escape {}", quote(.0))]
+    Escape(String),
+}
+
 #[derive(Default)]
 pub struct Url<'t> {
     pub scheme: &'t str,
@@ -26,16 +53,18 @@ impl<'t> Url<'t> {
     pub fn read(text: &'t str) -> Result<Url<'t>, String> {
         check(text)?;
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
-        escapes(fragment, |_| true).and(Url::cut(rest, false)).map_err(|why| format!("parse {}: {why}", quote(text)))
+        check_escapes(fragment, |_| true)
+            .and(Url::cut(rest, false))
+            .map_err(|why| format!("parse {}: {why}", quote(text)))
     }
 
-    fn cut(text: &'t str, is_request: bool) -> Result<Url<'t>, String> {
+    fn cut(text: &'t str, is_request: bool) -> Result<Url<'t>, UrlError> {
         match text {
-            "" => return Err("empty url".to_owned()),
+            "" => return Err(UrlError::Empty),
             "*" => return Ok(Url { path: text, ..Url::default() }),
-            _ if text.starts_with(':') => return Err("missing protocol scheme".to_owned()),
+            _ if text.starts_with(':') => return Err(UrlError::MissingScheme),
             _ if text.contains(|letter: char| letter.is_ascii_control()) => {
-                return Err("net/url: invalid control character in URL".to_owned());
+                return Err(UrlError::ControlCharacter);
             }
             _ => {}
         }
@@ -51,17 +80,17 @@ impl<'t> Url<'t> {
                 url.take_authority(authority)?;
             }
             _ if rest.starts_with('/') => {}
-            _ if scheme.is_empty() => return Err("invalid URI for request".to_owned()),
+            _ if scheme.is_empty() => return Err(UrlError::RequestUri),
             _ => url.path = "",
         }
-        escapes(url.path, |_| true).map(|()| url)
+        check_escapes(url.path, |_| true).map(|()| url)
     }
 
-    fn take_authority(&mut self, authority: &'t str) -> Result<(), String> {
+    fn take_authority(&mut self, authority: &'t str) -> Result<(), UrlError> {
         let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (name, port) = match host.rfind('[') {
-            Some(0) => host[1..].rsplit_once(']').ok_or("missing ']' in host")?,
-            Some(_) => return Err("invalid IP-literal".to_owned()),
+            Some(0) => host[1..].rsplit_once(']').ok_or(UrlError::UnclosedBracket)?,
+            Some(_) => return Err(UrlError::IpLiteral),
             None => {
                 // Databases name several hosts there.
                 let is_web = ["http", "https"].iter().any(|known| self.scheme.eq_ignore_ascii_case(known));
@@ -70,21 +99,21 @@ impl<'t> Url<'t> {
         };
         let digits = port.strip_prefix(':').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
         if digits.is_none() && !port.is_empty() {
-            return Err(format!("invalid port {} after host", quote(port)));
+            return Err(UrlError::Port(port.to_string()));
         }
-        escapes(name, |byte| byte == b'%' || !byte.is_ascii())?;
+        check_escapes(name, |byte| byte == b'%' || !byte.is_ascii())?;
         if let Some(letter) = other_than(&name.replace(|c: char| !c.is_ascii(), ""), "-._~!$&'()*+,;=:[]<>\"%") {
-            return Err(format!("invalid character {} in host name", quote(&letter.to_string())));
+            return Err(UrlError::HostCharacter(letter.to_string()));
         }
         let address = name.split("%25").next().unwrap_or(name);
         if host.starts_with('[') && address.parse::<Ipv6Addr>().is_err() {
-            return Err(format!("invalid host: ParseAddr({}): unable to parse IP", quote(name)));
+            return Err(UrlError::Address(name.to_string()));
         }
         if other_than(user, "-._:~!$&'()*+,;=%@").is_some() {
-            return Err("net/url: invalid userinfo".to_owned());
+            return Err(UrlError::UserInfo);
         }
         (self.host, self.name, self.port) = (host, name, digits.unwrap_or(""));
-        escapes(user, |_| true)
+        check_escapes(user, |_| true)
     }
 }
 
@@ -95,11 +124,15 @@ fn other_than(text: &str, marks: &str) -> Option<char> {
 
 /// Whether each `%` begins a byte that may be written so.
 pub fn escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(), String> {
+    check_escapes(text, is_allowed).map_err(|error| error.to_string())
+}
+
+fn check_escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(), UrlError> {
     for (at, _) in text.match_indices('%') {
         let escape: String = text[at..].chars().take(3).collect();
         let is_whole = escape.bytes().filter(u8::is_ascii_hexdigit).count() == 2;
         if !is_whole || !u8::from_str_radix(&escape[1..], 16).is_ok_and(&is_allowed) {
-            return Err(format!("invalid URL escape {}", quote(&escape)));
+            return Err(UrlError::Escape(escape));
         }
     }
     Ok(())

@@ -90,20 +90,41 @@ pub fn absent(field: &Field) -> Option<&'static Value> {
     })
 }
 
+/// Why an item of an associative list has no path element.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum ItemError {
+    #[error("associative list without keys has an element that's a map type")]
+    MapInSet,
+    #[error("not supported: associative list with lists as elements")]
+    NestedList,
+    #[error("associative list without keys has an element that's an explicit null")]
+    NullInSet,
+    #[error("associative list with keys may not have a null element")]
+    NullInMapList,
+    #[error("associative list with keys may not have non-map elements")]
+    NotAMap,
+    #[error(
+        "associative list with keys has an element that omits all key fields [{}] (and doesn't have default values for \
+         any key fields)",
+        .0.join(" ")
+    )]
+    MissingKeys(Vec<String>),
+}
+
 /// How a set names an item of a list: `k:{"name":"a"}`, `v:"a"`.
-pub fn element_of(list: &List, item: &Value) -> Result<String, String> {
+pub fn element_of(list: &List, item: &Value) -> Result<String, ItemError> {
     let ListKind::Map(keys) = &list.kind else {
         return match item {
-            Value::Object(_) => Err("associative list without keys has an element that's a map type".to_owned()),
-            Value::Array(_) => Err("not supported: associative list with lists as elements".to_owned()),
-            Value::Null => Err("associative list without keys has an element that's an explicit null".to_owned()),
+            Value::Object(_) => Err(ItemError::MapInSet),
+            Value::Array(_) => Err(ItemError::NestedList),
+            Value::Null => Err(ItemError::NullInSet),
             _ => Ok(format!("v:{}", go_json(item))),
         };
     };
     let fields = match item {
         Value::Object(fields) => fields,
-        Value::Null => return Err("associative list with keys may not have a null element".to_owned()),
-        _ => return Err("associative list with keys may not have non-map elements".to_owned()),
+        Value::Null => return Err(ItemError::NullInMapList),
+        _ => return Err(ItemError::NotAMap),
     };
     let default = |key: &str| {
         let text = list.items.object()?.field(key)?.default.as_deref()?;
@@ -114,11 +135,7 @@ pub fn element_of(list: &List, item: &Value) -> Result<String, String> {
         .filter_map(|key| Some((&**key, fields.get(&**key).map(go_json).or_else(|| default(key))?)))
         .collect();
     if found.is_empty() {
-        let keys: Vec<String> = keys.iter().map(|key| quote(key)).collect();
-        return Err(format!(
-            "associative list with keys has an element that omits all key fields [{}] (and doesn't have default values for any key fields)",
-            keys.join(" ")
-        ));
+        return Err(ItemError::MissingKeys(keys.iter().map(|key| quote(key)).collect()));
     }
     found.sort_unstable_by_key(|(key, _)| *key);
     let parts: Vec<String> = found.into_iter().map(|(key, value)| format!("\"{key}\":{value}")).collect();

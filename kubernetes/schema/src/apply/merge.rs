@@ -4,16 +4,28 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use super::form::{Form, element_of, shown};
+use super::form::{Form, ItemError, element_of, shown};
 use crate::types::List;
 
+/// Why a merge failed. The message starts with the path to the offending list.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum MergeError {
+    #[error(": element {index}: {source}")]
+    InvalidItem { index: usize, source: ItemError },
+    #[error(": duplicate entries for key {0}")]
+    DuplicateKey(String),
+    #[error("{element}{source}")]
+    Nested { element: String, source: Box<MergeError> },
+}
+
 /// What `wanted` says stands in `live` afterwards. Nothing is removed.
-pub fn merge(form: Form<'_>, live: &mut Value, wanted: &Value) -> Result<(), String> {
+pub fn merge(form: Form<'_>, live: &mut Value, wanted: &Value) -> Result<(), MergeError> {
     match (form, &mut *live, wanted) {
         (Form::Struct(_) | Form::Map(_) | Form::Deduced, Value::Object(fields), Value::Object(wanted)) => {
             for (name, wanted) in wanted {
                 match (fields.get_mut(name), form.field(name)) {
-                    (Some(field), Some(form)) => merge(form, field, wanted).map_err(|why| format!(".{name}{why}"))?,
+                    (Some(field), Some(form)) => merge(form, field, wanted)
+                        .map_err(|error| MergeError::Nested { element: format!(".{name}"), source: error.into() })?,
                     _ => {
                         fields.insert(name.clone(), wanted.clone());
                     }
@@ -36,17 +48,18 @@ pub fn merge(form: Form<'_>, live: &mut Value, wanted: &Value) -> Result<(), Str
 }
 
 /// Items that both have stand in the order of `wanted`, others near where they were.
-fn merge_items(list: &List, live: Vec<Value>, wanted: &[Value]) -> Result<Vec<Value>, String> {
+fn merge_items(list: &List, live: Vec<Value>, wanted: &[Value]) -> Result<Vec<Value>, MergeError> {
     let form = Form::of_shape(&list.items);
-    let elements = |items: &[Value]| -> Result<Vec<String>, String> {
-        let element = |(at, item)| element_of(list, item).map_err(|why| format!(": element {at}: {why}"));
+    let elements = |items: &[Value]| -> Result<Vec<String>, MergeError> {
+        let element =
+            |(at, item)| element_of(list, item).map_err(|source| MergeError::InvalidItem { index: at, source });
         items.iter().enumerate().map(element).collect()
     };
     let (old, new) = (elements(&live)?, elements(wanted)?);
     let mut is_wanted: HashSet<&str> = HashSet::new();
     for element in &new {
         if !is_wanted.insert(element) {
-            return Err(format!(": duplicate entries for key {}", shown(element)));
+            return Err(MergeError::DuplicateKey(shown(element)));
         }
     }
     // Of items that are there more than once, none is merged into.
@@ -58,11 +71,12 @@ fn merge_items(list: &List, live: Vec<Value>, wanted: &[Value]) -> Result<Vec<Va
     let mut live: Vec<Option<Value>> = live.into_iter().map(Some).collect();
     let mut merged: Vec<Value> = Vec::with_capacity(live.len().max(wanted.len()));
     let mut done: HashSet<&str> = HashSet::new();
-    let merge_one = |element: &str, wanted: &Value, live: &mut Vec<Option<Value>>| -> Result<Value, String> {
+    let merge_one = |element: &str, wanted: &Value, live: &mut Vec<Option<Value>>| -> Result<Value, MergeError> {
         let Some(mut item) = places.get(element).copied().flatten().and_then(|at| live[at].take()) else {
             return Ok(wanted.clone());
         };
-        merge(form, &mut item, wanted).map_err(|why| format!("{}{why}", shown(element)))?;
+        merge(form, &mut item, wanted)
+            .map_err(|error| MergeError::Nested { element: shown(element), source: error.into() })?;
         Ok(item)
     };
     let (mut at_old, mut at_new) = (0, 0);

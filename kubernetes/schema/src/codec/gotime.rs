@@ -4,11 +4,26 @@ use std::borrow::Cow;
 
 use crate::time;
 
+/// Why a time or duration is invalid. The messages are those of Go's `time` package.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum TimeError {
+    #[error("time: missing unit in duration {0:?}")]
+    MissingUnit(String),
+    #[error("time: invalid duration {0:?}")]
+    InvalidDuration(String),
+    #[error("parsing time {text:?} as {layout:?}: cannot parse {rest:?} as {element:?}")]
+    Layout { text: String, layout: String, rest: String, element: &'static str },
+    #[error("parsing time {text:?}: {name} out of range")]
+    OutOfRange { text: String, name: &'static str },
+    #[error("parsing time {text:?}: extra text: {extra:?}")]
+    ExtraText { text: String, extra: String },
+}
+
 /// What Go takes for "no time".
 const ZERO: &str = "0001-01-01T00:00:00Z";
 
 /// `metav1.Time` as it is written again; `None` for the empty time.
-pub(super) fn time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, String> {
+pub(super) fn time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, TimeError> {
     if text.len() == ZERO.len() && text.ends_with('Z') && time::parse(&text).is_some() {
         return Ok(Some(text).filter(|text| text != ZERO));
     }
@@ -17,7 +32,7 @@ pub(super) fn time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, String> {
 }
 
 /// `metav1.MicroTime`: six digits of a second have to be there.
-pub(super) fn micro_time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, String> {
+pub(super) fn micro_time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, TimeError> {
     let digits = text.get(20..).map_or(0, |rest| rest.bytes().take_while(u8::is_ascii_digit).count());
     let read = time::parse(&text).filter(|_| text.as_bytes().get(19) == Some(&b'.') && digits == 6);
     let read = read.ok_or_else(|| parse_error(&text, true))?;
@@ -29,14 +44,14 @@ pub(super) fn micro_time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, Str
 }
 
 /// `metav1.Duration`.
-pub(super) fn duration<'t>(text: &str) -> Result<Cow<'t, str>, String> {
+pub(super) fn duration<'t>(text: &str) -> Result<Cow<'t, str>, TimeError> {
     let nanos = time::parse_duration(text).ok_or_else(|| {
         let rest = text.strip_prefix(['-', '+']).unwrap_or(text);
         let digits = rest.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
         if digits > 0 && digits == rest.len() && rest.parse::<f64>().is_ok() {
-            format!("time: missing unit in duration {text:?}")
+            TimeError::MissingUnit(text.to_owned())
         } else {
-            format!("time: invalid duration {text:?}")
+            TimeError::InvalidDuration(text.to_owned())
         }
     })?;
     Ok(Cow::Owned(time::format_duration(nanos)))
@@ -58,11 +73,15 @@ const PIECES: [(&str, usize, &str, u32); 11] = [
 ];
 
 /// Why Go does not take this text for a time.
-fn parse_error(text: &str, is_micro: bool) -> String {
+fn parse_error(text: &str, is_micro: bool) -> TimeError {
     let fraction = if is_micro { ".000000" } else { "" };
     let layout = format!("2006-01-02T15:04:05{fraction}Z07:00");
-    let cannot =
-        |rest: &str, piece: &str| format!("parsing time {text:?} as {layout:?}: cannot parse {rest:?} as {piece:?}");
+    let cannot = |rest: &str, element: &'static str| TimeError::Layout {
+        text: text.to_owned(),
+        layout: layout.clone(),
+        rest: rest.to_owned(),
+        element,
+    };
     let mut rest = text;
     for (piece, digits, name, most) in PIECES {
         if digits == 0 {
@@ -73,7 +92,7 @@ fn parse_error(text: &str, is_micro: bool) -> String {
         let number = rest.get(..digits).filter(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
         let Some(value) = number.and_then(|number| number.parse::<u32>().ok()) else { return cannot(rest, piece) };
         if value > most || (value == 0 && matches!(name, "month" | "day")) {
-            return format!("parsing time {text:?}: {name} out of range");
+            return TimeError::OutOfRange { text: text.to_owned(), name };
         }
         rest = &rest[digits..];
     }
@@ -92,8 +111,8 @@ fn parse_error(text: &str, is_micro: bool) -> String {
         _ => return cannot(rest, "Z07:00"),
     };
     match &rest[zone..] {
-        "" => format!("parsing time {text:?}: day out of range"),
-        extra => format!("parsing time {text:?}: extra text: {extra:?}"),
+        "" => TimeError::OutOfRange { text: text.to_owned(), name: "day" },
+        extra => TimeError::ExtraText { text: text.to_owned(), extra: extra.to_owned() },
     }
 }
 
@@ -103,14 +122,14 @@ mod tests {
 
     #[test]
     fn bad_times_are_explained_as_in_go() {
-        let error = |text: &'static str| time(Cow::Borrowed(text)).unwrap_err();
+        let error = |text: &'static str| time(Cow::Borrowed(text)).unwrap_err().to_string();
         let layout = r#"as "2006-01-02T15:04:05Z07:00": cannot parse"#;
         assert_eq!(error("soon"), format!(r#"parsing time "soon" {layout} "soon" as "2006""#));
         assert_eq!(error("2026-01-02"), format!(r#"parsing time "2026-01-02" {layout} "" as "T""#));
         assert_eq!(error("2026-13-02T00:00:00Z"), r#"parsing time "2026-13-02T00:00:00Z": month out of range"#);
         assert_eq!(error("2026-02-30T00:00:00Z"), r#"parsing time "2026-02-30T00:00:00Z": day out of range"#);
         assert_eq!(
-            micro_time(Cow::Borrowed("2026-01-02T00:00:00Z")).unwrap_err(),
+            micro_time(Cow::Borrowed("2026-01-02T00:00:00Z")).unwrap_err().to_string(),
             r#"parsing time "2026-01-02T00:00:00Z" as "2006-01-02T15:04:05.000000Z07:00": cannot parse "Z" as ".000000""#
         );
         assert_eq!(time(Cow::Borrowed(ZERO)), Ok(None));
@@ -119,6 +138,6 @@ mod tests {
     #[test]
     fn durations_are_written_as_go_writes_them() {
         assert_eq!(duration("90s").unwrap(), "1m30s");
-        assert_eq!(duration("5").unwrap_err(), r#"time: missing unit in duration "5""#);
+        assert_eq!(duration("5").unwrap_err().to_string(), r#"time: missing unit in duration "5""#);
     }
 }

@@ -157,8 +157,8 @@ impl<'a> Reader<'a> {
                 let text = self.string()?;
                 match base64_of(text) {
                     Ok(text) => Value::String(text.into_owned()),
-                    Err(text) => {
-                        self.wrong.get_or_insert(text);
+                    Err(error) => {
+                        self.wrong.get_or_insert_with(|| error.to_string());
                         return Ok(None);
                     }
                 }
@@ -171,7 +171,7 @@ impl<'a> Reader<'a> {
                     Shape::Time => gotime::time(text),
                     _ => gotime::micro_time(text),
                 };
-                match read.map_err(Stop::Value)? {
+                match read.map_err(|error| Stop::Value(error.to_string()))? {
                     Some(text) => Value::String(text.into_owned()),
                     None => return Ok(None),
                 }

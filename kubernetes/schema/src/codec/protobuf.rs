@@ -119,8 +119,8 @@ impl Backwards {
 
     fn varint(&mut self, value: u64) {
         let mut bytes = [0; VARINT_BYTES_MAX];
- encode_varint(value, &mut bytes.as_mut_slice());
- self.put(&bytes[..encoded_len_varint(value)]);
+        encode_varint(value, &mut bytes.as_mut_slice());
+        self.put(&bytes[..encoded_len_varint(value)]);
     }
 
     fn tag(&mut self, number: u32, wire: u8) {

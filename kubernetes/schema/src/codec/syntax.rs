@@ -2,6 +2,21 @@
 //!
 //! Only asked once reading has failed, so it may be slow.
 
+/// Why the `apiVersion` and `kind` of a body cannot be read.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum SyntaxError {
+    #[error("unexpected end of JSON input")]
+    UnexpectedEnd,
+    #[error("invalid character '{}' {context}", quoted(*.byte))]
+    InvalidCharacter { byte: u8, context: String },
+    #[error(
+        "json: cannot unmarshal {0} into Go value of type struct {{ APIVersion string \"json:\\\"apiVersion,omitempty\\\"\"; Kind string \"json:\\\"kind,omitempty\\\"\" }}"
+    )]
+    NotAnObject(&'static str),
+    #[error("json: cannot unmarshal {found} into Go struct field .{field} of type string")]
+    NotAString { found: &'static str, field: &'static str },
+}
+
 /// Where the scan stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expected {
@@ -19,7 +34,7 @@ enum Expected {
 const DEPTH_MAX: usize = 10_000;
 
 /// The first error of the text; `None` if it is JSON.
-pub(super) fn error(bytes: &[u8]) -> Option<String> {
+pub(super) fn error(bytes: &[u8]) -> Option<SyntaxError> {
     Scan { bytes, at: 0, open: Vec::new() }.run().err()
 }
 
@@ -31,7 +46,7 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    fn run(&mut self) -> Result<(), String> {
+    fn run(&mut self) -> Result<(), SyntaxError> {
         let mut expected = Expected::Value;
         while let Some(&byte) = self.bytes.get(self.at) {
             if matches!(byte, b' ' | b'\t' | b'\r' | b'\n') {
@@ -81,7 +96,7 @@ impl Scan<'_> {
                 }
             };
         }
-        if expected == Expected::Nothing { Ok(()) } else { Err(ended()) }
+        if expected == Expected::Nothing { Ok(()) } else { Err(SyntaxError::UnexpectedEnd) }
     }
 
     fn close(&mut self) -> Expected {
@@ -95,16 +110,14 @@ impl Scan<'_> {
     }
 
     /// An error at the current byte.
-    fn invalid(&self, place: &str) -> String {
+    fn invalid(&self, place: &str) -> SyntaxError {
         match self.bytes.get(self.at) {
-            None => ended(),
-            Some(b'\'') => format!("invalid character '\\'' {place}"),
-            Some(b'"') => format!("invalid character '\"' {place}"),
-            Some(&byte) => format!("invalid character '{}' {place}", quoted(byte)),
+            None => SyntaxError::UnexpectedEnd,
+            Some(&byte) => SyntaxError::InvalidCharacter { byte, context: place.to_owned() },
         }
     }
 
-    fn scalar(&mut self, first: u8) -> Result<(), String> {
+    fn scalar(&mut self, first: u8) -> Result<(), SyntaxError> {
         match first {
             b'"' => self.string(),
             b't' => self.word("true"),
@@ -115,7 +128,7 @@ impl Scan<'_> {
         }
     }
 
-    fn word(&mut self, word: &str) -> Result<(), String> {
+    fn word(&mut self, word: &str) -> Result<(), SyntaxError> {
         for letter in word.chars() {
             if self.bytes.get(self.at).copied() != u8::try_from(letter).ok() {
                 return Err(self.invalid(&format!("in literal {word} (expecting '{letter}')")));
@@ -125,7 +138,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    fn digits(&mut self, place: &str) -> Result<(), String> {
+    fn digits(&mut self, place: &str) -> Result<(), SyntaxError> {
         let from = self.at;
         while self.bytes.get(self.at).is_some_and(u8::is_ascii_digit) {
             self.at += 1;
@@ -133,7 +146,7 @@ impl Scan<'_> {
         if self.at == from { Err(self.invalid(place)) } else { Ok(()) }
     }
 
-    fn number(&mut self) -> Result<(), String> {
+    fn number(&mut self) -> Result<(), SyntaxError> {
         if self.bytes.get(self.at) == Some(&b'-') {
             self.at += 1;
         }
@@ -156,11 +169,11 @@ impl Scan<'_> {
         Ok(())
     }
 
-    fn string(&mut self) -> Result<(), String> {
+    fn string(&mut self) -> Result<(), SyntaxError> {
         self.at += 1;
         loop {
             match self.bytes.get(self.at) {
-                None => return Err(ended()),
+                None => return Err(SyntaxError::UnexpectedEnd),
                 Some(b'"') => break,
                 Some(0..0x20) => return Err(self.invalid("in string literal")),
                 Some(b'\\') => {
@@ -187,10 +200,6 @@ impl Scan<'_> {
     }
 }
 
-fn ended() -> String {
-    "unexpected end of JSON input".to_owned()
-}
-
 /// A byte as Go quotes a character: it takes each byte for a code point.
 fn quoted(byte: u8) -> String {
     match byte {
@@ -201,6 +210,7 @@ fn quoted(byte: u8) -> String {
         11 => "\\v".to_owned(),
         12 => "\\f".to_owned(),
         13 => "\\r".to_owned(),
+        b'\'' => "\\'".to_owned(),
         b'\\' => "\\\\".to_owned(),
         0x20..=0x7e | 0xa1..=0xac | 0xae..=0xff => char::from(byte).to_string(),
         0x80..=0xa0 | 0xad => format!("\\u{byte:04x}"),
@@ -209,23 +219,18 @@ fn quoted(byte: u8) -> String {
 }
 
 /// `apiVersion` and `kind` of a JSON object, or why it has none.
-pub(super) fn identify(bytes: &[u8]) -> Result<(String, String), String> {
+pub(super) fn identify(bytes: &[u8]) -> Result<(String, String), SyntaxError> {
     if let Some(error) = error(bytes) {
         return Err(error);
     }
     let found = super::json::parse(bytes).unwrap_or_default();
     let Some(map) = found.as_object() else {
-        let what = json_kind(&found);
-        return Err(format!(
-            "json: cannot unmarshal {what} into Go value of type struct {{ APIVersion string \"json:\\\"apiVersion,omitempty\\\"\"; Kind string \"json:\\\"kind,omitempty\\\"\" }}"
-        ));
+        return Err(SyntaxError::NotAnObject(json_kind(&found)));
     };
-    let read = |name: &str| match map.get(name) {
+    let read = |name: &'static str| match map.get(name) {
         None | Some(serde_json::Value::Null) => Ok(String::new()),
         Some(serde_json::Value::String(text)) => Ok(text.clone()),
-        Some(other) => {
-            Err(format!("json: cannot unmarshal {} into Go struct field .{name} of type string", json_kind(other)))
-        }
+        Some(other) => Err(SyntaxError::NotAString { found: json_kind(other), field: name }),
     };
     Ok((read("apiVersion")?, read("kind")?))
 }
@@ -264,7 +269,7 @@ mod tests {
             ("'a'", "invalid character '\\'' looking for beginning of value"),
             ("é", "invalid character 'Ã' looking for beginning of value"),
         ] {
-            assert_eq!(error(text.as_bytes()).as_deref(), Some(expected), "{text}");
+            assert_eq!(error(text.as_bytes()).map(|error| error.to_string()).as_deref(), Some(expected), "{text}");
         }
         assert_eq!(error(br#" {"a":[1,-0.5e+3,"\u00e9\n",null,{}],"b":[]} "#), None);
     }

@@ -2,23 +2,31 @@
 
 use serde_json::Value;
 
-use crate::codec::{Encoding, Strictness, decode};
+use crate::codec::{DecodeError, Encoding, Strictness, decode};
 use crate::types::{Field, Shape, Type, builtin};
 use crate::validate::go_json;
+
+/// Why an embedded resource is invalid.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum CoerceError {
+    #[error("{path}: Invalid value: {value}: must be a string")]
+    TypeMeta { path: String, value: String },
+    #[error("{path}.metadata: Invalid value: {value}: {source}")]
+    Metadata { path: String, value: String, source: DecodeError },
+}
 
 /// Reads the metadata as that of any object: in its usual form, without unknown fields, which are returned as complaints.
 /// An error is what Kubernetes answers with code 400.
 pub fn coerce(object: &mut Value) -> Result<Vec<String>, String> {
-    coerce_at(object, "metadata")
+    coerce_at(object, "metadata").map_err(|error| error.to_string())
 }
 
-fn coerce_at(object: &mut Value, path: &str) -> Result<Vec<String>, String> {
+fn coerce_at(object: &mut Value, path: &str) -> Result<Vec<String>, DecodeError> {
     let Some(metadata) = object.get_mut("metadata").filter(|metadata| !metadata.is_null()) else {
         return Ok(Vec::new());
     };
     let of = builtin("meta/v1.ObjectMeta").expect("all objects have metadata");
-    let read = decode(metadata.to_string().as_bytes(), &of, Encoding::Json, Strictness::Warn);
-    let read = read.map_err(|error| error.to_string())?;
+    let read = decode(metadata.to_string().as_bytes(), &of, Encoding::Json, Strictness::Warn)?;
     *metadata = read.object;
     let named = read.warnings.into_iter().map(|warning| warning.replacen("field \"", &format!("field \"{path}."), 1));
     Ok(named.collect())
@@ -27,10 +35,10 @@ fn coerce_at(object: &mut Value, path: &str) -> Result<Vec<String>, String> {
 /// The same for the objects within an object.
 pub fn coerce_embedded(object: &mut Value, of: &Type) -> Result<Vec<String>, String> {
     let mut complaints = Vec::new();
-    coerce_fields(object, of, "", &mut complaints).map(|()| complaints)
+    coerce_fields(object, of, "", &mut complaints).map(|()| complaints).map_err(|error| error.to_string())
 }
 
-fn coerce_fields(object: &mut Value, of: &Type, path: &str, complaints: &mut Vec<String>) -> Result<(), String> {
+fn coerce_fields(object: &mut Value, of: &Type, path: &str, complaints: &mut Vec<String>) -> Result<(), CoerceError> {
     let separator = if path.is_empty() { "" } else { "." };
     for field in of.fields.iter().filter(|field| embeds(&field.shape)) {
         if let Some(value) = object.get_mut(field.name.as_ref()) {
@@ -40,20 +48,21 @@ fn coerce_fields(object: &mut Value, of: &Type, path: &str, complaints: &mut Vec
     Ok(())
 }
 
-fn coerce_shape(value: &mut Value, shape: &Shape, path: &str, complaints: &mut Vec<String>) -> Result<(), String> {
+fn coerce_shape(value: &mut Value, shape: &Shape, path: &str, complaints: &mut Vec<String>) -> Result<(), CoerceError> {
     match (shape, value) {
         (Shape::Struct(of), value @ Value::Object(_)) => {
             if of.field("metadata").is_some_and(is_metadata) {
-                let invalid = |value: &Value, name: &str, why: &str| {
-                    format!("{path}.{name}: Invalid value: {}: {why}", go_json(&value[name]))
-                };
                 if let Some(name) =
                     ["apiVersion", "kind"].into_iter().find(|name| !value[name].is_null() && !value[name].is_string())
                 {
-                    return Err(invalid(value, name, "must be a string"));
+                    return Err(CoerceError::TypeMeta { path: format!("{path}.{name}"), value: go_json(&value[name]) });
                 }
                 let unknown = coerce_at(value, &format!("{path}.metadata"));
-                complaints.extend(unknown.map_err(|why| invalid(value, "metadata", &why))?);
+                complaints.extend(unknown.map_err(|source| CoerceError::Metadata {
+                    path: path.to_owned(),
+                    value: go_json(&value["metadata"]),
+                    source,
+                })?);
             }
             coerce_fields(value, of, path, complaints)
         }

@@ -15,6 +15,37 @@ const DEPTH_MAX: usize = 4 * MAX_DEPTH;
 /// What all `copy` operations of a patch may add, in bytes of JSON.
 const COPIED_BYTES_MAX: usize = 3 << 20;
 
+/// Why one operation of a patch failed.
+#[derive(Debug, thiserror::Error)]
+enum OperationError {
+    #[error("operation missing path field")]
+    MissingPathField,
+    #[error("operation missing from field")]
+    MissingFromField,
+    #[error("replace operation value must be object or array")]
+    ScalarRoot,
+    #[error("neither an object nor a list")]
+    NotAContainer,
+    #[error("testing value {0} failed")]
+    TestFailed(String),
+    #[error("unexpected kind: {0}")]
+    UnknownOperation(String),
+    #[error("doc is missing path: {0:?}")]
+    PathNotFound(String),
+    #[error("{0:?} is no index")]
+    NotAnIndex(String),
+    #[error("unable to remove nonexistent key: {0}")]
+    KeyNotFound(String),
+    #[error("copies of {0} bytes, {COPIED_BYTES_MAX} are allowed")]
+    CopyLimit(usize),
+    #[error("invalid index {key} of {len} items")]
+    IndexOutOfRange { key: String, len: usize },
+    #[error(transparent)]
+    IndexOverflow(#[from] std::num::TryFromIntError),
+    #[error(transparent)]
+    Serialize(#[from] serde_json::Error),
+}
+
 /// Carries out the operations, in order. After an error the object is of no more use.
 pub fn apply_json_patch(object: &mut Object, patch: &Value) -> Result<(), PatchError> {
     let of_type = |value: &Value, what: &str, wanted: &str| {
@@ -48,7 +79,8 @@ pub fn apply_json_patch(object: &mut Object, patch: &Value) -> Result<(), PatchE
     }
     let (mut copied, mut depth_bound) = (0, depth(object));
     for operation in operations {
-        carry_out(object, operation, &mut copied).map_err(|why| PatchError::DoesNotApply { why })?;
+        carry_out(object, operation, &mut copied)
+            .map_err(|error| PatchError::DoesNotApply { why: error.to_string() })?;
         // What is moved is no deeper than all there is.
         let steps = operation.get("path").and_then(Value::as_str).map_or(0, |path| path.matches('/').count());
         match operation.get("op").and_then(Value::as_str) {
@@ -89,10 +121,10 @@ pub fn unknown_patch_fields(patch: &Value) -> Vec<String> {
     unknown
 }
 
-fn carry_out(document: &mut Value, operation: &Value, copied: &mut usize) -> Result<(), String> {
+fn carry_out(document: &mut Value, operation: &Value, copied: &mut usize) -> Result<(), OperationError> {
     let text = |name: &str| operation.get(name).and_then(Value::as_str);
-    let path = || text("path").ok_or("operation missing path field");
-    let from = || text("from").ok_or("operation missing from field");
+    let path = || text("path").ok_or(OperationError::MissingPathField);
+    let from = || text("from").ok_or(OperationError::MissingFromField);
     let value = || operation.get("value").cloned().unwrap_or_default();
     match text("op").unwrap_or("unknown") {
         "add" => {
@@ -106,7 +138,7 @@ fn carry_out(document: &mut Value, operation: &Value, copied: &mut usize) -> Res
         "replace" if path()?.is_empty() => {
             let new = value();
             if !new.is_object() && !new.is_array() {
-                return Err("replace operation value must be object or array".to_owned());
+                return Err(OperationError::ScalarRoot);
             }
             *document = new;
             Ok(())
@@ -129,10 +161,10 @@ fn carry_out(document: &mut Value, operation: &Value, copied: &mut usize) -> Res
             let (place, key) = find(document, from()?)?;
             let source = get(place, &key)?.cloned().unwrap_or_default();
             let mut size = Counter(0);
-            serde_json::to_writer(&mut size, &source).map_err(|error| error.to_string())?;
+            serde_json::to_writer(&mut size, &source)?;
             *copied += size.0;
             if *copied > COPIED_BYTES_MAX {
-                return Err(format!("copies of {copied} bytes, {COPIED_BYTES_MAX} are allowed"));
+                return Err(OperationError::CopyLimit(*copied));
             }
             let (place, key) = find(document, path()?)?;
             add(place, &key, source)
@@ -146,15 +178,15 @@ fn carry_out(document: &mut Value, operation: &Value, copied: &mut usize) -> Res
                 let (place, key) = find(document, path)?;
                 get(place, &key)?.unwrap_or(&Value::Null) == expected
             };
-            if is_equal { Ok(()) } else { Err(format!("testing value {path} failed")) }
+            if is_equal { Ok(()) } else { Err(OperationError::TestFailed(path.to_owned())) }
         }
-        other => Err(format!("unexpected kind: {other}")),
+        other => Err(OperationError::UnknownOperation(other.to_owned())),
     }
 }
 
 /// The object or list in which a path ends, and the last part of the path.
-fn find<'a>(document: &'a mut Value, path: &str) -> Result<(&'a mut Value, String), String> {
-    let missing = || format!("doc is missing path: {path:?}");
+fn find<'a>(document: &'a mut Value, path: &str) -> Result<(&'a mut Value, String), OperationError> {
+    let missing = || OperationError::PathNotFound(path.to_owned());
     let decode = |part: &str| part.replace("~1", "/").replace("~0", "~");
     let (parents, key) = path.rsplit_once('/').ok_or_else(missing)?;
     let mut place = document;
@@ -177,40 +209,40 @@ fn find<'a>(document: &'a mut Value, path: &str) -> Result<(&'a mut Value, Strin
 }
 
 /// An index into a list of `len` items; -1 is the last one, or with `adds` the place behind it.
-fn index(key: &str, len: usize, adds: bool) -> Result<usize, String> {
+fn index(key: &str, len: usize, adds: bool) -> Result<usize, OperationError> {
     let places = i64::try_from(len).unwrap_or(i64::MAX) + i64::from(adds);
-    let at: i64 = key.parse().map_err(|_| format!("{key:?} is no index"))?;
+    let at: i64 = key.parse().map_err(|_| OperationError::NotAnIndex(key.to_owned()))?;
     let at = if at < 0 { at + places } else { at };
     if at < 0 || at >= places {
-        return Err(format!("invalid index {key} of {len} items"));
+        return Err(OperationError::IndexOutOfRange { key: key.to_owned(), len });
     }
-    usize::try_from(at).map_err(|error| error.to_string())
+    Ok(usize::try_from(at)?)
 }
 
-fn get<'a>(place: &'a Value, key: &str) -> Result<Option<&'a Value>, String> {
+fn get<'a>(place: &'a Value, key: &str) -> Result<Option<&'a Value>, OperationError> {
     match place {
         Value::Array(items) => Ok(items.get(index(key, items.len(), false)?)),
         _ => Ok(place.get(key)),
     }
 }
 
-fn add(place: &mut Value, key: &str, value: Value) -> Result<(), String> {
+fn add(place: &mut Value, key: &str, value: Value) -> Result<(), OperationError> {
     match place {
         Value::Array(items) if key == "-" => items.push(value),
         Value::Array(items) => items.insert(index(key, items.len(), true)?, value),
         Value::Object(fields) => {
             fields.insert(key.to_owned(), value);
         }
-        _ => return Err("neither an object nor a list".to_owned()),
+        _ => return Err(OperationError::NotAContainer),
     }
     Ok(())
 }
 
-fn remove(place: &mut Value, key: &str) -> Result<Value, String> {
+fn remove(place: &mut Value, key: &str) -> Result<Value, OperationError> {
     match place {
         Value::Array(items) => Ok(items.remove(index(key, items.len(), false)?)),
-        Value::Object(fields) => fields.remove(key).ok_or_else(|| format!("unable to remove nonexistent key: {key}")),
-        _ => Err("neither an object nor a list".to_owned()),
+        Value::Object(fields) => fields.remove(key).ok_or_else(|| OperationError::KeyNotFound(key.to_owned())),
+        _ => Err(OperationError::NotAContainer),
     }
 }
 

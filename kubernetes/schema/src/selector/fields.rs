@@ -48,14 +48,14 @@ impl FieldSelector {
                 } else {
                     String::new()
                 };
-                return Err(format!("field label not supported{about}: {field}"));
+                return Err(SelectorError(format!("field label not supported{about}: {field}")));
             }
             match field {
                 "metadata.name" | "metadata.namespace" => Ok((field.to_owned(), "")),
-                _ => Err(format!(
+                _ => Err(SelectorError(format!(
                     "{} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"",
                     quote(field)
-                )),
+                ))),
             }
         })
     }
@@ -66,7 +66,11 @@ impl FieldSelector {
             let is_known = field == "metadata.name"
                 || (is_namespaced && field == "metadata.namespace")
                 || paths.iter().any(|path| path.trim_start_matches('.') == field);
-            if is_known { Ok((field.to_owned(), "")) } else { Err(format!("field label not supported: {field}")) }
+            if is_known {
+                Ok((field.to_owned(), ""))
+            } else {
+                Err(SelectorError(format!("field label not supported: {field}")))
+            }
         })
     }
 
@@ -84,7 +88,7 @@ impl FieldSelector {
 
     fn read(
         text: &str,
-        meant: impl Fn(&str) -> Result<(String, &'static str), String>,
+        meant: impl Fn(&str) -> Result<(String, &'static str), SelectorError>,
     ) -> Result<FieldSelector, SelectorError> {
         let mut parts = split(text);
         parts.sort_unstable();
@@ -103,7 +107,7 @@ impl FieldSelector {
         }
         // Fields are looked at only once all terms are understood.
         let terms = terms.into_iter().map(|(field, is_equal, value)| {
-            let (field, absent) = meant(field).map_err(SelectorError)?;
+            let (field, absent) = meant(field)?;
             let pointer = match field.as_str() {
                 "status.successful" => "/status/succeeded".to_owned(),
                 "source" => "/source/component".to_owned(),
@@ -218,8 +222,8 @@ mod tests {
     use super::*;
     use crate::resource;
 
-    fn parse(group: &str, plural: &str, text: &str) -> Result<FieldSelector, String> {
-        FieldSelector::parse(text, resource(group, "v1", plural).unwrap()).map_err(|error| error.to_string())
+    fn parse(group: &str, plural: &str, text: &str) -> Result<FieldSelector, SelectorError> {
+        FieldSelector::parse(text, resource(group, "v1", plural).unwrap())
     }
 
     #[test]
@@ -252,7 +256,7 @@ mod tests {
             ("pods", r"metadata.name=a\b", r"invalid field selector: invalid escape sequence: \b"),
         ];
         for (plural, text, why) in cases {
-            assert_eq!(parse("", plural, text).unwrap_err(), why);
+            assert_eq!(parse("", plural, text).unwrap_err().to_string(), why);
         }
     }
 

@@ -11,7 +11,26 @@ pub struct JsonPath(Vec<Step>);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct JsonPathError(String);
+pub struct JsonPathError(ParseError);
+
+/// Why a JSONPath cannot be parsed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum ParseError {
+    #[error("unterminated filter")]
+    UnterminatedFilter,
+    #[error("unterminated array")]
+    UnterminatedArray,
+    #[error("step must be > 0")]
+    InvalidStep,
+    #[error("invalid filter")]
+    InvalidFilter,
+    #[error("invalid array index {0}")]
+    InvalidIndex(String),
+    #[error("unrecognized filter operator {0}")]
+    UnrecognizedOperator(String),
+    #[error("unrecognized character in action: {0:?}")]
+    UnrecognizedCharacter(char),
+}
 
 #[derive(Clone, Debug, PartialEq)]
 enum Step {
@@ -62,7 +81,7 @@ pub(super) fn text(value: &Value) -> String {
     String::from_utf8(json).expect("JSON is text")
 }
 
-fn steps(text: &str) -> Result<Vec<Step>, String> {
+fn steps(text: &str) -> Result<Vec<Step>, ParseError> {
     let mut steps = Vec::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
@@ -86,16 +105,16 @@ fn steps(text: &str) -> Result<Vec<Step>, String> {
                 rest = after;
             }
             '[' if rest.starts_with("[?(") => {
-                let end = filter_end(rest).ok_or("unterminated filter")?;
+                let end = filter_end(rest).ok_or(ParseError::UnterminatedFilter)?;
                 steps.push(filter(&rest[3..end])?);
                 rest = &rest[end + 2..];
             }
             '[' => {
-                let end = rest.find(']').ok_or("unterminated array")?;
+                let end = rest.find(']').ok_or(ParseError::UnterminatedArray)?;
                 steps.push(index(&rest[1..end])?);
                 rest = &rest[end + 1..];
             }
-            other => return Err(format!("unrecognized character in action: {other:?}")),
+            other => return Err(ParseError::UnrecognizedCharacter(other)),
         }
     }
     Ok(steps)
@@ -115,14 +134,14 @@ fn field(text: &str) -> (String, &str) {
     (name, "")
 }
 
-fn index(text: &str) -> Result<Step, String> {
+fn index(text: &str) -> Result<Step, ParseError> {
     if text == "*" {
         return Ok(Step::All);
     }
     if let Some(name) = text.strip_prefix('\'').and_then(|text| text.strip_suffix('\'')) {
         return Ok(Step::Field(name.replace('\\', "")));
     }
-    let invalid = || format!("invalid array index {text}");
+    let invalid = || ParseError::InvalidIndex(text.to_owned());
     let number = |text: &str| if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(|_| invalid()) };
     let parts: Vec<&str> = text.split(':').collect();
     match parts[..] {
@@ -130,7 +149,7 @@ fn index(text: &str) -> Result<Step, String> {
         [from, to] => Ok(Step::Range(number(from)?, number(to)?, 1)),
         [from, to, step] => {
             let step = number(step)?.unwrap_or(1);
-            let step = usize::try_from(step).ok().filter(|step| *step > 0).ok_or("step must be > 0")?;
+            let step = usize::try_from(step).ok().filter(|step| *step > 0).ok_or(ParseError::InvalidStep)?;
             Ok(Step::Range(number(from)?, number(to)?, step))
         }
         _ => Err(invalid()),
@@ -151,15 +170,15 @@ fn filter_end(text: &str) -> Option<usize> {
     None
 }
 
-fn filter(text: &str) -> Result<Step, String> {
+fn filter(text: &str) -> Result<Step, ParseError> {
     let is_operator = |letter: char| matches!(letter, '!' | '<' | '>' | '=');
     let Some(from) = text.find(is_operator) else {
         return Ok(Step::Filter(steps(text)?, String::new(), Operand::Value(Value::Null)));
     };
-    let length = text[from..].find(|letter| !is_operator(letter)).ok_or("invalid filter")?;
+    let length = text[from..].find(|letter| !is_operator(letter)).ok_or(ParseError::InvalidFilter)?;
     let (operator, right) = (&text[from..from + length], text[from + length..].trim());
     if !matches!(operator, "==" | "!=" | "<" | ">" | "<=" | ">=") {
-        return Err(format!("unrecognized filter operator {operator}"));
+        return Err(ParseError::UnrecognizedOperator(operator.to_owned()));
     }
     let operand = if let Some(text) = right.strip_prefix('\'').and_then(|text| text.strip_suffix('\'')) {
         Operand::Value(text.into())

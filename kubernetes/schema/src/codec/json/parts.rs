@@ -201,18 +201,24 @@ pub(super) fn text_of(bytes: &[u8]) -> Cow<'_, str> {
     Cow::Owned(text)
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("illegal base64 data at input byte {offset}")]
+pub(super) struct Base64Error {
+    offset: usize,
+}
+
 const LENIENT: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
 /// Base64 as it is written again, or Go's error.
-pub(super) fn base64_of(text: Cow<'_, str>) -> Result<Cow<'_, str>, String> {
+pub(super) fn base64_of(text: Cow<'_, str>) -> Result<Cow<'_, str>, Base64Error> {
     if STANDARD.decode(text.as_bytes()).is_ok() {
         return Ok(text);
     }
     // Line ends are skipped.
     let joined = text.replace(['\r', '\n'], "");
     let decoded = LENIENT.decode(&joined).map(|bytes| Cow::Owned(STANDARD.encode(bytes)));
-    decoded.map_err(|_| format!("illegal base64 data at input byte {}", wrong_byte(text.as_bytes())))
+    decoded.map_err(|_| Base64Error { offset: wrong_byte(text.as_bytes()) })
 }
 
 /// Where Go finds fault with text that is no base64.

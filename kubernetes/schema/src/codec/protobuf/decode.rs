@@ -159,19 +159,20 @@ impl<'a> Parts<'a> {
 
     fn varint(&mut self) -> Result<u64, WireError> {
         let mut rest = self.bytes;
-let Ok(value) = decode_varint(&mut rest) else { return self.malformed_varint() };
-self.bytes = rest;
-Ok(value)
-}
+        let Ok(value) = decode_varint(&mut rest) else { return self.malformed_varint() };
+        self.bytes = rest;
+        Ok(value)
+    }
 
-/// Handles a varint that prost rejects. Upstream tells truncation from overflow, and it discards the excess bits of
-/// a tenth byte instead of failing.
-#[cold]
-fn malformed_varint(&mut self) -> Result<u64, WireError> {
-let (&(mut varint), rest) = self.bytes.split_first_chunk::<VARINT_BYTES_MAX>().ok_or(WireError::UnexpectedEof)?;
-varint[VARINT_BYTES_MAX - 1] &= 0x81;
-self.bytes = rest;
-decode_varint(&mut varint.as_slice()).map_err(|_| WireError::Overflow)
+    /// Handles a varint that prost rejects. Upstream tells truncation from overflow, and it discards the excess bits of
+    /// a tenth byte instead of failing.
+    #[cold]
+    fn malformed_varint(&mut self) -> Result<u64, WireError> {
+        let (&(mut varint), rest) =
+            self.bytes.split_first_chunk::<VARINT_BYTES_MAX>().ok_or(WireError::UnexpectedEof)?;
+        varint[VARINT_BYTES_MAX - 1] &= 0x81;
+        self.bytes = rest;
+        decode_varint(&mut varint.as_slice()).map_err(|_| WireError::Overflow)
     }
 }
 
@@ -274,8 +275,7 @@ fn read_scalar_message(bytes: &[u8], shape: &Shape, depth: usize) -> Result<Valu
         Shape::Time | Shape::MicroTime if bytes.is_empty() => Value::Null,
         Shape::Time | Shape::MicroTime => {
             let nanos = i128::from(numbers[0]) * 1_000_000_000 + i128::from(numbers[1]);
-            let time = time::Time::from_unix_timestamp_nanos(nanos)
-                .map_err(|_| WireError::TimeOutOfRange)?;
+            let time = time::Time::from_unix_timestamp_nanos(nanos).map_err(|_| WireError::TimeOutOfRange)?;
             Value::from(if matches!(shape, Shape::Time) { time::format(time) } else { time::format_micro(time) })
         }
         Shape::Duration => Value::from(time::format_duration(numbers[0])),
