@@ -29,9 +29,9 @@ fn compacted(json: &[u8]) -> Vec<u8> {
 }
 
 fn main() {
-    let folder = std::env::args().nth(1).expect("use: roundtrip FOLDER");
-    let mut names: Vec<String> = std::fs::read_dir(&folder)
-        .expect("the folder can be read")
+    let directory = std::env::args().nth(1).expect("usage: roundtrip DIRECTORY");
+    let mut names: Vec<String> = std::fs::read_dir(&directory)
+        .expect("the directory can be read")
         .filter_map(|entry| Some(entry.ok()?.file_name().to_str()?.strip_suffix(".json")?.to_owned()))
         .collect();
     names.sort();
@@ -39,7 +39,7 @@ fn main() {
     let mut spent = [Duration::ZERO; 4];
     for name in &names {
         let file =
-            |ending: &str| std::fs::read(Path::new(&folder).join(format!("{name}.{ending}"))).expect("it is there");
+            |ending: &str| std::fs::read(Path::new(&directory).join(format!("{name}.{ending}"))).expect("it is there");
         let (json, protobuf) = (file("json"), file("pb"));
         let Some(of) = type_of(name) else {
             println!("{name}: no type");

@@ -12,12 +12,12 @@
 
 mod compare;
 mod conflict;
-mod form;
+mod field_set;
 mod managers;
 mod merge;
-mod owned;
 mod prune;
 mod set;
+mod topology;
 mod verify;
 
 use std::sync::LazyLock;
@@ -29,15 +29,15 @@ use crate::validate::go_json;
 use crate::{Object, ObjectExt};
 use compare::{Comparison, compare};
 pub use conflict::Conflict;
-use form::Form;
 pub use managers::fault;
-use managers::{Managers, Who};
+use managers::{ManagerId, Managers};
 use set::Set;
+use topology::Topology;
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// What is never owned.
-const NEVER_OWNED: [&str; 12] = [
+const STRIPPED_FIELDS: [&str; 12] = [
     "apiVersion",
     "kind",
     "metadata",
@@ -85,12 +85,12 @@ pub enum ApplyError {
 }
 
 impl Write<'_> {
-    fn who(&self, is_applied: bool) -> Who {
+    fn manager_id(&self, is_applied: bool) -> ManagerId {
         self.named(self.manager, is_applied)
     }
 
-    fn named(&self, manager: &str, is_applied: bool) -> Who {
-        Who {
+    fn named(&self, manager: &str, is_applied: bool) -> ManagerId {
+        ManagerId {
             manager: if manager.is_empty() { "unknown" } else { manager }.to_owned(),
             is_applied,
             api_version: self.api_version.to_owned(),
@@ -98,8 +98,8 @@ impl Write<'_> {
         }
     }
 
-    fn form(&self) -> Form<'_> {
-        Form::of_type(self.schema)
+    fn topology(&self) -> Topology<'_> {
+        Topology::of_type(self.schema)
     }
 
     fn resets(&self) -> Set {
@@ -132,40 +132,40 @@ pub fn record(write: &Write<'_>, live: Option<&Object>, new: &mut Object) {
     if !verify::has_keys(write.schema, live) || !verify::has_keys(write.schema, new) {
         return;
     }
-    let mut managers = update(write, live, new, managers, write.who(false));
+    let mut managers = update(write, live, new, managers, write.manager_id(false));
     managers.cap();
     managers.write_to(new);
 }
 
 /// Gives what changed to the writer, and takes it from all others.
-fn update(write: &Write<'_>, live: &Object, new: &Object, mut managers: Managers, who: Who) -> Managers {
+fn update(write: &Write<'_>, live: &Object, new: &Object, mut managers: Managers, id: ManagerId) -> Managers {
     let resets = write.resets();
-    let mut changes = compare(write.form(), live, new);
+    let mut changes = compare(write.topology(), live, new);
     changes.exclude(&resets);
     if changes.is_empty() {
         return managers;
     }
-    managers.follow_schema(write, live);
+    managers.reconcile_with_schema(write, live);
     let mut others = Versions { write, old: live, new, resets: &resets, seen: Vec::new() };
     managers.retain(|entry| {
-        let Some(changes) = others.changes(&entry.who.api_version, &changes) else { return false };
+        let Some(changes) = others.changes(&entry.id.api_version, &changes) else { return false };
         for changed in [&changes.modified, &changes.added, &changes.removed] {
             set::subtract(&mut entry.fields, changed);
         }
         !entry.fields.is_empty()
     });
     let Comparison { added: mut taken, modified, .. } = changes;
-    set::unite(&mut taken, &modified);
+    set::union_with(&mut taken, &modified);
     strip(&mut taken);
     if !taken.is_empty() {
-        managers.own(who, taken, write.now);
+        managers.own(id, taken, write.now);
     }
     managers
 }
 
 /// Takes away what is never owned.
 fn strip(fields: &mut Set) {
-    static NEVER: LazyLock<Set> = LazyLock::new(|| NEVER_OWNED.into_iter().fold(Set::new(), set::with_path));
+    static NEVER: LazyLock<Set> = LazyLock::new(|| STRIPPED_FIELDS.into_iter().fold(Set::new(), set::with_path));
     set::subtract(fields, &NEVER);
 }
 
@@ -189,7 +189,7 @@ impl Versions<'_, '_> {
         }
         let changes = (self.write.convert)(self.old, version).and_then(|(old, schema)| {
             let (new, _) = (self.write.convert)(self.new, version)?;
-            let mut changes = compare(Form::of_type(&schema), &old, &new);
+            let mut changes = compare(Topology::of_type(&schema), &old, &new);
             changes.exclude(self.resets);
             Some(changes)
         });
@@ -200,16 +200,16 @@ impl Versions<'_, '_> {
 
 /// Merges what a client wants into an object, or makes the object if there is none (`live`), and drops what the client wanted
 /// before and nobody else owns. Defaults are still to be set in what comes back.
-pub fn apply(write: &Write<'_>, live: Option<&Object>, wanted: &Object, force: bool) -> Result<Object, ApplyError> {
-    let (version, kind) = (wanted.text("/apiVersion"), wanted.text("/kind"));
+pub fn apply(write: &Write<'_>, live: Option<&Object>, config: &Object, force: bool) -> Result<Object, ApplyError> {
+    let (version, kind) = (config.text("/apiVersion"), config.text("/kind"));
     if version != write.api_version || kind != write.kind {
         let slash = if version.contains('/') { "" } else { "/" };
         return Err(ApplyError::NotUnderstood(format!("invalid object type: {slash}{version}, Kind={kind}")));
     }
-    if wanted.pointer("/metadata/managedFields").is_some_and(|fields| !fields.is_null()) {
+    if config.pointer("/metadata/managedFields").is_some_and(|fields| !fields.is_null()) {
         return Err(ApplyError::NotUnderstood("metadata.managedFields must be nil".to_owned()));
     }
-    verify::verify(write, wanted)?;
+    verify::verify(write, config)?;
     let mut base = live.cloned().unwrap_or_else(|| json!({"apiVersion": version, "kind": kind, "metadata": {}}));
     let mut managers = base.pointer("/metadata/managedFields").and_then(Managers::read).unwrap_or_default();
     if let Some(metadata) = base.get_mut("metadata").and_then(Value::as_object_mut) {
@@ -219,8 +219,8 @@ pub fn apply(write: &Write<'_>, live: Option<&Object>, wanted: &Object, force: b
         let nothing = Value::Object(Map::new());
         managers = update(write, &nothing, &base, managers, write.named("before-first-apply", false));
     }
-    managers.follow_schema(write, &base);
-    let applied = match merge_wanted(write, &base, wanted, managers.clone(), force) {
+    managers.reconcile_with_schema(write, &base);
+    let applied = match merge_config(write, &base, config, managers.clone(), force) {
         // Whoever comes from client-side apply owns what it had applied that way.
         Err(ApplyError::Conflicts(conflicts)) if write.manager == "kubectl" => {
             let Some(allowed) = last_applied(write, &base) else { return Err(ApplyError::Conflicts(conflicts)) };
@@ -228,48 +228,49 @@ pub fn apply(write: &Write<'_>, live: Option<&Object>, wanted: &Object, force: b
             if !left.is_empty() {
                 return Err(ApplyError::Conflicts(left));
             }
-            merge_wanted(write, &base, wanted, managers, true)
+            merge_config(write, &base, config, managers, true)
         }
         applied => applied,
     };
     let (mut object, managers) = applied?;
     if write.manager == "kubectl" && object.annotation(LAST_APPLIED).is_some_and(|text| !text.is_empty()) {
-        note_last_applied(&mut object, wanted);
+        update_last_applied(&mut object, config);
     }
     managers.write_to(&mut object);
     Ok(object)
 }
 
-fn merge_wanted(
+fn merge_config(
     write: &Write<'_>,
     live: &Object,
-    wanted: &Object,
+    config: &Object,
     mut managers: Managers,
     force: bool,
 ) -> Result<(Object, Managers), ApplyError> {
-    let form = write.form();
+    let topology = write.topology();
     let resets = write.resets();
     let mut new = live.clone();
-    merge::merge(form, &mut new, wanted).map_err(|why| ApplyError::Failed(format!("failed to merge config: {why}")))?;
-    let mut fields = owned::fields_of(form, wanted);
+    merge::merge(topology, &mut new, config)
+        .map_err(|why| ApplyError::Failed(format!("failed to merge config: {why}")))?;
+    let mut fields = field_set::fields_of(topology, config);
     set::exclude(&mut fields, &resets);
-    let who = write.who(true);
-    let last = managers.take(&who);
+    let id = write.manager_id(true);
+    let last = managers.take(&id);
     let time = last.as_ref().map(|last| last.time.clone()).unwrap_or_default();
     if let Some(last) = &last {
         new = prune::prune(write, new, &managers, &fields, last);
     }
-    let mut changes = compare(form, live, &new);
+    let mut changes = compare(topology, live, &new);
     changes.exclude(&resets);
     let mut conflicts: Vec<Conflict> = Vec::new();
     let mut versions = Versions { write, old: live, new: &new, resets: &resets, seen: Vec::new() };
     managers.retain(|entry| {
-        let Some(changes) = versions.changes(&entry.who.api_version, &changes) else { return false };
+        let Some(changes) = versions.changes(&entry.id.api_version, &changes) else { return false };
         let mut changed = changes.modified.clone();
-        set::unite(&mut changed, &changes.added);
+        set::union_with(&mut changed, &changes.added);
         let taken = set::intersection(&entry.fields, &changed);
         if !taken.is_empty() {
-            conflict::add(&mut conflicts, &entry.who, &taken);
+            conflict::add(&mut conflicts, &entry.id, &taken);
         }
         set::subtract(&mut entry.fields, &taken);
         set::subtract(&mut entry.fields, &changes.removed);
@@ -282,7 +283,7 @@ fn merge_wanted(
     if !fields.is_empty() {
         // The time is that of the last change of the object.
         let time = if new == *live { time } else { write.now.to_owned() };
-        managers.put(who, fields, time);
+        managers.put(id, fields, time);
     }
     Ok((new, managers))
 }
@@ -294,8 +295,8 @@ fn last_applied(write: &Write<'_>, live: &Object) -> Option<Set> {
     if last.text("/apiVersion") != write.api_version || verify::verify(write, &last).is_err() {
         return None;
     }
-    let mut fields = owned::fields_of(write.form(), &last);
-    let changes = compare(write.form(), &last, live);
+    let mut fields = field_set::fields_of(write.topology(), &last);
+    let changes = compare(write.topology(), &last, live);
     for changed in [&changes.modified, &changes.added, &changes.removed] {
         set::subtract(&mut fields, changed);
     }
@@ -303,14 +304,14 @@ fn last_applied(write: &Write<'_>, live: &Object) -> Option<Set> {
 }
 
 /// Keeps the annotation of client-side apply true, so that one can go back to it.
-fn note_last_applied(object: &mut Object, wanted: &Object) {
-    let mut wanted = wanted.clone();
-    let annotations = wanted.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations"));
+fn update_last_applied(object: &mut Object, config: &Object) {
+    let mut config = config.clone();
+    let annotations = config.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations"));
     if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
         annotations.remove(LAST_APPLIED);
     }
     let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) else { return };
-    annotations.insert(LAST_APPLIED.to_owned(), (go_json(&wanted) + "\n").into());
+    annotations.insert(LAST_APPLIED.to_owned(), (go_json(&config) + "\n").into());
     let size: usize = annotations.iter().map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();
     if size > 256 << 10 {
         annotations.remove(LAST_APPLIED);

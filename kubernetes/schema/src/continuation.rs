@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_come_back_as_they_were() {
+    fn tokens_round_trip() {
         let place = Token { revision: 7, start: "default/a\0".to_owned(), remaining: Some(3) };
         assert_eq!(Token::decode(&place.encode()).unwrap(), place);
         for start in ["", "../secrets/", "a//b"] {
@@ -52,7 +52,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_token_leads_out_of_its_list(garbage: String, revision: i64, start in "[a./\\x00]{0,8}") {
+        fn no_token_escapes_the_list_prefix(garbage: String, revision: i64, start in "[a./\\x00]{0,8}") {
             for token in [URL_SAFE_NO_PAD.encode(&garbage), garbage, Token { revision, start, remaining: None }.encode()] {
                 if let Some(place) = Token::decode(&token) {
                     assert!(!format!("/{}/", place.start).contains("/../") && !place.start.starts_with('/'));

@@ -4,7 +4,7 @@
 //! fields between versions: see the files below.
 
 mod autoscaler;
-mod definition;
+mod crd;
 mod devices;
 mod event;
 
@@ -28,8 +28,8 @@ pub fn convert(object: &mut Object, api_version: &str) {
         ("Event", "events.k8s.io/v1", "v1") => event::to_core(map),
         ("HorizontalPodAutoscaler", "autoscaling/v1", _) => autoscaler::from_v1(map),
         ("HorizontalPodAutoscaler", _, "autoscaling/v1") => autoscaler::to_v1(map),
-        ("CustomResourceDefinition", "apiextensions.k8s.io/v1beta1", _) => definition::from_v1beta1(map),
-        ("CustomResourceDefinition", _, "apiextensions.k8s.io/v1beta1") => definition::to_v1beta1(map),
+        ("CustomResourceDefinition", "apiextensions.k8s.io/v1beta1", _) => crd::from_v1beta1(map),
+        ("CustomResourceDefinition", _, "apiextensions.k8s.io/v1beta1") => crd::to_v1beta1(map),
         ("ResourceClaim" | "ResourceClaimTemplate" | "ResourceSlice", "resource.k8s.io/v1beta1", _) => {
             devices::from_v1beta1(map);
         }
@@ -53,7 +53,7 @@ fn rename(map: &mut Map<String, Value>, from: &str, to: &str) {
 }
 
 /// Moves a field to another object.
-fn carry(from: &mut Map<String, Value>, to: &mut Map<String, Value>, name: &str) {
+fn move_field(from: &mut Map<String, Value>, to: &mut Map<String, Value>, name: &str) {
     if let Some(value) = from.remove(name).filter(|value| !value.is_null()) {
         to.insert(name.to_owned(), value);
     }
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     /// Converts there and back, and returns what was between.
-    fn there_and_back(object: &Value, api_version: &str) -> Value {
+    fn round_trip(object: &Value, api_version: &str) -> Value {
         let mut converted = object.clone();
         convert(&mut converted, api_version);
         let mut back = converted.clone();
@@ -89,7 +89,7 @@ mod tests {
             "reportingInstance": "n",
         });
         assert_eq!(
-            there_and_back(&event, "events.k8s.io/v1"),
+            round_trip(&event, "events.k8s.io/v1"),
             json!({
                 "kind": "Event", "apiVersion": "events.k8s.io/v1", "metadata": {"name": "e"}, "eventTime": null,
                 "reportingController": "kubelet", "reportingInstance": "n", "reason": "Pulled", "note": "done",
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_autoscaler_keeps_new_fields_in_annotations() {
+    fn a_v1_autoscaler_keeps_v2_fields_in_annotations() {
         let target = |value: Value| json!({"type": "Utilization", "averageUtilization": value});
         let hpa = json!({
             "kind": "HorizontalPodAutoscaler", "apiVersion": "autoscaling/v2",
@@ -117,7 +117,7 @@ mod tests {
             },
             "status": {"desiredReplicas": 0, "currentMetrics": null},
         });
-        let old = there_and_back(&hpa, "autoscaling/v1");
+        let old = round_trip(&hpa, "autoscaling/v1");
         assert_eq!(old["spec"]["targetCPUUtilizationPercentage"], 50);
         let annotations = &old["metadata"]["annotations"];
         assert_eq!(
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_autoscaler_without_target_means_80_percent() {
+    fn a_v1_autoscaler_defaults_to_80_percent_cpu() {
         let mut hpa = json!({"kind": "HorizontalPodAutoscaler", "apiVersion": "autoscaling/v1", "metadata": {"name": "a"},
             "spec": {"scaleTargetRef": {"kind": "Deployment", "name": "d"}, "maxReplicas": 5}});
         convert(&mut hpa, "autoscaling/v2");
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_definition_is_stored_as_kubernetes_stores_it() {
+    fn a_crd_round_trips_through_v1beta1() {
         let schema = json!({"openAPIV3Schema": {"type": "object"}});
         let definition = json!({
             "kind": "CustomResourceDefinition", "apiVersion": "apiextensions.k8s.io/v1", "metadata": {"name": "as.b"},
@@ -157,7 +157,7 @@ mod tests {
                 ]},
             "status": {"conditions": null, "acceptedNames": {"plural": "", "kind": ""}, "storedVersions": ["v1"]},
         });
-        let stored = there_and_back(&definition, "apiextensions.k8s.io/v1beta1");
+        let stored = round_trip(&definition, "apiextensions.k8s.io/v1beta1");
         assert_eq!((&stored["spec"]["validation"], &stored["spec"]["version"]), (&schema, &json!("v1")));
         assert_eq!(
             stored["spec"]["versions"][0],
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn device_requests_were_flat_once() {
+    fn device_requests_are_flat_in_v1beta1() {
         let claim = json!({
             "kind": "ResourceClaim", "apiVersion": "resource.k8s.io/v1", "metadata": {"name": "c"}, "status": {},
             "spec": {"devices": {"requests": [
@@ -188,7 +188,7 @@ mod tests {
                 {"name": "b", "firstAvailable": [{"name": "x", "deviceClassName": "gpu"}]},
             ]}},
         });
-        let old = there_and_back(&claim, "resource.k8s.io/v1beta1");
+        let old = round_trip(&claim, "resource.k8s.io/v1beta1");
         assert_eq!(
             old["spec"]["devices"]["requests"][0],
             json!({"name": "a", "deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 2})
@@ -198,7 +198,7 @@ mod tests {
             "spec": {"driver": "d", "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1}, "nodeName": "n",
                 "devices": [{"name": "g", "attributes": {"a": {"bool": true}}}]},
         });
-        let old = there_and_back(&slice, "resource.k8s.io/v1beta1");
+        let old = round_trip(&slice, "resource.k8s.io/v1beta1");
         assert_eq!(old["spec"]["devices"][0], json!({"name": "g", "basic": {"attributes": {"a": {"bool": true}}}}));
     }
 }

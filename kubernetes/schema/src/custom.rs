@@ -6,7 +6,7 @@
 //! ```
 //! The same happens to what comes from the store, since the definition may have changed since.
 
-mod form;
+mod structural;
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use serde_json::{Map as Fields, Value};
 use crate::object::ObjectExt;
 use crate::types::{Field, List, ListKind, Map, Shape, Text, Type, TypeRef, builtin};
 
-pub use form::{coerce, coerce_embedded, default, prune};
+pub use structural::{coerce, coerce_embedded, default, prune};
 
 /// What every object has beside the fields of its schema.
-const OF_OBJECTS: [&str; 3] = ["apiVersion", "kind", "metadata"];
+const OBJECT_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 /// The type of a version of a custom resource, by an entry of `spec.versions` and its group and kind.
 pub fn type_of(version: &Value, group: &str, kind: &str, keeps_unknown: bool) -> TypeRef {
@@ -35,7 +35,7 @@ fn is_set(schema: &Value, name: &str) -> bool {
 }
 
 /// The type of an object with known fields, not indexed yet. `keeps_all`: nothing is pruned, at any depth.
-fn object(schema: &Value, name: &str, is_whole: bool, keeps_all: bool) -> Type {
+fn object(schema: &Value, name: &str, is_resource: bool, keeps_all: bool) -> Type {
     let mut of = Type {
         name: Text::Owned(name.to_owned()),
         is_atomic: schema["x-kubernetes-map-type"] == "atomic",
@@ -46,8 +46,8 @@ fn object(schema: &Value, name: &str, is_whole: bool, keeps_all: bool) -> Type {
         ..Type::default()
     };
     let required = schema.items("/required");
-    if is_whole {
-        for name in OF_OBJECTS {
+    if is_resource {
+        for name in OBJECT_FIELDS {
             let shape = match name {
                 "metadata" => Shape::Struct(builtin("meta/v1.ObjectMeta").expect("all objects have metadata")),
                 _ => Shape::String,
@@ -57,7 +57,7 @@ fn object(schema: &Value, name: &str, is_whole: bool, keeps_all: bool) -> Type {
         }
     }
     for (name, property) in schema.map("/properties").into_iter().flatten() {
-        if is_whole && OF_OBJECTS.contains(&name.as_str()) {
+        if is_resource && OBJECT_FIELDS.contains(&name.as_str()) {
             continue;
         }
         of.fields.push(Field {
@@ -75,7 +75,7 @@ fn object(schema: &Value, name: &str, is_whole: bool, keeps_all: bool) -> Type {
             ..Field::new(name.clone(), shape(property, &format!("{}.{name}", of.name), keeps_all))
         });
     }
-    of.embeds = is_whole || of.fields.iter().any(|field| form::embeds(&field.shape));
+    of.embeds = is_resource || of.fields.iter().any(|field| structural::embeds(&field.shape));
     of
 }
 
@@ -87,7 +87,7 @@ fn default_of(value: &Value, schema: &Value) -> Text {
 /// A value without the fields that its schema does not know.
 pub(crate) fn pruned(value: &Value, schema: &Value) -> Value {
     let mut value = value.clone();
-    form::prune_value(&mut value, &shape(schema, "", false));
+    structural::prune_value(&mut value, &shape(schema, "", false));
     value
 }
 
@@ -126,8 +126,8 @@ fn shape(schema: &Value, name: &str, keeps_all: bool) -> Shape {
                 is_nullable: is_set(values, "nullable"),
             })),
             _ => {
-                let is_whole = is_set(schema, "x-kubernetes-embedded-resource");
-                Shape::Struct(TypeRef::Custom(Arc::new(object(schema, name, is_whole, keeps_all).indexed())))
+                let is_resource = is_set(schema, "x-kubernetes-embedded-resource");
+                Shape::Struct(TypeRef::Custom(Arc::new(object(schema, name, is_resource, keeps_all).indexed())))
             }
         },
     }
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_go_and_are_named() {
+    fn unknown_fields_are_pruned_and_reported() {
         let of = type_of(&version(), "b.io", "A", false);
         let mut object = json!({
             "apiVersion": "b.io/v1", "kind": "A", "metadata": {"name": "a"}, "more": 1,
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_definition_that_keeps_unknown_fields_keeps_them_at_any_depth() {
+    fn preserve_unknown_fields_applies_at_any_depth() {
         let mut object = json!({"spec": {"x": 1, "parts": [{"name": "p", "m": 1}]}});
         assert_eq!(prune(&mut object, &type_of(&version(), "b.io", "A", true)), [""; 0]);
     }
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_is_read_as_that_of_any_object() {
+    fn metadata_is_coerced_to_object_meta() {
         let mut object = json!({"metadata": {"name": "a", "foo": 1, "creationTimestamp": null, "labels": {}}});
         assert_eq!(coerce(&mut object).unwrap(), [r#"unknown field "metadata.foo""#]);
         assert_eq!(object, json!({"metadata": {"name": "a"}}));

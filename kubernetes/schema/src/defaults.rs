@@ -25,14 +25,14 @@ struct Plan {
     /// Fields with defaults somewhere within them, and whether they are made if they are absent.
     inner: Vec<(usize, bool)>,
     /// Fields with amounts, which are kept in thousandths at the finest.
-    amounts: Vec<usize>,
+    resource_lists: Vec<usize>,
 }
 
 type Rule = fn(&mut Map<String, Value>, Time);
 
 impl Plan {
     fn is_empty(&self) -> bool {
-        self.values.is_empty() && self.rules.is_empty() && self.inner.is_empty() && self.amounts.is_empty()
+        self.values.is_empty() && self.rules.is_empty() && self.inner.is_empty() && self.resource_lists.is_empty()
     }
 }
 
@@ -57,14 +57,14 @@ fn visit(map: &mut Map<String, Value>, position: usize, now: Time) {
     for rule in &plan.rules {
         rule(map, now);
     }
-    for &field in &plan.amounts {
-        if let Some(Value::Object(amounts)) = map.get_mut(of.fields[field].name.as_ref()) {
-            amounts.values_mut().for_each(resources::round);
+    for &field in &plan.resource_lists {
+        if let Some(Value::Object(resource_lists)) = map.get_mut(of.fields[field].name.as_ref()) {
+            resource_lists.values_mut().for_each(resources::round);
         }
     }
-    for &(field, is_made) in &plan.inner {
+    for &(field, is_created) in &plan.inner {
         let field = &of.fields[field];
-        if is_made && !map.contains_key(field.name.as_ref()) {
+        if is_created && !map.contains_key(field.name.as_ref()) {
             map.insert(field.name.to_string(), Value::Object(Map::new()));
         }
         if let Some(value) = map.get_mut(field.name.as_ref()) {
@@ -102,8 +102,8 @@ fn plans() -> Vec<Plan> {
         for (of, plan) in types().iter().zip(&mut plans) {
             let with_defaults = of.fields.iter().enumerate().filter_map(|(at, field)| {
                 let Some(TypeRef::Builtin(inner)) = field.shape.object() else { return None };
-                let is_made = field.is_shown && !field.is_pointer && matches!(field.shape, Shape::Struct(_));
-                has_any[usize::from(*inner)].then_some((at, is_made))
+                let is_created = field.is_shown && !field.is_pointer && matches!(field.shape, Shape::Struct(_));
+                has_any[usize::from(*inner)].then_some((at, is_created))
             });
             let inner: Vec<(usize, bool)> = with_defaults.collect();
             is_new |= inner.len() > plan.inner.len();
@@ -129,7 +129,7 @@ fn plan(of: &Type, rows: &HashMap<&str, Vec<(&str, Value)>>) -> Plan {
         }
         let is_list_of_resources = matches!(&field.shape, Shape::Map(map) if matches!(map.values, Shape::Quantity));
         if is_list_of_resources && !of.name.starts_with("resource.k8s.io/") {
-            plan.amounts.push(at);
+            plan.resource_lists.push(at);
         }
     }
     plan
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deployment_gets_what_kubernetes_gives_it() {
+    fn deployment_defaults_match_upstream() {
         let deployment = json!({"metadata": {"name": "a"}, "spec": {
             "selector": {"matchLabels": {"a": "b"}},
             "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_requests_what_it_is_limited_to() {
+    fn pod_requests_default_to_limits() {
         let pod = json!({"spec": {"hostNetwork": true, "serviceAccount": "s", "containers": [{
             "name": "c", "image": "reg:5000/a@sha256:00", "ports": [{"containerPort": 80}],
             "resources": {"limits": {"cpu": "2", "memory": "1Gi"}, "requests": {"cpu": "1"}},
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_resources_of_a_whole_pod_follow_its_containers() {
+    fn pod_level_requests_default_from_containers() {
         let pod = json!({"spec": {
             "resources": {"limits": {"cpu": "4", "memory": "2Gi"}},
             "initContainers": [
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_change_nothing_the_second_time() {
+    fn defaulting_is_idempotent() {
         for of in crate::resources::resources() {
             let mut object = json!({});
             crate::codec::normalize(&mut object, &of.schema);

@@ -19,21 +19,21 @@ pub use protobuf::v2_protobuf;
 pub use v2::v2;
 
 /// A resource as its paths show it.
-struct Served<'a> {
+struct ServedResource<'a> {
     group: &'a str,
     version: &'a str,
     plural: &'a str,
     kind: &'a str,
     namespaced: bool,
     verbs: Vec<&'a str>,
-    subresources: Vec<Part<'a>>,
+    subresources: Vec<ServedSubresource<'a>>,
     /// The names of the object's and the list's schemas.
     schema: String,
     list: String,
 }
 
 /// A subresource.
-struct Part<'a> {
+struct ServedSubresource<'a> {
     name: &'a str,
     group: &'a str,
     version: &'a str,
@@ -47,7 +47,7 @@ struct Part<'a> {
 /// The document of a group and version with these resources.
 pub fn of_version(group: &str, version: &str, resources: &[&ResourceInfo]) -> Value {
     let mut schemas = shared();
-    let served: Vec<Served<'_>> = resources.iter().map(|resource| built_in(resource, &mut schemas)).collect();
+    let served: Vec<ServedResource<'_>> = resources.iter().map(|resource| built_in(resource, &mut schemas)).collect();
     document(group, version, &served, schemas, paths::BUILT_IN)
 }
 
@@ -61,7 +61,7 @@ fn shared() -> Map<String, Value> {
     schemas
 }
 
-fn built_in<'a>(resource: &'a ResourceInfo, schemas: &mut Map<String, Value>) -> Served<'a> {
+fn built_in<'a>(resource: &'a ResourceInfo, schemas: &mut Map<String, Value>) -> ServedResource<'a> {
     let own = &resource.schema;
     let list = format!("{}List", own.name);
     let part = |part: &'a Subresource, schemas: &mut Map<String, Value>| {
@@ -70,7 +70,7 @@ fn built_in<'a>(resource: &'a ResourceInfo, schemas: &mut Map<String, Value>) ->
         let package = if group.is_empty() { "core" } else { group };
         let name = format!("{package}/{version}.{}", part.kind);
         let is_connection = part.kind.ends_with("Options");
-        Part {
+        ServedSubresource {
             name: part.name,
             group,
             version,
@@ -80,7 +80,7 @@ fn built_in<'a>(resource: &'a ResourceInfo, schemas: &mut Map<String, Value>) ->
             options: if is_connection { name } else { String::new() },
         }
     };
-    Served {
+    ServedResource {
         group: resource.group,
         version: resource.version,
         plural: resource.plural,
@@ -118,7 +118,7 @@ pub fn of_custom(definition: &Value, version: &str) -> Option<Value> {
     let mut subresources = Vec::new();
     let changing = || vec!["get", "patch", "update"];
     if row.pointer("/subresources/status").is_some() {
-        subresources.push(Part {
+        subresources.push(ServedSubresource {
             name: "status",
             group,
             version,
@@ -131,7 +131,7 @@ pub fn of_custom(definition: &Value, version: &str) -> Option<Value> {
     if row.pointer("/subresources/scale").is_some() {
         let scale = schemas::add("autoscaling/v1.Scale", &mut schemas);
         let (group, version) = ("autoscaling", "v1");
-        subresources.push(Part {
+        subresources.push(ServedSubresource {
             name: "scale",
             group,
             version,
@@ -141,7 +141,7 @@ pub fn of_custom(definition: &Value, version: &str) -> Option<Value> {
             options: String::new(),
         });
     }
-    let served = Served {
+    let served = ServedResource {
         group,
         version,
         plural: spec.text("/names/plural"),
@@ -158,9 +158,9 @@ pub fn of_custom(definition: &Value, version: &str) -> Option<Value> {
 fn document(
     group: &str,
     version: &str,
-    served: &[Served<'_>],
+    served: &[ServedResource<'_>],
     schemas: Map<String, Value>,
-    media: paths::Media,
+    media: paths::MediaTypes,
 ) -> Value {
     json!({
         "openapi": "3.0.0",
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn all_become_one_document_of_the_old_kind() {
+    fn v3_documents_convert_to_one_v2_document() {
         let document = v2([&apps()]);
         check(&document, "#/definitions/", &document);
         assert_eq!(document["swagger"], "2.0");
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn descriptions_come_from_outside() {
+    fn descriptions_are_supplied_by_the_caller() {
         let mut document = apps();
         describe(&mut document, |schema, property| {
             (schema.ends_with("v1.Deployment") && property == "spec").then_some("What is wanted.")

@@ -33,12 +33,12 @@ enum PatternError {
 /// The fault is in Go's words, where they are known.
 pub fn compile(pattern: &str) -> Result<Regex, String> {
     let translated = Reader { rest: pattern }.translate();
-    let compiled = translated.and_then(|text| Regex::new(&text).map_err(|error| told(&error, pattern)));
+    let compiled = translated.and_then(|text| Regex::new(&text).map_err(|error| compile_error(&error, pattern)));
     compiled.map_err(|why| format!("error parsing regexp: {why}"))
 }
 
 /// The library's message would show the translation.
-fn told(error: &regex::Error, pattern: &str) -> PatternError {
+fn compile_error(error: &regex::Error, pattern: &str) -> PatternError {
     let message = error.to_string();
     let why = match message.rsplit("error: ").next().unwrap_or_default() {
         "unclosed group" => "missing closing )",
@@ -49,7 +49,7 @@ fn told(error: &regex::Error, pattern: &str) -> PatternError {
 }
 
 enum Atom {
-    Letter(char),
+    Char(char),
     /// In the library's syntax, good within brackets too.
     Class(String),
 }
@@ -57,7 +57,7 @@ enum Atom {
 impl Atom {
     fn text(self) -> String {
         match self {
-            Atom::Letter(letter) => regex::escape(letter.encode_utf8(&mut [0; 4])),
+            Atom::Char(character) => regex::escape(character.encode_utf8(&mut [0; 4])),
             Atom::Class(class) => class,
         }
     }
@@ -78,8 +78,8 @@ impl<'a> Reader<'a> {
         self.rest.strip_prefix(start).inspect(|rest| self.rest = rest).is_some()
     }
 
-    fn letter(&mut self) -> Option<char> {
-        self.rest.chars().next().inspect(|letter| self.rest = &self.rest[letter.len_utf8()..])
+    fn character(&mut self) -> Option<char> {
+        self.rest.chars().next().inspect(|character| self.rest = &self.rest[character.len_utf8()..])
     }
 
     /// All before `end`, which is skipped.
@@ -146,10 +146,10 @@ impl<'a> Reader<'a> {
                 return Err(PatternError::UnclosedClass(whole.to_owned()));
             }
             let atom = self.named_class().map_or_else(|| self.atom(), Ok)?;
-            let may_be_range = matches!(atom, Atom::Letter(_)) && self.rest.len() > 1 && !self.rest.starts_with("-]");
+            let may_be_range = matches!(atom, Atom::Char(_)) && self.rest.len() > 1 && !self.rest.starts_with("-]");
             out += &atom.text();
             if may_be_range && self.skip("-") {
-                let last @ Atom::Letter(_) = self.atom()? else {
+                let last @ Atom::Char(_) = self.atom()? else {
                     return Err(PatternError::ClassRange);
                 };
                 out = out + "-" + &last.text();
@@ -169,32 +169,32 @@ impl<'a> Reader<'a> {
 
     fn atom(&mut self) -> Result<Atom, PatternError> {
         let is_escaped = self.skip("\\");
-        let letter = self.letter().ok_or(PatternError::TrailingBackslash)?;
-        if !is_escaped || letter.is_ascii() && !letter.is_ascii_alphanumeric() {
-            return Ok(Atom::Letter(letter));
+        let character = self.character().ok_or(PatternError::TrailingBackslash)?;
+        if !is_escaped || character.is_ascii() && !character.is_ascii_alphanumeric() {
+            return Ok(Atom::Char(character));
         }
-        self.escape(letter).ok_or(PatternError::Escape(letter))
+        self.escape(character).ok_or(PatternError::Escape(character))
     }
 
-    fn escape(&mut self, letter: char) -> Option<Atom> {
-        let not = if letter.is_uppercase() { "^" } else { "" };
+    fn escape(&mut self, character: char) -> Option<Atom> {
+        let not = if character.is_uppercase() { "^" } else { "" };
         let class = |letters: &str| Some(Atom::Class(format!("[{not}{letters}]")));
-        let code = |digits: &str, base: u32| char::from_u32(u32::from_str_radix(digits, base).ok()?).map(Atom::Letter);
-        match letter {
+        let code = |digits: &str, base: u32| char::from_u32(u32::from_str_radix(digits, base).ok()?).map(Atom::Char);
+        match character {
             'd' | 'D' => class("0-9"),
             'w' | 'W' => class("0-9A-Za-z_"),
             's' | 'S' => class(r"\t\n\f\r "),
             'p' | 'P' if self.skip("{^") => class(&format!(r"\P{{{}}}", self.until("}")?)),
             'p' | 'P' if self.skip("{") => class(&format!(r"\p{{{}}}", self.until("}")?)),
-            'p' | 'P' => class(&format!(r"\p{}", self.letter()?)),
+            'p' | 'P' => class(&format!(r"\p{}", self.character()?)),
             'x' if self.skip("{") => code(self.until("}")?, 16),
-            'x' => code(&String::from_iter([self.letter()?, self.letter()?]), 16),
+            'x' => code(&String::from_iter([self.character()?, self.character()?]), 16),
             '0'..='7' => {
                 let more = self.rest.chars().take(2).take_while(|digit| digit.is_digit(8)).count();
                 // One digit would refer to a group.
-                code(&format!("{letter}{}", self.take(more)), 8).filter(|_| letter == '0' || more > 0)
+                code(&format!("{character}{}", self.take(more)), 8).filter(|_| character == '0' || more > 0)
             }
-            _ => "\x07\x0c\n\r\t\x0b".chars().nth("afnrtv".find(letter)?).map(Atom::Letter),
+            _ => "\x07\x0c\n\r\t\x0b".chars().nth("afnrtv".find(character)?).map(Atom::Char),
         }
     }
 }
@@ -226,7 +226,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_text_is_a_pattern_or_named_as_none(text in r"[\[\]\\(){}?*^:,<>PQEpx01é-]{0,12}") {
+        fn any_input_compiles_or_gives_a_parse_error(text in r"[\[\]\\(){}?*^:,<>PQEpx01é-]{0,12}") {
             proptest::prop_assert!(compile(&text).err().is_none_or(|why| why.starts_with("error parsing regexp")));
         }
     }

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_texts_say_what_is_wrong_with_them() {
+    fn invalid_quantities_report_the_cause() {
         for (text, error) in
             [("", QuantityError::Format), ("1 Gi", QuantityError::Format), ("1.2.3", QuantityError::Format)]
         {

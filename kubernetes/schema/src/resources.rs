@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn irregular_places_in_the_store_are_kept() {
+    fn irregular_storage_prefixes_match_upstream() {
         let prefix = |group, plural| resource(group, "v1", plural).unwrap().stored.as_ref().unwrap().prefix;
         assert_eq!(prefix("", "services"), "services/specs/");
         assert_eq!(prefix("", "nodes"), "minions/");

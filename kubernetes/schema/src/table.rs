@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deployment_shows_how_far_it_is() {
+    fn a_deployment_row_shows_rollout_progress() {
         let deployment = json!({
             "kind": "Deployment", "apiVersion": "apps/v1",
             "metadata": {"name": "web", "creationTimestamp": "2026-01-02T00:00:00Z"},
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_custom_resource_shows_what_its_definition_says() {
+    fn a_custom_resource_row_follows_its_printer_columns() {
         let columns = [
             json!({"name": "Ready", "type": "string", "jsonPath": ".status.conditions[?(@.type==\"Ready\")].status"}),
             json!({"name": "Size", "type": "integer", "jsonPath": ".spec.size"}),

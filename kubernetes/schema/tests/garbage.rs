@@ -81,7 +81,7 @@ proptest! {
 }
 
 #[test]
-fn depth_has_an_end_in_every_form() {
+fn nesting_depth_is_limited_in_every_encoding() {
     let of = builtin("apiextensions.k8s.io/v1.JSONSchemaProps").unwrap();
     for levels in [100, 1_000, 100_000] {
         let nested = |open: &str, close: &str| format!("{}1{}", open.repeat(levels), close.repeat(levels));
@@ -106,7 +106,7 @@ fn varint(number: u64) -> Vec<u8> {
 }
 
 #[test]
-fn aliases_do_not_multiply() {
+fn yaml_alias_expansion_is_limited() {
     let mut text = "a: &a0 [1, 1, 1, 1, 1, 1, 1, 1, 1]\n".to_owned();
     for level in 1..12 {
         let aliases = [format!("*a{}", level - 1), String::new()].join(", ").repeat(9);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::form::{Form, absent, element_of};
 use super::set::{self, Set};
+use super::topology::{Topology, path_element, zero_value};
 use crate::types::List;
 
 #[derive(Debug, Default)]
@@ -49,12 +49,12 @@ struct Found {
     below: Comparison,
 }
 
-pub fn compare(form: Form<'_>, old: &Value, new: &Value) -> Comparison {
-    compare_value(form, Some(old), Some(new)).map(|found| found.below).unwrap_or_default()
+pub fn compare(topology: Topology<'_>, old: &Value, new: &Value) -> Comparison {
+    compare_value(topology, Some(old), Some(new)).map(|found| found.below).unwrap_or_default()
 }
 
 /// `None` if nothing has changed.
-fn compare_value(form: Form<'_>, old: Option<&Value>, new: Option<&Value>) -> Option<Found> {
+fn compare_value(topology: Topology<'_>, old: Option<&Value>, new: Option<&Value>) -> Option<Found> {
     if old == new {
         return None;
     }
@@ -64,16 +64,16 @@ fn compare_value(form: Form<'_>, old: Option<&Value>, new: Option<&Value>) -> Op
         _ => None,
     };
     let mut below = Comparison::default();
-    let is_by_parts = match form {
-        Form::Leaf => false,
-        Form::Struct(_) | Form::Map(_) | Form::Deduced => match (as_map(old), as_map(new)) {
+    let is_by_parts = match topology {
+        Topology::Leaf => false,
+        Topology::Struct(_) | Topology::Map(_) | Topology::Deduced => match (as_map(old), as_map(new)) {
             (Some(old_fields), Some(new_fields)) => {
-                compare_fields(form, old_fields, new_fields, &mut below);
+                compare_fields(topology, old_fields, new_fields, &mut below);
                 true
             }
             _ => false,
         },
-        Form::Items(list) => match (as_list(old), as_list(new)) {
+        Topology::Items(list) => match (as_list(old), as_list(new)) {
             (Some(old), Some(new)) if !old.is_empty() || !new.is_empty() => {
                 compare_items(list, old, new, &mut below);
                 true
@@ -104,35 +104,35 @@ fn as_list(value: Option<&Value>) -> Option<&[Value]> {
 
 type Side<'a> = Option<&'a Map<String, Value>>;
 
-fn compare_fields(form: Form<'_>, old: Side<'_>, new: Side<'_>, found: &mut Comparison) {
+fn compare_fields(topology: Topology<'_>, old: Side<'_>, new: Side<'_>, found: &mut Comparison) {
     let mut visit = |name: &str, old: Option<&Value>, new: Option<&Value>| {
-        if let Some(form) = form.field(name)
-            && let Some(change) = compare_value(form, old, new)
+        if let Some(topology) = topology.field(name)
+            && let Some(change) = compare_value(topology, old, new)
         {
             found.attach(|| ["f:", name].concat(), change);
         }
     };
     // What is always written is there even if a document lacks it, where the object around it is.
-    let absent_in = |side: Side<'_>, name: &str| -> Option<&'static Value> {
-        let Form::Struct(of) = form else { return None };
-        side.and_then(|_| absent(of.field(name)?))
+    let zero_value_in = |side: Side<'_>, name: &str| -> Option<&'static Value> {
+        let Topology::Struct(of) = topology else { return None };
+        side.and_then(|_| zero_value(of.field(name)?))
     };
     for (name, value) in old.into_iter().flatten() {
-        let other = new.and_then(|fields| fields.get(name)).or_else(|| absent_in(new, name));
+        let other = new.and_then(|fields| fields.get(name)).or_else(|| zero_value_in(new, name));
         visit(name, Some(value), other);
     }
     for (name, value) in new.into_iter().flatten() {
         if old.is_none_or(|fields| !fields.contains_key(name)) {
-            visit(name, absent_in(old, name), Some(value));
+            visit(name, zero_value_in(old, name), Some(value));
         }
     }
     // On a side that is new as a whole, all that is always written is new too.
-    if let Form::Struct(of) = form
+    if let Topology::Struct(of) = topology
         && old.is_some() != new.is_some()
     {
         let fields = old.or(new);
         for field in of.shown().filter(|field| fields.is_some_and(|fields| !fields.contains_key(&*field.name))) {
-            let value = absent(field);
+            let value = zero_value(field);
             if value.is_some() {
                 let (old, new) = if old.is_some() { (value, None) } else { (None, value) };
                 visit(&field.name, old, new);
@@ -144,20 +144,20 @@ fn compare_fields(form: Form<'_>, old: Side<'_>, new: Side<'_>, found: &mut Comp
 fn compare_items(list: &List, old: &[Value], new: &[Value], found: &mut Comparison) {
     let mut items: BTreeMap<String, (Vec<&Value>, Vec<&Value>)> = BTreeMap::new();
     for item in old {
-        if let Ok(element) = element_of(list, item) {
+        if let Ok(element) = path_element(list, item) {
             items.entry(element).or_default().0.push(item);
         }
     }
     for item in new {
-        if let Ok(element) = element_of(list, item) {
+        if let Ok(element) = path_element(list, item) {
             items.entry(element).or_default().1.push(item);
         }
     }
-    let form = Form::of_shape(&list.items);
+    let topology = Topology::of_shape(&list.items);
     for (element, (old, new)) in items {
         let element = || element.clone();
         let mut item = |old: Option<&Value>, new: Option<&Value>| {
-            if let Some(change) = compare_value(form, old, new) {
+            if let Some(change) = compare_value(topology, old, new) {
                 found.attach(element, change);
             }
         };
@@ -191,7 +191,7 @@ impl Comparison {
     fn attach_too(&mut self, element: impl Fn() -> String, change: Change) {
         let mut only = Comparison::default();
         only.attach(element, Found { change: Some(change), below: Comparison::default() });
-        set::unite(&mut self.removed, &only.removed);
-        set::unite(&mut self.added, &only.added);
+        set::union_with(&mut self.removed, &only.removed);
+        set::union_with(&mut self.added, &only.added);
     }
 }

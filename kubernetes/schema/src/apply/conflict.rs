@@ -1,8 +1,8 @@
 //! Conflicts: somebody else owns what an apply would change.
 
-use super::form::shown;
-use super::managers::Who;
+use super::managers::ManagerId;
 use super::set::{self, Set};
+use super::topology::display_element;
 use crate::Cause;
 use crate::validate::quote;
 
@@ -18,7 +18,7 @@ pub struct Conflict {
 impl Conflict {
     /// `.spec.replicas`.
     pub fn field(&self) -> String {
-        self.path.iter().map(|element| shown(element)).collect()
+        self.path.iter().map(|element| display_element(element)).collect()
     }
 
     pub fn cause(&self) -> Cause {
@@ -38,17 +38,17 @@ impl Conflict {
     }
 }
 
-fn owner(who: &Who) -> String {
-    let mut text = quote(&who.manager);
-    if !who.subresource.is_empty() {
-        text = format!("{text} with subresource {}", quote(&who.subresource));
+fn owner(id: &ManagerId) -> String {
+    let mut text = quote(&id.manager);
+    if !id.subresource.is_empty() {
+        text = format!("{text} with subresource {}", quote(&id.subresource));
     }
-    if who.is_applied { text } else { format!("{text} using {}", who.api_version) }
+    if id.is_applied { text } else { format!("{text} using {}", id.api_version) }
 }
 
 /// Adds a conflict for each member of a set.
-pub fn add(conflicts: &mut Vec<Conflict>, who: &Who, fields: &Set) {
-    let owner = owner(who);
+pub fn add(conflicts: &mut Vec<Conflict>, id: &ManagerId, fields: &Set) {
+    let owner = owner(id);
     walk(&mut Vec::new(), fields, &mut |path| {
         conflicts.push(Conflict { owner: owner.clone(), path: path.to_vec() });
     });

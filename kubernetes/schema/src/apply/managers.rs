@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::Write;
-use super::form::Form;
 use super::set::{self, Set};
+use super::topology::Topology;
 use crate::{Object, ObjectExt};
 
 /// Owners by updates, beyond which the oldest are put together.
@@ -15,7 +15,7 @@ const ANCIENT: &str = "ancient-changes";
 
 /// One owner.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Who {
+pub struct ManagerId {
     pub manager: String,
     /// By apply; otherwise by an update of any kind.
     pub is_applied: bool,
@@ -23,9 +23,9 @@ pub struct Who {
     pub subresource: String,
 }
 
-impl Who {
+impl ManagerId {
     /// Somebody who applies is the same in all versions.
-    fn is(&self, other: &Who) -> bool {
+    fn is(&self, other: &ManagerId) -> bool {
         self.manager == other.manager
             && self.is_applied == other.is_applied
             && self.subresource == other.subresource
@@ -35,7 +35,7 @@ impl Who {
 
 #[derive(Clone, Debug)]
 pub struct Entry {
-    pub who: Who,
+    pub id: ManagerId,
     pub fields: Set,
     /// RFC 3339, empty if it is not known.
     pub time: String,
@@ -46,10 +46,10 @@ pub struct Managers(Vec<Entry>);
 
 /// Why a list of owners cannot be read.
 pub fn fault(list: &Value) -> Option<&'static str> {
-    list.as_array()?.iter().find_map(entry_fault)
+    list.as_array()?.iter().find_map(entry_error)
 }
 
-fn entry_fault(entry: &Value) -> Option<&'static str> {
+fn entry_error(entry: &Value) -> Option<&'static str> {
     if !matches!(entry.text("/operation"), "Apply" | "Update") {
         Some("operation must be `Apply` or `Update`")
     } else if entry.text("/apiVersion").is_empty() {
@@ -65,12 +65,12 @@ impl Managers {
     /// `None` if an entry is none that a server writes.
     pub fn read(list: &Value) -> Option<Managers> {
         let entry = |entry: &Value| {
-            if entry_fault(entry).is_some() {
+            if entry_error(entry).is_some() {
                 return None;
             }
             let (is_applied, api_version) = (entry["operation"] == "Apply", entry.text("/apiVersion"));
             Some(Entry {
-                who: Who {
+                id: ManagerId {
                     manager: entry.text("/manager").to_owned(),
                     is_applied,
                     api_version: api_version.to_owned(),
@@ -85,10 +85,10 @@ impl Managers {
 
     /// A client may have given two entries one owner. The later one stays.
     pub fn unique(self) -> Managers {
-        let key = |Who { manager, is_applied, api_version, subresource }: Who| {
+        let key = |ManagerId { manager, is_applied, api_version, subresource }: ManagerId| {
             (manager, subresource, (!is_applied).then_some(api_version))
         };
-        let by_owner: BTreeMap<_, Entry> = self.0.into_iter().map(|entry| (key(entry.who.clone()), entry)).collect();
+        let by_owner: BTreeMap<_, Entry> = self.0.into_iter().map(|entry| (key(entry.id.clone()), entry)).collect();
         Managers(by_owner.into_values().collect())
     }
 
@@ -101,8 +101,8 @@ impl Managers {
             return;
         }
         self.0.sort_by(|a, b| {
-            let key = |entry: &Entry| (!entry.who.is_applied, entry.time.clone(), entry.who.manager.clone());
-            key(a).cmp(&key(b)).then_with(|| a.who.cmp(&b.who))
+            let key = |entry: &Entry| (!entry.id.is_applied, entry.time.clone(), entry.id.manager.clone());
+            key(a).cmp(&key(b)).then_with(|| a.id.cmp(&b.id))
         });
         metadata.insert("managedFields".to_owned(), self.0.into_iter().map(Entry::into_value).collect());
     }
@@ -119,44 +119,44 @@ impl Managers {
         self.0.retain_mut(keeps);
     }
 
-    pub fn take(&mut self, who: &Who) -> Option<Entry> {
-        let at = self.0.iter().position(|entry| entry.who.is(who))?;
+    pub fn take(&mut self, id: &ManagerId) -> Option<Entry> {
+        let at = self.0.iter().position(|entry| entry.id.is(id))?;
         Some(self.0.remove(at))
     }
 
     /// Gives somebody these fields besides those that it has.
-    pub fn own(&mut self, who: Who, mut fields: Set, now: &str) {
-        if let Some(before) = self.take(&who) {
+    pub fn own(&mut self, id: ManagerId, mut fields: Set, now: &str) {
+        if let Some(before) = self.take(&id) {
             // What is united is copied, and what has changed is less.
             let changed = std::mem::replace(&mut fields, before.fields);
-            set::unite(&mut fields, &changed);
+            set::union_with(&mut fields, &changed);
         }
-        self.put(who, fields, now.to_owned());
+        self.put(id, fields, now.to_owned());
     }
 
-    pub fn put(&mut self, who: Who, fields: Set, time: String) {
-        self.0.push(Entry { who, fields, time });
+    pub fn put(&mut self, id: ManagerId, fields: Set, time: String) {
+        self.0.push(Entry { id, fields, time });
     }
 
     /// Puts the oldest updaters of each version together, so that the list stays short.
     pub fn cap(&mut self) {
-        let updaters = self.0.iter().filter(|entry| !entry.who.is_applied).count();
+        let updaters = self.0.iter().filter(|entry| !entry.id.is_applied).count();
         if updaters <= UPDATERS_MAX {
             return;
         }
         let (mut updates, applied): (Vec<Entry>, Vec<Entry>) =
-            std::mem::take(&mut self.0).into_iter().partition(|entry| !entry.who.is_applied);
-        updates.sort_by(|a, b| (&a.time, &a.who).cmp(&(&b.time, &b.who)));
+            std::mem::take(&mut self.0).into_iter().partition(|entry| !entry.id.is_applied);
+        updates.sort_by(|a, b| (&a.time, &a.id).cmp(&(&b.time, &b.id)));
         let mut over = updates.len() - UPDATERS_MAX;
         let mut kept: Vec<Entry> = Vec::new();
         for entry in updates {
-            let is_same_version = |other: &&mut Entry| other.who.api_version == entry.who.api_version;
+            let is_same_version = |other: &&mut Entry| other.id.api_version == entry.id.api_version;
             match kept.iter_mut().find(is_same_version).filter(|_| over > 0) {
                 Some(oldest) => {
-                    set::unite(&mut oldest.fields, &entry.fields);
+                    set::union_with(&mut oldest.fields, &entry.fields);
                     oldest.time = entry.time;
-                    oldest.who.manager = ANCIENT.to_owned();
-                    oldest.who.subresource = String::new();
+                    oldest.id.manager = ANCIENT.to_owned();
+                    oldest.id.subresource = String::new();
                     over -= 1;
                 }
                 None => kept.push(entry),
@@ -167,24 +167,24 @@ impl Managers {
     }
 
     /// Where a type owns as a whole now what was owned by parts before, so do the owners.
-    pub fn follow_schema(&mut self, write: &Write<'_>, live: &Object) {
+    pub fn reconcile_with_schema(&mut self, write: &Write<'_>, live: &Object) {
         self.0.retain_mut(|entry| {
-            if entry.who.api_version == write.api_version {
-                follow(write.form(), &mut entry.fields);
+            if entry.id.api_version == write.api_version {
+                reconcile(write.topology(), &mut entry.fields);
                 return true;
             }
-            let Some((_, schema)) = (write.convert)(live, &entry.who.api_version) else { return false };
-            follow(Form::of_type(&schema), &mut entry.fields);
+            let Some((_, schema)) = (write.convert)(live, &entry.id.api_version) else { return false };
+            reconcile(Topology::of_type(&schema), &mut entry.fields);
             true
         });
     }
 }
 
-fn follow(form: Form<'_>, fields: &mut Set) {
+fn reconcile(topology: Topology<'_>, fields: &mut Set) {
     for (element, node) in fields.iter_mut().filter(|(element, _)| *element != ".") {
-        match (form.below(element), &mut *node) {
-            (Some(Form::Leaf), node) if set::has_children(node) => *node = Value::Object(Map::new()),
-            (Some(below), Value::Object(children)) => follow(below, children),
+        match (topology.below(element), &mut *node) {
+            (Some(Topology::Leaf), node) if set::has_children(node) => *node = Value::Object(Map::new()),
+            (Some(below), Value::Object(children)) => reconcile(below, children),
             _ => {}
         }
     }
@@ -193,14 +193,14 @@ fn follow(form: Form<'_>, fields: &mut Set) {
 impl Entry {
     fn into_value(self) -> Value {
         let mut entry = Map::new();
-        let operation = if self.who.is_applied { "Apply" } else { "Update" };
+        let operation = if self.id.is_applied { "Apply" } else { "Update" };
         for (name, text) in [
-            ("manager", self.who.manager),
+            ("manager", self.id.manager),
             ("operation", operation.to_owned()),
-            ("apiVersion", self.who.api_version),
+            ("apiVersion", self.id.api_version),
             ("time", self.time),
             ("fieldsType", "FieldsV1".to_owned()),
-            ("subresource", self.who.subresource),
+            ("subresource", self.id.subresource),
         ] {
             if !text.is_empty() {
                 entry.insert(name.to_owned(), text.into());

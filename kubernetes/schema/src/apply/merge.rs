@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use super::form::{Form, ItemError, element_of, shown};
+use super::topology::{ItemError, Topology, display_element, path_element};
 use crate::types::List;
 
 /// Why a merge failed. The message starts with the path to the offending list.
@@ -19,47 +19,49 @@ pub enum MergeError {
 }
 
 /// What `wanted` says stands in `live` afterwards. Nothing is removed.
-pub fn merge(form: Form<'_>, live: &mut Value, wanted: &Value) -> Result<(), MergeError> {
-    match (form, &mut *live, wanted) {
-        (Form::Struct(_) | Form::Map(_) | Form::Deduced, Value::Object(fields), Value::Object(wanted)) => {
-            for (name, wanted) in wanted {
-                match (fields.get_mut(name), form.field(name)) {
-                    (Some(field), Some(form)) => merge(form, field, wanted)
+pub fn merge(topology: Topology<'_>, live: &mut Value, config: &Value) -> Result<(), MergeError> {
+    match (topology, &mut *live, config) {
+        (Topology::Struct(_) | Topology::Map(_) | Topology::Deduced, Value::Object(fields), Value::Object(config)) => {
+            for (name, config) in config {
+                match (fields.get_mut(name), topology.field(name)) {
+                    (Some(field), Some(topology)) => merge(topology, field, config)
                         .map_err(|error| MergeError::Nested { element: format!(".{name}"), source: error.into() })?,
                     _ => {
-                        fields.insert(name.clone(), wanted.clone());
+                        fields.insert(name.clone(), config.clone());
                     }
                 }
             }
             Ok(())
         }
         // What is empty where there is nothing else to say leaves all as it is.
-        (Form::Struct(_) | Form::Map(_), Value::Object(fields), Value::Null) if !fields.is_empty() => Ok(()),
-        (Form::Items(_), Value::Array(items), Value::Null) if !items.is_empty() => Ok(()),
-        (Form::Items(list), Value::Array(items), Value::Array(wanted)) if !items.is_empty() || !wanted.is_empty() => {
-            *items = merge_items(list, std::mem::take(items), wanted)?;
+        (Topology::Struct(_) | Topology::Map(_), Value::Object(fields), Value::Null) if !fields.is_empty() => Ok(()),
+        (Topology::Items(_), Value::Array(items), Value::Null) if !items.is_empty() => Ok(()),
+        (Topology::Items(list), Value::Array(items), Value::Array(config))
+            if !items.is_empty() || !config.is_empty() =>
+        {
+            *items = merge_items(list, std::mem::take(items), config)?;
             Ok(())
         }
         _ => {
-            *live = wanted.clone();
+            *live = config.clone();
             Ok(())
         }
     }
 }
 
 /// Items that both have stand in the order of `wanted`, others near where they were.
-fn merge_items(list: &List, live: Vec<Value>, wanted: &[Value]) -> Result<Vec<Value>, MergeError> {
-    let form = Form::of_shape(&list.items);
+fn merge_items(list: &List, live: Vec<Value>, config: &[Value]) -> Result<Vec<Value>, MergeError> {
+    let topology = Topology::of_shape(&list.items);
     let elements = |items: &[Value]| -> Result<Vec<String>, MergeError> {
         let element =
-            |(at, item)| element_of(list, item).map_err(|source| MergeError::InvalidItem { index: at, source });
+            |(at, item)| path_element(list, item).map_err(|source| MergeError::InvalidItem { index: at, source });
         items.iter().enumerate().map(element).collect()
     };
-    let (old, new) = (elements(&live)?, elements(wanted)?);
-    let mut is_wanted: HashSet<&str> = HashSet::new();
+    let (old, new) = (elements(&live)?, elements(config)?);
+    let mut in_config: HashSet<&str> = HashSet::new();
     for element in &new {
-        if !is_wanted.insert(element) {
-            return Err(MergeError::DuplicateKey(shown(element)));
+        if !in_config.insert(element) {
+            return Err(MergeError::DuplicateKey(display_element(element)));
         }
     }
     // Of items that are there more than once, none is merged into.
@@ -69,14 +71,14 @@ fn merge_items(list: &List, live: Vec<Value>, wanted: &[Value]) -> Result<Vec<Va
     }
     let mut shared = new.iter().filter(|element| places.contains_key(element.as_str())).peekable();
     let mut live: Vec<Option<Value>> = live.into_iter().map(Some).collect();
-    let mut merged: Vec<Value> = Vec::with_capacity(live.len().max(wanted.len()));
+    let mut merged: Vec<Value> = Vec::with_capacity(live.len().max(config.len()));
     let mut done: HashSet<&str> = HashSet::new();
-    let merge_one = |element: &str, wanted: &Value, live: &mut Vec<Option<Value>>| -> Result<Value, MergeError> {
+    let merge_one = |element: &str, config: &Value, live: &mut Vec<Option<Value>>| -> Result<Value, MergeError> {
         let Some(mut item) = places.get(element).copied().flatten().and_then(|at| live[at].take()) else {
-            return Ok(wanted.clone());
+            return Ok(config.clone());
         };
-        merge(form, &mut item, wanted)
-            .map_err(|error| MergeError::Nested { element: shown(element), source: error.into() })?;
+        merge(topology, &mut item, config)
+            .map_err(|error| MergeError::Nested { element: display_element(element), source: error.into() })?;
         Ok(item)
     };
     let (mut at_old, mut at_new) = (0, 0);
@@ -85,19 +87,19 @@ fn merge_items(list: &List, live: Vec<Value>, wanted: &[Value]) -> Result<Vec<Va
             let element = old[at_old].as_str();
             if element == new[at_new] {
                 done.insert(element);
-                merged.push(merge_one(element, &wanted[at_new], &mut live)?);
+                merged.push(merge_one(element, &config[at_new], &mut live)?);
                 (at_old, at_new) = (at_old + 1, at_new + 1);
                 shared.next();
                 continue;
             }
-            if is_wanted.contains(element) && shared.peek().is_some_and(|next| *next != element) {
+            if in_config.contains(element) && shared.peek().is_some_and(|next| *next != element) {
                 at_old += 1;
                 continue;
             }
         }
         if at_old < old.len() {
             let element = old[at_old].as_str();
-            if !is_wanted.contains(element) {
+            if !in_config.contains(element) {
                 merged.extend(live[at_old].take());
                 at_old += 1;
                 continue;
@@ -109,7 +111,7 @@ fn merge_items(list: &List, live: Vec<Value>, wanted: &[Value]) -> Result<Vec<Va
         if at_new < new.len() {
             let element = new[at_new].as_str();
             done.insert(element);
-            merged.push(merge_one(element, &wanted[at_new], &mut live)?);
+            merged.push(merge_one(element, &config[at_new], &mut live)?);
             at_new += 1;
             if shared.peek().is_some_and(|next| *next == element) {
                 shared.next();
@@ -127,7 +129,7 @@ mod tests {
     use crate::builtin;
 
     #[test]
-    fn shared_items_take_the_new_order_and_others_stay_near() {
+    fn shared_items_follow_the_applied_order() {
         let pod = builtin("core/v1.PodSpec").unwrap();
         let merged = |old: &str, new: &str| {
             let spec = |names: &str| {
@@ -135,7 +137,7 @@ mod tests {
                 json!({"containers": items})
             };
             let mut live = spec(old);
-            merge(Form::of_type(&pod), &mut live, &spec(new)).unwrap();
+            merge(Topology::of_type(&pod), &mut live, &spec(new)).unwrap();
             let names: Vec<&str> =
                 live["containers"].as_array().unwrap().iter().filter_map(|item| item["name"].as_str()).collect();
             names.concat()

@@ -3,10 +3,10 @@
 use serde_json::Value;
 
 use super::Write;
-use super::form::{Form, element_of};
+use super::field_set::fields_of;
 use super::managers::{Entry, Managers};
-use super::owned::fields_of;
 use super::set::{self, Set};
+use super::topology::{Topology, path_element};
 use crate::Object;
 
 /// Removes from `merged` what the last apply had set, but what this one sets (`fields`) or somebody else owns.
@@ -14,114 +14,114 @@ pub fn prune(write: &Write<'_>, merged: Object, others: &Managers, fields: &Set,
     if last.fields.is_empty() {
         return merged;
     }
-    let version = last.who.api_version.as_str();
+    let version = last.id.api_version.as_str();
     if version == write.api_version {
-        return prune_in(write, write.form(), merged, others, (write.api_version, fields), last);
+        return prune_in(write, write.topology(), merged, others, (write.api_version, fields), last);
     }
     // The last apply spoke of the fields of another version.
     let Some((converted, schema)) = (write.convert)(&merged, version) else { return merged };
-    let pruned = prune_in(write, Form::of_type(&schema), converted, others, (write.api_version, fields), last);
+    let pruned = prune_in(write, Topology::of_type(&schema), converted, others, (write.api_version, fields), last);
     (write.convert)(&pruned, write.api_version).map_or(merged, |(object, _)| object)
 }
 
 fn prune_in(
     write: &Write<'_>,
-    form: Form<'_>,
+    topology: Topology<'_>,
     merged: Object,
     others: &Managers,
     (applied_version, applied): (&str, &Set),
     last: &Entry,
 ) -> Object {
-    let version = last.who.api_version.as_str();
-    let last_fields = named(form, &last.fields);
+    let version = last.id.api_version.as_str();
+    let last_fields = with_named_fields(topology, &last.fields);
     let mut pruned = merged.clone();
-    remove(form, &mut pruned, &last_fields);
+    remove(topology, &mut pruned, &last_fields);
     if pruned == merged {
         return merged;
     }
     // What somebody owns comes back.
-    let everything = named(form, &fields_of(form, &merged));
+    let everything = with_named_fields(topology, &fields_of(topology, &merged));
     let mut owned = Set::new();
-    for (owner_version, fields) in others.entries().map(|entry| (entry.who.api_version.as_str(), &entry.fields)) {
+    for (owner_version, fields) in others.entries().map(|entry| (entry.id.api_version.as_str(), &entry.fields)) {
         if owner_version == version {
-            set::unite(&mut owned, fields);
+            set::union_with(&mut owned, fields);
         } else if let Some((object, schema)) = (write.convert)(&merged, owner_version) {
             // Of owners in other versions: what they own keeps its place if the object has it there too.
-            set::unite(&mut owned, &same_fields(Form::of_type(&schema), &object, fields, &everything));
+            set::union_with(&mut owned, &same_fields(Topology::of_type(&schema), &object, fields, &everything));
         }
     }
     if applied_version == version {
-        set::unite(&mut owned, applied);
+        set::union_with(&mut owned, applied);
     } else {
-        set::unite(&mut owned, &set::intersection(&everything, &named(form, applied)));
+        set::union_with(&mut owned, &set::intersection(&everything, &with_named_fields(topology, applied)));
     }
-    let mut gone = everything.clone();
-    set::subtract(&mut gone, &named(form, &fields_of(form, &pruned)));
-    set::subtract(&mut gone, &named(form, &owned));
+    let mut removed = everything.clone();
+    set::subtract(&mut removed, &with_named_fields(topology, &fields_of(topology, &pruned)));
+    set::subtract(&mut removed, &with_named_fields(topology, &owned));
     let mut pruned = merged.clone();
-    remove(form, &mut pruned, &gone);
+    remove(topology, &mut pruned, &removed);
     // What the last apply had not set stays, even if nobody owns it.
-    let mut gone = everything;
-    set::subtract(&mut gone, &named(form, &fields_of(form, &pruned)));
-    let gone = set::intersection(&gone, &last_fields);
+    let mut removed = everything;
+    set::subtract(&mut removed, &with_named_fields(topology, &fields_of(topology, &pruned)));
+    let removed = set::intersection(&removed, &last_fields);
     let mut pruned = merged;
-    remove(form, &mut pruned, &gone);
+    remove(topology, &mut pruned, &removed);
     pruned
 }
 
 /// The fields of an owner in another version that have the same path here.
-fn same_fields(form: Form<'_>, object: &Object, fields: &Set, everything: &Set) -> Set {
-    let there = named(form, &set::intersection(&fields_of(form, object), fields));
+fn same_fields(topology: Topology<'_>, object: &Object, fields: &Set, everything: &Set) -> Set {
+    let there = with_named_fields(topology, &set::intersection(&fields_of(topology, object), fields));
     set::intersection(everything, &there)
 }
 
 /// With the fields that only have members below them as members too.
-fn named(form: Form<'_>, fields: &Set) -> Set {
+fn with_named_fields(topology: Topology<'_>, fields: &Set) -> Set {
     let mut all = fields.clone();
-    name(form, &mut all);
+    name(topology, &mut all);
     all
 }
 
-fn name(form: Form<'_>, fields: &mut Set) {
+fn name(topology: Topology<'_>, fields: &mut Set) {
     for (element, node) in fields.iter_mut().filter(|(element, _)| *element != ".") {
         if !set::has_children(node) {
             continue;
         }
-        if let (Some(below), Value::Object(children)) = (form.below(element), &mut *node) {
+        if let (Some(below), Value::Object(children)) = (topology.below(element), &mut *node) {
             name(below, children);
         }
-        if element.strip_prefix("f:").is_some_and(|field| form.names(field)) {
+        if element.strip_prefix("f:").is_some_and(|field| topology.declares(field)) {
             set::mark_member(node);
         }
     }
 }
 
 /// Removes the members of a set from a value.
-fn remove(form: Form<'_>, value: &mut Value, fields: &Set) {
-    match (form, value) {
-        (Form::Struct(_) | Form::Map(_) | Form::Deduced, Value::Object(values)) => {
+fn remove(topology: Topology<'_>, value: &mut Value, fields: &Set) {
+    match (topology, value) {
+        (Topology::Struct(_) | Topology::Map(_) | Topology::Deduced, Value::Object(values)) => {
             for (element, node) in fields {
                 let Some(name) = element.strip_prefix("f:") else { continue };
                 if set::is_member(node) {
                     values.remove(name);
-                } else if let (Some(value), Some(form), Value::Object(below)) =
-                    (values.get_mut(name), form.field(name), node)
+                } else if let (Some(value), Some(topology), Value::Object(below)) =
+                    (values.get_mut(name), topology.field(name), node)
                 {
-                    remove(form, value, below);
+                    remove(topology, value, below);
                 }
             }
         }
-        (Form::Items(list), Value::Array(items)) => {
-            let form = Form::of_shape(&list.items);
+        (Topology::Items(list), Value::Array(items)) => {
+            let topology = Topology::of_shape(&list.items);
             items.retain_mut(|item| {
-                let Some(node) = element_of(list, item).ok().and_then(|element| fields.get(&element)) else {
+                let Some(node) = path_element(list, item).ok().and_then(|element| fields.get(&element)) else {
                     return true;
                 };
                 if set::is_member(node) {
                     return false;
                 }
                 if let Value::Object(below) = node {
-                    remove(form, item, below);
+                    remove(topology, item, below);
                 }
                 true
             });

@@ -47,12 +47,12 @@ pub fn with_path(mut set: Set, path: &str) -> Set {
         Value::Object(node)
     });
     if let Value::Object(nodes) = nodes {
-        unite(&mut set, &nodes);
+        union_with(&mut set, &nodes);
     }
     set
 }
 
-pub fn unite(set: &mut Set, other: &Set) {
+pub fn union_with(set: &mut Set, other: &Set) {
     for (element, theirs) in other {
         match set.get_mut(element) {
             None => {
@@ -61,7 +61,7 @@ pub fn unite(set: &mut Set, other: &Set) {
             Some(ours) if element != ITSELF => {
                 let is_member = is_member(ours) || is_member(theirs);
                 if let (Value::Object(ours), Some(theirs)) = (&mut *ours, below(theirs)) {
-                    unite(ours, theirs);
+                    union_with(ours, theirs);
                 }
                 if is_member && let Value::Object(ours) = ours {
                     mark(ours);
@@ -150,11 +150,11 @@ mod tests {
     }
 
     #[test]
-    fn sets_are_united_cut_and_reduced() {
+    fn union_intersection_and_difference() {
         let a = set(json!({"f:a": {".": {}, "f:b": {}}, "f:c": {"f:d": {}}}));
         let b = set(json!({"f:a": {}, "f:c": {"f:d": {}, "f:e": {}}}));
         let mut united = a.clone();
-        unite(&mut united, &b);
+        union_with(&mut united, &b);
         assert_eq!(Value::Object(united), json!({"f:a": {".": {}, "f:b": {}}, "f:c": {"f:d": {}, "f:e": {}}}));
         assert_eq!(Value::Object(intersection(&a, &b)), json!({"f:a": {}, "f:c": {"f:d": {}}}));
         let mut left = a.clone();
@@ -166,12 +166,12 @@ mod tests {
     }
 
     #[test]
-    fn a_field_stays_a_member_when_all_below_it_goes() {
+    fn a_member_survives_removal_of_its_children() {
         let mut a = set(json!({"f:a": {".": {}, "f:b": {}}}));
         subtract(&mut a, &set(json!({"f:a": {"f:b": {}}})));
         assert_eq!(Value::Object(a), json!({"f:a": {}}));
         let mut a = set(json!({"f:a": {}}));
-        unite(&mut a, &set(json!({"f:a": {"f:b": {}}})));
+        union_with(&mut a, &set(json!({"f:a": {"f:b": {}}})));
         assert_eq!(Value::Object(a), json!({"f:a": {".": {}, "f:b": {}}}));
     }
 

@@ -32,8 +32,8 @@ impl Cluster {
         object
     }
 
-    fn apply(&self, manager: &str, live: Option<&Value>, wanted: &Value, force: bool) -> Result<Value, ApplyError> {
-        let mut object = apply(&self.write(manager, "2026-01-02T00:00:00Z"), live, wanted, force)?;
+    fn apply(&self, manager: &str, live: Option<&Value>, config: &Value, force: bool) -> Result<Value, ApplyError> {
+        let mut object = apply(&self.write(manager, "2026-01-02T00:00:00Z"), live, config, force)?;
         object["metadata"]["uid"] = "1".into();
         Ok(object)
     }
@@ -83,7 +83,7 @@ fn a_create_owns_what_it_sets() {
 }
 
 #[test]
-fn an_update_moves_what_it_changes() {
+fn an_update_takes_ownership_of_changed_fields() {
     let cluster = Cluster::new();
     let live = cluster.create("a", deployment(json!({"replicas": 1, "paused": true})));
     let mut new = live.clone();
@@ -100,7 +100,7 @@ fn an_update_moves_what_it_changes() {
 }
 
 #[test]
-fn an_apply_conflicts_takes_over_and_drops_what_it_leaves_out() {
+fn apply_conflicts_forces_and_prunes() {
     let cluster = Cluster::new();
     let first = deployment(
         json!({"replicas": 1, "minReadySeconds": 5, "template": {"spec": {"containers": [{"name": "c", "image": "i"}, {"name": "d"}]}}}),
@@ -161,25 +161,25 @@ fn kubectl_may_change_what_it_applied_on_the_client_side() {
     let mut object = last.clone();
     object["metadata"]["annotations"] = json!({LAST_APPLIED: last.to_string()});
     let live = cluster.create("kubectl-client-side-apply", object);
-    let wanted = deployment(json!({"replicas": 2}));
-    assert!(cluster.apply("other", Some(&live), &wanted, false).is_err());
-    let applied = cluster.apply("kubectl", Some(&live), &wanted, false).unwrap();
+    let config = deployment(json!({"replicas": 2}));
+    assert!(cluster.apply("other", Some(&live), &config, false).is_err());
+    let applied = cluster.apply("kubectl", Some(&live), &config, false).unwrap();
     assert_eq!(applied["spec"]["replicas"], 2);
-    assert_eq!(applied.annotation(LAST_APPLIED), Some((wanted.to_string() + "\n").as_str()));
+    assert_eq!(applied.annotation(LAST_APPLIED), Some((config.to_string() + "\n").as_str()));
 }
 
 #[test]
 fn applying_the_same_again_changes_nothing() {
     let cluster = Cluster::new();
-    let wanted =
+    let config =
         deployment(json!({"replicas": 1, "template": {"spec": {"containers": [{"name": "b"}, {"name": "a"}]}}}));
-    let live = cluster.apply("a", None, &wanted, false).unwrap();
-    let again = apply(&cluster.write("a", "2027-01-01T00:00:00Z"), Some(&live), &wanted, false).unwrap();
+    let live = cluster.apply("a", None, &config, false).unwrap();
+    let again = apply(&cluster.write("a", "2027-01-01T00:00:00Z"), Some(&live), &config, false).unwrap();
     assert_eq!(again, live);
 }
 
 #[test]
-fn times_alone_are_no_change() {
+fn timestamp_only_changes_are_reverted() {
     let cluster = Cluster::new();
     let live = cluster.create("a", deployment(json!({"replicas": 1})));
     let mut new = live.clone();
@@ -194,7 +194,7 @@ fn times_alone_are_no_change() {
 }
 
 #[test]
-fn the_oldest_of_many_updaters_are_put_together() {
+fn the_oldest_update_managers_are_merged() {
     let cluster = Cluster::new();
     let mut live = cluster.create("m0", deployment(json!({"replicas": 0})));
     for at in 1..12 {
@@ -212,7 +212,7 @@ fn the_oldest_of_many_updaters_are_put_together() {
 }
 
 #[test]
-fn what_does_not_fit_the_type_is_refused() {
+fn schema_violations_are_rejected() {
     let cluster = Cluster::new();
     let text = |object: Value| cluster.apply("a", None, &object, false).unwrap_err().to_string();
     assert_eq!(

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::form::{element_of, shown};
+use super::topology::{display_element, path_element};
 use super::{ApplyError, Write};
 use crate::types::{List, ListKind, Shape, Type};
 use crate::validate::go_text;
@@ -12,14 +12,14 @@ use crate::{Object, ObjectExt};
 
 /// Refuses unknown fields, wrong types and items that are there twice.
 pub fn verify(write: &Write<'_>, object: &Object) -> Result<(), ApplyError> {
-    let mut faults: Vec<String> = Vec::new();
-    verify_fields(write.schema, object, "", &mut faults);
-    if faults.is_empty() {
+    let mut errors: Vec<String> = Vec::new();
+    verify_fields(write.schema, object, "", &mut errors);
+    if errors.is_empty() {
         return Ok(());
     }
-    let text = match faults.as_slice() {
-        [fault] => fault.clone(),
-        _ => format!("errors:\n  {}", faults.join("\n  ")),
+    let text = match errors.as_slice() {
+        [error] => error.clone(),
+        _ => format!("errors:\n  {}", errors.join("\n  ")),
     };
     let slash = if write.api_version.contains('/') { "" } else { "/" };
     Err(ApplyError::Failed(format!(
@@ -46,7 +46,7 @@ fn has_keys_within(shape: &Shape, value: &Value) -> bool {
         (Shape::List(list), Value::Array(items)) => items.iter().all(|item| {
             let has_key = match &list.kind {
                 ListKind::Map(keys) => {
-                    keys.iter().any(|key| item.get(&**key).is_some()) || element_of(list, item).is_ok()
+                    keys.iter().any(|key| item.get(&**key).is_some()) || path_element(list, item).is_ok()
                 }
                 ListKind::Atomic | ListKind::Set => true,
             };
@@ -56,7 +56,7 @@ fn has_keys_within(shape: &Shape, value: &Value) -> bool {
     }
 }
 
-fn fault(path: &str, why: &str) -> String {
+fn error_at(path: &str, why: &str) -> String {
     if path.is_empty() { why.to_owned() } else { format!("{path}: {why}") }
 }
 
@@ -65,35 +65,35 @@ fn found(value: &Value) -> String {
     format!("&{{{}}}", go_text(value))
 }
 
-fn verify_fields(of: &Type, value: &Value, path: &str, faults: &mut Vec<String>) {
+fn verify_fields(of: &Type, value: &Value, path: &str, errors: &mut Vec<String>) {
     let fields = match value {
         Value::Object(fields) => fields,
         Value::Null => return,
-        _ => return faults.push(fault(path, &format!("expected map, got {}", found(value)))),
+        _ => return errors.push(error_at(path, &format!("expected map, got {}", found(value)))),
     };
     for (name, value) in fields {
         let path = format!("{path}.{name}");
         match of.field(name) {
-            Some(field) => verify_value(&field.shape, value, &path, faults),
+            Some(field) => verify_value(&field.shape, value, &path, errors),
             None if of.keeps_unknown || of.fields.is_empty() => {}
-            None => return faults.push(fault(&path, "field not declared in schema")),
+            None => return errors.push(error_at(&path, "field not declared in schema")),
         }
     }
 }
 
-fn verify_value(shape: &Shape, value: &Value, path: &str, faults: &mut Vec<String>) {
+fn verify_value(shape: &Shape, value: &Value, path: &str, errors: &mut Vec<String>) {
     if value.is_null() {
         return;
     }
     let wrong = match shape {
-        Shape::Struct(of) => return verify_fields(of, value, path, faults),
-        Shape::List(list) => return verify_items(list, value, path, faults),
+        Shape::Struct(of) => return verify_fields(of, value, path, errors),
+        Shape::List(list) => return verify_items(list, value, path, errors),
         Shape::Map(map) => {
             let Some(values) = value.as_object() else {
-                return faults.push(fault(path, &format!("expected map, got {}", found(value))));
+                return errors.push(error_at(path, &format!("expected map, got {}", found(value))));
             };
             for (name, value) in values {
-                verify_value(&map.values, value, &format!("{path}.{name}"), faults);
+                verify_value(&map.values, value, &format!("{path}.{name}"), errors);
             }
             return;
         }
@@ -122,28 +122,28 @@ fn verify_value(shape: &Shape, value: &Value, path: &str, faults: &mut Vec<Strin
         }
         _ => return,
     };
-    faults.push(fault(path, &wrong));
+    errors.push(error_at(path, &wrong));
 }
 
-fn verify_items(list: &List, value: &Value, path: &str, faults: &mut Vec<String>) {
+fn verify_items(list: &List, value: &Value, path: &str, errors: &mut Vec<String>) {
     let Some(items) = value.as_array() else {
-        return faults.push(fault(path, &format!("expected list, got {}", found(value))));
+        return errors.push(error_at(path, &format!("expected list, got {}", found(value))));
     };
     let mut seen: HashSet<String> = HashSet::new();
     for (at, item) in items.iter().enumerate() {
         let place = if list.kind == ListKind::Atomic {
             format!("[{at}]")
         } else {
-            let element = match element_of(list, item) {
+            let element = match path_element(list, item) {
                 Ok(element) => element,
-                Err(why) => return faults.push(fault(path, &format!("element {at}: {why}"))),
+                Err(why) => return errors.push(error_at(path, &format!("element {at}: {why}"))),
             };
-            let place = shown(&element);
+            let place = display_element(&element);
             if !seen.insert(element) {
-                faults.push(fault(path, &format!("duplicate entries for key {place}")));
+                errors.push(error_at(path, &format!("duplicate entries for key {place}")));
             }
             place
         };
-        verify_value(&list.items, item, &format!("{path}{place}"), faults);
+        verify_value(&list.items, item, &format!("{path}{place}"), errors);
     }
 }

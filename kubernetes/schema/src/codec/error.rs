@@ -40,8 +40,8 @@ impl DecodeError {
     }
 
     /// Unknown or doubled fields where they are forbidden.
-    pub(super) fn strict(object: &Value, complaints: Vec<String>) -> DecodeError {
-        let text = format!("strict decoding error: {}", joined(&complaints));
+    pub(super) fn strict(object: &Value, strict_errors: Vec<String>) -> DecodeError {
+        let text = format!("strict decoding error: {}", joined(&strict_errors));
         unfit(object.text("/kind"), object.text("/apiVersion"), text)
     }
 
@@ -63,8 +63,9 @@ impl DecodeError {
 }
 
 /// Complaints as one text. Those about lines of YAML come first, and stand together.
-pub fn joined(complaints: &[String]) -> String {
-    let (lines, others) = complaints.split_at(complaints.iter().take_while(|text| text.starts_with("line ")).count());
+pub fn joined(strict_errors: &[String]) -> String {
+    let (lines, others) =
+        strict_errors.split_at(strict_errors.iter().take_while(|text| text.starts_with("line ")).count());
     let lines = (!lines.is_empty()).then(|| format!("yaml: unmarshal errors:\n  {}", lines.join("\n  ")));
     lines.iter().chain(others).map(String::as_str).collect::<Vec<&str>>().join(", ")
 }

@@ -58,7 +58,7 @@ pub(super) fn duration<'t>(text: &str) -> Result<Cow<'t, str>, TimeError> {
 }
 
 /// Go's layout in pieces: the text of the piece, its digits (0: the piece itself stands there), its name, its largest value.
-const PIECES: [(&str, usize, &str, u32); 11] = [
+const LAYOUT: [(&str, usize, &str, u32); 11] = [
     ("2006", 4, "year", 9999),
     ("-", 0, "", 0),
     ("01", 2, "month", 12),
@@ -83,7 +83,7 @@ fn parse_error(text: &str, is_micro: bool) -> TimeError {
         element,
     };
     let mut rest = text;
-    for (piece, digits, name, most) in PIECES {
+    for (piece, digits, name, most) in LAYOUT {
         if digits == 0 {
             let Some(next) = rest.strip_prefix(piece) else { return cannot(rest, piece) };
             rest = next;

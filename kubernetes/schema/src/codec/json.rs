@@ -1,8 +1,8 @@
 //! Reads JSON by the table, as Go's json package reads it into a struct: names are case-sensitive, `null` is "not set", the
 //! first value of a wrong type is reported once all has been read.
 
-mod parts;
 mod path;
+mod tokens;
 
 use std::sync::LazyLock;
 
@@ -12,11 +12,11 @@ use super::error::DecodeError;
 use super::{empty, gotime};
 use crate::quantity::Quantity;
 use crate::types::{Shape, Type, TypeRef, builtin};
-use parts::base64_of;
 use path::{Path, go_type};
+use tokens::base64_of;
 
 /// Go remembers no more complaints about unknown and doubled fields.
-const COMPLAINTS_MAX: usize = 100;
+const STRICT_ERRORS_MAX: usize = 100;
 
 /// An object of this type, and the complaints about unknown and doubled fields if they are wanted.
 pub(super) fn read(bytes: &[u8], of: &Type, is_strict: bool) -> Result<(Value, Vec<String>), DecodeError> {
@@ -25,8 +25,8 @@ pub(super) fn read(bytes: &[u8], of: &Type, is_strict: bool) -> Result<(Value, V
         Some(b'{') => reader.object(of, &Path::Top).map(Value::Object),
         _ => Err(Stop::Syntax),
     });
-    match (read, reader.wrong) {
-        (Ok(value), None) => Ok((value, reader.complaints)),
+    match (read, reader.type_error) {
+        (Ok(value), None) => Ok((value, reader.strict_errors)),
         (Ok(_), Some(text)) | (Err(Stop::Value(text)), _) => Err(DecodeError::of_json(bytes, Some(of), text)),
         (Err(Stop::Syntax), _) => Err(DecodeError::of_json(bytes, Some(of), String::new())),
     }
@@ -37,7 +37,7 @@ pub(super) fn read_untyped(bytes: &[u8], is_strict: bool) -> Result<(Value, Vec<
     let mut reader = Reader::new(bytes, is_strict);
     reader.is_untyped = true;
     match reader.whole(|reader| reader.any(&Path::Top)) {
-        Ok(value @ Value::Object(_)) => Ok((value, reader.complaints)),
+        Ok(value @ Value::Object(_)) => Ok((value, reader.strict_errors)),
         Ok(_) => Err(DecodeError::of_json(bytes, None, "json: cannot unmarshal into an object".to_owned())),
         Err(Stop::Value(text)) => Err(DecodeError::of_json(bytes, None, text)),
         Err(Stop::Syntax) => Err(DecodeError::of_json(bytes, None, String::new())),
@@ -65,13 +65,13 @@ struct Reader<'a> {
     /// All of it is read without a type, so doubled fields are reported at any depth.
     is_untyped: bool,
     /// The first value of a wrong type.
-    wrong: Option<String>,
-    complaints: Vec<String>,
+    type_error: Option<String>,
+    strict_errors: Vec<String>,
 }
 
 impl<'a> Reader<'a> {
     fn new(bytes: &'a [u8], is_strict: bool) -> Reader<'a> {
-        Reader { bytes, at: 0, depth: 0, is_strict, is_untyped: false, wrong: None, complaints: Vec::new() }
+        Reader { bytes, at: 0, depth: 0, is_strict, is_untyped: false, type_error: None, strict_errors: Vec::new() }
     }
 
     fn whole(&mut self, read: impl FnOnce(&mut Self) -> Result<Value, Stop>) -> Result<Value, Stop> {
@@ -82,15 +82,15 @@ impl<'a> Reader<'a> {
     }
 
     /// Keeps a complaint about the field `key` of the object at `path`.
-    fn complain(&mut self, what: &str, path: &Path<'_>, key: &str) {
-        if !self.is_strict || self.complaints.len() >= COMPLAINTS_MAX {
+    fn add_strict_error(&mut self, what: &str, path: &Path<'_>, key: &str) {
+        if !self.is_strict || self.strict_errors.len() >= STRICT_ERRORS_MAX {
             return;
         }
         let mut place = String::new();
         path.write_key(key, &mut place);
-        let complaint = format!("{what} field {place:?}");
-        if !self.complaints.contains(&complaint) {
-            self.complaints.push(complaint);
+        let strict_error = format!("{what} field {place:?}");
+        if !self.strict_errors.contains(&strict_error) {
+            self.strict_errors.push(strict_error);
         }
     }
 
@@ -110,18 +110,18 @@ impl<'a> Reader<'a> {
                 guess = position + 1;
                 let field = &of.fields[position];
                 let bit = 1u64.checked_shl(u32::try_from(position).unwrap_or(u32::MAX)).unwrap_or(0);
-                let is_doubled = seen & bit != 0 || (bit == 0 && map.contains_key(key.as_ref()));
+                let is_duplicate = seen & bit != 0 || (bit == 0 && map.contains_key(key.as_ref()));
                 seen |= bit;
-                if is_doubled {
+                if is_duplicate {
                     map.remove(key.as_ref());
-                    self.complain("duplicate", path, &key);
+                    self.add_strict_error("duplicate", path, &key);
                 }
                 let value = self.value(&field.shape, &Path::Field(path, of, field))?;
                 if let Some(value) = value.filter(|value| !empty::is_unset(field, value)) {
                     map.insert(key.into_owned(), value);
                 }
             } else {
-                self.complain("unknown", path, &key);
+                self.add_strict_error("unknown", path, &key);
                 let value = self.any(&Path::Key(path, &key))?;
                 if of.keeps_unknown {
                     map.insert(key.into_owned(), value);
@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
     fn value(&mut self, shape: &Shape, path: &Path<'_>) -> Result<Option<Value>, Stop> {
         let first = self.peek().ok_or(Stop::Syntax)?;
         if first == b'n' {
-            self.word("null")?;
+            self.literal("null")?;
             return Ok(None);
         }
         Ok(Some(match (shape, first) {
@@ -158,7 +158,7 @@ impl<'a> Reader<'a> {
                 match base64_of(text) {
                     Ok(text) => Value::String(text.into_owned()),
                     Err(error) => {
-                        self.wrong.get_or_insert_with(|| error.to_string());
+                        self.type_error.get_or_insert_with(|| error.to_string());
                         return Ok(None);
                     }
                 }
@@ -200,12 +200,12 @@ impl<'a> Reader<'a> {
             _ => "number",
         };
         self.any(&Path::Top)?;
-        self.unfit(found, shape, path);
+        self.record_type_error(found, shape, path);
         Ok(())
     }
 
-    fn unfit(&mut self, found: &str, shape: &Shape, path: &Path<'_>) {
-        if self.wrong.is_none() {
+    fn record_type_error(&mut self, found: &str, shape: &Shape, path: &Path<'_>) {
+        if self.type_error.is_none() {
             let mut fields = String::new();
             let of = path.write_go(&mut fields);
             let (owner, field) = match path {
@@ -217,14 +217,14 @@ impl<'a> Reader<'a> {
                 _ => None,
             };
             let go = go.unwrap_or_else(|| go_type(shape, field));
-            self.wrong =
+            self.type_error =
                 Some(format!("json: cannot unmarshal {found} into Go struct field {owner}{fields} of type {go}"));
         }
     }
 
     fn boolean(&mut self) -> Result<Value, Stop> {
         let is_true = self.peek() == Some(b't');
-        self.word(if is_true { "true" } else { "false" })?;
+        self.literal(if is_true { "true" } else { "false" })?;
         Ok(Value::Bool(is_true))
     }
 
@@ -250,7 +250,7 @@ impl<'a> Reader<'a> {
                 _ => empty::of_shape(values),
             });
             if self.is_strict && map.contains_key(key.as_ref()) {
-                self.complain("duplicate", path, &key);
+                self.add_strict_error("duplicate", path, &key);
             }
             map.insert(key.into_owned(), value);
             more = self.next(b'}')?;
@@ -278,7 +278,7 @@ impl<'a> Reader<'a> {
             _ => text.parse().ok().and_then(super::double),
         };
         if read.is_none() {
-            self.unfit(&format!("number {text}"), shape, path);
+            self.record_type_error(&format!("number {text}"), shape, path);
         }
         Ok(read.map(Value::Number))
     }
@@ -294,7 +294,7 @@ impl<'a> Reader<'a> {
                     let key = self.key()?;
                     let value = self.any(&Path::Key(path, &key))?;
                     if self.is_untyped && self.is_strict && map.contains_key(key.as_ref()) {
-                        self.complain("duplicate", path, &key);
+                        self.add_strict_error("duplicate", path, &key);
                     }
                     map.insert(key.into_owned(), value);
                     more = self.next(b'}')?;
@@ -312,7 +312,7 @@ impl<'a> Reader<'a> {
             }
             b't' | b'f' => self.boolean()?,
             b'n' => {
-                self.word("null")?;
+                self.literal("null")?;
                 Value::Null
             }
             _ => {
@@ -343,14 +343,14 @@ mod tests {
     }
 
     #[test]
-    fn values_become_what_a_server_shows() {
-        let (pod, complaints) = read_pod(
+    fn decoded_values_are_normalized() {
+        let (pod, strict_errors) = read_pod(
             r#"{"metadata":{"name":"a","creationTimestamp":null,"labels":{},"deletionTimestamp":"2026-01-02T03:04:05.5+01:00"},
                 "spec":{"hostNetwork":false,"containers":[{"name":"c","command":null,"resources":{"limits":{"cpu":1.50,"memory":"1024Mi"}},
                 "livenessProbe":{"httpGet":{"port":"http"},"initialDelaySeconds":0}}]}}"#,
         )
         .unwrap();
-        assert_eq!(complaints, Vec::<String>::new());
+        assert_eq!(strict_errors, Vec::<String>::new());
         assert_eq!(
             pod,
             json!({
@@ -366,13 +366,13 @@ mod tests {
     }
 
     #[test]
-    fn unknown_and_doubled_fields_are_named_with_their_place() {
-        let (_, complaints) = read_pod(
+    fn unknown_and_duplicate_fields_are_reported_with_paths() {
+        let (_, strict_errors) = read_pod(
             r#"{"foo":1,"metadata":{"labels":{"a":"1","a":"2"}},"spec":{"containers":[{"name":"a","nam":"b","name":"c"}]},"Spec":{}}"#,
         )
         .unwrap();
         assert_eq!(
-            complaints,
+            strict_errors,
             [
                 r#"unknown field "foo""#,
                 r#"duplicate field "metadata.labels.a""#,
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_has_an_end() {
+    fn nesting_depth_is_limited() {
         let deep = |levels: usize| format!("{{\"a\":{}{}}}", "[".repeat(levels), "]".repeat(levels));
         assert!(read_untyped(deep(MAX_DEPTH - 1).as_bytes(), true).is_ok());
         let error = read_untyped(deep(MAX_DEPTH).as_bytes(), true).unwrap_err().to_string();

@@ -68,7 +68,7 @@ pub struct Decoded {
 /// Reads an object of this type. A missing `kind` or `apiVersion` is filled in.
 pub fn decode(bytes: &[u8], of: &Type, encoding: Encoding, strictness: Strictness) -> Result<Decoded, DecodeError> {
     let is_strict = strictness != Strictness::Ignore;
-    let (mut object, complaints) = match encoding {
+    let (mut object, strict_errors) = match encoding {
         Encoding::Json => json::read(bytes, of, is_strict)?,
         Encoding::Yaml => yaml::read(bytes, of, is_strict)?,
         Encoding::Protobuf => (protobuf::read(bytes, of)?, Vec::new()),
@@ -83,25 +83,25 @@ pub fn decode(bytes: &[u8], of: &Type, encoding: Encoding, strictness: Strictnes
             }
         }
     }
-    finish(object, complaints, strictness)
+    finish(object, strict_errors, strictness)
 }
 
 /// Reads any JSON or YAML object, as custom resources and apply patches come in: nothing is dropped but doubled fields.
 pub fn decode_untyped(bytes: &[u8], encoding: Encoding, strictness: Strictness) -> Result<Decoded, DecodeError> {
     let is_strict = strictness != Strictness::Ignore;
-    let (object, complaints) = match encoding {
+    let (object, strict_errors) = match encoding {
         Encoding::Json => json::read_untyped(bytes, is_strict)?,
         Encoding::Yaml => yaml::read_untyped(bytes, is_strict)?,
         Encoding::Protobuf => return Err(DecodeError::NotProtobuf),
     };
-    finish(object, complaints, strictness)
+    finish(object, strict_errors, strictness)
 }
 
-fn finish(object: Object, complaints: Vec<String>, strictness: Strictness) -> Result<Decoded, DecodeError> {
-    if strictness == Strictness::Strict && !complaints.is_empty() {
-        return Err(DecodeError::strict(&object, complaints));
+fn finish(object: Object, strict_errors: Vec<String>, strictness: Strictness) -> Result<Decoded, DecodeError> {
+    if strictness == Strictness::Strict && !strict_errors.is_empty() {
+        return Err(DecodeError::strict(&object, strict_errors));
     }
-    Ok(Decoded { object, warnings: complaints })
+    Ok(Decoded { object, warnings: strict_errors })
 }
 
 /// A whole number is written without a fraction. It must be equal to what is read back, or every update would be a change.

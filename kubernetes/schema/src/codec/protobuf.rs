@@ -31,7 +31,7 @@ const VARINT_BYTES_MAX: usize = 10;
 
 /// Encodes an object as a complete protobuf body.
 pub fn encode_protobuf(object: &Value, of: &Type) -> Vec<u8> {
-    let mut out = Backwards::with_capacity(1024);
+    let mut out = ReverseBuffer::with_capacity(1024);
     let empty = Map::new();
     envelope_to(&mut out, object.text("/apiVersion"), object.text("/kind"), |out| {
         message_to(out, object.as_object().unwrap_or(&empty), of);
@@ -41,14 +41,14 @@ pub fn encode_protobuf(object: &Value, of: &Type) -> Vec<u8> {
 
 /// Encodes an object as one entry of the `items` field of a list message.
 pub fn encode_protobuf_item(object: &Value, of: &Type) -> Vec<u8> {
-    let mut out = Backwards::with_capacity(2048);
+    let mut out = ReverseBuffer::with_capacity(2048);
     out.field(2, |out| message_to(out, object.as_object().unwrap_or(&Map::new()), of));
     out.finish()
 }
 
 /// Returns the parts of a list body that precede and follow `bytes` bytes of encoded items. `list` has no items.
 pub fn around_protobuf_items(list: &Value, of: &Type, bytes: usize) -> (Vec<u8>, Vec<u8>) {
-    let (mut before, mut after) = (Backwards::with_capacity(256), Backwards::with_capacity(4));
+    let (mut before, mut after) = (ReverseBuffer::with_capacity(256), ReverseBuffer::with_capacity(4));
     message_to(&mut before, list.as_object().unwrap_or(&Map::new()), of);
     before.varint((before.bytes.len() - before.start + bytes) as u64);
     before.tag(2, BYTES);
@@ -59,31 +59,31 @@ pub fn around_protobuf_items(list: &Value, of: &Type, bytes: usize) -> (Vec<u8>,
 
 /// Wraps an encoded message in the `runtime.Unknown` envelope.
 pub fn encode_protobuf_unknown(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
-    let mut out = Backwards::with_capacity(message.len() + 64);
+    let mut out = ReverseBuffer::with_capacity(message.len() + 64);
     envelope_to(&mut out, api_version, kind, |out| out.put(message));
     out.finish()
 }
 
 /// Encodes a `WatchEvent` for one frame. `object` is the object's complete body, including `k8s\0`.
 pub fn encode_watch_event(kind: &str, object: &[u8]) -> Vec<u8> {
-    let mut out = Backwards::with_capacity(object.len() + 32);
+    let mut out = ReverseBuffer::with_capacity(object.len() + 32);
     out.field(2, |out| out.field(1, |out| out.put(object)));
     out.text(1, kind);
     out.finish()
 }
 
-fn envelope_to(out: &mut Backwards, api_version: &str, kind: &str, write: impl FnOnce(&mut Backwards)) {
+fn envelope_to(out: &mut ReverseBuffer, api_version: &str, kind: &str, write: impl FnOnce(&mut ReverseBuffer)) {
     tail_to(out);
     out.field(2, write);
     head_to(out, api_version, kind);
 }
 
-fn tail_to(out: &mut Backwards) {
+fn tail_to(out: &mut ReverseBuffer) {
     out.text(4, "");
     out.text(3, "");
 }
 
-fn head_to(out: &mut Backwards, api_version: &str, kind: &str) {
+fn head_to(out: &mut ReverseBuffer, api_version: &str, kind: &str) {
     out.field(1, |out| {
         out.text(2, kind);
         out.text(1, api_version);
@@ -92,15 +92,15 @@ fn head_to(out: &mut Backwards, api_version: &str, kind: &str) {
 }
 
 /// A buffer that is filled from back to front.
-struct Backwards {
+struct ReverseBuffer {
     bytes: Vec<u8>,
     /// The offset of the first written byte.
     start: usize,
 }
 
-impl Backwards {
-    fn with_capacity(size: usize) -> Backwards {
-        Backwards { bytes: vec![0; size], start: size }
+impl ReverseBuffer {
+    fn with_capacity(size: usize) -> ReverseBuffer {
+        ReverseBuffer { bytes: vec![0; size], start: size }
     }
 
     fn put(&mut self, bytes: &[u8]) {
@@ -128,7 +128,7 @@ impl Backwards {
     }
 
     /// Writes a length-delimited field.
-    fn field(&mut self, number: u32, write: impl FnOnce(&mut Backwards)) {
+    fn field(&mut self, number: u32, write: impl FnOnce(&mut ReverseBuffer)) {
         let end = self.bytes.len() - self.start;
         write(self);
         let length = self.bytes.len() - self.start - end;
@@ -153,7 +153,7 @@ impl Backwards {
     }
 }
 
-fn message_to(out: &mut Backwards, map: &Map<String, Value>, of: &Type) {
+fn message_to(out: &mut ReverseBuffer, map: &Map<String, Value>, of: &Type) {
     for (number, member) in of.by_number().iter().rev() {
         match member {
             Member::Embedded(at) => {
@@ -168,7 +168,7 @@ fn message_to(out: &mut Backwards, map: &Map<String, Value>, of: &Type) {
     }
 }
 
-fn field_to(out: &mut Backwards, value: &Value, field: &Field) {
+fn field_to(out: &mut ReverseBuffer, value: &Value, field: &Field) {
     match (&field.shape, value) {
         (Shape::List(list), _) => {
             for item in value.as_array().into_iter().flatten().rev() {
@@ -190,7 +190,7 @@ fn field_to(out: &mut Backwards, value: &Value, field: &Field) {
 }
 
 /// Writes one tagged value. `null` is written as the zero value.
-fn value_to(out: &mut Backwards, number: u32, value: &Value, shape: &Shape) {
+fn value_to(out: &mut ReverseBuffer, number: u32, value: &Value, shape: &Shape) {
     match shape {
         Shape::String => out.text(number, value.as_str().unwrap_or("")),
         Shape::Bool => out.number(number, i64::from(value.as_bool().unwrap_or(false))),
@@ -208,7 +208,7 @@ fn value_to(out: &mut Backwards, number: u32, value: &Value, shape: &Shape) {
 }
 
 /// Writes the content of a value that is encoded as a message.
-fn inner_to(out: &mut Backwards, value: &Value, shape: &Shape) {
+fn inner_to(out: &mut ReverseBuffer, value: &Value, shape: &Shape) {
     match shape {
         Shape::Struct(of) => match value {
             Value::Object(map) => message_to(out, map, of),

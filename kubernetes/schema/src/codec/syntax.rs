@@ -120,18 +120,18 @@ impl Scan<'_> {
     fn scalar(&mut self, first: u8) -> Result<(), SyntaxError> {
         match first {
             b'"' => self.string(),
-            b't' => self.word("true"),
-            b'f' => self.word("false"),
-            b'n' => self.word("null"),
+            b't' => self.literal("true"),
+            b'f' => self.literal("false"),
+            b'n' => self.literal("null"),
             b'-' | b'0'..=b'9' => self.number(),
             _ => Err(self.invalid("looking for beginning of value")),
         }
     }
 
-    fn word(&mut self, word: &str) -> Result<(), SyntaxError> {
-        for letter in word.chars() {
+    fn literal(&mut self, literal: &str) -> Result<(), SyntaxError> {
+        for letter in literal.chars() {
             if self.bytes.get(self.at).copied() != u8::try_from(letter).ok() {
-                return Err(self.invalid(&format!("in literal {word} (expecting '{letter}')")));
+                return Err(self.invalid(&format!("in literal {literal} (expecting '{letter}')")));
             }
             self.at += 1;
         }

@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_stand_in_the_order_of_the_type() {
+    fn fields_are_written_in_declaration_order() {
         let namespace = json!({
             "apiVersion": "v1", "kind": "Namespace", "status": {}, "unknown": 1,
             "metadata": {"uid": "", "name": "<a>", "labels": {"b": "\u{2028}", "a": "\u{1}\""}, "generation": 0},

@@ -13,7 +13,7 @@ use crate::types::Type;
 /// Values in a document, those that aliases repeat included: as many as fit into a body of 3 MiB.
 const NODES_MAX: usize = 3 << 19;
 /// Doubled keys that are named.
-const DOUBLED_MAX: usize = 100;
+const DUPLICATES_MAX: usize = 100;
 
 /// The object as YAML.
 pub fn encode_yaml(object: &Value, of: &Type) -> String {
@@ -24,15 +24,15 @@ pub fn encode_yaml(object: &Value, of: &Type) -> String {
 }
 
 pub(super) fn read(bytes: &[u8], of: &Type, is_strict: bool) -> Result<(Value, Vec<String>), DecodeError> {
-    let (json, doubled) = to_json(bytes, is_strict)?;
-    let (object, complaints) = json::read(&json, of, is_strict)?;
-    Ok((object, doubled.into_iter().chain(complaints).collect()))
+    let (json, duplicates) = to_json(bytes, is_strict)?;
+    let (object, strict_errors) = json::read(&json, of, is_strict)?;
+    Ok((object, duplicates.into_iter().chain(strict_errors).collect()))
 }
 
 pub(super) fn read_untyped(bytes: &[u8], is_strict: bool) -> Result<(Value, Vec<String>), DecodeError> {
-    let (json, doubled) = to_json(bytes, is_strict)?;
-    let (object, complaints) = json::read_untyped(&json, is_strict)?;
-    Ok((object, doubled.into_iter().chain(complaints).collect()))
+    let (json, duplicates) = to_json(bytes, is_strict)?;
+    let (object, strict_errors) = json::read_untyped(&json, is_strict)?;
+    Ok((object, duplicates.into_iter().chain(strict_errors).collect()))
 }
 
 /// The same as JSON, and its doubled keys.
@@ -43,8 +43,8 @@ fn to_json(bytes: &[u8], is_strict: bool) -> Result<(Vec<u8>, Vec<String>), Deco
         json
     };
     // JSON is YAML too, and what most clients send who apply.
-    if let Ok((value, complaints)) = json::read_untyped(bytes, true)
-        && complaints.is_empty()
+    if let Ok((value, strict_errors)) = json::read_untyped(bytes, true)
+        && strict_errors.is_empty()
     {
         return Ok((written(&value), Vec::new()));
     }
@@ -68,8 +68,8 @@ fn to_json(bytes: &[u8], is_strict: bool) -> Result<(Vec<u8>, Vec<String>), Deco
     match parse(DuplicateKeyPolicy::Error) {
         Err(serde_saphyr::Error::DuplicateMappingKey { .. }) => {
             let value = parse(DuplicateKeyPolicy::LastWins).map_err(unreadable)?;
-            let doubled = if is_strict { doubled_keys(&String::from_utf8_lossy(bytes)) } else { Vec::new() };
-            Ok((written(&value), doubled))
+            let duplicates = if is_strict { duplicate_keys(&String::from_utf8_lossy(bytes)) } else { Vec::new() };
+            Ok((written(&value), duplicates))
         }
         other => Ok((written(&other.map_err(unreadable)?), Vec::new())),
     }
@@ -82,9 +82,9 @@ struct Mapping {
     is_at_value: bool,
 }
 
-fn doubled_keys(text: &str) -> Vec<String> {
+fn duplicate_keys(text: &str) -> Vec<String> {
     // `None` stands for a sequence.
-    let (mut open, mut doubled): (Vec<Option<Mapping>>, Vec<String>) = Default::default();
+    let (mut open, mut duplicates): (Vec<Option<Mapping>>, Vec<String>) = Default::default();
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         let is_node =
             matches!(event, Event::Scalar(..) | Event::Alias(..) | Event::MappingStart(..) | Event::SequenceStart(..));
@@ -92,9 +92,9 @@ fn doubled_keys(text: &str) -> Vec<String> {
             if let Event::Scalar(key, ..) = &event
                 && !mapping.is_at_value
                 && !mapping.keys.insert(key.to_string())
-                && doubled.len() < DOUBLED_MAX
+                && duplicates.len() < DUPLICATES_MAX
             {
-                doubled.push(format!("line {}: key {key:?} already set in map", span.start.line()));
+                duplicates.push(format!("line {}: key {key:?} already set in map", span.start.line()));
             }
             mapping.is_at_value = !mapping.is_at_value;
         }
@@ -105,7 +105,7 @@ fn doubled_keys(text: &str) -> Vec<String> {
             _ => {}
         }
     }
-    doubled
+    duplicates
 }
 
 #[cfg(test)]
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn yaml_that_is_none_is_refused() {
+    fn invalid_yaml_is_rejected() {
         let secret = builtin("core/v1.Secret").unwrap();
         let error = decode(b"a: [", &secret, Encoding::Yaml, Strictness::Warn).unwrap_err();
         assert!(

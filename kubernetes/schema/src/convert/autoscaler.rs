@@ -43,7 +43,7 @@ fn is_cpu_utilization(metric: &Value) -> bool {
 }
 
 /// A metric or the state of one (`is_current`) as the old version writes it.
-fn old_metric(metric: &Value, is_current: bool) -> String {
+fn metric_to_v1(metric: &Value, is_current: bool) -> String {
     let source = |name: &'static str| -> Option<String> {
         let source = metric.get(name).filter(|source| !source.is_null())?;
         // Names of the same things: a target, or its current value.
@@ -95,7 +95,7 @@ fn old_metric(metric: &Value, is_current: bool) -> String {
 }
 
 /// The other way.
-fn new_metric(metric: &Value, is_current: bool) -> Value {
+fn metric_from_v1(metric: &Value, is_current: bool) -> Value {
     let mut new = json!({"type": metric["type"]});
     for name in SOURCES {
         let Some(source) = metric.get(name).filter(|source| !source.is_null()) else { continue };
@@ -136,7 +136,7 @@ fn new_metric(metric: &Value, is_current: bool) -> Value {
 }
 
 /// The behavior as Kubernetes' internal type writes itself: capital names, nothing left out.
-fn old_behavior(behavior: &Value) -> String {
+fn behavior_to_v1(behavior: &Value) -> String {
     let null = || Some("null".to_owned());
     let rules = |name: &str| -> Option<String> {
         let Some(rules) = behavior.get(name).filter(|rules| !rules.is_null()) else { return null() };
@@ -161,17 +161,17 @@ fn old_behavior(behavior: &Value) -> String {
 }
 
 /// The same document with small first letters, and without what is `null`.
-fn new_behavior(value: Value) -> Value {
+fn behavior_from_v1(value: Value) -> Value {
     match value {
         Value::Object(map) => {
             let fields = map.into_iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| {
                 let mut letters = name.chars();
                 let first = letters.next().map(|letter| letter.to_ascii_lowercase());
-                (first.into_iter().chain(letters).collect::<String>(), new_behavior(value))
+                (first.into_iter().chain(letters).collect::<String>(), behavior_from_v1(value))
             });
             Value::Object(fields.collect())
         }
-        Value::Array(items) => items.into_iter().map(new_behavior).collect(),
+        Value::Array(items) => items.into_iter().map(behavior_from_v1).collect(),
         other => other,
     }
 }
@@ -218,9 +218,9 @@ pub(super) fn to_v1(hpa: &mut Fields) {
     status.remove("conditions");
     let list = |items: Vec<String>| (!items.is_empty()).then(|| format!("[{}]", items.join(",")));
     let written = [
-        (METRICS, list(others.into_iter().map(|metric| old_metric(metric, false)).collect())),
-        (CURRENT_METRICS, list(current.into_iter().map(|metric| old_metric(metric, true)).collect())),
-        (BEHAVIOR, behavior.as_ref().map(old_behavior)),
+        (METRICS, list(others.into_iter().map(|metric| metric_to_v1(metric, false)).collect())),
+        (CURRENT_METRICS, list(current.into_iter().map(|metric| metric_to_v1(metric, true)).collect())),
+        (BEHAVIOR, behavior.as_ref().map(behavior_to_v1)),
         (CONDITIONS, list(conditions)),
     ];
     let metadata = part(hpa, "metadata");
@@ -238,7 +238,7 @@ pub(super) fn from_v1(hpa: &mut Fields) {
         (read(METRICS), read(CURRENT_METRICS), read(BEHAVIOR), read(CONDITIONS));
     let converted = |metrics: Option<&Value>, is_current: bool| -> Vec<Value> {
         let metrics = metrics.and_then(Value::as_array).into_iter().flatten();
-        metrics.map(|metric| new_metric(metric, is_current)).collect()
+        metrics.map(|metric| metric_from_v1(metric, is_current)).collect()
     };
     let cpu = |percent: Value| json!({"name": "cpu", "target": {"type": "Utilization", "averageUtilization": percent}});
     let spec = part(hpa, "spec");
@@ -249,7 +249,7 @@ pub(super) fn from_v1(hpa: &mut Fields) {
         None => {}
     }
     spec.insert("metrics".to_owned(), metrics.into());
-    if let Some(behavior) = behavior.map(new_behavior).filter(|behavior| *behavior != json!({})) {
+    if let Some(behavior) = behavior.map(behavior_from_v1).filter(|behavior| *behavior != json!({})) {
         spec.insert("behavior".to_owned(), behavior);
     }
     let status = part(hpa, "status");

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::{carry, items};
+use super::{items, move_field};
 
 const REQUEST: [&str; 7] =
     ["deviceClassName", "selectors", "allocationMode", "count", "adminAccess", "tolerations", "capacity"];
@@ -40,7 +40,7 @@ pub(super) fn from_v1beta1(object: &mut Map<String, Value>) {
     for request in requests(object) {
         let mut exactly = Map::new();
         for name in REQUEST {
-            carry(request, &mut exactly, name);
+            move_field(request, &mut exactly, name);
         }
         // An empty class is shown where alternatives have the requests.
         if exactly.values().any(|value| value != "") {
@@ -53,7 +53,7 @@ pub(super) fn to_v1beta1(object: &mut Map<String, Value>) {
     if is_slice(object) {
         for device in devices(object) {
             let mut basic = std::mem::take(device);
-            carry(&mut basic, device, "name");
+            move_field(&mut basic, device, "name");
             device.insert("basic".to_owned(), Value::Object(basic));
         }
         return;

@@ -20,7 +20,7 @@ pub(super) fn of(name: &str) -> Option<Rule> {
         ("apps", "v1", "DeploymentStrategy") => deployment_strategy,
         ("apps", "v1", "StatefulSetSpec") => stateful_set,
         ("apps", "v1", "StatefulSetUpdateStrategy") => stateful_set_strategy,
-        ("autoscaling", "v1", "HorizontalPodAutoscaler") => old_autoscaler,
+        ("autoscaling", "v1", "HorizontalPodAutoscaler") => autoscaler_v1,
         ("autoscaling", "v2", "HorizontalPodAutoscalerBehavior") => scaling_behavior,
         ("batch", "v1", "Job") => job,
         ("core", "v1", "Container" | "EphemeralContainerCommon") => container,
@@ -110,8 +110,8 @@ fn rolling_update(strategy: &mut Fields, unavailable: &Value, surge: &Value) {
 
 /// How often the template has changed had a field once, and everybody still gets it.
 fn daemon_set(set: &mut Fields, _: Time) {
-    let notes = object(object(set, "metadata"), "annotations");
-    set_if_absent(notes, "deprecated.daemonset.template.generation", "0");
+    let annotations = object(object(set, "metadata"), "annotations");
+    set_if_absent(annotations, "deprecated.daemonset.template.generation", "0");
 }
 
 fn daemon_set_strategy(strategy: &mut Fields, _: Time) {
@@ -152,7 +152,7 @@ fn scaling_behavior(behavior: &mut Fields, _: Time) {
 }
 
 /// It looks at the processor, unless an annotation has what newer versions have fields for.
-fn old_autoscaler(autoscaler: &mut Fields, _: Time) {
+fn autoscaler_v1(autoscaler: &mut Fields, _: Time) {
     let annotations = autoscaler.get("metadata").and_then(|metadata| metadata.get("annotations"));
     if annotations.and_then(|annotations| annotations.get("autoscaling.alpha.kubernetes.io/metrics")).is_none() {
         set_if_absent(object(autoscaler, "spec"), "targetCPUUtilizationPercentage", 80);
@@ -160,7 +160,7 @@ fn old_autoscaler(autoscaler: &mut Fields, _: Time) {
 }
 
 /// Labels of the template, for an object that has none itself.
-fn label_as_template(fields: &mut Fields) -> Option<Value> {
+fn default_labels_from_template(fields: &mut Fields) -> Option<Value> {
     let labels = fields.get("spec")?.pointer("/template/metadata/labels")?.clone();
     if !is_filled(object(fields, "metadata"), "labels") {
         object(fields, "metadata").insert("labels".to_owned(), labels.clone());
@@ -169,7 +169,7 @@ fn label_as_template(fields: &mut Fields) -> Option<Value> {
 }
 
 fn job(job: &mut Fields, _: Time) {
-    label_as_template(job);
+    default_labels_from_template(job);
     let spec = object(job, "spec");
     if !is_set(spec, "parallelism") {
         set_if_absent(spec, "completions", 1);
@@ -244,7 +244,7 @@ fn namespace(namespace: &mut Fields, _: Time) {
 }
 
 /// Keeps a field and the first entry of its plural alike: a singular that differs wins.
-fn alike(fields: &mut Fields, one: &str, many: &str, key: Option<&str>) {
+fn sync_singular_and_plural(fields: &mut Fields, one: &str, many: &str, key: Option<&str>) {
     let single = text(fields, one).to_owned();
     let first = fields.get(many).and_then(|all| all.get(0));
     let first = match key {
@@ -261,11 +261,11 @@ fn alike(fields: &mut Fields, one: &str, many: &str, key: Option<&str>) {
 }
 
 fn node_spec(spec: &mut Fields, _: Time) {
-    alike(spec, "podCIDR", "podCIDRs", None);
+    sync_singular_and_plural(spec, "podCIDR", "podCIDRs", None);
 }
 
 fn pod_status(status: &mut Fields, _: Time) {
-    alike(status, "podIP", "podIPs", Some("ip"));
+    sync_singular_and_plural(status, "podIP", "podIPs", Some("ip"));
 }
 
 fn node_status(status: &mut Fields, _: Time) {
@@ -286,11 +286,11 @@ fn persistent_volume(volume: &mut Fields, _: Time) {
 /// What only pods get, not the templates of pods.
 fn pod(pod: &mut Fields, _: Time) {
     let spec = object(pod, "spec");
-    let is_on_host = spec.get("hostNetwork") == Some(&Value::Bool(true));
+    let is_host_network = spec.get("hostNetwork") == Some(&Value::Bool(true));
     for list in ["containers", "initContainers"] {
         for container in spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             resources::request_limits(container);
-            let Some(container) = container.as_object_mut().filter(|_| is_on_host) else { continue };
+            let Some(container) = container.as_object_mut().filter(|_| is_host_network) else { continue };
             for port in items(container, "ports") {
                 let number = port.get("containerPort").cloned().unwrap_or_default();
                 if port.get("hostPort").and_then(Value::as_i64).unwrap_or(0) == 0 {
@@ -320,7 +320,7 @@ fn pod_spec(spec: &mut Fields, _: Time) {
 }
 
 fn replication_controller(controller: &mut Fields, _: Time) {
-    if let Some(labels) = label_as_template(controller) {
+    if let Some(labels) = default_labels_from_template(controller) {
         let spec = object(controller, "spec");
         if !is_filled(spec, "selector") {
             spec.insert("selector".to_owned(), labels);

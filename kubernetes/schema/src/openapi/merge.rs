@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_its_own_paths_come_and_nothing_is_replaced() {
+    fn merge_filters_paths_and_keeps_existing_entries() {
         let other = json!({
             "paths": {"/apis/a/v1/things": {"parameters": [{"$ref": "#/parameters/b"}]}, "/version": {}},
             "parameters": {"b": {"in": "query"}}, "definitions": {"Thing": 2, "Meta": 3},

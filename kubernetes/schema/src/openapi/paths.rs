@@ -2,18 +2,18 @@
 
 use serde_json::{Map, Value, json};
 
-use super::schemas::{capital, reference};
-use super::{Part, Served};
+use super::schemas::{capitalize, reference};
+use super::{ServedResource, ServedSubresource};
 use crate::types::{Shape, builtin};
 
 /// What can be sent and answered. kubectl chooses its kind of patch by it.
-pub(super) struct Media {
+pub(super) struct MediaTypes {
     objects: &'static [&'static str],
     streams: &'static [&'static str],
     patches: &'static [&'static str],
 }
 
-pub(super) const BUILT_IN: Media = Media {
+pub(super) const BUILT_IN: MediaTypes = MediaTypes {
     objects: &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"],
     streams: &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"],
     patches: &[
@@ -23,7 +23,7 @@ pub(super) const BUILT_IN: Media = Media {
         "application/strategic-merge-patch+json",
     ],
 };
-pub(super) const CUSTOM: Media = Media {
+pub(super) const CUSTOM: MediaTypes = MediaTypes {
     objects: &["application/json", "application/yaml"],
     streams: &[],
     patches: &["application/apply-patch+yaml", "application/json-patch+json", "application/merge-patch+json"],
@@ -81,7 +81,7 @@ fn short_group(group: &str) -> String {
     let group = if group.is_empty() { "core" } else { group.trim_end_matches(".k8s.io") };
     let mut parts = group.split('.');
     let first = parts.next().unwrap_or("").to_owned();
-    parts.fold(first, |name, part| name + &capital(part))
+    parts.fold(first, |name, part| name + &capitalize(part))
 }
 
 fn content(types: &[&str], schema: &Value) -> Value {
@@ -102,28 +102,28 @@ const CREATED: (&str, &str) = ("201", "Created");
 const ACCEPTED: (&str, &str) = ("202", "Accepted");
 
 /// Makes the operations of one group and version.
-struct Maker {
+struct OperationBuilder {
     /// `AppsV1`
     name: String,
     /// `apps_v1`
     tag: String,
-    media: Media,
+    media: MediaTypes,
 }
 
 /// Group, version and kind.
-type Kind<'a> = (&'a str, &'a str, &'a str);
+type GroupVersionKind<'a> = (&'a str, &'a str, &'a str);
 
-impl Maker {
+impl OperationBuilder {
     /// `on` is what is worked on, as the operation's name has it: `NamespacedDeployment`.
-    fn operation(&self, verb: &str, on: &str, schema: &str, (group, version, kind): Kind<'_>) -> Value {
+    fn operation(&self, verb: &str, on: &str, schema: &str, (group, version, kind): GroupVersionKind<'_>) -> Value {
         let own = reference(schema);
         let status = reference("io.k8s.apimachinery.pkg.apis.meta.v1.Status");
         let options =
             json!({"content": {"*/*": {"schema": reference("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions")}}});
         let body = json!({"required": true, "content": {"*/*": {"schema": own}}});
-        let Media { objects, streams, patches } = self.media;
+        let MediaTypes { objects, streams, patches } = self.media;
         let all = [objects, streams].concat();
-        let (name, action, names, request, answers) = match verb {
+        let (name, action, names, request, responses_by_code) = match verb {
             "get" => ("read", "get", &[][..], None, responses(&[OK], objects, &own)),
             "list" => ("list", "list", LIST, None, responses(&[OK], &all, &own)),
             "create" => ("create", "post", WRITE, Some(body), responses(&[OK, CREATED, ACCEPTED], objects, &own)),
@@ -151,7 +151,7 @@ impl Maker {
         let mut operation = json!({
             "tags": [self.tag],
             "operationId": format!("{name}{}{collection}{on}", self.name),
-            "responses": answers,
+            "responses": responses_by_code,
             "x-kubernetes-action": action,
             "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": kind},
         });
@@ -165,10 +165,10 @@ impl Maker {
     }
 
     /// What opens a connection: the options are in the query, the answer is anything.
-    fn connection(&self, method: &str, on: &str, (group, version, kind): Kind<'_>) -> Value {
+    fn connection(&self, method: &str, on: &str, (group, version, kind): GroupVersionKind<'_>) -> Value {
         json!({
             "tags": [self.tag],
-            "operationId": format!("connect{}{}{on}", self.name, capital(method)),
+            "operationId": format!("connect{}{}{on}", self.name, capitalize(method)),
             "responses": responses(&[OK], &["*/*"], &json!({"type": "string"})),
             "x-kubernetes-action": "connect",
             "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": kind},
@@ -186,18 +186,21 @@ fn method(verb: &str) -> &'static str {
     }
 }
 
-pub(super) fn of(group: &str, version: &str, served: &[Served<'_>], media: Media) -> Value {
+pub(super) fn of(group: &str, version: &str, served: &[ServedResource<'_>], media: MediaTypes) -> Value {
     let root = if group.is_empty() { format!("/api/{version}/") } else { format!("/apis/{group}/{version}/") };
     let short = short_group(group);
-    let maker =
-        Maker { name: format!("{}{}", capital(&short), capital(version)), tag: format!("{short}_{version}"), media };
+    let builder = OperationBuilder {
+        name: format!("{}{}", capitalize(&short), capitalize(version)),
+        tag: format!("{short}_{version}"),
+        media,
+    };
     let mut paths = Map::new();
     let resources = reference("io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList");
     paths.insert(
         root.clone(),
         json!({"get": {
-            "tags": [maker.tag], "description": "get available resources",
-            "operationId": format!("get{}APIResources", maker.name), "responses": responses(&[OK], maker.media.objects, &resources),
+            "tags": [builder.tag], "description": "get available resources",
+            "operationId": format!("get{}APIResources", builder.name), "responses": responses(&[OK], builder.media.objects, &resources),
         }}),
     );
     for resource in served {
@@ -214,7 +217,7 @@ pub(super) fn of(group: &str, version: &str, served: &[Served<'_>], media: Media
                 "create" | "deletecollection" => (&all, &resource.schema),
                 _ => (&one, &resource.schema),
             };
-            add(&mut paths, path, method(verb), maker.operation(verb, &on, schema, kind));
+            add(&mut paths, path, method(verb), builder.operation(verb, &on, schema, kind));
         }
         if let Some(path) = paths.get_mut(&all) {
             path["parameters"] = parameters(names).into();
@@ -225,14 +228,14 @@ pub(super) fn of(group: &str, version: &str, served: &[Served<'_>], media: Media
         }
         if resource.namespaced && resource.verbs.contains(&"list") {
             let on = format!("{}ForAllNamespaces", resource.kind);
-            let mut operation = maker.operation("list", &on, &resource.list, kind);
+            let mut operation = builder.operation("list", &on, &resource.list, kind);
             let shared = operation.as_object_mut().and_then(|operation| operation.remove("parameters"));
             let mut shared = shared.and_then(|shared| shared.as_array().cloned()).unwrap_or_default();
             shared.extend(parameters(&["pretty"]));
             paths.insert(format!("{root}{}", resource.plural), json!({"get": operation, "parameters": shared}));
         }
         for part in &resource.subresources {
-            subresource(&mut paths, &maker, &one, &on, part, &names);
+            subresource(&mut paths, &builder, &one, &on, part, &names);
         }
     }
     paths.into()
@@ -242,13 +245,20 @@ fn add(paths: &mut Map<String, Value>, path: &str, method: &str, operation: Valu
     paths.entry(path).or_insert_with(|| json!({}))[method] = operation;
 }
 
-fn subresource(paths: &mut Map<String, Value>, maker: &Maker, one: &str, on: &str, part: &Part<'_>, names: &[&str]) {
+fn subresource(
+    paths: &mut Map<String, Value>,
+    builder: &OperationBuilder,
+    one: &str,
+    on: &str,
+    part: &ServedSubresource<'_>,
+    names: &[&str],
+) {
     let path = format!("{one}/{}", part.name);
-    let on = format!("{on}{}", capital(part.name));
+    let on = format!("{on}{}", capitalize(part.name));
     let kind = (part.group, part.version, part.kind);
     if part.options.is_empty() {
         for verb in &part.verbs {
-            add(paths, &path, method(verb), maker.operation(verb, &on, &part.schema, kind));
+            add(paths, &path, method(verb), builder.operation(verb, &on, &part.schema, kind));
         }
         if let Some(path) = paths.get_mut(&path) {
             path["parameters"] = parameters(names).into();
@@ -277,7 +287,7 @@ fn subresource(paths: &mut Map<String, Value>, maker: &Maker, one: &str, on: &st
         let on = format!("{on}{}", if rest.is_empty() { "" } else { "WithPath" });
         let others = if is_proxy { &["head", "options"][..] } else { &[] };
         for method in part.verbs.iter().map(|verb| method(verb)).chain(others.iter().copied()) {
-            add(paths, &path, method, maker.connection(method, &on, kind));
+            add(paths, &path, method, builder.connection(method, &on, kind));
         }
         let mut shared = shared.clone();
         if !rest.is_empty() {

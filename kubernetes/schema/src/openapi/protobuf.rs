@@ -4,14 +4,14 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::Value;
 
 /// How a field is written.
-enum Form {
+enum FieldType {
     Text,
     Texts,
-    Flag,
-    Whole,
-    Real,
-    One(Message),
-    Many(Message),
+    Bool,
+    Int64,
+    Double,
+    Single(Message),
+    Repeated(Message),
 }
 
 #[derive(Clone, Copy)]
@@ -41,87 +41,91 @@ enum Message {
     Any,
 }
 
-type Row = (&'static str, u32, Form);
+type Row = (&'static str, u32, FieldType);
 
 const DOCUMENT: &[Row] = &[
-    ("swagger", 1, Form::Text),
-    ("info", 2, Form::One(Message::Info)),
-    ("paths", 8, Form::One(Message::Paths)),
-    ("definitions", 9, Form::One(Message::Schemas)),
-    ("security", 12, Form::Many(Message::Requirement)),
-    ("securityDefinitions", 13, Form::One(Message::SecurityDefinitions)),
+    ("swagger", 1, FieldType::Text),
+    ("info", 2, FieldType::Single(Message::Info)),
+    ("paths", 8, FieldType::Single(Message::Paths)),
+    ("definitions", 9, FieldType::Single(Message::Schemas)),
+    ("security", 12, FieldType::Repeated(Message::Requirement)),
+    ("securityDefinitions", 13, FieldType::Single(Message::SecurityDefinitions)),
 ];
-const INFO: &[Row] = &[("title", 1, Form::Text), ("version", 2, Form::Text)];
+const INFO: &[Row] = &[("title", 1, FieldType::Text), ("version", 2, FieldType::Text)];
 const PATH_ITEM: &[Row] = &[
-    ("get", 2, Form::One(Message::Operation)),
-    ("put", 3, Form::One(Message::Operation)),
-    ("post", 4, Form::One(Message::Operation)),
-    ("delete", 5, Form::One(Message::Operation)),
-    ("options", 6, Form::One(Message::Operation)),
-    ("head", 7, Form::One(Message::Operation)),
-    ("patch", 8, Form::One(Message::Operation)),
-    ("parameters", 9, Form::Many(Message::Parameter)),
+    ("get", 2, FieldType::Single(Message::Operation)),
+    ("put", 3, FieldType::Single(Message::Operation)),
+    ("post", 4, FieldType::Single(Message::Operation)),
+    ("delete", 5, FieldType::Single(Message::Operation)),
+    ("options", 6, FieldType::Single(Message::Operation)),
+    ("head", 7, FieldType::Single(Message::Operation)),
+    ("patch", 8, FieldType::Single(Message::Operation)),
+    ("parameters", 9, FieldType::Repeated(Message::Parameter)),
 ];
 const OPERATION: &[Row] = &[
-    ("tags", 1, Form::Texts),
-    ("description", 3, Form::Text),
-    ("operationId", 5, Form::Text),
-    ("produces", 6, Form::Texts),
-    ("consumes", 7, Form::Texts),
-    ("parameters", 8, Form::Many(Message::Parameter)),
-    ("responses", 9, Form::One(Message::Responses)),
-    ("schemes", 10, Form::Texts),
+    ("tags", 1, FieldType::Texts),
+    ("description", 3, FieldType::Text),
+    ("operationId", 5, FieldType::Text),
+    ("produces", 6, FieldType::Texts),
+    ("consumes", 7, FieldType::Texts),
+    ("parameters", 8, FieldType::Repeated(Message::Parameter)),
+    ("responses", 9, FieldType::Single(Message::Responses)),
+    ("schemes", 10, FieldType::Texts),
 ];
 const BODY: &[Row] = &[
-    ("description", 1, Form::Text),
-    ("name", 2, Form::Text),
-    ("in", 3, Form::Text),
-    ("required", 4, Form::Flag),
-    ("schema", 5, Form::One(Message::Schema)),
+    ("description", 1, FieldType::Text),
+    ("name", 2, FieldType::Text),
+    ("in", 3, FieldType::Text),
+    ("required", 4, FieldType::Bool),
+    ("schema", 5, FieldType::Single(Message::Schema)),
 ];
 const QUERY: &[Row] = &[
-    ("required", 1, Form::Flag),
-    ("in", 2, Form::Text),
-    ("description", 3, Form::Text),
-    ("name", 4, Form::Text),
-    ("type", 6, Form::Text),
-    ("uniqueItems", 20, Form::Flag),
+    ("required", 1, FieldType::Bool),
+    ("in", 2, FieldType::Text),
+    ("description", 3, FieldType::Text),
+    ("name", 4, FieldType::Text),
+    ("type", 6, FieldType::Text),
+    ("uniqueItems", 20, FieldType::Bool),
 ];
 const PATH: &[Row] = &[
-    ("required", 1, Form::Flag),
-    ("in", 2, Form::Text),
-    ("description", 3, Form::Text),
-    ("name", 4, Form::Text),
-    ("type", 5, Form::Text),
-    ("uniqueItems", 18, Form::Flag),
+    ("required", 1, FieldType::Bool),
+    ("in", 2, FieldType::Text),
+    ("description", 3, FieldType::Text),
+    ("name", 4, FieldType::Text),
+    ("type", 5, FieldType::Text),
+    ("uniqueItems", 18, FieldType::Bool),
 ];
-const RESPONSE: &[Row] = &[("description", 1, Form::Text), ("schema", 2, Form::One(Message::Wrapped))];
+const RESPONSE: &[Row] = &[("description", 1, FieldType::Text), ("schema", 2, FieldType::Single(Message::Wrapped))];
 const SCHEMA: &[Row] = &[
-    ("$ref", 1, Form::Text),
-    ("format", 2, Form::Text),
-    ("title", 3, Form::Text),
-    ("description", 4, Form::Text),
-    ("multipleOf", 6, Form::Real),
-    ("maximum", 7, Form::Real),
-    ("exclusiveMaximum", 8, Form::Flag),
-    ("minimum", 9, Form::Real),
-    ("exclusiveMinimum", 10, Form::Flag),
-    ("maxLength", 11, Form::Whole),
-    ("minLength", 12, Form::Whole),
-    ("pattern", 13, Form::Text),
-    ("maxItems", 14, Form::Whole),
-    ("minItems", 15, Form::Whole),
-    ("uniqueItems", 16, Form::Flag),
-    ("maxProperties", 17, Form::Whole),
-    ("minProperties", 18, Form::Whole),
-    ("required", 19, Form::Texts),
-    ("additionalProperties", 21, Form::One(Message::SchemaOrFlag)),
-    ("type", 22, Form::One(Message::Types)),
-    ("items", 23, Form::One(Message::Wrapped)),
-    ("properties", 25, Form::One(Message::Schemas)),
+    ("$ref", 1, FieldType::Text),
+    ("format", 2, FieldType::Text),
+    ("title", 3, FieldType::Text),
+    ("description", 4, FieldType::Text),
+    ("multipleOf", 6, FieldType::Double),
+    ("maximum", 7, FieldType::Double),
+    ("exclusiveMaximum", 8, FieldType::Bool),
+    ("minimum", 9, FieldType::Double),
+    ("exclusiveMinimum", 10, FieldType::Bool),
+    ("maxLength", 11, FieldType::Int64),
+    ("minLength", 12, FieldType::Int64),
+    ("pattern", 13, FieldType::Text),
+    ("maxItems", 14, FieldType::Int64),
+    ("minItems", 15, FieldType::Int64),
+    ("uniqueItems", 16, FieldType::Bool),
+    ("maxProperties", 17, FieldType::Int64),
+    ("minProperties", 18, FieldType::Int64),
+    ("required", 19, FieldType::Texts),
+    ("additionalProperties", 21, FieldType::Single(Message::SchemaOrFlag)),
+    ("type", 22, FieldType::Single(Message::Types)),
+    ("items", 23, FieldType::Single(Message::Wrapped)),
+    ("properties", 25, FieldType::Single(Message::Schemas)),
 ];
-const API_KEY: &[Row] =
-    &[("type", 1, Form::Text), ("name", 2, Form::Text), ("in", 3, Form::Text), ("description", 4, Form::Text)];
+const API_KEY: &[Row] = &[
+    ("type", 1, FieldType::Text),
+    ("name", 2, FieldType::Text),
+    ("in", 3, FieldType::Text),
+    ("description", 4, FieldType::Text),
+];
 
 /// The document, as [`v2`](super::v2) makes it, in protobuf.
 pub fn v2_protobuf(document: &Value) -> Vec<u8> {
@@ -209,22 +213,22 @@ fn fields(rows: &[Row], extensions: u32, value: &Value, out: &mut Vec<u8>) {
         let Some(value) = value.get(name) else { continue };
         let items = || value.as_array().into_iter().flatten();
         match form {
-            Form::Text => bytes(*number, value.as_str().unwrap_or("").as_bytes(), out),
-            Form::Texts => items().for_each(|item| bytes(*number, item.as_str().unwrap_or("").as_bytes(), out)),
-            Form::Flag => {
+            FieldType::Text => bytes(*number, value.as_str().unwrap_or("").as_bytes(), out),
+            FieldType::Texts => items().for_each(|item| bytes(*number, item.as_str().unwrap_or("").as_bytes(), out)),
+            FieldType::Bool => {
                 encode_key(*number, WireType::Varint, out);
                 encode_varint(u64::from(value == &Value::Bool(true)), out);
             }
-            Form::Whole => {
+            FieldType::Int64 => {
                 encode_key(*number, WireType::Varint, out);
                 encode_varint(value.as_i64().unwrap_or(0).cast_unsigned(), out);
             }
-            Form::Real => {
+            FieldType::Double => {
                 encode_key(*number, WireType::SixtyFourBit, out);
                 out.extend_from_slice(&value.as_f64().unwrap_or(0.0).to_le_bytes());
             }
-            Form::One(of) => bytes(*number, &message(*of, value), out),
-            Form::Many(of) => items().for_each(|item| bytes(*number, &message(*of, item), out)),
+            FieldType::Single(of) => bytes(*number, &message(*of, value), out),
+            FieldType::Repeated(of) => items().for_each(|item| bytes(*number, &message(*of, item), out)),
         }
     }
     for (name, value) in value.as_object().into_iter().flatten().filter(|(name, _)| name.starts_with("x-")) {
@@ -239,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_document_is_written_by_gnostics_numbers() {
+    fn a_document_uses_gnostic_field_numbers() {
         let document = json!({"swagger": "2.0", "definitions": {"a": {"type": "object", "x-b": [1]}}});
         let schema = b"\xb2\x01\x08\x0a\x06object\xfa\x01\x0c\x0a\x03x-b\x12\x05\x12\x03[1]";
         let mut expected = b"\x0a\x032.0\x4a".to_vec();

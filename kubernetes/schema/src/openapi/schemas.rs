@@ -47,7 +47,7 @@ fn schema_of(of: &Type, schemas: &mut Map<String, Value>) -> Value {
     let unions = of.unions.iter().map(|union| {
         let (discriminator, members) = union.split_once(':').unwrap_or(("", union));
         let members: Map<String, Value> =
-            members.split(',').map(|member| (member.to_owned(), capital(member).into())).collect();
+            members.split(',').map(|member| (member.to_owned(), capitalize(member).into())).collect();
         match discriminator {
             "" => json!({"fields-to-discriminateBy": members}),
             name => json!({"discriminator": name, "fields-to-discriminateBy": members}),
@@ -60,7 +60,7 @@ fn schema_of(of: &Type, schemas: &mut Map<String, Value>) -> Value {
     schema
 }
 
-pub(super) fn capital(text: &str) -> String {
+pub(super) fn capitalize(text: &str) -> String {
     let mut letters = text.chars();
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 /// Where schemas come from that no definition has made.
 const BUILT_IN: [&str; 4] =
     ["io.k8s.api.", "io.k8s.apimachinery.", "io.k8s.apiextensions-apiserver.", "io.k8s.kube-aggregator."];
-const OPEN: &str = "x-kubernetes-preserve-unknown-fields";
+const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 const KIND: &str = "x-kubernetes-group-version-kind";
 
 /// Joins the documents of all versions.
@@ -76,12 +76,12 @@ fn operation(given: &Value) -> Value {
         }
     }
     let mut produces = Vec::new();
-    for (_, answer) in operation.get_mut("responses").and_then(Value::as_object_mut).into_iter().flatten() {
-        let (schema, types) = content(answer);
-        let Some(answer) = answer.as_object_mut() else { continue };
-        answer.remove("content");
+    for (_, response) in operation.get_mut("responses").and_then(Value::as_object_mut).into_iter().flatten() {
+        let (schema, types) = content(response);
+        let Some(response) = response.as_object_mut() else { continue };
+        response.remove("content");
         if let Some(schema) = schema {
-            answer.insert("schema".to_owned(), schema);
+            response.insert("schema".to_owned(), schema);
             produces = types;
         }
     }
@@ -138,7 +138,7 @@ fn schema(given: &Value) -> Value {
 
 /// The schema of a custom resource. One that takes any field has none by name, since kubectl would take no others.
 fn whole(given: &Value) -> Value {
-    if given[OPEN] == true { json!({"type": "object", KIND: given[KIND]}) } else { custom(given) }
+    if given[PRESERVE_UNKNOWN] == true { json!({"type": "object", KIND: given[KIND]}) } else { custom(given) }
 }
 
 /// Custom schemas keep defaults and what values may be, but nothing that kubectl cannot read.
@@ -147,12 +147,12 @@ fn custom(given: &Value) -> Value {
     if map.contains_key("$ref") || given["allOf"][0].get("$ref").is_some() {
         return schema(given);
     }
-    let (is_nullable, is_open) = (given["nullable"] == true, given[OPEN] == true);
+    let (is_nullable, preserves_unknown) = (given["nullable"] == true, given[PRESERVE_UNKNOWN] == true);
     let mut old = Map::new();
     for (name, value) in map {
         match name.as_str() {
             "allOf" | "anyOf" | "not" | "nullable" | "oneOf" => continue,
-            "items" | "properties" if is_nullable || is_open => continue,
+            "items" | "properties" if is_nullable || preserves_unknown => continue,
             "properties" => {
                 let properties = value.as_object().into_iter().flatten();
                 let properties = properties.map(|(name, value)| (name.clone(), custom(value)));
@@ -171,7 +171,7 @@ fn custom(given: &Value) -> Value {
         }
     }
     let lacks_items = given["type"] == "array" && !old.contains_key("items");
-    if is_nullable || lacks_items || is_open && given["type"] == "object" {
+    if is_nullable || lacks_items || preserves_unknown && given["type"] == "object" {
         old.remove("type");
     }
     old.into()
@@ -195,16 +195,19 @@ mod tests {
             }
             made
         };
-        assert_eq!(made(json!({"type": "object", OPEN: true, "description": "x"})), json!({"type": "object"}));
+        assert_eq!(
+            made(json!({"type": "object", PRESERVE_UNKNOWN: true, "description": "x"})),
+            json!({"type": "object"})
+        );
         let feeling = json!({"type": "string", "enum": ["great"], "default": "great"});
         let given = json!({"type": "object", "properties": {
-            "feeling": feeling, "any": {"type": "object", OPEN: true, "properties": {"a": {"type": "string"}}},
+            "feeling": feeling, "any": {"type": "object", PRESERVE_UNKNOWN: true, "properties": {"a": {"type": "string"}}},
             "port": {"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]},
             "list": {"type": "array", "items": {"type": "object", "required": ["a", "b"],
                 "properties": {"a": {"type": "string"}, "b": {"type": "string", "nullable": true}}}},
         }});
         let wanted = json!({"type": "object", "properties": {
-            "feeling": feeling, "any": {OPEN: true}, "port": {"x-kubernetes-int-or-string": true},
+            "feeling": feeling, "any": {PRESERVE_UNKNOWN: true}, "port": {"x-kubernetes-int-or-string": true},
             "list": {"type": "array", "items": {"type": "object", "required": ["a"],
                 "properties": {"a": {"type": "string"}, "b": {}}}},
         }});

@@ -79,7 +79,7 @@ pub fn apply_json_patch(object: &mut Object, patch: &Value) -> Result<(), PatchE
     }
     let (mut copied, mut depth_bound) = (0, depth(object));
     for operation in operations {
-        carry_out(object, operation, &mut copied)
+        apply_operation(object, operation, &mut copied)
             .map_err(|error| PatchError::DoesNotApply { why: error.to_string() })?;
         // What is moved is no deeper than all there is.
         let steps = operation.get("path").and_then(Value::as_str).map_or(0, |path| path.matches('/').count());
@@ -121,19 +121,19 @@ pub fn unknown_patch_fields(patch: &Value) -> Vec<String> {
     unknown
 }
 
-fn carry_out(document: &mut Value, operation: &Value, copied: &mut usize) -> Result<(), OperationError> {
+fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) -> Result<(), OperationError> {
     let text = |name: &str| operation.get(name).and_then(Value::as_str);
     let path = || text("path").ok_or(OperationError::MissingPathField);
     let from = || text("from").ok_or(OperationError::MissingFromField);
     let value = || operation.get("value").cloned().unwrap_or_default();
     match text("op").unwrap_or("unknown") {
         "add" => {
-            let (place, key) = find(document, path()?)?;
-            add(place, &key, value())
+            let (container, key) = find(document, path()?)?;
+            add(container, &key, value())
         }
         "remove" => {
-            let (place, key) = find(document, path()?)?;
-            remove(place, &key).map(drop)
+            let (container, key) = find(document, path()?)?;
+            remove(container, &key).map(drop)
         }
         "replace" if path()?.is_empty() => {
             let new = value();
@@ -149,25 +149,25 @@ fn carry_out(document: &mut Value, operation: &Value, copied: &mut usize) -> Res
                 items[at] = value();
                 Ok(())
             }
-            (place, key) => add(place, &key, value()),
+            (container, key) => add(container, &key, value()),
         },
         "move" => {
-            let (place, key) = find(document, from()?)?;
-            let moved = remove(place, &key)?;
-            let (place, key) = find(document, path()?)?;
-            add(place, &key, moved)
+            let (container, key) = find(document, from()?)?;
+            let moved = remove(container, &key)?;
+            let (container, key) = find(document, path()?)?;
+            add(container, &key, moved)
         }
         "copy" => {
-            let (place, key) = find(document, from()?)?;
-            let source = get(place, &key)?.cloned().unwrap_or_default();
+            let (container, key) = find(document, from()?)?;
+            let source = get(container, &key)?.cloned().unwrap_or_default();
             let mut size = Counter(0);
             serde_json::to_writer(&mut size, &source)?;
             *copied += size.0;
             if *copied > COPIED_BYTES_MAX {
                 return Err(OperationError::CopyLimit(*copied));
             }
-            let (place, key) = find(document, path()?)?;
-            add(place, &key, source)
+            let (container, key) = find(document, path()?)?;
+            add(container, &key, source)
         }
         "test" => {
             let path = path()?;
@@ -175,8 +175,8 @@ fn carry_out(document: &mut Value, operation: &Value, copied: &mut usize) -> Res
             let is_equal = if path.is_empty() {
                 document == expected
             } else {
-                let (place, key) = find(document, path)?;
-                get(place, &key)?.unwrap_or(&Value::Null) == expected
+                let (container, key) = find(document, path)?;
+                get(container, &key)?.unwrap_or(&Value::Null) == expected
             };
             if is_equal { Ok(()) } else { Err(OperationError::TestFailed(path.to_owned())) }
         }
@@ -189,10 +189,10 @@ fn find<'a>(document: &'a mut Value, path: &str) -> Result<(&'a mut Value, Strin
     let missing = || OperationError::PathNotFound(path.to_owned());
     let decode = |part: &str| part.replace("~1", "/").replace("~0", "~");
     let (parents, key) = path.rsplit_once('/').ok_or_else(missing)?;
-    let mut place = document;
+    let mut container = document;
     for part in parents.split('/').skip(1) {
         let part = decode(part);
-        place = match place {
+        container = match container {
             Value::Object(fields) => fields.get_mut(&part),
             Value::Array(items) => {
                 let at = index(&part, items.len(), false)?;
@@ -202,10 +202,10 @@ fn find<'a>(document: &'a mut Value, path: &str) -> Result<(&'a mut Value, Strin
         }
         .ok_or_else(missing)?;
     }
-    if !place.is_object() && !place.is_array() {
+    if !container.is_object() && !container.is_array() {
         return Err(missing());
     }
-    Ok((place, decode(key)))
+    Ok((container, decode(key)))
 }
 
 /// An index into a list of `len` items; -1 is the last one, or with `adds` the place behind it.
@@ -219,15 +219,15 @@ fn index(key: &str, len: usize, adds: bool) -> Result<usize, OperationError> {
     Ok(usize::try_from(at)?)
 }
 
-fn get<'a>(place: &'a Value, key: &str) -> Result<Option<&'a Value>, OperationError> {
-    match place {
+fn get<'a>(container: &'a Value, key: &str) -> Result<Option<&'a Value>, OperationError> {
+    match container {
         Value::Array(items) => Ok(items.get(index(key, items.len(), false)?)),
-        _ => Ok(place.get(key)),
+        _ => Ok(container.get(key)),
     }
 }
 
-fn add(place: &mut Value, key: &str, value: Value) -> Result<(), OperationError> {
-    match place {
+fn add(container: &mut Value, key: &str, value: Value) -> Result<(), OperationError> {
+    match container {
         Value::Array(items) if key == "-" => items.push(value),
         Value::Array(items) => items.insert(index(key, items.len(), true)?, value),
         Value::Object(fields) => {
@@ -238,8 +238,8 @@ fn add(place: &mut Value, key: &str, value: Value) -> Result<(), OperationError>
     Ok(())
 }
 
-fn remove(place: &mut Value, key: &str) -> Result<Value, OperationError> {
-    match place {
+fn remove(container: &mut Value, key: &str) -> Result<Value, OperationError> {
+    match container {
         Value::Array(items) => Ok(items.remove(index(key, items.len(), false)?)),
         Value::Object(fields) => fields.remove(key).ok_or_else(|| OperationError::KeyNotFound(key.to_owned())),
         _ => Err(OperationError::NotAContainer),
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_apply_is_refused() {
+    fn inapplicable_operations_are_rejected() {
         for operation in [
             json!({"op": "remove", "path": "/x"}),
             json!({"op": "add", "path": "/x/y", "value": 1}),
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_that_is_none_is_explained() {
+    fn malformed_patches_get_upstream_errors() {
         let text = |patch: Value| apply_json_patch(&mut json!({}), &patch).unwrap_err().to_string();
         assert_eq!(
             text(json!({})),

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_that_is_no_object_is_refused() {
+    fn a_non_object_patch_is_rejected() {
         let error = apply_merge_patch(&mut json!({}), json!([])).unwrap_err();
         assert_eq!(
             error.to_string(),

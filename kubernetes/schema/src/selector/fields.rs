@@ -36,9 +36,9 @@ impl FieldSelector {
     pub fn parse(text: &str, resource: &ResourceInfo) -> Result<FieldSelector, SelectorError> {
         FieldSelector::read(text, |field| {
             for supported in &resource.field_selectors {
-                let (name, meant) = supported.split_once('=').unwrap_or((supported, supported));
+                let (name, resolved) = supported.split_once('=').unwrap_or((supported, supported));
                 if name == field {
-                    return Ok((meant.to_owned(), absent(&resource.schema, meant)));
+                    return Ok((resolved.to_owned(), absent(&resource.schema, resolved)));
                 }
             }
             let is_usual = |name: &&str| name.starts_with("metadata.");
@@ -88,7 +88,7 @@ impl FieldSelector {
 
     fn read(
         text: &str,
-        meant: impl Fn(&str) -> Result<(String, &'static str), SelectorError>,
+        resolved: impl Fn(&str) -> Result<(String, &'static str), SelectorError>,
     ) -> Result<FieldSelector, SelectorError> {
         let mut parts = split(text);
         parts.sort_unstable();
@@ -107,7 +107,7 @@ impl FieldSelector {
         }
         // Fields are looked at only once all terms are understood.
         let terms = terms.into_iter().map(|(field, is_equal, value)| {
-            let (field, absent) = meant(field)?;
+            let (field, absent) = resolved(field)?;
             let pointer = match field.as_str() {
                 "status.successful" => "/status/succeeded".to_owned(),
                 "source" => "/source/component".to_owned(),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_selectors_are_refused_in_stock_words() {
+    fn invalid_selectors_get_upstream_errors() {
         let cases = [
             ("pods", "spec.color=a", "field label not supported: spec.color"),
             (
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn escaped_values_come_back_as_they_were() {
+    fn escaped_values_round_trip() {
         let selector = parse("", "pods", r"metadata.name=a\,b\=c").unwrap();
         assert_eq!(
             (selector.exact("metadata.name"), selector.to_string().as_str()),

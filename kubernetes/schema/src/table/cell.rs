@@ -10,14 +10,14 @@ use crate::selector::LabelSelector;
 use crate::time::{self, Time};
 
 /// What a function has to work with.
-pub(super) struct Asked<'a> {
+pub(super) struct CellContext<'a> {
     pub object: &'a Value,
     pub arguments: &'a [&'static str],
     pub now: Time,
 }
 
 /// `null` and `""` mean: nothing to show.
-pub(super) type Function = fn(&Asked<'_>) -> Value;
+pub(super) type Function = fn(&CellContext<'_>) -> Value;
 
 #[derive(Debug)]
 pub(super) struct Cell {
@@ -51,7 +51,7 @@ impl Cell {
     }
 
     pub(super) fn value(&self, object: &Value, now: Time) -> Value {
-        match (self.function)(&Asked { object, arguments: &self.arguments, now }) {
+        match (self.function)(&CellContext { object, arguments: &self.arguments, now }) {
             Value::Null => self.fallback.clone(),
             Value::String(text) if text.is_empty() => self.fallback.clone(),
             value => value,
@@ -59,7 +59,7 @@ impl Cell {
     }
 }
 
-impl<'a> Asked<'a> {
+impl<'a> CellContext<'a> {
     /// The value at the path that is the argument with this number.
     fn at(&self, number: usize) -> Option<&'a Value> {
         self.arguments.get(number).and_then(|path| at(self.object, path))
@@ -102,52 +102,52 @@ pub(super) fn plain(value: &Value) -> String {
 
 fn function(name: &str) -> Option<Function> {
     Some(match name {
-        "" => |asked| asked.at(0).cloned().unwrap_or_default(),
-        "text" => |asked| asked.at(0).map(plain).into(),
-        "age" => |asked| asked.age(asked.text(0)),
-        "duration" => |asked| asked.at(0).and_then(Value::as_i64).map(time::human_duration).into(),
-        "trim" => |asked| asked.text(0).trim().into(),
-        "capital" => |asked| match asked.at(0) {
+        "" => |context| context.at(0).cloned().unwrap_or_default(),
+        "text" => |context| context.at(0).map(plain).into(),
+        "age" => |context| context.age(context.text(0)),
+        "duration" => |context| context.at(0).and_then(Value::as_i64).map(time::human_duration).into(),
+        "trim" => |context| context.text(0).trim().into(),
+        "capital" => |context| match context.at(0) {
             Some(Value::Bool(is_true)) => if *is_true { "True" } else { "False" }.into(),
             _ => Value::Null,
         },
-        "count" => |asked| {
-            let counts = (0..asked.arguments.len()).filter_map(|number| asked.at(number));
+        "count" => |context| {
+            let counts = (0..context.arguments.len()).filter_map(|number| context.at(number));
             counts
                 .map(|value| value.as_array().map_or_else(|| value.as_object().map_or(0, |map| map.len()), Vec::len))
                 .sum::<usize>()
                 .into()
         },
-        "of" => |asked| {
-            let number = |at: usize| asked.at(at).and_then(Value::as_i64).unwrap_or(0);
+        "of" => |context| {
+            let number = |at: usize| context.at(at).and_then(Value::as_i64).unwrap_or(0);
             format!("{}/{}", number(0), number(1)).into()
         },
         // Nothing if neither part is there.
-        "slashed" => |asked| match (asked.at(0), asked.at(1)) {
+        "slashed" => |context| match (context.at(0), context.at(1)) {
             (None, None) => Value::Null,
-            _ => format!("{}/{}", asked.text(0), asked.text(1)).into(),
+            _ => format!("{}/{}", context.text(0), context.text(1)).into(),
         },
-        "join" => |asked| {
-            let field = asked.arguments.get(1);
-            let items = asked.at(0).and_then(Value::as_array).into_iter().flatten();
+        "join" => |context| {
+            let field = context.arguments.get(1);
+            let items = context.at(0).and_then(Value::as_array).into_iter().flatten();
             let texts = items.map(|item| {
                 field.map_or_else(|| plain(item), |field| plain(item.get(field).unwrap_or(&Value::from(""))))
             });
             texts.collect::<Vec<String>>().join(",").into()
         },
-        "labels" => |asked| labels(asked.at(0)).into(),
-        "selector" => |asked| match LabelSelector::from_object(asked.at(0).unwrap_or(&Value::Null)) {
+        "labels" => |context| labels(context.at(0)).into(),
+        "selector" => |context| match LabelSelector::from_object(context.at(0).unwrap_or(&Value::Null)) {
             Ok(selector) if selector.is_nothing() => Value::Null,
             Ok(selector) => selector.to_string().into(),
             Err(_) => "<error>".into(),
         },
-        "condition" => {
-            |asked| asked.object.condition(asked.argument()).map(|found| found["status"].clone()).unwrap_or_default()
-        }
-        "last_condition" => |asked| {
-            let is_known = |kind: &&str| asked.arguments[1..].contains(kind);
-            let holding = asked.object.items("/status/conditions").iter().filter(|found| found["status"] == "True");
-            holding.map(|found| found.text("/type")).rfind(is_known).unwrap_or(asked.argument()).into()
+        "condition" => |context| {
+            context.object.condition(context.argument()).map(|found| found["status"].clone()).unwrap_or_default()
+        },
+        "last_condition" => |context| {
+            let is_known = |kind: &&str| context.arguments[1..].contains(kind);
+            let holding = context.object.items("/status/conditions").iter().filter(|found| found["status"] == "True");
+            holding.map(|found| found.text("/type")).rfind(is_known).unwrap_or(context.argument()).into()
         },
         _ => {
             return cluster::function(name)

@@ -4,90 +4,90 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::cell::{Asked, Function, first, plain};
+use super::cell::{CellContext, Function, first, plain};
 use crate::object::ObjectExt;
 
 pub(super) fn function(name: &str) -> Option<Function> {
     Some(match name {
-        "component_status" => |asked| match healthy(asked.object) {
+        "component_status" => |context| match healthy(context.object) {
             Some(condition) if condition["status"] == "True" => "Healthy".into(),
             Some(_) => "Unhealthy".into(),
             None => "Unknown".into(),
         },
-        "condition_part" => {
-            |asked| healthy(asked.object).and_then(|found| found.get(asked.argument())).cloned().unwrap_or_default()
-        }
-        "node_status" => |asked| {
-            let ready = match asked.object.condition("Ready") {
+        "condition_part" => |context| {
+            healthy(context.object).and_then(|found| found.get(context.argument())).cloned().unwrap_or_default()
+        },
+        "node_status" => |context| {
+            let ready = match context.object.condition("Ready") {
                 Some(condition) if condition["status"] == "True" => "Ready",
                 Some(_) => "NotReady",
                 None => "Unknown",
             };
-            let closed = if asked.object.flag("/spec/unschedulable") { ",SchedulingDisabled" } else { "" };
+            let closed = if context.object.flag("/spec/unschedulable") { ",SchedulingDisabled" } else { "" };
             format!("{ready}{closed}").into()
         },
-        "node_roles" => |asked| node_roles(asked.object),
-        "node_address" => |asked| {
-            let addresses = asked.object.items("/status/addresses").iter();
-            let mut found = addresses.filter(|address| address["type"] == asked.argument());
+        "node_roles" => |context| node_roles(context.object),
+        "node_address" => |context| {
+            let addresses = context.object.items("/status/addresses").iter();
+            let mut found = addresses.filter(|address| address["type"] == context.argument());
             found.next().map(|address| address["address"].clone()).unwrap_or_default()
         },
-        "node_kernel" => |asked| {
-            let kernel = asked.object.text("/status/nodeInfo/kernelVersion");
+        "node_kernel" => |context| {
+            let kernel = context.object.text("/status/nodeInfo/kernelVersion");
             let kernel = if kernel.is_empty() { "<unknown>" } else { kernel };
-            match asked.object.text("/status/nodeInfo/architecture") {
+            match context.object.text("/status/nodeInfo/architecture") {
                 "" => kernel.into(),
                 architecture => format!("{kernel} ({architecture})").into(),
             }
         },
-        "access_modes" => |asked| access_modes(asked.object.items("/spec/accessModes")),
-        "volume_phase" => |asked| match asked.object.is_deleted() {
+        "access_modes" => |context| access_modes(context.object.items("/spec/accessModes")),
+        "volume_phase" => |context| match context.object.is_deleted() {
             true => "Terminating".into(),
-            false => asked.object["status"]["phase"].clone(),
+            false => context.object["status"]["phase"].clone(),
         },
-        "storage_class" => |asked| match asked.object.annotation("volume.beta.kubernetes.io/storage-class") {
+        "storage_class" => |context| match context.object.annotation("volume.beta.kubernetes.io/storage-class") {
             Some(class) => class.into(),
-            None => asked.object["spec"]["storageClassName"].clone(),
+            None => context.object["spec"]["storageClassName"].clone(),
         },
-        "claim_capacity" => |asked| match asked.object.text("/spec/volumeName") {
+        "claim_capacity" => |context| match context.object.text("/spec/volumeName") {
             "" => Value::Null,
-            _ => asked.object.pointer("/status/capacity/storage").cloned().unwrap_or_else(|| "0".into()),
+            _ => context.object.pointer("/status/capacity/storage").cloned().unwrap_or_else(|| "0".into()),
         },
-        "claim_modes" => |asked| match asked.object.text("/spec/volumeName") {
+        "claim_modes" => |context| match context.object.text("/spec/volumeName") {
             "" => Value::Null,
-            _ => access_modes(asked.object.items("/status/accessModes")),
+            _ => access_modes(context.object.items("/status/accessModes")),
         },
         "claim_state" => claim_state,
-        "name_of_default" => |asked| {
+        "name_of_default" => |context| {
             let is_default = ["", ".beta"].iter().any(|stage| {
-                let key = format!("{}{stage}.kubernetes.io/is-default-class", asked.argument());
-                asked.object.annotation(&key) == Some("true")
+                let key = format!("{}{stage}.kubernetes.io/is-default-class", context.argument());
+                context.object.annotation(&key) == Some("true")
             });
             let mark = if is_default { " (default)" } else { "" };
-            format!("{}{mark}", asked.object.name()).into()
+            format!("{}{mark}", context.object.name()).into()
         },
-        "quota_requests" => |asked| quota(asked.object, false),
-        "quota_limits" => |asked| quota(asked.object, true),
-        "event_last" => |asked| {
-            let series = asked.object.text("/series/lastObservedTime");
-            let last = if series.is_empty() { asked.object.text("/lastTimestamp") } else { series };
-            if last.is_empty() { first_seen(asked) } else { asked.age(last) }
+        "quota_requests" => |context| quota(context.object, false),
+        "quota_limits" => |context| quota(context.object, true),
+        "event_last" => |context| {
+            let series = context.object.text("/series/lastObservedTime");
+            let last = if series.is_empty() { context.object.text("/lastTimestamp") } else { series };
+            if last.is_empty() { first_seen(context) } else { context.age(last) }
         },
         "event_first" => first_seen,
-        "event_count" => |asked| {
-            let count = asked.object.int("/series/count").or_else(|| asked.object.int("/count"));
+        "event_count" => |context| {
+            let count = context.object.int("/series/count").or_else(|| context.object.int("/count"));
             count.filter(|count| *count != 0).unwrap_or(1).into()
         },
-        "event_object" => |asked| {
-            let kind = asked.object.text("/involvedObject/kind").to_lowercase();
-            match asked.object.text("/involvedObject/name") {
+        "event_object" => |context| {
+            let kind = context.object.text("/involvedObject/kind").to_lowercase();
+            match context.object.text("/involvedObject/name") {
                 "" => kind.into(),
                 name => format!("{kind}/{name}").into(),
             }
         },
-        "event_source" => |asked| {
-            let either = |one: &str, other: &str| match asked.object.text(one) {
-                "" => asked.object.text(other).to_owned(),
+        "event_source" => |context| {
+            let either = |one: &str, other: &str| match context.object.text(one) {
+                "" => context.object.text(other).to_owned(),
                 text => text.to_owned(),
             };
             let source = either("/source/component", "/reportingComponent");
@@ -96,28 +96,31 @@ pub(super) fn function(name: &str) -> Option<Function> {
                 place => format!("{source}, {place}").into(),
             }
         },
-        "subjects" => |asked| {
-            let subjects = asked.object.items("/subjects").iter().filter(|subject| subject["kind"] == asked.argument());
-            let names = subjects.map(|subject| match asked.argument() {
+        "subjects" => |context| {
+            let subjects =
+                context.object.items("/subjects").iter().filter(|subject| subject["kind"] == context.argument());
+            let names = subjects.map(|subject| match context.argument() {
                 "ServiceAccount" => format!("{}/{}", subject.text("/namespace"), subject.text("/name")),
                 _ => subject.text("/name").to_owned(),
             });
             names.collect::<Vec<String>>().join(", ").into()
         },
         "param_ref" => param_ref,
-        "api_service" => |asked| match asked.object.pointer("/spec/service").filter(|service| service.is_object()) {
-            Some(service) => format!("{}/{}", service.text("/namespace"), service.text("/name")).into(),
-            None => "Local".into(),
-        },
-        "api_service_available" => |asked| match asked.object.condition("Available") {
+        "api_service" => {
+            |context| match context.object.pointer("/spec/service").filter(|service| service.is_object()) {
+                Some(service) => format!("{}/{}", service.text("/namespace"), service.text("/name")).into(),
+                None => "Local".into(),
+            }
+        }
+        "api_service_available" => |context| match context.object.condition("Available") {
             None => "Unknown".into(),
             Some(condition) => match (condition.text("/status"), condition.text("/reason")) {
                 (status @ "True", _) | (status, "") => status.into(),
                 (status, reason) => format!("{status} ({reason})").into(),
             },
         },
-        "signing_status" => |asked| {
-            let has = |kind: &str| asked.object.condition(kind).is_some();
+        "signing_status" => |context| {
+            let has = |kind: &str| context.object.condition(kind).is_some();
             let mut status = if has("Denied") {
                 "Denied"
             } else if has("Approved") {
@@ -129,13 +132,13 @@ pub(super) fn function(name: &str) -> Option<Function> {
             if has("Failed") {
                 status += ",Failed";
             }
-            if !asked.object.text("/status/certificate").is_empty() {
+            if !context.object.text("/status/certificate").is_empty() {
                 status += ",Issued";
             }
             status.into()
         },
-        "storage_versions" => |asked| {
-            let versions = asked.object.items("/status/storageVersions").iter();
+        "storage_versions" => |context| {
+            let versions = context.object.items("/status/storageVersions").iter();
             let versions = versions
                 .map(|version| format!("{}={}", version.text("/apiServerID"), version.text("/encodingVersion")));
             match first(versions.collect(), 3, ",") {
@@ -143,14 +146,14 @@ pub(super) fn function(name: &str) -> Option<Function> {
                 text => text.into(),
             }
         },
-        "migrated" => |asked| match asked.object.text("/spec/resource/group") {
-            "" => asked.object["spec"]["resource"]["resource"].clone(),
-            group => format!("{}.{group}", asked.object.text("/spec/resource/resource")).into(),
+        "migrated" => |context| match context.object.text("/spec/resource/group") {
+            "" => context.object["spec"]["resource"]["resource"].clone(),
+            group => format!("{}.{group}", context.object.text("/spec/resource/resource")).into(),
         },
         "pool_sum" => pool_sum,
         "pool_status" => pool_status,
-        "pool_completed" => |asked| match asked.object.condition("Complete") {
-            Some(condition) if condition["status"] == "True" => asked.age(condition.text("/lastTransitionTime")),
+        "pool_completed" => |context| match context.object.condition("Complete") {
+            Some(condition) if condition["status"] == "True" => context.age(condition.text("/lastTransitionTime")),
             _ => "<none>".into(),
         },
         _ => return None,
@@ -184,8 +187,8 @@ fn access_modes(modes: &[Value]) -> Value {
     found.collect::<Vec<&str>>().join(",").into()
 }
 
-fn claim_state(asked: &Asked<'_>) -> Value {
-    let (claim, mut states) = (asked.object, Vec::new());
+fn claim_state(context: &CellContext<'_>) -> Value {
+    let (claim, mut states) = (context.object, Vec::new());
     if claim.is_deleted() {
         states.push("deleted");
     }
@@ -210,18 +213,18 @@ fn quota(quota: &Value, is_limit: bool) -> Value {
     texts.collect::<Vec<String>>().join(", ").into()
 }
 
-fn first_seen(asked: &Asked<'_>) -> Value {
-    let first = asked.object.text("/firstTimestamp");
-    let first = if first.is_empty() { asked.object.text("/eventTime") } else { first };
-    match asked.age(first) {
+fn first_seen(context: &CellContext<'_>) -> Value {
+    let first = context.object.text("/firstTimestamp");
+    let first = if first.is_empty() { context.object.text("/eventTime") } else { first };
+    match context.age(first) {
         Value::Null => "<unknown>".into(),
         age => age,
     }
 }
 
 /// A selector is shown as Go prints it.
-fn param_ref(asked: &Asked<'_>) -> Value {
-    let Some(reference) = asked.object.pointer("/spec/paramRef").filter(|value| value.is_object()) else {
+fn param_ref(context: &CellContext<'_>) -> Value {
+    let Some(reference) = context.object.pointer("/spec/paramRef").filter(|value| value.is_object()) else {
         return "<unset>".into();
     };
     let name = reference.text("/name");
@@ -241,21 +244,21 @@ fn param_ref(asked: &Asked<'_>) -> Value {
     format!("&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{expressions}}},}}").into()
 }
 
-fn pool_sum(asked: &Asked<'_>) -> Value {
-    let is_known =
-        asked.object.get("status").is_some_and(|status| !status.is_null()) && !asked.object.is_condition_true("Failed");
+fn pool_sum(context: &CellContext<'_>) -> Value {
+    let is_known = context.object.get("status").is_some_and(|status| !status.is_null())
+        && !context.object.is_condition_true("Failed");
     if !is_known {
         return "-".into();
     }
-    let values = asked.object.items("/status/pools").iter().filter_map(|pool| pool.get(asked.argument()));
+    let values = context.object.items("/status/pools").iter().filter_map(|pool| pool.get(context.argument()));
     // Errors are counted.
     values.map(|value| value.as_i64().unwrap_or(1)).sum::<i64>().to_string().into()
 }
 
-fn pool_status(asked: &Asked<'_>) -> Value {
-    let listed = asked.object.items("/status/pools").len();
-    let all = asked.object.int("/status/poolCount").and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
-    let is = |kind: &str| asked.object.is_condition_true(kind);
+fn pool_status(context: &CellContext<'_>) -> Value {
+    let listed = context.object.items("/status/pools").len();
+    let all = context.object.int("/status/poolCount").and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+    let is = |kind: &str| context.object.is_condition_true(kind);
     if is("Complete") && all > listed {
         format!("Complete ({listed}/{all} pools)").into()
     } else if is("Complete") {

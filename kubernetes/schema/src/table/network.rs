@@ -9,21 +9,21 @@ use crate::object::ObjectExt;
 
 pub(super) fn function(name: &str) -> Option<Function> {
     Some(match name {
-        "endpoints" => |asked| endpoints(asked.object).into(),
-        "slice_ports" => |asked| {
-            let ports = asked.object.items("/ports").iter().map(|port| {
+        "endpoints" => |context| endpoints(context.object).into(),
+        "slice_ports" => |context| {
+            let ports = context.object.items("/ports").iter().map(|port| {
                 let shown = ["port", "name"].iter().find_map(|field| port.get(field).filter(|value| !value.is_null()));
                 shown.map_or_else(|| "*".to_owned(), plain)
             });
             or_unset(first(ports.collect(), 3, ","))
         },
-        "slice_endpoints" => |asked| {
-            let addresses = asked.object.items("/endpoints").iter().flat_map(|endpoint| endpoint.items("/addresses"));
+        "slice_endpoints" => |context| {
+            let addresses = context.object.items("/endpoints").iter().flat_map(|endpoint| endpoint.items("/addresses"));
             or_unset(first(addresses.map(plain).collect(), 3, ","))
         },
-        "service_address" => |asked| service_address(asked.object),
-        "service_ports" => |asked| {
-            let ports = asked.object.items("/spec/ports").iter().map(|port| {
+        "service_address" => |context| service_address(context.object),
+        "service_ports" => |context| {
+            let ports = context.object.items("/spec/ports").iter().map(|port| {
                 let (number, protocol) = (port.int("/port").unwrap_or(0), port.text("/protocol"));
                 match port.int("/nodePort").unwrap_or(0) {
                     0 => format!("{number}/{protocol}"),
@@ -32,10 +32,10 @@ pub(super) fn function(name: &str) -> Option<Function> {
             });
             or(ports.collect::<Vec<String>>().join(","), "<none>")
         },
-        "balancer" => |asked| balancer(asked.object).join(",").into(),
-        "ingress_ports" => |asked| if asked.object.items("/spec/tls").is_empty() { "80" } else { "80, 443" }.into(),
-        "ingress_hosts" => |asked| {
-            let rules = asked.object.items("/spec/rules");
+        "balancer" => |context| balancer(context.object).join(",").into(),
+        "ingress_ports" => |context| if context.object.items("/spec/tls").is_empty() { "80" } else { "80, 443" }.into(),
+        "ingress_hosts" => |context| {
+            let rules = context.object.items("/spec/rules");
             let hosts = rules.iter().take(3).map(|rule| rule.text("/host")).filter(|host| !host.is_empty());
             let hosts: Vec<&str> = hosts.collect();
             match (hosts.len(), rules.len()) {
@@ -45,8 +45,8 @@ pub(super) fn function(name: &str) -> Option<Function> {
                 _ => hosts.join(",").into(),
             }
         },
-        "class_parameters" => |asked| {
-            let Some(parameters) = asked.object.pointer("/spec/parameters").filter(|value| value.is_object()) else {
+        "class_parameters" => |context| {
+            let Some(parameters) = context.object.pointer("/spec/parameters").filter(|value| value.is_object()) else {
                 return "<none>".into();
             };
             let (kind, name) = (parameters.text("/kind"), parameters.text("/name"));
@@ -55,8 +55,8 @@ pub(super) fn function(name: &str) -> Option<Function> {
                 None => format!("{kind}/{name}").into(),
             }
         },
-        "parent" => |asked| {
-            let Some(parent) = asked.object.pointer("/spec/parentRef").filter(|value| value.is_object()) else {
+        "parent" => |context| {
+            let Some(parent) = context.object.pointer("/spec/parentRef").filter(|value| value.is_object()) else {
                 return "<none>".into();
             };
             let kind = [parent.text("/resource"), parent.text("/group")].map(str::to_lowercase);

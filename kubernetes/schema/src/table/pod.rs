@@ -2,17 +2,17 @@
 
 use serde_json::{Value, json};
 
-use super::cell::{Asked, Function};
+use super::cell::{CellContext, Function};
 use crate::object::ObjectExt;
 use crate::time::{self, Time};
 
 pub(super) fn function(name: &str) -> Option<Function> {
     Some(match name {
-        "pod_ready" => |asked| {
-            let state = State::of(asked.object);
+        "pod_ready" => |context| {
+            let state = State::of(context.object);
             format!("{}/{}", state.ready, state.total).into()
         },
-        "pod_status" => |asked| State::of(asked.object).reason.into(),
+        "pod_status" => |context| State::of(context.object).reason.into(),
         "pod_restarts" => restarts,
         "pod_gates" => gates,
         _ => return None,
@@ -151,23 +151,23 @@ impl State {
     }
 }
 
-fn restarts(asked: &Asked<'_>) -> Value {
-    let state = State::of(asked.object);
+fn restarts(context: &CellContext<'_>) -> Value {
+    let state = State::of(context.object);
     match state.last_restart.filter(|_| state.restarts != 0) {
         Some(last) => {
-            let age = time::human_duration((asked.now - last).whole_seconds());
+            let age = time::human_duration((context.now - last).whole_seconds());
             format!("{} ({age} ago)", state.restarts).into()
         }
         None => state.restarts.to_string().into(),
     }
 }
 
-fn gates(asked: &Asked<'_>) -> Value {
-    let gates = asked.object.items("/spec/readinessGates");
+fn gates(context: &CellContext<'_>) -> Value {
+    let gates = context.object.items("/spec/readinessGates");
     if gates.is_empty() {
         return "<none>".into();
     }
-    let open = gates.iter().filter(|gate| asked.object.is_condition_true(gate.text("/conditionType"))).count();
+    let open = gates.iter().filter(|gate| context.object.is_condition_true(gate.text("/conditionType"))).count();
     format!("{open}/{}", gates.len()).into()
 }
 
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_what_its_containers_are() {
+    fn pod_status_is_derived_from_container_statuses() {
         let mut pod = json!({
             "metadata": {"name": "p"},
             "spec": {"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always"}]},

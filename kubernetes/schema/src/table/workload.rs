@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::cell::{Asked, Function, first, plain};
+use super::cell::{CellContext, Function, first, plain};
 use crate::object::ObjectExt;
 use crate::time;
 
@@ -10,29 +10,29 @@ pub(super) fn function(name: &str) -> Option<Function> {
     Some(match name {
         "job_status" => job_status,
         "job_completions" => job_completions,
-        "job_duration" => |asked| {
-            let Some(start) = time::parse(asked.object.text("/status/startTime")) else { return Value::Null };
-            let end = time::parse(asked.object.text("/status/completionTime")).unwrap_or(asked.now);
+        "job_duration" => |context| {
+            let Some(start) = time::parse(context.object.text("/status/startTime")) else { return Value::Null };
+            let end = time::parse(context.object.text("/status/completionTime")).unwrap_or(context.now);
             time::human_duration((end - start).whole_seconds()).into()
         },
         "metrics" => metrics,
-        "controller" => |asked| {
-            let Some(owner) = asked.object.controller() else { return "<none>".into() };
+        "controller" => |context| {
+            let Some(owner) = context.object.controller() else { return "<none>".into() };
             let kind = owner.text("/kind").to_lowercase();
             match owner.text("/apiVersion").split_once('/') {
                 Some((group, _)) => format!("{kind}.{group}/{}", owner.text("/name")).into(),
                 None => format!("{kind}/{}", owner.text("/name")).into(),
             }
         },
-        "group_policy" => |asked| {
-            let is_gang = asked.object.pointer("/spec/schedulingPolicy/gang").is_some_and(|gang| !gang.is_null());
+        "group_policy" => |context| {
+            let is_gang = context.object.pointer("/spec/schedulingPolicy/gang").is_some_and(|gang| !gang.is_null());
             if is_gang { "Gang" } else { "Basic" }.into()
         },
-        "group_status" => |asked| {
-            if let Some(condition) = asked.object.condition("DisruptionTarget") {
+        "group_status" => |context| {
+            if let Some(condition) = context.object.condition("DisruptionTarget") {
                 return condition["reason"].clone();
             }
-            match asked.object.condition("PodGroupScheduled") {
+            match context.object.condition("PodGroupScheduled") {
                 Some(condition) if condition["status"] == "True" => "Scheduled".into(),
                 Some(_) => "Unschedulable".into(),
                 None => "Pending".into(),
@@ -42,18 +42,18 @@ pub(super) fn function(name: &str) -> Option<Function> {
     })
 }
 
-fn job_status(asked: &Asked<'_>) -> Value {
-    let job = asked.object;
+fn job_status(context: &CellContext<'_>) -> Value {
+    let job = context.object;
     let among = |names: &[&'static str]| names.iter().copied().find(|name| job.is_condition_true(name));
     let deleted = job.is_deleted().then_some("Terminating");
     let status = among(&["Complete", "Failed"]).or(deleted);
     status.or_else(|| among(&["Suspended", "FailureTarget", "SuccessCriteriaMet"])).unwrap_or("Running").into()
 }
 
-fn job_completions(asked: &Asked<'_>) -> Value {
-    let succeeded = asked.object.int("/status/succeeded").unwrap_or(0);
-    let parallel = asked.object.int("/spec/parallelism").unwrap_or(0);
-    match asked.object.int("/spec/completions") {
+fn job_completions(context: &CellContext<'_>) -> Value {
+    let succeeded = context.object.int("/status/succeeded").unwrap_or(0);
+    let parallel = context.object.int("/spec/parallelism").unwrap_or(0);
+    match context.object.int("/spec/completions") {
         Some(wanted) => format!("{succeeded}/{wanted}"),
         None if parallel > 1 => format!("{succeeded}/1 of {parallel}"),
         None => format!("{succeeded}/1"),
@@ -62,9 +62,9 @@ fn job_completions(asked: &Asked<'_>) -> Value {
 }
 
 /// What an autoscaler measures, and what it wants.
-fn metrics(asked: &Asked<'_>) -> Value {
-    let current = asked.object.items("/status/currentMetrics");
-    let metrics = asked.object.items("/spec/metrics");
+fn metrics(context: &CellContext<'_>) -> Value {
+    let current = context.object.items("/status/currentMetrics");
+    let metrics = context.object.items("/spec/metrics");
     if metrics.is_empty() {
         return "<none>".into();
     }

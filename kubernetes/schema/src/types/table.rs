@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn embedded_fields_stand_in_the_outer_object_and_in_a_message_of_their_own() {
+    fn embedded_fields_are_inline_in_json_and_nested_in_protobuf() {
         let probe = builtin("core/v1.Probe").unwrap();
         assert_eq!(probe.field("httpGet").unwrap().number, 0);
         assert_eq!(probe.embedded[0].1.name, "core/v1.ProbeHandler");

@@ -91,40 +91,40 @@ fn envelope(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
     }
     let body = bytes.strip_prefix(PREFIX).ok_or_else(|| unreadable(WireError::MissingPrefix))?;
     let (mut api_version, mut kind, mut message, mut content) = ("", "", &b""[..], "");
-    let mut parts = Parts { bytes: body };
+    let mut parts = WireReader { bytes: body };
     while let Some((number, part)) = parts.next().map_err(unreadable)? {
         match (number, part) {
-            (1, Part::Bytes(meta)) => {
-                let mut meta = Parts { bytes: meta };
+            (1, WireValue::Bytes(meta)) => {
+                let mut meta = WireReader { bytes: meta };
                 while let Some((number, part)) = meta.next().map_err(unreadable)? {
                     match (number, part) {
-                        (1, Part::Bytes(text)) => api_version = std::str::from_utf8(text).unwrap_or(""),
-                        (2, Part::Bytes(text)) => kind = std::str::from_utf8(text).unwrap_or(""),
+                        (1, WireValue::Bytes(text)) => api_version = std::str::from_utf8(text).unwrap_or(""),
+                        (2, WireValue::Bytes(text)) => kind = std::str::from_utf8(text).unwrap_or(""),
                         _ => {}
                     }
                 }
             }
-            (2, Part::Bytes(raw)) => message = raw,
-            (4, Part::Bytes(text)) => content = std::str::from_utf8(text).unwrap_or(""),
+            (2, WireValue::Bytes(raw)) => message = raw,
+            (4, WireValue::Bytes(text)) => content = std::str::from_utf8(text).unwrap_or(""),
             _ => {}
         }
     }
     Ok(Envelope { api_version, kind, message, content })
 }
 
-enum Part<'a> {
+enum WireValue<'a> {
     Number(u64),
     Double(f64),
     Bytes(&'a [u8]),
 }
 
 /// Iterates over the fields of a message in wire order.
-struct Parts<'a> {
+struct WireReader<'a> {
     bytes: &'a [u8],
 }
 
-impl<'a> Parts<'a> {
-    fn next(&mut self) -> Result<Option<(u32, Part<'a>)>, WireError> {
+impl<'a> WireReader<'a> {
+    fn next(&mut self) -> Result<Option<(u32, WireValue<'a>)>, WireError> {
         loop {
             if self.bytes.is_empty() {
                 return Ok(None);
@@ -135,11 +135,11 @@ impl<'a> Parts<'a> {
                 return Err(WireError::IllegalTag { number: tag >> 3, wire_type: tag & 7 });
             };
             let part = match tag.to_le_bytes()[0] & 7 {
-                VARINT => Part::Number(self.varint()?),
-                FIXED64 => Part::Double(f64::from_le_bytes(self.take(8)?.try_into().expect("eight were taken"))),
+                VARINT => WireValue::Number(self.varint()?),
+                FIXED64 => WireValue::Double(f64::from_le_bytes(self.take(8)?.try_into().expect("eight were taken"))),
                 BYTES => {
                     let length = usize::try_from(self.varint()?).map_err(|_| WireError::UnexpectedEof)?;
-                    Part::Bytes(self.take(length)?)
+                    WireValue::Bytes(self.take(length)?)
                 }
                 FIXED32 => {
                     self.take(4)?;
@@ -181,12 +181,12 @@ fn read_message(bytes: &[u8], of: &Type, map: &mut Map<String, Value>, depth: us
     if depth > MAX_DEPTH {
         return Err(WireError::TooDeep);
     }
-    let mut parts = Parts { bytes };
+    let mut parts = WireReader { bytes };
     while let Some((number, part)) = parts.next()? {
         let field = match of.member(number) {
             None => continue,
             Some(Member::Embedded(at)) => {
-                if let Part::Bytes(inner) = part {
+                if let WireValue::Bytes(inner) = part {
                     read_message(inner, &of.embedded[usize::from(at)].1, map, depth + 1)?;
                 }
                 continue;
@@ -204,12 +204,12 @@ fn read_message(bytes: &[u8], of: &Type, map: &mut Map<String, Value>, depth: us
                 }
             }
             Shape::Map(values) => {
-                let Part::Bytes(entry) = part else { continue };
+                let WireValue::Bytes(entry) = part else { continue };
                 let (mut key, mut value) = (Cow::Borrowed(""), None);
-                let mut parts = Parts { bytes: entry };
+                let mut parts = WireReader { bytes: entry };
                 while let Some((number, part)) = parts.next()? {
                     match (number, part) {
-                        (1, Part::Bytes(text)) => key = String::from_utf8_lossy(text),
+                        (1, WireValue::Bytes(text)) => key = String::from_utf8_lossy(text),
                         (2, part) => value = Some(read_value(part, &values.values, depth)?),
                         _ => {}
                     }
@@ -231,36 +231,36 @@ fn read_message(bytes: &[u8], of: &Type, map: &mut Map<String, Value>, depth: us
     Ok(())
 }
 
-fn read_value(part: Part<'_>, shape: &Shape, depth: usize) -> Result<Value, WireError> {
+fn read_value(part: WireValue<'_>, shape: &Shape, depth: usize) -> Result<Value, WireError> {
     Ok(match (shape, part) {
-        (Shape::Bool, Part::Number(number)) => Value::Bool(number != 0),
+        (Shape::Bool, WireValue::Number(number)) => Value::Bool(number != 0),
         #[expect(clippy::cast_possible_truncation, reason = "protobuf cuts an int32 off")]
-        (Shape::Int32, Part::Number(number)) => Value::from(number.cast_signed() as i32),
-        (Shape::Int64, Part::Number(number)) => Value::from(number.cast_signed()),
-        (Shape::Double, Part::Double(number)) => double(number).map_or(Value::Null, Value::Number),
-        (Shape::String, Part::Bytes(bytes)) => Value::String(String::from_utf8_lossy(bytes).into_owned()),
-        (Shape::Bytes, Part::Bytes(bytes)) => Value::String(STANDARD.encode(bytes)),
-        (Shape::Struct(of), Part::Bytes(bytes)) => {
+        (Shape::Int32, WireValue::Number(number)) => Value::from(number.cast_signed() as i32),
+        (Shape::Int64, WireValue::Number(number)) => Value::from(number.cast_signed()),
+        (Shape::Double, WireValue::Double(number)) => double(number).map_or(Value::Null, Value::Number),
+        (Shape::String, WireValue::Bytes(bytes)) => Value::String(String::from_utf8_lossy(bytes).into_owned()),
+        (Shape::Bytes, WireValue::Bytes(bytes)) => Value::String(STANDARD.encode(bytes)),
+        (Shape::Struct(of), WireValue::Bytes(bytes)) => {
             let mut map = Map::new();
             read_message(bytes, of, &mut map, depth + 1)?;
             empty::fill(&mut map, of);
             Value::Object(map)
         }
-        (shape, Part::Bytes(bytes)) => read_scalar_message(bytes, shape, depth)?,
+        (shape, WireValue::Bytes(bytes)) => read_scalar_message(bytes, shape, depth)?,
         _ => return Err(WireError::WrongWireType),
     })
 }
 
 /// Decodes a value that is a message in protobuf but has a custom JSON form, such as a quantity or a time.
 fn read_scalar_message(bytes: &[u8], shape: &Shape, depth: usize) -> Result<Value, WireError> {
-    let mut parts = Parts { bytes };
+    let mut parts = WireReader { bytes };
     let (mut numbers, mut texts) = ([0i64; 2], Vec::new());
     while let Some((number, part)) = parts.next()? {
         match part {
-            Part::Number(value) if (1..=2).contains(&number) => {
+            WireValue::Number(value) if (1..=2).contains(&number) => {
                 numbers[usize::from(number == 2)] = value.cast_signed();
             }
-            Part::Bytes(bytes) => texts.push((number, bytes)),
+            WireValue::Bytes(bytes) => texts.push((number, bytes)),
             _ => {}
         }
     }
@@ -285,7 +285,7 @@ fn read_scalar_message(bytes: &[u8], shape: &Shape, depth: usize) -> Result<Valu
         Shape::Any => json::parse(first).ok_or(WireError::RawNotJson)?,
         Shape::Strings => texts.iter().map(|(_, bytes)| text(bytes)).collect(),
         Shape::SchemaOrBool | Shape::SchemaOrList | Shape::SchemaOrNames => {
-            let read = |bytes: &[u8]| read_value(Part::Bytes(bytes), &Shape::Struct(schema()), depth);
+            let read = |bytes: &[u8]| read_value(WireValue::Bytes(bytes), &Shape::Struct(schema()), depth);
             match (shape, texts.first()) {
                 (Shape::SchemaOrBool, None) => Value::Bool(numbers[0] != 0),
                 (Shape::SchemaOrBool, Some((_, bytes))) | (_, Some((1, bytes))) => read(bytes)?,
@@ -305,14 +305,14 @@ mod tests {
 
     #[test]
     fn malformed_varints_are_handled_as_in_go() {
-        let read = |bytes: &[u8]| Parts { bytes }.varint();
+        let read = |bytes: &[u8]| WireReader { bytes }.varint();
         assert_eq!(read(&[0xac, 0x02]), Ok(300));
         assert_eq!(read(&[]), Err(WireError::UnexpectedEof));
         assert_eq!(read(&[0xff; 9]), Err(WireError::UnexpectedEof));
         assert_eq!(read(&[0xff; 10]), Err(WireError::Overflow));
         assert_eq!(read(&[0xff; 11]), Err(WireError::Overflow));
         let overlong = [[0xff; 9].as_slice(), &[0x7f, 0x05]].concat();
-        let mut parts = Parts { bytes: &overlong };
+        let mut parts = WireReader { bytes: &overlong };
         assert_eq!((parts.varint(), parts.varint()), (Ok(u64::MAX), Ok(5)));
     }
 }

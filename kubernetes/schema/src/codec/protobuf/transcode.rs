@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use prost::encoding::encode_varint;
 
-use super::{BYTES, Backwards, VARINT, value_to};
+use super::{BYTES, ReverseBuffer, VARINT, value_to};
 use crate::codec::MAX_DEPTH;
 use crate::types::{Field, Shape, Type};
 
@@ -76,7 +76,7 @@ impl<'a> Transcoder<'a> {
             Shape::Bool => self.raw().map(|word| self.put_number(number, i64::from(word == "true"))),
             Shape::Int32 | Shape::Int64 => self.raw()?.parse().ok().map(|value| self.put_number(number, value)),
             _ => {
-                let mut bytes = Backwards::with_capacity(32);
+                let mut bytes = ReverseBuffer::with_capacity(32);
                 value_to(&mut bytes, number, &serde_json::from_str(self.raw()?).ok()?, shape);
                 self.out.extend(bytes.finish());
                 Some(())
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_of_every_kind_reads_as_by_the_long_way() {
+    fn transcoding_matches_encoding_for_every_kind() {
         for of in types().iter().filter(|of| of.is_kind && !of.name.ends_with("List")) {
             for levels in [1, 3, 14] {
                 let mut object = full(of, levels);

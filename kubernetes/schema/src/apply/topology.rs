@@ -8,7 +8,7 @@ use crate::types::{Field, List, ListKind, Map as MapShape, Shape, Type, TypeRef}
 use crate::validate::{go_json, quote};
 
 #[derive(Clone, Copy, Debug)]
-pub enum Form<'a> {
+pub enum Topology<'a> {
     /// As a whole.
     Leaf,
     Struct(&'a Type),
@@ -18,52 +18,52 @@ pub enum Form<'a> {
     Deduced,
 }
 
-impl<'a> Form<'a> {
-    pub fn of_type(of: &'a TypeRef) -> Form<'a> {
-        if of.is_atomic { Form::Leaf } else { Form::Struct(of) }
+impl<'a> Topology<'a> {
+    pub fn of_type(of: &'a TypeRef) -> Topology<'a> {
+        if of.is_atomic { Topology::Leaf } else { Topology::Struct(of) }
     }
 
-    pub fn of_shape(shape: &'a Shape) -> Form<'a> {
+    pub fn of_shape(shape: &'a Shape) -> Topology<'a> {
         match shape {
-            Shape::Struct(of) => Form::of_type(of),
-            Shape::Map(map) if !map.is_atomic => Form::Map(map),
-            Shape::List(list) if list.kind != ListKind::Atomic => Form::Items(list),
-            _ => Form::Leaf,
+            Shape::Struct(of) => Topology::of_type(of),
+            Shape::Map(map) if !map.is_atomic => Topology::Map(map),
+            Shape::List(list) if list.kind != ListKind::Atomic => Topology::Items(list),
+            _ => Topology::Leaf,
         }
     }
 
-    fn of_field(field: &'a Field) -> Form<'a> {
+    fn of_field(field: &'a Field) -> Topology<'a> {
         match (field.atomic, &field.shape) {
-            (Some(true), _) => Form::Leaf,
-            (Some(false), Shape::Struct(of)) => Form::Struct(of),
-            (Some(false), Shape::Map(map)) => Form::Map(map),
-            (_, shape) => Form::of_shape(shape),
+            (Some(true), _) => Topology::Leaf,
+            (Some(false), Shape::Struct(of)) => Topology::Struct(of),
+            (Some(false), Shape::Map(map)) => Topology::Map(map),
+            (_, shape) => Topology::of_shape(shape),
         }
     }
 
     /// The form of a field, `None` if there is no such field.
-    pub fn field(self, name: &str) -> Option<Form<'a>> {
+    pub fn field(self, name: &str) -> Option<Topology<'a>> {
         match self {
-            Form::Struct(of) => match of.field(name) {
-                Some(field) if matches!(field.shape, Shape::Any) && of.openapi.is_empty() => Some(Form::Deduced),
-                Some(field) => Some(Form::of_field(field)),
-                None => of.keeps_unknown.then_some(Form::Deduced),
+            Topology::Struct(of) => match of.field(name) {
+                Some(field) if matches!(field.shape, Shape::Any) && of.openapi.is_empty() => Some(Topology::Deduced),
+                Some(field) => Some(Topology::of_field(field)),
+                None => of.keeps_unknown.then_some(Topology::Deduced),
             },
-            Form::Map(map) => Some(Form::of_shape(&map.values)),
-            Form::Deduced => Some(Form::Deduced),
-            Form::Leaf | Form::Items(_) => None,
+            Topology::Map(map) => Some(Topology::of_shape(&map.values)),
+            Topology::Deduced => Some(Topology::Deduced),
+            Topology::Leaf | Topology::Items(_) => None,
         }
     }
 
     /// Whether this is a field that the type names, not a key of a map.
-    pub fn names(self, field: &str) -> bool {
-        matches!(self, Form::Struct(of) if of.field(field).is_some())
+    pub fn declares(self, field: &str) -> bool {
+        matches!(self, Topology::Struct(of) if of.field(field).is_some())
     }
 
     /// The form of what an element of a set stands for, below this one.
-    pub fn below(self, element: &str) -> Option<Form<'a>> {
+    pub fn below(self, element: &str) -> Option<Topology<'a>> {
         match (self, element.split_at_checked(2)) {
-            (Form::Items(list), _) => Some(Form::of_shape(&list.items)),
+            (Topology::Items(list), _) => Some(Topology::of_shape(&list.items)),
             (_, Some(("f:", name))) => self.field(name),
             _ => None,
         }
@@ -71,7 +71,7 @@ impl<'a> Form<'a> {
 }
 
 /// What a field that is always written reads as where a document lacks it.
-pub fn absent(field: &Field) -> Option<&'static Value> {
+pub fn zero_value(field: &Field) -> Option<&'static Value> {
     static NULL: Value = Value::Null;
     static OBJECT: LazyLock<Value> = LazyLock::new(|| Value::Object(Map::new()));
     static TEXT: LazyLock<Value> = LazyLock::new(|| "".into());
@@ -112,7 +112,7 @@ pub enum ItemError {
 }
 
 /// How a set names an item of a list: `k:{"name":"a"}`, `v:"a"`.
-pub fn element_of(list: &List, item: &Value) -> Result<String, ItemError> {
+pub fn path_element(list: &List, item: &Value) -> Result<String, ItemError> {
     let ListKind::Map(keys) = &list.kind else {
         return match item {
             Value::Object(_) => Err(ItemError::MapInSet),
@@ -143,7 +143,7 @@ pub fn element_of(list: &List, item: &Value) -> Result<String, ItemError> {
 }
 
 /// An element as messages show it: `.name`, `[name="a"]`, `[="a"]`.
-pub fn shown(element: &str) -> String {
+pub fn display_element(element: &str) -> String {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), quote);
     match element.split_at_checked(2) {
         Some(("f:", name)) => format!(".{name}"),

@@ -34,21 +34,31 @@ fn coerce_at(object: &mut Value, path: &str) -> Result<Vec<String>, DecodeError>
 
 /// The same for the objects within an object.
 pub fn coerce_embedded(object: &mut Value, of: &Type) -> Result<Vec<String>, String> {
-    let mut complaints = Vec::new();
-    coerce_fields(object, of, "", &mut complaints).map(|()| complaints).map_err(|error| error.to_string())
+    let mut strict_errors = Vec::new();
+    coerce_fields(object, of, "", &mut strict_errors).map(|()| strict_errors).map_err(|error| error.to_string())
 }
 
-fn coerce_fields(object: &mut Value, of: &Type, path: &str, complaints: &mut Vec<String>) -> Result<(), CoerceError> {
+fn coerce_fields(
+    object: &mut Value,
+    of: &Type,
+    path: &str,
+    strict_errors: &mut Vec<String>,
+) -> Result<(), CoerceError> {
     let separator = if path.is_empty() { "" } else { "." };
     for field in of.fields.iter().filter(|field| embeds(&field.shape)) {
         if let Some(value) = object.get_mut(field.name.as_ref()) {
-            coerce_shape(value, &field.shape, &format!("{path}{separator}{}", field.name), complaints)?;
+            coerce_shape(value, &field.shape, &format!("{path}{separator}{}", field.name), strict_errors)?;
         }
     }
     Ok(())
 }
 
-fn coerce_shape(value: &mut Value, shape: &Shape, path: &str, complaints: &mut Vec<String>) -> Result<(), CoerceError> {
+fn coerce_shape(
+    value: &mut Value,
+    shape: &Shape,
+    path: &str,
+    strict_errors: &mut Vec<String>,
+) -> Result<(), CoerceError> {
     match (shape, value) {
         (Shape::Struct(of), value @ Value::Object(_)) => {
             if of.field("metadata").is_some_and(is_metadata) {
@@ -58,21 +68,21 @@ fn coerce_shape(value: &mut Value, shape: &Shape, path: &str, complaints: &mut V
                     return Err(CoerceError::TypeMeta { path: format!("{path}.{name}"), value: go_json(&value[name]) });
                 }
                 let unknown = coerce_at(value, &format!("{path}.metadata"));
-                complaints.extend(unknown.map_err(|source| CoerceError::Metadata {
+                strict_errors.extend(unknown.map_err(|source| CoerceError::Metadata {
                     path: path.to_owned(),
                     value: go_json(&value["metadata"]),
                     source,
                 })?);
             }
-            coerce_fields(value, of, path, complaints)
+            coerce_fields(value, of, path, strict_errors)
         }
         (Shape::List(list), Value::Array(items)) => items
             .iter_mut()
             .enumerate()
-            .try_for_each(|(at, item)| coerce_shape(item, &list.items, &format!("{path}[{at}]"), complaints)),
+            .try_for_each(|(at, item)| coerce_shape(item, &list.items, &format!("{path}[{at}]"), strict_errors)),
         (Shape::Map(map), Value::Object(values)) => values
             .iter_mut()
-            .try_for_each(|(name, value)| coerce_shape(value, &map.values, &format!("{path}[{name}]"), complaints)),
+            .try_for_each(|(name, value)| coerce_shape(value, &map.values, &format!("{path}[{name}]"), strict_errors)),
         _ => Ok(()),
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{carry, items, rename};
+use super::{items, move_field, rename};
 
 /// A field of a version, and its name where it counts for all.
 const SHARED: [(&str, &str); 4] = [
@@ -38,8 +38,8 @@ pub(super) fn from_v1beta1(definition: &mut Map<String, Value>) {
     rename_in_columns(spec, "JSONPath", "jsonPath");
     if let Some(Value::Object(conversion)) = spec.get_mut("conversion") {
         let mut webhook = Map::new();
-        carry(conversion, &mut webhook, "conversionReviewVersions");
-        carry(conversion, &mut webhook, "webhookClientConfig");
+        move_field(conversion, &mut webhook, "conversionReviewVersions");
+        move_field(conversion, &mut webhook, "webhookClientConfig");
         rename(&mut webhook, "webhookClientConfig", "clientConfig");
         if !webhook.is_empty() {
             conversion.insert("webhook".to_owned(), Value::Object(webhook));

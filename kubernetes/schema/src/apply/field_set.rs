@@ -4,29 +4,29 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use super::form::{Form, element_of};
 use super::set::{self, Set};
+use super::topology::{Topology, path_element};
 
 /// All fields of a document, as whoever applies it owns them.
-pub fn fields_of(form: Form<'_>, value: &Value) -> Set {
-    collect(form, value).1
+pub fn fields_of(topology: Topology<'_>, value: &Value) -> Set {
+    collect(topology, value).1
 }
 
 /// Whether the value itself is owned, and what is below it.
-fn collect(form: Form<'_>, value: &Value) -> (bool, Set) {
+fn collect(topology: Topology<'_>, value: &Value) -> (bool, Set) {
     let mut found = Set::new();
-    match (form, value) {
-        (Form::Struct(_) | Form::Map(_) | Form::Deduced, Value::Object(fields)) => {
+    match (topology, value) {
+        (Topology::Struct(_) | Topology::Map(_) | Topology::Deduced, Value::Object(fields)) => {
             for (name, value) in fields {
-                let Some(inner) = form.field(name) else { continue };
+                let Some(inner) = topology.field(name) else { continue };
                 let (is_owned, below) = collect(inner, value);
                 let is_empty = value.is_null() || value.as_object().is_some_and(serde_json::Map::is_empty);
-                let is_owned = is_owned || is_empty || !form.names(name);
+                let is_owned = is_owned || is_empty || !topology.declares(name);
                 set::attach(&mut found, || format!("f:{name}"), is_owned, below);
             }
         }
-        (Form::Items(list), Value::Array(items)) => {
-            let elements: Vec<Option<String>> = items.iter().map(|item| element_of(list, item).ok()).collect();
+        (Topology::Items(list), Value::Array(items)) => {
+            let elements: Vec<Option<String>> = items.iter().map(|item| path_element(list, item).ok()).collect();
             let mut count: HashMap<&str, usize> = HashMap::new();
             for element in elements.iter().flatten() {
                 *count.entry(element).or_default() += 1;
@@ -34,11 +34,11 @@ fn collect(form: Form<'_>, value: &Value) -> (bool, Set) {
             for (item, element) in items.iter().zip(&elements) {
                 let Some(element) = element else { continue };
                 let is_single = count.get(element.as_str()) == Some(&1);
-                let below = if is_single { collect(Form::of_shape(&list.items), item).1 } else { Set::new() };
+                let below = if is_single { collect(Topology::of_shape(&list.items), item).1 } else { Set::new() };
                 set::attach(&mut found, || element.clone(), true, below);
             }
         }
-        (Form::Struct(_) | Form::Map(_) | Form::Items(_), Value::Null) => {}
+        (Topology::Struct(_) | Topology::Map(_) | Topology::Items(_), Value::Null) => {}
         _ => return (true, found),
     }
     (false, found)

@@ -28,11 +28,11 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    pub(super) fn word(&mut self, word: &str) -> Result<(), Stop> {
-        if !self.bytes[self.at..].starts_with(word.as_bytes()) {
+    pub(super) fn literal(&mut self, literal: &str) -> Result<(), Stop> {
+        if !self.bytes[self.at..].starts_with(literal.as_bytes()) {
             return Err(Stop::Syntax);
         }
-        self.at += word.len();
+        self.at += literal.len();
         Ok(())
     }
 
@@ -218,11 +218,11 @@ pub(super) fn base64_of(text: Cow<'_, str>) -> Result<Cow<'_, str>, Base64Error>
     // Line ends are skipped.
     let joined = text.replace(['\r', '\n'], "");
     let decoded = LENIENT.decode(&joined).map(|bytes| Cow::Owned(STANDARD.encode(bytes)));
-    decoded.map_err(|_| Base64Error { offset: wrong_byte(text.as_bytes()) })
+    decoded.map_err(|_| Base64Error { offset: invalid_offset(text.as_bytes()) })
 }
 
 /// Where Go finds fault with text that is no base64.
-fn wrong_byte(text: &[u8]) -> usize {
+fn invalid_offset(text: &[u8]) -> usize {
     let mut bytes = text.iter().enumerate().filter(|(_, byte)| !b"\r\n".contains(byte));
     let mut digits = 0;
     while let Some((at, byte)) = bytes.next() {
