@@ -1,6 +1,8 @@
-//! Reads each `GROUP.VERSION.KIND.json` of a folder and the `.pb` beside it, and checks that each becomes the other.
+//! Reads each `GROUP.VERSION.KIND.json` in a directory and the `.pb` beside it, and checks that each converts to the
+//! other.
 //!
-//! `cargo run -p schema --example roundtrip FOLDER`. Kubernetes has such files in `staging/src/k8s.io/api/testdata/HEAD`.
+//! Usage: `cargo run -p schema --example roundtrip DIRECTORY`. Upstream has such fixtures in
+//! `staging/src/k8s.io/api/testdata/HEAD`.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,7 +16,7 @@ fn type_of(name: &str) -> Option<TypeRef> {
     builtin(&format!("{group}/{version}.{kind}")).or_else(|| builtin(&format!("meta/v1.{kind}")))
 }
 
-/// JSON without the space between its tokens.
+/// Removes the whitespace between JSON tokens.
 fn compacted(json: &[u8]) -> Vec<u8> {
     let (mut is_text, mut is_escaped) = (false, false);
     let is_kept = |byte: &u8| {

@@ -1,14 +1,14 @@
-//! Who owns which field of an object, and server-side apply, which rests on it
-//! (`apimachinery/pkg/util/managedfields`, `structured-merge-diff`).
+//! Field management (`metadata.managedFields`) and server-side apply. Upstream: `apimachinery/pkg/util/managedfields`
+//! and `structured-merge-diff`.
 //!
 //! ```text
 //! stored    {a: 1, b: 2}   managedFields: x applied {a}, y updated {b}
 //! x applies {a: 3}         -> {a: 3, b: 2}
-//! x applies {b: 3}         -> conflict with y; forced: {b: 3}, and a is gone, as nobody owns it any more
+//! x applies {b: 3}         -> conflict with y; with force: {b: 3}, and a is pruned because it has no owner
 //! ```
 //!
-//! Every write passes here: a create, an update or a patch is recorded by [`record`], an apply is made by [`apply`]. The
-//! objects must be in the version of the request.
+//! Every write goes through this module: [`record`] tracks a create, update or patch, and [`apply`] performs an apply.
+//! Objects must be in the API version of the request.
 
 mod compare;
 mod conflict;
@@ -36,7 +36,7 @@ use topology::Topology;
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// What is never owned.
+/// Fields that no manager ever owns.
 const STRIPPED_FIELDS: [&str; 12] = [
     "apiVersion",
     "kind",
@@ -52,31 +52,32 @@ const STRIPPED_FIELDS: [&str; 12] = [
     "metadata.resourceVersion",
 ];
 
-/// One write, as far as ownership is concerned.
+/// The parts of a write request that field management needs.
 pub struct Write<'a> {
     pub schema: &'a TypeRef,
-    /// Of the request: `apps/v1`.
+    /// The API version of the request, such as `apps/v1`.
     pub api_version: &'a str,
     pub kind: &'a str,
     /// Empty for the resource itself.
     pub subresource: &'a str,
-    /// `?fieldManager=`, or the start of the client's user agent.
+    /// The `fieldManager` parameter, or the prefix of the client's user agent.
     pub manager: &'a str,
-    /// What such a write does not change, as paths: `status`, `metadata.labels`.
+    /// Paths that this kind of write cannot change (upstream's reset fields), such as `status` or `metadata.labels`.
     pub resets: &'a [&'a str],
     /// RFC 3339, whole seconds.
     pub now: &'a str,
-    /// Gives an object in another version, for owners who wrote in that one; `None` if there is no such version any more.
+    /// Converts an object to the API version that another manager used. Returns `None` if that version no longer
+    /// exists.
     pub convert: &'a dyn Fn(&Object, &str) -> Option<(Object, TypeRef)>,
 }
 
-/// Why an apply was refused.
+/// Why an apply was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// 400 `BadRequest`.
     #[error("{0}")]
     NotUnderstood(String),
-    /// 409 `Conflict`, with a cause `FieldManagerConflict` for each.
+    /// 409 `Conflict`, with one `FieldManagerConflict` cause per field.
     #[error("{}", conflict::message(.0))]
     Conflicts(Vec<Conflict>),
     /// 500 without a reason.
@@ -107,10 +108,10 @@ impl Write<'_> {
     }
 }
 
-/// Records in `new` who owns what, after a create (without `live`), an update or a patch.
+/// Updates `managedFields` in `new` after a create (`live` is `None`), an update or a patch.
 ///
-/// An object that nobody is recorded for stays so until its first apply. `managedFields: []` in `new` takes the records away.
-/// Nobody is recorded while a list has items without the fields that tell them apart.
+/// An existing object without `managedFields` stays untracked until its first apply. `managedFields: []` in `new`
+/// clears the entries. Nothing is recorded while an associative list has an item without its key fields.
 pub fn record(write: &Write<'_>, live: Option<&Object>, new: &mut Object) {
     let sent = new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|fields| fields.remove("managedFields"));
     let stored = live.and_then(|live| live["metadata"].get("managedFields"));
@@ -137,7 +138,7 @@ pub fn record(write: &Write<'_>, live: Option<&Object>, new: &mut Object) {
     managers.write_to(new);
 }
 
-/// Gives what changed to the writer, and takes it from all others.
+/// Transfers ownership of the changed fields from all other managers to the writer.
 fn update(write: &Write<'_>, live: &Object, new: &Object, mut managers: Managers, id: ManagerId) -> Managers {
     let resets = write.resets();
     let mut changes = compare(write.topology(), live, new);
@@ -163,13 +164,13 @@ fn update(write: &Write<'_>, live: &Object, new: &Object, mut managers: Managers
     managers
 }
 
-/// Takes away what is never owned.
+/// Removes the fields that no manager ever owns.
 fn strip(fields: &mut Set) {
     static NEVER: LazyLock<Set> = LazyLock::new(|| STRIPPED_FIELDS.into_iter().fold(Set::new(), set::with_path));
     set::subtract(fields, &NEVER);
 }
 
-/// The same change as seen in other versions of the API, each compared once.
+/// Caches the comparison of the old and new object for each API version that a manager uses.
 struct Versions<'a, 'w> {
     write: &'a Write<'w>,
     old: &'a Object,
@@ -179,7 +180,7 @@ struct Versions<'a, 'w> {
 }
 
 impl Versions<'_, '_> {
-    /// `None` if there is no such version any more.
+    /// Returns `None` if the version no longer exists.
     fn changes<'c>(&'c mut self, version: &str, current: &'c Comparison) -> Option<&'c Comparison> {
         if version == self.write.api_version {
             return Some(current);
@@ -198,8 +199,8 @@ impl Versions<'_, '_> {
     }
 }
 
-/// Merges what a client wants into an object, or makes the object if there is none (`live`), and drops what the client wanted
-/// before and nobody else owns. Defaults are still to be set in what comes back.
+/// Merges an apply configuration into `live`, or creates the object if there is none. Fields that the manager applied
+/// earlier, now omits, and shares with no other manager are pruned. The caller must still default the result.
 pub fn apply(write: &Write<'_>, live: Option<&Object>, config: &Object, force: bool) -> Result<Object, ApplyError> {
     let (version, kind) = (config.text("/apiVersion"), config.text("/kind"));
     if version != write.api_version || kind != write.kind {
@@ -221,7 +222,7 @@ pub fn apply(write: &Write<'_>, live: Option<&Object>, config: &Object, force: b
     }
     managers.reconcile_with_schema(write, &base);
     let applied = match merge_config(write, &base, config, managers.clone(), force) {
-        // Whoever comes from client-side apply owns what it had applied that way.
+        // When kubectl migrates from client-side apply, the fields in the last-applied annotation do not conflict.
         Err(ApplyError::Conflicts(conflicts)) if write.manager == "kubectl" => {
             let Some(allowed) = last_applied(write, &base) else { return Err(ApplyError::Conflicts(conflicts)) };
             let left: Vec<Conflict> = conflicts.into_iter().filter(|conflict| !conflict.is_in(&allowed)).collect();
@@ -281,14 +282,14 @@ fn merge_config(
     }
     strip(&mut fields);
     if !fields.is_empty() {
-        // The time is that of the last change of the object.
+        // The entry's timestamp advances only if the object changed.
         let time = if new == *live { time } else { write.now.to_owned() };
         managers.put(id, fields, time);
     }
     Ok((new, managers))
 }
 
-/// What client-side apply had set and nobody has changed since.
+/// Returns the fields that client-side apply set and that have not changed since.
 fn last_applied(write: &Write<'_>, live: &Object) -> Option<Set> {
     let text = live.annotation(LAST_APPLIED).filter(|text| !text.is_empty())?;
     let last: Object = serde_json::from_str(text).ok()?;
@@ -303,7 +304,7 @@ fn last_applied(write: &Write<'_>, live: &Object) -> Option<Set> {
     Some(fields)
 }
 
-/// Keeps the annotation of client-side apply true, so that one can go back to it.
+/// Keeps the last-applied annotation current, so that the user can return to client-side apply.
 fn update_last_applied(object: &mut Object, config: &Object) {
     let mut config = config.clone();
     let annotations = config.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations"));
@@ -318,7 +319,7 @@ fn update_last_applied(object: &mut Object, config: &Object) {
     }
 }
 
-/// Takes the new times back if they are all that a write would change, so that it changes nothing.
+/// Restores the old `managedFields` timestamps if nothing else changed, which makes the write a no-op.
 pub fn keep_times(old: &Object, new: &mut Object) {
     let (before, after) = (old.items("/metadata/managedFields"), new.items("/metadata/managedFields"));
     let is_same = |(a, b): (&Value, &Value)| {

@@ -1,16 +1,16 @@
-//! Continue tokens, which a kube-apiserver on the same store understands too.
+//! Continue tokens for paginated lists. A kube-apiserver on the same store accepts them too.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 
-/// Where a list goes on. Clients give it back as they got it.
+/// The position at which a list continues. It is opaque to clients.
 #[derive(Debug, PartialEq)]
 pub struct Token {
-    /// -1: whatever is the newest then.
+    /// The revision to read at, or -1 for the latest.
     pub revision: i64,
-    /// Below the list's prefix.
+    /// The first key to return, relative to the list's prefix.
     pub start: String,
-    /// How many keys follow at that revision, so that the store need not count them again.
+    /// The number of keys that remain at that revision, so that the store need not count them again.
     pub remaining: Option<i64>,
 }
 

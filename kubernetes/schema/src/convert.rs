@@ -1,7 +1,7 @@
-//! An object of one version as the same object in another version of its kind.
+//! Converts an object between the API versions of its kind.
 //!
-//! Most versions differ by name only. Events, autoscalers, device requests and the definitions of custom resources have moved
-//! fields between versions: see the files below.
+//! Most versions differ only in name. Event, HorizontalPodAutoscaler, CustomResourceDefinition and the
+//! `resource.k8s.io` kinds moved fields between versions, and each has a submodule.
 
 mod autoscaler;
 mod crd;
@@ -14,8 +14,8 @@ use crate::codec::normalize;
 use crate::object::{Object, ObjectExt};
 use crate::types::builtin;
 
-/// Makes the object one of this version: `autoscaling/v2`, `v1`. Also the way into the store and back: see
-/// [`ResourceInfo::stored`](crate::ResourceInfo). Lists are converted item by item.
+/// Converts the object to an API version such as `autoscaling/v2` or `v1`. This also converts to and from the storage
+/// version (see [`ResourceInfo::stored`](crate::ResourceInfo)). Lists are converted item by item.
 pub fn convert(object: &mut Object, api_version: &str) {
     let from = object.text("/apiVersion").to_owned();
     if from == api_version {
@@ -45,7 +45,6 @@ pub fn convert(object: &mut Object, api_version: &str) {
     }
 }
 
-/// Gives a field another name.
 fn rename(map: &mut Map<String, Value>, from: &str, to: &str) {
     if let Some(value) = map.remove(from) {
         map.insert(to.to_owned(), value);
@@ -59,7 +58,7 @@ fn move_field(from: &mut Map<String, Value>, to: &mut Map<String, Value>, name: 
     }
 }
 
-/// The objects of a list.
+/// Iterates over the objects in a list field.
 fn items<'m>(map: &'m mut Map<String, Value>, name: &str) -> impl Iterator<Item = &'m mut Map<String, Value>> {
     map.get_mut(name).and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut)
 }
@@ -70,7 +69,7 @@ mod tests {
 
     use super::*;
 
-    /// Converts there and back, and returns what was between.
+    /// Checks that a round trip is lossless, and returns the intermediate object.
     fn round_trip(object: &Value, api_version: &str) -> Value {
         let mut converted = object.clone();
         convert(&mut converted, api_version);

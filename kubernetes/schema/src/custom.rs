@@ -1,10 +1,10 @@
-//! Custom resources: the schema in their definition becomes a [`Type`], so that apply, patches and tables treat them like
-//! built-in ones, and an object is brought into form by it.
+//! Custom resources. The schema of a CRD becomes a [`Type`], so that apply, patches and tables treat custom resources
+//! like built-in ones. The same type drives pruning and defaulting.
 //!
 //! ```text
 //! body ─ decode_untyped ─> object ─ coerce ─> ─ prune ─> ─ default ─> validation
 //! ```
-//! The same happens to what comes from the store, since the definition may have changed since.
+//! Objects read from storage go through the same steps, because the CRD may have changed since they were written.
 
 mod structural;
 
@@ -17,10 +17,10 @@ use crate::types::{Field, List, ListKind, Map, Shape, Text, Type, TypeRef, built
 
 pub use structural::{coerce, coerce_embedded, default, prune};
 
-/// What every object has beside the fields of its schema.
+/// The fields that every resource has in addition to those of its schema.
 const OBJECT_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// The type of a version of a custom resource, by an entry of `spec.versions` and its group and kind.
+/// Builds the type of one version of a custom resource from its entry in the CRD's `spec.versions`.
 pub fn type_of(version: &Value, group: &str, kind: &str, keeps_unknown: bool) -> TypeRef {
     let name = format!("{group}/{}.{kind}", version.text("/name"));
     let nothing = Value::Object(Fields::new());
@@ -34,12 +34,12 @@ fn is_set(schema: &Value, name: &str) -> bool {
     schema.get(name) == Some(&Value::Bool(true))
 }
 
-/// The type of an object with known fields, not indexed yet. `keeps_all`: nothing is pruned, at any depth.
+/// Builds the type of an object schema, without its index. `keeps_all` disables pruning at every depth.
 fn object(schema: &Value, name: &str, is_resource: bool, keeps_all: bool) -> Type {
     let mut of = Type {
         name: Text::Owned(name.to_owned()),
         is_atomic: schema["x-kubernetes-map-type"] == "atomic",
-        // Where any field may come, those of the schema are still known.
+        // An object that preserves unknown fields still has its declared properties.
         keeps_unknown: keeps_all
             || is_set(schema, "x-kubernetes-preserve-unknown-fields")
             || is_set(schema, "additionalProperties"),
@@ -61,7 +61,7 @@ fn object(schema: &Value, name: &str, is_resource: bool, keeps_all: bool) -> Typ
             continue;
         }
         of.fields.push(Field {
-            // Nothing is dropped for being empty.
+            // Custom resources have no `omitempty`, so empty values are kept.
             is_pointer: true,
             is_required: required.iter().any(|required| required == name),
             is_nullable: is_set(property, "nullable"),
@@ -79,12 +79,12 @@ fn object(schema: &Value, name: &str, is_resource: bool, keeps_all: bool) -> Typ
     of
 }
 
-/// A default without what its own schema would drop.
+/// Serializes a default value after pruning it against its own schema.
 fn default_of(value: &Value, schema: &Value) -> Text {
     Text::Owned(pruned(value, schema).to_string())
 }
 
-/// A value without the fields that its schema does not know.
+/// Returns a copy of the value without the fields that its schema does not declare.
 pub(crate) fn pruned(value: &Value, schema: &Value) -> Value {
     let mut value = value.clone();
     structural::prune_value(&mut value, &shape(schema, "", false));

@@ -1,7 +1,8 @@
-//! Values for what a client left out, for each version of each kind.
+//! Defaulting for each version of each built-in kind.
 //!
-//! Most are rows of `tables/defaults.tsv`, the rest are functions in [`rules`]. Both belong to a type and apply wherever it
-//! stands: outer objects first, as in Kubernetes. [`apply`] visits only those parts of an object that can have defaults.
+//! Most defaults are rows of `tables/defaults.tsv`, and the rest are functions in [`rules`]. Both belong to a type and
+//! apply wherever that type occurs, outer objects first, as upstream does. [`apply`] visits only the parts of an object
+//! that can have defaults.
 
 mod resources;
 mod rules;
@@ -16,15 +17,15 @@ use crate::object::Object;
 use crate::time::Time;
 use crate::types::{Shape, Type, TypeRef, types};
 
-/// What is to be done with the objects of a type.
+/// The precomputed defaulting steps for one type.
 #[derive(Default)]
 struct Plan {
-    /// Fields, by position, and what they get if they are not set.
+    /// Field positions, each with the value that an unset field gets.
     values: Vec<(usize, Value)>,
     rules: Vec<Rule>,
-    /// Fields with defaults somewhere within them, and whether they are made if they are absent.
+    /// Fields that contain defaults at any depth, each with whether it is created when absent.
     inner: Vec<(usize, bool)>,
-    /// Fields with amounts, which are kept in thousandths at the finest.
+    /// `ResourceList` fields, whose quantities are rounded to thousandths.
     resource_lists: Vec<usize>,
 }
 
@@ -36,10 +37,10 @@ impl Plan {
     }
 }
 
-/// By the position of the type in [`types`].
+/// The plans, indexed like [`types`].
 static PLANS: LazyLock<Vec<Plan>> = LazyLock::new(plans);
 
-/// Sets all defaults of an object. `now` is for the few that are a time.
+/// Applies all defaults to an object. `now` is used for the few defaults that are timestamps.
 pub fn apply(object: &mut Object, of: &TypeRef, now: Time) {
     if let (Value::Object(map), TypeRef::Builtin(position)) = (object, of) {
         visit(map, usize::from(*position), now);
@@ -95,7 +96,7 @@ fn plans() -> Vec<Plan> {
         rows.entry(of).or_default().push((field, serde_json::from_str(cell()).expect("a default is JSON")));
     }
     let mut plans: Vec<Plan> = types().iter().map(|of| plan(of, &rows)).collect();
-    // Who contains a type with defaults has some itself: until nothing new is found.
+    // A type that contains a type with defaults needs a plan too. Iterate to a fixed point.
     loop {
         let has_any: Vec<bool> = plans.iter().map(|plan| !plan.is_empty()).collect();
         let mut is_new = false;
@@ -120,7 +121,7 @@ fn plan(of: &Type, rows: &HashMap<&str, Vec<(&str, Value)>>) -> Plan {
     add(of, of, rows, &mut plan);
     for (at, field) in of.fields.iter().enumerate() {
         let default: Option<Value> = field.default.as_ref().and_then(|text| serde_json::from_str(text).ok());
-        // An empty default says something only where absent is not the same.
+        // A zero default matters only for pointer fields, where absent differs from zero.
         if let Some(value) = default.filter(|value| field.is_pointer || !is_empty(field, value))
             && !matches!(field.shape, Shape::Struct(_))
             && plan.values.iter().all(|(known, _)| *known != at)
@@ -135,7 +136,7 @@ fn plan(of: &Type, rows: &HashMap<&str, Vec<(&str, Value)>>) -> Plan {
     plan
 }
 
-/// Adds the rows and rules of `from`, which is `of` or stands in it.
+/// Adds the rows and rules of `from`, which is `of` itself or a type embedded in it.
 fn add(of: &Type, from: &Type, rows: &HashMap<&str, Vec<(&str, Value)>>, plan: &mut Plan) {
     for (field, value) in rows.get(from.name.as_ref()).into_iter().flatten() {
         let position = of.position(field).unwrap_or_else(|| panic!("{} has no field {field}", of.name));

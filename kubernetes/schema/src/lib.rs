@@ -1,19 +1,19 @@
-//! What a Kubernetes object is: types as data, codecs, defaults, patches, apply, selectors.
+//! The Kubernetes object model: type descriptions, codecs, defaulting, patches, server-side apply and selectors.
 //!
-//! An object is its JSON document ([`Object`]); a type is a row of a table, not a struct, so custom resources take the same
-//! way as built-in ones.
+//! An object is its JSON document ([`Object`]). A type is a row of a table instead of a struct, so custom resources
+//! take the same code path as built-in ones.
 //!
 //! | step | call |
 //! |---|---|
-//! | which resource, and its type | [`resource`], [`ResourceInfo::schema`]; [`custom::type_of`] |
-//! | a body becomes an object | [`decode`]; for custom resources [`codec::decode_untyped`], [`custom::coerce`], [`custom::prune`] |
-//! | what a client left out | [`defaults::apply`], [`custom::default`] |
-//! | another version, the stored one included | [`convert`] |
-//! | an object becomes a body | [`encode_json`], [`encode_protobuf`], [`codec::encode_yaml`] |
+//! | look up a resource and its type | [`resource`], [`ResourceInfo::schema`]; [`custom::type_of`] |
+//! | decode a body | [`decode`]; custom: [`codec::decode_untyped`], [`custom::coerce`], [`custom::prune`] |
+//! | apply defaults | [`defaults::apply`], [`custom::default`] |
+//! | convert between versions, including the storage version | [`convert`] |
+//! | encode a body | [`encode_json`], [`encode_protobuf`], [`codec::encode_yaml`] |
 //! | `kubectl get` | [`table::Table`] |
 //! | `kubectl explain` | [`openapi::of_version`], [`openapi::of_custom`], [`openapi::v2`] |
-//!
-//! Invariant: no I/O and no clock but [`time::now`]; what depends on the time takes it as an argument.
+//! Invariant: the crate does no I/O and reads the clock only in [`time::now`]. Functions that depend on the time take
+//! it as an argument.
 
 pub mod apply;
 pub mod codec;

@@ -1,18 +1,18 @@
-//! An object's document, and the places in it that every part of the cluster reads.
+//! The JSON representation of an object, and accessors for its common fields.
 
 use serde_json::{Map, Value};
 
-/// A Kubernetes object, whole, as clients see it in JSON.
+/// A complete Kubernetes object in its JSON form.
 pub type Object = Value;
 
-/// Reading an object. What is absent reads as empty, as in Kubernetes' own API; what must be told apart is asked for
-/// with [`Value::pointer`].
+/// Accessors for an object. Absent fields read as zero values, as in upstream's Go types. Use [`Value::pointer`] to
+/// tell absent from empty.
 pub trait ObjectExt {
-    /// The text at a JSON pointer, `""` if there is none.
+    /// The string at a JSON pointer, or `""` if there is none.
     fn text(&self, pointer: &str) -> &str;
-    /// The number at a JSON pointer.
+    /// The integer at a JSON pointer.
     fn int(&self, pointer: &str) -> Option<i64>;
-    /// True if `true` stands there.
+    /// Whether the value at a JSON pointer is `true`.
     fn flag(&self, pointer: &str) -> bool;
     /// The list at a JSON pointer, empty if there is none.
     fn items(&self, pointer: &str) -> &[Value];
@@ -41,7 +41,7 @@ pub trait ObjectExt {
     fn annotation(&self, key: &str) -> Option<&str> {
         self.map("/metadata/annotations")?.get(key)?.as_str()
     }
-    /// The owner that manages this object.
+    /// The owner reference that is marked as the controller.
     fn controller(&self) -> Option<&Value> {
         self.items("/metadata/ownerReferences").iter().find(|owner| owner["controller"] == true)
     }
@@ -77,7 +77,7 @@ impl ObjectExt for Value {
     }
 }
 
-/// [`Value::pointer`] without its two allocations a segment, unless there is something to unescape.
+/// Like [`Value::pointer`], but avoids its two allocations per segment unless a segment needs unescaping.
 pub(crate) fn at<'v>(value: &'v Value, pointer: &str) -> Option<&'v Value> {
     if pointer.is_empty() {
         return Some(value);

@@ -1,7 +1,7 @@
-//! OpenAPI documents, for `kubectl explain`, client generators and old clients that check objects themselves.
+//! OpenAPI documents, for `kubectl explain`, client generators and client-side validation.
 //!
-//! One document a group and version in OpenAPI 3, made of the tables; [`v2`] joins such documents into one in OpenAPI 2.
-//! Descriptions are not here: [`describe`] puts them in where a caller has them.
+//! Each group version gets one OpenAPI v3 document, built from the type tables, and [`v2`] merges such documents into
+//! one OpenAPI v2 document. The tables hold no descriptions, so a caller that has them adds them with [`describe`].
 
 mod merge;
 mod paths;
@@ -18,7 +18,7 @@ pub use merge::merge_v2;
 pub use protobuf::v2_protobuf;
 pub use v2::v2;
 
-/// A resource as its paths show it.
+/// The information about a resource that its paths need.
 struct ServedResource<'a> {
     group: &'a str,
     version: &'a str,
@@ -27,7 +27,7 @@ struct ServedResource<'a> {
     namespaced: bool,
     verbs: Vec<&'a str>,
     subresources: Vec<ServedSubresource<'a>>,
-    /// The names of the object's and the list's schemas.
+    /// The schema names of the object and of its list.
     schema: String,
     list: String,
 }
@@ -40,18 +40,18 @@ struct ServedSubresource<'a> {
     kind: &'a str,
     verbs: Vec<&'a str>,
     schema: String,
-    /// The options of a connection, in the query; its type's name in the tables.
+    /// For a connect subresource, the name of the options type that defines its query parameters.
     options: String,
 }
 
-/// The document of a group and version with these resources.
+/// Builds the document of a group version with these resources.
 pub fn of_version(group: &str, version: &str, resources: &[&ResourceInfo]) -> Value {
     let mut schemas = shared();
     let served: Vec<ServedResource<'_>> = resources.iter().map(|resource| built_in(resource, &mut schemas)).collect();
     document(group, version, &served, schemas, paths::BUILT_IN)
 }
 
-/// What the paths of all versions refer to.
+/// Returns the schemas that the paths of every group version refer to.
 fn shared() -> Map<String, Value> {
     let mut schemas = Map::new();
     for name in ["APIResourceList", "DeleteOptions", "ListMeta", "ObjectMeta", "Status", "WatchEvent"] {
@@ -93,7 +93,7 @@ fn built_in<'a>(resource: &'a ResourceInfo, schemas: &mut Map<String, Value>) ->
     }
 }
 
-/// The document of one version of a custom resource, by its definition. `None` if there is no such version.
+/// Builds the document of one version of a CRD. Returns `None` if there is no such version.
 pub fn of_custom(definition: &Value, version: &str) -> Option<Value> {
     let spec = definition.get("spec")?;
     let row = spec.items("/versions").iter().find(|row| row["name"] == version)?;
@@ -175,7 +175,8 @@ fn document(
     })
 }
 
-/// Puts descriptions into the schemas of a document: `text(schema, "")` is that of the schema itself, else of its property.
+/// Adds descriptions to the schemas of a document. `text(schema, property)` supplies them, and an empty `property`
+/// stands for the schema itself.
 pub fn describe<'t>(document: &mut Value, text: impl Fn(&str, &str) -> Option<&'t str>) {
     let Some(schemas) = document.pointer_mut("/components/schemas").and_then(Value::as_object_mut) else { return };
     for (name, schema) in schemas {
@@ -185,7 +186,7 @@ pub fn describe<'t>(document: &mut Value, text: impl Fn(&str, &str) -> Option<&'
         let properties = schema.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten();
         for (property, schema) in properties {
             if let Some(text) = text(name, property) {
-                // A reference can have nothing beside it.
+                // OpenAPI v3 allows no siblings of `$ref`.
                 if let Some(reference) = schema.as_object_mut().and_then(|schema| schema.remove("$ref")) {
                     schema["allOf"] = json!([{"$ref": reference}]);
                 }
@@ -205,7 +206,7 @@ mod tests {
         of_version("apps", "v1", &apps)
     }
 
-    /// Every reference leads somewhere.
+    /// Asserts that every `$ref` resolves.
     fn check(document: &Value, prefix: &str, at: &Value) {
         match at {
             Value::Object(map) => {

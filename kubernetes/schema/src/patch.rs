@@ -1,7 +1,7 @@
-//! Changing an object by a patch: JSON Patch, JSON merge patch, and Kubernetes' own strategic merge patch.
+//! JSON Patch, JSON merge patch and strategic merge patch.
 //!
-//! A patch applies to the object in the version that the client asked for. What comes out is still to be decoded like any
-//! body: it may have unknown fields, or be no object at all.
+//! A patch applies to the object in the API version of the request. The result must still be decoded like any other
+//! body, because it may have unknown fields or not be an object at all.
 
 mod json;
 mod merge;
@@ -11,7 +11,7 @@ pub use json::{apply_json_patch, unknown_patch_fields};
 pub use merge::apply_merge_patch;
 pub use strategic::apply_strategic_patch;
 
-/// Why a patch was refused. The text is the answer's message.
+/// Why a patch was rejected. The error's text is the message of the response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatchError {
     /// 400 `BadRequest`.
@@ -20,10 +20,10 @@ pub enum PatchError {
     /// 413 `RequestEntityTooLarge`.
     #[error("{0}")]
     TooLarge(String),
-    /// 422 `Invalid`; clients are not told more.
+    /// 422 `Invalid`. The client gets no details.
     #[error("the server rejected our request due to an error in our request")]
     DoesNotApply {
-        /// For those who look for the fault in our logs.
+        /// The cause, for the server's log.
         why: String,
     },
     /// 500 without a reason.
@@ -32,7 +32,7 @@ pub enum PatchError {
 }
 
 impl PatchError {
-    /// The HTTP status code and the reason of the answer.
+    /// Returns the HTTP status code and the reason for the response.
     pub fn status(&self) -> (u16, &'static str) {
         match self {
             PatchError::NotUnderstood(_) => (400, "BadRequest"),
@@ -43,7 +43,7 @@ impl PatchError {
     }
 }
 
-/// What Go calls a JSON value in its messages.
+/// Returns the name that Go's error messages use for the type of a JSON value.
 fn go_kind(value: &serde_json::Value) -> &'static str {
     use serde_json::Value;
     match value {

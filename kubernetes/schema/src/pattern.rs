@@ -1,7 +1,7 @@
-//! Regular expressions as users write them for Kubernetes, which is in Go's syntax.
+//! Regular expressions in Go's syntax, which is what users write in Kubernetes objects.
 //!
-//! The library's syntax is close to it. In Go `\d`, `\w`, `\s` and `\b` are ASCII, classes do not nest, and a `{` or `-` that
-//! can mean nothing else stands for itself.
+//! Patterns are translated for the `regex` crate, whose syntax is similar. In Go, `\d`, `\w`, `\s` and `\b` match only
+//! ASCII, classes do not nest, and a `{` or `-` that has no other meaning is a literal.
 
 use regex::Regex;
 
@@ -30,14 +30,14 @@ enum PatternError {
     Compile { reason: String, pattern: String },
 }
 
-/// The fault is in Go's words, where they are known.
+/// Compiles a pattern. Errors use Go's messages where those are known.
 pub fn compile(pattern: &str) -> Result<Regex, String> {
     let translated = Reader { rest: pattern }.translate();
     let compiled = translated.and_then(|text| Regex::new(&text).map_err(|error| compile_error(&error, pattern)));
     compiled.map_err(|why| format!("error parsing regexp: {why}"))
 }
 
-/// The library's message would show the translation.
+/// Rewrites an error of the `regex` crate, which would show the translated pattern instead of the user's.
 fn compile_error(error: &regex::Error, pattern: &str) -> PatternError {
     let message = error.to_string();
     let why = match message.rsplit("error: ").next().unwrap_or_default() {
@@ -50,7 +50,7 @@ fn compile_error(error: &regex::Error, pattern: &str) -> PatternError {
 
 enum Atom {
     Char(char),
-    /// In the library's syntax, good within brackets too.
+    /// A character class in the syntax of the `regex` crate. It is also valid inside brackets.
     Class(String),
 }
 
@@ -82,7 +82,7 @@ impl<'a> Reader<'a> {
         self.rest.chars().next().inspect(|character| self.rest = &self.rest[character.len_utf8()..])
     }
 
-    /// All before `end`, which is skipped.
+    /// Returns the input before `end`, and consumes both.
     fn until(&mut self, end: &str) -> Option<&'a str> {
         self.rest.split_once(end).inspect(|(_, rest)| self.rest = rest).map(|(before, _)| before)
     }
@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
                 [b'(', b'?', b'=' | b'!', ..] => {
                     return Err(PatternError::PerlSyntax(self.take(3).to_owned()));
                 }
-                // Nobody asks for a group by its name, and Go lets two have the same.
+                // Group names are dropped: no caller uses them, and Go allows duplicates.
                 [b'(', b'?', b'P', b'<', ..] => {
                     self.until(">").map(|_| "(").ok_or(PatternError::NamedCapture)?.to_owned()
                 }
@@ -118,7 +118,7 @@ impl<'a> Reader<'a> {
         Ok(out)
     }
 
-    /// `*`, `+?`, `{2,}` and the like.
+    /// Consumes a repetition operator such as `*`, `+?` or `{2,}`.
     fn repeat(&mut self) -> Result<Option<&'a str>, PatternError> {
         let mut length = 1;
         if let Some(after) = self.rest.strip_prefix('{') {
@@ -160,7 +160,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// `[:alpha:]`.
+    /// Consumes a POSIX class such as `[:alpha:]`.
     fn named_class(&mut self) -> Option<Atom> {
         let name = self.rest.strip_prefix("[:")?;
         let after = name.trim_start_matches(|c: char| c.is_ascii_lowercase() || c == '^').strip_prefix(":]")?;
@@ -191,7 +191,7 @@ impl<'a> Reader<'a> {
             'x' => code(&String::from_iter([self.character()?, self.character()?]), 16),
             '0'..='7' => {
                 let more = self.rest.chars().take(2).take_while(|digit| digit.is_digit(8)).count();
-                // One digit would refer to a group.
+                // A single non-zero digit would be a backreference, which Go does not support.
                 code(&format!("{character}{}", self.take(more)), 8).filter(|_| character == '0' || more > 0)
             }
             _ => "\x07\x0c\n\r\t\x0b".chars().nth("afnrtv".find(character)?).map(Atom::Char),

@@ -1,5 +1,4 @@
-//! Amounts of a resource: `500m`, `1.5Gi`, `12e6`. Exact, with Kubernetes' text forms
-//! (apimachinery's `pkg/api/resource`).
+//! Exact resource quantities such as `500m`, `1.5Gi` and `12e6`. Upstream: `apimachinery/pkg/api/resource`.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -7,12 +6,12 @@ use std::fmt;
 use std::ops::{Add, AddAssign, Neg, Sub, SubAssign};
 use std::str::FromStr;
 
-/// The smallest part that is kept: a billionth. What is smaller is rounded away from zero.
+/// The exponent of the finest precision. Smaller fractions are rounded away from zero.
 const NANO: i32 = -9;
 
-/// An exact amount, `mantissa * 10^exponent`, and the form in which it is written.
+/// An exact quantity, `mantissa * 10^exponent`, and the format in which it is written.
 ///
-/// Arithmetic stops at the ends of its range (38 digits) instead of wrapping.
+/// Arithmetic saturates at 38 digits instead of wrapping.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Quantity {
     mantissa: i128,
@@ -58,22 +57,22 @@ struct Parts<'a> {
 impl Quantity {
     pub const ZERO: Quantity = Quantity { mantissa: 0, exponent: 0, format: Format::Decimal };
 
-    /// A whole number.
+    /// Creates a quantity from an integer.
     pub const fn new(value: i64, format: Format) -> Quantity {
         Quantity { mantissa: value as i128, exponent: 0, format }
     }
 
-    /// Thousandths, as CPU time is counted.
+    /// Creates a quantity from thousandths, such as millicores.
     pub const fn milli(value: i64) -> Quantity {
         Quantity { mantissa: value as i128, exponent: -3, format: Format::Decimal }
     }
 
-    /// The amount as a whole number, rounded away from zero; at most what an `i64` holds.
+    /// Returns the value as an integer, rounded away from zero and saturated to `i64`.
     pub fn value(&self) -> i64 {
         self.scaled(0)
     }
 
-    /// The amount in thousandths, rounded away from zero; at most what an `i64` holds.
+    /// Returns the value in thousandths, rounded away from zero and saturated to `i64`.
     pub fn milli_value(&self) -> i64 {
         self.scaled(-3)
     }
@@ -99,13 +98,13 @@ impl Quantity {
         self.mantissa as f64 * 10f64.powi(self.exponent)
     }
 
-    /// The amount `factor` times.
+    /// Multiplies the quantity by `factor`.
     #[must_use]
     pub fn times(self, factor: i64) -> Quantity {
         Quantity { mantissa: self.mantissa.saturating_mul(i128::from(factor)), ..self }
     }
 
-    /// The text that Kubernetes makes of `text` when it reads and writes it. Text that is canonical already stays as it is.
+    /// Returns the text that upstream produces when it parses and serializes `text`. Canonical input is borrowed.
     pub fn canonical(text: &str) -> Result<Cow<'_, str>, QuantityError> {
         let trimmed = text.trim();
         let parts = split(trimmed)?;
@@ -117,7 +116,7 @@ impl Quantity {
         }
     }
 
-    /// Both mantissas at the lower of the two exponents.
+    /// Returns both mantissas scaled to the lower of the two exponents, and that exponent.
     fn aligned(self, other: Quantity) -> (i128, i128, i32) {
         if self.mantissa == 0 {
             return (0, other.mantissa, other.exponent);
@@ -169,13 +168,13 @@ fn split(text: &str) -> Result<Parts<'_>, QuantityError> {
 }
 
 impl Parts<'_> {
-    /// Base and exponent of the suffix.
+    /// Returns the format and the exponent of the suffix.
     fn unit(&self) -> Result<(Format, i32), QuantityError> {
         if let Some((_, exponent)) = DECIMAL.iter().find(|(suffix, _)| *suffix == self.suffix) {
             return Ok((Format::Decimal, *exponent));
         }
         if let Some(power) = BINARY.iter().position(|suffix| *suffix == self.suffix) {
-            return Ok((Format::Binary, 10 * i32::try_from(power).expect("there are seven")));
+            return Ok((Format::Binary, 10 * i32::try_from(power).expect("there are seven binary suffixes")));
         }
         let exponent = self.suffix.strip_prefix(['e', 'E']).and_then(|digits| digits.parse::<i32>().ok());
         exponent.map(|exponent| (Format::Exponent, exponent)).ok_or(QuantityError::Suffix)
@@ -185,7 +184,7 @@ impl Parts<'_> {
         let (format, power) = self.unit()?;
         let places = i32::try_from(self.fraction.len()).map_err(|_| QuantityError::Number)?;
         let mut mantissa = 0i128;
-        // Digits beyond the smallest part only matter by being there at all.
+        // Digits that do not fit into the mantissa only raise the exponent.
         let (mut exponent, mut is_rounded) = (-places, false);
         for digit in self.whole.bytes().chain(self.fraction.bytes()) {
             match mantissa.checked_mul(10).and_then(|shifted| shifted.checked_add(i128::from(digit - b'0'))) {
@@ -218,7 +217,7 @@ impl Parts<'_> {
         Ok(if self.is_negative { -quantity } else { quantity })
     }
 
-    /// Whether Kubernetes keeps the text. Its test is a quick one, so it also keeps some texts that it would not write.
+    /// Whether upstream keeps the text unchanged. Its check is a heuristic, so it also keeps some non-canonical forms.
     fn is_canonical(&self) -> bool {
         let Ok((format, power)) = self.unit() else { return false };
         let digits = if self.whole.is_empty() { 1 } else { self.whole.len() } + self.fraction.len();
@@ -293,7 +292,7 @@ impl PartialOrd for Quantity {
     }
 }
 
-/// Equal amounts are equal, however they are written.
+/// Quantities compare by value, regardless of format.
 impl PartialEq for Quantity {
     fn eq(&self, other: &Quantity) -> bool {
         self.cmp(other) == Ordering::Equal
@@ -305,7 +304,7 @@ impl Eq for Quantity {}
 impl Add for Quantity {
     type Output = Quantity;
 
-    /// Zero takes the other's format.
+    /// The sum has the format of `self`, or that of `other` if `self` is zero.
     fn add(self, other: Quantity) -> Quantity {
         let (ours, theirs, exponent) = self.aligned(other);
         let format = if self.is_zero() { other.format } else { self.format };

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use crate::types::{TypeRef, builtin};
 
-/// One resource in one version. The group without a name is `""`.
+/// One resource in one API version. The core group is `""`.
 #[derive(Debug)]
 pub struct ResourceInfo {
     pub group: &'static str,
@@ -18,78 +18,78 @@ pub struct ResourceInfo {
     pub categories: Vec<&'static str>,
     pub verbs: Vec<&'static str>,
     pub subresources: Vec<Subresource>,
-    /// Its objects are written in this version, which may be of another group; `None` if nothing is stored.
+    /// The storage version, which may be in another group. `None` if the resource is not stored.
     pub stored: Option<Stored>,
-    /// A PUT makes what is not there.
+    /// Whether a PUT creates a missing object (upstream's `AllowCreateOnUpdate`).
     pub creates_on_update: bool,
-    /// An update may come without `resourceVersion`.
+    /// Whether an update may omit `resourceVersion` (upstream's `AllowUnconditionalUpdate`).
     pub unconditional_update: bool,
     pub generation: Generation,
     pub deletion: Deletion,
-    /// A successful delete answers with the object, not with a `Status`.
+    /// Whether a successful delete returns the object instead of a `Status`.
     pub delete_returns_object: bool,
-    /// What becomes of dependents if a delete does not say: `Background`, `Orphan`, or `""` where nothing can depend on it.
+    /// The default propagation policy: `Background`, `Orphan`, or `""` if the resource cannot have dependents.
     pub propagation: &'static str,
     pub field_selectors: Vec<&'static str>,
-    /// What a create clears, as paths: `status`.
+    /// The paths that a create clears, such as `status`.
     pub resets: Vec<&'static str>,
-    /// Needs `--runtime-config=GROUP/VERSION=true`.
+    /// Whether serving it requires `--runtime-config=GROUP/VERSION=true`.
     pub is_optional: bool,
-    /// Needs this feature gate; `""` if none.
+    /// The feature gate that it requires, or `""`.
     pub feature_gate: &'static str,
-    /// Tells clients whether two resources have the same storage.
+    /// The `storageVersionHash` in discovery, by which clients tell whether two resources share storage.
     pub storage_hash: &'static str,
     pub schema: TypeRef,
 }
 
-/// Where and as what objects are stored.
+/// The storage version and key prefix of a resource.
 #[derive(Debug)]
 pub struct Stored {
     pub group: &'static str,
     pub version: &'static str,
-    /// Below the store's prefix, up to the namespace or name: `services/specs/`.
+    /// The part of the key between the store's prefix and the namespace or name, such as `services/specs/`.
     pub prefix: &'static str,
 }
 
-/// A part of an object, or something to be done with it, at a path of its own.
+/// A subresource, such as `status`, `scale` or `exec`.
 #[derive(Debug)]
 pub struct Subresource {
     pub name: &'static str,
-    /// Group, version and kind of what is sent; the first two empty if they are the resource's.
+    /// The group of the subresource's kind. It and `version` are empty if they equal those of the parent resource.
     pub group: &'static str,
     pub version: &'static str,
     pub kind: &'static str,
     pub verbs: Vec<&'static str>,
-    /// What a write there may not change, as paths: `spec`, `metadata.labels`.
+    /// The paths that a write to the subresource cannot change, such as `spec` or `metadata.labels`.
     pub keeps: Vec<&'static str>,
 }
 
-/// When `metadata.generation` grows.
+/// When `metadata.generation` is incremented.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Generation {
-    /// It is not kept.
+    /// The resource has no generation.
     None,
-    /// It starts at `first` and grows when one of these fields changes. `*` is everything but metadata, `labels` the labels.
+    /// It starts at `first` and is incremented when one of `fields` changes. `*` stands for everything except metadata.
     Kept { first: i64, fields: Vec<&'static str> },
 }
 
-/// What a delete without finalizers does.
+/// How an object without finalizers is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deletion {
     AtOnce,
-    /// Pods: the node ends them first.
+    /// Graceful deletion, for pods: the kubelet terminates them first.
     Graceful,
-    /// Namespaces: their contents go first.
+    /// For namespaces: their contents are deleted first.
     SpecFinalizers,
 }
 
 impl ResourceInfo {
-    /// `apps/v1`, or `v1`.
+    /// Returns the `apiVersion`, such as `apps/v1` or `v1`.
     pub fn api_version(&self) -> String {
         if self.group.is_empty() { self.version.to_owned() } else { format!("{}/{}", self.group, self.version) }
     }
 
-    /// `deployments.apps`, or `pods`, as messages name it.
+    /// Returns the group-qualified name that messages use, such as `deployments.apps` or `pods`.
     pub fn qualified(&self) -> String {
         if self.group.is_empty() { self.plural.to_owned() } else { format!("{}.{}", self.plural, self.group) }
     }
@@ -98,7 +98,7 @@ impl ResourceInfo {
         self.subresources.iter().find(|subresource| subresource.name == name)
     }
 
-    /// Whether it is there without any flag.
+    /// Whether the resource is served by default.
     pub fn is_default(&self) -> bool {
         !self.is_optional && self.feature_gate.is_empty()
     }
@@ -119,17 +119,17 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
     Table { rows, by_path, by_kind }
 });
 
-/// All resources, those included that are off until a flag turns them on.
+/// Returns all resources, including those that are disabled by default.
 pub fn resources() -> &'static [ResourceInfo] {
     &TABLE.rows
 }
 
-/// The resource at this place of the API: `("apps", "v1", "deployments")`.
+/// Looks up a resource by group, version and plural name: `("apps", "v1", "deployments")`.
 pub fn resource(group: &str, version: &str, plural: &str) -> Option<&'static ResourceInfo> {
     TABLE.by_path.get(&(group, version, plural)).map(|&at| &TABLE.rows[at])
 }
 
-/// The resource whose objects are of this kind: `("apps", "v1", "Deployment")`.
+/// Looks up a resource by group, version and kind: `("apps", "v1", "Deployment")`.
 pub fn resource_of_kind(group: &str, version: &str, kind: &str) -> Option<&'static ResourceInfo> {
     TABLE.by_kind.get(&(group, version, kind)).map(|&at| &TABLE.rows[at])
 }
@@ -143,7 +143,7 @@ fn list(text: &'static str) -> Vec<&'static str> {
     text.split(',').filter(|item| !item.is_empty()).collect()
 }
 
-/// `core` is how the tables write the group without a name.
+/// The tables write the empty group as `core`.
 fn group(name: &'static str) -> &'static str {
     if name == "core" { "" } else { name }
 }
@@ -198,7 +198,7 @@ fn read(columns: &[&str], line: &'static str) -> ResourceInfo {
     }
 }
 
-/// `0`, `1`, `1; +1 if spec changes`, `1; +1 if spec or metadata.annotations change`.
+/// Parses a cell such as `0`, `1`, `1; +1 if spec changes` or `1; +1 if spec or metadata.annotations change`.
 fn generation(text: &'static str) -> Generation {
     let (first, rule) = text.split_once("; +1 if ").unwrap_or((text, ""));
     let fields: Vec<&'static str> = match rule {
@@ -212,7 +212,7 @@ fn generation(text: &'static str) -> Generation {
     }
 }
 
-/// `scale=autoscaling/v1.Scale(get,patch,update)-.spec,.metadata`.
+/// Parses a cell such as `scale=autoscaling/v1.Scale(get,patch,update)-.spec,.metadata`.
 fn subresource(text: &'static str) -> Subresource {
     let (name, rest) = text.split_once('=').expect("a subresource has a type");
     let (of, rest) = rest.split_once('(').expect("a subresource has verbs");

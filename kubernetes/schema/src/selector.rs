@@ -1,4 +1,4 @@
-//! Which objects are meant: by their labels, or by a few of their fields.
+//! Label selectors and field selectors.
 
 mod fields;
 mod labels;
@@ -6,7 +6,7 @@ mod labels;
 pub use fields::{FieldSelector, Term};
 pub use labels::{LabelSelector, Operator, Requirement};
 
-/// A selector that cannot be understood. Its text is what clients get to read, with code 400.
+/// An invalid selector. Its text is the message of the 400 response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SelectorError(pub(crate) String);

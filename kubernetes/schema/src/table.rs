@@ -1,6 +1,6 @@
-//! What `kubectl get` shows: an object as a row of a table.
+//! Converts objects to the `Table` rows that `kubectl get` prints.
 //!
-//! The columns of built-in kinds are in `tables/columns.txt`; those of a custom resource are JSONPaths in its definition.
+//! The columns of built-in kinds are in `tables/columns.txt`. Those of a custom resource are JSONPaths in its CRD.
 
 mod cell;
 mod cluster;
@@ -22,12 +22,12 @@ use cell::Cell;
 
 pub use jsonpath::{JsonPath, JsonPathError};
 
-/// How a kind is shown.
+/// The columns of a kind and the rules that compute their cells.
 #[derive(Debug)]
 pub struct Table {
     pub columns: Vec<Column>,
     cells: Cells,
-    /// Objects are shown as they are in this version; empty if any will do.
+    /// The API version that objects are converted to first, or empty if any version works.
     api_version: String,
 }
 
@@ -38,12 +38,12 @@ pub struct Column {
     pub kind: Text,
     /// `name` for the column that names the object.
     pub format: Text,
-    /// Above 0: only with `-o wide`.
+    /// Columns with a priority above 0 are printed only with `-o wide`.
     pub priority: i64,
     pub description: Text,
 }
 
-/// What of the object itself is sent along with its row.
+/// How much of the object each row includes: the request's `includeObject` parameter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Include {
     None,
@@ -61,7 +61,7 @@ enum Cells {
 
 static TABLES: LazyLock<HashMap<&'static str, Table>> = LazyLock::new(read);
 
-/// For kinds without columns of their own.
+/// The default table, for kinds without columns of their own.
 static PLAIN: LazyLock<Table> = LazyLock::new(|| {
     let cells = ["metadata.name", "metadata.creationTimestamp"].map(Cell::parse);
     Table {
@@ -85,7 +85,7 @@ fn read() -> HashMap<&'static str, Table> {
         };
         let parts: Vec<&'static str> = line.splitn(5, '\t').collect();
         let (_, columns, cells) = tables.last_mut().expect("a column stands below its kind");
-        // Kubernetes sends one cell that has no column.
+        // For one kind, upstream sends a cell that has no column definition.
         if !parts[0].is_empty() {
             columns.push(column(parts[0], parts[1], parts[2], parts[3].parse().expect("a priority is a number")));
         }
@@ -115,7 +115,7 @@ impl Table {
         other.map_or(&PLAIN, |(_, table)| table)
     }
 
-    /// The table of kinds that nothing is known about but their metadata.
+    /// Returns the default table, which needs only an object's metadata.
     pub fn plain() -> &'static Table {
         &PLAIN
     }
@@ -145,7 +145,7 @@ impl Table {
         Ok(Table { columns, cells: Cells::Custom(paths), api_version: String::new() })
     }
 
-    /// `columnDefinitions` of a Table.
+    /// Returns the `columnDefinitions` of a `Table`.
     pub fn definitions(&self) -> Value {
         let columns = self.columns.iter().map(|column| {
             json!({"name": column.name, "type": column.kind, "format": column.format,
@@ -154,7 +154,7 @@ impl Table {
         columns.collect()
     }
 
-    /// An entry of a Table's `rows`. Ages count up to `now`.
+    /// Returns one entry of a `Table`'s `rows`. Ages are relative to `now`.
     pub fn row(&self, object: &Object, now: Time, include: Include) -> Value {
         let mut row = Map::new();
         row.insert("cells".to_owned(), self.cells(object, now).into());
@@ -196,7 +196,7 @@ impl Table {
     }
 }
 
-/// The metadata without the annotation that only stands for a field of a daemon set's older versions.
+/// Returns the metadata without the annotation that stands in for a DaemonSet's former `templateGeneration` field.
 fn own_metadata(object: &Object) -> Value {
     let mut metadata = object["metadata"].clone();
     if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
@@ -208,7 +208,7 @@ fn own_metadata(object: &Object) -> Value {
     metadata
 }
 
-/// A found value as its column's type wants it; `null` if it is of another type.
+/// Converts a value to the type of its column. A value of another type becomes `null`.
 fn custom_cell(value: &Value, kind: &str, now: Time) -> Value {
     match (kind, value) {
         ("string", Value::Null) => Value::from("<nil>"),

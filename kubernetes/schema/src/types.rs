@@ -1,7 +1,7 @@
-//! Types as data: what the codecs, defaults, patches, apply, pruning and OpenAPI know of an object.
+//! Type descriptions, which drive the codecs, defaulting, patches, apply, pruning and OpenAPI.
 //!
-//! Built-in types come from `tables/types.txt`; a custom resource's schema becomes the same [`Type`] at run time, so that
-//! every algorithm is written once.
+//! Built-in types come from `tables/types.txt`. The schema of a custom resource becomes the same [`Type`] at run time,
+//! so each algorithm is written once.
 
 mod table;
 
@@ -12,42 +12,42 @@ use std::sync::Arc;
 
 pub use table::{builtin, types};
 
-/// Text of a table: borrowed for built-in types, owned for custom ones.
+/// A string that is borrowed for built-in types and owned for custom ones.
 pub type Text = Cow<'static, str>;
 
-/// A slot of [`Type::by_name`] without a field.
+/// Marks an empty slot of [`Type::by_name`].
 const FREE: u16 = u16::MAX;
 
-/// An object with known fields.
+/// A struct type: an object with declared fields.
 #[derive(Debug, Default)]
 pub struct Type {
     /// Package and name: `apps/v1.Deployment`.
     pub name: Text,
     /// The name in OpenAPI documents, empty if it has none there.
     pub openapi: Text,
-    /// In the order in which Kubernetes writes them, those of embedded types in their place.
+    /// The fields in serialization order, with those of embedded types inlined.
     pub fields: Vec<Field>,
-    /// Embedded types that are messages of their own in protobuf: number and type.
+    /// The embedded types that are separate messages in protobuf, with their field numbers.
     pub embedded: Vec<(u32, TypeRef)>,
-    /// It stands alone, with `kind` and `apiVersion`.
+    /// Whether this is a top-level type with `kind` and `apiVersion`.
     pub is_kind: bool,
-    /// Server-side apply owns it as a whole.
+    /// Whether server-side apply treats it as atomic.
     pub is_atomic: bool,
-    /// Fields without an entry here are kept.
+    /// Whether unknown fields are preserved.
     pub keeps_unknown: bool,
-    /// Of a custom resource: it is a whole object, or one may be within it.
+    /// For custom resources: whether this type is a resource or can contain an embedded resource.
     pub embeds: bool,
     /// `discriminator:member,member`, as in the table.
     pub unions: Vec<Text>,
-    /// Positions in `fields`, as a hash table by name: every step of a write looks up every field.
+    /// A hash table from names to positions in `fields`. Every step of a write looks up every field.
     pub(crate) by_name: Vec<u16>,
-    /// Positions in `fields` of those that are written even when they are empty.
+    /// The positions in `fields` of the fields without `omitempty`.
     pub(crate) shown: Vec<u16>,
-    /// What protobuf writes, by number.
+    /// The members of the protobuf message, sorted by field number.
     pub(crate) by_number: Vec<(u32, Member)>,
 }
 
-/// What stands behind a number in protobuf.
+/// The member that a protobuf field number refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Member {
     /// A position in `fields`.
@@ -61,43 +61,44 @@ pub enum Member {
 pub struct Field {
     /// The name in JSON.
     pub name: Text,
-    /// The number in protobuf; 0 if it has none, or if it belongs to an embedded message.
+    /// The protobuf field number, or 0 if there is none or the field belongs to an embedded message.
     pub number: u32,
-    /// The embedded types it comes from, outermost first and joined by a dot, as Go's errors name them.
+    /// The embedded types that the field comes from, outermost first and joined by dots, for Go's error messages.
     pub embedded_in: Text,
-    /// The type's name in Go where the shape does not tell it: `v1.PullPolicy`. Errors name it.
+    /// The Go type name for error messages, if it does not follow from the shape: `v1.PullPolicy`.
     pub go_type: Text,
     pub shape: Shape,
-    /// Absent is distinct from empty.
+    /// Whether absent differs from the zero value, as for a Go pointer.
     pub is_pointer: bool,
-    /// Written even when it is empty.
+    /// Whether the field is serialized even when empty, as without `omitempty`.
     pub is_shown: bool,
     pub is_required: bool,
-    /// `null` is a value of its own (custom resources only).
+    /// Whether `null` is a valid value (custom resources only).
     pub is_nullable: bool,
     /// The default value as JSON text, as OpenAPI documents show it.
     pub default: Option<Text>,
-    /// The only values allowed, if not empty.
+    /// The values of an enum, or empty if any value is allowed.
     pub allowed: Vec<Text>,
     pub patch: Patch,
-    /// The key by which a strategic merge patch finds a list's items.
+    /// The `patchMergeKey`, by which a strategic merge patch identifies list items.
     pub merge_key: Text,
-    /// Server-side apply: the field's object or map is owned as a whole (`Some(true)`), or by its fields, whatever its type says.
+    /// Overrides the type's `x-kubernetes-map-type` for server-side apply: `Some(true)` is atomic, `Some(false)`
+    /// granular.
     pub atomic: Option<bool>,
 }
 
-/// How a strategic merge patch treats a field.
+/// The `patchStrategy` of a field in a strategic merge patch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Patch {
     /// Lists are merged item by item.
     pub merge: bool,
-    /// The patch's object replaces the one that is there.
+    /// The object in the patch replaces the existing one.
     pub replace: bool,
-    /// Fields that the patch does not name are dropped when it says `$retainKeys`.
+    /// Fields that the patch's `$retainKeys` directive does not list are dropped.
     pub retain_keys: bool,
 }
 
-/// What stands in a field.
+/// The type of a field's value.
 #[derive(Clone, Debug)]
 pub enum Shape {
     String,
@@ -110,57 +111,57 @@ pub enum Shape {
     Quantity,
     /// RFC 3339, whole seconds.
     Time,
-    /// RFC 3339, six digits of a second.
+    /// RFC 3339 with microseconds.
     MicroTime,
-    /// Go's text of a duration: `1h30m0s`.
+    /// A duration in Go's format: `1h30m0s`.
     Duration,
     IntOrString,
     /// Any JSON.
     Any,
     /// A list of strings that is a message of its own in protobuf.
     Strings,
-    /// In the schema of a custom resource: a schema, or a list of schemas.
+    /// `JSONSchemaPropsOrArray`: a schema or a list of schemas.
     SchemaOrList,
-    /// In the schema of a custom resource: a schema, or a list of names.
+    /// `JSONSchemaPropsOrStringArray`: a schema or a list of names.
     SchemaOrNames,
-    /// In the schema of a custom resource: a schema, or true or false.
+    /// `JSONSchemaPropsOrBool`: a schema or a boolean.
     SchemaOrBool,
     List(Arc<List>),
     Map(Arc<Map>),
     Struct(TypeRef),
 }
 
-/// A list's items, and how server-side apply tells them apart.
+/// A list type.
 #[derive(Debug)]
 pub struct List {
     pub items: Shape,
     pub kind: ListKind,
-    /// `null` is an item (custom resources only).
+    /// Whether items may be `null` (custom resources only).
     pub is_nullable: bool,
 }
 
-/// A map from text.
+/// A map type with string keys.
 #[derive(Debug)]
 pub struct Map {
     pub values: Shape,
     pub is_atomic: bool,
-    /// `null` is a value (custom resources only).
+    /// Whether values may be `null` (custom resources only).
     pub is_nullable: bool,
 }
 
-/// How server-side apply merges a list.
+/// How server-side apply merges a list: `x-kubernetes-list-type`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ListKind {
-    /// As a whole.
+    /// The list is owned and replaced as a whole.
     #[default]
     Atomic,
-    /// Items are scalars, each owned by itself.
+    /// Items are scalars, and each is owned separately.
     Set,
-    /// Items are objects, told apart by these fields.
+    /// Items are objects, identified by these key fields.
     Map(Vec<Text>),
 }
 
-/// A [`Type`], wherever it lives. Built-in types refer to each other in circles, custom ones never do.
+/// A reference to a built-in or custom [`Type`]. Built-in types can be recursive, and custom ones cannot.
 #[derive(Clone)]
 pub enum TypeRef {
     /// A position in [`types`].
@@ -186,12 +187,15 @@ impl fmt::Debug for TypeRef {
 }
 
 impl Type {
-    /// Makes the index of the fields; to be called once they are all there.
+    /// Builds the field indexes. Call it after all fields have been added.
     #[must_use]
     pub fn indexed(mut self) -> Type {
         self.by_name = vec![FREE; (4 * self.fields.len()).next_power_of_two()];
         for (position, field) in self.fields.iter().enumerate() {
-            let slot = self.slots(&field.name).find(|slot| self.by_name[*slot] == FREE).expect("most are free");
+            let slot = self
+                .slots(&field.name)
+                .find(|slot| self.by_name[*slot] == FREE)
+                .expect("the table is at most a quarter full");
             self.by_name[slot] = u16::try_from(position).expect("a type has fewer than 65535 fields");
         }
         self.shown = (0..).zip(&self.fields).filter(|(_, field)| field.is_shown).map(|(at, _)| at).collect();
@@ -202,24 +206,24 @@ impl Type {
         self
     }
 
-    /// Where in `by_name` a name is looked for, in this order.
+    /// Returns the probe sequence of a name in `by_name`.
     fn slots(&self, name: &str) -> impl Iterator<Item = usize> + use<> {
         let hash = name.bytes().fold(0, |hash: usize, byte| hash.wrapping_mul(33) ^ usize::from(byte));
         let size = self.by_name.len();
         (0..size).map(move |step| hash.wrapping_add(step) & (size - 1))
     }
 
-    /// The fields that are written even when they are empty.
+    /// Returns the fields without `omitempty`.
     pub fn shown(&self) -> impl Iterator<Item = &Field> {
         self.shown.iter().map(|&position| &self.fields[usize::from(position)])
     }
 
-    /// What protobuf writes, by number.
+    /// Returns the members of the protobuf message, sorted by field number.
     pub fn by_number(&self) -> &[(u32, Member)] {
         &self.by_number
     }
 
-    /// What has this number in protobuf.
+    /// Returns the member with this protobuf field number.
     pub fn member(&self, number: u32) -> Option<Member> {
         let found = self.by_number.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         Some(self.by_number[found].1)
@@ -230,7 +234,7 @@ impl Type {
         self.position(name).map(|position| &self.fields[position])
     }
 
-    /// The place in `fields` of the field with this name in JSON.
+    /// Returns the position in `fields` of the field with this JSON name.
     pub fn position(&self, name: &str) -> Option<usize> {
         let taken = self.slots(name).map(|slot| self.by_name[slot]).take_while(|position| *position != FREE);
         taken.map(usize::from).find(|position| self.fields[*position].name == name)
@@ -249,7 +253,7 @@ impl Type {
 }
 
 impl Field {
-    /// A field that may be absent, with nothing else said about it.
+    /// Creates an optional field with no other attributes.
     pub fn new(name: impl Into<Text>, shape: Shape) -> Field {
         Field {
             name: name.into(),
@@ -269,14 +273,14 @@ impl Field {
         }
     }
 
-    /// Whether server-side apply owns the value as a whole.
+    /// Whether server-side apply treats the field as atomic.
     pub fn is_atomic(&self) -> bool {
         self.atomic.unwrap_or_else(|| self.shape.is_atomic())
     }
 }
 
 impl Shape {
-    /// Whether server-side apply owns such a value as a whole.
+    /// Whether server-side apply treats a value of this shape as atomic.
     pub fn is_atomic(&self) -> bool {
         match self {
             Shape::List(list) => list.kind == ListKind::Atomic,
@@ -286,7 +290,7 @@ impl Shape {
         }
     }
 
-    /// The type of the objects here: its own, or that of a list's items or a map's values.
+    /// Returns the struct type of this shape, or that of its list items or map values.
     pub fn object(&self) -> Option<&TypeRef> {
         match self {
             Shape::List(list) => list.items.object(),

@@ -1,4 +1,4 @@
-//! URLs, cut into their parts as Go does it: nothing is normalized, so `:443` and `/../` stay where they were written.
+//! Parses URLs as Go's `net/url` does. Nothing is normalized, so `:443` and `/../` are kept.
 
 use std::net::Ipv6Addr;
 
@@ -34,22 +34,22 @@ enum UrlError {
 #[derive(Default)]
 pub struct Url<'t> {
     pub scheme: &'t str,
-    /// With the port.
+    /// The host, including the port.
     pub host: &'t str,
-    /// Without the port, and without brackets.
+    /// The host without the port and without brackets.
     pub name: &'t str,
     pub port: &'t str,
     pub path: &'t str,
     pub query: &'t str,
 }
 
-/// Whether a text is an absolute URL or a path, as a request has them: `#` is a letter like others. Faults are in Go's words.
+/// Checks for an absolute URL or path, like Go's `ParseRequestURI`, where `#` is not special. Errors use Go's messages.
 pub fn check(text: &str) -> Result<(), String> {
     Url::cut(text, true).map(drop).map_err(|why| format!("parse {}: {why}", quote(text)))
 }
 
 impl<'t> Url<'t> {
-    /// One that passes [`check`], without its fragment.
+    /// Parses a URL that passes [`check`], dropping its fragment.
     pub fn read(text: &'t str) -> Result<Url<'t>, String> {
         check(text)?;
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
@@ -92,7 +92,7 @@ impl<'t> Url<'t> {
             Some(0) => host[1..].rsplit_once(']').ok_or(UrlError::UnclosedBracket)?,
             Some(_) => return Err(UrlError::IpLiteral),
             None => {
-                // Databases name several hosts there.
+                // Database URLs can list several `host:port` pairs, so other schemes split at the last colon.
                 let is_web = ["http", "https"].iter().any(|known| self.scheme.eq_ignore_ascii_case(known));
                 host.split_at(if is_web { host.find(':') } else { host.rfind(':') }.unwrap_or(host.len()))
             }
@@ -117,12 +117,12 @@ impl<'t> Url<'t> {
     }
 }
 
-/// The first letter that is neither one of ASCII's letters and digits nor one of these.
+/// Returns the first character that is neither ASCII alphanumeric nor in `marks`.
 fn other_than(text: &str, marks: &str) -> Option<char> {
     text.chars().find(|letter| !letter.is_ascii_alphanumeric() && !marks.contains(*letter))
 }
 
-/// Whether each `%` begins a byte that may be written so.
+/// Checks that each `%` starts a valid escape of a byte that `is_allowed` accepts.
 pub fn escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(), String> {
     check_escapes(text, is_allowed).map_err(|error| error.to_string())
 }

@@ -1,4 +1,4 @@
-//! What is no object at all is refused quickly, whatever it is: nothing panics, and nothing grows.
+//! Malformed input is rejected quickly, without panics and without unbounded growth.
 
 use proptest::prelude::*;
 use schema::codec::{self, Encoding, Strictness};
@@ -6,7 +6,7 @@ use schema::patch::apply_json_patch;
 use schema::{FieldSelector, LabelSelector, Object, Quantity, builtin};
 use serde_json::{Value, json};
 
-/// What an object may take more than the bytes that it was read from, in JSON: fields that are shown when they are empty.
+/// The factor by which an object's JSON may exceed its input, because fields without `omitempty` are filled in.
 const GROWTH: usize = 200;
 
 fn read(bytes: &[u8], encoding: Encoding) {
@@ -28,7 +28,7 @@ fn pod() -> Object {
             "livenessProbe": {"httpGet": {"port": 80}}}], "priority": 5, "hostNetwork": true}})
 }
 
-/// Bytes with some of them replaced, cut off or doubled.
+/// Generates copies of the input with bytes replaced, truncated or repeated.
 fn damaged(whole: Vec<u8>) -> impl Strategy<Value = Vec<u8>> {
     let length = whole.len();
     (proptest::collection::vec((0..length, any::<u8>()), 0..8), 0..=length, 0..length).prop_map(
@@ -89,7 +89,7 @@ fn nesting_depth_is_limited_in_every_encoding() {
             read(text.as_bytes(), Encoding::Json);
             read(text.as_bytes(), Encoding::Yaml);
         }
-        // Schemas in schemas.
+        // Nest schemas through the `not` field.
         let tag = u64::from(of.field("not").unwrap().number) << 3 | 2;
         let message = (0..levels.min(2_000))
             .fold(Vec::new(), |message: Vec<u8>, _| [varint(tag), varint(message.len() as u64), message].concat());

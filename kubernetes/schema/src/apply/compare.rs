@@ -1,4 +1,4 @@
-//! What two states of an object differ in, as sets of fields.
+//! Compares two states of an object and returns the removed, modified and added field sets.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +20,14 @@ impl Comparison {
         self.removed.is_empty() && self.modified.is_empty() && self.added.is_empty()
     }
 
-    /// Forgets these fields and all below them.
+    /// Drops these fields and their descendants from the comparison.
     pub fn exclude(&mut self, fields: &Set) {
         for set in [&mut self.removed, &mut self.modified, &mut self.added] {
             set::exclude(set, fields);
         }
     }
 
-    /// Adds what was found at a field.
+    /// Adds the result for one child field.
     fn attach(&mut self, element: impl Fn() -> String, found: Found) {
         let Found { change, below } = found;
         set::attach(&mut self.removed, &element, change == Some(Change::Removed), below.removed);
@@ -43,7 +43,7 @@ enum Change {
     Added,
 }
 
-/// What happened to a field itself, and below it.
+/// The change to a field itself and the changes to its descendants.
 struct Found {
     change: Option<Change>,
     below: Comparison,
@@ -85,7 +85,7 @@ fn compare_value(topology: Topology<'_>, old: Option<&Value>, new: Option<&Value
     (change.is_some() || !below.is_empty()).then_some(Found { change, below })
 }
 
-/// The fields of an object, none if it is absent or null. `None` if it is something else.
+/// Returns the fields of an object, `Some(None)` for an absent or null value, and `None` for any other type.
 fn as_map(value: Option<&Value>) -> Option<Option<&Map<String, Value>>> {
     match value {
         None | Some(Value::Null) => Some(None),
@@ -112,7 +112,7 @@ fn compare_fields(topology: Topology<'_>, old: Side<'_>, new: Side<'_>, found: &
             found.attach(|| ["f:", name].concat(), change);
         }
     };
-    // What is always written is there even if a document lacks it, where the object around it is.
+    // A field without `omitempty` has its zero value whenever its parent exists, even if the document lacks it.
     let zero_value_in = |side: Side<'_>, name: &str| -> Option<&'static Value> {
         let Topology::Struct(of) = topology else { return None };
         side.and_then(|_| zero_value(of.field(name)?))
@@ -126,7 +126,7 @@ fn compare_fields(topology: Topology<'_>, old: Side<'_>, new: Side<'_>, found: &
             visit(name, zero_value_in(old, name), Some(value));
         }
     }
-    // On a side that is new as a whole, all that is always written is new too.
+    // When a whole struct is added or removed, so are its fields without `omitempty`.
     if let Topology::Struct(of) = topology
         && old.is_some() != new.is_some()
     {
@@ -162,7 +162,7 @@ fn compare_items(list: &List, old: &[Value], new: &[Value], found: &mut Comparis
             }
         };
         let whole = |change: Change| Found { change: Some(change), below: Comparison::default() };
-        // Items that stand there more than once are owned as a whole.
+        // Items with duplicate keys are owned atomically.
         match (old.as_slice(), new.as_slice()) {
             ([] | [_], [] | [_]) => item(old.first().copied(), new.first().copied()),
             ([_, _, ..], [_, _, ..]) => {
@@ -187,7 +187,7 @@ fn compare_items(list: &List, old: &[Value], new: &[Value], found: &mut Comparis
 }
 
 impl Comparison {
-    /// Adds a field itself to what was found about it.
+    /// Marks a field itself as added or removed, keeping the changes already recorded below it.
     fn attach_too(&mut self, element: impl Fn() -> String, change: Change) {
         let mut only = Comparison::default();
         only.attach(element, Found { change: Some(change), below: Comparison::default() });

@@ -1,4 +1,4 @@
-//! Conflicts: somebody else owns what an apply would change.
+//! Apply conflicts: fields that an apply would change but another manager owns.
 
 use super::managers::ManagerId;
 use super::set::{self, Set};
@@ -6,17 +6,17 @@ use super::topology::display_element;
 use crate::Cause;
 use crate::validate::quote;
 
-/// One field that has another owner.
+/// A field that another manager owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// As messages name the owner: `"kubectl" using apps/v1`.
+    /// The manager as it appears in messages: `"kubectl" using apps/v1`.
     owner: String,
-    /// The elements of the path, as in a set.
+    /// The path elements, in `fieldsV1` notation.
     path: Vec<String>,
 }
 
 impl Conflict {
-    /// `.spec.replicas`.
+    /// Returns the field path, such as `.spec.replicas`.
     pub fn field(&self) -> String {
         self.path.iter().map(|element| display_element(element)).collect()
     }
@@ -54,7 +54,7 @@ pub fn add(conflicts: &mut Vec<Conflict>, id: &ManagerId, fields: &Set) {
     });
 }
 
-/// Members first, then what stands below them.
+/// Visits the members at each level before their descendants.
 fn walk(path: &mut Vec<String>, fields: &Set, found: &mut impl FnMut(&[String])) {
     let elements = || fields.iter().filter(|(element, _)| *element != ".");
     for (element, _) in elements().filter(|(_, node)| set::is_member(node)) {

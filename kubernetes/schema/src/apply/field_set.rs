@@ -1,4 +1,4 @@
-//! The fields that a document sets.
+//! Computes the field set of a document (upstream's `ToFieldSet`).
 
 use std::collections::HashMap;
 
@@ -7,12 +7,12 @@ use serde_json::Value;
 use super::set::{self, Set};
 use super::topology::{Topology, path_element};
 
-/// All fields of a document, as whoever applies it owns them.
+/// Returns the fields that a manager owns by applying this document.
 pub fn fields_of(topology: Topology<'_>, value: &Value) -> Set {
     collect(topology, value).1
 }
 
-/// Whether the value itself is owned, and what is below it.
+/// Returns whether the value itself is a member of the set, and the set of its descendants.
 fn collect(topology: Topology<'_>, value: &Value) -> (bool, Set) {
     let mut found = Set::new();
     match (topology, value) {

@@ -1,4 +1,4 @@
-//! The owners of an object's fields, as `metadata.managedFields` lists them.
+//! The field managers of an object, as listed in `metadata.managedFields`.
 
 use std::collections::BTreeMap;
 
@@ -9,22 +9,22 @@ use super::set::{self, Set};
 use super::topology::Topology;
 use crate::{Object, ObjectExt};
 
-/// Owners by updates, beyond which the oldest are put together.
+/// The number of `Update` entries above which the oldest are merged.
 const UPDATERS_MAX: usize = 10;
 const ANCIENT: &str = "ancient-changes";
 
-/// One owner.
+/// Identifies one entry of `managedFields`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ManagerId {
     pub manager: String,
-    /// By apply; otherwise by an update of any kind.
+    /// Whether the operation is `Apply` rather than `Update`.
     pub is_applied: bool,
     pub api_version: String,
     pub subresource: String,
 }
 
 impl ManagerId {
-    /// Somebody who applies is the same in all versions.
+    /// An `Apply` entry keeps its identity across API versions, while an `Update` entry does not.
     fn is(&self, other: &ManagerId) -> bool {
         self.manager == other.manager
             && self.is_applied == other.is_applied
@@ -37,14 +37,14 @@ impl ManagerId {
 pub struct Entry {
     pub id: ManagerId,
     pub fields: Set,
-    /// RFC 3339, empty if it is not known.
+    /// RFC 3339, or empty if unknown.
     pub time: String,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Managers(Vec<Entry>);
 
-/// Why a list of owners cannot be read.
+/// Returns why a `managedFields` list cannot be decoded, or `None` if it is valid.
 pub fn fault(list: &Value) -> Option<&'static str> {
     list.as_array()?.iter().find_map(entry_error)
 }
@@ -62,7 +62,7 @@ fn entry_error(entry: &Value) -> Option<&'static str> {
 }
 
 impl Managers {
-    /// `None` if an entry is none that a server writes.
+    /// Decodes `managedFields`. Returns `None` if any entry is invalid.
     pub fn read(list: &Value) -> Option<Managers> {
         let entry = |entry: &Value| {
             if entry_error(entry).is_some() {
@@ -83,7 +83,7 @@ impl Managers {
         list.as_array()?.iter().map(entry).collect::<Option<Vec<Entry>>>().map(Managers)
     }
 
-    /// A client may have given two entries one owner. The later one stays.
+    /// Removes entries with duplicate identities, which a client can send. The last one wins.
     pub fn unique(self) -> Managers {
         let key = |ManagerId { manager, is_applied, api_version, subresource }: ManagerId| {
             (manager, subresource, (!is_applied).then_some(api_version))
@@ -124,10 +124,10 @@ impl Managers {
         Some(self.0.remove(at))
     }
 
-    /// Gives somebody these fields besides those that it has.
+    /// Adds fields to those that a manager already owns.
     pub fn own(&mut self, id: ManagerId, mut fields: Set, now: &str) {
         if let Some(before) = self.take(&id) {
-            // What is united is copied, and what has changed is less.
+            // A union clones its second operand, so pass the changed fields, which are usually fewer.
             let changed = std::mem::replace(&mut fields, before.fields);
             set::union_with(&mut fields, &changed);
         }
@@ -138,7 +138,7 @@ impl Managers {
         self.0.push(Entry { id, fields, time });
     }
 
-    /// Puts the oldest updaters of each version together, so that the list stays short.
+    /// Merges the oldest `Update` entries of each API version to bound the length of the list.
     pub fn cap(&mut self) {
         let updaters = self.0.iter().filter(|entry| !entry.id.is_applied).count();
         if updaters <= UPDATERS_MAX {
@@ -166,7 +166,7 @@ impl Managers {
         self.0.extend(kept);
     }
 
-    /// Where a type owns as a whole now what was owned by parts before, so do the owners.
+    /// Collapses the ownership of fields that were granular and that the schema now declares atomic.
     pub fn reconcile_with_schema(&mut self, write: &Write<'_>, live: &Object) {
         self.0.retain_mut(|entry| {
             if entry.id.api_version == write.api_version {

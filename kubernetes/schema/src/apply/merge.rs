@@ -1,4 +1,4 @@
-//! Merging what is wanted into what is there.
+//! Merges an apply configuration into the live object.
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,7 +18,7 @@ pub enum MergeError {
     Nested { element: String, source: Box<MergeError> },
 }
 
-/// What `wanted` says stands in `live` afterwards. Nothing is removed.
+/// Sets every field of `config` in `live`. Nothing is removed.
 pub fn merge(topology: Topology<'_>, live: &mut Value, config: &Value) -> Result<(), MergeError> {
     match (topology, &mut *live, config) {
         (Topology::Struct(_) | Topology::Map(_) | Topology::Deduced, Value::Object(fields), Value::Object(config)) => {
@@ -33,7 +33,7 @@ pub fn merge(topology: Topology<'_>, live: &mut Value, config: &Value) -> Result
             }
             Ok(())
         }
-        // What is empty where there is nothing else to say leaves all as it is.
+        // A null in the configuration leaves a non-empty granular value unchanged.
         (Topology::Struct(_) | Topology::Map(_), Value::Object(fields), Value::Null) if !fields.is_empty() => Ok(()),
         (Topology::Items(_), Value::Array(items), Value::Null) if !items.is_empty() => Ok(()),
         (Topology::Items(list), Value::Array(items), Value::Array(config))
@@ -49,7 +49,7 @@ pub fn merge(topology: Topology<'_>, live: &mut Value, config: &Value) -> Result
     }
 }
 
-/// Items that both have stand in the order of `wanted`, others near where they were.
+/// Merges an associative list. Shared items take the order of `config`, and other items stay near their position.
 fn merge_items(list: &List, live: Vec<Value>, config: &[Value]) -> Result<Vec<Value>, MergeError> {
     let topology = Topology::of_shape(&list.items);
     let elements = |items: &[Value]| -> Result<Vec<String>, MergeError> {
@@ -64,7 +64,7 @@ fn merge_items(list: &List, live: Vec<Value>, config: &[Value]) -> Result<Vec<Va
             return Err(MergeError::DuplicateKey(display_element(element)));
         }
     }
-    // Of items that are there more than once, none is merged into.
+    // Live items with duplicate keys are replaced instead of merged.
     let mut places: HashMap<&str, Option<usize>> = HashMap::new();
     for (at, element) in old.iter().enumerate() {
         places.entry(element).and_modify(|place| *place = None).or_insert(Some(at));

@@ -1,4 +1,4 @@
-//! Removing what was applied once and is not any more.
+//! Prunes the fields that a manager applied earlier and now omits.
 
 use serde_json::Value;
 
@@ -9,7 +9,8 @@ use super::set::{self, Set};
 use super::topology::{Topology, path_element};
 use crate::Object;
 
-/// Removes from `merged` what the last apply had set, but what this one sets (`fields`) or somebody else owns.
+/// Removes from `merged` the fields of the previous apply, except those in this apply (`fields`) and those that another
+/// manager owns.
 pub fn prune(write: &Write<'_>, merged: Object, others: &Managers, fields: &Set, last: &Entry) -> Object {
     if last.fields.is_empty() {
         return merged;
@@ -18,7 +19,7 @@ pub fn prune(write: &Write<'_>, merged: Object, others: &Managers, fields: &Set,
     if version == write.api_version {
         return prune_in(write, write.topology(), merged, others, (write.api_version, fields), last);
     }
-    // The last apply spoke of the fields of another version.
+    // The previous field set refers to another API version, so prune in that version.
     let Some((converted, schema)) = (write.convert)(&merged, version) else { return merged };
     let pruned = prune_in(write, Topology::of_type(&schema), converted, others, (write.api_version, fields), last);
     (write.convert)(&pruned, write.api_version).map_or(merged, |(object, _)| object)
@@ -39,14 +40,14 @@ fn prune_in(
     if pruned == merged {
         return merged;
     }
-    // What somebody owns comes back.
+    // Add back the fields that any manager still owns.
     let everything = with_named_fields(topology, &fields_of(topology, &merged));
     let mut owned = Set::new();
     for (owner_version, fields) in others.entries().map(|entry| (entry.id.api_version.as_str(), &entry.fields)) {
         if owner_version == version {
             set::union_with(&mut owned, fields);
         } else if let Some((object, schema)) = (write.convert)(&merged, owner_version) {
-            // Of owners in other versions: what they own keeps its place if the object has it there too.
+            // A manager of another API version keeps the fields that have the same path in both versions.
             set::union_with(&mut owned, &same_fields(Topology::of_type(&schema), &object, fields, &everything));
         }
     }
@@ -60,7 +61,7 @@ fn prune_in(
     set::subtract(&mut removed, &with_named_fields(topology, &owned));
     let mut pruned = merged.clone();
     remove(topology, &mut pruned, &removed);
-    // What the last apply had not set stays, even if nobody owns it.
+    // Fields that the previous apply did not set are kept, even if they have no owner.
     let mut removed = everything;
     set::subtract(&mut removed, &with_named_fields(topology, &fields_of(topology, &pruned)));
     let removed = set::intersection(&removed, &last_fields);
@@ -69,13 +70,13 @@ fn prune_in(
     pruned
 }
 
-/// The fields of an owner in another version that have the same path here.
+/// Returns the fields of a manager in another API version that have the same path in this one.
 fn same_fields(topology: Topology<'_>, object: &Object, fields: &Set, everything: &Set) -> Set {
     let there = with_named_fields(topology, &set::intersection(&fields_of(topology, object), fields));
     set::intersection(everything, &there)
 }
 
-/// With the fields that only have members below them as members too.
+/// Also marks each declared field that has children as a member (upstream's `EnsureNamedFieldsAreMembers`).
 fn with_named_fields(topology: Topology<'_>, fields: &Set) -> Set {
     let mut all = fields.clone();
     name(topology, &mut all);

@@ -1,9 +1,9 @@
-//! Sets of fields, in the form that objects carry them in (`fieldsV1`), so that nothing is converted for a write.
+//! Field sets. They are kept in the serialized `fieldsV1` form, so that a write needs no conversion.
 //!
 //! ```text
 //! {"f:spec": {"f:replicas": {}, "f:ports": {".": {}, "k:{\"port\":80}": {…}}}}
 //! ```
-//! A field is a member if nothing stands below it, or if it has `.`.
+//! A field is a member if it has no children or has the `.` marker.
 
 use serde_json::{Map, Value};
 
@@ -15,7 +15,7 @@ fn empty() -> Value {
     Value::Object(Map::new())
 }
 
-/// What stands below a field.
+/// Returns the children of a node, including the `.` marker.
 fn below(node: &Value) -> Option<&Set> {
     node.as_object()
 }
@@ -24,12 +24,12 @@ pub fn is_member(node: &Value) -> bool {
     below(node).is_none_or(|below| below.is_empty() || below.contains_key(ITSELF))
 }
 
-/// Whether more stands below a field than the mark that it is a member itself.
+/// Whether a node has children other than the `.` marker.
 pub fn has_children(node: &Value) -> bool {
     below(node).is_some_and(|below| below.len() > usize::from(below.contains_key(ITSELF)))
 }
 
-/// Puts a field into a set, with what is below it.
+/// Inserts a field and its children into a set.
 pub fn attach(set: &mut Set, element: impl FnOnce() -> String, is_member: bool, mut below: Set) {
     if is_member && !below.is_empty() {
         below.insert(ITSELF.to_owned(), empty());
@@ -39,7 +39,7 @@ pub fn attach(set: &mut Set, element: impl FnOnce() -> String, is_member: bool, 
     }
 }
 
-/// With the field at this path too: `metadata.name`.
+/// Adds the field at a dotted path, such as `metadata.name`.
 pub fn with_path(mut set: Set, path: &str) -> Set {
     let nodes = path.rsplit('.').fold(empty(), |below, name| {
         let mut node = Set::new();
@@ -72,10 +72,10 @@ pub fn union_with(set: &mut Set, other: &Set) {
     }
 }
 
-/// Makes a field a member whose children are these.
+/// Marks the node that has these children as a member.
 fn mark(below: &mut Set) {
     if below.is_empty() || below.contains_key(ITSELF) {
-        // It is one already; a mark alone says no more than nothing.
+        // The node is already a member. A lone marker is written as an empty node.
         if below.len() == 1 {
             below.clear();
         }
@@ -84,12 +84,12 @@ fn mark(below: &mut Set) {
     below.insert(ITSELF.to_owned(), empty());
 }
 
-/// Takes the members of another set away, but not what stands below them.
+/// Removes the members of another set but keeps their descendants.
 pub fn subtract(set: &mut Set, other: &Set) {
     reduce(set, other, false);
 }
 
-/// Takes the members of another set away, and all below them.
+/// Removes the members of another set together with their descendants.
 pub fn exclude(set: &mut Set, other: &Set) {
     reduce(set, other, true);
 }

@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::builtin;
 
-/// Applies or records with the type of a deployment.
+/// Runs applies and updates against the Deployment type.
 struct Cluster {
     schema: TypeRef,
 }

@@ -1,4 +1,4 @@
-//! How a value is owned: as a whole, or by its parts.
+//! The merge topology of a value: whether it is owned atomically or field by field.
 
 use std::sync::LazyLock;
 
@@ -9,12 +9,12 @@ use crate::validate::{go_json, quote};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Topology<'a> {
-    /// As a whole.
+    /// A scalar or an atomic value.
     Leaf,
     Struct(&'a Type),
     Map(&'a MapShape),
     Items(&'a List),
-    /// Without a schema: objects by their fields, lists as a whole.
+    /// A value without a schema: objects are granular and lists are atomic.
     Deduced,
 }
 
@@ -41,7 +41,7 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// The form of a field, `None` if there is no such field.
+    /// Returns the topology of a field, or `None` if there is no such field.
     pub fn field(self, name: &str) -> Option<Topology<'a>> {
         match self {
             Topology::Struct(of) => match of.field(name) {
@@ -55,12 +55,12 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// Whether this is a field that the type names, not a key of a map.
+    /// Whether the type declares this field. Map keys are not declared.
     pub fn declares(self, field: &str) -> bool {
         matches!(self, Topology::Struct(of) if of.field(field).is_some())
     }
 
-    /// The form of what an element of a set stands for, below this one.
+    /// Returns the topology of the child that a path element refers to.
     pub fn below(self, element: &str) -> Option<Topology<'a>> {
         match (self, element.split_at_checked(2)) {
             (Topology::Items(list), _) => Some(Topology::of_shape(&list.items)),
@@ -70,7 +70,7 @@ impl<'a> Topology<'a> {
     }
 }
 
-/// What a field that is always written reads as where a document lacks it.
+/// Returns the value that a field without `omitempty` has when a document lacks it.
 pub fn zero_value(field: &Field) -> Option<&'static Value> {
     static NULL: Value = Value::Null;
     static OBJECT: LazyLock<Value> = LazyLock::new(|| Value::Object(Map::new()));
@@ -111,7 +111,7 @@ pub enum ItemError {
     MissingKeys(Vec<String>),
 }
 
-/// How a set names an item of a list: `k:{"name":"a"}`, `v:"a"`.
+/// Returns the path element of a list item: `k:{"name":"a"}` or `v:"a"`.
 pub fn path_element(list: &List, item: &Value) -> Result<String, ItemError> {
     let ListKind::Map(keys) = &list.kind else {
         return match item {
@@ -142,7 +142,7 @@ pub fn path_element(list: &List, item: &Value) -> Result<String, ItemError> {
     Ok(format!("k:{{{}}}", parts.join(",")))
 }
 
-/// An element as messages show it: `.name`, `[name="a"]`, `[="a"]`.
+/// Formats a path element for messages: `.name`, `[name="a"]` or `[="a"]`.
 pub fn display_element(element: &str) -> String {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), quote);
     match element.split_at_checked(2) {

@@ -1,4 +1,4 @@
-//! Whether what is applied fits its type.
+//! Validates an apply configuration against its type.
 
 use std::collections::HashSet;
 
@@ -10,7 +10,7 @@ use crate::types::{List, ListKind, Shape, Type};
 use crate::validate::go_text;
 use crate::{Object, ObjectExt};
 
-/// Refuses unknown fields, wrong types and items that are there twice.
+/// Rejects unknown fields, wrong types and duplicate list keys.
 pub fn verify(write: &Write<'_>, object: &Object) -> Result<(), ApplyError> {
     let mut errors: Vec<String> = Vec::new();
     verify_fields(write.schema, object, "", &mut errors);
@@ -31,7 +31,7 @@ pub fn verify(write: &Write<'_>, object: &Object) -> Result<(), ApplyError> {
     )))
 }
 
-/// Whether all items of lists can be told apart by their keys.
+/// Whether every item of every associative list has a key.
 pub fn has_keys(of: &Type, value: &Value) -> bool {
     let mut fields = value.as_object().into_iter().flatten().filter(|(_, value)| value.is_object() || value.is_array());
     fields.all(|(name, value)| of.field(name).is_none_or(|field| has_keys_within(&field.shape, value)))
@@ -60,7 +60,7 @@ fn error_at(path: &str, why: &str) -> String {
     if path.is_empty() { why.to_owned() } else { format!("{path}: {why}") }
 }
 
-/// A value as Go prints what it did not expect.
+/// Formats an unexpected value as upstream's error messages do.
 fn found(value: &Value) -> String {
     format!("&{{{}}}", go_text(value))
 }

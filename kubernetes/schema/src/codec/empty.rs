@@ -1,15 +1,15 @@
-//! What Go shows of an empty value: nothing, `null`, `""`, `{}`…
+//! Go's zero values and `omitempty`: whether an empty field is omitted or written as `null`, `""` or `{}`.
 
 use serde_json::{Map, Value};
 
 use crate::types::{Field, Shape, Type};
 
-/// The value of a field that was never set, where it has to be shown.
+/// Returns the value to write for an unset field without `omitempty`.
 pub(super) fn of_field(field: &Field) -> Value {
     if field.is_pointer { Value::Null } else { of_shape(&field.shape) }
 }
 
-/// The empty value of an item or of a field that is no pointer.
+/// Returns the zero value of a list item or of a field that is not a pointer.
 pub(super) fn of_shape(shape: &Shape) -> Value {
     match shape {
         Shape::String => Value::String(String::new()),
@@ -35,7 +35,7 @@ pub(super) fn of_shape(shape: &Shape) -> Value {
     }
 }
 
-/// Puts in what is shown even when it is empty.
+/// Inserts zero values for missing fields without `omitempty`.
 pub(super) fn fill(map: &mut Map<String, Value>, of: &Type) {
     for field in of.shown() {
         if !map.contains_key(field.name.as_ref()) {
@@ -44,12 +44,12 @@ pub(super) fn fill(map: &mut Map<String, Value>, of: &Type) {
     }
 }
 
-/// Whether a field with this value is left out.
+/// Whether `omitempty` drops a field with this value.
 pub(super) fn is_omitted(field: &Field, value: &Value) -> bool {
     !field.is_shown && is_empty(field, value)
 }
 
-/// Whether a field with this value is as if it had not been sent: also lists and maps that are shown are `null` then.
+/// Whether this value is equivalent to an unset field. Without `omitempty`, an empty list or map becomes `null`.
 pub(super) fn is_unset(field: &Field, value: &Value) -> bool {
     let is_none = match value {
         Value::Array(items) => items.is_empty(),
@@ -59,7 +59,7 @@ pub(super) fn is_unset(field: &Field, value: &Value) -> bool {
     is_omitted(field, value) || (is_none && !field.is_pointer)
 }
 
-/// Whether this value says no more than that the field is not set.
+/// Whether this is the zero value of the field.
 pub fn is_empty(field: &Field, value: &Value) -> bool {
     match value {
         Value::Null => !field.is_nullable,
@@ -72,8 +72,8 @@ pub fn is_empty(field: &Field, value: &Value) -> bool {
     }
 }
 
-/// Makes the document what a Go server would show after changes to it: empty fields that are omitted go, those that are
-/// shown come. Fields that the type does not know are dropped, unless it keeps them.
+/// Normalizes a document as a round trip through upstream's Go types would: empty fields with `omitempty` are dropped,
+/// and missing fields without it get zero values. Unknown fields are dropped unless the type preserves them.
 pub fn normalize(value: &mut Value, of: &Type) {
     let Value::Object(map) = value else { return };
     map.retain(|name, value| {

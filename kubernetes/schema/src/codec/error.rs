@@ -1,4 +1,4 @@
-//! Why a body is not the object it should be, in the words that clients know.
+//! Decoding errors, with upstream's messages.
 
 use std::fmt::Write;
 
@@ -8,25 +8,25 @@ use super::syntax;
 use crate::object::ObjectExt;
 use crate::types::{Type, builtin};
 
-/// A body that cannot be read. All of these are answered with 400 and [`DecodeError::message`].
+/// Why a body cannot be decoded. The response is always a 400 with [`DecodeError::message`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// Not even `kind` and `apiVersion` can be read.
     #[error("{0}")]
     Unreadable(String),
-    /// The body says what it is, and something in it does not fit.
+    /// The `kind` and `apiVersion` are readable, but the content does not match the type.
     #[error("{text}")]
     Unfit { kind: String, version: String, text: String },
-    /// Right, but of another version than the path asks for.
+    /// The kind is right, but the API version differs from the one in the request path.
     #[error("the API version in the data ({given}) does not match the expected API version ({expected})")]
     OtherVersion { given: String, expected: String },
-    /// Custom resources have no protobuf.
+    /// Custom resources have no protobuf encoding.
     #[error("custom resources have no protobuf form")]
     NotProtobuf,
 }
 
 impl DecodeError {
-    /// The whole text of the answer. `kind` is what the path asks for.
+    /// Returns the message for the response. `kind` is the kind that the request path expects.
     pub fn message(&self, kind: &str, body: &[u8]) -> String {
         match self {
             DecodeError::Unreadable(text) => {
@@ -39,13 +39,13 @@ impl DecodeError {
         }
     }
 
-    /// Unknown or doubled fields where they are forbidden.
+    /// The error for unknown or duplicate fields under `fieldValidation=Strict`.
     pub(super) fn strict(object: &Value, strict_errors: Vec<String>) -> DecodeError {
         let text = format!("strict decoding error: {}", joined(&strict_errors));
         unfit(object.text("/kind"), object.text("/apiVersion"), text)
     }
 
-    /// What is wrong with this JSON: its form as such, else its kind, else `text`.
+    /// Chooses the error for a JSON body: a syntax error comes first, then a wrong kind, then `text`.
     pub(super) fn of_json(bytes: &[u8], of: Option<&Type>, text: String) -> DecodeError {
         let (api_version, kind) = match syntax::identify(bytes) {
             Ok(found) => found,
@@ -62,7 +62,7 @@ impl DecodeError {
     }
 }
 
-/// Complaints as one text. Those about lines of YAML come first, and stand together.
+/// Joins strict decoding errors into one message. The leading errors about YAML lines form one group.
 pub fn joined(strict_errors: &[String]) -> String {
     let (lines, others) =
         strict_errors.split_at(strict_errors.iter().take_while(|text| text.starts_with("line ")).count());
@@ -75,7 +75,7 @@ fn unfit(kind: &str, api_version: &str, text: String) -> DecodeError {
     DecodeError::Unfit { kind: kind.to_owned(), version: version.to_owned(), text }
 }
 
-/// The beginning of a body, as hex if it is not JSON.
+/// Returns the start of a body, in hex unless it looks like JSON.
 fn summary(body: &[u8]) -> String {
     let begin = &body[..body.len().min(30)];
     let dots = if body.len() > 30 { " ..." } else { "" };
@@ -85,14 +85,14 @@ fn summary(body: &[u8]) -> String {
         Some(_) => {
             let mut hex = String::with_capacity(64);
             for byte in begin {
-                write!(hex, "{byte:02x}").expect("text can be written to");
+                write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
             }
             hex + dots
         }
     }
 }
 
-/// Whether the object says that it is something else than `of`.
+/// Fails if the object's `kind` or `apiVersion` names a type other than `of`.
 pub(super) fn check_kind(object: &Value, of: &Type) -> Result<(), DecodeError> {
     check(object.text("/kind"), object.text("/apiVersion"), of)
 }
@@ -119,7 +119,7 @@ fn check(kind: &str, api_version: &str, of: &Type) -> Result<(), DecodeError> {
         return Err(DecodeError::OtherVersion { given: given.to_owned(), expected: of.api_version().to_owned() });
     }
     let version = given.rsplit('/').next().unwrap_or(given);
-    // Go names the packages of its internal types by the first part of the group.
+    // Upstream names the package of an internal type after the first label of its group.
     let group = of.name.split(['/', '.']).next().unwrap_or("");
     let text = format!("converting ({version}.{kind}) to ({group}.{}): unknown conversion", of.short_name());
     Err(unfit(kind, given, text))

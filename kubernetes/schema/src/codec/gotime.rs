@@ -1,4 +1,4 @@
-//! Times and durations as Go reads them from JSON, errors included.
+//! Parses times and durations as Go does when decoding JSON, with the same errors.
 
 use std::borrow::Cow;
 
@@ -19,10 +19,10 @@ pub(super) enum TimeError {
     ExtraText { text: String, extra: String },
 }
 
-/// What Go takes for "no time".
+/// Go's zero time.
 const ZERO: &str = "0001-01-01T00:00:00Z";
 
-/// `metav1.Time` as it is written again; `None` for the empty time.
+/// Returns the canonical form of a `metav1.Time`, or `None` for the zero time.
 pub(super) fn time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, TimeError> {
     if text.len() == ZERO.len() && text.ends_with('Z') && time::parse(&text).is_some() {
         return Ok(Some(text).filter(|text| text != ZERO));
@@ -31,7 +31,7 @@ pub(super) fn time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, TimeError
     Ok(Some(time::format(read)).filter(|text| text != ZERO).map(Cow::Owned))
 }
 
-/// `metav1.MicroTime`: six digits of a second have to be there.
+/// Like [`time()`] for a `metav1.MicroTime`, which requires exactly six fractional digits.
 pub(super) fn micro_time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, TimeError> {
     let digits = text.get(20..).map_or(0, |rest| rest.bytes().take_while(u8::is_ascii_digit).count());
     let read = time::parse(&text).filter(|_| text.as_bytes().get(19) == Some(&b'.') && digits == 6);
@@ -43,7 +43,7 @@ pub(super) fn micro_time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, Tim
     Ok(Some(if written == text { text } else { Cow::Owned(written) }))
 }
 
-/// `metav1.Duration`.
+/// Returns the canonical form of a `metav1.Duration`.
 pub(super) fn duration<'t>(text: &str) -> Result<Cow<'t, str>, TimeError> {
     let nanos = time::parse_duration(text).ok_or_else(|| {
         let rest = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -57,7 +57,7 @@ pub(super) fn duration<'t>(text: &str) -> Result<Cow<'t, str>, TimeError> {
     Ok(Cow::Owned(time::format_duration(nanos)))
 }
 
-/// Go's layout in pieces: the text of the piece, its digits (0: the piece itself stands there), its name, its largest value.
+/// The elements of Go's RFC 3339 layout: text, number of digits (0 for a literal), name and maximum value.
 const LAYOUT: [(&str, usize, &str, u32); 11] = [
     ("2006", 4, "year", 9999),
     ("-", 0, "", 0),
@@ -72,7 +72,7 @@ const LAYOUT: [(&str, usize, &str, u32); 11] = [
     ("05", 2, "second", 59),
 ];
 
-/// Why Go does not take this text for a time.
+/// Returns the error that Go's `time.Parse` gives for this invalid text.
 fn parse_error(text: &str, is_micro: bool) -> TimeError {
     let fraction = if is_micro { ".000000" } else { "" };
     let layout = format!("2006-01-02T15:04:05{fraction}Z07:00");

@@ -1,5 +1,5 @@
-//! Reads JSON by the table, as Go's json package reads it into a struct: names are case-sensitive, `null` is "not set", the
-//! first value of a wrong type is reported once all has been read.
+//! Decodes JSON against a type, as upstream decodes it into a struct: names are case-sensitive, `null` means unset, and
+//! the first type mismatch is reported after the whole input has been read.
 
 mod path;
 mod tokens;
@@ -15,10 +15,10 @@ use crate::types::{Shape, Type, TypeRef, builtin};
 use path::{Path, go_type};
 use tokens::base64_of;
 
-/// Go remembers no more complaints about unknown and doubled fields.
+/// Upstream reports at most this many unknown and duplicate fields.
 const STRICT_ERRORS_MAX: usize = 100;
 
-/// An object of this type, and the complaints about unknown and doubled fields if they are wanted.
+/// Decodes an object of this type. With `is_strict`, also returns errors for unknown and duplicate fields.
 pub(super) fn read(bytes: &[u8], of: &Type, is_strict: bool) -> Result<(Value, Vec<String>), DecodeError> {
     let mut reader = Reader::new(bytes, is_strict);
     let read = reader.whole(|reader| match reader.peek() {
@@ -32,7 +32,7 @@ pub(super) fn read(bytes: &[u8], of: &Type, is_strict: bool) -> Result<(Value, V
     }
 }
 
-/// Any JSON object. Complaints are about doubled fields only.
+/// Decodes any JSON object. The only strict errors are duplicate fields.
 pub(super) fn read_untyped(bytes: &[u8], is_strict: bool) -> Result<(Value, Vec<String>), DecodeError> {
     let mut reader = Reader::new(bytes, is_strict);
     reader.is_untyped = true;
@@ -44,16 +44,16 @@ pub(super) fn read_untyped(bytes: &[u8], is_strict: bool) -> Result<(Value, Vec<
     }
 }
 
-/// Any JSON, if it is JSON.
+/// Parses any JSON value. Returns `None` if the input is invalid.
 pub(super) fn parse(bytes: &[u8]) -> Option<Value> {
     Reader::new(bytes, false).whole(|reader| reader.any(&Path::Top)).ok()
 }
 
-/// Why reading cannot go on.
+/// An error that aborts decoding.
 enum Stop {
-    /// Not JSON, or too deep; `syntax::error` finds the words.
+    /// The input is not JSON or is nested too deeply. `syntax::error` produces the message.
     Syntax,
-    /// A value that its own type refuses.
+    /// A value that its type's own parser rejects, such as an invalid quantity.
     Value(String),
 }
 
@@ -62,9 +62,9 @@ struct Reader<'a> {
     at: usize,
     depth: usize,
     is_strict: bool,
-    /// All of it is read without a type, so doubled fields are reported at any depth.
+    /// The whole document has no type, so duplicate fields are reported at any depth.
     is_untyped: bool,
-    /// The first value of a wrong type.
+    /// The first type mismatch.
     type_error: Option<String>,
     strict_errors: Vec<String>,
 }
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
         if self.at == self.bytes.len() { Ok(value) } else { Err(Stop::Syntax) }
     }
 
-    /// Keeps a complaint about the field `key` of the object at `path`.
+    /// Records a strict decoding error for the field `key` of the object at `path`.
     fn add_strict_error(&mut self, what: &str, path: &Path<'_>, key: &str) {
         if !self.is_strict || self.strict_errors.len() >= STRICT_ERRORS_MAX {
             return;
@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
         let mut map = Map::new();
         let mut seen = 0u64;
         let mut more = self.open(b'}')?;
-        // Most writers keep the order of the table, so the next field is usually the next one there.
+        // Most clients send fields in declaration order, so try the next declared field before a lookup.
         let mut guess = 0;
         while more {
             let key = self.key()?;
@@ -133,7 +133,7 @@ impl<'a> Reader<'a> {
         Ok(map)
     }
 
-    /// A value of this shape; `None` for `null`, and for a value that does not fit.
+    /// Decodes a value of this shape. Returns `None` for `null` and for a type mismatch.
     fn value(&mut self, shape: &Shape, path: &Path<'_>) -> Result<Option<Value>, Stop> {
         let first = self.peek().ok_or(Stop::Syntax)?;
         if first == b'n' {
@@ -190,7 +190,7 @@ impl<'a> Reader<'a> {
         }))
     }
 
-    /// A value of the wrong type: it is remembered, and skipped.
+    /// Records a type mismatch and skips the value.
     fn mismatch(&mut self, shape: &Shape, path: &Path<'_>) -> Result<(), Stop> {
         let found = match self.peek() {
             Some(b'"') => "string",
@@ -283,7 +283,7 @@ impl<'a> Reader<'a> {
         Ok(read.map(Value::Number))
     }
 
-    /// Any JSON.
+    /// Decodes a value without a type.
     fn any(&mut self, path: &Path<'_>) -> Result<Value, Stop> {
         Ok(match self.peek().ok_or(Stop::Syntax)? {
             b'"' => Value::String(self.string()?.into_owned()),
@@ -327,9 +327,9 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The type of a schema within a schema.
+/// The type of schemas that are nested in a `JSONSchemaProps`.
 static SCHEMA: LazyLock<TypeRef> =
-    LazyLock::new(|| builtin("apiextensions.k8s.io/v1.JSONSchemaProps").expect("the table has the schema of schemas"));
+    LazyLock::new(|| builtin("apiextensions.k8s.io/v1.JSONSchemaProps").expect("JSONSchemaProps is a built-in type"));
 
 #[cfg(test)]
 mod tests {

@@ -1,8 +1,8 @@
-//! Objects as bytes: JSON, YAML and Kubernetes' protobuf, both ways, by the tables of [`crate::types`].
+//! Encodes and decodes objects as JSON, YAML and Kubernetes' protobuf, driven by the tables of [`crate::types`].
 //!
-//! What [`decode`] returns is what a Go server would show of it: empty fields are left out or filled in as the type says,
-//! quantities and times are in their usual form, unknown fields are gone. [`encode_json`] writes fields in Kubernetes' order,
-//! so the bytes of any object start with `{"kind":…,"apiVersion":…,` as the original's do.
+//! [`decode`] returns what upstream would serialize for the same input: empty fields follow `omitempty`, quantities and
+//! times are canonical, and unknown fields are dropped. [`encode_json`] writes fields in upstream's order, so every
+//! object starts with `{"kind":…,"apiVersion":…,`.
 
 mod empty;
 mod error;
@@ -26,11 +26,11 @@ pub use protobuf::{
 pub use write::{encode_json, write_json, write_value};
 pub use yaml::encode_yaml;
 
-/// How deep lists and objects may stand in each other. Readers that use `serde_json` stop at 127, and what lists and watches
-/// put around an object must fit in too.
+/// The maximum nesting depth of arrays and objects. Readers that use `serde_json` stop at 127 levels, and lists and
+/// watch events add levels around an object.
 pub const MAX_DEPTH: usize = 120;
 
-/// The form of a body.
+/// The encoding of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     Json,
@@ -38,12 +38,12 @@ pub enum Encoding {
     Protobuf,
 }
 
-/// What becomes of unknown and doubled fields: the request's `fieldValidation`.
+/// How unknown and duplicate fields are handled: the request's `fieldValidation` parameter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Strictness {
     /// They are dropped silently.
     Ignore,
-    /// They are dropped, with a warning each.
+    /// They are dropped, with one warning each.
     #[default]
     Warn,
     /// They are an error.
@@ -51,21 +51,22 @@ pub enum Strictness {
 }
 
 impl Strictness {
-    /// For a first step, whose complaints are told together with those of the next.
+    /// Returns the mode for an early decoding step whose strict errors are reported together with those of a later
+    /// step.
     pub fn collecting(self) -> Strictness {
         if self == Strictness::Strict { Strictness::Warn } else { self }
     }
 }
 
-/// An object that was read, and what a client is to be warned of.
+/// A decoded object and the warnings for the client.
 #[derive(Debug, Default, PartialEq)]
 pub struct Decoded {
     pub object: Object,
-    /// `unknown field "spec.foo"`, at most 100.
+    /// At most 100 warnings, such as `unknown field "spec.foo"`.
     pub warnings: Vec<String>,
 }
 
-/// Reads an object of this type. A missing `kind` or `apiVersion` is filled in.
+/// Decodes an object of this type. A missing `kind` or `apiVersion` is filled in.
 pub fn decode(bytes: &[u8], of: &Type, encoding: Encoding, strictness: Strictness) -> Result<Decoded, DecodeError> {
     let is_strict = strictness != Strictness::Ignore;
     let (mut object, strict_errors) = match encoding {
@@ -77,7 +78,7 @@ pub fn decode(bytes: &[u8], of: &Type, encoding: Encoding, strictness: Strictnes
         error::check_kind(&object, of)?;
         if let Some(map) = object.as_object_mut() {
             map.entry("kind").or_insert_with(|| of.short_name().into());
-            // `/v1` is `v1`.
+            // `/v1` is another spelling of `v1`.
             if map.get("apiVersion").and_then(|given| given.as_str()).is_none_or(|given| given.starts_with('/')) {
                 map.insert("apiVersion".to_owned(), of.api_version().into());
             }
@@ -86,7 +87,8 @@ pub fn decode(bytes: &[u8], of: &Type, encoding: Encoding, strictness: Strictnes
     finish(object, strict_errors, strictness)
 }
 
-/// Reads any JSON or YAML object, as custom resources and apply patches come in: nothing is dropped but doubled fields.
+/// Decodes a JSON or YAML object without a type, for custom resources and apply patches. Only duplicate fields are
+/// dropped.
 pub fn decode_untyped(bytes: &[u8], encoding: Encoding, strictness: Strictness) -> Result<Decoded, DecodeError> {
     let is_strict = strictness != Strictness::Ignore;
     let (object, strict_errors) = match encoding {
@@ -104,7 +106,8 @@ fn finish(object: Object, strict_errors: Vec<String>, strictness: Strictness) ->
     Ok(Decoded { object, warnings: strict_errors })
 }
 
-/// A whole number is written without a fraction. It must be equal to what is read back, or every update would be a change.
+/// Converts a float, dropping the fraction of a whole number. The result must equal what is later read back, or every
+/// update would look like a change.
 fn double(number: f64) -> Option<serde_json::Number> {
     let is_whole = number.fract() == 0.0 && number.abs() < 1e21;
     if is_whole { number.to_string().parse().ok() } else { serde_json::Number::from_f64(number) }

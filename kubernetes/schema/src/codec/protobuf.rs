@@ -266,5 +266,5 @@ fn inner_to(out: &mut ReverseBuffer, value: &Value, shape: &Shape) {
 }
 
 fn schema() -> TypeRef {
-    builtin("apiextensions.k8s.io/v1.JSONSchemaProps").expect("the table has the schema of schemas")
+    builtin("apiextensions.k8s.io/v1.JSONSchemaProps").expect("JSONSchemaProps is a built-in type")
 }

@@ -1,6 +1,6 @@
-//! What is wrong with a text that is not JSON, in the words of Go's `encoding/json`, and what an object says it is.
+//! Produces the syntax errors of Go's `encoding/json`, and extracts the `apiVersion` and `kind` of a body.
 //!
-//! Only asked once reading has failed, so it may be slow.
+//! This code runs only after decoding has failed, so it need not be fast.
 
 /// Why the `apiVersion` and `kind` of a body cannot be read.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -17,7 +17,7 @@ pub(super) enum SyntaxError {
     NotAString { found: &'static str, field: &'static str },
 }
 
-/// Where the scan stands.
+/// The token that the scanner expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expected {
     Value,
@@ -33,7 +33,7 @@ enum Expected {
 
 const DEPTH_MAX: usize = 10_000;
 
-/// The first error of the text; `None` if it is JSON.
+/// Returns the first syntax error, or `None` for valid JSON.
 pub(super) fn error(bytes: &[u8]) -> Option<SyntaxError> {
     Scan { bytes, at: 0, open: Vec::new() }.run().err()
 }
@@ -41,7 +41,7 @@ pub(super) fn error(bytes: &[u8]) -> Option<SyntaxError> {
 struct Scan<'a> {
     bytes: &'a [u8],
     at: usize,
-    /// The brackets that are open.
+    /// The stack of open brackets.
     open: Vec<u8>,
 }
 
@@ -58,7 +58,7 @@ impl Scan<'_> {
                 (Expected::ValueOrEnd, b']') | (Expected::KeyOrEnd, b'}') => self.close(),
                 (Expected::Value | Expected::ValueOrEnd, b'{' | b'[') => {
                     self.open.push(byte);
-                    // Ours is the lower limit, and has the same text.
+                    // Our limit is lower than Go's, but the message is the same.
                     if self.open.len() > super::MAX_DEPTH.min(DEPTH_MAX) {
                         return Err(self.invalid("exceeded max depth"));
                     }
@@ -200,7 +200,7 @@ impl Scan<'_> {
     }
 }
 
-/// A byte as Go quotes a character: it takes each byte for a code point.
+/// Escapes a byte as Go's errors do, which treat each byte as a code point.
 fn quoted(byte: u8) -> String {
     match byte {
         7 => "\\a".to_owned(),
@@ -218,7 +218,7 @@ fn quoted(byte: u8) -> String {
     }
 }
 
-/// `apiVersion` and `kind` of a JSON object, or why it has none.
+/// Returns the `apiVersion` and `kind` of a JSON object.
 pub(super) fn identify(bytes: &[u8]) -> Result<(String, String), SyntaxError> {
     if let Some(error) = error(bytes) {
         return Err(error);

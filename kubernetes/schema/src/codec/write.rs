@@ -1,4 +1,4 @@
-//! Writes JSON as Go does: fields in the type's order, empty ones left out or shown as the type says, `<`, `>` and `&` escaped.
+//! Encodes JSON as Go does: fields are in declaration order, `omitempty` applies, and `<`, `>` and `&` are escaped.
 
 use std::io::Write;
 
@@ -7,7 +7,7 @@ use serde_json::{Map, Number, Value};
 use super::empty;
 use crate::types::{Shape, Type, TypeRef, builtin};
 
-/// The object as JSON, without a line end.
+/// Encodes the object as JSON, without a trailing newline.
 pub fn encode_json(object: &Value, of: &Type) -> Vec<u8> {
     let mut out = Vec::with_capacity(4096);
     write_json(object, of, &mut out);
@@ -22,7 +22,7 @@ pub fn write_json(object: &Value, of: &Type, out: &mut Vec<u8>) {
     }
 }
 
-/// Types have at most this many fields with a place in the quick list; the rest are looked up.
+/// Types with at most this many fields are ordered through an array on the stack. Larger types use map lookups.
 const SLOTS: usize = 64;
 
 fn object_to(map: &Map<String, Value>, of: &Type, out: &mut Vec<u8>) {
@@ -65,7 +65,7 @@ fn object_to(map: &Map<String, Value>, of: &Type, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// A name in an object whose first name stands at `begin`.
+/// Writes a key of the object whose first key starts at offset `begin`.
 fn name_to(name: &str, begin: usize, out: &mut Vec<u8>) {
     if out.len() > begin {
         out.push(b',');
@@ -88,7 +88,7 @@ fn shape_to(value: &Value, shape: &Shape, out: &mut Vec<u8>) {
 }
 
 fn schema() -> TypeRef {
-    builtin("apiextensions.k8s.io/v1.JSONSchemaProps").expect("the table has the schema of schemas")
+    builtin("apiextensions.k8s.io/v1.JSONSchemaProps").expect("JSONSchemaProps is a built-in type")
 }
 
 fn list_to(items: &[Value], out: &mut Vec<u8>, mut write: impl FnMut(&Value, &mut Vec<u8>)) {
@@ -112,7 +112,7 @@ fn map_to(map: &Map<String, Value>, out: &mut Vec<u8>, mut write: impl FnMut(&Va
     out.push(b'}');
 }
 
-/// Appends any JSON, names in alphabetical order, as custom resources are written.
+/// Appends a value without a type. Keys are sorted, as in upstream's encoding of custom resources.
 pub fn write_value(value: &Value, out: &mut Vec<u8>) {
     match value {
         Value::Null => out.extend_from_slice(b"null"),
@@ -127,14 +127,14 @@ pub fn write_value(value: &Value, out: &mut Vec<u8>) {
 
 fn number_to(number: &Number, out: &mut Vec<u8>) {
     let written = match number.as_f64() {
-        // Go writes whole numbers without a point, and large ones too, up to here.
+        // Go writes whole numbers below 1e21 without a decimal point or an exponent.
         Some(float) if number.is_f64() && float.fract() == 0.0 && float.abs() < 1e21 => write!(out, "{float:.0}"),
         _ => write!(out, "{number}"),
     };
-    written.expect("memory can be written to");
+    written.expect("writing to a Vec cannot fail");
 }
 
-/// What stands for a byte in JSON text: itself (0), a letter after a backslash, or `u` and its code.
+/// How each byte is escaped: 0 for no escape, `u` for `\u00XX`, or else the character that follows the backslash.
 const ESCAPES: [u8; 256] = {
     let mut table = [0; 256];
     let mut byte = 0;
@@ -165,7 +165,7 @@ fn string_to(text: &str, out: &mut Vec<u8>) {
     let mut from = 0;
     for (at, &byte) in bytes.iter().enumerate() {
         let escape = ESCAPES[usize::from(byte)];
-        // U+2028 and U+2029 end a line in JavaScript.
+        // Go escapes U+2028 and U+2029 because they end a line in JavaScript.
         let is_line_end = byte == 0xe2 && matches!(bytes.get(at + 1..at + 3), Some([0x80, 0xa8 | 0xa9]));
         if escape == 0 && !is_line_end {
             continue;
@@ -176,7 +176,7 @@ fn string_to(text: &str, out: &mut Vec<u8>) {
             out.extend_from_slice(if bytes[at + 2] == 0xa8 { b"\\u2028" } else { b"\\u2029" });
             from = at + 3;
         } else if escape == b'u' {
-            write!(out, "\\u{byte:04x}").expect("memory can be written to");
+            write!(out, "\\u{byte:04x}").expect("writing to a Vec cannot fail");
         } else {
             out.extend_from_slice(&[b'\\', escape]);
         }

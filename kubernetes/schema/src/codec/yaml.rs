@@ -1,4 +1,4 @@
-//! YAML bodies: what they say as JSON is read like any other JSON, as Kubernetes does it.
+//! YAML bodies. As upstream does, the decoder converts them to JSON and decodes that.
 
 use std::collections::HashSet;
 
@@ -10,12 +10,12 @@ use super::error::DecodeError;
 use super::{json, write};
 use crate::types::Type;
 
-/// Values in a document, those that aliases repeat included: as many as fit into a body of 3 MiB.
+/// The maximum number of nodes after alias expansion: as many as fit into a body of 3 MiB.
 const NODES_MAX: usize = 3 << 19;
-/// Doubled keys that are named.
+/// The maximum number of duplicate keys that are reported.
 const DUPLICATES_MAX: usize = 100;
 
-/// The object as YAML.
+/// Encodes the object as YAML.
 pub fn encode_yaml(object: &Value, of: &Type) -> String {
     let shown: Value = json::parse(&write::encode_json(object, of)).expect("what was written can be read");
     let mut options = serde_saphyr::ser_options! {};
@@ -35,14 +35,14 @@ pub(super) fn read_untyped(bytes: &[u8], is_strict: bool) -> Result<(Value, Vec<
     Ok((object, duplicates.into_iter().chain(strict_errors).collect()))
 }
 
-/// The same as JSON, and its doubled keys.
+/// Converts YAML to JSON, and also returns errors for duplicate keys.
 fn to_json(bytes: &[u8], is_strict: bool) -> Result<(Vec<u8>, Vec<String>), DecodeError> {
     let written = |value: &Value| {
         let mut json = Vec::with_capacity(bytes.len() * 2);
         write::write_value(value, &mut json);
         json
     };
-    // JSON is YAML too, and what most clients send who apply.
+    // Fast path: JSON is valid YAML, and most clients send their apply patches as JSON.
     if let Ok((value, strict_errors)) = json::read_untyped(bytes, true)
         && strict_errors.is_empty()
     {

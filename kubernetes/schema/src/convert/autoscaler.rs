@@ -1,4 +1,5 @@
-//! `autoscaling/v1` knows a target for CPU only. What else an autoscaler has stands there in annotations, as Kubernetes writes it.
+//! HorizontalPodAutoscaler conversion. `autoscaling/v1` has only a CPU target, so the other fields round-trip through
+//! annotations in upstream's format.
 
 use serde_json::{Map, Value, json};
 
@@ -10,12 +11,12 @@ const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
-/// The field of each kind of metric, in the order in which they are written.
+/// The field of each metric source type, in serialization order.
 const SOURCES: [&str; 5] = ["object", "pods", "resource", "containerResource", "external"];
 
 type Fields = Map<String, Value>;
 
-/// JSON with its fields in the order given; those that are absent are left out.
+/// Builds a JSON object with the fields in the given order, omitting absent ones.
 fn ordered(fields: &[(&str, Option<String>)]) -> String {
     let present = fields.iter().filter_map(|(name, value)| Some(format!("\"{name}\":{}", value.as_ref()?)));
     format!("{{{}}}", present.collect::<Vec<String>>().join(","))
@@ -24,14 +25,14 @@ fn ordered(fields: &[(&str, Option<String>)]) -> String {
 fn text(value: &Value) -> String {
     let mut out = Vec::new();
     write_value(value, &mut out);
-    String::from_utf8(out).expect("JSON is text")
+    String::from_utf8(out).expect("JSON is UTF-8")
 }
 
 fn at(value: &Value, pointer: &str) -> Option<String> {
     value.pointer(pointer).filter(|value| !value.is_null()).map(text)
 }
 
-/// An amount that cannot be absent in the old version.
+/// Reads a quantity that is required in v1, defaulting to zero.
 fn amount(value: &Value, pointer: &str) -> Option<String> {
     at(value, pointer).or_else(|| Some("\"0\"".to_owned()))
 }
@@ -42,11 +43,11 @@ fn is_cpu_utilization(metric: &Value) -> bool {
         && !metric["resource"]["target"]["averageUtilization"].is_null()
 }
 
-/// A metric or the state of one (`is_current`) as the old version writes it.
+/// Serializes a metric spec, or a metric status if `is_current`, in its v1 form.
 fn metric_to_v1(metric: &Value, is_current: bool) -> String {
     let source = |name: &'static str| -> Option<String> {
         let source = metric.get(name).filter(|source| !source.is_null())?;
-        // Names of the same things: a target, or its current value.
+        // Specs and statuses have the same structure with different field names.
         let (target, value, average, utilization) = if is_current {
             ("/current", "currentValue", "currentAverageValue", "currentAverageUtilization")
         } else {
@@ -94,7 +95,7 @@ fn metric_to_v1(metric: &Value, is_current: bool) -> String {
     ordered(&fields)
 }
 
-/// The other way.
+/// Converts a metric spec or status from its v1 form.
 fn metric_from_v1(metric: &Value, is_current: bool) -> Value {
     let mut new = json!({"type": metric["type"]});
     for name in SOURCES {
@@ -135,7 +136,7 @@ fn metric_from_v1(metric: &Value, is_current: bool) -> Value {
     new
 }
 
-/// The behavior as Kubernetes' internal type writes itself: capital names, nothing left out.
+/// Serializes the behavior as upstream's internal type does, with capitalized names and no omitted fields.
 fn behavior_to_v1(behavior: &Value) -> String {
     let null = || Some("null".to_owned());
     let rules = |name: &str| -> Option<String> {
@@ -160,7 +161,7 @@ fn behavior_to_v1(behavior: &Value) -> String {
     ordered(&[("ScaleUp", rules("scaleUp")), ("ScaleDown", rules("scaleDown"))])
 }
 
-/// The same document with small first letters, and without what is `null`.
+/// Lowercases the first letter of each key and drops null fields.
 fn behavior_from_v1(value: Value) -> Value {
     match value {
         Value::Object(map) => {
@@ -181,7 +182,7 @@ fn part<'f>(hpa: &'f mut Fields, name: &str) -> &'f mut Fields {
     if !value.is_object() {
         *value = json!({});
     }
-    value.as_object_mut().expect("it was made one")
+    value.as_object_mut().expect("the value was just set to an object")
 }
 
 pub(super) fn to_v1(hpa: &mut Fields) {

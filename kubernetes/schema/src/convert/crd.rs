@@ -1,10 +1,11 @@
-//! Definitions of custom resources. Kubernetes still stores them as `v1beta1`, where what all versions have in common stands once.
+//! CustomResourceDefinition conversion. Upstream still stores CRDs as `v1beta1`, where settings that all versions share
+//! appear once at the top of the spec.
 
 use serde_json::{Map, Value, json};
 
 use super::{items, move_field, rename};
 
-/// A field of a version, and its name where it counts for all.
+/// Pairs of a per-version field and its top-level name in `v1beta1`.
 const SHARED: [(&str, &str); 4] = [
     ("schema", "validation"),
     ("subresources", "subresources"),
@@ -45,7 +46,7 @@ pub(super) fn from_v1beta1(definition: &mut Map<String, Value>) {
             conversion.insert("webhook".to_owned(), Value::Object(webhook));
         }
     }
-    // The new version says it only where unknown fields are kept.
+    // The field defaults to true in v1beta1, and v1 omits it when it is false.
     if *spec.entry("preserveUnknownFields").or_insert(Value::Bool(true)) == false {
         spec.remove("preserveUnknownFields");
     }
@@ -75,6 +76,6 @@ pub(super) fn to_v1beta1(definition: &mut Map<String, Value>) {
         rename(&mut webhook, "clientConfig", "webhookClientConfig");
         conversion.extend(webhook);
     }
-    // Absent would mean true there.
+    // An absent field would default to true in v1beta1.
     spec.entry("preserveUnknownFields").or_insert(Value::Bool(false));
 }

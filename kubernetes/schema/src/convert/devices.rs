@@ -1,4 +1,4 @@
-//! `resource.k8s.io/v1beta1` had a request's fields beside its name, and a device's in `basic`.
+//! `resource.k8s.io` conversion. In `v1beta1` a request has no `exactly` wrapper, and a device's fields are in `basic`.
 
 use serde_json::{Map, Value};
 
@@ -7,7 +7,7 @@ use super::{items, move_field};
 const REQUEST: [&str; 7] =
     ["deviceClassName", "selectors", "allocationMode", "count", "adminAccess", "tolerations", "capacity"];
 
-/// The lists of requests in a claim or in a template.
+/// Iterates over the device requests of a ResourceClaim or ResourceClaimTemplate.
 fn requests(object: &mut Map<String, Value>) -> impl Iterator<Item = &mut Map<String, Value>> {
     let spec = object.get_mut("spec").and_then(|spec| match spec.get("spec") {
         Some(_) => spec.get_mut("spec"),
@@ -42,7 +42,7 @@ pub(super) fn from_v1beta1(object: &mut Map<String, Value>) {
         for name in REQUEST {
             move_field(request, &mut exactly, name);
         }
-        // An empty class is shown where alternatives have the requests.
+        // A request with `firstAvailable` still has an empty `deviceClassName`, which must not create `exactly`.
         if exactly.values().any(|value| value != "") {
             request.insert("exactly".to_owned(), Value::Object(exactly));
         }

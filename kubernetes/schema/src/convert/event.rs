@@ -1,10 +1,10 @@
-//! Events of the core group and of `events.k8s.io`: one store, two sets of names.
+//! Event conversion. The core group and `events.k8s.io` share storage but use different field names.
 
 use serde_json::{Map, Value};
 
 use super::rename;
 
-/// Names in the core group, and in the other.
+/// Pairs of a field's name in the core group and in `events.k8s.io`.
 const NAMES: [(&str, &str); 7] = [
     ("involvedObject", "regarding"),
     ("message", "note"),

@@ -1,4 +1,4 @@
-//! Brings a custom resource into the form that its schema wants.
+//! Metadata coercion, pruning and defaulting of custom resources, driven by their structural schema.
 
 use serde_json::Value;
 
@@ -15,8 +15,8 @@ enum CoerceError {
     Metadata { path: String, value: String, source: DecodeError },
 }
 
-/// Reads the metadata as that of any object: in its usual form, without unknown fields, which are returned as complaints.
-/// An error is what Kubernetes answers with code 400.
+/// Decodes `metadata` as an `ObjectMeta`, which normalizes it and drops unknown fields. Returns a strict decoding error
+/// for each of those. An `Err` holds the message for a 400 response.
 pub fn coerce(object: &mut Value) -> Result<Vec<String>, String> {
     coerce_at(object, "metadata").map_err(|error| error.to_string())
 }
@@ -32,7 +32,7 @@ fn coerce_at(object: &mut Value, path: &str) -> Result<Vec<String>, DecodeError>
     Ok(named.collect())
 }
 
-/// The same for the objects within an object.
+/// Like [`coerce`], for the embedded resources (`x-kubernetes-embedded-resource`) in an object.
 pub fn coerce_embedded(object: &mut Value, of: &Type) -> Result<Vec<String>, String> {
     let mut strict_errors = Vec::new();
     coerce_fields(object, of, "", &mut strict_errors).map(|()| strict_errors).map_err(|error| error.to_string())
@@ -87,7 +87,7 @@ fn coerce_shape(
     }
 }
 
-/// Whether an object may be within such a value.
+/// Whether a value of this shape can contain an embedded resource.
 pub(super) fn embeds(shape: &Shape) -> bool {
     match shape {
         Shape::Struct(of) => of.embeds,
@@ -97,8 +97,8 @@ pub(super) fn embeds(shape: &Shape) -> bool {
     }
 }
 
-/// Drops what the schema does not know, and returns where it stood, in order: `spec.parts[0].x`. The texts of warnings and
-/// errors are `unknown field "…"`.
+/// Removes the fields that the schema does not declare and returns their sorted paths, such as `spec.parts[0].x`.
+/// Warnings and errors report them as `unknown field "…"`.
 pub fn prune(object: &mut Value, of: &Type) -> Vec<String> {
     let mut found = Vec::new();
     prune_object(object, of, "", &mut found);
@@ -106,7 +106,7 @@ pub fn prune(object: &mut Value, of: &Type) -> Vec<String> {
     found
 }
 
-/// The same for any value, without a report.
+/// Like [`prune`], for a value of any shape and without reporting paths.
 pub(super) fn prune_value(value: &mut Value, shape: &Shape) {
     prune_shape(value, shape, "", &mut Vec::new());
 }
@@ -117,7 +117,7 @@ fn prune_object(value: &mut Value, of: &Type, path: &str, found: &mut Vec<String
     map.retain(|name, value| {
         let place = || format!("{path}{separator}{name}");
         match of.field(name) {
-            // An object's metadata has another way: see `coerce`.
+            // `coerce` handles the metadata of a resource.
             Some(field) if is_metadata(field) => true,
             Some(field) => {
                 prune_shape(value, &field.shape, &place(), found);
@@ -132,7 +132,7 @@ fn prune_object(value: &mut Value, of: &Type, path: &str, found: &mut Vec<String
     });
 }
 
-/// That of an object, not any field of this name.
+/// Whether the field is a resource's `ObjectMeta`, as opposed to any other field named `metadata`.
 fn is_metadata(field: &Field) -> bool {
     field.name == "metadata" && matches!(&field.shape, Shape::Struct(of) if !of.openapi.is_empty())
 }
@@ -154,7 +154,7 @@ fn prune_shape(value: &mut Value, shape: &Shape, path: &str, found: &mut Vec<Str
     }
 }
 
-/// Sets defaults, and drops `null` where it is no value and has no default.
+/// Applies defaults, and drops `null` from fields that are not nullable and have no default.
 pub fn default(object: &mut Value, of: &Type) {
     let Value::Object(map) = object else { return };
     for field in &of.fields {
@@ -164,7 +164,7 @@ pub fn default(object: &mut Value, of: &Type) {
         }
         match &field.default {
             Some(text) => {
-                let value = serde_json::from_str(text).expect("it was written by us");
+                let value = serde_json::from_str(text).expect("defaults are serialized JSON");
                 map.insert(field.name.to_string(), value);
             }
             None => {

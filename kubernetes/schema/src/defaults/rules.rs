@@ -1,4 +1,4 @@
-//! Defaults that depend on other fields. Each function gets an object of its type.
+//! Defaults that depend on other fields (upstream's `SetDefaults_*`). Each function receives an object of its type.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,7 @@ use crate::time::{self, Time};
 
 type Fields = Map<String, Value>;
 
-/// The rules of a type, by its name.
+/// Returns the defaulting function of the type with this name.
 pub(super) fn of(name: &str) -> Option<Rule> {
     let (package, short) = name.rsplit_once('.')?;
     let (group, version) = package.split_once('/')?;
@@ -53,7 +53,7 @@ fn is_set(fields: &Fields, name: &str) -> bool {
     fields.get(name).is_some_and(|value| !value.is_null())
 }
 
-/// Whether there is anything in a list, a map or a text.
+/// Whether the field holds a non-empty list, map or string.
 fn is_filled(fields: &Fields, name: &str) -> bool {
     match fields.get(name) {
         Some(Value::Array(items)) => !items.is_empty(),
@@ -69,13 +69,13 @@ fn set_if_absent(fields: &mut Fields, name: &str, value: impl Into<Value>) {
     }
 }
 
-/// The object in a field, made if there is none.
+/// Returns the object in a field, creating it if necessary.
 fn object<'f>(fields: &'f mut Fields, name: &str) -> &'f mut Fields {
     let value = fields.entry(name).or_insert_with(|| json!({}));
     if !value.is_object() {
         *value = json!({});
     }
-    value.as_object_mut().expect("it was made one")
+    value.as_object_mut().expect("the value was just set to an object")
 }
 
 fn items<'f>(fields: &'f mut Fields, name: &str) -> impl Iterator<Item = &'f mut Fields> {
@@ -108,7 +108,7 @@ fn rolling_update(strategy: &mut Fields, unavailable: &Value, surge: &Value) {
     }
 }
 
-/// How often the template has changed had a field once, and everybody still gets it.
+/// The former `templateGeneration` field survives as an annotation, which every DaemonSet still gets.
 fn daemon_set(set: &mut Fields, _: Time) {
     let annotations = object(object(set, "metadata"), "annotations");
     set_if_absent(annotations, "deprecated.daemonset.template.generation", "0");
@@ -122,7 +122,7 @@ fn deployment_strategy(strategy: &mut Fields, _: Time) {
     rolling_update(strategy, &json!("25%"), &json!("25%"));
 }
 
-/// The claims it makes say what they are, since clients take them for whole objects.
+/// Volume claim templates get a `kind` and an `apiVersion`, because clients treat them as complete objects.
 fn stateful_set(spec: &mut Fields, _: Time) {
     for claim in items(spec, "volumeClaimTemplates") {
         claim.insert("apiVersion".to_owned(), "v1".into());
@@ -151,7 +151,7 @@ fn scaling_behavior(behavior: &mut Fields, _: Time) {
     set_if_absent(down, "policies", json!([percent]));
 }
 
-/// It looks at the processor, unless an annotation has what newer versions have fields for.
+/// The target defaults to 80% CPU, unless the annotation carries the metrics of a newer version.
 fn autoscaler_v1(autoscaler: &mut Fields, _: Time) {
     let annotations = autoscaler.get("metadata").and_then(|metadata| metadata.get("annotations"));
     if annotations.and_then(|annotations| annotations.get("autoscaling.alpha.kubernetes.io/metrics")).is_none() {
@@ -159,7 +159,7 @@ fn autoscaler_v1(autoscaler: &mut Fields, _: Time) {
     }
 }
 
-/// Labels of the template, for an object that has none itself.
+/// Copies the pod template's labels to an object that has none, and returns them.
 fn default_labels_from_template(fields: &mut Fields) -> Option<Value> {
     let labels = fields.get("spec")?.pointer("/template/metadata/labels")?.clone();
     if !is_filled(object(fields, "metadata"), "labels") {
@@ -184,7 +184,7 @@ fn job(job: &mut Fields, _: Time) {
     set_if_absent(spec, "manualSelector", false);
 }
 
-/// Whether an image is the latest one: by its tag, or because it names neither tag nor digest.
+/// Whether an image has the tag `latest`, or has neither a tag nor a digest.
 fn is_latest(image: &str) -> bool {
     if !is_reference(image) {
         return false;
@@ -198,7 +198,7 @@ fn is_latest(image: &str) -> bool {
     }
 }
 
-/// Whether it can be the name of an image: `[HOST[:PORT]/]part/part`.
+/// Whether the text is a valid image reference: `[HOST[:PORT]/]part/part`.
 fn is_reference(image: &str) -> bool {
     let name = image.split('@').next().unwrap_or(image);
     let is_host = |host: &str| host.contains(['.', ':']) || host == "localhost" || host.to_lowercase() != host;
@@ -243,7 +243,7 @@ fn namespace(namespace: &mut Fields, _: Time) {
     }
 }
 
-/// Keeps a field and the first entry of its plural alike: a singular that differs wins.
+/// Keeps a singular field equal to the first entry of its plural. If they differ, the singular wins.
 fn sync_singular_and_plural(fields: &mut Fields, one: &str, many: &str, key: Option<&str>) {
     let single = text(fields, one).to_owned();
     let first = fields.get(many).and_then(|all| all.get(0));
@@ -274,7 +274,7 @@ fn node_status(status: &mut Fields, _: Time) {
     }
 }
 
-/// Not for a volume within a VolumeAttachment, so it belongs to the object and not to its spec.
+/// These defaults do not apply to the inline spec in a VolumeAttachment, so they belong to the object and not its spec.
 fn persistent_volume(volume: &mut Fields, _: Time) {
     let spec = object(volume, "spec");
     if text(spec, "persistentVolumeReclaimPolicy").is_empty() {
@@ -283,7 +283,7 @@ fn persistent_volume(volume: &mut Fields, _: Time) {
     set_if_absent(spec, "volumeMode", "Filesystem");
 }
 
-/// What only pods get, not the templates of pods.
+/// Defaults that apply to pods but not to pod templates.
 fn pod(pod: &mut Fields, _: Time) {
     let spec = object(pod, "spec");
     let is_host_network = spec.get("hostNetwork") == Some(&Value::Bool(true));
@@ -306,7 +306,7 @@ fn pod(pod: &mut Fields, _: Time) {
     }
 }
 
-/// `serviceAccount` is the old name of `serviceAccountName`; both are shown.
+/// `serviceAccount` is a deprecated alias of `serviceAccountName`, and both are serialized.
 fn pod_spec(spec: &mut Fields, _: Time) {
     let name = match text(spec, "serviceAccountName") {
         "" => text(spec, "serviceAccount"),
@@ -418,7 +418,7 @@ fn device_request(request: &mut Fields, _: Time) {
     }
 }
 
-/// Without a class, its alternatives have the requests.
+/// A request without a device class uses `firstAvailable`, whose subrequests get the defaults instead.
 fn device_request_v1beta1(request: &mut Fields, now: Time) {
     if !text(request, "deviceClassName").is_empty() {
         device_request(request, now);

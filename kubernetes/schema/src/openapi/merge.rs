@@ -1,8 +1,8 @@
-//! Another server's document in OpenAPI 2 as a part of this one's.
+//! Merges the OpenAPI v2 document of an aggregated API server into ours.
 
 use serde_json::Value;
 
-/// Adds its schemas, and those of its paths that begin with `prefix`. What `all` has already stays.
+/// Adds the definitions of `other` and its paths that start with `prefix`. Existing entries of `all` are kept.
 pub fn merge_v2(all: &mut Value, other: &Value, prefix: &str) {
     for (part, prefix) in [("paths", prefix), ("definitions", "")] {
         for (name, item) in other[part].as_object().into_iter().flatten() {
@@ -13,7 +13,7 @@ pub fn merge_v2(all: &mut Value, other: &Value, prefix: &str) {
     }
 }
 
-/// A copy with the shared parameters that it names in their place.
+/// Returns a copy in which references to shared parameters are inlined.
 fn inlined(part: &Value, shared: &Value) -> Value {
     if let Some(name) = part["$ref"].as_str().and_then(|reference| reference.strip_prefix("#/parameters/")) {
         return shared[name].clone();

@@ -1,4 +1,4 @@
-//! The paths of a group and version, with what can be done at each.
+//! The paths of a group version and their operations.
 
 use serde_json::{Map, Value, json};
 
@@ -6,7 +6,7 @@ use super::schemas::{capitalize, reference};
 use super::{ServedResource, ServedSubresource};
 use crate::types::{Shape, builtin};
 
-/// What can be sent and answered. kubectl chooses its kind of patch by it.
+/// The media types of requests and responses. kubectl chooses its patch type from them.
 pub(super) struct MediaTypes {
     objects: &'static [&'static str],
     streams: &'static [&'static str],
@@ -51,7 +51,7 @@ const LIST: &[&str] = &[
     "watch",
 ];
 
-/// A parameter of the query, or a part of the path.
+/// Builds a query or path parameter.
 fn parameter(name: &str, kind: &str) -> Value {
     let schema = json!({"type": kind, "uniqueItems": true});
     match name {
@@ -76,7 +76,7 @@ fn parameters(names: &[&str]) -> Vec<Value> {
     names.iter().map(|name| parameter(name, kind(name))).collect()
 }
 
-/// What stands for the group in names: `core`, `apps`, `rbacAuthorization`.
+/// Returns the form of a group that operation IDs and tags use: `core`, `apps`, `rbacAuthorization`.
 fn short_group(group: &str) -> String {
     let group = if group.is_empty() { "core" } else { group.trim_end_matches(".k8s.io") };
     let mut parts = group.split('.');
@@ -101,20 +101,19 @@ const OK: (&str, &str) = ("200", "OK");
 const CREATED: (&str, &str) = ("201", "Created");
 const ACCEPTED: (&str, &str) = ("202", "Accepted");
 
-/// Makes the operations of one group and version.
+/// Builds the operations of one group version.
 struct OperationBuilder {
-    /// `AppsV1`
+    /// The group version in operation IDs, such as `AppsV1`.
     name: String,
-    /// `apps_v1`
+    /// The tag of the operations, such as `apps_v1`.
     tag: String,
     media: MediaTypes,
 }
 
-/// Group, version and kind.
 type GroupVersionKind<'a> = (&'a str, &'a str, &'a str);
 
 impl OperationBuilder {
-    /// `on` is what is worked on, as the operation's name has it: `NamespacedDeployment`.
+    /// Builds one operation. `on` is the resource part of the operation ID, such as `NamespacedDeployment`.
     fn operation(&self, verb: &str, on: &str, schema: &str, (group, version, kind): GroupVersionKind<'_>) -> Value {
         let own = reference(schema);
         let status = reference("io.k8s.apimachinery.pkg.apis.meta.v1.Status");
@@ -164,7 +163,7 @@ impl OperationBuilder {
         operation
     }
 
-    /// What opens a connection: the options are in the query, the answer is anything.
+    /// Builds a connect operation. Its options are query parameters, and its response can have any media type.
     fn connection(&self, method: &str, on: &str, (group, version, kind): GroupVersionKind<'_>) -> Value {
         json!({
             "tags": [self.tag],
@@ -277,7 +276,7 @@ fn subresource(
             Shape::Int32 | Shape::Int64 => "integer",
             _ => "string",
         };
-        // In the query, even where its name is that of a part of the path.
+        // Options are query parameters, even if a path parameter has the same name.
         shared.push(json!({"name": field.name, "in": "query", "schema": {"type": kind, "uniqueItems": true}}));
     }
     let is_proxy = part.name == "proxy";

@@ -1,9 +1,9 @@
-//! An OpenAPI 2 document in protobuf, the form that `kubectl` reads (gnostic's `openapi.v2.Document`).
+//! Encodes an OpenAPI v2 document as protobuf (gnostic's `openapi.v2.Document`), which is what kubectl requests.
 
 use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::Value;
 
-/// How a field is written.
+/// The protobuf type of a field.
 enum FieldType {
     Text,
     Texts,
@@ -28,7 +28,7 @@ enum Message {
     Responses,
     Response,
     Schema,
-    /// A schema within a message of its own.
+    /// A schema inside a wrapper message.
     Wrapped,
     /// Schemas by name.
     Schemas,
@@ -37,7 +37,7 @@ enum Message {
     SecurityDefinitions,
     ApiKey,
     Requirement,
-    /// Any value, as text.
+    /// An arbitrary value, encoded as YAML text.
     Any,
 }
 
@@ -127,7 +127,7 @@ const API_KEY: &[Row] = &[
     ("description", 4, FieldType::Text),
 ];
 
-/// The document, as [`v2`](super::v2) makes it, in protobuf.
+/// Encodes a document from [`v2`](super::v2) as protobuf.
 pub fn v2_protobuf(document: &Value) -> Vec<u8> {
     message(Message::Document, document)
 }
@@ -138,7 +138,7 @@ fn bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// An entry of a map: its name and its value.
+/// Writes a map entry as a message with a name and a value.
 fn named(number: u32, name: &str, value: &[u8], out: &mut Vec<u8>) {
     let mut entry = Vec::with_capacity(name.len() + value.len() + 8);
     bytes(1, name.as_bytes(), &mut entry);
@@ -146,7 +146,7 @@ fn named(number: u32, name: &str, value: &[u8], out: &mut Vec<u8>) {
     bytes(number, &entry, out);
 }
 
-/// A message with nothing but this field.
+/// Returns a message that has only this field.
 fn within(number: u32, value: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + 6);
     bytes(number, value, &mut out);
@@ -201,13 +201,13 @@ fn message(of: Message, value: &Value) -> Vec<u8> {
             }
             only => bytes(1, only.as_str().unwrap_or("").as_bytes(), &mut out),
         },
-        // JSON is YAML, too.
+        // gnostic expects YAML here, and JSON is valid YAML.
         Message::Any => bytes(2, value.to_string().as_bytes(), &mut out),
     }
     out
 }
 
-/// The fields of a message, and those that begin with `x-` under a number of their own.
+/// Writes the fields of a message. Vendor extensions (`x-…`) go into the field numbered `extensions`.
 fn fields(rows: &[Row], extensions: u32, value: &Value, out: &mut Vec<u8>) {
     for (name, number, form) in rows {
         let Some(value) = value.get(name) else { continue };

@@ -1,4 +1,4 @@
-//! Types as OpenAPI 3 schemas.
+//! Converts types to OpenAPI v3 schemas.
 
 use serde_json::{Map, Value, json};
 
@@ -10,14 +10,14 @@ pub(super) fn reference(name: &str) -> Value {
     json!({"$ref": format!("{PREFIX}{name}")})
 }
 
-/// Adds a built-in type and all that it refers to; returns its name in the document. Empty if there is no such type.
+/// Adds a built-in type and every type that it refers to. Returns its schema name, which is empty for an unknown type.
 pub(super) fn add(name: &str, schemas: &mut Map<String, Value>) -> String {
     let Some(of) = builtin(name) else { return String::new() };
     let openapi = of.openapi.to_string();
     if openapi.is_empty() || schemas.contains_key(&openapi) {
         return openapi;
     }
-    // Types refer to each other in circles.
+    // Types can be recursive, so reserve the name before descending.
     schemas.insert(openapi.clone(), Value::Null);
     let schema = schema_of(&of, schemas);
     schemas.insert(openapi.clone(), schema);
@@ -82,7 +82,6 @@ fn property(field: &Field, schemas: &mut Map<String, Value>) -> Value {
         }
     }
     if let Shape::List(list) = &field.shape {
-        // Lists of a patch's own kind say nothing about apply.
         match &list.kind {
             ListKind::Map(keys) => {
                 schema["x-kubernetes-list-type"] = "map".into();
@@ -107,7 +106,7 @@ fn property(field: &Field, schemas: &mut Map<String, Value>) -> Value {
     schema
 }
 
-/// A schema with a name of its own for values that are no objects.
+/// Registers a named schema for a type that is not a struct, and returns a reference to it.
 fn named(name: &str, schema: Value, schemas: &mut Map<String, Value>) -> Value {
     schemas.entry(name).or_insert(schema);
     reference(name)
@@ -150,7 +149,7 @@ fn shape(shape_of: &Shape, schemas: &mut Map<String, Value>) -> Value {
     }
 }
 
-/// The schema of a custom resource, with what all objects have.
+/// Returns the schema of a custom resource, with `apiVersion`, `kind` and `metadata` added.
 pub(super) fn custom(schema: Option<&Value>, group: &str, version: &str, kind: &str) -> Value {
     let mut schema =
         schema.cloned().unwrap_or_else(|| json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}));

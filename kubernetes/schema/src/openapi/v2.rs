@@ -1,14 +1,14 @@
-//! Documents in OpenAPI 3 as one in OpenAPI 2, which cannot say all of it.
+//! Converts OpenAPI v3 documents into one OpenAPI v2 document, dropping what v2 cannot express.
 
 use serde_json::{Map, Value, json};
 
-/// Where schemas come from that no definition has made.
+/// The name prefixes of built-in schemas. All other schemas come from CRDs.
 const BUILT_IN: [&str; 4] =
     ["io.k8s.api.", "io.k8s.apimachinery.", "io.k8s.apiextensions-apiserver.", "io.k8s.kube-aggregator."];
 const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 const KIND: &str = "x-kubernetes-group-version-kind";
 
-/// Joins the documents of all versions.
+/// Merges the documents of all group versions.
 pub fn v2<'d>(documents: impl IntoIterator<Item = &'d Value>) -> Value {
     let (mut paths, mut definitions) = (Map::new(), Map::new());
     for document in documents {
@@ -41,7 +41,7 @@ pub fn v2<'d>(documents: impl IntoIterator<Item = &'d Value>) -> Value {
 fn parameters(given: &Value) -> Value {
     let parameters = given.as_array().into_iter().flatten().map(|parameter| {
         let mut parameter = parameter.clone();
-        // What the schema says stands in the parameter itself.
+        // In v2, the keywords of a parameter's schema are on the parameter itself.
         if let Some(Value::Object(schema)) = parameter.as_object_mut().and_then(|parameter| parameter.remove("schema"))
         {
             for (name, value) in schema {
@@ -53,7 +53,7 @@ fn parameters(given: &Value) -> Value {
     parameters.collect()
 }
 
-/// The first schema of a request or an answer, and its media types.
+/// Returns the first schema of a request body or response, and its media types.
 fn content(of: &Value) -> (Option<Value>, Vec<String>) {
     let content = of.get("content").and_then(Value::as_object);
     let found = content.and_then(|content| content.values().next()).map(|content| schema(&content["schema"]));
@@ -94,7 +94,7 @@ fn operation(given: &Value) -> Value {
     operation.into()
 }
 
-/// A schema without what the old kind lacks: defaults, alternatives, `nullable`.
+/// Converts a built-in schema, dropping defaults, enums, alternatives and `nullable`.
 fn schema(given: &Value) -> Value {
     match given {
         Value::Array(items) => items.iter().map(schema).collect(),
@@ -107,7 +107,7 @@ fn schema(given: &Value) -> Value {
                         let reference = value.as_str().unwrap_or("").replace("#/components/schemas/", "#/definitions/");
                         old.insert(name.clone(), reference.into());
                     }
-                    // A reference may have a description beside it here.
+                    // In v2 a `$ref` can have a description beside it, so the `allOf` wrapper is removed.
                     "allOf" => {
                         if let Some(Value::Object(only)) =
                             value.get(0).map(schema).filter(|only| only.get("$ref").is_some())
@@ -126,7 +126,7 @@ fn schema(given: &Value) -> Value {
                     }
                 }
             }
-            // Amounts, and numbers or texts, were texts.
+            // Quantity and IntOrString are strings in v2.
             if map.contains_key("oneOf") && !old.contains_key("type") {
                 old.insert("type".to_owned(), "string".into());
             }
@@ -136,12 +136,14 @@ fn schema(given: &Value) -> Value {
     }
 }
 
-/// The schema of a custom resource. One that takes any field has none by name, since kubectl would take no others.
+/// Converts the root schema of a custom resource. If it preserves unknown fields, its properties are dropped, because
+/// kubectl would otherwise reject all others.
 fn whole(given: &Value) -> Value {
     if given[PRESERVE_UNKNOWN] == true { json!({"type": "object", KIND: given[KIND]}) } else { custom(given) }
 }
 
-/// Custom schemas keep defaults and what values may be, but nothing that kubectl cannot read.
+/// Converts a CRD schema. Defaults and value validations are kept, and constructs that kubectl cannot parse are
+/// dropped.
 fn custom(given: &Value) -> Value {
     let Value::Object(map) = given else { return given.clone() };
     if map.contains_key("$ref") || given["allOf"][0].get("$ref").is_some() {

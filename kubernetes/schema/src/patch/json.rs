@@ -1,5 +1,5 @@
-//! JSON Patch (RFC 6902), with the habits of the library that Kubernetes uses: indexes may count from the end, and
-//! `replace` of a field that is not there adds it.
+//! JSON Patch (RFC 6902), with the deviations of the library that upstream uses: negative indexes count from the end,
+//! and `replace` adds a missing field.
 
 use std::io;
 
@@ -10,9 +10,9 @@ use crate::Object;
 use crate::codec::MAX_DEPTH;
 
 const OPERATIONS_MAX: usize = 10_000;
-/// Levels up to which no object is measured on the way: whoever walks through it still has stack enough.
+/// The estimated depth above which the object's real depth is measured. Recursing this deep cannot overflow the stack.
 const DEPTH_MAX: usize = 4 * MAX_DEPTH;
-/// What all `copy` operations of a patch may add, in bytes of JSON.
+/// The total number of JSON bytes that the `copy` operations of one patch may add.
 const COPIED_BYTES_MAX: usize = 3 << 20;
 
 /// Why one operation of a patch failed.
@@ -46,7 +46,7 @@ enum OperationError {
     Serialize(#[from] serde_json::Error),
 }
 
-/// Carries out the operations, in order. After an error the object is of no more use.
+/// Applies the operations in order. After an error the object is partly patched and must be discarded.
 pub fn apply_json_patch(object: &mut Object, patch: &Value) -> Result<(), PatchError> {
     let of_type = |value: &Value, what: &str, wanted: &str| {
         let text =
@@ -81,7 +81,7 @@ pub fn apply_json_patch(object: &mut Object, patch: &Value) -> Result<(), PatchE
     for operation in operations {
         apply_operation(object, operation, &mut copied)
             .map_err(|error| PatchError::DoesNotApply { why: error.to_string() })?;
-        // What is moved is no deeper than all there is.
+        // Track an upper bound of the depth. A moved or copied value is at most as deep as the whole document.
         let steps = operation.get("path").and_then(Value::as_str).map_or(0, |path| path.matches('/').count());
         match operation.get("op").and_then(Value::as_str) {
             Some("add" | "replace") => {
@@ -100,7 +100,7 @@ pub fn apply_json_patch(object: &mut Object, patch: &Value) -> Result<(), PatchE
     Ok(())
 }
 
-/// How deep lists and objects stand in each other.
+/// Returns the nesting depth of arrays and objects.
 fn depth(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
@@ -109,7 +109,7 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// The strict errors of a JSON Patch: fields that no operation has.
+/// Returns a strict decoding error for each unknown field in the operations of a JSON Patch.
 pub fn unknown_patch_fields(patch: &Value) -> Vec<String> {
     let mut unknown = Vec::new();
     for (at, operation) in patch.as_array().into_iter().flatten().enumerate() {
@@ -184,7 +184,7 @@ fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) 
     }
 }
 
-/// The object or list in which a path ends, and the last part of the path.
+/// Returns the object or array that contains the target of a path, and the last segment of the path.
 fn find<'a>(document: &'a mut Value, path: &str) -> Result<(&'a mut Value, String), OperationError> {
     let missing = || OperationError::PathNotFound(path.to_owned());
     let decode = |part: &str| part.replace("~1", "/").replace("~0", "~");
@@ -208,7 +208,7 @@ fn find<'a>(document: &'a mut Value, path: &str) -> Result<(&'a mut Value, Strin
     Ok((container, decode(key)))
 }
 
-/// An index into a list of `len` items; -1 is the last one, or with `adds` the place behind it.
+/// Resolves an index into an array of `len` items. -1 is the last item or, with `adds`, the position after it.
 fn index(key: &str, len: usize, adds: bool) -> Result<usize, OperationError> {
     let places = i64::try_from(len).unwrap_or(i64::MAX) + i64::from(adds);
     let at: i64 = key.parse().map_err(|_| OperationError::NotAnIndex(key.to_owned()))?;
@@ -246,7 +246,7 @@ fn remove(container: &mut Value, key: &str) -> Result<Value, OperationError> {
     }
 }
 
-/// Counts what is written to it.
+/// A writer that only counts bytes.
 struct Counter(usize);
 
 impl io::Write for Counter {

@@ -1,4 +1,4 @@
-//! JSON merge patch (RFC 7386): what the patch says replaces what is there, `null` removes it.
+//! JSON merge patch (RFC 7386): values in the patch replace those in the object, and `null` removes a field.
 
 use serde_json::{Map, Value};
 
@@ -27,7 +27,7 @@ fn merge(fields: &mut Map<String, Value>, patch: Map<String, Value>) {
                 fields.remove(&name);
             }
             (Some(Value::Object(old)), Value::Object(new)) => merge(old, std::mem::take(new)),
-            // A list in the place of an object is taken as it is.
+            // A value that replaces an object is taken verbatim, including any nulls in it.
             (Some(old @ Value::Object(_)), _) => *old = new,
             _ => {
                 drop_nulls(&mut new);
@@ -37,7 +37,7 @@ fn merge(fields: &mut Map<String, Value>, patch: Map<String, Value>) {
     }
 }
 
-/// Removes the fields that are null. Items of lists stay.
+/// Removes null fields at any depth. Null items of arrays are kept.
 fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {

@@ -1,6 +1,6 @@
-//! Selecting by fields: `spec.nodeName=a,status.phase!=Running` (`apimachinery/pkg/fields`).
+//! Field selectors such as `spec.nodeName=a,status.phase!=Running`. Upstream: `apimachinery/pkg/fields`.
 //!
-//! A resource supports only the fields that its row of the table names.
+//! A built-in resource supports only the fields listed in its row of `tables/resources.tsv`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -15,24 +15,24 @@ use crate::{Object, ObjectExt, ResourceInfo};
 /// One field and the value that it must, or must not, have.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Term {
-    /// As the client wrote it, but for fields with an older name.
+    /// The field label, with legacy aliases resolved.
     pub field: String,
     pub value: String,
     pub is_equal: bool,
-    /// Where the value stands in an object.
+    /// The JSON pointer to the value in an object.
     pointer: String,
-    /// What an absent field reads as.
+    /// The value that an absent field has.
     absent: &'static str,
 }
 
-/// Objects are selected that meet all terms. The default selects everything.
+/// Selects the objects that match all terms. The default selector matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FieldSelector {
     terms: Vec<Term>,
 }
 
 impl FieldSelector {
-    /// Reads the text of `?fieldSelector=`, for a built-in resource.
+    /// Parses the `fieldSelector` parameter for a built-in resource.
     pub fn parse(text: &str, resource: &ResourceInfo) -> Result<FieldSelector, SelectorError> {
         FieldSelector::read(text, |field| {
             for supported in &resource.field_selectors {
@@ -60,7 +60,7 @@ impl FieldSelector {
         })
     }
 
-    /// The same for a custom resource, with the paths of its `selectableFields`: `.spec.color`.
+    /// Parses the parameter for a custom resource. `paths` are its `selectableFields`, such as `.spec.color`.
     pub fn parse_custom(text: &str, is_namespaced: bool, paths: &[&str]) -> Result<FieldSelector, SelectorError> {
         FieldSelector::read(text, |field| {
             let is_known = field == "metadata.name"
@@ -105,7 +105,7 @@ impl FieldSelector {
             let value = if is_equal { rest.strip_prefix("==").unwrap_or(&rest[1..]) } else { &rest[2..] };
             terms.push((field, is_equal, unescape(value)?));
         }
-        // Fields are looked at only once all terms are understood.
+        // Syntax errors take precedence, so fields are resolved only after all terms are parsed.
         let terms = terms.into_iter().map(|(field, is_equal, value)| {
             let (field, absent) = resolved(field)?;
             let pointer = match field.as_str() {
@@ -118,7 +118,7 @@ impl FieldSelector {
         Ok(FieldSelector { terms: terms.collect::<Result<_, SelectorError>>()? })
     }
 
-    /// Whether an object, in the version that the selector was read for, is selected.
+    /// Whether the object matches. It must be in the API version that the selector was parsed for.
     pub fn matches(&self, object: &Object) -> bool {
         self.terms.iter().all(|term| (term.of(object) == term.value) == term.is_equal)
     }
@@ -131,26 +131,27 @@ impl FieldSelector {
         &self.terms
     }
 
-    /// The places in an object that [`matches`](Self::matches) looks at.
+    /// Returns the JSON pointers that [`matches`](Self::matches) reads.
     pub fn pointers(&self) -> impl Iterator<Item = &str> {
         let has_source = self.terms.iter().any(|term| term.field == "source");
         self.terms.iter().map(|term| term.pointer.as_str()).chain(has_source.then_some("/reportingComponent"))
     }
 
-    /// The only value that this field may have, for those who keep an index.
+    /// Returns the value that the selector requires for this field, for index lookups (upstream's
+    /// `RequiresExactMatch`).
     pub fn exact(&self, field: &str) -> Option<&str> {
         self.terms.iter().find(|term| term.is_equal && term.field == field).map(|term| term.value.as_str())
     }
 }
 
 impl Term {
-    /// The field of an object, as text.
+    /// Returns the value of this term's field in an object, as a string.
     fn of<'a>(&self, object: &'a Object) -> Cow<'a, str> {
         match crate::object::at(object, &self.pointer) {
             Some(Value::String(text)) if !text.is_empty() => text.into(),
             Some(Value::Number(number)) => number.to_string().into(),
             Some(Value::Bool(flag)) => flag.to_string().into(),
-            // An event without a source is known by who reports it.
+            // An event without a source falls back to its reporting component.
             _ if self.field == "source" => object.text("/reportingComponent").into(),
             _ => self.absent.into(),
         }
@@ -168,7 +169,7 @@ impl fmt::Display for FieldSelector {
     }
 }
 
-/// What a field reads as where it is absent: `0` for numbers, `false` for flags.
+/// Returns the value of an absent field: `0` for integers, `false` for booleans and `""` otherwise.
 fn absent(of: &TypeRef, path: &str) -> &'static str {
     if path == "status.successful" {
         return "0";
@@ -182,7 +183,7 @@ fn absent(of: &TypeRef, path: &str) -> &'static str {
     }
 }
 
-/// The terms between commas; a comma after a backslash belongs to a value.
+/// Splits a selector at unescaped commas.
 fn split(text: &str) -> Vec<&str> {
     let mut is_escaped = false;
     text.split(|c: char| {

@@ -1,6 +1,6 @@
-//! How a cell is made: a path into the object, or a function with arguments, and what stands there if that gives nothing.
+//! Cell expressions: a field path or a function call, with an optional fallback for an empty result.
 //!
-//! `spec.nodeName|<none>`, `age(metadata.creationTimestamp)`, `join(spec.template.spec.containers,name)`.
+//! Examples: `spec.nodeName|<none>`, `age(metadata.creationTimestamp)`, `join(spec.template.spec.containers,name)`.
 
 use serde_json::Value;
 
@@ -9,14 +9,14 @@ use crate::object::ObjectExt;
 use crate::selector::LabelSelector;
 use crate::time::{self, Time};
 
-/// What a function has to work with.
+/// The input of a cell function.
 pub(super) struct CellContext<'a> {
     pub object: &'a Value,
     pub arguments: &'a [&'static str],
     pub now: Time,
 }
 
-/// `null` and `""` mean: nothing to show.
+/// Computes a cell. A result of `null` or `""` selects the fallback.
 pub(super) type Function = fn(&CellContext<'_>) -> Value;
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    /// Panics on what the table must not have.
+    /// Parses an expression from `tables/columns.txt`. Panics on an unknown function.
     pub(super) fn parse(text: &'static str) -> Cell {
         let (expression, fallback) = match text.split_once('|') {
             Some((expression, fallback)) => (expression, Some(fallback)),
@@ -45,7 +45,7 @@ impl Cell {
         Cell {
             function: function(name).unwrap_or_else(|| panic!("no function {name} for a column")),
             arguments: arguments.split(',').filter(|argument| !argument.is_empty()).collect(),
-            // Numbers and truth are themselves, all else is text.
+            // Numbers and booleans keep their type, and any other fallback is a string.
             fallback: serde_json::from_str(fallback).unwrap_or_else(|_| fallback.into()),
         }
     }
@@ -60,7 +60,7 @@ impl Cell {
 }
 
 impl<'a> CellContext<'a> {
-    /// The value at the path that is the argument with this number.
+    /// Returns the value at the path given by the argument with this index.
     fn at(&self, number: usize) -> Option<&'a Value> {
         self.arguments.get(number).and_then(|path| at(self.object, path))
     }
@@ -73,13 +73,13 @@ impl<'a> CellContext<'a> {
         self.arguments.first().copied().unwrap_or("")
     }
 
-    /// How long ago that was; nothing if it never was.
+    /// Formats the time elapsed since a timestamp. Returns `null` if the timestamp is unset or invalid.
     pub(super) fn age(&self, text: &str) -> Value {
         time::parse(text).map_or(Value::Null, |then| time::human_duration((self.now - then).whole_seconds()).into())
     }
 }
 
-/// The value at `spec.ports.0.port`.
+/// Returns the value at a dotted path such as `spec.ports.0.port`.
 pub(super) fn at<'v>(value: &'v Value, path: &str) -> Option<&'v Value> {
     path.split('.').try_fold(value, |value, step| match value {
         Value::Array(items) => items.get(step.parse::<usize>().ok()?),
@@ -87,7 +87,7 @@ pub(super) fn at<'v>(value: &'v Value, path: &str) -> Option<&'v Value> {
     })
 }
 
-/// The first `most` of a list, and how many there are beyond.
+/// Joins the first `most` items and appends the number of remaining ones.
 pub(super) fn first(mut texts: Vec<String>, most: usize, separator: &str) -> String {
     let more = texts.len().saturating_sub(most);
     texts.truncate(most);
@@ -95,7 +95,7 @@ pub(super) fn first(mut texts: Vec<String>, most: usize, separator: &str) -> Str
     if more > 0 { format!("{shown} + {more} more...") } else { shown }
 }
 
-/// A value without quotes.
+/// Formats a value, without quotes if it is a string.
 pub(super) fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
@@ -122,7 +122,7 @@ fn function(name: &str) -> Option<Function> {
             let number = |at: usize| context.at(at).and_then(Value::as_i64).unwrap_or(0);
             format!("{}/{}", number(0), number(1)).into()
         },
-        // Nothing if neither part is there.
+        // The cell is empty only if both parts are absent.
         "slashed" => |context| match (context.at(0), context.at(1)) {
             (None, None) => Value::Null,
             _ => format!("{}/{}", context.text(0), context.text(1)).into(),
@@ -158,7 +158,7 @@ fn function(name: &str) -> Option<Function> {
     })
 }
 
-/// `a=1,b=2`
+/// Formats labels as `a=1,b=2`.
 fn labels(map: Option<&Value>) -> String {
     let labels = map.and_then(Value::as_object).into_iter().flatten();
     labels.map(|(name, value)| format!("{name}={}", plain(value))).collect::<Vec<String>>().join(",")

@@ -222,7 +222,7 @@ fn first_seen(context: &CellContext<'_>) -> Value {
     }
 }
 
-/// A selector is shown as Go prints it.
+/// Formats a binding's `paramRef`. A selector is printed as its Go `String` method prints it.
 fn param_ref(context: &CellContext<'_>) -> Value {
     let Some(reference) = context.object.pointer("/spec/paramRef").filter(|value| value.is_object()) else {
         return "<unset>".into();
@@ -251,7 +251,7 @@ fn pool_sum(context: &CellContext<'_>) -> Value {
         return "-".into();
     }
     let values = context.object.items("/status/pools").iter().filter_map(|pool| pool.get(context.argument()));
-    // Errors are counted.
+    // A non-numeric value is an error message and counts as one.
     values.map(|value| value.as_i64().unwrap_or(1)).sum::<i64>().to_string().into()
 }
 

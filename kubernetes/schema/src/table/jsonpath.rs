@@ -1,11 +1,11 @@
-//! Kubernetes' JSONPath, as far as columns and selectable fields of custom resources may use it:
+//! The subset of Kubernetes' JSONPath that printer columns and selectable fields of custom resources can use:
 //! `.spec.size`, `['a.b']`, `.a\.b`, `[0]`, `[-1]`, `[1:3]`, `[*]`, `..name`, `[?(@.type=="Ready")]`.
 
 use serde_json::Value;
 
 use crate::codec::write_value;
 
-/// A path that can be used.
+/// A parsed JSONPath.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JsonPath(Vec<Step>);
 
@@ -37,9 +37,9 @@ enum Step {
     Field(String),
     /// All values of an object or list.
     All,
-    /// The value, and all that is in it at any depth.
+    /// Recursive descent: the value and its descendants.
     Deep,
-    /// From, to and step of a part of a list; a single item is a part, too.
+    /// A slice of an array: start, end and step.
     Range(Option<i64>, Option<i64>, usize),
     Item(i64),
     Filter(Vec<Step>, String, Operand),
@@ -56,12 +56,12 @@ impl JsonPath {
         steps(text.trim()).map(JsonPath).map_err(JsonPathError)
     }
 
-    /// What is at the path; nothing if there is no such place.
+    /// Returns all values that match the path.
     pub fn find<'v>(&self, value: &'v Value) -> Vec<&'v Value> {
         walk(&self.0, value)
     }
 
-    /// The names on the way, if the path goes through fields only.
+    /// Returns the field names, if the path consists of field accesses only.
     pub fn fields(&self) -> Option<Vec<&str>> {
         let fields = self.0.iter().map(|step| match step {
             Step::Field(name) => Some(name.as_str()),
@@ -71,14 +71,14 @@ impl JsonPath {
     }
 }
 
-/// A value in a column of text: text without quotes, all else as JSON.
+/// Formats a value for a string column: strings without quotes, and other values as JSON.
 pub(super) fn text(value: &Value) -> String {
     if let Value::String(text) = value {
         return text.clone();
     }
     let mut json = Vec::new();
     write_value(value, &mut json);
-    String::from_utf8(json).expect("JSON is text")
+    String::from_utf8(json).expect("JSON is UTF-8")
 }
 
 fn steps(text: &str) -> Result<Vec<Step>, ParseError> {
@@ -90,7 +90,7 @@ fn steps(text: &str) -> Result<Vec<Step>, ParseError> {
             '.' if rest.starts_with("..") => {
                 steps.push(Step::Deep);
                 rest = &rest[1..];
-                // `..name` is a field of anything, `..[` and the like are not.
+                // In `..name` the second dot also starts a field access. In `..[` and the like it does not.
                 if !rest[1..].starts_with(|letter: char| letter.is_alphanumeric() || letter == '_') {
                     rest = &rest[1..];
                 }
@@ -120,7 +120,7 @@ fn steps(text: &str) -> Result<Vec<Step>, ParseError> {
     Ok(steps)
 }
 
-/// A name up to the next step, without its backslashes, and what follows.
+/// Splits off a field name and removes its backslashes. Returns the name and the remaining input.
 fn field(text: &str) -> (String, &str) {
     let mut name = String::new();
     let mut letters = text.char_indices();
@@ -156,7 +156,7 @@ fn index(text: &str) -> Result<Step, ParseError> {
     }
 }
 
-/// Where `)]` ends the filter that `text` begins with, outside of quotes.
+/// Returns the offset of the unquoted `)]` that closes the filter at the start of `text`.
 fn filter_end(text: &str) -> Option<usize> {
     let mut quote = None;
     for (at, letter) in text.char_indices() {

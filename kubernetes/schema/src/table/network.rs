@@ -40,7 +40,7 @@ pub(super) fn function(name: &str) -> Option<Function> {
             let hosts: Vec<&str> = hosts.collect();
             match (hosts.len(), rules.len()) {
                 (0, _) => "*".into(),
-                // Only full lists are known to go on.
+                // Upstream counts the remaining rules only if three hosts are listed.
                 (3, 4..) => format!("{} + {} more...", hosts.join(","), rules.len() - 3).into(),
                 _ => hosts.join(",").into(),
             }
@@ -98,7 +98,7 @@ fn endpoints(object: &Value) -> String {
     first(all, 3, ",")
 }
 
-/// The addresses that a load balancer has given, in order.
+/// Returns the sorted ingress addresses from the load balancer status.
 fn balancer(object: &Value) -> Vec<String> {
     let given = object.items("/status/loadBalancer/ingress").iter();
     let given = given

@@ -1,4 +1,4 @@
-//! The state of a pod in a few words.
+//! Cells of pods: ready containers, status, restarts and readiness gates.
 
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ pub(super) fn function(name: &str) -> Option<Function> {
     })
 }
 
-/// Says that a pod has ended, so that `kubectl get` can leave it out.
+/// Returns the `Completed` row condition of a terminated pod, so that `kubectl get` can hide the row.
 pub(super) fn row_conditions(pod: &Value) -> Option<Value> {
     let (reason, message) = match pod.text("/status/phase") {
         "Succeeded" => ("Succeeded", "The pod has completed successfully."),
@@ -37,7 +37,7 @@ struct State {
     last_restart: Option<Time>,
 }
 
-/// Restarts of some containers, and when the last of them ended.
+/// The restart count of a group of containers, and their latest termination time.
 #[derive(Clone, Copy, Default)]
 struct Restarts {
     count: i64,
@@ -51,7 +51,7 @@ impl Restarts {
     }
 }
 
-/// How a container ended: its reason, else its signal or exit code.
+/// Describes a container's termination by its reason, or else by its signal or exit code.
 fn ending(terminated: &Value) -> String {
     match (terminated.text("/reason"), terminated.int("/signal").unwrap_or(0)) {
         ("", 0) => format!("ExitCode:{}", terminated.int("/exitCode").unwrap_or(0)),
@@ -138,7 +138,7 @@ impl State {
                 self.ready += 1;
             }
         }
-        // One that has completed does not speak for the others.
+        // A completed container must not hide one that is running or has failed.
         if reason == "Completed" {
             if is_any_running && pod.is_condition_true("Ready") {
                 "Running".clone_into(reason);

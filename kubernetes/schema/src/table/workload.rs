@@ -1,4 +1,4 @@
-//! Cells of what runs pods: jobs, autoscalers, revisions, pod groups.
+//! Cells of workloads: jobs, autoscalers, controller revisions and pod groups.
 
 use serde_json::Value;
 
@@ -61,7 +61,7 @@ fn job_completions(context: &CellContext<'_>) -> Value {
     .into()
 }
 
-/// What an autoscaler measures, and what it wants.
+/// Formats the current and target values of an autoscaler's metrics.
 fn metrics(context: &CellContext<'_>) -> Value {
     let current = context.object.items("/status/currentMetrics");
     let metrics = context.object.items("/spec/metrics");

@@ -1,4 +1,4 @@
-//! The built-in types, from `tables/types.txt` (its marks: `tables/README.md`).
+//! Loads the built-in types from `tables/types.txt`, whose format is described in `tables/README.md`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -17,12 +17,12 @@ pub fn types() -> &'static [Type] {
     &TABLE.types
 }
 
-/// The built-in type of this name: `apps/v1.Deployment`; `core/v1.Pod` for the group without a name.
+/// Looks up a built-in type by name: `apps/v1.Deployment`, or `core/v1.Pod` for the core group.
 pub fn builtin(name: &str) -> Option<TypeRef> {
     TABLE.by_name.get(name).map(|&position| TypeRef::Builtin(position))
 }
 
-/// A line of a type, before its fields can refer to other types.
+/// The unparsed lines of a type, kept until references to other types can be resolved.
 struct Draft {
     package: &'static str,
     prefix: &'static str,
@@ -49,7 +49,7 @@ fn read(text: &'static str) -> Table {
         }
     }
     let full: Vec<String> = drafts.iter().map(|draft| format!("{}.{}", draft.package, draft.name())).collect();
-    // The table lives as long as the program, and so may its names.
+    // The table is never dropped, so leaking its names is harmless.
     let names: Vec<&'static str> = split_leaked(full);
     let by_name: HashMap<&'static str, u16> = names.iter().copied().zip(0..).collect();
     let reader = Reader { drafts: &drafts, by_name: &by_name };
@@ -57,7 +57,7 @@ fn read(text: &'static str) -> Table {
     Table { types, by_name }
 }
 
-/// All names in one allocation.
+/// Leaks all names as one allocation.
 fn split_leaked(names: Vec<String>) -> Vec<&'static str> {
     let all: &'static str = names.join("\n").leak();
     all.split('\n').collect()
@@ -106,7 +106,7 @@ impl Reader<'_> {
                 continue;
             }
             let position = self.position(draft.package, form);
-            // `kind` and `apiVersion` stand in the envelope instead.
+            // `TypeMeta` has no field number, because `kind` and `apiVersion` are in the protobuf envelope.
             if number != 0 && embedded_in.is_empty() {
                 read.embedded.push((number, TypeRef::Builtin(position)));
             }
@@ -144,7 +144,7 @@ impl Reader<'_> {
                 _ => unreachable!("mark {mark} of {json}"),
             }
         }
-        // Without a list type, the strategy of patches decides.
+        // Without an explicit list type, the patch strategy decides.
         let kind = kind.unwrap_or_else(|| match (field.patch.merge, &field.merge_key) {
             (false, _) => ListKind::Atomic,
             (true, key) if key.is_empty() => ListKind::Set,
@@ -193,7 +193,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The place of a type that a field of `package` names.
+    /// Returns the position of a type that a field in `package` refers to.
     fn position(&self, package: &str, name: &str) -> u16 {
         let found = match name.strip_prefix('.') {
             Some(name) => self.by_name.get(format!("{package}.{name}").as_str()),

@@ -1,10 +1,10 @@
-//! Where a value stands, and what it should be, as errors say it.
+//! Field paths and Go type names for decoding errors.
 
 use std::fmt::Write;
 
 use crate::types::{Field, Shape, Type};
 
-/// Where a value stands, to be written out only when something is wrong with it.
+/// The location of a value. It is formatted only when there is an error.
 pub(super) enum Path<'p> {
     Top,
     Field(&'p Path<'p>, &'p Type, &'p Field),
@@ -13,7 +13,7 @@ pub(super) enum Path<'p> {
 }
 
 impl Path<'_> {
-    /// `spec.containers[0].image`
+    /// Writes the path in the form `spec.containers[0].image`.
     pub(super) fn write(&self, out: &mut String) {
         match self {
             Path::Top => {}
@@ -21,7 +21,7 @@ impl Path<'_> {
             Path::Key(parent, key) => parent.write_key(key, out),
             Path::Index(parent, index) => {
                 parent.write(out);
-                write!(out, "[{index}]").expect("text can be written to");
+                write!(out, "[{index}]").expect("writing to a String cannot fail");
             }
         }
     }
@@ -34,7 +34,8 @@ impl Path<'_> {
         out.push_str(key);
     }
 
-    /// The type that the innermost field belongs to, and the fields on the way there: `Container.spec.containers.image`.
+    /// Writes the path as Go's errors do (`.spec.containers.image`) and returns the type that holds the innermost
+    /// field.
     pub(super) fn write_go(&self, out: &mut String) -> Option<&Type> {
         match self {
             Path::Top => None,
@@ -53,7 +54,7 @@ impl Path<'_> {
     }
 }
 
-/// The name of a value's type in Go, as its errors have it.
+/// Returns the Go name of a value's type, as it appears in errors.
 pub(super) fn go_type(shape: &Shape, field: Option<&Field>) -> String {
     if let Some(field) = field.filter(|field| !field.go_type.is_empty()) {
         return field.go_type.to_string();

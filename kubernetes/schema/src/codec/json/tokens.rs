@@ -1,4 +1,4 @@
-//! What JSON is made of: brackets, words, numbers and strings.
+//! The JSON tokenizer: brackets, literals, numbers and strings.
 
 use std::borrow::Cow;
 
@@ -36,7 +36,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Opens an object or a list; true if there is something in it.
+    /// Consumes the opening bracket of an object or array. Returns whether it has any items.
     pub(super) fn open(&mut self, end: u8) -> Result<bool, Stop> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
         self.depth -= 1;
     }
 
-    /// After an item; true if another follows.
+    /// Consumes the comma or closing bracket after an item. Returns whether another item follows.
     pub(super) fn next(&mut self, end: u8) -> Result<bool, Stop> {
         self.skip_space();
         match self.peek() {
@@ -130,7 +130,7 @@ impl<'a> Reader<'a> {
         Ok(text_of(&self.bytes[from..at]))
     }
 
-    /// The rest of a string whose first backslash stands at `at`.
+    /// Reads the rest of a string whose first backslash is at `at`.
     pub(super) fn escaped(&mut self, from: usize, at: usize) -> Result<Cow<'a, str>, Stop> {
         let mut text = text_of(&self.bytes[from..at]).into_owned();
         self.at = at;
@@ -172,7 +172,7 @@ impl<'a> Reader<'a> {
         if digits.bytes().all(|byte| byte.is_ascii_hexdigit()) { u32::from_str_radix(digits, 16).ok() } else { None }
     }
 
-    /// After `\u`. Half a pair is no character.
+    /// Reads the code point after `\u`. An unpaired surrogate becomes U+FFFD.
     pub(super) fn code_point(&mut self) -> Result<char, Stop> {
         let first = self.hex(self.at).ok_or(Stop::Syntax)?;
         self.at += 4;
@@ -188,7 +188,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Text, with each byte that is none replaced, as Go does.
+/// Decodes UTF-8, replacing each invalid byte with U+FFFD as Go does.
 pub(super) fn text_of(bytes: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(bytes) {
         return Cow::Borrowed(text);
@@ -210,18 +210,18 @@ pub(super) struct Base64Error {
 const LENIENT: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
-/// Base64 as it is written again, or Go's error.
+/// Returns the canonical form of base64 text.
 pub(super) fn base64_of(text: Cow<'_, str>) -> Result<Cow<'_, str>, Base64Error> {
     if STANDARD.decode(text.as_bytes()).is_ok() {
         return Ok(text);
     }
-    // Line ends are skipped.
+    // Go's decoder skips line breaks.
     let joined = text.replace(['\r', '\n'], "");
     let decoded = LENIENT.decode(&joined).map(|bytes| Cow::Owned(STANDARD.encode(bytes)));
     decoded.map_err(|_| Base64Error { offset: invalid_offset(text.as_bytes()) })
 }
 
-/// Where Go finds fault with text that is no base64.
+/// Returns the offset that Go reports for invalid base64.
 fn invalid_offset(text: &[u8]) -> usize {
     let mut bytes = text.iter().enumerate().filter(|(_, byte)| !b"\r\n".contains(byte));
     let mut digits = 0;

@@ -1,7 +1,7 @@
-//! Stored JSON to protobuf in one pass, without a document in between. Go's clients ask for protobuf.
+//! Transcodes stored JSON to protobuf in one pass, without building a document. Go clients request protobuf.
 //!
-//! The message means the same as that of [`super::encode_protobuf`], in other bytes: fields keep the order of the JSON, those
-//! that it omits are omitted, and an embedded message comes once for each of its fields, which readers merge.
+//! The result is equivalent to that of [`super::encode_protobuf`], but its bytes differ: fields keep their JSON order,
+//! omitted fields stay omitted, and an embedded message is repeated for each of its fields, which decoders merge.
 
 use std::borrow::Cow;
 
@@ -11,14 +11,14 @@ use super::{BYTES, ReverseBuffer, VARINT, value_to};
 use crate::codec::MAX_DEPTH;
 use crate::types::{Field, Shape, Type};
 
-/// The object as a body. None unless `json` is compact and of this type.
+/// Returns the object as a protobuf body, or `None` unless `json` is compact and of this type.
 pub fn transcode(json: &[u8], of: &Type) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(json.len());
     Transcoder { json: std::str::from_utf8(json).ok()?, out: &mut out, depth: 0 }.message(of)?;
     Some(super::encode_protobuf_unknown(of.api_version(), of.short_name(), &out))
 }
 
-/// Appends the object as it stands in the message of its list. False, and nothing appended, where [`transcode`] gives none.
+/// Appends the object as an entry of a list's `items`. Returns false and appends nothing if [`transcode`] would fail.
 pub fn transcode_item(json: &[u8], of: &Type, out: &mut Vec<u8>) -> bool {
     let (Ok(json), before) = (std::str::from_utf8(json), out.len()) else { return false };
     let is_done = Transcoder { json, out, depth: 0 }.sized(2, |item| item.message(of)).is_some();
@@ -29,7 +29,7 @@ pub fn transcode_item(json: &[u8], of: &Type, out: &mut Vec<u8>) -> bool {
 }
 
 struct Transcoder<'a> {
-    /// What is not read yet.
+    /// The unread input.
     json: &'a str,
     out: &'a mut Vec<u8>,
     depth: usize,
@@ -84,7 +84,7 @@ impl<'a> Transcoder<'a> {
         }
     }
 
-    /// Reads an object or a list.
+    /// Calls `read` for each entry of an object or array.
     fn each(&mut self, open: u8, close: u8, mut read: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
         self.take(open).filter(|()| self.depth < MAX_DEPTH)?;
         self.depth += 1;
@@ -114,7 +114,7 @@ impl<'a> Transcoder<'a> {
         Some(Cow::Borrowed(&inside[..end]))
     }
 
-    /// The next value as it stands there.
+    /// Returns the source text of the next value.
     fn raw(&mut self) -> Option<&'a str> {
         let (bytes, mut at, mut open) = (self.json.as_bytes(), 0, 0usize);
         loop {
@@ -139,7 +139,7 @@ impl<'a> Transcoder<'a> {
         (at > 0).then_some(value)
     }
 
-    /// Writes a field with a length, which mostly takes one byte.
+    /// Writes a length-delimited field. One byte is reserved for the length, and a longer length shifts the content.
     fn sized(&mut self, number: u32, write: impl FnOnce(&mut Self) -> Option<()>) -> Option<()> {
         self.put_tag(number, BYTES);
         let at = self.out.len();
