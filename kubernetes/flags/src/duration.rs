@@ -1,33 +1,8 @@
 use std::time::Duration;
 
-/// A duration as Go writes it: `1h15m30.5s`, `300ms`, `0`. None for anything else, and for those below zero.
+/// Parses a duration in Go's syntax: `1h15m30.5s`, `300ms`, `0`. Returns `None` if it is malformed or negative.
 pub fn duration(text: &str) -> Option<Duration> {
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
-    if rest == "0" {
-        return Some(Duration::ZERO);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let digits = rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?;
-        let number: f64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let letters = rest.find(|letter: char| letter.is_ascii_digit() || letter == '.').unwrap_or(rest.len());
-        let seconds = match &rest[..letters] {
-            "ns" => 1e-9,
-            "us" | "µs" | "μs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
-        };
-        total = total.checked_add(Duration::try_from_secs_f64(number * seconds).ok()?)?;
-        rest = &rest[letters..];
-    }
-    Some(total)
+    u64::try_from(go_duration::parse(text)?).ok().map(Duration::from_nanos)
 }
 
 #[cfg(test)]
@@ -35,7 +10,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_gos() {
+    fn durations_use_go_syntax_and_are_not_negative() {
         let cases = [
             ("1h15m30.5s", Some(4530.5)),
             ("300ms", Some(0.3)),
