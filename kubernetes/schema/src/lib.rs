@@ -12,13 +12,15 @@
 //! | encode a body | [`encode_json`], [`encode_protobuf`], [`codec::encode_yaml`] |
 //! | `kubectl get` | [`table::Table`] |
 //! | `kubectl explain` | [`openapi::of_version`], [`openapi::of_custom`], [`openapi::v2`] |
-//! Invariant: the crate does no I/O and reads the clock only in [`time::now`]. Functions that depend on the time take
-//! it as an argument.
+//!
+//! Invariant: only [`time::now`] reads the clock, and only [`cron::time_zone`] does I/O. A function that depends on the
+//! time takes it as an argument.
 
 pub mod apply;
 pub mod codec;
 pub mod continuation;
 mod convert;
+pub mod cron;
 pub mod custom;
 pub mod defaults;
 mod object;

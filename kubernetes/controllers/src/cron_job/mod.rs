@@ -3,17 +3,15 @@
 //! A Job's name holds its time, so that no time gets two. The status follows what Jobs there are: a new Job is first
 //! seen, then noted as active and as the last scheduled.
 
-mod schedule;
-
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use api_client::{
     DeleteOptions, Key,
     resource::{CRON_JOBS, JOBS},
 };
-use jiff::tz::TimeZone;
 use schema::{
     Object, ObjectExt,
+    cron::{Schedule, TimeZone, time_zone},
     time::{Time, format},
 };
 use serde_json::{Value, json};
@@ -23,7 +21,6 @@ use crate::{
     Controller, Event, Plan, Planned, Question, Step, Stop, View, Watch, Write, by_controller,
     status::{remove, time_at},
 };
-use schedule::Schedule;
 
 /// Clocks and timers differ by a little: rather late than early.
 const DELAY: Span = Span::milliseconds(100);
@@ -202,7 +199,7 @@ impl Sync<'_> {
     fn start(&mut self, view: &dyn View) {
         let cron = self.cron;
         let name = cron["spec"]["timeZone"].as_str();
-        let zone = match schedule::zone(name) {
+        let zone = match time_zone(name) {
             Ok(zone) => zone,
             Err(error) => {
                 let name = name.unwrap_or("");
@@ -291,7 +288,7 @@ fn latest(schedule: &Schedule, earliest: Time, now: Time) -> (Option<Time>, i64)
     let Some(second) = schedule.next(first).filter(|second| *second <= now) else { return (Some(first), 1) };
     let pause = (second - first).whole_seconds().max(1);
     let missed = (now - first).whole_seconds() / pause + 1;
-    if matches!(schedule, Schedule::Every(_)) {
+    if schedule.is_constant_delay() {
         return (Some(first + Span::seconds((missed - 1) * pause)), missed);
     }
     // Pauses differ, so the search goes back until it finds a time, and on from there.

@@ -404,7 +404,7 @@ pub fn cron_job(job: At<'_>, old: Option<At<'_>>) {
     let (when, zone) = (at.at("schedule"), at.at("timeZone"));
     if when.require() {
         if let Err(detail) = schedule::parse(when.text()) {
-            when.invalid(&detail);
+            when.invalid(&detail.to_string());
         }
         let had_zone = before.is_some_and(|before| before.at("schedule").text().contains("TZ"));
         if when.text().contains("TZ") {
