@@ -27,6 +27,7 @@ mod object;
 pub mod openapi;
 pub mod patch;
 pub mod pattern;
+pub mod pod_resources;
 mod quantity;
 pub mod quota;
 mod resources;

@@ -1,4 +1,4 @@
-//! What objects take of a namespace's quotas. Admission charges by it, and a controller counts by it.
+//! Resource quota evaluators, shared by the ResourceQuota admission plugin and the quota controller.
 
 pub mod amounts;
 mod usage;

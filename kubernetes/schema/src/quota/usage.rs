@@ -1,36 +1,37 @@
-//! What an object takes of a namespace's quotas, and which of them it belongs to.
+//! An object's quota usage, and the quota scopes that it matches (`pkg/quota/v1/evaluator/core`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
 use super::amounts::{self, Amounts, Side, quantity};
+use crate::pod_resources::{JsonPod, PodResourcesOptions, QosClass, compute_qos_class};
 use crate::{Format, Object, ObjectExt, Quantity, time::Time};
 
 const CLASS: &str = ".storageclass.storage.k8s.io/";
 const DEVICES: &str = ".deviceclass.resource.k8s.io/devices";
 const DEVICE_CLASS: &str = "deviceclass.resource.kubernetes.io/";
-/// How many devices a claim gets at most that asks for all.
+/// The number of devices charged for a request with allocation mode `All`.
 const DEVICES_MAX: i64 = 32;
 
-/// How the objects of a resource are counted.
+/// The quota evaluator for a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
     Pods,
     Services,
     Claims,
     ResourceClaims,
-    /// Only by their number.
+    /// Resources that have only an object count quota.
     Others {
         names: Vec<String>,
     },
 }
 
-/// What quotas want to know of an object.
+/// An object's usage and scopes.
 #[derive(Debug, Clone)]
 pub struct Usage {
     pub amounts: Amounts,
-    /// Which of `cpu`, `limits.memory`… are not given, by which containers.
+    /// For quota resources such as `cpu` or `limits.memory`, the containers that do not specify them.
     pub missing: BTreeMap<&'static str, BTreeSet<String>>,
     scopes: Scopes,
 }
@@ -40,7 +41,7 @@ struct Scopes {
     is_pod: bool,
     is_terminating: bool,
     is_best_effort: bool,
-    is_near_others: bool,
+    has_cross_namespace_affinity: bool,
     priority_class: String,
     attribute_classes: Option<BTreeSet<String>>,
 }
@@ -67,7 +68,7 @@ impl Kind {
         }
     }
 
-    /// Whether a limit of this name is about such objects.
+    /// Whether this evaluator tracks the quota resource `name`.
     pub fn has(&self, name: &str) -> bool {
         let storage = ["persistentvolumeclaims", "requests.storage"];
         match self {
@@ -102,28 +103,29 @@ impl Kind {
                 count("count/pods", 1);
                 if is_counted(object, now) {
                     count("pods", 1);
-                    let (requests, limits) =
-                        (needs(object, Side::Requests), amounts::of_pod(object, Side::Limits, true));
-                    usage.amounts.extend(named(&requests, &limits));
+                    let options = PodResourcesOptions { use_status_resources: true, ..Default::default() };
+                    let requests = amounts::pod_total(object, Side::Requests, &options);
+                    let limits = amounts::of_pod(object, Side::Limits, true);
+                    usage.amounts.extend(compute_usage(&requests, &limits));
                 }
                 usage.missing = missing(object);
                 usage.scopes = Scopes::of_pod(object);
             }
             Self::Services => {
                 let ports = object.items("/spec/ports");
-                let (is_balanced, is_numbered) = match object.text("/spec/type") {
+                let (is_load_balancer, allocates_node_ports) = match object.text("/spec/type") {
                     "LoadBalancer" => (true, object["spec"]["allocateLoadBalancerNodePorts"] != false),
                     kind => (false, kind == "NodePort"),
                 };
                 let chosen = ports.iter().filter(|port| port.int("/nodePort").is_some_and(|port| port != 0));
-                let node_ports = match (is_numbered, is_balanced) {
+                let node_ports = match (allocates_node_ports, is_load_balancer) {
                     (true, _) => ports.len(),
                     (false, true) => chosen.count(),
                     (false, false) => 0,
                 };
                 count("count/services", 1);
                 count("services", 1);
-                count("services.loadbalancers", is_balanced.into());
+                count("services.loadbalancers", is_load_balancer.into());
                 count("services.nodeports", i64::try_from(node_ports).unwrap_or(i64::MAX));
             }
             Self::Claims => {
@@ -147,7 +149,7 @@ impl Kind {
                 count("count/resourceclaims.resource.k8s.io", 1);
                 let mut devices: BTreeMap<String, i64> = BTreeMap::new();
                 for request in object.items("/spec/devices/requests") {
-                    // Of alternatives only one is taken, and for each class it could be the largest.
+                    // Only one subrequest is allocated, so each class is charged for its largest one.
                     let mut largest: BTreeMap<&str, i64> = BTreeMap::new();
                     for one in request.items("/firstAvailable").iter().chain(request.get("exactly")) {
                         let wanted = match one.text("/allocationMode") {
@@ -169,12 +171,12 @@ impl Kind {
     }
 }
 
-/// What only some nodes have, and count as `requests.` of it.
+/// Whether this is an extended resource. Quota tracks those only with the `requests.` prefix.
 fn is_extended(name: &str) -> bool {
     name.starts_with(DEVICE_CLASS) || name.contains('/') && !name.contains("kubernetes.io/")
 }
 
-/// Finished pods, and those that should have been gone, need nothing.
+/// Terminal pods, and pods whose deletion grace period has passed, use no quota (upstream's `QuotaV1Pod`).
 fn is_counted(pod: &Object, now: Time) -> bool {
     if ["Failed", "Succeeded"].contains(&pod.text("/status/phase")) {
         return false;
@@ -184,15 +186,8 @@ fn is_counted(pod: &Object, now: Time) -> bool {
     deleted.zip(grace).is_none_or(|(at, grace)| (now - at).whole_seconds() <= grace)
 }
 
-/// What the containers ask for, and what the pod takes besides.
-fn needs(pod: &Object, side: Side) -> Amounts {
-    let mut needed = amounts::of_pod(pod, side, true);
-    amounts::add(&mut needed, &amounts::parse(pod["spec"]["overhead"].as_object()));
-    needed
-}
-
-/// Requests and limits by the names that quotas have for them.
-fn named(requests: &Amounts, limits: &Amounts) -> Amounts {
+/// Maps requests and limits to quota resource names.
+fn compute_usage(requests: &Amounts, limits: &Amounts) -> Amounts {
     let mut named = Amounts::new();
     let plain = ["cpu", "memory", "ephemeral-storage"];
     for (name, amount) in requests {
@@ -241,7 +236,7 @@ fn attribute_classes(claim: &Object) -> BTreeSet<String> {
     places.iter().map(|place| claim.text(place)).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-/// Whether an update of a claim's state changes what it takes.
+/// Whether a status update of a PersistentVolumeClaim changes its usage or scopes.
 pub fn changes_claim(claim: &Object, old: &Object) -> bool {
     attribute_classes(claim) != attribute_classes(old)
         || claim["status"]["allocatedResources"]["storage"] != old["status"]["allocatedResources"]["storage"]
@@ -253,36 +248,26 @@ pub fn is_terminating(pod: &Object) -> bool {
 
 impl Scopes {
     fn of_pod(pod: &Object) -> Self {
-        let asks = |resources: &Value| {
-            let of = |side: &str| amounts::parse(resources[side].as_object());
-            let all = of("requests").into_iter().chain(of("limits"));
-            all.into_iter().any(|(name, amount)| ["cpu", "memory"].contains(&name.as_str()) && !amount.is_zero())
-        };
         let spec = &pod["spec"];
-        let mut containers = pod.items("/spec/containers").iter().chain(pod.items("/spec/initContainers"));
-        let is_guaranteed_something = match spec["resources"].is_object() {
-            true => asks(&spec["resources"]),
-            false => containers.any(|container| asks(&container["resources"])),
-        };
         let terms = ["podAffinity", "podAntiAffinity"].into_iter().flat_map(|kind| {
             let affinity = &spec["affinity"][kind];
             let required = affinity.items("/requiredDuringSchedulingIgnoredDuringExecution").iter();
             let preferred = affinity.items("/preferredDuringSchedulingIgnoredDuringExecution").iter();
             required.chain(preferred.map(|term| &term["podAffinityTerm"]))
         });
-        let looks_elsewhere =
+        let is_cross_namespace =
             |term: &Value| !term.items("/namespaces").is_empty() || term["namespaceSelector"].is_object();
         Self {
             is_pod: true,
             is_terminating: is_terminating(pod),
-            is_best_effort: !is_guaranteed_something,
-            is_near_others: terms.into_iter().any(looks_elsewhere),
+            is_best_effort: compute_qos_class(&JsonPod::new(pod)) == QosClass::BestEffort,
+            has_cross_namespace_affinity: terms.into_iter().any(is_cross_namespace),
             priority_class: spec.text("/priorityClassName").to_owned(),
             attribute_classes: None,
         }
     }
 
-    fn is_in(&self, scope: &str, operator: &str, values: &[Value]) -> bool {
+    fn matches(&self, scope: &str, operator: &str, values: &[Value]) -> bool {
         let selects = |names: &BTreeSet<String>| match operator {
             "Exists" => !names.is_empty(),
             "DoesNotExist" => names.is_empty(),
@@ -300,7 +285,7 @@ impl Scopes {
                 "NotTerminating" => !self.is_terminating,
                 "BestEffort" => self.is_best_effort,
                 "NotBestEffort" => !self.is_best_effort,
-                "CrossNamespacePodAffinity" => self.is_near_others,
+                "CrossNamespacePodAffinity" => self.has_cross_namespace_affinity,
                 "PriorityClass" => selects(&class.into_iter().collect()),
                 _ => false,
             }
@@ -308,14 +293,14 @@ impl Scopes {
 }
 
 impl Usage {
-    /// Whether the quota is about such an object at all.
+    /// Whether the object matches all scopes of the quota.
     pub fn is_of(&self, quota: &Object) -> bool {
         let scopes = quota.items("/spec/scopes").iter().filter_map(Value::as_str);
         let mut selectors = quota.items("/spec/scopeSelector/matchExpressions").iter();
-        scopes.into_iter().all(|scope| self.scopes.is_in(scope, "Exists", &[]))
+        scopes.into_iter().all(|scope| self.scopes.matches(scope, "Exists", &[]))
             && selectors.all(|selector| {
                 let (scope, operator) = (selector.text("/scopeName"), selector.text("/operator"));
-                self.scopes.is_in(scope, operator, selector.items("/values"))
+                self.scopes.matches(scope, operator, selector.items("/values"))
             })
     }
 }
