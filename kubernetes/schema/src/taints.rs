@@ -8,7 +8,7 @@ pub const NO_SCHEDULE: &str = "NoSchedule";
 pub const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
 pub const NO_EXECUTE: &str = "NoExecute";
 
-/// Two taints of the same key and effect are the same taint to the API.
+/// A node's taint. The API identifies a taint by its key and effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Taint {
     pub key: String,
@@ -29,14 +29,14 @@ impl Taint {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Toleration {
-    /// Empty: all keys.
+    /// An empty key matches all keys.
     pub key: String,
-    /// `Equal` if empty, or `Exists`.
+    /// `Equal` or `Exists`. An empty operator means `Equal`.
     pub operator: String,
     pub value: String,
-    /// Empty: all effects.
+    /// An empty effect matches all effects.
     pub effect: String,
-    /// How long a `NoExecute` taint is tolerated; for ever without it.
+    /// How long a `NoExecute` taint is tolerated. `None` means forever.
     pub seconds: Option<i64>,
 }
 
@@ -55,7 +55,7 @@ impl Toleration {
         pod.items("/spec/tolerations").iter().map(Self::from_object).collect()
     }
 
-    /// As it stands in a pod's `spec.tolerations`.
+    /// Converts the toleration to an item of a pod's `spec.tolerations`.
     pub fn to_object(&self) -> Value {
         let mut object = json!({});
         for (name, text) in
@@ -72,20 +72,44 @@ impl Toleration {
     }
 
     pub fn tolerates(&self, taint: &Taint) -> bool {
-        let same_value = match self.operator.as_str() {
-            "" | "Equal" => self.value == taint.value,
-            operator => operator == "Exists",
-        };
-        same_value
-            && (self.effect.is_empty() || self.effect == taint.effect)
-            && (self.key.is_empty() || self.key == taint.key)
+        let Self { key, operator, value, effect, .. } = self;
+        let taint = TaintRef { key: &taint.key, value: &taint.value, effect: &taint.effect };
+        tolerates(TolerationRef { key, operator, value, effect }, taint)
     }
 }
 
-/// The first taint with one of these effects that no toleration covers.
+/// The fields of a taint, borrowed from any representation.
+#[derive(Clone, Copy, Debug)]
+pub struct TaintRef<'a> {
+    pub key: &'a str,
+    pub value: &'a str,
+    pub effect: &'a str,
+}
+
+/// The fields of a toleration that decide what it matches, borrowed from any representation. Unset fields are empty.
+#[derive(Clone, Copy, Debug)]
+pub struct TolerationRef<'a> {
+    pub key: &'a str,
+    pub operator: &'a str,
+    pub value: &'a str,
+    pub effect: &'a str,
+}
+
+/// Upstream's `ToleratesTaint`. The operators `Lt` and `Gt` are behind an alpha feature gate and match nothing.
+pub fn tolerates(toleration: TolerationRef<'_>, taint: TaintRef<'_>) -> bool {
+    let value_matches = match toleration.operator {
+        "" | "Equal" => toleration.value == taint.value,
+        operator => operator == "Exists",
+    };
+    value_matches
+        && (toleration.effect.is_empty() || toleration.effect == taint.effect)
+        && (toleration.key.is_empty() || toleration.key == taint.key)
+}
+
+/// The first taint with one of these effects that no toleration matches.
 pub fn untolerated<'a>(taints: &'a [Taint], tolerations: &[Toleration], effects: &[&str]) -> Option<&'a Taint> {
-    let counts = |taint: &&Taint| effects.contains(&taint.effect.as_str());
-    taints.iter().filter(counts).find(|taint| !tolerations.iter().any(|toleration| toleration.tolerates(taint)))
+    let has_effect = |taint: &&Taint| effects.contains(&taint.effect.as_str());
+    taints.iter().filter(has_effect).find(|taint| !tolerations.iter().any(|toleration| toleration.tolerates(taint)))
 }
 
 #[cfg(test)]
@@ -93,26 +117,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tolerations_cover_taints() {
+    fn the_first_untolerated_taint_is_found() {
         let node = json!({"spec": {"taints": [
             {"key": "team", "value": "a", "effect": "NoSchedule"},
             {"key": "node.kubernetes.io/not-ready", "effect": "NoExecute"},
             {"key": "old", "effect": "PreferNoSchedule"},
         ]}});
         let taints = Taint::of_node(&node);
-        let left = |tolerations: Value| {
+        let first = |tolerations: Value| {
             let tolerations = Toleration::of_pod(&json!({"spec": {"tolerations": tolerations}}));
             untolerated(&taints, &tolerations, &[NO_SCHEDULE, NO_EXECUTE]).map_or("", |taint| &taint.key)
         };
-        assert_eq!(left(json!([])), "team");
-        assert_eq!(left(json!([{"key": "team", "value": "b"}])), "team");
-        assert_eq!(left(json!([{"key": "team", "value": "a"}])), "node.kubernetes.io/not-ready");
-        assert_eq!(left(json!([{"key": "team", "operator": "Exists", "effect": "NoExecute"}])), "team");
-        assert_eq!(left(json!([{"operator": "Exists"}])), "");
+        assert_eq!(first(json!([])), "team");
+        assert_eq!(first(json!([{"key": "team", "value": "b"}])), "team");
+        assert_eq!(first(json!([{"key": "team", "value": "a"}])), "node.kubernetes.io/not-ready");
+        assert_eq!(first(json!([{"key": "team", "operator": "Exists", "effect": "NoExecute"}])), "team");
+        assert_eq!(first(json!([{"operator": "Exists"}])), "");
     }
 
     #[test]
-    fn a_toleration_comes_back_as_it_was() {
+    fn a_toleration_survives_a_round_trip() {
         let toleration = json!({"key": "a", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
         assert_eq!(Toleration::from_object(&toleration).to_object(), toleration);
     }

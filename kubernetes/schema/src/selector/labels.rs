@@ -1,6 +1,7 @@
-//! Selecting by labels: `app=web,tier in (a,b),!old`, or a `LabelSelector` object (`apimachinery/pkg/labels`).
+//! Label selectors: `app=web,tier in (a,b),!old`, or a `LabelSelector` object (`apimachinery/pkg/labels`).
 
-use std::borrow::Cow;
+mod parser;
+
 use std::fmt;
 
 use serde_json::{Map, Value};
@@ -18,13 +19,13 @@ pub enum Operator {
     NotEquals,
     Exists,
     DoesNotExist,
-    /// Both are whole numbers, and the label's is greater.
+    /// The label's value is an integer greater than the given one.
     GreaterThan,
     LessThan,
 }
 
 impl Operator {
-    /// As objects name it: `NotIn`, `Gt`.
+    /// Parses the name that API objects use: `NotIn`, `Gt`.
     pub fn from_name(name: &str) -> Option<Operator> {
         Some(match name {
             "In" => Operator::In,
@@ -48,31 +49,41 @@ pub struct Requirement {
 
 impl Requirement {
     pub fn new(key: &str, operator: Operator, values: Vec<String>) -> Result<Requirement, SelectorError> {
-        let mut faults: Vec<String> = Vec::new();
-        let key_faults = formats::qualified_name(key);
-        if !key_faults.is_empty() {
-            faults.push(format!("key: Invalid value: {}: {}", quote(key), key_faults.join("; ")));
+        Self::with_path("", key, operator, values)
+    }
+
+    /// Like [`Self::new`], but errors name their fields below `path`, such as `matchExpressions[0]`.
+    pub fn with_path(
+        path: &str,
+        key: &str,
+        operator: Operator,
+        values: Vec<String>,
+    ) -> Result<Requirement, SelectorError> {
+        let mut errors: Vec<String> = Vec::new();
+        let key_errors = formats::qualified_name(key);
+        if !key_errors.is_empty() {
+            errors.push(format!("key: Invalid value: {}: {}", quote(key), key_errors.join("; ")));
         }
-        let mut about_values = |why: &str| {
+        let mut invalid_values = |why: &str| {
             let shown = if values.is_empty() { "null".to_owned() } else { Value::from(values.clone()).to_string() };
-            faults.push(format!("values: Invalid value: {shown}: {why}"));
+            errors.push(format!("values: Invalid value: {shown}: {why}"));
         };
         match (operator, values.len()) {
             (Operator::In | Operator::NotIn, 0) => {
-                about_values("for 'in', 'notin' operators, values set can't be empty")
+                invalid_values("for 'in', 'notin' operators, values set can't be empty")
             }
             (Operator::Equals | Operator::NotEquals, len) if len != 1 => {
-                about_values("exact-match compatibility requires one single value");
+                invalid_values("exact-match compatibility requires one single value");
             }
             (Operator::Exists | Operator::DoesNotExist, 1..) => {
-                about_values("values set must be empty for exists and does not exist");
+                invalid_values("values set must be empty for exists and does not exist");
             }
             (Operator::GreaterThan | Operator::LessThan, len) => {
                 if len != 1 {
-                    about_values("for 'Gt', 'Lt' operators, exactly one value is required");
+                    invalid_values("for 'Gt', 'Lt' operators, exactly one value is required");
                 }
                 for (at, value) in values.iter().enumerate().filter(|(_, value)| value.parse::<i64>().is_err()) {
-                    faults.push(format!(
+                    errors.push(format!(
                         "values[{at}]: Invalid value: {}: for 'Gt', 'Lt' operators, the value must be an integer",
                         quote(value)
                     ));
@@ -81,19 +92,22 @@ impl Requirement {
             _ => {}
         }
         for (at, value) in values.iter().enumerate() {
-            let value_faults = formats::label_value(value);
-            if !value_faults.is_empty() {
-                faults.push(format!(
+            let value_errors = formats::label_value(value);
+            if !value_errors.is_empty() {
+                errors.push(format!(
                     "values[{at}][{key}]: Invalid value: {}: {}",
                     quote(value),
-                    value_faults.join("; ")
+                    value_errors.join("; ")
                 ));
             }
         }
-        match faults.as_slice() {
+        if !path.is_empty() {
+            errors.iter_mut().for_each(|error| *error = format!("{path}.{error}"));
+        }
+        match errors.as_slice() {
             [] => Ok(Requirement { key: key.to_owned(), operator, values }),
-            [fault] => Err(SelectorError(fault.clone())),
-            _ => Err(SelectorError(format!("[{}]", faults.join(", ")))),
+            [error] => Err(SelectorError(error.clone())),
+            _ => Err(SelectorError(format!("[{}]", errors.join(", ")))),
         }
     }
 
@@ -109,7 +123,7 @@ impl Requirement {
         &self.values
     }
 
-    /// Whether a label with this value, or its absence, is what is asked for.
+    /// Whether the requirement holds for the label's value. `None` means that the label is absent.
     pub fn matches(&self, value: Option<&str>) -> bool {
         let is_listed = |value: &str| self.values.iter().any(|listed| listed == value);
         match self.operator {
@@ -148,10 +162,10 @@ impl fmt::Display for Requirement {
     }
 }
 
-/// Objects are selected that meet all requirements. The default selects everything.
+/// Selects the objects that meet all its requirements. The default selects everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LabelSelector {
-    /// By key.
+    /// Sorted by key.
     requirements: Vec<Requirement>,
     selects_nothing: bool,
 }
@@ -170,41 +184,55 @@ impl LabelSelector {
         LabelSelector { requirements: Vec::new(), selects_nothing: true }
     }
 
-    /// Reads the text that `kubectl -l` and `?labelSelector=` take.
+    /// Parses the string that `kubectl -l` and `?labelSelector=` take.
     pub fn parse(text: &str) -> Result<LabelSelector, SelectorError> {
-        Parser { tokens: Lexer { text: text.as_bytes(), at: 0 }.all(), at: 0 }.selector()
+        parser::parse(text)
     }
 
-    /// Reads a `LabelSelector` object. `null` selects nothing, an empty one everything.
+    /// Converts a `LabelSelector` object. `null` selects nothing, an empty one everything.
     pub fn from_object(selector: &Value) -> Result<LabelSelector, SelectorError> {
         if selector.is_null() {
             return Ok(LabelSelector::nothing());
         }
         let labels = selector.map("/matchLabels").into_iter().flatten();
-        let mut requirements = labels
-            .map(|(key, value)| {
-                Requirement::new(key, Operator::Equals, vec![value.as_str().unwrap_or_default().to_owned()])
-            })
-            .collect::<Result<Vec<Requirement>, SelectorError>>()?;
-        for expression in selector.items("/matchExpressions") {
-            let name = expression.text("/operator");
+        let expressions = selector.items("/matchExpressions").iter().map(|expression| {
+            let values = expression.items("/values").iter().filter_map(Value::as_str).map(str::to_owned).collect();
+            (expression.text("/key"), expression.text("/operator"), values)
+        });
+        Self::from_parts(labels.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default())), expressions)
+    }
+
+    /// Upstream's `LabelSelectorAsSelector`. Each expression is a key, an operator's name and the values.
+    pub fn from_parts<'a>(
+        match_labels: impl IntoIterator<Item = (&'a str, &'a str)>,
+        match_expressions: impl IntoIterator<Item = (&'a str, &'a str, Vec<String>)>,
+    ) -> Result<LabelSelector, SelectorError> {
+        let mut requirements = Vec::new();
+        for (key, value) in match_labels {
+            requirements.push(Requirement::new(key, Operator::Equals, vec![value.to_owned()])?);
+        }
+        for (key, name, values) in match_expressions {
             let operator = Operator::from_name(name)
                 .filter(|operator| !matches!(operator, Operator::GreaterThan | Operator::LessThan))
                 .ok_or_else(|| SelectorError(format!("{} is not a valid label selector operator", quote(name))))?;
-            let values = expression.items("/values").iter().filter_map(Value::as_str).map(str::to_owned).collect();
-            requirements.push(Requirement::new(expression.text("/key"), operator, values)?);
+            requirements.push(Requirement::new(key, operator, values)?);
         }
         Ok(LabelSelector::new(requirements))
     }
 
-    /// Selects what has all these labels: the `selector` of a service or a replication controller.
+    /// Selects objects that have all these labels, as the `selector` of a Service or ReplicationController does.
     pub fn from_labels(labels: &Map<String, Value>) -> LabelSelector {
-        let equals = |(key, value): (&String, &Value)| Requirement {
-            key: key.clone(),
+        Self::from_set(labels.iter().map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default())))
+    }
+
+    /// Upstream's `SelectorFromSet`: like [`Self::from_labels`], for keys and values. They are not validated.
+    pub fn from_set<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> LabelSelector {
+        let equals = |(key, value): (&str, &str)| Requirement {
+            key: key.to_owned(),
             operator: Operator::Equals,
-            values: vec![value.as_str().unwrap_or_default().to_owned()],
+            values: vec![value.to_owned()],
         };
-        LabelSelector::new(labels.iter().map(equals).collect())
+        LabelSelector::new(labels.into_iter().map(equals).collect())
     }
 
     pub fn matches(&self, object: &Object) -> bool {
@@ -215,13 +243,13 @@ impl LabelSelector {
         self.matches_by(|key| labels?.get(key)?.as_str())
     }
 
-    /// For labels that are kept in some other way.
+    /// Matches labels in any representation; `label` looks up a value by key.
     pub fn matches_by<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
         !self.selects_nothing
             && self.requirements.iter().all(|requirement| requirement.matches(label(&requirement.key)))
     }
 
-    /// True if no object is left out.
+    /// Whether the selector matches every object.
     pub fn is_everything(&self) -> bool {
         self.requirements.is_empty() && !self.selects_nothing
     }
@@ -234,7 +262,7 @@ impl LabelSelector {
         &self.requirements
     }
 
-    /// The only value that this label may have, for those who keep an index.
+    /// The one value that the selector requires for this label, for index lookups (upstream's `RequiresExactMatch`).
     pub fn exact(&self, key: &str) -> Option<&str> {
         let requirement = self.requirements.iter().find(|requirement| requirement.key == key)?;
         match (requirement.operator, requirement.values.as_slice()) {
@@ -253,196 +281,6 @@ impl fmt::Display for LabelSelector {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    End,
-    Error,
-    Word,
-    /// `in` and `notin` are words where a value is expected.
-    In,
-    NotIn,
-    /// One of `) , ! == = > < != (`.
-    Symbol,
-}
-
-type Token<'a> = (Kind, Cow<'a, str>);
-
-struct Lexer<'a> {
-    text: &'a [u8],
-    at: usize,
-}
-
-impl<'a> Lexer<'a> {
-    fn all(mut self) -> Vec<Token<'a>> {
-        let mut tokens = Vec::new();
-        loop {
-            let token = self.next();
-            let is_end = token.0 == Kind::End;
-            tokens.push(token);
-            if is_end {
-                return tokens;
-            }
-        }
-    }
-
-    fn next(&mut self) -> Token<'a> {
-        let is_space = |byte: &u8| b" \t\r\n".contains(byte);
-        let is_symbol = |byte: &u8| b"=!(),><".contains(byte);
-        self.at += self.text[self.at..].iter().take_while(|byte| is_space(byte)).count();
-        let rest = &self.text[self.at..];
-        // A zero byte ends the text, as in the original.
-        let Some(first) = rest.first().filter(|byte| **byte != 0) else { return (Kind::End, "".into()) };
-        if !is_symbol(first) {
-            let len = rest.iter().take_while(|byte| !is_space(byte) && !is_symbol(byte) && **byte != 0).count();
-            self.at += len;
-            let word = String::from_utf8_lossy(&rest[..len]);
-            let kind = match &*word {
-                "in" => Kind::In,
-                "notin" => Kind::NotIn,
-                _ => Kind::Word,
-            };
-            return (kind, word);
-        }
-        let len = rest.iter().take_while(|byte| is_symbol(byte)).count();
-        // The longest symbol that the run starts with, and all of them before it that are symbols too.
-        let mut end = 0;
-        for upto in 1..=len {
-            if matches!(&rest[..upto], b")" | b"," | b"!" | b"==" | b"=" | b">" | b"<" | b"!=" | b"(") {
-                end = upto;
-            } else if end > 0 {
-                break;
-            }
-        }
-        self.at += end.max(1);
-        (if end == 0 { Kind::Error } else { Kind::Symbol }, String::from_utf8_lossy(&rest[..end.max(1)]))
-    }
-}
-
-struct Parser<'a> {
-    tokens: Vec<Token<'a>>,
-    at: usize,
-}
-
-fn expected<T>(found: &str, what: &str) -> Result<T, SelectorError> {
-    Err(SelectorError(format!("found '{found}', expected: {what}")))
-}
-
-impl<'a> Parser<'a> {
-    fn peek(&self) -> &Token<'a> {
-        // The last token is the end, which nobody goes beyond.
-        &self.tokens[self.at.min(self.tokens.len() - 1)]
-    }
-
-    fn take(&mut self) -> Token<'a> {
-        let token = self.peek().clone();
-        self.at += 1;
-        token
-    }
-
-    /// Whether the next token can be a key or a value.
-    fn is_word(&self) -> bool {
-        matches!(self.peek().0, Kind::Word | Kind::In | Kind::NotIn)
-    }
-
-    fn is_symbol(&self, symbol: &str) -> bool {
-        let (kind, text) = self.peek();
-        *kind == Kind::Symbol && text == symbol
-    }
-
-    fn selector(mut self) -> Result<LabelSelector, SelectorError> {
-        let mut requirements = Vec::new();
-        loop {
-            if self.peek().0 == Kind::End {
-                return Ok(LabelSelector::new(requirements));
-            }
-            if !self.is_word() && !self.is_symbol("!") {
-                return expected(&self.peek().1, "!, identifier, or 'end of string'");
-            }
-            let requirement = self.requirement();
-            requirements.push(
-                requirement
-                    .map_err(|SelectorError(why)| SelectorError(format!("unable to parse requirement: {why}")))?,
-            );
-            match self.take() {
-                (Kind::End, _) => return Ok(LabelSelector::new(requirements)),
-                (Kind::Symbol, text) if text == "," => {
-                    if !self.is_word() && !self.is_symbol("!") {
-                        return expected(&self.peek().1, "identifier after ','");
-                    }
-                }
-                (_, text) => return expected(&text, "',' or 'end of string'"),
-            }
-        }
-    }
-
-    fn requirement(&mut self) -> Result<Requirement, SelectorError> {
-        let is_negated = self.is_symbol("!");
-        if is_negated {
-            self.take();
-        }
-        if !self.is_word() {
-            return expected(&self.peek().1, "identifier");
-        }
-        let key = self.take().1;
-        let faults = formats::qualified_name(&key);
-        if !faults.is_empty() {
-            return Err(SelectorError(format!("<nil>: Invalid value: {}: {}", quote(&key), faults.join("; "))));
-        }
-        if is_negated {
-            return Requirement::new(&key, Operator::DoesNotExist, Vec::new());
-        }
-        if self.peek().0 == Kind::End || self.is_symbol(",") {
-            return Requirement::new(&key, Operator::Exists, Vec::new());
-        }
-        let (kind, text) = self.take();
-        let operator = match (kind, &*text) {
-            (Kind::In, _) => Operator::In,
-            (Kind::NotIn, _) => Operator::NotIn,
-            (Kind::Symbol, "=" | "==") => Operator::Equals,
-            (Kind::Symbol, "!=") => Operator::NotEquals,
-            (Kind::Symbol, ">") => Operator::GreaterThan,
-            (Kind::Symbol, "<") => Operator::LessThan,
-            _ => return expected(&text, "in, notin, =, ==, !=, gt, lt"),
-        };
-        let values = match operator {
-            Operator::In | Operator::NotIn => self.values()?,
-            _ if self.peek().0 == Kind::End || self.is_symbol(",") => vec![String::new()],
-            _ if self.is_word() => vec![self.take().1.into_owned()],
-            _ => return expected(&self.peek().1, "identifier"),
-        };
-        Requirement::new(&key, operator, values)
-    }
-
-    /// `(a,b)`; nothing between two commas is the empty value.
-    fn values(&mut self) -> Result<Vec<String>, SelectorError> {
-        let (_, open) = self.take();
-        if open != "(" {
-            return Err(SelectorError(format!("found '{open}' expected: '('")));
-        }
-        let mut values: Vec<String> = Vec::new();
-        if !self.is_word() && !self.is_symbol(",") && !self.is_symbol(")") {
-            return expected(&self.peek().1, "',', ')' or identifier");
-        }
-        loop {
-            let value = if self.is_word() { self.take().1.into_owned() } else { String::new() };
-            let was_word = !value.is_empty();
-            values.push(value);
-            if self.is_symbol(",") {
-                self.take();
-            } else if self.is_symbol(")") {
-                self.take();
-                values.sort_unstable();
-                values.dedup();
-                return Ok(values);
-            } else if was_word {
-                return expected(&self.peek().1, "',' or ')'");
-            } else {
-                return expected(&self.peek().1, "',', or identifier");
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -450,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_selector_is_read_and_shown_in_its_usual_form() {
+    fn selectors_are_parsed_and_printed_in_canonical_form() {
         let cases = [
             ("", ""),
             ("x=a", "x=a"),
@@ -469,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_selector_is_refused_in_stock_words() {
+    fn invalid_selectors_get_upstream_messages() {
         let cases = [
             (",", "found ',', expected: !, identifier, or 'end of string'"),
             ("x,", "found '', expected: identifier after ','"),
@@ -504,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_object_is_read() {
+    fn a_selector_object_is_converted() {
         let selector = json!({"matchLabels": {"b": "1"}, "matchExpressions": [
             {"key": "a", "operator": "NotIn", "values": ["x", "y"]}, {"key": "c", "operator": "Exists"}]});
         let selector = LabelSelector::from_object(&selector).unwrap();
