@@ -3,10 +3,12 @@
 //! A patch applies to the object in the API version of the request. The result must still be decoded like any other
 //! body, because it may have unknown fields or not be an object at all.
 
+mod diff;
 mod json;
 mod merge;
 mod strategic;
 
+pub use diff::{create_merge_patch, create_strategic_patch};
 pub use json::{apply_json_patch, unknown_patch_fields};
 pub use merge::apply_merge_patch;
 pub use strategic::apply_strategic_patch;

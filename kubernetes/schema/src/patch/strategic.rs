@@ -1,13 +1,13 @@
-//! Kubernetes' own patch, which `kubectl apply` and `kubectl patch` send: lists are merged item by item where the type says
-//! so (`apimachinery/pkg/util/strategicpatch`).
+//! Applies a strategic merge patch, which `kubectl apply` and `kubectl patch` send. Lists whose field has the `merge`
+//! patch strategy are merged item by item (`apimachinery/pkg/util/strategicpatch`).
 //!
 //! ```text
-//! {"containers": [{"name": "a", "image": "new"}]}              the item named a changes, others stay
-//! {"containers": [{"name": "a", "$patch": "delete"}]}          it goes
-//! {"containers": [{"$patch": "replace"}, {"name": "b"}]}       all others go
+//! {"containers": [{"name": "a", "image": "new"}]}              updates item a and keeps the others
+//! {"containers": [{"name": "a", "$patch": "delete"}]}          deletes item a
+//! {"containers": [{"$patch": "replace"}, {"name": "b"}]}       repositions the whole list
 //! {"$setElementOrder/containers": [{"name": "b"}, {"name": "a"}]}
 //! {"$deleteFromPrimitiveList/finalizers": ["x"]}
-//! {"$retainKeys": ["type"], "type": "Recreate"}                fields that are not named go
+//! {"$retainKeys": ["type"], "type": "Recreate"}                clears all other fields
 //! ```
 
 use std::collections::{HashMap, HashSet};
@@ -19,10 +19,10 @@ use crate::Object;
 use crate::types::{Field, Type};
 use crate::validate::go_text;
 
-const DIRECTIVE: &str = "$patch";
-const RETAIN_KEYS: &str = "$retainKeys";
-const DELETE_ITEMS: &str = "$deleteFromPrimitiveList";
-const ORDER: &str = "$setElementOrder";
+pub(super) const DIRECTIVE: &str = "$patch";
+pub(super) const RETAIN_KEYS: &str = "$retainKeys";
+pub(super) const DELETE_ITEMS: &str = "$deleteFromPrimitiveList";
+pub(super) const ORDER: &str = "$setElementOrder";
 
 type Fields = Map<String, Value>;
 
@@ -59,7 +59,7 @@ fn bad_argument(expected: &str, value: &Value) -> PatchError {
     PatchError::Failed(format!("expected a {expected}, but received a {found}"))
 }
 
-/// Go tells numbers with a fraction from those without.
+/// Whether Go decodes both values to the same type. Integers and floats are different types.
 fn is_same_kind(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) => a.is_f64() == b.is_f64(),
@@ -131,32 +131,32 @@ fn merge(fields: &mut Fields, mut patch: Fields, of: Option<&Type>) -> Result<()
 }
 
 /// The type of the objects in a field, if it is known.
-fn object_of(field: &Field) -> Option<&Type> {
+pub(super) fn object_of(field: &Field) -> Option<&Type> {
     field.shape.object().map(|of| &**of)
 }
 
-/// Drops what `$retainKeys` does not name.
+/// Removes the fields that `$retainKeys` does not list.
 fn retain_keys(fields: &mut Fields, patch: &Fields, keys: &Value) -> Result<(), PatchError> {
-    let wrong = || PatchError::NotUnderstood("invalid patch format of retainKeys".to_owned());
-    let keys: HashSet<&str> = keys.as_array().ok_or_else(wrong)?.iter().filter_map(Value::as_str).collect();
+    let invalid = || PatchError::NotUnderstood("invalid patch format of retainKeys".to_owned());
+    let keys: HashSet<&str> = keys.as_array().ok_or_else(invalid)?.iter().filter_map(Value::as_str).collect();
     let is_retained = |(name, value): (&String, &Value)| {
         value.is_null() || name.starts_with(DELETE_ITEMS) || name.starts_with(ORDER) || keys.contains(name.as_str())
     };
     if !patch.iter().all(is_retained) {
-        return Err(wrong());
+        return Err(invalid());
     }
     fields.retain(|name, _| keys.contains(name.as_str()));
     Ok(())
 }
 
-/// Merges the lists whose order the patch sets, and takes them out of the patch.
+/// Merges the lists that have a `$setElementOrder` directive, and removes them from the patch.
 fn merge_ordered(fields: &mut Fields, patch: &mut Fields, of: Option<&Type>) -> Result<(), PatchError> {
-    let wrong = || PatchError::NotUnderstood("invalid patch format of setElementOrder list".to_owned());
+    let invalid = || PatchError::NotUnderstood("invalid patch format of setElementOrder list".to_owned());
     let directives: Vec<String> = patch.keys().filter(|name| name.starts_with(ORDER)).cloned().collect();
     for directive in directives {
         let order = patch.remove(&directive).unwrap_or_default();
         let Value::Array(order) = order else { return Err(bad_argument("[]interface {}", &order)) };
-        let name = directive.strip_prefix(ORDER).and_then(|name| name.strip_prefix('/')).ok_or_else(wrong)?;
+        let name = directive.strip_prefix(ORDER).and_then(|name| name.strip_prefix('/')).ok_or_else(invalid)?;
         let field = match of {
             Some(of) => Some(of.field(name).ok_or_else(|| {
                 let of = of.short_name();
@@ -184,17 +184,17 @@ fn merge_ordered(fields: &mut Fields, patch: &mut Fields, of: Option<&Type>) -> 
             }
             (Some(old), Some(new)) => merge_lists(old, new, field)?,
         };
-        fields.insert(name.to_owned(), Value::Array(arrange(merged, &order, &server_order, key)?));
+        fields.insert(name.to_owned(), Value::Array(normalize_order(merged, &order, &server_order, key)?));
     }
     Ok(())
 }
 
-/// What tells an item from others: its merge key, or a scalar itself.
-fn identity<'a>(item: &'a Value, key: &str) -> Option<&'a Value> {
+/// The value that identifies a list item: its merge key, or the item itself in a list of scalars.
+pub(super) fn identity<'a>(item: &'a Value, key: &str) -> Option<&'a Value> {
     if key.is_empty() { Some(item) } else { item.get(key) }
 }
 
-/// The items of the patch must stand in the order that the patch sets.
+/// Checks that the patch lists its items in the order of its `$setElementOrder` directive.
 fn check_order(items: &[Value], order: &[Value], key: &str) -> Result<(), PatchError> {
     if items.is_empty() || order.is_empty() {
         return Ok(());
@@ -229,7 +229,7 @@ fn merge_lists(old: Vec<Value>, new: Vec<Value>, field: Option<&Field>) -> Resul
         let mut seen: HashSet<Value> = HashSet::new();
         let order = new.clone();
         let merged = old.into_iter().chain(new).filter(|item| seen.insert(item.clone())).collect();
-        return arrange(merged, &order, &server_order, "");
+        return normalize_order(merged, &order, &server_order, "");
     }
     let key: &str = &field.merge_key;
     if key.is_empty() {
@@ -237,49 +237,49 @@ fn merge_lists(old: Vec<Value>, new: Vec<Value>, field: Option<&Field>) -> Resul
     }
     let (directives, new): (Vec<Value>, Vec<Value>) = new.into_iter().partition(|item| item.get(DIRECTIVE).is_some());
     let mut merged = old;
-    let mut replaces = false;
+    let mut repositions = false;
     for item in &directives {
         match item[DIRECTIVE].as_str() {
             Some("delete") => {
                 let deleted = item.get(key).ok_or_else(|| no_merge_key(item, key))?;
                 merged.retain(|old| old.get(key) != Some(deleted));
             }
-            Some("replace") => replaces = true,
+            Some("replace") => repositions = true,
             Some("merge") => {
                 return Err(PatchError::Failed("merging lists cannot yet be specified in the patch".to_owned()));
             }
             _ => return Err(unknown_directive(&item[DIRECTIVE], item)),
         }
     }
-    if replaces {
+    if repositions {
         return Ok(new);
     }
     let order: Vec<Value> = new.iter().map(|item| only_key(item, key)).collect();
-    let mut places: HashMap<Value, usize> = HashMap::new();
+    let mut positions: HashMap<Value, usize> = HashMap::new();
     for (at, item) in merged.iter().enumerate() {
         if let Some(identity) = item.get(key) {
-            places.entry(identity.clone()).or_insert(at);
+            positions.entry(identity.clone()).or_insert(at);
         }
     }
     for item in new {
         let identity = item.get(key).ok_or_else(|| no_merge_key(&item, key))?.clone();
-        match (places.get(&identity), item) {
+        match (positions.get(&identity), item) {
             (Some(&at), Value::Object(item)) => {
                 if let Value::Object(old) = &mut merged[at] {
                     merge(old, item, object_of(field))?;
                 }
             }
             (_, item) => {
-                places.insert(identity, merged.len());
+                positions.insert(identity, merged.len());
                 merged.push(item);
             }
         }
     }
-    arrange(merged, &order, &server_order, key)
+    normalize_order(merged, &order, &server_order, key)
 }
 
-/// An item without all but its merge key.
-fn only_key(item: &Value, key: &str) -> Value {
+/// A copy of the item that contains only the merge key.
+pub(super) fn only_key(item: &Value, key: &str) -> Value {
     let mut only = Map::new();
     if let Some(identity) = item.get(key) {
         only.insert(key.to_owned(), identity.clone());
@@ -287,15 +287,20 @@ fn only_key(item: &Value, key: &str) -> Value {
     Value::Object(only)
 }
 
-/// Puts the items that the patch orders into its order. The others keep theirs, and their places before those that followed
-/// them on the server.
-fn arrange(items: Vec<Value>, order: &[Value], server_order: &[Value], key: &str) -> Result<Vec<Value>, PatchError> {
-    let places = |list: &[Value]| -> HashMap<Value, usize> {
+/// Upstream's `normalizeElementOrder`. Items in `order` are sorted by it. Items that only the server has keep their
+/// relative order, and stay ahead of the items that followed them on the server.
+fn normalize_order(
+    items: Vec<Value>,
+    order: &[Value],
+    server_order: &[Value],
+    key: &str,
+) -> Result<Vec<Value>, PatchError> {
+    let positions = |list: &[Value]| -> HashMap<Value, usize> {
         let identities = list.iter().enumerate().filter_map(|(at, item)| Some((identity(item, key)?.clone(), at)));
-        // The first of equal items counts.
+        // Among duplicates, the first position wins.
         identities.rev().collect()
     };
-    let (wanted, served) = (places(order), places(server_order));
+    let (wanted, served) = (positions(order), positions(server_order));
     let mut ordered: Vec<(usize, Option<usize>, Value)> = Vec::new();
     let mut others: Vec<(usize, Option<usize>, Value)> = Vec::new();
     for item in items {
@@ -322,7 +327,7 @@ fn arrange(items: Vec<Value>, order: &[Value], server_order: &[Value], key: &str
     }
 }
 
-/// Removes the fields that are null, in what the patch adds.
+/// Removes null fields from a value that the patch adds.
 fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -334,7 +339,7 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-/// Removes the objects that are directives; false if this is one.
+/// Removes nested objects that carry a `$patch` directive. Returns false if `value` itself carries one.
 fn drop_directives(value: &mut Value) -> bool {
     match value {
         Value::Object(fields) => {
@@ -389,14 +394,14 @@ mod tests {
     }
 
     #[test]
-    fn sets_lose_and_gain_items() {
+    fn primitive_lists_support_adding_and_deleting() {
         let object = json!({"metadata": {"finalizers": ["a", "b"]}});
         let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["a"], "finalizers": ["c"]}});
         assert_eq!(patched("core/v1.Pod", object, patch).unwrap(), json!({"metadata": {"finalizers": ["c", "b"]}}));
     }
 
     #[test]
-    fn keys_that_are_not_retained_go() {
+    fn retain_keys_clears_other_fields() {
         let object = json!({"spec": {"strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}}}});
         let patch = json!({"spec": {"strategy": {"$retainKeys": ["type"], "type": "Recreate"}}});
         assert_eq!(
