@@ -105,7 +105,7 @@ impl Kind {
                     count("pods", 1);
                     let options = PodResourcesOptions { use_status_resources: true, ..Default::default() };
                     let requests = amounts::pod_total(object, Side::Requests, &options);
-                    let limits = amounts::of_pod(object, Side::Limits, true);
+                    let limits = amounts::pod_total(object, Side::Limits, &options);
                     usage.amounts.extend(compute_usage(&requests, &limits));
                 }
                 usage.missing = missing(object);
@@ -302,5 +302,24 @@ impl Usage {
                 let (scope, operator) = (selector.text("/scopeName"), selector.text("/operator"));
                 self.scopes.matches(scope, operator, selector.items("/values"))
             })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn pod_overhead_is_charged_to_requests_and_to_limits_that_are_set() {
+        let pod = json!({"spec": {
+            "containers": [{"name": "a", "resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2"}}}],
+            "overhead": {"cpu": "100m", "memory": "1Mi"},
+        }});
+        assert_eq!(
+            amounts::print(&Kind::Pods.usage(&pod, Time::UNIX_EPOCH).amounts),
+            "count/pods=1,cpu=1100m,limits.cpu=2100m,memory=1Mi,pods=1,requests.cpu=1100m,requests.memory=1Mi"
+        );
     }
 }
