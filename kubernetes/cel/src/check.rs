@@ -1,4 +1,4 @@
-//! Finds names that nobody declared, and values that a function does not take.
+//! The type checker. It reports undeclared references and calls that match no overload.
 
 use std::collections::HashMap;
 
@@ -6,11 +6,11 @@ use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, L
 
 use crate::eval::Budget;
 use crate::functions;
-use crate::signatures::{self, FREE_MAX};
-use crate::types::{Kind, Known, Type, shown};
+use crate::signatures::{self, TYPE_PARAMETERS_MAX};
+use crate::types::{Kind, Substitution, Type, shown};
 use crate::value::{Val, unescape};
 
-/// Names of types, and those that functions have before their dot.
+/// Type names and function namespaces, which are valid identifiers without a declaration.
 const NAMES: [&str; 20] = [
     "bool",
     "bytes",
@@ -35,7 +35,7 @@ const NAMES: [&str; 20] = [
 ];
 const OTHER_NAMES: [&str; 3] = ["timestamp", "type", "uint"];
 
-/// Calls whose first arguments name variables for the others.
+/// How many leading arguments of a macro call declare variables. It is 0 for an ordinary function.
 pub fn bound(name: &str, count: usize) -> usize {
     match (name, count) {
         ("bind", 3) | ("optMap" | "optFlatMap" | "sortBy", 2) => 1,
@@ -47,124 +47,125 @@ pub fn bound(name: &str, count: usize) -> usize {
     }
 }
 
-/// Types with more parts than this are not followed.
-const PARTS_MAX: usize = 1000;
+/// A type with this many nested parameters is treated as `dyn`.
+const TYPE_NODES_MAX: usize = 1000;
 
 pub struct Checked {
-    /// Variables that are asked for.
+    /// The declared variables that the expression references.
     pub free: Vec<String>,
-    /// What the expression gives, if it is known.
-    pub gives: Option<Type>,
-    /// Of each part, where types matter.
+    /// The result type, if it could be inferred.
+    pub result_type: Option<Type>,
+    /// The cost kind of each subexpression, by ID. It is empty unless types are checked.
     pub kinds: HashMap<u64, Kind>,
-    /// The part of the expression, and what is wrong with it.
-    pub faults: Vec<(u64, String)>,
+    /// Each error with the ID of its subexpression.
+    pub errors: Vec<(u64, String)>,
 }
 
-/// `is_typed`: types matter, and not names alone.
+/// Checks references, and also types if `is_typed` is set.
 pub fn check(expression: &IdedExpr, variables: &[(&str, Type)], is_typed: bool) -> Checked {
-    let mut walk = Walk {
+    let mut checker = Checker {
         variables,
         is_typed,
         bound: Vec::new(),
-        known: Known::default(),
+        known: Substitution::default(),
         free: Vec::new(),
-        faults: Vec::new(),
-        literal_faults: Vec::new(),
+        errors: Vec::new(),
+        literal_errors: Vec::new(),
         kinds: HashMap::new(),
-        is_guessed: false,
-        in_format: 0,
+        has_assumed_dyn: false,
+        format_depth: 0,
     };
-    let gives = walk.look(expression);
-    let gives = walk.known.resolve(&gives);
-    let faults = if walk.faults.is_empty() { walk.literal_faults } else { walk.faults };
+    let result_type = checker.visit(expression);
+    let result_type = checker.known.resolve(&result_type);
+    let errors = if checker.errors.is_empty() { checker.literal_errors } else { checker.errors };
     Checked {
-        free: walk.free,
-        gives: (is_typed && !(walk.is_guessed && gives.has_dyn())).then_some(gives),
-        kinds: walk.kinds,
-        faults,
+        free: checker.free,
+        result_type: (is_typed && !(checker.has_assumed_dyn && result_type.has_dyn())).then_some(result_type),
+        kinds: checker.kinds,
+        errors,
     }
 }
 
-/// The type that the parts of a list have so far.
+/// The common type of the elements of a list or map literal that were seen so far.
 #[derive(Default)]
-struct Joined {
+struct ElementType {
     found: Option<Type>,
     is_mixed: bool,
 }
 
-struct Walk<'a> {
+struct Checker<'a> {
     variables: &'a [(&'a str, Type)],
     is_typed: bool,
     bound: Vec<(&'a str, Type)>,
-    known: Known,
+    known: Substitution,
     free: Vec<String>,
-    faults: Vec<(u64, String)>,
-    /// Told only if there are no others.
-    literal_faults: Vec<(u64, String)>,
+    errors: Vec<(u64, String)>,
+    /// Errors in literals, which are reported only if there are no other errors.
+    literal_errors: Vec<(u64, String)>,
     kinds: HashMap<u64, Kind>,
-    /// A function gives something that no signature tells.
-    is_guessed: bool,
-    /// Its arguments may differ in their types.
-    in_format: usize,
+    /// Whether `dyn` was assumed for a type that could not be inferred.
+    has_assumed_dyn: bool,
+    /// The nesting depth of `format` calls, whose argument lists may mix types.
+    format_depth: usize,
 }
 
-impl<'a> Walk<'a> {
-    fn undeclared(&mut self, part: u64, name: &str) -> Type {
-        self.faults.push((part, format!("undeclared reference to '{name}' (in container '')")));
+impl<'a> Checker<'a> {
+    fn undeclared(&mut self, id: u64, name: &str) -> Type {
+        self.errors.push((id, format!("undeclared reference to '{name}' (in container '')")));
         Type::Dyn
     }
 
-    fn mistyped(&mut self, part: u64, why: String) -> Type {
+    fn type_error(&mut self, id: u64, reason: String) -> Type {
         if self.is_typed {
-            self.faults.push((part, why));
+            self.errors.push((id, reason));
         }
         Type::Dyn
     }
 
-    fn guess(&mut self) -> Type {
-        self.is_guessed = true;
+    fn assume_dyn(&mut self) -> Type {
+        self.has_assumed_dyn = true;
         Type::Dyn
     }
 
-    fn look(&mut self, expression: &'a IdedExpr) -> Type {
+    fn visit(&mut self, expression: &'a IdedExpr) -> Type {
         let found = self.type_of(expression);
         if self.is_typed {
-            // What was only guessed must not make an expression too costly.
+            // An assumed type must not push the cost estimate over the limit.
             let kind = self.known.resolve(&found).kind();
-            self.kinds.insert(expression.id, if self.is_guessed && kind == Kind::Other { Kind::Scalar } else { kind });
+            self.kinds
+                .insert(expression.id, if self.has_assumed_dyn && kind == Kind::Other { Kind::Scalar } else { kind });
         }
         found
     }
 
     fn type_of(&mut self, expression: &'a IdedExpr) -> Type {
-        let part = expression.id;
+        let id = expression.id;
         match &expression.expr {
-            Expr::Ident(name) => self.name(part, name.trim_start_matches('.')),
+            Expr::Ident(name) => self.name(id, name.trim_start_matches('.')),
             Expr::Select(select) => {
-                let operand = self.look(&select.operand);
-                let field = self.field(part, &operand, &select.field);
+                let operand = self.visit(&select.operand);
+                let field = self.field(id, &operand, &select.field);
                 if select.test { Type::named("bool") } else { field }
             }
-            Expr::Call(call) => self.call(part, call),
+            Expr::Call(call) => self.call(id, call),
             Expr::Comprehension(fold) => self.fold(fold),
             Expr::List(list) => self.list(list),
             Expr::Map(map) => {
-                let (mut key, mut value) = (Joined::default(), Joined::default());
+                let (mut key, mut value) = (ElementType::default(), ElementType::default());
                 for entry in &map.entries {
                     let EntryExpr::MapEntry(entry) = &entry.expr else { continue };
                     self.join(&mut key, &entry.key, false);
                     self.join(&mut value, &entry.value, entry.optional);
                 }
-                let first = self.known.free(FREE_MAX);
+                let first = self.known.free(TYPE_PARAMETERS_MAX);
                 let parts = vec![key.found.unwrap_or(Type::Free(first)), value.found.unwrap_or(Type::Free(first + 1))];
                 let map = self.known.resolve(&Type::with("map", parts));
-                if map.is_smaller(&mut PARTS_MAX.clone()) { map } else { self.guess() }
+                if map.is_smaller(&mut TYPE_NODES_MAX.clone()) { map } else { self.assume_dyn() }
             }
             Expr::Struct(object) => {
                 for entry in &object.entries {
                     if let EntryExpr::StructField(field) = &entry.expr {
-                        self.look(&field.value);
+                        self.visit(&field.value);
                     }
                 }
                 Type::Named(object.type_name.clone().into(), Vec::new())
@@ -182,7 +183,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn name(&mut self, part: u64, name: &str) -> Type {
+    fn name(&mut self, id: u64, name: &str) -> Type {
         if let Some((_, found)) = self.bound.iter().rev().find(|(bound, _)| *bound == name) {
             return found.clone();
         }
@@ -194,33 +195,33 @@ impl<'a> Walk<'a> {
             return Type::named("type");
         }
         let is_known = NAMES.contains(&name) || OTHER_NAMES.contains(&name) || name.starts_with('@');
-        if is_known { self.guess() } else { self.undeclared(part, name) }
+        if is_known { self.assume_dyn() } else { self.undeclared(id, name) }
     }
 
-    fn field(&mut self, part: u64, operand: &Type, name: &str) -> Type {
+    fn field(&mut self, id: u64, operand: &Type, name: &str) -> Type {
         match self.known.resolve(operand) {
             Type::Dyn | Type::Free(_) => Type::Dyn,
             Type::Object(object) => match object.fields.get(name).or_else(|| object.fields.get(&unescape(name)?)) {
                 Some(field) => field.clone(),
-                None => self.mistyped(part, format!("undefined field '{name}'")),
+                None => self.type_error(id, format!("undefined field '{name}'")),
             },
             Type::Named(kind, parts) => match (kind.as_ref(), parts.as_slice()) {
                 ("map", [_, value]) => value.clone(),
-                ("optional_type", [inner]) => Type::with("optional_type", vec![self.field(part, inner, name)]),
-                ("type", _) => self.guess(),
+                ("optional_type", [inner]) => Type::with("optional_type", vec![self.field(id, inner, name)]),
+                ("type", _) => self.assume_dyn(),
                 ("kubernetes.authorization.Authorizer", _) if name == "requestResource" => {
                     Type::named("kubernetes.authorization.ResourceCheck")
                 }
                 _ => {
                     let operand = Type::Named(kind, parts);
-                    self.mistyped(part, format!("type '{operand}' does not support field selection"))
+                    self.type_error(id, format!("type '{operand}' does not support field selection"))
                 }
             },
         }
     }
 
     fn list(&mut self, list: &'a ListExpr) -> Type {
-        let mut item = Joined::default();
+        let mut item = ElementType::default();
         for (at, element) in list.elements.iter().enumerate() {
             self.join(&mut item, element, list.optional_indices.contains(&at));
         }
@@ -228,9 +229,9 @@ impl<'a> Walk<'a> {
         Type::with("list", vec![item])
     }
 
-    /// One more part of a list or a map, all of which have one type.
-    fn join(&mut self, all: &mut Joined, element: &'a IdedExpr, is_optional: bool) {
-        let mut found = self.look(element);
+    /// Adds an element of a list or map literal. All elements must have the same type.
+    fn join(&mut self, all: &mut ElementType, element: &'a IdedExpr, is_optional: bool) {
+        let mut found = self.visit(element);
         if is_optional {
             found = self.inner(&found);
         }
@@ -239,28 +240,28 @@ impl<'a> Walk<'a> {
             return;
         };
         let is_same =
-            self.known.fits(&found, known) && (self.is_guessed || (found == Type::Dyn) == (*known == Type::Dyn));
+            self.known.unify(&found, known) && (self.has_assumed_dyn || (found == Type::Dyn) == (*known == Type::Dyn));
         if !is_same {
-            if self.is_typed && self.in_format == 0 && !all.is_mixed {
+            if self.is_typed && self.format_depth == 0 && !all.is_mixed {
                 let (known, found) = (self.known.resolve(known), self.known.resolve(&found));
-                self.literal_faults.push((element.id, format!("expected type '{known}' but found '{found}'")));
+                self.literal_errors.push((element.id, format!("expected type '{known}' but found '{found}'")));
             }
-            *all = Joined { found: Some(Type::Dyn), is_mixed: true };
+            *all = ElementType { found: Some(Type::Dyn), is_mixed: true };
         }
     }
 
-    /// Keys and values, or places and items.
+    /// The key and value types of a map, or the index and element types of a list.
     fn range(&mut self, expression: &'a IdedExpr) -> (Type, Type) {
-        let range = self.look(expression);
+        let range = self.visit(expression);
         match self.known.resolve(&range) {
             Type::Named(kind, parts) if kind == "list" => (Type::named("int"), parts[0].clone()),
             Type::Named(kind, parts) if kind == "map" => (parts[0].clone(), parts[1].clone()),
             Type::Dyn | Type::Free(_) => (Type::Dyn, Type::Dyn),
             other => {
-                let why = format!(
+                let reason = format!(
                     "expression of type '{other}' cannot be range of a comprehension (must be list, map, or dynamic)"
                 );
-                self.mistyped(expression.id, why);
+                self.type_error(expression.id, reason);
                 (Type::Dyn, Type::Dyn)
             }
         }
@@ -268,7 +269,7 @@ impl<'a> Walk<'a> {
 
     fn fold(&mut self, fold: &'a ComprehensionExpr) -> Type {
         let (key, value) = self.range(&fold.iter_range);
-        let start = self.look(&fold.accu_init);
+        let start = self.visit(&fold.accu_init);
         let depth = self.bound.len();
         self.bound.push((&fold.accu_var, start.clone()));
         match &fold.iter_var2 {
@@ -278,28 +279,28 @@ impl<'a> Walk<'a> {
                 self.bound.push((&fold.iter_var, range));
             }
         }
-        self.look(&fold.loop_cond);
-        let step = self.look(&fold.loop_step);
-        self.known.fits(&step, &start);
-        let result = self.look(&fold.result);
+        self.visit(&fold.loop_cond);
+        let step = self.visit(&fold.loop_step);
+        self.known.unify(&step, &start);
+        let result = self.visit(&fold.result);
         self.bound.truncate(depth);
         result
     }
 
-    fn call(&mut self, part: u64, call: &'a CallExpr) -> Type {
+    fn call(&mut self, id: u64, call: &'a CallExpr) -> Type {
         let name = call.func_name.as_str();
         let count = bound(name, call.args.len());
-        // `cel.bind` may only be used where `cel` is declared.
+        // `cel.bind` is available only where `cel` is declared.
         let is_unknown = name == "bind" && self.is_typed && !self.variables.iter().any(|(name, _)| *name == "cel");
         if count > 0 && !is_unknown {
-            return self.binding(call, count);
+            return self.macro_call(call, count);
         }
         if [operators::LOGICAL_AND, operators::LOGICAL_OR].contains(&name) {
             for argument in &call.args {
-                let found = self.look(argument);
-                if !self.known.fits(&found, &Type::named("bool")) {
+                let found = self.visit(argument);
+                if !self.known.unify(&found, &Type::named("bool")) {
                     let found = self.known.resolve(&found);
-                    self.mistyped(argument.id, format!("expected type 'bool' but found '{found}'"));
+                    self.type_error(argument.id, format!("expected type 'bool' but found '{found}'"));
                 }
             }
             return Type::named("bool");
@@ -307,45 +308,45 @@ impl<'a> Walk<'a> {
         if let ("_?._", [operand, field]) = (name, call.args.as_slice())
             && let Some(field) = text(field)
         {
-            let operand = self.look(operand);
-            let found = self.field(part, &operand, field);
+            let operand = self.visit(operand);
+            let found = self.field(id, &operand, field);
             let is_optional = matches!(&found, Type::Named(kind, _) if kind == "optional_type");
             return if is_optional { found } else { Type::with("optional_type", vec![found]) };
         }
         let qualified = call.target.as_ref().and_then(|target| self.qualified(target, name));
         let target = call.target.as_deref().filter(|_| qualified.is_none());
         let name = qualified.as_deref().unwrap_or(name);
-        let mut takes: Vec<Type> = target.map(|target| self.look(target)).into_iter().collect();
+        let mut parameters: Vec<Type> = target.map(|target| self.visit(target)).into_iter().collect();
         let is_format = usize::from(name == "format");
-        self.in_format += is_format;
+        self.format_depth += is_format;
         for argument in &call.args {
-            takes.push(self.look(argument));
+            parameters.push(self.visit(argument));
         }
-        self.in_format -= is_format;
+        self.format_depth -= is_format;
         self.literal(name, call);
-        self.apply(part, name, target.is_some(), &takes)
+        self.apply(id, name, target.is_some(), &parameters)
     }
 
-    /// `lists.range`, if the function is called so and `lists` is no value.
+    /// The qualified function name, such as `lists.range`, unless a variable shadows the namespace.
     fn qualified(&self, target: &IdedExpr, name: &str) -> Option<String> {
-        let Expr::Ident(space) = &target.expr else { return None };
-        let is_value = self.bound.iter().any(|(bound, _)| bound == space)
-            || self.variables.iter().any(|(variable, _)| variable == space);
-        let whole = format!("{space}.{name}");
-        (!is_value && (signatures::of(&whole).is_some() || functions::is_known(&whole))).then_some(whole)
+        let Expr::Ident(namespace) = &target.expr else { return None };
+        let is_value = self.bound.iter().any(|(bound, _)| bound == namespace)
+            || self.variables.iter().any(|(variable, _)| variable == namespace);
+        let qualified = format!("{namespace}.{name}");
+        (!is_value && (signatures::of(&qualified).is_some() || functions::is_known(&qualified))).then_some(qualified)
     }
 
-    /// A call whose first arguments name variables for the others.
-    fn binding(&mut self, call: &'a CallExpr, count: usize) -> Type {
+    /// Checks a macro call whose first `count` arguments declare variables.
+    fn macro_call(&mut self, call: &'a CallExpr, count: usize) -> Type {
         let (name, mut body) = (call.func_name.as_str(), &call.args[count..]);
         let (key, value) = match (name, &call.target) {
             ("bind", _) => {
-                let given = self.look(&body[0]);
+                let given = self.visit(&body[0]);
                 body = &body[1..];
                 (Type::Dyn, given)
             }
             ("optMap" | "optFlatMap", Some(target)) => {
-                let given = self.look(target);
+                let given = self.visit(target);
                 (Type::Dyn, self.inner(&given))
             }
             (_, Some(range)) => self.range(range),
@@ -355,12 +356,12 @@ impl<'a> Walk<'a> {
         for (name, found) in call.args[..count].iter().rev().zip([value.clone(), key.clone()]) {
             match &name.expr {
                 Expr::Ident(name) => self.bound.push((name, found)),
-                _ => self.faults.push((name.id, "argument must be a simple name".to_owned())),
+                _ => self.errors.push((name.id, "argument must be a simple name".to_owned())),
             }
         }
-        let last = body.iter().fold(Type::Dyn, |_, argument| self.look(argument));
+        let last = body.iter().fold(Type::Dyn, |_, argument| self.visit(argument));
         self.bound.truncate(depth);
-        let gives = match name {
+        let result_type = match name {
             "bind" | "optFlatMap" | "transformMapEntry" => last,
             "optMap" => Type::with("optional_type", vec![last]),
             "sortBy" => Type::with("list", vec![value]),
@@ -368,11 +369,11 @@ impl<'a> Walk<'a> {
             "transformMap" => Type::with("map", vec![key, last]),
             _ => Type::named("bool"),
         };
-        let gives = self.known.resolve(&gives);
-        if gives.is_smaller(&mut PARTS_MAX.clone()) { gives } else { self.guess() }
+        let result_type = self.known.resolve(&result_type);
+        if result_type.is_smaller(&mut TYPE_NODES_MAX.clone()) { result_type } else { self.assume_dyn() }
     }
 
-    /// What an optional value has.
+    /// The type inside an optional.
     fn inner(&self, optional: &Type) -> Type {
         match self.known.resolve(optional) {
             Type::Named(_, parts) if parts.len() == 1 => parts[0].clone(),
@@ -380,35 +381,35 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn apply(&mut self, part: u64, name: &str, is_member: bool, takes: &[Type]) -> Type {
+    fn apply(&mut self, id: u64, name: &str, is_member: bool, parameters: &[Type]) -> Type {
         let Some(signatures) = signatures::of(name) else {
             let is_known = functions::is_known(name) || is_member && !self.is_typed || name.starts_with('@');
-            return if is_known { self.guess() } else { self.undeclared(part, name) };
+            return if is_known { self.assume_dyn() } else { self.undeclared(id, name) };
         };
-        let mut gives: Option<Type> = None;
+        let mut result_type: Option<Type> = None;
         for signature in signatures {
-            if signature.is_member != is_member || signature.takes.len() != takes.len() {
+            if signature.is_member != is_member || signature.parameters.len() != parameters.len() {
                 continue;
             }
-            let first = self.known.free(FREE_MAX);
-            let wanted = signature.takes.iter().map(|wanted| wanted.moved(first));
-            if self.known.all_fit(takes.iter().zip(wanted)) {
-                let result = self.known.resolve(&signature.gives.moved(first));
-                gives = Some(gives.filter(|known| *known != result).map_or(result, |_| Type::Dyn));
+            let first = self.known.free(TYPE_PARAMETERS_MAX);
+            let wanted = signature.parameters.iter().map(|wanted| wanted.moved(first));
+            if self.known.unify_all(parameters.iter().zip(wanted)) {
+                let result = self.known.resolve(&signature.result_type.moved(first));
+                result_type = Some(result_type.filter(|known| *known != result).map_or(result, |_| Type::Dyn));
             }
         }
-        if let Some(gives) = gives {
-            return gives;
+        if let Some(result_type) = result_type {
+            return result_type;
         }
-        let takes: Vec<Type> = takes.iter().map(|found| self.known.resolve(found)).collect();
-        let takes = match takes.as_slice() {
-            [target, takes @ ..] if is_member => format!("{target}.({})", shown(takes)),
-            takes => format!("({})", shown(takes)),
+        let parameters: Vec<Type> = parameters.iter().map(|found| self.known.resolve(found)).collect();
+        let parameters = match parameters.as_slice() {
+            [target, parameters @ ..] if is_member => format!("{target}.({})", shown(parameters)),
+            parameters => format!("({})", shown(parameters)),
         };
-        self.mistyped(part, format!("found no matching overload for '{name}' applied to '{takes}'"))
+        self.type_error(id, format!("found no matching overload for '{name}' applied to '{parameters}'"))
     }
 
-    /// Literal texts that can never be read.
+    /// Reports a duration, timestamp or regular expression literal that cannot be parsed.
     fn literal(&mut self, name: &str, call: &CallExpr) {
         let Some((argument, text)) = call.args.last().and_then(|last| Some((last, text(last)?))) else { return };
         let arguments = match name {
@@ -417,7 +418,7 @@ impl<'a> Walk<'a> {
             _ => return,
         };
         if self.is_typed && functions::call(name, &arguments, &Budget::default()).is_err() {
-            self.literal_faults.push((argument.id, format!("invalid {name} argument")));
+            self.literal_errors.push((argument.id, format!("invalid {name} argument")));
         }
     }
 }

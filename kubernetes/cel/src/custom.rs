@@ -1,15 +1,16 @@
-//! The rules that a definition's schema has for its objects (`x-kubernetes-validations`).
+//! Validates custom resources against the `x-kubernetes-validations` rules of their schema.
 
 use std::collections::BTreeMap;
 
 use schema::validate::{Cause, Rule, Rules, quote};
 use serde_json::Value;
 
+use crate::error::CompileError;
 use crate::eval::{Budget, Failure, Variables};
 use crate::program::Program;
 use crate::value::Val;
 
-/// All rules of a schema, read once, in the shape of the schema.
+/// The compiled rules of a schema, in a tree that mirrors the schema.
 #[derive(Debug, Default)]
 pub struct CustomRules {
     own: Vec<Compiled>,
@@ -22,16 +23,16 @@ pub struct CustomRules {
 #[derive(Debug)]
 struct Compiled {
     rule: Rule,
-    program: Result<Program, String>,
+    program: Result<Program, CompileError>,
     message: Option<Program>,
     is_transition: bool,
 }
 
-/// What rules say of an object.
+/// The result of validating an object.
 #[derive(Debug, Default)]
 pub struct Judgement {
     pub faults: Vec<Cause>,
-    /// Of what breaks a rule, but did so before.
+    /// Ratcheted errors: the value violates a rule, but the update did not change it.
     pub warnings: Vec<String>,
 }
 
@@ -42,11 +43,11 @@ const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
 impl Compiled {
     fn new(rule: &Rule) -> Compiled {
-        let program = Program::new(&rule.rule, &VARIABLES);
+        let program = Program::compile_untyped(&rule.rule, &VARIABLES);
         let message = Some(&rule.message_expression).filter(|text| !text.is_empty());
         Compiled {
             is_transition: program.as_ref().is_ok_and(|program| program.uses("oldSelf")),
-            message: message.and_then(|text| Program::new(text, &VARIABLES).ok()),
+            message: message.and_then(|text| Program::compile_untyped(text, &VARIABLES).ok()),
             program,
             rule: rule.clone(),
         }
@@ -60,7 +61,7 @@ impl Compiled {
 
 struct Scope<'a> {
     new: Val<'a>,
-    /// `None`: the rule has no such variable.
+    /// `None` leaves `oldSelf` unbound.
     old: Option<Val<'a>>,
 }
 
@@ -74,19 +75,19 @@ impl<'a> Variables<'a> for Scope<'a> {
     }
 }
 
-struct Walk<'a> {
+struct Validator<'a> {
     budget: &'a Budget,
     judgement: Judgement,
 }
 
-/// Nothing more is to be checked.
+/// A cost limit was exceeded, so no further rules are evaluated.
 struct Stop;
 
 impl CustomRules {
-    /// `None` if the schema has no rules at all.
+    /// Returns `None` if the schema has no rules.
     pub fn new(rules: &Rules) -> Option<CustomRules> {
         let inner = |rules: &Option<Box<Rules>>| rules.as_deref().and_then(CustomRules::new).map(Box::new);
-        let made = CustomRules {
+        let compiled = CustomRules {
             own: rules.expressions.iter().map(Compiled::new).collect(),
             properties: rules
                 .properties
@@ -97,25 +98,25 @@ impl CustomRules {
             items: inner(&rules.items),
             all_of: rules.all_of.iter().filter_map(CustomRules::new).collect(),
         };
-        let is_empty = made.own.is_empty()
-            && made.properties.is_empty()
-            && made.additional.is_none()
-            && made.items.is_none()
-            && made.all_of.is_empty();
-        (!is_empty).then_some(made)
+        let is_empty = compiled.own.is_empty()
+            && compiled.properties.is_empty()
+            && compiled.additional.is_none()
+            && compiled.items.is_none()
+            && compiled.all_of.is_empty();
+        (!is_empty).then_some(compiled)
     }
 
-    /// `schema` is what these rules were made from.
+    /// Validates `new`. `schema` must be the schema that these rules were compiled from.
     pub fn judge(&self, schema: &Rules, new: &Value, old: Option<&Value>) -> Judgement {
         let budget = Budget::default();
-        let mut walk = Walk { budget: &budget, judgement: Judgement::default() };
-        // Having stopped early is a fault already.
-        let _ = walk.value(self, schema, "", new, old, false);
-        walk.judgement
+        let mut validator = Validator { budget: &budget, judgement: Judgement::default() };
+        // The reason for an early stop is already recorded as an error.
+        let _ = validator.value(self, schema, "", new, old, false);
+        validator.judgement
     }
 }
 
-impl Walk<'_> {
+impl Validator<'_> {
     fn value(
         &mut self,
         rules: &CustomRules,
@@ -123,15 +124,15 @@ impl Walk<'_> {
         path: &str,
         new: &Value,
         old: Option<&Value>,
-        is_kept: bool,
+        is_unchanged: bool,
     ) -> Result<(), Stop> {
         if new.is_null() {
             return Ok(());
         }
-        let is_kept = old.map_or(is_kept, |old| old == new);
-        self.own(rules, schema, path, new, old, is_kept)?;
+        let is_unchanged = old.map_or(is_unchanged, |old| old == new);
+        self.own(rules, schema, path, new, old, is_unchanged)?;
         for part in &rules.all_of {
-            self.value(part, schema, path, new, old, is_kept)?;
+            self.value(part, schema, path, new, old, is_unchanged)?;
         }
         match new {
             Value::Object(fields) => {
@@ -146,14 +147,14 @@ impl Walk<'_> {
                         },
                         _ => continue,
                     };
-                    self.value(rules, schema, &path, value, old, is_kept)?;
+                    self.value(rules, schema, &path, value, old, is_unchanged)?;
                 }
             }
             Value::Array(items) => {
                 let (Some(rules), Some(inner)) = (&rules.items, &schema.items) else { return Ok(()) };
                 for (at, item) in items.iter().enumerate() {
                     let old = old.and_then(|old| schema.same_item(item, old));
-                    self.value(rules, inner, &format!("{path}[{at}]"), item, old, is_kept)?;
+                    self.value(rules, inner, &format!("{path}[{at}]"), item, old, is_unchanged)?;
                 }
             }
             _ => {}
@@ -168,21 +169,21 @@ impl Walk<'_> {
         path: &str,
         new: &Value,
         old: Option<&Value>,
-        is_kept: bool,
+        is_unchanged: bool,
     ) -> Result<(), Stop> {
-        // What may be a number or a text has no type.
+        // An int-or-string field has no single type.
         let kind = quote(if let [only] = schema.types[..] { only } else { "" });
-        let place = if path.is_empty() { "<nil>" } else { path };
-        let fault = |detail: &str| invalid(place, Some(&kind), detail);
+        let field_path = if path.is_empty() { "<nil>" } else { path };
+        let error = |detail: &str| invalid(field_path, Some(&kind), detail);
         for compiled in &rules.own {
             if self.budget.is_spent() {
-                self.judgement.faults.push(fault(OUT_OF_BUDGET));
+                self.judgement.faults.push(error(OUT_OF_BUDGET));
                 return Err(Stop);
             }
             let program = match &compiled.program {
                 Ok(program) => program,
-                Err(why) => {
-                    self.judgement.faults.push(fault(&format!("rule compile error: compilation failed: {why}")));
+                Err(reason) => {
+                    self.judgement.faults.push(error(&format!("rule compile error: compilation failed: {reason}")));
                     continue;
                 }
             };
@@ -197,7 +198,7 @@ impl Walk<'_> {
                 Ok(Val::Bool(true)) => continue,
                 Ok(_) => {}
                 Err(Failure::TooCostly) => {
-                    let why = if self.budget.is_spent() {
+                    let reason = if self.budget.is_spent() {
                         OUT_OF_BUDGET.to_owned()
                     } else {
                         let (failure, text) = (Failure::TooCostly, compiled.text());
@@ -205,23 +206,23 @@ impl Walk<'_> {
                             "'{failure}': no further validation rules will be run due to call cost exceeds limit for rule: {text}"
                         )
                     };
-                    self.judgement.faults.push(fault(&why));
+                    self.judgement.faults.push(error(&reason));
                     return Err(Stop);
                 }
                 Err(failure) if failure == Failure::no_overload() => {
                     let text = compiled.text();
-                    self.judgement.faults.push(fault(&format!(
+                    self.judgement.faults.push(error(&format!(
                         "'{failure}': call arguments did not match a supported operator, function or macro signature for rule: {text}"
                     )));
                     continue;
                 }
                 Err(failure) => {
-                    self.judgement.faults.push(fault(&format!("{failure} evaluating rule: {}", compiled.text())));
+                    self.judgement.faults.push(error(&format!("{failure} evaluating rule: {}", compiled.text())));
                     continue;
                 }
             }
-            let cause = broken(compiled, place, new, self.message(compiled, &scope));
-            if is_kept && !compiled.is_transition {
+            let cause = violation(compiled, field_path, new, self.message(compiled, &scope));
+            if is_unchanged && !compiled.is_transition {
                 self.judgement.warnings.push(cause.to_string());
             } else {
                 self.judgement.faults.push(cause);
@@ -230,33 +231,33 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// An expression's own words, if they are fit to be shown.
+    /// The result of `messageExpression`, if it is a single non-empty line within the size limit.
     fn message<'a>(&self, compiled: &'a Compiled, scope: &Scope<'a>) -> Option<String> {
         let value = compiled.message.as_ref()?.eval(scope, self.budget).ok()?;
         let text = value.as_text()?.trim();
-        let is_fit = !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n');
-        is_fit.then(|| text.to_owned())
+        let is_valid = !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n');
+        is_valid.then(|| text.to_owned())
     }
 }
 
-fn invalid(place: &str, shown: Option<&str>, detail: &str) -> Cause {
+fn invalid(field_path: &str, shown: Option<&str>, detail: &str) -> Cause {
     let value = shown.map(|shown| format!("{shown}: ")).unwrap_or_default();
     let message = format!("Invalid value: {value}{detail}");
-    Cause { reason: "FieldValueInvalid", field: place.to_owned(), message }
+    Cause { reason: "FieldValueInvalid", field: field_path.to_owned(), message }
 }
 
-fn broken(compiled: &Compiled, place: &str, value: &Value, message: Option<String>) -> Cause {
+fn violation(compiled: &Compiled, field_path: &str, value: &Value, message: Option<String>) -> Cause {
     let rule = &compiled.rule;
     let detail = message.unwrap_or_else(|| match rule.message.as_str() {
         "" => format!("failed rule: {}", compiled.text()),
         message => message.trim().to_owned(),
     });
     let inner = rule.field_path.trim_start_matches('.').replace("['", "[").replace("']", "]");
-    let place = match (place, inner.as_str()) {
-        (place, "") => place.to_owned(),
+    let field_path = match (field_path, inner.as_str()) {
+        (field_path, "") => field_path.to_owned(),
         ("<nil>", inner) => inner.to_owned(),
-        (place, inner) if inner.starts_with('[') => format!("{place}{inner}"),
-        (place, inner) => format!("{place}.{inner}"),
+        (field_path, inner) if inner.starts_with('[') => format!("{field_path}{inner}"),
+        (field_path, inner) => format!("{field_path}.{inner}"),
     };
     let shown = match value {
         Value::Object(_) | Value::Array(_) => None,
@@ -270,9 +271,9 @@ fn broken(compiled: &Compiled, place: &str, value: &Value, message: Option<Strin
             let shown = shown.map(|shown| format!(": {shown}")).unwrap_or_default();
             ("FieldValueDuplicate", format!("Duplicate value{shown}"))
         }
-        _ => return invalid(&place, shown.as_deref(), &detail),
+        _ => return invalid(&field_path, shown.as_deref(), &detail),
     };
-    Cause { reason, field: place, message }
+    Cause { reason, field: field_path, message }
 }
 
 #[cfg(test)]
@@ -306,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_say_what_is_broken() {
+    fn violations_are_reported_with_their_field_path() {
         let bad = json!({"spec": {"replicas": 3, "max": 2, "names": ["a", "b"], "x-y": "z"}});
         assert_eq!(
             judge(&schema(), &bad, None),
@@ -324,10 +325,13 @@ mod tests {
     }
 
     #[test]
-    fn rules_of_change_see_what_was() {
+    fn transition_rules_see_the_old_value_and_unchanged_violations_only_warn() {
         let (old, new) = (json!({"spec": {"replicas": 1, "max": 2}}), json!({"spec": {"replicas": 2, "max": 2}}));
         assert_eq!(judge(&schema(), &new, Some(&old)), ["spec.replicas: Invalid value: 2: is fixed"]);
-        let broken = json!({"spec": {"replicas": 3, "max": 2}});
-        assert_eq!(judge(&schema(), &broken, Some(&broken)), ["warning: spec.replicas: Invalid value: at most 2"]);
+        let violation = json!({"spec": {"replicas": 3, "max": 2}});
+        assert_eq!(
+            judge(&schema(), &violation, Some(&violation)),
+            ["warning: spec.replicas: Invalid value: at most 2"]
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Expressions that choose devices: whether they can ever hold, and at what cost.
+//! Type-checks the device selectors of dynamic resource allocation and limits their estimated cost.
 
 use std::sync::LazyLock;
 
@@ -19,7 +19,7 @@ const FIELDS: [(&str, &str); 4] = [
     ("capacity", "map<string,map<string,kubernetes.Quantity>>"),
 ];
 
-/// How large a device can be.
+/// The maximum sizes of a device's fields, for cost estimation.
 static SIZES: LazyLock<Rules> = LazyLock::new(|| {
     let text = |bytes: u64| json!({"type": "string", "format": "byte", "maxLength": bytes});
     let map = |of: Value| json!({"type": "object", "maxProperties": 32, "additionalProperties": of});
@@ -27,19 +27,25 @@ static SIZES: LazyLock<Rules> = LazyLock::new(|| {
     Rules::new(&json!({"type": "object", "properties": fields}))
 });
 
-/// `field`: where the expression stands.
+/// The validation error of a selector, if any. `field` is the field path of the expression.
 pub fn selector_fault(expression: &str, field: String) -> Option<Cause> {
-    let invalid = |why: String| ("FieldValueInvalid", format!("Invalid value: {}: {why}", quote(expression)));
+    let invalid = |reason: String| ("FieldValueInvalid", format!("Invalid value: {}: {reason}", quote(expression)));
     let (reason, message) = if expression.len() > BYTES_MAX {
         ("FieldValueTooLong", format!("Too long: may not be more than {BYTES_MAX} bytes"))
     } else {
-        match Program::typed(
+        match Program::compile_typed(
             expression,
             &[("device", Type::plain("kubernetes.DRADevice", &FIELDS)), ("cel", Type::Dyn)],
         ) {
-            Err(why) => invalid(format!("compilation failed: {why}")),
-            Ok(program) => match program.gives.as_ref().filter(|gives| !["bool", "dyn"].contains(&&*gives.name())) {
-                Some(gives) => invalid(format!("must evaluate to bool or the unknown type, not {}", gives.name())),
+            Err(reason) => invalid(format!("compilation failed: {reason}")),
+            Ok(program) => match program
+                .result_type
+                .as_ref()
+                .filter(|result_type| !["bool", "dyn"].contains(&&*result_type.name()))
+            {
+                Some(result_type) => {
+                    invalid(format!("must evaluate to bool or the unknown type, not {}", result_type.name()))
+                }
                 None if estimate::cost_with(&program, "device", &SIZES) <= COST_MAX => return None,
                 None => ("FieldValueForbidden", "Forbidden: too complex, exceeds cost limit".to_owned()),
             },

@@ -1,4 +1,4 @@
-//! Walking through an expression, with a count of what it costs.
+//! The interpreter, with runtime cost tracking.
 
 use std::cell::Cell;
 use std::fmt;
@@ -10,12 +10,12 @@ use crate::functions;
 use crate::program::Program;
 use crate::value::Val;
 
-/// Why an expression has no value.
+/// An evaluation error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// In the words of the language: `no such key: a`.
+    /// A CEL error, such as `no such key: a`.
     Error(String),
-    /// It would take too long.
+    /// A cost limit was exceeded.
     TooCostly,
 }
 
@@ -42,10 +42,10 @@ impl std::error::Error for Failure {}
 
 pub type Result<'a> = std::result::Result<Val<'a>, Failure>;
 
-/// What one expression may cost, in steps.
+/// The cost limit of one expression (upstream's `PerCallLimit`).
 const CALL_LIMIT: u64 = 1_000_000;
 
-/// What is left for a number of expressions.
+/// The remaining runtime cost budget of a group of expressions.
 #[derive(Debug)]
 pub struct Budget {
     left: Cell<u64>,
@@ -53,7 +53,7 @@ pub struct Budget {
 }
 
 impl Default for Budget {
-    /// What Kubernetes allows for all rules of an object.
+    /// The budget for all rules of one object (upstream's `RuntimeCELCostBudget`).
     fn default() -> Self {
         Budget::new(10_000_000)
     }
@@ -75,24 +75,24 @@ impl Budget {
         if left == 0 || call == 0 { Err(Failure::TooCostly) } else { Ok(()) }
     }
 
-    /// For looking through a text or a list of this length.
+    /// Charges for traversing a string or list of this length.
     pub(crate) fn spend_for(&self, length: usize) -> std::result::Result<(), Failure> {
         self.spend(1 + length as u64 / 10)
     }
 }
 
-/// An object that is more than data: it answers when it is asked.
+/// An object that is implemented in Rust, such as `authorizer`. Its fields and methods are computed on demand.
 pub trait Host<'a>: fmt::Debug {
     fn type_name(&self) -> &'static str;
     fn field(&self, name: &str) -> Option<Result<'a>>;
     fn call(&self, name: &str, arguments: &[Val<'a>]) -> Option<Result<'a>>;
-    /// What a call costs, in steps.
+    /// The runtime cost of calling a method.
     fn cost(&self, _name: &str) -> u64 {
         1
     }
 }
 
-/// The values of variables by name.
+/// Resolves variable names to values (an activation, in cel-go).
 pub trait Variables<'a> {
     fn get(&self, name: &str) -> Option<Val<'a>>;
 }
@@ -105,30 +105,30 @@ impl<'a, const N: usize> Variables<'a> for [(&str, Val<'a>); N] {
 
 impl Program {
     pub fn eval<'a>(&'a self, variables: &dyn Variables<'a>, budget: &Budget) -> Result<'a> {
-        // An expression that is evaluated for another one has a limit of its own.
+        // A nested evaluation, such as that of a policy variable, has its own per-call limit.
         let outer = budget.call.replace(CALL_LIMIT);
-        let value = Walk { variables, budget }.value(&self.expression, None);
+        let value = Interpreter { variables, budget }.value(&self.expression, None);
         budget.call.set(outer);
         value
     }
 }
 
-/// Variables that an expression itself makes.
+/// A chain of the local variables that macros declare.
 struct Scope<'s, 'a> {
     name: &'a str,
-    /// A loop goes on with a fault: something later may decide the matter.
+    /// An accumulator may hold an error, because a later iteration can still decide the result.
     value: Result<'a>,
-    around: Option<&'s Scope<'s, 'a>>,
+    parent: Option<&'s Scope<'s, 'a>>,
 }
 
-type Around<'s, 'a> = Option<&'s Scope<'s, 'a>>;
+type Enclosing<'s, 'a> = Option<&'s Scope<'s, 'a>>;
 
-struct Walk<'w, 'a> {
+struct Interpreter<'w, 'a> {
     variables: &'w dyn Variables<'a>,
     budget: &'w Budget,
 }
 
-/// What ends a loop is no fault.
+/// An error counts as not true.
 fn is_true(value: &Result<'_>) -> bool {
     matches!(value, Ok(Val::Bool(true)))
 }
@@ -137,8 +137,8 @@ fn name_of(expression: &IdedExpr) -> Option<&str> {
     if let Expr::Ident(name) = &expression.expr { Some(name) } else { None }
 }
 
-impl<'w, 'a> Walk<'w, 'a> {
-    fn value(&self, expression: &'a IdedExpr, scope: Around<'_, 'a>) -> Result<'a> {
+impl<'w, 'a> Interpreter<'w, 'a> {
+    fn value(&self, expression: &'a IdedExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
         match &expression.expr {
             Expr::Literal(literal) => Ok(self::literal(literal)),
             Expr::Ident(name) => {
@@ -174,52 +174,52 @@ impl<'w, 'a> Walk<'w, 'a> {
         }
     }
 
-    fn variable(&self, name: &str, mut scope: Around<'_, 'a>) -> Result<'a> {
+    fn variable(&self, name: &str, mut scope: Enclosing<'_, 'a>) -> Result<'a> {
         let name = name.trim_start_matches('.');
         while let Some(inner) = scope {
             if inner.name == name {
                 return inner.value.clone();
             }
-            scope = inner.around;
+            scope = inner.parent;
         }
         let value = self.variables.get(name).or_else(|| functions::type_named(name).map(Val::Type));
         value.ok_or_else(|| Failure::new(format!("no such attribute(s): {name}")))
     }
 
-    fn entries(&self, entries: impl Iterator<Item = &'a EntryExpr>, scope: Around<'_, 'a>) -> Result<'a> {
+    fn entries(&self, entries: impl Iterator<Item = &'a EntryExpr>, scope: Enclosing<'_, 'a>) -> Result<'a> {
         self.budget.spend(30)?;
-        let mut made: Vec<(Val<'a>, Val<'a>)> = Vec::new();
+        let mut result: Vec<(Val<'a>, Val<'a>)> = Vec::new();
         for entry in entries {
             let (key, value, is_optional) = match entry {
                 EntryExpr::MapEntry(entry) => (self.value(&entry.key, scope)?, &entry.value, entry.optional),
                 EntryExpr::StructField(field) => (Val::text(field.field.as_str()), &field.value, field.optional),
             };
-            if made.iter().any(|(known, _)| known.equals(&key)) {
+            if result.iter().any(|(known, _)| known.equals(&key)) {
                 return Err(Failure::new("Failed with repeated key"));
             }
             match self.value(value, scope)? {
-                Val::Optional(value) if is_optional => made.extend(value.map(|value| (key, (*value).clone()))),
-                value => made.push((key, value)),
+                Val::Optional(value) if is_optional => result.extend(value.map(|value| (key, (*value).clone()))),
+                value => result.push((key, value)),
             }
         }
-        Ok(Val::Map(Rc::new(made)))
+        Ok(Val::Map(Rc::new(result)))
     }
 
-    fn call(&self, call: &'a CallExpr, scope: Around<'_, 'a>) -> Result<'a> {
+    fn call(&self, call: &'a CallExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
         let (name, args) = (call.func_name.as_str(), call.args.as_slice());
         if let Some(result) = self.operator(name, args, scope) {
             return result;
         }
         if let Some(target) = &call.target
-            && let Some(result) = self.binding(name, target, args, scope)
+            && let Some(result) = self.macro_call(name, target, args, scope)
         {
             return result;
         }
         let mut values = Vec::with_capacity(args.len() + 1);
         let mut full = String::new();
         if let Some(target) = &call.target {
-            match name_of(target).filter(|space| functions::is_known(&format!("{space}.{name}"))) {
-                Some(space) if self.variables.get(space).is_none() => full = format!("{space}.{name}"),
+            match name_of(target).filter(|namespace| functions::is_known(&format!("{namespace}.{name}"))) {
+                Some(namespace) if self.variables.get(namespace).is_none() => full = format!("{namespace}.{name}"),
                 _ => values.push(self.value(target, scope)?),
             }
         }
@@ -234,8 +234,8 @@ impl<'w, 'a> Walk<'w, 'a> {
         functions::call(if full.is_empty() { name } else { &full }, &values, self.budget)
     }
 
-    /// Operators that do not need all their arguments.
-    fn operator(&self, name: &str, args: &'a [IdedExpr], scope: Around<'_, 'a>) -> Option<Result<'a>> {
+    /// Evaluates the operators that short-circuit, and optional selection. Returns `None` for other calls.
+    fn operator(&self, name: &str, args: &'a [IdedExpr], scope: Enclosing<'_, 'a>) -> Option<Result<'a>> {
         Some(match (name, args) {
             (operators::CONDITIONAL, [condition, yes, no]) => match self.value(condition, scope) {
                 Ok(Val::Bool(true)) => self.value(yes, scope),
@@ -266,8 +266,8 @@ impl<'w, 'a> Walk<'w, 'a> {
         })
     }
 
-    /// One side that decides is enough, even if the other one fails.
-    fn logic(&self, decides: bool, args: &'a [IdedExpr], scope: Around<'_, 'a>) -> Result<'a> {
+    /// Evaluates `&&` or `||`. An operand that decides the result wins, even if another operand fails.
+    fn logic(&self, decides: bool, args: &'a [IdedExpr], scope: Enclosing<'_, 'a>) -> Result<'a> {
         let mut failure = None;
         for argument in args {
             match self.value(argument, scope) {
@@ -275,24 +275,24 @@ impl<'w, 'a> Walk<'w, 'a> {
                 Ok(Val::Bool(_)) => {}
                 Ok(_) => failure = Some(Failure::no_overload()),
                 Err(Failure::TooCostly) => return Err(Failure::TooCostly),
-                Err(why) => failure = failure.or(Some(why)),
+                Err(reason) => failure = failure.or(Some(reason)),
             }
         }
         failure.map_or(Ok(Val::Bool(!decides)), Err)
     }
 
-    /// Calls that name variables.
-    fn binding(
+    /// Evaluates the macros that declare variables. Returns `None` for other calls.
+    fn macro_call(
         &self,
         name: &str,
         target: &'a IdedExpr,
         args: &'a [IdedExpr],
-        scope: Around<'_, 'a>,
+        scope: Enclosing<'_, 'a>,
     ) -> Option<Result<'a>> {
         Some(match (name, args) {
             ("bind", [variable, value, body]) if name_of(target) == Some("cel") => {
                 self.value(value, scope).and_then(|value| {
-                    let inner = Scope { name: name_of(variable).unwrap_or(""), value: Ok(value), around: scope };
+                    let inner = Scope { name: name_of(variable).unwrap_or(""), value: Ok(value), parent: scope };
                     self.value(body, Some(&inner))
                 })
             }
@@ -300,7 +300,7 @@ impl<'w, 'a> Walk<'w, 'a> {
                 Val::Optional(None) => Ok(Val::Optional(None)),
                 Val::Optional(Some(value)) => {
                     let value = (*value).clone();
-                    let inner = Scope { name: name_of(variable).unwrap_or(""), value: Ok(value), around: scope };
+                    let inner = Scope { name: name_of(variable).unwrap_or(""), value: Ok(value), parent: scope };
                     let result = self.value(body, Some(&inner))?;
                     Ok(if name == "optMap" { Val::some(result) } else { result })
                 }
@@ -318,27 +318,27 @@ impl<'w, 'a> Walk<'w, 'a> {
         })
     }
 
-    fn sort_by(&self, target: &'a IdedExpr, name: &'a str, key: &'a IdedExpr, scope: Around<'_, 'a>) -> Result<'a> {
+    fn sort_by(&self, target: &'a IdedExpr, name: &'a str, key: &'a IdedExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
         let list = self.value(target, scope)?;
         let items = list.items().ok_or_else(Failure::no_overload)?;
         self.budget.spend_for(items.len() * 10)?;
         let mut keyed = Vec::with_capacity(items.len());
         for item in items.iter() {
-            let inner = Scope { name, value: Ok(item.clone()), around: scope };
+            let inner = Scope { name, value: Ok(item.clone()), parent: scope };
             keyed.push((self.value(key, Some(&inner))?, item.clone()));
         }
         keyed.sort_by(|(a, _), (b, _)| a.compare(b).unwrap_or(std::cmp::Ordering::Equal));
         Ok(Val::list(keyed.into_iter().map(|(_, item)| item).collect()))
     }
 
-    /// Loops over positions and items, or keys and values.
+    /// Evaluates a two-variable comprehension over indexes and elements, or keys and values.
     fn pairs(
         &self,
         name: &str,
         target: &'a IdedExpr,
         names: (&'a str, &'a str),
         rest: &'a [IdedExpr],
-        scope: Around<'_, 'a>,
+        scope: Enclosing<'_, 'a>,
     ) -> Result<'a> {
         let range = self.value(target, scope)?;
         let pairs: Vec<(Val<'a>, Val<'a>)> = match (range.items(), range.entries()) {
@@ -350,8 +350,8 @@ impl<'w, 'a> Walk<'w, 'a> {
         let (mut list, mut map, mut count, mut failure) = (Vec::new(), Vec::new(), 0, None);
         for (key, value) in pairs {
             self.budget.spend(2)?;
-            let outer = Scope { name: names.0, value: Ok(key.clone()), around: scope };
-            let inner = Scope { name: names.1, value: Ok(value), around: Some(&outer) };
+            let outer = Scope { name: names.0, value: Ok(key.clone()), parent: scope };
+            let inner = Scope { name: names.1, value: Ok(value), parent: Some(&outer) };
             if let Some(filter) = filter
                 && let Val::Bool(false) = self.value(filter, Some(&inner))?
             {
@@ -362,9 +362,9 @@ impl<'w, 'a> Walk<'w, 'a> {
                 (_, Err(Failure::TooCostly)) => return Err(Failure::TooCostly),
                 ("all", Ok(Val::Bool(false))) => return Ok(Val::Bool(false)),
                 ("exists", Ok(Val::Bool(true))) => return Ok(Val::Bool(true)),
-                ("all" | "exists", Err(why)) => failure = Some(why),
+                ("all" | "exists", Err(reason)) => failure = Some(reason),
                 ("all" | "exists", Ok(_)) => {}
-                (_, Err(why)) => return Err(why),
+                (_, Err(reason)) => return Err(reason),
                 ("existsOne" | "exists_one", result) => count += u32::from(is_true(&result)),
                 ("transformList", Ok(result)) => list.push(result),
                 ("transformMap", Ok(result)) => map.push((key, result)),
@@ -379,7 +379,7 @@ impl<'w, 'a> Walk<'w, 'a> {
         }
     }
 
-    fn fold(&self, fold: &'a ComprehensionExpr, scope: Around<'_, 'a>) -> Result<'a> {
+    fn fold(&self, fold: &'a ComprehensionExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
         let range = self.value(&fold.iter_range, scope)?;
         let items = match (range.items(), range.entries()) {
             (Some(items), _) => items.into_owned(),
@@ -387,11 +387,11 @@ impl<'w, 'a> Walk<'w, 'a> {
             (None, None) => return Err(Failure::no_overload()),
         };
         let name = fold.accu_var.as_str();
-        if let Some((condition, element)) = collected(&fold.loop_step, name) {
+        if let Some((condition, element)) = list_append_step(&fold.loop_step, name) {
             let mut list = Vec::new();
             for value in items {
                 self.budget.spend(2)?;
-                let inner = Scope { name: &fold.iter_var, value: Ok(value), around: scope };
+                let inner = Scope { name: &fold.iter_var, value: Ok(value), parent: scope };
                 match condition.map(|condition| self.value(condition, Some(&inner))).transpose()? {
                     None | Some(Val::Bool(true)) => list.push(self.value(element, Some(&inner))?),
                     Some(Val::Bool(false)) => {}
@@ -403,20 +403,20 @@ impl<'w, 'a> Walk<'w, 'a> {
         let mut state = self.value(&fold.accu_init, scope);
         for value in items {
             self.budget.spend(2)?;
-            let outer = Scope { name, value: state, around: scope };
+            let outer = Scope { name, value: state, parent: scope };
             if !is_true(&self.value(&fold.loop_cond, Some(&outer))) {
                 state = outer.value;
                 break;
             }
-            let inner = Scope { name: &fold.iter_var, value: Ok(value), around: Some(&outer) };
+            let inner = Scope { name: &fold.iter_var, value: Ok(value), parent: Some(&outer) };
             state = self.value(&fold.loop_step, Some(&inner));
         }
-        self.value(&fold.result, Some(&Scope { name, value: state, around: scope }))
+        self.value(&fold.result, Some(&Scope { name, value: state, parent: scope }))
     }
 }
 
-/// The parts of a loop that makes a list: what must hold, and what is added.
-fn collected<'a>(step: &'a IdedExpr, name: &str) -> Option<(Option<&'a IdedExpr>, &'a IdedExpr)> {
+/// Recognizes the step of a `map` or `filter` comprehension, and returns its condition and the appended element.
+fn list_append_step<'a>(step: &'a IdedExpr, name: &str) -> Option<(Option<&'a IdedExpr>, &'a IdedExpr)> {
     let Expr::Call(call) = &step.expr else { return None };
     match (call.func_name.as_str(), call.args.as_slice()) {
         (operators::ADD, [state, added]) if name_of(state) == Some(name) => match &added.expr {
@@ -424,7 +424,7 @@ fn collected<'a>(step: &'a IdedExpr, name: &str) -> Option<(Option<&'a IdedExpr>
             _ => None,
         },
         (operators::CONDITIONAL, [condition, step, state]) if name_of(state) == Some(name) => {
-            collected(step, name).map(|(_, element)| (Some(condition), element))
+            list_append_step(step, name).map(|(_, element)| (Some(condition), element))
         }
         _ => None,
     }
@@ -442,7 +442,7 @@ fn literal(literal: &LiteralValue) -> Val<'_> {
     }
 }
 
-/// `google.protobuf.Timestamp` and the like.
+/// Resolves a qualified type name such as `google.protobuf.Timestamp`.
 fn type_of(expression: &IdedExpr) -> Option<&'static str> {
     fn path(expression: &IdedExpr) -> Option<String> {
         match &expression.expr {

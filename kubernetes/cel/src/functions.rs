@@ -1,9 +1,9 @@
-//! Functions by name and by the types of their arguments.
+//! The function library. Calls are dispatched by name and argument types.
 
 mod lists;
 mod names;
 mod network;
-pub mod text;
+pub mod strings;
 pub mod time;
 mod urls;
 
@@ -14,7 +14,7 @@ use jiff::SignedDuration;
 use crate::eval::{Budget, Failure, Result};
 use crate::value::Val;
 
-/// All that can be called. Those with a dot have a name in front that is no value.
+/// The names of functions and operators. In a name with a dot, the prefix is a namespace.
 const NAMES: &str = "
     _==_ _!=_ _<_ _<=_ _>_ _>=_ _+_ _-_ _*_ _/_ _%_ -_ !_ _[_] @in _&&_ _||_ _?_:_ _?._ _[?_] @not_strictly_false
     bool bytes double dyn duration int string timestamp type uint size matches
@@ -60,7 +60,7 @@ pub fn call<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Result<'a> {
     if let Some(length) = args.first().and_then(Val::len) {
         budget.spend_for(length)?;
     }
-    for call in [basic, arithmetic, text::call, lists::call, time::call, network::call, urls::call, names::call] {
+    for call in [basic, arithmetic, strings::call, lists::call, time::call, network::call, urls::call, names::call] {
         if let Some(result) = call(name, args) {
             return result;
         }
@@ -108,7 +108,7 @@ fn basic<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
             Ok(text) => Ok(Val::text(text)),
             Err(_) => Err(Failure::new("invalid UTF-8 in bytes, cannot convert to string")),
         },
-        ("string", [value]) => Ok(Val::text(text::shown(value))),
+        ("string", [value]) => Ok(Val::text(strings::to_cel_string(value))),
         ("int" | "uint" | "double", [value]) => number(name, value),
         ("optional.none", []) => Ok(Val::Optional(None)),
         ("optional.of", [value]) => Ok(Val::some(value.clone())),
@@ -159,14 +159,14 @@ pub fn index<'a>(value: &Val<'a>, key: &Val<'a>) -> Result<'a> {
             };
             item.ok_or_else(|| Failure::new(format!("index out of bounds: {at}")))
         }
-        Val::Object(..) | Val::Map(_) => Err(Failure::new(format!("no such key: {}", text::shown(key)))),
+        Val::Object(..) | Val::Map(_) => Err(Failure::new(format!("no such key: {}", strings::to_cel_string(key)))),
         _ => Err(Failure::no_overload()),
     }
 }
 
 fn number<'a>(name: &str, value: &Val<'a>) -> Result<'a> {
     let overflow = || Failure::new("integer overflow");
-    let wrong = || Failure::new(format!("type conversion error from '{}' to '{name}'", value.type_name()));
+    let invalid = || Failure::new(format!("type conversion error from '{}' to '{name}'", value.type_name()));
     let whole: i128 = match value {
         Val::Int(int) => i128::from(*int),
         Val::Uint(int) => i128::from(*int),
@@ -175,11 +175,11 @@ fn number<'a>(name: &str, value: &Val<'a>) -> Result<'a> {
         Val::Double(_) => return Err(overflow()),
         Val::Text(text) if name == "double" => {
             let is_too_large = |double: &f64| double.is_infinite() && text.contains(|c: char| c.is_ascii_digit());
-            return text.parse().ok().filter(|double| !is_too_large(double)).map(Val::Double).ok_or_else(wrong);
+            return text.parse().ok().filter(|double| !is_too_large(double)).map(Val::Double).ok_or_else(invalid);
         }
-        Val::Text(text) if name == "int" => return text.parse().map(Val::Int).map_err(|_| wrong()),
-        Val::Text(text) if text.starts_with('+') => return Err(wrong()),
-        Val::Text(text) => return text.parse().map(Val::Uint).map_err(|_| wrong()),
+        Val::Text(text) if name == "int" => return text.parse().map(Val::Int).map_err(|_| invalid()),
+        Val::Text(text) if text.starts_with('+') => return Err(invalid()),
+        Val::Text(text) => return text.parse().map(Val::Uint).map_err(|_| invalid()),
         Val::Time(time) => i128::from(time.as_second()),
         Val::Duration(duration) => duration.as_nanos(),
         _ => return Err(Failure::no_overload()),
@@ -230,7 +230,9 @@ fn arithmetic<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         })),
         ("_+_", [Val::Text(a), Val::Text(b)]) => Ok(Val::text(format!("{a}{b}"))),
         ("_+_", [Val::Bytes(a), Val::Bytes(b)]) => Ok(Val::Bytes([&a[..], &b[..]].concat().into())),
-        ("_+_", [a @ (Val::Array(..) | Val::List(_)), b @ (Val::Array(..) | Val::List(_))]) => Ok(lists::joined(a, b)),
+        ("_+_", [a @ (Val::Array(..) | Val::List(_)), b @ (Val::Array(..) | Val::List(_))]) => {
+            Ok(lists::concatenate(a, b))
+        }
         ("_+_", [Val::Duration(a), Val::Duration(b)]) => a.checked_add(*b).map(Val::Duration).ok_or_else(overflow),
         ("_-_", [Val::Duration(a), Val::Duration(b)]) => a.checked_sub(*b).map(Val::Duration).ok_or_else(overflow),
         ("_+_", [Val::Time(time), Val::Duration(by)] | [Val::Duration(by), Val::Time(time)]) => {

@@ -1,19 +1,20 @@
-//! Rules in the Common Expression Language, as Kubernetes has them in definitions of custom resources and in admission
-//! policies: its functions, its limits of cost, its messages.
+//! The Common Expression Language (CEL) as Kubernetes uses it in CustomResourceDefinitions and admission policies, with
+//! upstream's function libraries, cost limits and error messages.
 //!
 //! ```text
-//! Program::new("self.replicas <= self.max", &["self"])      a rule, read once
-//! program.eval(&variables, &budget)                          a value, or why there is none
-//! CustomRules::new(rules)?.judge(rules, new, old)            all rules of a custom resource
-//! Policy::new(&policy).judge(&input)                         why an admission policy denies a request
+//! Program::new("self.replicas <= self.max", &["self"])      compiles an expression
+//! program.eval(&variables, &budget)                          evaluates it
+//! CustomRules::new(rules)?.judge(rules, new, old)            validates a custom resource
+//! Policy::new(&policy).judge(&input)                         evaluates a validating admission policy
 //! ```
 //!
-//! Invariant: an expression reads values and changes nothing, and ends by its budget.
+//! Invariant: evaluation has no side effects, and its cost budget guarantees that it terminates.
 
 mod check;
 mod custom;
 mod definition;
 mod device;
+mod error;
 mod estimate;
 mod eval;
 mod functions;

@@ -1,4 +1,4 @@
-//! The types of objects, from OpenAPI v3 documents.
+//! Derives the CEL types of objects from OpenAPI v3 documents.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! An expression, read and looked through once.
+//! Compilation: size limits, parsing and checking.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,43 +7,36 @@ use cel::common::ast::{IdedExpr, SourceInfo};
 use cel::parser::{ParseErrors, PrattParser};
 
 use crate::check::{Checked, check};
+use crate::error::{CODE_POINTS_MAX, CompileError, DEPTH_MAX, UNEXPECTED_END};
 use crate::types::{Kind, Type};
 
-/// An expression that can be evaluated.
+/// A compiled expression.
 #[derive(Debug)]
 pub struct Program {
     pub(crate) expression: IdedExpr,
-    /// The variables it asks for.
+    /// The declared variables that the expression references.
     free: Vec<String>,
-    pub(crate) gives: Option<Type>,
+    pub(crate) result_type: Option<Type>,
     pub(crate) kinds: HashMap<u64, Kind>,
 }
 
-const NOTHING: &str = "ERROR: <input>:1:0: Syntax error: mismatched input '<EOF>' expecting {'[', '{', '(', '.', '-', '!', \
-                       'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
-
-/// As in the original, letters of a whole expression.
-const LETTERS_MAX: usize = 100_000;
-/// What stands within or behind each other, so that nobody runs out of stack who walks through the expression.
-const DEPTH_MAX: usize = 250;
-
-/// Refuses what is too long, or may be too deep. Each operator counts as a level until a comma or a logical operator comes.
-fn within_limits(source: &str) -> Result<(), String> {
-    let letters = source.chars().count();
-    if letters > LETTERS_MAX {
-        let why = format!("expression code point size exceeds limit: size: {letters}, limit {LETTERS_MAX}");
-        return Err(format!("ERROR: <input>:-1:0: {why}"));
+/// Rejects an expression that is too long or may nest too deeply. Each operator counts as one level until the next
+/// comma or logical operator.
+fn check_limits(source: &str) -> Result<(), CompileError> {
+    let size = source.chars().count();
+    if size > CODE_POINTS_MAX {
+        return Err(CompileError::TooLong { size });
     }
-    // For each open bracket: conditions, and the levels since the last comma. The depth is the sum of all.
+    // Each open bracket counts its conditionals and the levels since the last comma. The depth is the sum of all.
     let (mut open, mut depth) = (vec![(0, 0)], 0);
     let (mut rest, mut before) = (source, ' ');
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
-    while let Some(letter) = rest.chars().next() {
-        let mut length = letter.len_utf8();
+    while let Some(character) = rest.chars().next() {
+        let mut length = character.len_utf8();
         let (conditions, levels): &mut (usize, usize) = open.last_mut().expect("the outermost never closes");
         let counted = *conditions + *levels;
-        match letter {
-            '"' | '\'' => length = text_length(rest, matches!(before, 'r' | 'R')),
+        match character {
+            '"' | '\'' => length = string_literal_length(rest, matches!(before, 'r' | 'R')),
             '/' if rest.starts_with("//") => length = rest.find('\n').unwrap_or(rest.len()),
             ',' => (*conditions, *levels) = (0, 0),
             '&' | '|' | ':' => *levels = 0,
@@ -56,67 +49,76 @@ fn within_limits(source: &str) -> Result<(), String> {
         }
         depth = depth + *conditions + *levels - counted;
         if depth > DEPTH_MAX {
-            return Err(format!("ERROR: <input>:-1:0: expression recursion limit exceeded: {DEPTH_MAX}"));
+            return Err(CompileError::TooDeep);
         }
-        match letter {
+        match character {
             '(' | '[' | '{' => open.push((0, 0)),
             ')' | ']' | '}' if open.len() > 1 => drop(open.pop()),
             _ => {}
         }
-        before = letter;
+        before = character;
         rest = &rest[length..];
     }
     Ok(())
 }
 
-/// The length of a text with its quotes, one or three on each side.
-fn text_length(source: &str, is_raw: bool) -> usize {
+/// The length in bytes of a string literal, including its single or triple quotes.
+fn string_literal_length(source: &str, is_raw: bool) -> usize {
     let quote = &source[..1];
     let triple = quote.repeat(3);
     let quotes = if source.starts_with(&triple) { triple.as_str() } else { quote };
     let mut at = quotes.len();
     while at < source.len() && !source[at..].starts_with(quotes) {
-        let mut letters = source[at..].chars();
-        let is_escape = letters.next() == Some('\\') && !is_raw;
+        let mut characters = source[at..].chars();
+        let is_escape = characters.next() == Some('\\') && !is_raw;
         if is_escape {
-            letters.next();
+            characters.next();
         }
-        at = source.len() - letters.as_str().len();
+        at = source.len() - characters.as_str().len();
     }
     source.len().min(at + quotes.len())
 }
 
 impl Program {
-    /// `variables` are the names that the expression may use. The fault is in the words of a compiler.
+    /// Compiles an expression that may reference `variables`, without type checking. Errors are worded as by cel-go.
     pub fn new(source: &str, variables: &[&str]) -> Result<Program, String> {
-        let variables: Vec<(&str, Type)> = variables.iter().map(|name| (*name, Type::Dyn)).collect();
-        Program::checked(source, &variables, false)
+        Program::compile_untyped(source, variables).map_err(|error| error.to_string())
     }
 
-    /// The same where values must have the types that functions take.
+    /// Compiles and type-checks an expression.
     pub fn typed(source: &str, variables: &[(&str, Type)]) -> Result<Program, String> {
-        Program::checked(source, variables, true)
+        Program::compile_typed(source, variables).map_err(|error| error.to_string())
     }
 
-    fn checked(source: &str, variables: &[(&str, Type)], is_typed: bool) -> Result<Program, String> {
+    pub(crate) fn compile_untyped(source: &str, variables: &[&str]) -> Result<Program, CompileError> {
+        let variables: Vec<(&str, Type)> = variables.iter().map(|name| (*name, Type::Dyn)).collect();
+        Program::compile(source, &variables, false)
+    }
+
+    pub(crate) fn compile_typed(source: &str, variables: &[(&str, Type)]) -> Result<Program, CompileError> {
+        Program::compile(source, variables, true)
+    }
+
+    fn compile(source: &str, variables: &[(&str, Type)], is_typed: bool) -> Result<Program, CompileError> {
         if source.trim().is_empty() {
-            return Err(NOTHING.to_owned());
+            return Err(CompileError::Empty);
         }
-        within_limits(source)?;
+        check_limits(source)?;
         let expression = parse(source).map_err(|errors| {
-            let errors = errors.errors.iter().map(|error| complaint(source, error.pos, &error.msg));
-            errors.collect::<Vec<String>>().join("\n")
+            let errors = errors.errors.iter().map(|error| format_error(source, error.pos, &error.msg));
+            CompileError::Syntax(errors.collect())
         })?;
-        let Checked { free, gives, kinds, faults } = check(&expression, variables, is_typed);
-        if faults.is_empty() {
-            return Ok(Program { expression, free, gives, kinds });
+        let Checked { free, result_type, kinds, errors } = check(&expression, variables, is_typed);
+        if errors.is_empty() {
+            return Ok(Program { expression, free, result_type, kinds });
         }
-        let places = Places::of(source);
-        let mut faults: Vec<_> = faults.into_iter().map(|(part, why)| (places.place(source, part), why)).collect();
-        faults.sort_unstable();
-        faults.dedup();
-        let texts = faults.into_iter().map(|(place, why)| complaint(source, place, &why));
-        Err(texts.collect::<Vec<String>>().join("\n"))
+        let positions = Positions::of(source);
+        let mut errors: Vec<_> =
+            errors.into_iter().map(|(id, reason)| (positions.position(source, id), reason)).collect();
+        errors.sort_unstable();
+        errors.dedup();
+        let texts = errors.into_iter().map(|(position, reason)| format_error(source, position, &reason));
+        Err(CompileError::Check(texts.collect()))
     }
 
     pub fn uses(&self, variable: &str) -> bool {
@@ -128,20 +130,22 @@ fn parse(source: &str) -> Result<IdedExpr, ParseErrors> {
     PrattParser::new().enable_optional_syntax(true).enable_ident_escape_syntax(true).parse(source)
 }
 
-/// Where the parts of an expression are. The parser tells it with its errors only, so it is given one behind the end.
-struct Places(Option<Arc<SourceInfo>>);
+/// The source positions of subexpressions. The parser exposes them only in errors, so a syntax error is appended to get
+/// them.
+struct Positions(Option<Arc<SourceInfo>>);
 
-impl Places {
-    fn of(source: &str) -> Places {
+impl Positions {
+    fn of(source: &str) -> Positions {
         let errors = parse(&format!("{source}\n)")).err().map(|errors| errors.errors).unwrap_or_default();
-        Places(errors.into_iter().find_map(|error| error.source_info))
+        Positions(errors.into_iter().find_map(|error| error.source_info))
     }
 
-    /// Line and column, from 1.
-    fn place(&self, source: &str, part: u64) -> (isize, isize) {
-        let start = self.0.as_ref().and_then(|places| places.offset_for(part)).map_or(0, |(start, _)| start as usize);
+    /// The one-based line and column of a subexpression.
+    fn position(&self, source: &str, id: u64) -> (isize, isize) {
+        let start =
+            self.0.as_ref().and_then(|positions| positions.offset_for(id)).map_or(0, |(start, _)| start as usize);
         let (before, rest) = source.split_at_checked(start).unwrap_or(("", source));
-        // A function is shown by its bracket.
+        // A call is located at its opening bracket.
         let word = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(0);
         let before = if rest[word..].starts_with(['(', '{']) { &source[..before.len() + word] } else { before };
         let column = before.rsplit('\n').next().map_or(0, |text| text.chars().count()) + 1;
@@ -150,15 +154,15 @@ impl Places {
     }
 }
 
-/// `ERROR: <input>:1:3: …`, with the line and a mark below it.
-fn complaint(source: &str, (line, column): (isize, isize), text: &str) -> String {
+/// Formats an error as `ERROR: <input>:1:3: …`, followed by the source line and a caret.
+fn format_error(source: &str, (line, column): (isize, isize), text: &str) -> String {
     let text = match text.strip_prefix("Syntax error: mismatched input") {
         Some(rest) if rest.ends_with("expecting <EOF>") => format!("Syntax error: extraneous input{rest}"),
-        Some(" '<EOF>' expecting expression") => NOTHING.trim_start_matches("ERROR: <input>:1:0: ").to_owned(),
+        Some(" '<EOF>' expecting expression") => UNEXPECTED_END.to_owned(),
         _ => text.to_owned(),
     };
     let shown = usize::try_from(line - 1).ok().and_then(|line| source.lines().nth(line)).unwrap_or("");
-    let (column, text) = match word_behind_number(shown, column) {
+    let (column, text) = match number_suffix(shown, column) {
         Some((column, word)) if text == "int literal has unexpected trailing characters" => {
             (column, format!("Syntax error: extraneous input '{word}' expecting <EOF>"))
         }
@@ -169,8 +173,8 @@ fn complaint(source: &str, (line, column): (isize, isize), text: &str) -> String
     format!("ERROR: <input>:{line}:{column}: {text}\n | {shown}\n | {dots}^")
 }
 
-/// `x` and its column, for `5x` in a line.
-fn word_behind_number(line: &str, column: isize) -> Option<(isize, String)> {
+/// The suffix of a number and its column: `x` for `5x`.
+fn number_suffix(line: &str, column: isize) -> Option<(isize, String)> {
     let number = line.chars().skip(usize::try_from(column - 1).ok()?);
     let digits = number.clone().take_while(char::is_ascii_digit).count();
     let word = number.skip(digits).take_while(|c| c.is_alphanumeric() || *c == '_').collect();

@@ -1,22 +1,28 @@
-//! What an expression gives, as far as it can be told without its input.
+//! Static checks of an expression's result type.
 
 use cel::common::ast::{EntryExpr, Expr, IdedExpr, operators};
 
+use crate::error::ExpressionError;
 use crate::program::Program;
 use crate::types::Type;
 
 impl Program {
-    /// A fault if the expression gives something else than one of these types.
+    /// Fails if the result type is known and is not one of `types`.
     pub fn gives(self, types: &[&str]) -> Result<Program, String> {
-        let found = self.gives.as_ref().map(Type::name);
-        let Some(found) = found.filter(|found| !types.contains(&found.as_str())) else { return Ok(self) };
-        Err(match types {
-            [one] => format!("must evaluate to {one} but got {found}"),
-            _ => format!("must evaluate to one of [{}] but got {found}", types.join(" ")),
-        })
+        self.require_type(types).map_err(|error| error.to_string())
     }
 
-    /// What is wrong with the names of types that an object is built of: below `Object` there is `Object.spec`.
+    pub(crate) fn require_type(self, types: &[&str]) -> Result<Program, ExpressionError> {
+        let found = self.result_type.as_ref().map(Type::name);
+        let Some(found) = found.filter(|found| !types.contains(&found.as_str())) else { return Ok(self) };
+        let expected = match types {
+            [one] => (*one).to_owned(),
+            _ => format!("one of [{}]", types.join(" ")),
+        };
+        Err(ExpressionError::ResultType { expected, found })
+    }
+
+    /// Reports object constructors whose type name does not match their field path, such as `Object.spec` for `spec`.
     pub fn misnamed(&self) -> Option<String> {
         let mut found = Vec::new();
         match &self.expression.expr {
@@ -27,7 +33,7 @@ impl Program {
     }
 }
 
-/// The value of an operation of a JSON patch may be a part of any object.
+/// Checks a JSON patch operation. Its value may be any part of an object, so its own type name is the root.
 fn operation(item: &IdedExpr, found: &mut Vec<String>) {
     let Expr::Struct(operation) = &item.expr else { return };
     for entry in &operation.entries {

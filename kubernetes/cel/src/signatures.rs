@@ -1,11 +1,11 @@
-//! What functions take and give.
+//! The overloads of all functions, for type checking.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use crate::types::{self, Type};
 
-/// `name(arguments)result`, and `type:name(arguments)result` for what is called on a value.
+/// Global functions are written `name(arguments)result`, and member functions `type:name(arguments)result`.
 const ALL: &str = "
     !_(bool)bool @not_strictly_false(bool)bool -_(int)int -_(double)double
     _+_(int,int)int _+_(uint,uint)uint _+_(double,double)double _+_(string,string)string _+_(bytes,bytes)bytes
@@ -94,28 +94,28 @@ const AUTHORIZER: [(&str, &str, usize, &str); 14] = [
 #[derive(Debug)]
 pub struct Signature {
     pub is_member: bool,
-    /// A member's own value is the first.
-    pub takes: Vec<Type>,
-    pub gives: Type,
+    /// The parameter types. The receiver of a member function comes first.
+    pub parameters: Vec<Type>,
+    pub result_type: Type,
 }
 
-/// How many free types a signature has at most.
-pub const FREE_MAX: usize = 2;
+/// The maximum number of type parameters in a signature.
+pub const TYPE_PARAMETERS_MAX: usize = 2;
 
 type Table = HashMap<String, Vec<Signature>>;
 
 static TABLE: LazyLock<Table> = LazyLock::new(|| {
     let mut table = Table::new();
-    let mut add = |name: &str, is_member, takes, gives| {
-        table.entry(name.to_owned()).or_default().push(Signature { is_member, takes, gives });
+    let mut add = |name: &str, is_member, parameters, result_type| {
+        table.entry(name.to_owned()).or_default().push(Signature { is_member, parameters, result_type });
     };
     for text in ALL.split_whitespace() {
         let (head, rest) = text.split_once('(').expect("has arguments");
-        let (takes, gives) = rest.split_once(')').expect("has a result");
-        // The colon of `_?_:_` is none.
+        let (parameters, result_type) = rest.split_once(')').expect("has a result");
+        // The colon in `_?_:_` does not separate a receiver.
         let (of, name) = head.split_once(':').filter(|_| !head.starts_with('_')).unwrap_or(("", head));
-        let takes = types::list(of).chain(types::list(takes)).map(Type::read).collect();
-        add(name, !of.is_empty(), takes, Type::read(gives));
+        let parameters = types::list(of).chain(types::list(parameters)).map(Type::read).collect();
+        add(name, !of.is_empty(), parameters, Type::read(result_type));
     }
     for name in ["_<_", "_<=_", "_>_", "_>=_"] {
         let same = ORDERED.map(|kind| (kind, kind)).into_iter();
@@ -126,24 +126,24 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
     }
     for part in ["FullYear", "Month", "DayOfYear", "DayOfMonth", "Date", "DayOfWeek"] {
         for zone in [None, Some("string")] {
-            let takes = Some("timestamp").into_iter().chain(zone).map(Type::named).collect();
-            add(&format!("get{part}"), true, takes, Type::named("int"));
+            let parameters = Some("timestamp").into_iter().chain(zone).map(Type::named).collect();
+            add(&format!("get{part}"), true, parameters, Type::named("int"));
         }
     }
     for part in ["Hours", "Minutes", "Seconds", "Milliseconds"] {
-        for takes in [&["timestamp"][..], &["timestamp", "string"], &["duration"]] {
-            let takes = takes.iter().map(|name| Type::named(name)).collect();
-            add(&format!("get{part}"), true, takes, Type::named("int"));
+        for parameters in [&["timestamp"][..], &["timestamp", "string"], &["duration"]] {
+            let parameters = parameters.iter().map(|name| Type::named(name)).collect();
+            add(&format!("get{part}"), true, parameters, Type::named("int"));
         }
     }
     for name in FORMATS.split_whitespace() {
         add(&format!("format.{name}"), false, Vec::new(), Type::named("kubernetes.NamedFormat"));
     }
     let error = ("Decision", "error", 0, "string");
-    for (of, name, texts, gives) in AUTHORIZER.into_iter().chain([error]) {
+    for (of, name, texts, result_type) in AUTHORIZER.into_iter().chain([error]) {
         let own = Type::Named(format!("kubernetes.authorization.{of}").into(), Vec::new());
-        let takes = Some(own).into_iter().chain((0..texts).map(|_| Type::named("string"))).collect();
-        add(name, true, takes, Type::named(gives));
+        let parameters = Some(own).into_iter().chain((0..texts).map(|_| Type::named("string"))).collect();
+        add(name, true, parameters, Type::named(result_type));
     }
     table
 });

@@ -1,4 +1,4 @@
-//! Types of values, and which of them fit each other.
+//! CEL types and their unification.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -7,39 +7,39 @@ use std::sync::Arc;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Type {
-    /// Anything; what it is shows when it is evaluated.
+    /// Any type. The actual type is known only at runtime.
     Dyn,
-    /// `int`, or with parameters `list(int)`.
+    /// A type such as `int`, or one with parameters such as `list(int)`.
     Named(Cow<'static, str>, Vec<Type>),
     Object(Arc<Object>),
-    /// Follows from what it is used with.
+    /// A type variable, which is inferred from its uses.
     Free(usize),
 }
 
-/// An object whose fields are all known.
+/// An object type with a fixed set of fields.
 #[derive(Debug, PartialEq)]
 pub struct Object {
     pub name: &'static str,
     pub fields: BTreeMap<String, Type>,
 }
 
-/// What matters of a type for the cost of working with it.
+/// The classes of types that cost estimation distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Text,
     Bytes,
-    /// A list of either.
+    /// A list of strings or bytes.
     Texts,
     List,
     Map,
     Object,
-    /// Numbers, times and the like, optional ones too.
+    /// Booleans, numbers, timestamps and durations, and optionals of them.
     Scalar,
-    /// Addresses, amounts and versions, which are compared in one step.
+    /// IP addresses, CIDRs, quantities and versions, which are compared at constant cost.
     Fixed,
-    /// Other optional values, and what only functions look into.
+    /// Other optionals and opaque types.
     Opaque,
-    /// It shows when it is evaluated.
+    /// The type is known only at runtime.
     Other,
 }
 
@@ -80,23 +80,23 @@ impl Type {
         Type::Object(Arc::new(Object { name, fields: fields.into_iter().collect() }))
     }
 
-    /// An object whose fields have types as [`Type::read`] takes them.
+    /// An object type whose field types are written in the syntax of [`Type::read`].
     pub fn plain(name: &'static str, fields: &[(&str, &'static str)]) -> Type {
         Type::object(name, fields.iter().map(|(name, kind)| ((*name).to_owned(), Type::read(kind))))
     }
 
-    /// From `map<string,list<int>>`. Single capital letters are free.
+    /// Parses a type such as `map<string,list<int>>`. A single capital letter is a type variable.
     pub fn read(text: &'static str) -> Type {
         let (name, parameters) = text.split_once('<').unwrap_or((text, ""));
         match name.as_bytes() {
             b"dyn" => return Type::Dyn,
-            [letter @ b'A'..=b'Z'] => return Type::Free(usize::from(letter - b'A')),
+            [character @ b'A'..=b'Z'] => return Type::Free(usize::from(character - b'A')),
             _ => {}
         }
         Type::with(name, list(parameters.strip_suffix('>').unwrap_or("")).map(Type::read).collect())
     }
 
-    /// The same with other free types than those of the signature.
+    /// Renumbers the type variables of a signature to start at `first`.
     pub fn moved(&self, first: usize) -> Type {
         match self {
             Type::Free(at) => Type::Free(first + at),
@@ -105,7 +105,7 @@ impl Type {
         }
     }
 
-    /// Whether it has fewer parts than `most`, which it counts down.
+    /// Whether the type has fewer than `most` nodes. It decrements `most` for each node.
     pub fn is_smaller(&self, most: &mut usize) -> bool {
         *most = most.saturating_sub(1);
         *most > 0
@@ -128,18 +128,18 @@ impl Type {
         !matches!(self, Type::Named(name, _) if plain.contains(&name.as_ref()))
     }
 
-    /// The type alone, as the compiler names what an expression gives.
+    /// The name of the type in errors about result types.
     pub fn name(&self) -> String {
         if *self == Type::named("null_type") { "null_type".to_owned() } else { self.to_string() }
     }
 }
 
-/// Parts between the commas that are in no brackets.
+/// Splits at the commas that are outside angle brackets.
 pub fn list(text: &'static str) -> impl Iterator<Item = &'static str> {
     let mut depth = 0;
-    text.split(move |letter| {
-        depth += i32::from(letter == '<') - i32::from(letter == '>');
-        letter == ',' && depth == 0
+    text.split(move |character| {
+        depth += i32::from(character == '<') - i32::from(character == '>');
+        character == ',' && depth == 0
     })
     .filter(|part| !part.is_empty())
 }
@@ -161,35 +161,35 @@ pub fn shown(types: &[Type]) -> String {
     types.iter().map(Type::to_string).collect::<Vec<String>>().join(", ")
 }
 
-/// What is known of free types.
+/// The types that were inferred for type variables.
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct Substitution {
     types: Vec<Option<Type>>,
-    /// What was known before, for signatures that do not fit after all.
-    before: Vec<(usize, Option<Type>)>,
+    /// An undo log, for overloads that turn out not to match.
+    undo_log: Vec<(usize, Option<Type>)>,
 }
 
-impl Known {
-    /// The first of `count` new free types.
+impl Substitution {
+    /// Allocates `count` type variables and returns the first.
     pub fn free(&mut self, count: usize) -> usize {
         let first = self.types.len();
         self.types.resize(first + count, None);
         first
     }
 
-    /// Whether all fit; if not, nothing is known better.
-    pub fn all_fit<'t>(&mut self, mut pairs: impl Iterator<Item = (&'t Type, Type)>) -> bool {
-        self.before.clear();
-        let fit = pairs.all(|(given, wanted)| self.fits(given, &wanted));
-        while let Some((at, known)) = self.before.pop().filter(|_| !fit) {
+    /// Unifies all pairs, or rolls back if one of them fails.
+    pub fn unify_all<'t>(&mut self, mut pairs: impl Iterator<Item = (&'t Type, Type)>) -> bool {
+        self.undo_log.clear();
+        let fit = pairs.all(|(given, wanted)| self.unify(given, &wanted));
+        while let Some((at, known)) = self.undo_log.pop().filter(|_| !fit) {
             self.types[at] = known;
         }
         fit
     }
 
     fn set(&mut self, free: usize, known: Type) {
-        let before = self.types[free].replace(known);
-        self.before.push((free, before));
+        let undo_log = self.types[free].replace(known);
+        self.undo_log.push((free, undo_log));
     }
 
     pub fn resolve(&self, found: &Type) -> Type {
@@ -202,14 +202,14 @@ impl Known {
         }
     }
 
-    /// Whether a value of one type may stand for the other; free types are known better afterwards.
-    pub fn fits(&mut self, given: &Type, wanted: &Type) -> bool {
+    /// Whether `given` is assignable to `wanted`. It binds type variables as needed.
+    pub fn unify(&mut self, given: &Type, wanted: &Type) -> bool {
         match (given, wanted) {
             (other, Type::Free(free)) | (Type::Free(free), other) => self.bind(*free, other),
             (Type::Dyn, _) | (_, Type::Dyn) => true,
             (Type::Object(a), Type::Object(b)) => a == b,
             (Type::Named(a, given), Type::Named(b, wanted)) if a == b => {
-                a == "type" || given.iter().zip(wanted).all(|(given, wanted)| self.fits(given, wanted))
+                a == "type" || given.iter().zip(wanted).all(|(given, wanted)| self.unify(given, wanted))
             }
             (Type::Named(null, _), other) | (other, Type::Named(null, _)) if null == "null_type" => other.is_nullable(),
             (other, Type::Named(null, _)) if null == "null_type" => other.is_nullable(),
@@ -228,11 +228,11 @@ impl Known {
             }
             return true;
         };
-        let fits = known == *other || self.fits(other, &known);
-        if fits && *other == Type::Dyn && !matches!(known, Type::Free(_)) {
+        let unify = known == *other || self.unify(other, &known);
+        if unify && *other == Type::Dyn && !matches!(known, Type::Free(_)) {
             self.set(free, Type::Dyn);
         }
-        fits
+        unify
     }
 }
 

@@ -1,4 +1,4 @@
-//! Values of expressions. Those of a document are views of it; nothing is copied to look at it.
+//! Runtime values. Values from a JSON document borrow from it instead of copying.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -25,7 +25,7 @@ pub enum Val<'a> {
     Bytes(Rc<[u8]>),
     Duration(SignedDuration),
     Time(Timestamp),
-    /// A list of a document, and what its schema says of it.
+    /// A JSON array with its schema.
     Array(&'a [Value], Option<&'a Rules>),
     Object(&'a Map<String, Value>, Option<&'a Rules>),
     List(Rc<Vec<Val<'a>>>),
@@ -37,14 +37,14 @@ pub enum Val<'a> {
     Ip(IpAddr),
     Network(IpAddr, u8),
     Version(Rc<semver::Version>),
-    /// A name's format, of those that Kubernetes has.
+    /// A named format of the Kubernetes format library.
     Format(&'static str),
-    /// What another part of the program answers for.
+    /// An object that is implemented in Rust.
     Host(Rc<dyn Host<'a> + 'a>),
 }
 
 impl<'a> Val<'a> {
-    /// A value of a document, as its schema types it.
+    /// Wraps a JSON value. The schema decides its CEL type.
     pub fn of(value: &'a Value, rules: Option<&'a Rules>) -> Val<'a> {
         let is = |name: &str| rules.is_some_and(|rules| rules.types == [name]);
         match value {
@@ -115,7 +115,7 @@ impl<'a> Val<'a> {
         if let Val::Int(int) = self { Some(*int) } else { None }
     }
 
-    /// How many items, entries, letters or bytes there are.
+    /// The number of elements, entries, code points or bytes.
     pub fn len(&self) -> Option<usize> {
         Some(match self {
             Val::Array(items, _) => items.len(),
@@ -163,7 +163,7 @@ impl<'a> Val<'a> {
         }
     }
 
-    /// The value under a key.
+    /// Looks up a map key.
     pub fn get(&self, key: &Val<'a>) -> Option<Val<'a>> {
         match self {
             Val::Map(entries) => entries.iter().find(|(name, _)| name.equals(key)).map(|(_, value)| value.clone()),
@@ -172,7 +172,7 @@ impl<'a> Val<'a> {
         }
     }
 
-    /// A field by its name in the document, or as expressions write it.
+    /// Looks up a field. With `is_escaped`, `name` may also be the escaped form that expressions use.
     pub fn field(&self, name: &str, is_escaped: bool) -> Option<Val<'a>> {
         match self {
             Val::Object(fields, rules) => {
@@ -217,7 +217,7 @@ impl<'a> Val<'a> {
         }
     }
 
-    /// `None` if there is no order between the two.
+    /// Returns `None` if the values are not comparable.
     pub fn compare(&self, other: &Val<'a>) -> Option<Ordering> {
         match (self, other) {
             (Val::Int(a), Val::Int(b)) => Some(a.cmp(b)),
@@ -253,17 +253,18 @@ impl<'a> Val<'a> {
             Val::Object(fields, _) => Value::Object((*fields).clone()),
             Val::List(items) => Value::Array(items.iter().map(Val::to_json).collect()),
             Val::Map(entries) => {
-                let entries = entries.iter().map(|(key, value)| (crate::functions::text::shown(key), value.to_json()));
+                let entries =
+                    entries.iter().map(|(key, value)| (crate::functions::strings::to_cel_string(key), value.to_json()));
                 Value::Object(entries.collect())
             }
             Val::Optional(Some(value)) => value.to_json(),
             Val::Null | Val::Optional(None) | Val::Host(_) => Value::Null,
-            _ => Value::String(crate::functions::text::shown(self)),
+            _ => Value::String(crate::functions::strings::to_cel_string(self)),
         }
     }
 }
 
-/// Sets are the same in any order, and so are lists with keys.
+/// Compares lists. Order is ignored for the list types `set` and `map`.
 fn same_items<'a>(a: &Val<'a>, b: &Val<'a>) -> bool {
     if a.len() != b.len() {
         return false;
@@ -277,7 +278,7 @@ fn same_items<'a>(a: &Val<'a>, b: &Val<'a>) -> bool {
     a.iter().zip(b.iter()).all(|(a, b)| a.equals(b))
 }
 
-/// Words of the language, which fields have in underscores.
+/// CEL's reserved words. A field with such a name is escaped as `__name__`.
 const RESERVED: [&str; 20] = [
     "true",
     "false",
@@ -301,7 +302,7 @@ const RESERVED: [&str; 20] = [
     "void",
 ];
 
-/// The name of a field that expressions write with escapes: `a__dash__b` is `a-b`.
+/// Decodes an escaped field name: `a__dash__b` becomes `a-b`.
 pub fn unescape(name: &str) -> Option<String> {
     if let Some(word) = name.strip_prefix("__").and_then(|name| name.strip_suffix("__"))
         && (RESERVED.contains(&word) || word == "while")

@@ -1,11 +1,12 @@
-//! `costs.tsv` has the factors by which kube-apiserver 1.34.3 finds rules too costly for a million items; `-`: accepted.
+//! `costs.tsv` records the factor by which kube-apiserver 1.34.3 finds each rule over budget for a million items. `-`
+//! means that the rule is accepted.
 
 use cel_rules::rule_faults;
 use schema::validate::Rules;
 use serde_json::json;
 
 #[test]
-fn estimates_are_those_of_the_original() {
+fn cost_estimates_match_upstream() {
     let text = json!({"type": "string", "maxLength": 50});
     for (expected, rule) in include_str!("costs.tsv").lines().map(|line| line.split_once('\t').unwrap()) {
         let item = json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}], "properties": {

@@ -1,14 +1,14 @@
-//! Expressions and their values, as Kubernetes gives them.
+//! Expressions evaluate to the same values as upstream.
 
 use cel_rules::{Budget, Failure, Program, Val};
 use serde_json::json;
 
-/// The value as JSON, or why there is none.
+/// The result as JSON, or the error.
 fn eval(source: &str) -> String {
     let object = json!({"name": "web-1", "ports": [80, 443], "labels": {"a": "b"}, "size": "1Gi", "half": 0.5});
     let program = match Program::new(source, &["self"]) {
         Ok(program) => program,
-        Err(why) => return format!("unreadable: {why}"),
+        Err(why) => return format!("compile error: {why}"),
     };
     match program.eval(&[("self", Val::of(&object, None))], &Budget::default()) {
         Ok(value) => value.to_json().to_string(),
@@ -46,7 +46,7 @@ fn operators() {
 }
 
 #[test]
-fn loops() {
+fn comprehensions() {
     check(&[
         ("self.ports.all(p, p > 79)", "true"),
         ("self.ports.exists(p, p == 443)", "true"),
@@ -66,7 +66,7 @@ fn loops() {
 }
 
 #[test]
-fn texts_and_lists() {
+fn strings_and_lists() {
     check(&[
         ("'tacocat'.indexOf('c', 3)", "4"),
         ("'a,b,c'.split(',', 2)", "[\"a\",\"b,c\"]"),
@@ -126,16 +126,16 @@ fn times_and_optionals() {
 }
 
 #[test]
-fn bad_expressions_are_told_where_they_are_bad() {
+fn compile_errors_show_line_and_column() {
     assert_eq!(
         eval("self.a &&\n foo(1)"),
-        "unreadable: ERROR: <input>:2:5: undeclared reference to 'foo' (in container '')\n |  foo(1)\n | ....^"
+        "compile error: ERROR: <input>:2:5: undeclared reference to 'foo' (in container '')\n |  foo(1)\n | ....^"
     );
-    assert!(eval("1 +").starts_with("unreadable: ERROR: <input>:1:"));
+    assert!(eval("1 +").starts_with("compile error: ERROR: <input>:1:"));
 }
 
 #[test]
-fn endless_work_ends() {
+fn evaluation_stops_at_the_cost_limit() {
     let many = "lists.range(1000).all(a, lists.range(1000).all(b, lists.range(1000).all(c, true)))";
     let program = Program::new(many, &[]).unwrap();
     assert_eq!(program.eval(&[("", Val::Null)], &Budget::default()).err(), Some(Failure::TooCostly));

@@ -1,9 +1,9 @@
-//! Expressions whose values have types that do not go together, and what the compiler says of them.
+//! The type checker reports the same errors as upstream.
 
 use cel_rules::unreadable;
 use serde_json::json;
 
-/// An expression, and its faults without the lines that show them; empty where there are none.
+/// Each expression with its errors, without the source excerpts. A valid expression has an empty string.
 const ROWS: &[(&str, &str)] = &[
     (
         "quantity(\"1\") == 1",
@@ -172,18 +172,18 @@ const ROWS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn types_are_told_as_kubernetes_tells_them() {
+fn type_errors_match_upstream() {
     let mut wrong = Vec::new();
     for (expression, expected) in ROWS {
         let policy = json!({"spec": {
             "variables": [{"name": "n", "expression": "1"}, {"name": "m", "expression": "['a']"}],
             "validations": [{"expression": expression}],
         }});
-        let told = unreadable(&policy, None).pop().map(|cause| cause.message).unwrap_or_default();
-        let told = told.strip_prefix(&format!("Invalid value: {expression:?}: ")).unwrap_or(&told);
-        let told: Vec<&str> = told.lines().filter(|line| !line.starts_with(" | ")).collect();
-        if told.join(" // ") != *expected {
-            wrong.push(format!("{expression}\n  expected {expected}\n  told     {}", told.join(" // ")));
+        let errors = unreadable(&policy, None).pop().map(|cause| cause.message).unwrap_or_default();
+        let errors = errors.strip_prefix(&format!("Invalid value: {expression:?}: ")).unwrap_or(&errors);
+        let errors: Vec<&str> = errors.lines().filter(|line| !line.starts_with(" | ")).collect();
+        if errors.join(" // ") != *expected {
+            wrong.push(format!("{expression}\n  expected {expected}\n  actual   {}", errors.join(" // ")));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

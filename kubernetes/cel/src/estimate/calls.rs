@@ -1,73 +1,73 @@
-//! The prices of functions, by the sizes of their arguments. The target of a call is its first argument.
+//! The estimated cost of each function, from the sizes of its arguments. The receiver counts as the first argument.
 
-use super::{NEW_LIST, Part, UNKNOWN};
+use super::{Estimate, NEW_LIST, UNKNOWN};
 use crate::types::Kind;
 
-/// What a call costs besides its arguments, and the size of its result.
-pub fn price(name: &str, arguments: &[Part<'_>]) -> (u64, u64) {
-    let at = |at: usize| arguments.get(at).copied().unwrap_or(Part::new(0, 0));
-    let (first, second, item) = (at(0).size, at(1).size, at(0).text_size().unwrap_or(0));
+/// The cost of a call without that of its arguments, and the size of its result.
+pub fn call_cost(name: &str, arguments: &[Estimate<'_>]) -> (u64, u64) {
+    let at = |at: usize| arguments.get(at).copied().unwrap_or(Estimate::new(0, 0));
+    let (first, second, item) = (at(0).size, at(1).size, at(0).element_size().unwrap_or(0));
     let (both, pairs) = (first.saturating_add(second), first.saturating_mul(second));
-    // What is not typed may be a text.
-    let are_texts = arguments.iter().all(|argument| matches!(argument.kind, Kind::Text | Kind::Bytes | Kind::Other));
+    // A `dyn` argument may be a string.
+    let are_strings = arguments.iter().all(|argument| matches!(argument.kind, Kind::Text | Kind::Bytes | Kind::Other));
     let cost = match name {
         "_&&_" | "_||_" => 0,
         "_==_" if at(0).kind == Kind::Fixed && at(1).kind == Kind::Fixed => 1,
-        "_==_" | "_!=_" => reading(first.min(second)),
-        "_<_" | "_<=_" | "_>_" | "_>=_" if are_texts => reading(first.min(second)),
-        "_+_" if are_texts => return (reading(both), both),
+        "_==_" | "_!=_" => traversal_cost(first.min(second)),
+        "_<_" | "_<=_" | "_>_" | "_>=_" if are_strings => traversal_cost(first.min(second)),
+        "_+_" if are_strings => return (traversal_cost(both), both),
         "@in" if at(1).kind.is_list() => second,
         "sets.contains" | "sets.intersects" => pairs.saturating_add(1),
         "sets.equivalent" => pairs.saturating_mul(2).saturating_add(1),
-        "contains" => reading(first).saturating_mul(reading(second)),
-        "startsWith" | "endsWith" => reading(second),
-        "matches" => searching(first, second),
-        "find" | "findAll" => return (searching(first, second), first),
+        "contains" => traversal_cost(first).saturating_mul(traversal_cost(second)),
+        "startsWith" | "endsWith" => traversal_cost(second),
+        "matches" => regex_cost(first, second),
+        "find" | "findAll" => return (regex_cost(first, second), first),
         "isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf" if at(0).kind.is_list() => {
-            first.saturating_mul(1 + reading(item))
+            first.saturating_mul(1 + traversal_cost(item))
         }
         "ip" if at(0).kind == Kind::Fixed => 1,
         "indexOf" | "lastIndexOf" | "format" | "cidr" | "ip" | "isCIDR" | "isIP" | "quantity" | "isQuantity"
-        | "semver" | "isSemver" => reading(first),
+        | "semver" | "isSemver" => traversal_cost(first),
         "ip.isCanonical" => first.div_ceil(5),
         "lowerAscii" | "upperAscii" | "substring" | "trim" | "url" | "jsonpatch.escapeKey" => {
-            return (reading(first), first);
+            return (traversal_cost(first), first);
         }
-        "bytes" if at(0).kind != Kind::Bytes => return (reading(first), first.saturating_mul(4)),
-        "string" if matches!(at(0).kind, Kind::Bytes | Kind::Other) => return (reading(first).max(1), first),
-        "strings.quote" => return (reading(first), first.saturating_mul(2).saturating_add(2)),
+        "bytes" if at(0).kind != Kind::Bytes => return (traversal_cost(first), first.saturating_mul(4)),
+        "string" if matches!(at(0).kind, Kind::Bytes | Kind::Other) => return (traversal_cost(first).max(1), first),
+        "strings.quote" => return (traversal_cost(first), first.saturating_mul(2).saturating_add(2)),
         "split" => return (first.div_ceil(5), at(2).literal.unwrap_or(first)),
-        "replace" => return (first.div_ceil(5), replaced(first, at(1).literal.unwrap_or(0), at(2).size)),
+        "replace" => return (first.div_ceil(5), replaced_size(first, at(1).literal.unwrap_or(0), at(2).size)),
         "join" => {
             let joined = first.saturating_mul(item).saturating_add(second.saturating_mul(first.saturating_sub(1)));
-            return (reading(joined), joined);
+            return (traversal_cost(joined), joined);
         }
         "containsIP" | "containsCIDR" => {
-            let parsing = if at(1).kind == Kind::Fixed { 0 } else { reading(second) };
+            let parsing = if at(1).kind == Kind::Fixed { 0 } else { traversal_cost(second) };
             parsing + if name == "containsIP" { 4 } else { 7 }
         }
-        "validate" => reading(second).saturating_mul(32),
-        "lists.range" => return listing(at(0).literal.unwrap_or(UNKNOWN), 1),
-        "slice" => return listing(at(2).literal.unwrap_or(first).wrapping_sub(at(1).literal.unwrap_or(0)), 1),
-        "reverse" => return listing(first, 1),
-        "flatten" => return listing(first, arguments.get(1).map_or(1, |depth| depth.literal.unwrap_or(UNKNOWN))),
-        "distinct" => return sorting(first, false),
-        "sort" => return sorting(first, at(0).kind == Kind::Texts),
+        "validate" => traversal_cost(second).saturating_mul(32),
+        "lists.range" => return new_list_cost(at(0).literal.unwrap_or(UNKNOWN), 1),
+        "slice" => return new_list_cost(at(2).literal.unwrap_or(first).wrapping_sub(at(1).literal.unwrap_or(0)), 1),
+        "reverse" => return new_list_cost(first, 1),
+        "flatten" => return new_list_cost(first, arguments.get(1).map_or(1, |depth| depth.literal.unwrap_or(UNKNOWN))),
+        "distinct" => return sort_cost(first, false),
+        "sort" => return sort_cost(first, at(0).kind == Kind::Texts),
         _ => 1,
     };
     (cost, UNKNOWN)
 }
 
-fn reading(bytes: u64) -> u64 {
+fn traversal_cost(bytes: u64) -> u64 {
     bytes.div_ceil(10)
 }
 
-fn searching(bytes: u64, pattern: u64) -> u64 {
-    reading(bytes.saturating_add(1)).saturating_mul(pattern.div_ceil(4))
+fn regex_cost(bytes: u64, pattern: u64) -> u64 {
+    traversal_cost(bytes.saturating_add(1)).saturating_mul(pattern.div_ceil(4))
 }
 
-/// The length of a text in which each piece of at least `old` letters becomes one of `new`.
-fn replaced(text: u64, old: u64, new: u64) -> u64 {
+/// The maximum length of a string after each match of at least `old` characters is replaced by `new` characters.
+fn replaced_size(text: u64, old: u64, new: u64) -> u64 {
     match old {
         0 => text.saturating_add(1).saturating_mul(new).saturating_add(text),
         _ if new <= old => text,
@@ -75,13 +75,13 @@ fn replaced(text: u64, old: u64, new: u64) -> u64 {
     }
 }
 
-/// A new list, each of whose items costs `each`.
-fn listing(items: u64, each: u64) -> (u64, u64) {
+/// The cost and size of a new list whose elements cost `each`.
+fn new_list_cost(items: u64, each: u64) -> (u64, u64) {
     (items.saturating_mul(each).saturating_add(NEW_LIST + 1), items)
 }
 
-/// Each item is compared with each, and the result counts as that large.
-pub fn sorting(items: u64, are_texts: bool) -> (u64, u64) {
-    let (cost, pairs) = listing(items.saturating_mul(items), 2);
-    (cost.saturating_add(if are_texts { reading(pairs) } else { 0 }), pairs)
+/// Assumes that every pair of elements is compared. As upstream, the number of pairs is also the result's size.
+pub fn sort_cost(items: u64, are_strings: bool) -> (u64, u64) {
+    let (cost, pairs) = new_list_cost(items.saturating_mul(items), 2);
+    (cost.saturating_add(if are_strings { traversal_cost(pairs) } else { 0 }), pairs)
 }

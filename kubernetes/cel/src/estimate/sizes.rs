@@ -1,24 +1,24 @@
-//! How large the values of a schema can be: by its limits, or else by what fits into a request.
+//! The maximum size of a schema's values: its declared limits, or else what fits into a request.
 
 use std::sync::LazyLock;
 
 use schema::validate::Rules;
 use serde_json::json;
 
-use super::Place;
+use super::Origin;
 use crate::value::unescape;
 
 const REQUEST_BYTES: u64 = 3 << 20;
-/// Without quotes or brackets.
+/// The request size without the enclosing quotes or brackets.
 const CONTENT_BYTES: u64 = REQUEST_BYTES - 2;
 
-/// What every resource has, whether its schema says so or not.
+/// The fields that every resource has, whether or not its schema declares them.
 static RESOURCE: LazyLock<Rules> = LazyLock::new(|| {
     let text = json!({"type": "string"});
     let metadata = json!({"type": "object", "properties": {"name": text, "generateName": text}});
     Rules::new(&json!({"properties": {"kind": text, "apiVersion": text, "metadata": metadata}}))
 });
-/// Keys of maps count as empty.
+/// Map keys are estimated as empty.
 static KEY: LazyLock<Rules> = LazyLock::new(Rules::default);
 
 pub fn field<'a>(schema: &'a Rules, name: &str) -> Option<&'a Rules> {
@@ -31,40 +31,40 @@ pub fn key(schema: &Rules) -> Option<&Rules> {
     schema.additional.as_ref().map(|_| &*KEY)
 }
 
-pub fn at(place: Place<'_>) -> Option<u64> {
-    if let Place::At(schema) = place { Some(largest(schema)) } else { None }
+pub fn at(origin: Origin<'_>) -> Option<u64> {
+    if let Origin::At(schema) = origin { Some(max_size(schema)) } else { None }
 }
 
-/// Of a list's items, or of a map's values.
+/// The schema of a list's items or a map's values.
 pub fn entry(schema: &Rules) -> Option<&Rules> {
     schema.items.as_deref().or(schema.additional.as_deref())
 }
 
-/// Bytes of a text, entries of a list or a map; 0 for all else.
-pub fn largest(schema: &Rules) -> u64 {
+/// The maximum bytes of a string or entries of a list or map. It is 0 for other types.
+pub fn max_size(schema: &Rules) -> u64 {
     match (schema.types.last().copied(), schema.format.as_str(), entry(schema)) {
-        (Some("array"), _, Some(item)) => schema.max_items.unwrap_or_else(|| CONTENT_BYTES / (shortest(item) + 1)),
+        (Some("array"), _, Some(item)) => schema.max_items.unwrap_or_else(|| CONTENT_BYTES / (min_json_size(item) + 1)),
         (Some("object"), _, Some(value)) => {
-            schema.max_properties.unwrap_or_else(|| CONTENT_BYTES / (shortest(value) + 6))
+            schema.max_properties.unwrap_or_else(|| CONTENT_BYTES / (min_json_size(value) + 6))
         }
         (Some("string"), "byte", _) => schema.max_length.unwrap_or(CONTENT_BYTES),
         (Some("string"), "date", _) => 12,
         (Some("string"), "date-time" | "duration", _) => 32,
         (Some("string"), ..) => {
             let listed = || schema.allowed.iter().filter_map(|text| Some(text.as_str()?.len() as u64)).max();
-            schema.max_length.map(|letters| letters.saturating_mul(4)).or_else(listed).unwrap_or(CONTENT_BYTES)
+            schema.max_length.map(|characters| characters.saturating_mul(4)).or_else(listed).unwrap_or(CONTENT_BYTES)
         }
         _ => 0,
     }
 }
 
-/// How many values of this schema a request can hold.
-pub fn most_in_request(schema: &Rules) -> u64 {
-    REQUEST_BYTES / (shortest(schema) + 1)
+/// How many values of this schema fit into a request.
+pub fn max_cardinality(schema: &Rules) -> u64 {
+    REQUEST_BYTES / (min_json_size(schema) + 1)
 }
 
-/// Bytes of the shortest value in JSON.
-fn shortest(schema: &Rules) -> u64 {
+/// The minimum size of a value in JSON, in bytes.
+fn min_json_size(schema: &Rules) -> u64 {
     match (schema.types.first().copied(), schema.format.as_str()) {
         (Some("integer" | "number"), _) => 1,
         (Some("boolean"), _) => 4,
@@ -77,7 +77,7 @@ fn shortest(schema: &Rules) -> u64 {
                 .into_iter()
                 .filter_map(|name| schema.properties.get_key_value(name))
                 .filter(|(_, field)| field.default.is_none());
-            2 + needed.map(|(name, field)| name.len() as u64 + 4 + shortest(field)).sum::<u64>()
+            2 + needed.map(|(name, field)| name.len() as u64 + 4 + min_json_size(field)).sum::<u64>()
         }
     }
 }

@@ -1,12 +1,12 @@
-//! Functions of lists, and of lists as sets.
+//! The list and set libraries.
 
 use std::cmp::Ordering;
 
 use crate::eval::{Failure, Result};
 use crate::value::Val;
 
-/// Both lists. A list with keys gets what it has from the second one, and a set each item once.
-pub fn joined<'a>(a: &Val<'a>, b: &Val<'a>) -> Val<'a> {
+/// Concatenates two lists. List type `map` merges by key, with `b` taking precedence, and list type `set` is a union.
+pub fn concatenate<'a>(a: &Val<'a>, b: &Val<'a>) -> Val<'a> {
     let mut items = a.items().unwrap_or_default().into_owned();
     let others = b.items().unwrap_or_default();
     let rules = if let Val::Array(_, rules) = a { *rules } else { None };

@@ -1,4 +1,4 @@
-//! Quantities, versions and the formats of names.
+//! The quantity, semver and format libraries.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -18,8 +18,8 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         }
         ("isSemver", [Val::Text(text), rest @ ..]) => Ok(Val::Bool(version(text, rest).is_some())),
         ("semver", [Val::Text(text), rest @ ..]) => {
-            let wrong = || Failure::new(format!("Invalid Semantic Version: {text:?}"));
-            version(text, rest).map(|version| Val::Version(Rc::new(version))).ok_or_else(wrong)
+            let invalid = || Failure::new(format!("Invalid Semantic Version: {text:?}"));
+            version(text, rest).map(|version| Val::Version(Rc::new(version))).ok_or_else(invalid)
         }
         (_, [Val::Quantity(quantity), rest @ ..]) => return of_quantity(name, *quantity, rest),
         (_, [Val::Version(version), rest @ ..]) => return of_version(name, version, rest),
@@ -28,11 +28,11 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         )),
         (_, []) => Ok(Val::Format(FORMATS.into_iter().find(|known| name.strip_prefix("format.") == Some(*known))?)),
         ("validate", [Val::Format(format), Val::Text(text)]) => {
-            let faults = faults(format, text);
-            Ok(if faults.is_empty() {
+            let format_errors = format_errors(format, text);
+            Ok(if format_errors.is_empty() {
                 Val::Optional(None)
             } else {
-                Val::some(Val::list(faults.into_iter().map(Val::text).collect()))
+                Val::some(Val::list(format_errors.into_iter().map(Val::text).collect()))
             })
         }
         _ => return None,
@@ -56,8 +56,8 @@ const FORMATS: [&str; 13] = [
     "datetime",
 ];
 
-fn faults(format: &str, text: &str) -> Vec<String> {
-    // A name's start may end with a dash.
+fn format_errors(format: &str, text: &str) -> Vec<String> {
+    // A name prefix may end with a dash.
     let start = || text.strip_suffix('-').map_or_else(|| text.to_owned(), |text| format!("{text}a"));
     let of = |name: &str, what: &str| {
         let fits = TextFormat::named(name).is_none_or(|format| format.fits(text));
@@ -111,7 +111,7 @@ fn of_quantity<'a>(name: &str, quantity: Quantity, rest: &[Val<'a>]) -> Option<R
     })
 }
 
-/// With `true` behind it, `v1.2` is taken for `1.2.0`.
+/// Parses a version. If the `normalize` argument is true, `v1.2` is read as `1.2.0`.
 fn version(text: &str, rest: &[Val<'_>]) -> Option<Version> {
     if !matches!(rest, [Val::Bool(true)]) {
         return Version::parse(text).ok();

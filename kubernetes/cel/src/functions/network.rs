@@ -1,4 +1,4 @@
-//! Addresses and networks.
+//! The IP address and CIDR libraries.
 
 use std::net::IpAddr;
 
@@ -19,10 +19,10 @@ fn address(text: &str) -> std::result::Result<IpAddr, Failure> {
 }
 
 fn network(text: &str) -> std::result::Result<(IpAddr, u8), Failure> {
-    let wrong = || Failure::new(format!("network address parse error during conversion from string: {text:?}"));
-    let (start, digits) = text.split_once('/').ok_or_else(wrong)?;
-    let (start, length): (_, u8) = (address(start)?, digits.parse().map_err(|_| wrong())?);
-    if length > width(start) || length.to_string() != digits { Err(wrong()) } else { Ok((start, length)) }
+    let invalid = || Failure::new(format!("network address parse error during conversion from string: {text:?}"));
+    let (start, digits) = text.split_once('/').ok_or_else(invalid)?;
+    let (start, length): (_, u8) = (address(start)?, digits.parse().map_err(|_| invalid())?);
+    if length > width(start) || length.to_string() != digits { Err(invalid()) } else { Ok((start, length)) }
 }
 
 fn width(address: IpAddr) -> u8 {

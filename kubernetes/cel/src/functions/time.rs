@@ -1,4 +1,4 @@
-//! Times and durations.
+//! Timestamp and duration functions.
 
 use std::sync::LazyLock;
 
@@ -9,7 +9,7 @@ use regex::Regex;
 use crate::eval::{Failure, Result};
 use crate::value::Val;
 
-/// RFC 3339 and nothing more, where the library takes much of ISO 8601.
+/// Parses strict RFC 3339. On its own, jiff also accepts much of ISO 8601.
 fn parse(text: &str) -> Option<Timestamp> {
     static FORM: LazyLock<Regex> = LazyLock::new(|| {
         let form = r"^[0-9-]{10}T[0-9]{2}:[0-9]{2}:[0-5][0-9]([.,][0-9]+)?(Z|[+-]([01][0-9]|2[0-4]):[0-9]{2})$";
@@ -18,12 +18,12 @@ fn parse(text: &str) -> Option<Timestamp> {
     text.parse().ok().filter(|_| FORM.is_match(text))
 }
 
-fn unreadable(kind: &str) -> Failure {
+fn conversion_error(kind: &str) -> Failure {
     Failure::new(format!("type conversion error from 'string' to 'google.protobuf.{kind}'"))
 }
 
-/// In seconds, as the language has it: `5400s`.
-pub fn shown(duration: SignedDuration) -> String {
+/// Formats a duration in seconds, as CEL does: `5400s`.
+pub fn to_cel_string(duration: SignedDuration) -> String {
     let text = format!("{}.{:09}", duration.as_secs().unsigned_abs(), duration.subsec_nanos().unsigned_abs());
     let sign = if duration.is_negative() { "-" } else { "" };
     format!("{sign}{}s", text.trim_end_matches('0').trim_end_matches('.'))
@@ -51,9 +51,11 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         ("duration", [Val::Duration(_)]) | ("timestamp", [Val::Time(_)]) => Some(Ok(args[0].clone())),
         ("duration", [Val::Text(text)]) => {
             let duration = schema::time::parse_duration(text).map(SignedDuration::from_nanos);
-            Some(duration.map(Val::Duration).ok_or_else(|| unreadable("Duration")))
+            Some(duration.map(Val::Duration).ok_or_else(|| conversion_error("Duration")))
         }
-        ("timestamp", [Val::Text(text)]) => Some(parse(text).map(Val::Time).ok_or_else(|| unreadable("Timestamp"))),
+        ("timestamp", [Val::Text(text)]) => {
+            Some(parse(text).map(Val::Time).ok_or_else(|| conversion_error("Timestamp")))
+        }
         ("timestamp", [Val::Int(seconds)]) => {
             Some(Timestamp::from_second(*seconds).map(Val::Time).map_err(|_| Failure::new("timestamp overflow")))
         }

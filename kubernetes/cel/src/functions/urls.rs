@@ -1,4 +1,4 @@
-//! Parts of URLs.
+//! The URL library.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         ("isURL", [Val::Text(text)]) => Ok(Val::Bool(check(text).is_ok())),
         ("url", [Val::Text(text)]) => match Url::read(text) {
             Ok(_) => Ok(Val::Url(Rc::from(&**text))),
-            Err(why) => Err(Failure::new(format!("URL parse error during conversion from string: {why}"))),
+            Err(reason) => Err(Failure::new(format!("URL parse error during conversion from string: {reason}"))),
         },
         (_, [Val::Url(text)]) => Ok(part(name, &Url::read(text).ok()?)?),
         _ => return None,

@@ -1,10 +1,10 @@
-//! An expression of a policy, what it may name, and how its failure is told.
+//! Compiles and evaluates one expression of a policy.
 
-use std::fmt;
 use std::sync::LazyLock;
 
 use serde_json::Value;
 
+use crate::error::ExpressionError;
 use crate::eval::{Budget, Failure, Variables};
 use crate::program::Program;
 use crate::types::Type;
@@ -68,12 +68,12 @@ static OBJECTS: LazyLock<[Type; 2]> = LazyLock::new(|| {
     [object("kubernetes.AdmissionRequest", &request), object("kubernetes.Namespace", &namespace)]
 });
 
-/// What an expression may name.
+/// The variables that are declared for an expression.
 #[derive(Clone, Debug, Default)]
-pub struct Names {
+pub struct Environment {
     pub has_params: bool,
     pub lacks_authorizer: bool,
-    /// The policy's variables so far; `None` if it has none at all.
+    /// The policy variables that were declared so far. `None` leaves `variables` itself undeclared.
     pub variables: Option<Vec<(String, Type)>>,
     /// The types of `object` and `params`, for type checking; `dyn` otherwise.
     pub object: Option<Type>,
@@ -83,99 +83,89 @@ pub struct Names {
 #[derive(Debug)]
 pub struct Expression {
     text: String,
-    program: Result<Program, String>,
+    program: Result<Program, ExpressionError>,
 }
 
-/// Why an expression has no value.
-#[derive(Debug)]
-pub enum Fault {
-    /// In the compiler's words.
-    Unreadable(String),
-    Failed(String),
-    /// Nothing more is evaluated.
+/// Why a policy expression could not be evaluated.
+#[derive(Debug, thiserror::Error)]
+pub enum EvalError {
+    #[error("compilation error: {0}")]
+    Compile(ExpressionError),
+    #[error("expression '{expression}' resulted in error: {cause}")]
+    Failed { expression: String, cause: Failure },
+    /// The cost budget is exhausted, so no further expressions are evaluated.
+    #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
     OutOfBudget,
 }
 
-impl fmt::Display for Fault {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Fault::Unreadable(why) => write!(out, "compilation error: {why}"),
-            Fault::Failed(why) => out.write_str(why),
-            Fault::OutOfBudget => out.write_str(
-                "validation failed due to running out of cost budget, no further validation rules will be run",
-            ),
-        }
-    }
-}
-
-impl Names {
-    /// For conditions, which know no variables.
-    pub fn of_conditions(owner: &Value) -> Names {
-        Names { has_params: owner.get("paramKind").is_some(), ..Names::default() }
+impl Environment {
+    /// The environment of match conditions, which cannot use `variables`.
+    pub fn for_conditions(owner: &Value) -> Environment {
+        Environment { has_params: owner.get("paramKind").is_some(), ..Environment::default() }
     }
 
-    /// For everything else of a policy's spec, before its first variable.
-    pub fn of_policy(spec: &Value) -> Names {
+    /// The environment of a policy's other expressions, before any variable is declared.
+    pub fn for_policy(spec: &Value) -> Environment {
         let is_composed = !list(spec, "variables").is_empty() || spec.get("mutations").is_some();
-        Names { variables: is_composed.then(Vec::new), ..Names::of_conditions(spec) }
+        Environment { variables: is_composed.then(Vec::new), ..Environment::for_conditions(spec) }
     }
 
-    /// A variable, for all expressions after it.
+    /// Declares a policy variable for the expressions that follow it.
     pub fn add(&mut self, variable: String, value: Option<&Program>) {
-        let gives = value.and_then(|program| program.gives.clone());
-        self.variables.get_or_insert_default().push((variable, gives.unwrap_or(Type::Dyn)));
+        let result_type = value.and_then(|program| program.result_type.clone());
+        self.variables.get_or_insert_default().push((variable, result_type.unwrap_or(Type::Dyn)));
     }
 
-    /// Reads a text. `types`: what it may give, anything if there are none.
-    pub fn read(&self, text: &str, types: &[&str]) -> Result<Program, String> {
+    /// Compiles an expression. `types` lists the allowed result types; an empty list allows any.
+    pub fn compile(&self, text: &str, types: &[&str]) -> Result<Program, ExpressionError> {
         let [request, namespace] = OBJECTS.clone();
         let [object, params] = [&self.object, &self.params].map(|known| known.clone().unwrap_or(Type::Dyn));
-        let mut names = vec![
+        let mut declarations = vec![
             ("object", object.clone()),
             ("oldObject", object),
             ("request", request),
             ("namespaceObject", namespace),
         ];
-        names.extend(self.has_params.then_some(("params", params)));
+        declarations.extend(self.has_params.then_some(("params", params)));
         let authorizer = ("authorizer", Type::named("kubernetes.authorization.Authorizer"));
-        names.extend((!self.lacks_authorizer).then_some(authorizer));
+        declarations.extend((!self.lacks_authorizer).then_some(authorizer));
         let variables =
             self.variables.iter().map(|all| ("variables", Type::object("kubernetes.variables", all.clone())));
-        names.extend(variables);
-        let program = Program::typed(text, &names).map_err(|why| format!("compilation failed: {why}"))?;
-        if types.is_empty() { Ok(program) } else { program.gives(types) }
+        declarations.extend(variables);
+        let program = Program::compile_typed(text, &declarations)?;
+        if types.is_empty() { Ok(program) } else { program.require_type(types) }
     }
 }
 
 impl Expression {
-    pub fn read(owner: &Value, field: &str, names: &Names, types: &[&str]) -> Expression {
+    pub fn compile(owner: &Value, field: &str, environment: &Environment, types: &[&str]) -> Expression {
         let text = text(owner, field);
-        Expression { program: names.read(&text, types), text }
+        Expression { program: environment.compile(&text, types), text }
     }
 
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    pub fn program(&self) -> Result<&Program, &str> {
-        self.program.as_ref().map_err(String::as_str)
+    pub fn program(&self) -> Result<&Program, &ExpressionError> {
+        self.program.as_ref()
     }
 
     pub fn misnamed(&self) -> Option<String> {
         self.program.as_ref().ok()?.misnamed()
     }
 
-    pub fn eval<'a>(&'a self, scope: &dyn Variables<'a>, budget: &Budget) -> Result<Val<'a>, Fault> {
-        let program = self.program.as_ref().map_err(|why| Fault::Unreadable(why.clone()))?;
+    pub fn eval<'a>(&'a self, scope: &dyn Variables<'a>, budget: &Budget) -> Result<Val<'a>, EvalError> {
+        let program = self.program.as_ref().map_err(|reason| EvalError::Compile(reason.clone()))?;
         match program.eval(scope, budget) {
-            Err(Failure::TooCostly) if budget.is_spent() => Err(Fault::OutOfBudget),
-            Err(failure) => Err(Fault::Failed(format!("expression '{}' resulted in error: {failure}", self.text))),
+            Err(Failure::TooCostly) if budget.is_spent() => Err(EvalError::OutOfBudget),
+            Err(cause) => Err(EvalError::Failed { expression: self.text.clone(), cause }),
             Ok(value) => Ok(value),
         }
     }
 }
 
-/// Whether a mutation is a JSON patch, where its expression is, and what that gives.
+/// Whether a mutation is a JSON patch, the object that holds its expression, and the required result type.
 pub fn mutation(row: &Value) -> (bool, &Value, &'static [&'static str]) {
     let is_patch = row.get("patchType").and_then(Value::as_str) == Some("JSONPatch");
     let (field, types): (&str, &'static [&'static str]) =

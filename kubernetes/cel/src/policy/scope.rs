@@ -1,4 +1,4 @@
-//! What the names in a policy's expressions stand for.
+//! Binds the variables of policy expressions to their values.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -13,13 +13,17 @@ use crate::value::Val;
 #[derive(Clone)]
 pub struct Scope<'a> {
     input: Input<'a>,
-    variables: Composed<'a>,
+    variables: LazyVariables<'a>,
 }
 
 impl<'a> Scope<'a> {
     pub fn new(input: Input<'a>, variables: &'a [(String, Expression)], budget: &Rc<Budget>) -> Scope<'a> {
-        let composed =
-            Composed { variables, input: input.clone(), budget: Rc::clone(budget), given: Rc::new(RefCell::default()) };
+        let composed = LazyVariables {
+            variables,
+            input: input.clone(),
+            budget: Rc::clone(budget),
+            cache: Rc::new(RefCell::default()),
+        };
         Scope { input, variables: composed }
     }
 }
@@ -40,43 +44,45 @@ impl<'a> Variables<'a> for Scope<'a> {
     }
 }
 
-/// `variables.NAME`: evaluated when it is asked for, and once.
+/// The `variables` object. Each variable is evaluated lazily and at most once.
 #[derive(Clone)]
-struct Composed<'a> {
+struct LazyVariables<'a> {
     variables: &'a [(String, Expression)],
     input: Input<'a>,
     budget: Rc<Budget>,
-    /// By the variable's place.
-    given: Rc<RefCell<HashMap<usize, Result<'a>>>>,
+    /// Cached results, by variable index.
+    cache: Rc<RefCell<HashMap<usize, Result<'a>>>>,
 }
 
-impl fmt::Debug for Composed<'_> {
+impl fmt::Debug for LazyVariables<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_list().entries(self.variables.iter().map(|(name, _)| name)).finish()
     }
 }
 
-impl<'a> Host<'a> for Composed<'a> {
+impl<'a> Host<'a> for LazyVariables<'a> {
     fn type_name(&self) -> &'static str {
         "kubernetes.variables"
     }
 
     fn field(&self, name: &str) -> Option<Result<'a>> {
         let variables: &'a [(String, Expression)] = self.variables;
-        let place = variables.iter().position(|(known, _)| known == name)?;
-        if let Some(value) = self.given.borrow().get(&place) {
+        let index = variables.iter().position(|(known, _)| known == name)?;
+        if let Some(value) = self.cache.borrow().get(&index) {
             return Some(value.clone());
         }
-        // A variable names only those before it, so this comes to an end.
+        // The recursion terminates because a variable can only reference earlier ones.
         let scope = Scope { input: self.input.clone(), variables: self.clone() };
-        let value = match variables[place].1.program() {
+        let value = match variables[index].1.program() {
             Ok(program) => program.eval(&scope, &self.budget).map_err(|failure| match failure {
-                Failure::Error(why) => Failure::new(format!("composited variable \"{name}\" fails to evaluate: {why}")),
+                Failure::Error(reason) => {
+                    Failure::new(format!("composited variable \"{name}\" fails to evaluate: {reason}"))
+                }
                 failure => failure,
             }),
-            Err(why) => Err(Failure::new(format!("composited variable \"{name}\" fails to compile: {why}"))),
+            Err(reason) => Err(Failure::new(format!("composited variable \"{name}\" fails to compile: {reason}"))),
         };
-        self.given.borrow_mut().insert(place, value.clone());
+        self.cache.borrow_mut().insert(index, value.clone());
         Some(value)
     }
 

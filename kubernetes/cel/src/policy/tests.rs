@@ -32,7 +32,7 @@ fn judge(policy: &Policy, object: &Value, user: &str) -> Verdict {
 }
 
 #[test]
-fn requests_are_denied_in_the_policys_words() {
+fn denials_carry_the_policys_message_and_reason() {
     let object = json!({"metadata": {"name": "b"}, "spec": {"replicas": 7}});
     let verdict = judge(&policy(), &object, "ann");
     let denial =
@@ -49,7 +49,7 @@ fn requests_are_denied_in_the_policys_words() {
 }
 
 #[test]
-fn what_fails_is_denied_unless_the_policy_ignores_it() {
+fn evaluation_errors_deny_unless_the_failure_policy_is_ignore() {
     let object = json!({"metadata": {"name": "a"}, "spec": {}});
     let verdict = judge(&policy(), &object, "ann");
     assert_eq!(
@@ -62,7 +62,7 @@ fn what_fails_is_denied_unless_the_policy_ignores_it() {
 }
 
 #[test]
-fn policies_say_what_to_change() {
+fn mutations_yield_patches_and_apply_configurations() {
     let policy = Policy::new(&json!({"spec": {"mutations": [
         {"patchType": "JSONPatch", "jsonPatch": {"expression": "[JSONPatch{op: 'add', path: '/metadata/labels/' + jsonpatch.escapeKey('a/b'), value: 'x'}]"}},
         {"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{spec: Object.spec{replicas: object.spec.replicas + 1}}"}},
@@ -79,7 +79,7 @@ fn policies_say_what_to_change() {
 }
 
 #[test]
-fn expressions_that_cannot_be_read_are_told_by_their_place() {
+fn compile_errors_are_reported_with_their_field_path() {
     let policy = json!({"spec": {
         "matchConditions": [{"name": "a", "expression": "params.x == 1"}, {"name": "b", "expression": "'yes'"}],
         "variables": [{"name": "one", "expression": "1"}, {"name": "two", "expression": "variables.three"}],
@@ -88,9 +88,9 @@ fn expressions_that_cannot_be_read_are_told_by_their_place() {
             {"expression": "request.user == 'ann'"},
         ],
     }});
-    let told: Vec<String> = unreadable(&policy, None).iter().map(ToString::to_string).collect();
+    let errors: Vec<String> = unreadable(&policy, None).iter().map(ToString::to_string).collect();
     assert_eq!(
-        told,
+        errors,
         [
             "spec.matchConditions[0].expression: Invalid value: \"params.x == 1\": compilation failed: ERROR: <input>:1:1: \
              undeclared reference to 'params' (in container '')\n | params.x == 1\n | ^",
@@ -104,11 +104,11 @@ fn expressions_that_cannot_be_read_are_told_by_their_place() {
              <input>:1:8: undefined field 'user'\n | request.user == 'ann'\n | .......^",
         ]
     );
-    assert!(unreadable(&policy, Some(&policy)).iter().all(|fault| !fault.field.contains("matchConditions")));
+    assert!(unreadable(&policy, Some(&policy)).iter().all(|error| !error.field.contains("matchConditions")));
 }
 
 #[test]
-fn types_of_a_built_object_follow_its_fields() {
+fn constructor_type_names_must_match_their_field_path() {
     let misnamed = |expression: &str| {
         let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
         let policy = Policy::new(&json!({"spec": {"mutations": [mutation]}}));

@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::expression::{Names, list, text};
+use super::expression::{Environment, list, text};
+use crate::error::ExpressionError;
 use crate::types::Type;
 
 /// The field and the warning for each validation expression that does not compile for one of the `objects`.
@@ -10,12 +11,13 @@ use crate::types::Type;
 /// `objects`: the matched kinds, each with its name for messages. `params`: the type of the parameter kind, if known.
 pub fn type_warnings(spec: &Value, objects: &[(String, Type)], params: Option<&Type>) -> Vec<(String, String)> {
     let scope = |object: &Type| {
-        let mut names = Names { object: Some(object.clone()), params: params.cloned(), ..Names::of_policy(spec) };
+        let mut environment =
+            Environment { object: Some(object.clone()), params: params.cloned(), ..Environment::for_policy(spec) };
         for variable in list(spec, "variables") {
-            let value = names.read(&text(variable, "expression"), &[]);
-            names.add(text(variable, "name"), value.as_ref().ok());
+            let value = environment.compile(&text(variable, "expression"), &[]);
+            environment.add(text(variable, "name"), value.as_ref().ok());
         }
-        names
+        environment
     };
     let scopes: Vec<_> = objects.iter().map(|(kind, object)| (kind, scope(object))).collect();
     let mut warnings = Vec::new();
@@ -25,13 +27,14 @@ pub fn type_warnings(spec: &Value, objects: &[(String, Type)], params: Option<&T
             if source.is_empty() {
                 continue;
             }
-            let faults = scopes.iter().filter_map(|(kind, names)| {
-                let why = names.read(&source, &[]).err()?;
-                Some(format!("{kind}: {}\n", why.trim_start_matches("compilation failed: ")))
+            let errors = scopes.iter().filter_map(|(kind, environment)| {
+                // Any result type is allowed here, so only compilation can fail.
+                let Err(ExpressionError::Compile(error)) = environment.compile(&source, &[]) else { return None };
+                Some(format!("{kind}: {error}\n"))
             });
-            let faults: Vec<String> = faults.collect();
-            if !faults.is_empty() {
-                warnings.push((format!("spec.validations[{at}].{field}"), faults.join("\n")));
+            let errors: Vec<String> = errors.collect();
+            if !errors.is_empty() {
+                warnings.push((format!("spec.validations[{at}].{field}"), errors.join("\n")));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What is no expression is refused quickly, whatever it is.
+//! Malformed and oversized expressions are rejected without a panic or a stack overflow.
 
 use cel_rules::{Budget, Program};
 use proptest::prelude::*;
@@ -15,18 +15,22 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn any_text_has_an_answer(letters in r#"[ab.c()\[\]{}'"?:!&|=<>+*/%0-9r\\ -]{0,80}"#, text in any::<String>()) {
+    fn arbitrary_text_does_not_panic(
+        letters in r#"[ab.c()\[\]{}'"?:!&|=<>+*/%0-9r\\ -]{0,80}"#, text in any::<String>(),
+    ) {
         let _ = (read(&letters), read(&text));
     }
 
     #[test]
-    fn so_has_any_row_of_words(words in proptest::collection::vec("a|b|[.]c|[.]all|[(]|[)]|x|,|[?]|:|==|in|[+]|'x'|1|[\\[]|[\\]]| ", 0..30)) {
+    fn arbitrary_token_sequences_do_not_panic(
+        words in proptest::collection::vec("a|b|[.]c|[.]all|[(]|[)]|x|,|[?]|:|==|in|[+]|'x'|1|[\\[]|[\\]]| ", 0..30),
+    ) {
         let _ = read(&words.concat());
     }
 }
 
 #[test]
-fn depth_has_an_end() {
+fn depth_and_length_are_limited() {
     for (begin, again, end) in [
         ("", "(", "a"),
         ("a", ".b", ""),
@@ -42,11 +46,11 @@ fn depth_has_an_end() {
     ] {
         for times in [200, 240, 2_000, 20_000] {
             let text = format!("{begin}{}{end}", again.repeat(times));
-            let answer = read(&text);
-            assert!(times <= 240 || answer.is_err(), "{again} {times} times");
+            let result = read(&text);
+            assert!(times <= 240 || result.is_err(), "{again} {times} times");
         }
     }
-    // Logical operators are put side by side, as many as there are.
+    // Chains of logical operators do not count towards the depth limit.
     assert_eq!(read(&format!("true{}", " && true".repeat(10_000))), Ok(()));
     let error = read(&"a".repeat(100_001)).unwrap_err();
     assert_eq!(error, "ERROR: <input>:-1:0: expression code point size exceeds limit: size: 100001, limit 100000");

@@ -1,4 +1,4 @@
-//! Functions of texts, with regular expressions.
+//! The string and regular expression libraries.
 
 use std::borrow::Cow;
 
@@ -8,11 +8,11 @@ use schema::validate::quote;
 use crate::eval::{Failure, Result};
 use crate::value::Val;
 
-/// After the point of a formatted number.
+/// The maximum precision of a formatting clause.
 const DIGITS_MAX: usize = 1000;
 
-/// A value as text, as `string()` has it.
-pub fn shown(value: &Val<'_>) -> String {
+/// Converts a value as `string()` does.
+pub fn to_cel_string(value: &Val<'_>) -> String {
     match value {
         Val::Null => "null".to_owned(),
         Val::Bool(flag) => flag.to_string(),
@@ -28,7 +28,7 @@ pub fn shown(value: &Val<'_>) -> String {
         }
         Val::Text(text) => text.clone().into_owned(),
         Val::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Val::Duration(duration) => super::time::shown(*duration),
+        Val::Duration(duration) => super::time::to_cel_string(*duration),
         Val::Time(time) => time.to_string(),
         Val::Type(name) | Val::Format(name) => (*name).to_owned(),
         Val::Quantity(quantity) => quantity.to_string(),
@@ -47,20 +47,20 @@ pub fn shown(value: &Val<'_>) -> String {
             entries.sort_unstable();
             format!("{{{}}}", entries.join(", "))
         }
-        Val::Optional(value) => value.as_ref().map_or("optional.none()".to_owned(), |value| shown(value)),
+        Val::Optional(value) => value.as_ref().map_or("optional.none()".to_owned(), |value| to_cel_string(value)),
         Val::Host(host) => host.type_name().to_owned(),
     }
 }
 
-/// Within a list or a map, values are shown as they are written in an expression.
+/// Formats an element of a list or map as a CEL literal.
 fn as_item(value: &Val<'_>) -> String {
     match value {
         Val::Double(double) if double.is_finite() => format!("{double:.6}"),
-        Val::Text(_) | Val::Double(_) => quote(&shown(value)),
-        Val::Bytes(_) => format!("b{}", quote(&shown(value))),
-        Val::Duration(_) => format!("duration({})", quote(&shown(value))),
-        Val::Time(_) => format!("timestamp({})", quote(&shown(value))),
-        _ => shown(value),
+        Val::Text(_) | Val::Double(_) => quote(&to_cel_string(value)),
+        Val::Bytes(_) => format!("b{}", quote(&to_cel_string(value))),
+        Val::Duration(_) => format!("duration({})", quote(&to_cel_string(value))),
+        Val::Time(_) => format!("timestamp({})", quote(&to_cel_string(value))),
+        _ => to_cel_string(value),
     }
 }
 
@@ -68,24 +68,26 @@ fn regex(pattern: &str) -> std::result::Result<Regex, Failure> {
     schema::pattern::compile(pattern).map_err(Failure::new)
 }
 
-/// The position of a letter: texts are counted in letters, not in bytes.
+/// The byte offset of a character. CEL indexes strings by code point.
 fn position(text: &str, at: i64) -> std::result::Result<usize, Failure> {
     let place =
         usize::try_from(at).ok().and_then(|at| text.char_indices().map(|(at, _)| at).chain([text.len()]).nth(at));
     place.ok_or_else(|| Failure::new(format!("index out of range: {at}")))
 }
 
-fn letters<'a>(text: &str) -> Result<'a> {
+fn characters<'a>(text: &str) -> Result<'a> {
     Ok(Val::Int(i64::try_from(text.chars().count()).unwrap_or(i64::MAX)))
 }
 
 pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
     if name == "strings.quote" {
-        let letters = args.first()?.as_text()?.chars().map(|letter| match letter {
-            '\x07'..='\r' | '"' | '\\' => format!("\\{}", "abtnvfr".chars().nth(letter as usize - 7).unwrap_or(letter)),
-            _ => letter.to_string(),
+        let characters = args.first()?.as_text()?.chars().map(|character| match character {
+            '\x07'..='\r' | '"' | '\\' => {
+                format!("\\{}", "abtnvfr".chars().nth(character as usize - 7).unwrap_or(character))
+            }
+            _ => character.to_string(),
         });
-        return Some(Ok(Val::text(format!("\"{}\"", letters.collect::<String>()))));
+        return Some(Ok(Val::text(format!("\"{}\"", characters.collect::<String>()))));
     }
     if let ("join", [list @ (Val::Array(..) | Val::List(_)), rest @ ..]) = (name, args) {
         let between = rest.first().and_then(Val::as_text).unwrap_or("");
@@ -102,9 +104,9 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         ("matches", _) => regex(other?).map(|regex| Val::Bool(regex.is_match(text))),
         ("find", _) => regex(other?).map(|regex| Val::text(regex.find(text).map_or("", |found| found.as_str()))),
         ("findAll", _) => regex(other?).map(|regex| {
-            let most =
-                args.get(2).and_then(Val::as_int).and_then(|most| usize::try_from(most).ok()).unwrap_or(usize::MAX);
-            Val::list(regex.find_iter(text).take(most).map(|found| Val::text(found.as_str())).collect())
+            let limit =
+                args.get(2).and_then(Val::as_int).and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+            Val::list(regex.find_iter(text).take(limit).map(|found| Val::text(found.as_str())).collect())
         }),
         ("lowerAscii", [_]) => Ok(Val::text(text.to_ascii_lowercase())),
         ("upperAscii", [_]) => Ok(Val::text(text.to_ascii_uppercase())),
@@ -123,7 +125,9 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
                 _ => Ok(0),
             };
             let wanted = other?;
-            from.and_then(|from| text[from..].find(wanted).map_or(Ok(Val::Int(-1)), |at| letters(&text[..from + at])))
+            from.and_then(|from| {
+                text[from..].find(wanted).map_or(Ok(Val::Int(-1)), |at| characters(&text[..from + at]))
+            })
         }
         ("lastIndexOf", [_, _, rest @ ..]) => {
             let wanted = other?;
@@ -133,13 +137,13 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
             };
             until.and_then(|until| {
                 let part = text.get(..until).unwrap_or(text);
-                part.rfind(wanted).map_or(Ok(Val::Int(-1)), |at| letters(&text[..at]))
+                part.rfind(wanted).map_or(Ok(Val::Int(-1)), |at| characters(&text[..at]))
             })
         }
         ("replace", [_, _, new, rest @ ..]) => {
             let (old, new) = (other?, new.as_text()?);
-            let most = rest.first().and_then(Val::as_int).and_then(|most| usize::try_from(most).ok());
-            Ok(Val::text(most.map_or_else(|| text.replace(old, new), |most| text.replacen(old, new, most))))
+            let limit = rest.first().and_then(Val::as_int).and_then(|limit| usize::try_from(limit).ok());
+            Ok(Val::text(limit.map_or_else(|| text.replace(old, new), |limit| text.replacen(old, new, limit))))
         }
         ("split", [_, _, rest @ ..]) => Ok(split(text, other?, rest.first().and_then(Val::as_int).unwrap_or(-1))),
         ("substring", [_, Val::Int(from), rest @ ..]) => {
@@ -159,30 +163,30 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
     Some(result)
 }
 
-fn split<'a>(text: &str, by: &str, most: i64) -> Val<'a> {
-    let letters = || text.chars().map(String::from).collect::<Vec<String>>();
-    let parts: Vec<String> = match usize::try_from(most) {
+fn split<'a>(text: &str, by: &str, limit: i64) -> Val<'a> {
+    let characters = || text.chars().map(String::from).collect::<Vec<String>>();
+    let parts: Vec<String> = match usize::try_from(limit) {
         Ok(0) => Vec::new(),
-        Ok(most) if by.is_empty() => {
-            let mut letters = letters();
-            let rest = letters.split_off(letters.len().min(most - 1));
-            letters.extend((!rest.is_empty()).then(|| rest.concat()));
-            letters
+        Ok(limit) if by.is_empty() => {
+            let mut characters = characters();
+            let rest = characters.split_off(characters.len().min(limit - 1));
+            characters.extend((!rest.is_empty()).then(|| rest.concat()));
+            characters
         }
-        Ok(most) => text.splitn(most, by).map(str::to_owned).collect(),
-        Err(_) if by.is_empty() => letters(),
+        Ok(limit) => text.splitn(limit, by).map(str::to_owned).collect(),
+        Err(_) if by.is_empty() => characters(),
         Err(_) => text.split(by).map(str::to_owned).collect(),
     };
     Val::list(parts.into_iter().map(Val::text).collect())
 }
 
-/// `%s`, `%d`, `%f`, `%e`, `%b`, `%x`, `%X` and `%o`, with digits behind the dot.
+/// Implements `format` with the clauses `%s`, `%d`, `%f`, `%e`, `%b`, `%x`, `%X` and `%o`, and an optional precision.
 fn format(text: &str, values: &[Val<'_>]) -> std::result::Result<String, Failure> {
-    let mut made = String::with_capacity(text.len());
+    let mut output = String::with_capacity(text.len());
     let mut values = values.iter();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('%') {
-        made.push_str(before);
+        output.push_str(before);
         let kind_at = after.find(|c: char| c != '.' && !c.is_ascii_digit());
         let (options, kind) = kind_at.map_or((after, ""), |at| after.split_at(at));
         let Some(kind_letter) = kind.chars().next() else {
@@ -190,7 +194,7 @@ fn format(text: &str, values: &[Val<'_>]) -> std::result::Result<String, Failure
         };
         rest = &kind[kind_letter.len_utf8()..];
         if kind_letter == '%' {
-            made.push('%');
+            output.push('%');
             continue;
         }
         let digits: usize = options.strip_prefix('.').and_then(|digits| digits.parse().ok()).unwrap_or(6);
@@ -199,13 +203,13 @@ fn format(text: &str, values: &[Val<'_>]) -> std::result::Result<String, Failure
         }
         let value = values.next().ok_or_else(|| Failure::new("index out of range"))?;
         let part: Cow<'_, str> = match (kind_letter, value) {
-            ('s', value) => shown(value).into(),
+            ('s', value) => to_cel_string(value).into(),
             ('d', Val::Int(int)) => int.to_string().into(),
             ('d', Val::Uint(int)) => int.to_string().into(),
             ('f' | 'e', Val::Double(double)) if !double.is_finite() => double.to_string().replace("inf", "∞").into(),
-            ('f', Val::Double(double)) => grouped(&format!("{double:.digits$}")).into(),
-            ('f', Val::Int(int)) => grouped(&format!("{:.digits$}", *int as f64)).into(),
-            ('e', Val::Double(double)) => with_power(*double).into(),
+            ('f', Val::Double(double)) => group_thousands(&format!("{double:.digits$}")).into(),
+            ('f', Val::Int(int)) => group_thousands(&format!("{:.digits$}", *int as f64)).into(),
+            ('e', Val::Double(double)) => format_scientific(*double).into(),
             ('b', Val::Int(int)) if *int < 0 => format!("-{:b}", int.unsigned_abs()).into(),
             ('b', Val::Int(int)) => format!("{int:b}").into(),
             ('b', Val::Uint(int)) => format!("{int:b}").into(),
@@ -218,46 +222,47 @@ fn format(text: &str, values: &[Val<'_>]) -> std::result::Result<String, Failure
                     Val::Uint(int) => format!("{int:x}"),
                     Val::Text(text) => text.bytes().map(|byte| format!("{byte:02x}")).collect(),
                     Val::Bytes(bytes) => bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
-                    _ => return Err(wrong(kind_letter, value)),
+                    _ => return Err(invalid(kind_letter, value)),
                 };
                 if kind_letter == 'X' { hex.to_uppercase().into() } else { hex.into() }
             }
-            ('d' | 'f' | 'e' | 'b' | 'o', value) => return Err(wrong(kind_letter, value)),
+            ('d' | 'f' | 'e' | 'b' | 'o', value) => return Err(invalid(kind_letter, value)),
             (other, _) => {
                 return Err(Failure::new(format!(
                     "could not parse formatting clause: unrecognized formatting clause \"{other}\""
                 )));
             }
         };
-        made.push_str(&part);
+        output.push_str(&part);
     }
-    made.push_str(rest);
-    if values.next().is_some() { Err(Failure::new("too many arguments supplied to string.format")) } else { Ok(made) }
+    output.push_str(rest);
+    if values.next().is_some() { Err(Failure::new("too many arguments supplied to string.format")) } else { Ok(output) }
 }
 
-fn wrong(kind: char, value: &Val<'_>) -> Failure {
+fn invalid(kind: char, value: &Val<'_>) -> Failure {
     Failure::new(format!("error during formatting: clause %{kind} cannot be used on {}", value.type_name()))
 }
 
-/// The number and the exponent of `1.5e3`.
+/// Splits `1.5e3` into mantissa and exponent.
 fn scientific(text: &str) -> (String, i32) {
     let (number, power) = text.split_once('e').unwrap_or((text, "0"));
     (number.to_owned(), power.parse().unwrap_or(0))
 }
 
-/// `1,234.5` of `1234.5`: numbers are formatted for American readers.
-fn grouped(number: &str) -> String {
+/// Adds thousands separators as in the en-US locale: `1234.5` becomes `1,234.5`.
+fn group_thousands(number: &str) -> String {
     let (mut text, sign) = (number.to_owned(), usize::from(number.starts_with('-')));
     let point = number.find('.').unwrap_or(number.len());
     (sign + 1..point).rev().skip(2).step_by(3).for_each(|at| text.insert(at, ','));
     text
 }
 
-/// `1.500000×10⁰³`
-fn with_power(value: f64) -> String {
+/// Formats a number like `1.500000×10⁰³`.
+fn format_scientific(value: f64) -> String {
     let (number, power) = scientific(&format!("{value:.6e}"));
-    let raised =
-        |letter: char| letter.to_digit(10).and_then(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(digit as usize)).unwrap_or('⁻');
+    let raised = |character: char| {
+        character.to_digit(10).and_then(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(digit as usize)).unwrap_or('⁻')
+    };
     let digits = format!("{}{:02}", if power < 0 { "-" } else { "" }, power.abs());
     format!("{number}×10{}", digits.chars().map(raised).collect::<String>())
 }

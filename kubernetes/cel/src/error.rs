@@ -1,0 +1,34 @@
+//! Compile errors. Their messages match upstream's, because clients see them in validation errors.
+
+/// The maximum length of an expression in code points, as upstream.
+pub const CODE_POINTS_MAX: usize = 100_000;
+/// The maximum nesting depth, which keeps recursive traversals from overflowing the stack.
+pub const DEPTH_MAX: usize = 250;
+
+pub const UNEXPECTED_END: &str = "Syntax error: mismatched input '<EOF>' expecting {'[', '{', '(', '.', '-', '!', \
+    'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum CompileError {
+    #[error("ERROR: <input>:1:0: {UNEXPECTED_END}")]
+    Empty,
+    #[error("ERROR: <input>:-1:0: expression code point size exceeds limit: size: {size}, limit {CODE_POINTS_MAX}")]
+    TooLong { size: usize },
+    #[error("ERROR: <input>:-1:0: expression recursion limit exceeded: {DEPTH_MAX}")]
+    TooDeep,
+    /// The parser's errors, each with its position and source line.
+    #[error("{}", .0.join("\n"))]
+    Syntax(Vec<String>),
+    /// The type checker's errors, in the same format.
+    #[error("{}", .0.join("\n"))]
+    Check(Vec<String>),
+}
+
+/// An expression is unusable for the field that holds it.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ExpressionError {
+    #[error("compilation failed: {0}")]
+    Compile(#[from] CompileError),
+    #[error("must evaluate to {expected} but got {found}")]
+    ResultType { expected: String, found: String },
+}
