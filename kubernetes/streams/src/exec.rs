@@ -1,4 +1,4 @@
-//! Exec and attach from a client that speaks WebSocket channels to a kubelet that speaks SPDY.
+//! Translates exec and attach between a WebSocket client and a kubelet that speaks SPDY.
 
 use std::collections::HashMap;
 
@@ -24,23 +24,23 @@ use crate::{
     websocket::{self, Socket},
 };
 
-/// The channels' protocol of newer clients.
+/// The WebSocket subprotocol of newer clients.
 pub const PROTOCOL: &str = "v5.channel.k8s.io";
-/// What is spoken to the other side.
-const INNER: &str = "v4.channel.k8s.io";
+/// The stream protocol that is used with the backend.
+const BACKEND_PROTOCOL: &str = "v4.channel.k8s.io";
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
-/// Its message names a channel that ends.
+/// A message on this channel half-closes the channel that its payload names.
 const CLOSE: u8 = 255;
-/// kubectl gives up after a minute without a pong, and a slow reader's pongs wait behind all buffered output. So one is
-/// put in after this many bytes.
-const PONG_AFTER: usize = 64 << 10;
+/// kubectl times out after a minute without a pong, and a slow reader's pongs queue behind all buffered output. An
+/// unsolicited pong is therefore inserted after this many bytes.
+const PONG_INTERVAL_BYTES: usize = 64 << 10;
 
-/// The client gets its WebSocket at once; what fails later is said in its error channel.
+/// Accepts the WebSocket immediately. Later failures are reported on its error channel.
 pub fn translate<C>(
     request: Request<Body>,
     client: OnUpgrade,
@@ -51,10 +51,10 @@ where
     C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let (parts, _) = request.into_parts();
-    let answer = websocket::accept(&parts, PROTOCOL)?;
-    let inner = spdy_request(&parts, &[INNER.to_owned()])?;
+    let response = websocket::accept(&parts, PROTOCOL)?;
+    let inner = spdy_request(&parts, &[BACKEND_PROTOCOL.to_owned()])?;
     tokio::spawn(async move {
-        let talk = async {
+        let session = async {
             let mut socket = websocket::socket(client).await?;
             if let Err(error) = run(&mut socket, inner, connection, streams).await {
                 let message = format!("Internal error occurred: {error}");
@@ -67,18 +67,18 @@ where
             }
             websocket::close(socket).await
         };
-        if let Err(error) = talk.await {
+        if let Err(error) = session.await {
             debug!(%error, "exec ended");
         }
     });
-    Ok(answer)
+    Ok(response)
 }
 
 async fn run<C>(socket: &mut Socket, request: Request<Body>, connection: C, streams: Streams) -> Result<(), BoxError>
 where
     C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    // An empty message says that the connection stands.
+    // An empty message tells the client that the connection is established.
     let lowest = if streams.stdout {
         STDOUT
     } else if streams.stderr && !streams.tty {
@@ -91,12 +91,12 @@ where
     let mut response = send(request, connection).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let text = response.into_body().collect().await?.to_bytes();
-        return Err(format!("unable to upgrade connection: {}", reason(&text)).into());
+        return Err(format!("unable to upgrade connection: {}", error_message(&text)).into());
     }
     let server = TokioIo::new(hyper::upgrade::on(&mut response).await?);
     let mut server = Framed::new(server, Codec::new()?);
 
-    // The other side waits until all are open.
+    // The backend waits until all requested streams are open.
     let wanted = [
         (true, "error", ERROR),
         (streams.stdin, "stdin", STDIN),
@@ -112,7 +112,7 @@ where
     pump(socket, &mut server, channels).await
 }
 
-/// Ends when the other side has ended all that it says, or either is gone.
+/// Copies messages until the backend has closed all its output streams or either side disconnects.
 async fn pump<S>(socket: &mut Socket, server: &mut Framed<S, Codec>, channels: HashMap<u32, u8>) -> Result<(), BoxError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -121,10 +121,10 @@ where
     let (mut to_client, mut from_client) = socket.split();
     let (mut to_server, mut from_server) = server.split();
     let (pings, mut pinged) = mpsc::channel(1);
-    // The directions do not wait for each other: a command may take no input until its output has been read.
+    // The two directions run independently, because a command may not read input until its output is consumed.
     let up = async {
-        // A command may end before it has read all that it is told. What it has said counts nevertheless.
-        let mut listens = true;
+        // A command may exit before it has read all its input. Its output must still be delivered.
+        let mut is_server_writable = true;
         loop {
             let frame = tokio::select! {
                 Some(id) = pinged.recv() => Frame::Ping(id),
@@ -143,7 +143,7 @@ where
                     Frame::Data { stream, data: if end { Bytes::new() } else { Bytes::copy_from_slice(data) }, end }
                 }
             };
-            listens = listens && to_server.send(frame).await.is_ok();
+            is_server_writable = is_server_writable && to_server.send(frame).await.is_ok();
         }
     };
     let down = async {
@@ -161,7 +161,7 @@ where
                     if !data.is_empty() {
                         has_status |= *number == ERROR;
                         since_pong += data.len();
-                        if since_pong >= PONG_AFTER {
+                        if since_pong >= PONG_INTERVAL_BYTES {
                             since_pong = 0;
                             to_client.send(Message::Pong(Bytes::new())).await?;
                         }
@@ -193,8 +193,8 @@ fn channel(number: u8, data: &[u8]) -> Message {
     Message::Binary(message.freeze())
 }
 
-/// A refusal's own words: those of its `Status`, if it is one.
-fn reason(text: &[u8]) -> String {
+/// The message of an error response: `Status.message` if the body is a `Status`, otherwise the body.
+fn error_message(text: &[u8]) -> String {
     let status = serde_json::from_slice::<serde_json::Value>(text).ok();
     let message = status.as_ref().and_then(|status| status["message"].as_str());
     message.map_or_else(|| String::from_utf8_lossy(text).trim().to_owned(), str::to_owned)

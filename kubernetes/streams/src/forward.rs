@@ -1,4 +1,4 @@
-//! One request, sent on over a connection of its own.
+//! Proxies one request over a dedicated connection.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request::Parts};
@@ -13,12 +13,12 @@ use crate::{Streams, exec, relay::relay, tunnel, websocket};
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-/// Headers that are about one connection only.
-const HOP: [&str; 7] =
+/// Hop-by-hop headers, which a proxy must not forward.
+const HOP_BY_HOP_HEADERS: [&str; 7] =
     ["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
 
-/// Sends the request over `connection` and answers with what comes back; an upgraded connection lives on until either
-/// side ends it. The request's address must be the other side's already. `streams` says that this is an exec or attach.
+/// Sends the request over `connection` and returns the response. An upgraded connection is relayed until either side
+/// closes it. The request's URI must already be the backend's. `streams` is set for exec and attach.
 pub async fn forward<C>(
     mut request: Request<Body>,
     connection: C,
@@ -32,19 +32,19 @@ where
         request.headers_mut().insert(header::HOST, HeaderValue::from_str(&host)?);
     }
     let Some(client) = upgrade_of(&mut request) else {
-        HOP.iter().for_each(|name| drop(request.headers_mut().remove(*name)));
+        HOP_BY_HOP_HEADERS.iter().for_each(|name| drop(request.headers_mut().remove(*name)));
         let mut response = send(request, connection).await?;
-        HOP.iter().for_each(|name| drop(response.headers_mut().remove(*name)));
+        HOP_BY_HOP_HEADERS.iter().for_each(|name| drop(response.headers_mut().remove(*name)));
         return Ok(response.map(|body| body.map_err(BoxError::from).boxed_unsync()));
     };
 
-    if websocket::is_asked(request.headers()) {
+    if websocket::is_requested(request.headers()) {
         if let Some(streams) = streams
             && websocket::offers(request.headers(), exec::PROTOCOL)
         {
             return exec::translate(request, client, connection, streams);
         }
-        if tunnel::is_asked(request.headers()) {
+        if tunnel::is_requested(request.headers()) {
             return tunnel::open(request, client, connection).await;
         }
     }
@@ -78,12 +78,12 @@ where
     Ok(sender.send_request(request).await?)
 }
 
-/// The client's connection, once it is upgraded; `None` if the request asks for no upgrade.
+/// The client's pending upgrade, or `None` if this is not an upgrade request.
 fn upgrade_of(request: &mut Request<Body>) -> Option<OnUpgrade> {
     request.headers().contains_key(header::UPGRADE).then(|| hyper::upgrade::on(request))
 }
 
-/// The request that asks the other side for SPDY, for one that asked for something else.
+/// Builds the SPDY upgrade request for the backend from the client's WebSocket request.
 pub fn spdy_request(parts: &Parts, protocols: &[String]) -> Result<Request<Body>, BoxError> {
     let mut headers: HeaderMap = parts.headers.clone();
     for name in [header::SEC_WEBSOCKET_KEY, header::SEC_WEBSOCKET_PROTOCOL, header::SEC_WEBSOCKET_VERSION] {
@@ -101,7 +101,7 @@ pub fn spdy_request(parts: &Parts, protocols: &[String]) -> Result<Request<Body>
     Ok(request)
 }
 
-/// Which of the protocols inside of SPDY is spoken.
+/// The header that negotiates the stream protocol on top of SPDY.
 pub const PROTOCOL_VERSION: &str = "x-stream-protocol-version";
 
 pub fn empty() -> Body {

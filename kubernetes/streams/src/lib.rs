@@ -1,8 +1,7 @@
-//! Connections that outlive their HTTP request: exec, attach, port-forward, and whatever else is proxied to a node, a
-//! pod or a service.
+//! Proxying and streaming connections: exec, attach, port-forward, and other requests to a node, pod or service.
 //!
-//! Clients upgrade to SPDY/3.1 (older kubectl) or to WebSocket (newer ones); kubelets and container runtimes know
-//! SPDY. [`forward`] passes on what both sides speak, and translates the rest.
+//! Clients upgrade to SPDY/3.1 (older kubectl) or WebSocket (newer kubectl), while kubelets and container runtimes
+//! speak SPDY. [`forward`] relays protocols that both sides support and translates the others.
 
 mod exec;
 mod forward;
@@ -14,7 +13,7 @@ mod websocket;
 
 pub use forward::{Body, BoxError, forward};
 pub use messages::{Framing, as_messages};
-pub use websocket::{is_asked as wants_websocket, protocols as websocket_protocols};
+pub use websocket::{is_requested as wants_websocket, protocols as websocket_protocols};
 
 /// The streams of an exec or attach request.
 #[derive(Clone, Copy, Debug, Default)]

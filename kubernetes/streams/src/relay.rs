@@ -1,8 +1,8 @@
 //! Copies an upgraded connection in both directions without losing the end of the server's output.
 //!
-//! TCP resets a connection that receives data after it was closed, and drops what was still waiting to be sent. Clients
-//! ping every few seconds, also while they read slowly. So a connection to a client is closed only after the client is
-//! done, and pings are not passed to a server that may have closed already.
+//! TCP resets a connection that receives data after it was closed, and discards unsent data. Clients ping every few
+//! seconds, even while they read slowly. The client connection is therefore closed only after the client has finished,
+//! and pings are not forwarded to a server that may have closed already.
 
 use std::{io, time::Duration};
 
@@ -12,9 +12,9 @@ use tokio::{
     time::timeout,
 };
 
-/// After the server's end, a client that has been silent for this long is disconnected.
+/// After the server has closed, a client is disconnected once it has been idle for this long.
 pub const LINGER: Duration = Duration::from_secs(30);
-/// A server that has sent nothing for this long has nothing waiting either.
+/// A server that has sent nothing for this long is assumed to have no buffered output.
 const DRAINED: Duration = Duration::from_secs(1);
 const BUFFER: usize = 32 << 10;
 
@@ -55,7 +55,7 @@ async fn up(
     mut server: impl AsyncWrite + Unpin,
     mut output: watch::Receiver<Output>,
 ) -> io::Result<()> {
-    let (mut buffer, mut waiting, mut listens) = (vec![0; BUFFER], Vec::new(), true);
+    let (mut buffer, mut waiting, mut is_server_writable) = (vec![0; BUFFER], Vec::new(), true);
     loop {
         let state = *output.borrow_and_update();
         let mut held = state == Output::Flowing;
@@ -73,8 +73,9 @@ async fn up(
             () = tokio::time::sleep(LINGER), if state == Output::Ended => return Ok(()),
         }
         if !held && !waiting.is_empty() {
-            // A command may end before it has read its input. Its output is delivered nevertheless.
-            listens = listens && server.write_all(&waiting).await.is_ok() && server.flush().await.is_ok();
+            // A command may exit before it has read its input. Its output must still be delivered.
+            is_server_writable =
+                is_server_writable && server.write_all(&waiting).await.is_ok() && server.flush().await.is_ok();
             waiting.clear();
         }
     }

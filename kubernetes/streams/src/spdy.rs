@@ -1,4 +1,4 @@
-//! SPDY/3.1 frames, as much of them as Kubernetes' streams use.
+//! The subset of SPDY/3.1 framing that Kubernetes streams use.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
@@ -6,12 +6,12 @@ use tokio_util::codec::{Decoder, Encoder};
 
 use crate::BoxError;
 
-/// What both sides have in their compressor's window at the start: the protocol's own.
+/// The zlib dictionary that SPDY defines for header compression.
 const DICTIONARY: &[u8] = include_bytes!("spdy-dictionary.bin");
 
-/// Bytes of a frame, of unpacked headers.
-const LONGEST_FRAME: usize = 1 << 24;
-const LONGEST_HEADERS: usize = 1 << 20;
+/// Size limits for a frame and for a decompressed header block.
+const FRAME_BYTES_MAX: usize = 1 << 24;
+const HEADER_BYTES_MAX: usize = 1 << 20;
 
 const SYN_STREAM: u16 = 1;
 const SYN_REPLY: u16 = 2;
@@ -33,7 +33,7 @@ pub enum Frame {
         stream: u32,
         headers: Headers,
     },
-    /// `end`: the sender has nothing more to say on this stream.
+    /// `end` is the FIN flag: the sender half-closes the stream.
     Data {
         stream: u32,
         data: Bytes,
@@ -44,60 +44,60 @@ pub enum Frame {
     },
     Ping(u32),
     GoAway,
-    /// Settings, windows, priorities: without meaning here.
+    /// Frames that are ignored, such as SETTINGS, WINDOW_UPDATE and HEADERS.
     Other,
 }
 
 pub struct Codec {
-    pack: Compress,
-    unpack: Decompress,
+    compress: Compress,
+    decompress: Decompress,
 }
 
 impl Codec {
     pub fn new() -> Result<Self, BoxError> {
-        let mut pack = Compress::new(Compression::default(), true);
-        pack.set_dictionary(DICTIONARY)?;
-        Ok(Self { pack, unpack: Decompress::new(true) })
+        let mut compress = Compress::new(Compression::default(), true);
+        compress.set_dictionary(DICTIONARY)?;
+        Ok(Self { compress, decompress: Decompress::new(true) })
     }
 
-    fn pack(&mut self, headers: &Headers) -> Result<Vec<u8>, BoxError> {
+    fn compress(&mut self, headers: &Headers) -> Result<Vec<u8>, BoxError> {
         let mut plain = Vec::new();
         plain.put_u32(u32::try_from(headers.len())?);
         for text in headers.iter().flat_map(|(name, value)| [name, value]) {
             plain.put_u32(u32::try_from(text.len())?);
             plain.put_slice(text.as_bytes());
         }
-        let mut packed = Vec::with_capacity(plain.len() + 64);
-        let start = self.pack.total_in();
+        let mut compressed = Vec::with_capacity(plain.len() + 64);
+        let start = self.compress.total_in();
         loop {
-            let done = usize::try_from(self.pack.total_in() - start)?;
-            self.pack.compress_vec(&plain[done..], &mut packed, FlushCompress::Sync)?;
-            if packed.len() < packed.capacity() {
-                return Ok(packed);
+            let done = usize::try_from(self.compress.total_in() - start)?;
+            self.compress.compress_vec(&plain[done..], &mut compressed, FlushCompress::Sync)?;
+            if compressed.len() < compressed.capacity() {
+                return Ok(compressed);
             }
-            packed.reserve(1024);
+            compressed.reserve(1024);
         }
     }
 
-    fn unpack(&mut self, packed: &[u8]) -> Result<Headers, BoxError> {
+    fn decompress(&mut self, compressed: &[u8]) -> Result<Headers, BoxError> {
         let mut plain = Vec::with_capacity(1024);
-        let start = self.unpack.total_in();
+        let start = self.decompress.total_in();
         loop {
-            let done = usize::try_from(self.unpack.total_in() - start)?;
-            match self.unpack.decompress_vec(&packed[done..], &mut plain, FlushDecompress::Sync) {
+            let done = usize::try_from(self.decompress.total_in() - start)?;
+            match self.decompress.decompress_vec(&compressed[done..], &mut plain, FlushDecompress::Sync) {
                 Ok(_) if plain.len() < plain.capacity() => break,
-                Ok(_) if plain.len() > LONGEST_HEADERS => return Err("SPDY: headers too long".into()),
+                Ok(_) if plain.len() > HEADER_BYTES_MAX => return Err("SPDY: headers too long".into()),
                 Ok(_) => plain.reserve(plain.len()),
                 Err(error) if error.needs_dictionary().is_some() => {
-                    self.unpack.set_dictionary(DICTIONARY)?;
+                    self.decompress.set_dictionary(DICTIONARY)?;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
         let mut plain = plain.as_slice();
-        let count = number(&mut plain)?;
+        let count = read_u32(&mut plain)?;
         let mut text = || {
-            let length = number(&mut plain)? as usize;
+            let length = read_u32(&mut plain)? as usize;
             let (text, rest) = plain.split_at_checked(length).ok_or("SPDY: headers cut off")?;
             plain = rest;
             Ok::<_, BoxError>(String::from_utf8_lossy(text).into_owned())
@@ -106,7 +106,7 @@ impl Codec {
     }
 }
 
-fn number(from: &mut impl Buf) -> Result<u32, BoxError> {
+fn read_u32(from: &mut impl Buf) -> Result<u32, BoxError> {
     from.try_get_u32().map_err(|_| "SPDY: frame cut off".into())
 }
 
@@ -130,23 +130,23 @@ impl Decoder for Codec {
         }
         Ok(Some(match first as u16 {
             SYN_STREAM => {
-                let stream = number(&mut payload)?;
-                // The stream it belongs to, priority and slot.
+                let stream = read_u32(&mut payload)?;
+                // Skip the associated stream ID, the priority and the slot.
                 payload = payload.split_off(6.min(payload.len()));
-                Frame::Open { stream, headers: self.unpack(&payload)? }
+                Frame::Open { stream, headers: self.decompress(&payload)? }
             }
             SYN_REPLY => {
-                let stream = number(&mut payload)?;
-                Frame::Reply { stream, headers: self.unpack(&payload)? }
+                let stream = read_u32(&mut payload)?;
+                Frame::Reply { stream, headers: self.decompress(&payload)? }
             }
             HEADERS => {
-                number(&mut payload)?;
-                // Read all the same: the compressor's window goes on.
-                self.unpack(&payload)?;
+                read_u32(&mut payload)?;
+                // The headers are unused, but they must be decompressed because all frames share one zlib stream.
+                self.decompress(&payload)?;
                 Frame::Other
             }
-            RST_STREAM => Frame::Reset { stream: number(&mut payload)? },
-            PING => Frame::Ping(number(&mut payload)?),
+            RST_STREAM => Frame::Reset { stream: read_u32(&mut payload)? },
+            PING => Frame::Ping(read_u32(&mut payload)?),
             GOAWAY => Frame::GoAway,
             _ => Frame::Other,
         }))
@@ -165,14 +165,14 @@ impl Encoder<Frame> for Codec {
         };
         match frame {
             Frame::Open { stream, headers } => {
-                control(SYN_STREAM, &[&stream.to_be_bytes(), &[0; 6], &self.pack(&headers)?]);
+                control(SYN_STREAM, &[&stream.to_be_bytes(), &[0; 6], &self.compress(&headers)?]);
             }
-            Frame::Reply { stream, headers } => control(SYN_REPLY, &[&stream.to_be_bytes(), &self.pack(&headers)?]),
+            Frame::Reply { stream, headers } => control(SYN_REPLY, &[&stream.to_be_bytes(), &self.compress(&headers)?]),
             Frame::Reset { stream } => control(RST_STREAM, &[&stream.to_be_bytes(), &5u32.to_be_bytes()]),
             Frame::Ping(id) => control(PING, &[&id.to_be_bytes()]),
             Frame::GoAway => control(GOAWAY, &[&[0; 8]]),
             Frame::Data { stream, data, end } => {
-                if data.len() >= LONGEST_FRAME {
+                if data.len() >= FRAME_BYTES_MAX {
                     return Err("SPDY: frame too long".into());
                 }
                 to.put_u32(stream);
@@ -190,8 +190,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_out_as_they_went_in() {
-        let (mut here, mut there) = (Codec::new().unwrap(), Codec::new().unwrap());
+    fn frames_round_trip() {
+        let (mut encoder, mut decoder) = (Codec::new().unwrap(), Codec::new().unwrap());
         let long = "x".repeat(5000);
         let headers = |kind: &str| vec![("streamtype".to_owned(), kind.to_owned()), ("long".into(), long.clone())];
         let frames = [
@@ -205,19 +205,19 @@ mod tests {
         ];
         let mut bytes = BytesMut::new();
         for frame in &frames {
-            here.encode(frame.clone(), &mut bytes).unwrap();
+            encoder.encode(frame.clone(), &mut bytes).unwrap();
         }
         let mut read = BytesMut::new();
         let mut found = Vec::new();
         for byte in bytes {
             read.put_u8(byte);
-            found.extend(there.decode(&mut read).unwrap());
+            found.extend(decoder.decode(&mut read).unwrap());
         }
         assert_eq!(found, frames);
     }
 
     #[test]
-    fn cut_off_frames_are_errors() {
+    fn truncated_frames_are_errors() {
         let mut codec = Codec::new().unwrap();
         let mut short = BytesMut::from(&[0x80, 3, 0, 6, 0, 0, 0, 2, 0, 0][..]);
         assert!(codec.decode(&mut short).is_err());

@@ -1,4 +1,4 @@
-//! A client, the proxy and a kubelet, each on its own end of a pipe.
+//! Tests with a client, the proxy and a mock kubelet, connected by in-memory pipes.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -26,15 +26,15 @@ fn text(text: &str) -> Body {
 }
 
 /// A server for one connection.
-fn serve<F, A>(answer: F) -> DuplexStream
+fn serve<F, A>(respond: F) -> DuplexStream
 where
     F: Fn(Request<Incoming>) -> A + Send + 'static,
     A: Future<Output = Response<Body>> + Send + 'static,
 {
     let (near, far) = duplex(4096);
     let service = service_fn(move |request| {
-        let answer = answer(request);
-        async { Ok::<_, Infallible>(answer.await) }
+        let response = respond(request);
+        async { Ok::<_, Infallible>(response.await) }
     });
     tokio::spawn(async move {
         let http = hyper::server::conn::http1::Builder::new();
@@ -44,13 +44,13 @@ where
 }
 
 /// The proxy in front of a server.
-fn proxied<F, A>(streams: Option<Streams>, answer: F) -> DuplexStream
+fn proxied<F, A>(streams: Option<Streams>, respond: F) -> DuplexStream
 where
     F: Fn(Request<Incoming>) -> A + Clone + Send + 'static,
     A: Future<Output = Response<Body>> + Send + 'static,
 {
     serve(move |request| {
-        let server = serve(answer.clone());
+        let server = serve(respond.clone());
         let request = request.map(|body| body.map_err(BoxError::from).boxed_unsync());
         async move { forward(request, server, streams).await.unwrap() }
     })
@@ -91,7 +91,7 @@ fn switch(protocol: &str) -> Response<Body> {
 async fn cat(mut request: Request<Incoming>) -> Response<Body> {
     assert_eq!(request.headers()[header::UPGRADE], "SPDY/3.1");
     assert_eq!(request.uri().query(), Some("command=cat"));
-    let answer = switch(request.headers()[PROTOCOL_VERSION].to_str().unwrap());
+    let response = switch(request.headers()[PROTOCOL_VERSION].to_str().unwrap());
     tokio::spawn(async move {
         let io = TokioIo::new(hyper::upgrade::on(&mut request).await.unwrap());
         let mut client = Framed::new(io, Codec::new().unwrap());
@@ -114,7 +114,7 @@ async fn cat(mut request: Request<Incoming>) -> Response<Body> {
             }
         }
     });
-    answer
+    response
 }
 
 #[tokio::test]
@@ -122,21 +122,21 @@ async fn exec_over_websocket() {
     let streams = Streams { stdin: true, stdout: true, ..Streams::default() };
     let mut socket = websocket(proxied(Some(streams), cat), "v5.channel.k8s.io").await;
     socket.send(Message::binary(&b"\x00hello"[..])).await.unwrap();
-    // The end of stdin.
+    // Close stdin.
     socket.send(Message::binary(&b"\xff\x00"[..])).await.unwrap();
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     while let Some(Ok(Message::Binary(data))) = socket.next().await {
-        told.push(String::from_utf8(data.to_vec()).unwrap());
+        received.push(String::from_utf8(data.to_vec()).unwrap());
     }
-    assert_eq!(told, ["\u{1}", "\u{1}hello", "\u{3}{\"metadata\":{},\"status\":\"Success\"}"]);
+    assert_eq!(received, ["\u{1}", "\u{1}hello", "\u{3}{\"metadata\":{},\"status\":\"Success\"}"]);
 }
 
-/// A kubelet whose container says something and ends at the first word that it is told.
-async fn hasty(mut request: Request<Incoming>) -> Response<Body> {
+/// A kubelet whose container writes output and exits after its first input.
+async fn exits_early(mut request: Request<Incoming>) -> Response<Body> {
     tokio::spawn(async move {
         let io = TokioIo::new(hyper::upgrade::on(&mut request).await.unwrap());
         let mut client = Framed::new(io, Codec::new().unwrap());
-        // Error, stdin, stdout, the word.
+        // Read the frames that open error, stdin and stdout, and the first input.
         for _ in 0..4 {
             client.next().await.unwrap().unwrap();
         }
@@ -148,20 +148,20 @@ async fn hasty(mut request: Request<Incoming>) -> Response<Body> {
 }
 
 #[tokio::test]
-async fn what_a_command_says_outlives_what_it_does_not_read() {
+async fn output_is_delivered_when_a_command_exits_with_unread_input() {
     let streams = Streams { stdin: true, stdout: true, ..Streams::default() };
-    let mut socket = websocket(proxied(Some(streams), hasty), "v5.channel.k8s.io").await;
+    let mut socket = websocket(proxied(Some(streams), exits_early), "v5.channel.k8s.io").await;
     let more = (0..50).map(|_| Ok(Message::binary(&b"\x00more"[..])));
     socket.send_all(&mut futures::stream::iter(more)).await.unwrap();
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     while let Some(Ok(Message::Binary(data))) = socket.next().await {
-        told.push(String::from_utf8(data.to_vec()).unwrap());
+        received.push(String::from_utf8(data.to_vec()).unwrap());
     }
-    assert_eq!(told, ["\u{1}", "\u{1}bye", "\u{3}done"]);
+    assert_eq!(received, ["\u{1}", "\u{1}bye", "\u{3}done"]);
 }
 
 #[tokio::test]
-async fn a_refusal_comes_in_the_error_channel() {
+async fn a_failed_upgrade_is_reported_on_the_error_channel() {
     let refuse = |_| async { Response::builder().status(404).body(text("container not found (\"c\")\n")).unwrap() };
     let mut socket = websocket(proxied(Some(Streams::default()), refuse), "v5.channel.k8s.io").await;
     assert_eq!(socket.next().await.unwrap().unwrap(), Message::binary(&b"\x03"[..]));
@@ -171,14 +171,14 @@ async fn a_refusal_comes_in_the_error_channel() {
     assert_eq!(status["message"], message);
 }
 
-/// Says everything back, on whatever was agreed.
+/// A backend that echoes all bytes on the upgraded connection.
 async fn echo(mut request: Request<Incoming>) -> Response<Body> {
-    let answer = switch("portforward.k8s.io");
+    let response = switch("portforward.k8s.io");
     tokio::spawn(async move {
         let (mut read, mut write) = tokio::io::split(TokioIo::new(hyper::upgrade::on(&mut request).await.unwrap()));
         tokio::io::copy(&mut read, &mut write).await.unwrap();
     });
-    answer
+    response
 }
 
 #[tokio::test]
@@ -189,7 +189,7 @@ async fn ports_are_forwarded_in_a_tunnel() {
 }
 
 #[tokio::test]
-async fn spdy_passes_as_it_is() {
+async fn spdy_is_relayed_unchanged() {
     let request = Request::post("/portForward/default/web")
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, "SPDY/3.1")
@@ -205,31 +205,31 @@ async fn spdy_passes_as_it_is() {
 }
 
 #[tokio::test]
-async fn plain_requests_pass_without_their_hop() {
-    let answer = |request: Request<Incoming>| async move {
+async fn plain_requests_are_forwarded_without_hop_by_hop_headers() {
+    let respond = |request: Request<Incoming>| async move {
         let hop = request.headers().contains_key(header::TE);
         Response::new(text(&format!("{} {hop}", request.uri())))
     };
     let request = Request::get("/containerLogs/a/b/c?follow=true").header(header::TE, "trailers").body(empty());
-    let response = send(request.unwrap(), proxied(None, answer)).await.unwrap();
+    let response = send(request.unwrap(), proxied(None, respond)).await.unwrap();
     let body = response.into_body().collect().await.unwrap().to_bytes();
     assert_eq!(body, "/containerLogs/a/b/c?follow=true false");
 }
 
-const PIECES: usize = 100;
-const PIECE: [u8; 4096] = [0; 4096];
+const CHUNKS: usize = 100;
+const CHUNK: [u8; 4096] = [0; 4096];
 
-/// A kubelet whose container writes much without reading its input, and then ends or is cut off.
-async fn talkative(mut request: Request<Incoming>, status: bool) -> Response<Body> {
+/// A kubelet whose container writes a lot without reading its input, and then exits or is disconnected.
+async fn writes_much(mut request: Request<Incoming>, status: bool) -> Response<Body> {
     tokio::spawn(async move {
         let io = TokioIo::new(hyper::upgrade::on(&mut request).await.unwrap());
         let mut client = Framed::new(io, Codec::new().unwrap());
-        // Error, stdin, stdout.
+        // Read the frames that open error, stdin and stdout.
         for _ in 0..3 {
             client.next().await.unwrap().unwrap();
         }
-        for _ in 0..PIECES {
-            client.send(Frame::Data { stream: 5, data: Bytes::from_static(&PIECE), end: false }).await.unwrap();
+        for _ in 0..CHUNKS {
+            client.send(Frame::Data { stream: 5, data: Bytes::from_static(&CHUNK), end: false }).await.unwrap();
         }
         if status {
             client.send(Frame::Data { stream: 1, data: Bytes::from("done"), end: true }).await.unwrap();
@@ -242,10 +242,11 @@ async fn talkative(mut request: Request<Incoming>, status: bool) -> Response<Bod
 async fn output_is_complete_or_ends_in_an_error() {
     for (status, last) in [(true, "done"), (false, "Failure")] {
         let streams = Streams { stdin: true, stdout: true, ..Streams::default() };
-        let socket = websocket(proxied(Some(streams), move |request| talkative(request, status)), "v5.channel.k8s.io");
+        let socket =
+            websocket(proxied(Some(streams), move |request| writes_much(request, status)), "v5.channel.k8s.io");
         let (mut input, mut output) = socket.await.split();
         // Input that the command never reads must not hold up its output.
-        let writer = tokio::spawn(async move { while input.send(Message::binary(&PIECE[..])).await.is_ok() {} });
+        let writer = tokio::spawn(async move { while input.send(Message::binary(&CHUNK[..])).await.is_ok() {} });
         let (mut length, mut pongs, mut error) = (0, 0, String::new());
         while let Some(Ok(message)) = tokio::time::timeout(Duration::from_secs(60), output.next()).await.unwrap() {
             match message {
@@ -256,17 +257,17 @@ async fn output_is_complete_or_ends_in_an_error() {
             }
         }
         writer.abort();
-        assert_eq!((length, pongs), (PIECES * PIECE.len(), 6));
+        assert_eq!((length, pongs), (CHUNKS * CHUNK.len(), 6));
         assert!(error.contains(last), "{error}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_websocket_stays_open_until_the_client_has_read_its_end() {
+async fn a_websocket_stays_open_until_the_client_has_read_the_close_frame() {
     let streams = Streams { stdin: true, stdout: true, ..Streams::default() };
     let mut socket = websocket(proxied(Some(streams), cat), "v5.channel.k8s.io").await;
     socket.send(Message::binary(&b"\xff\x00"[..])).await.unwrap();
-    // Over TCP, a ping that met a closed connection would reset it and drop the unread output.
+    // Over TCP, a ping to a closed connection would reset it and discard the unread output.
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_secs(5)).await;
         socket.send(Message::Ping(Bytes::new())).await.unwrap();
@@ -278,19 +279,19 @@ async fn pings_wait_until_the_servers_output_is_read() {
     const PING: [u8; 12] = [0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 1];
     let ((mut client, near), (far, mut server)) = (duplex(64), duplex(4096));
     tokio::spawn(crate::relay::relay(near, far));
-    server.write_all(&PIECE).await.unwrap();
+    server.write_all(&CHUNK).await.unwrap();
     client.write_all(&PING).await.unwrap();
     let mut ping = [0; 12];
     assert!(tokio::time::timeout(Duration::from_secs(60), server.read(&mut ping)).await.is_err());
-    client.read_exact(&mut [0; PIECE.len()]).await.unwrap();
+    client.read_exact(&mut [0; CHUNK.len()]).await.unwrap();
     server.read_exact(&mut ping).await.unwrap();
     assert_eq!(ping, PING);
 
     // Input for a server that has closed does not cut off its last output.
-    server.write_all(&PIECE).await.unwrap();
+    server.write_all(&CHUNK).await.unwrap();
     drop(server);
     client.write_all(b"input").await.unwrap();
     let mut rest = Vec::new();
     client.read_to_end(&mut rest).await.unwrap();
-    assert_eq!(rest.len(), PIECE.len());
+    assert_eq!(rest.len(), CHUNK.len());
 }

@@ -1,4 +1,4 @@
-//! SPDY whose bytes travel in a WebSocket's messages: how newer clients forward ports.
+//! Tunnels SPDY through WebSocket messages, which newer clients use for port forwarding.
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
@@ -18,7 +18,7 @@ use crate::{
 
 const PREFIX: &str = "SPDY/3.1+";
 
-pub fn is_asked(headers: &HeaderMap) -> bool {
+pub fn is_requested(headers: &HeaderMap) -> bool {
     websocket::protocols(headers).any(|protocol| protocol.starts_with(PREFIX))
 }
 
@@ -37,23 +37,25 @@ where
     let chosen = format!("{PREFIX}{}", chosen.or(inner.first().map(String::as_str)).unwrap_or_default());
     let server = hyper::upgrade::on(&mut response);
     tokio::spawn(async move {
-        if let Err(error) = carry(client, server).await {
+        if let Err(error) = copy_both_ways(client, server).await {
             debug!(%error, "tunnel ended");
         }
     });
     websocket::accept(&parts, &chosen)
 }
 
-async fn carry(client: OnUpgrade, server: OnUpgrade) -> Result<(), BoxError> {
+async fn copy_both_ways(client: OnUpgrade, server: OnUpgrade) -> Result<(), BoxError> {
     let (mut to_client, mut from_client) = websocket::socket(client).await?.split();
-    let mut listens = true;
+    let mut is_server_writable = true;
     let (mut from_server, mut to_server) = tokio::io::split(TokioIo::new(server.await?));
     let up = async {
         while let Some(message) = from_client.next().await {
             match message? {
-                // What the server has sent before it closed is still delivered.
+                // A failed write is not fatal: what the server sent before it closed must still be delivered.
                 Message::Binary(data) => {
-                    listens = listens && to_server.write_all(&data).await.is_ok() && to_server.flush().await.is_ok();
+                    is_server_writable = is_server_writable
+                        && to_server.write_all(&data).await.is_ok()
+                        && to_server.flush().await.is_ok();
                 }
                 Message::Close(_) => break,
                 _ => {}
@@ -71,7 +73,7 @@ async fn carry(client: OnUpgrade, server: OnUpgrade) -> Result<(), BoxError> {
         }
         Ok::<_, BoxError>(())
     };
-    // SPDY says in its own frames when a stream ends, so the first side to close ends all.
+    // SPDY signals the end of a stream in its own frames, so the tunnel ends when either side closes.
     tokio::select! { ended = up => ended?, ended = down => ended? }
     websocket::close(to_client.reunite(from_client)?).await
 }

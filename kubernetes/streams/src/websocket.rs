@@ -1,4 +1,4 @@
-//! The server's side of a WebSocket on a connection that hyper upgraded.
+//! The server side of a WebSocket on a connection that hyper upgraded.
 
 use futures::StreamExt;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
@@ -16,11 +16,11 @@ use crate::{Body, BoxError, forward::empty, relay::LINGER};
 
 pub type Socket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
 
-pub fn is_asked(headers: &HeaderMap) -> bool {
+pub fn is_requested(headers: &HeaderMap) -> bool {
     headers.get(header::UPGRADE).is_some_and(|upgrade| upgrade.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// The subprotocols that the client speaks, its favourite first.
+/// The subprotocols that the client offers, in order of preference.
 pub fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let values = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
     values.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(',')).map(str::trim)
@@ -30,7 +30,7 @@ pub fn offers(headers: &HeaderMap, protocol: &str) -> bool {
     protocols(headers).any(|offered| offered == protocol)
 }
 
-/// The answer that turns the connection into a WebSocket.
+/// The handshake response that completes the upgrade.
 pub fn accept(parts: &Parts, protocol: &str) -> Result<Response<Body>, BoxError> {
     let Some(key) = parts.headers.get(header::SEC_WEBSOCKET_KEY) else {
         return Ok(Response::builder().status(StatusCode::BAD_REQUEST).body(empty())?);
@@ -53,9 +53,9 @@ pub async fn socket(client: OnUpgrade) -> Result<Socket, BoxError> {
     Ok(WebSocketStream::from_raw_socket(TokioIo::new(client.await?), Role::Server, Some(config)).await)
 }
 
-/// Ends the WebSocket and waits until the client has read everything: see [`crate::relay`].
+/// Closes the WebSocket and waits until the client has read everything. [`crate::relay`] explains why.
 pub async fn close(mut socket: Socket) -> Result<(), BoxError> {
-    // Without a code clients take it for a broken connection.
+    // Clients treat a close frame without a status code as an abnormal closure.
     socket.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await?;
     while let Ok(Some(Ok(_))) = tokio::time::timeout(LINGER, socket.next()).await {}
     Ok(())
