@@ -34,7 +34,7 @@ const BASIC_CONSTRAINTS: u64 = 19;
 const AUTHORITY_KEY_ID: u64 = 35;
 const EXTENDED_KEY_USAGE: u64 = 37;
 
-/// All that a certificate says.
+/// The contents of a certificate to issue.
 #[derive(Debug, Clone, Copy)]
 pub struct Template<'a> {
     pub subject: &'a Subject,
@@ -44,13 +44,13 @@ pub struct Template<'a> {
     /// As in a CertificateSigningRequest's `spec.usages`.
     pub usages: &'a [&'a str],
     pub not_before: OffsetDateTime,
-    /// Shortened to the end of the authority's own validity.
+    /// The expiry time, which is capped at that of the CA.
     pub not_after: OffsetDateTime,
 }
 
 /// A certificate authority with its key.
 pub struct Issuer {
-    /// The authority's subject as it is encoded there: verifiers compare the bytes.
+    /// The CA's subject in its original encoding, because verifiers compare the bytes.
     name: Vec<u8>,
     key_id: Option<Vec<u8>>,
     not_after: OffsetDateTime,
@@ -59,7 +59,7 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// Both are PEM. The key may be in PKCS #1 (as kubeadm writes it), SEC 1 or PKCS #8.
+    /// Both arguments are PEM. The key may be PKCS #1 (as kubeadm writes it), SEC 1 or PKCS #8.
     pub fn new(certificate: &str, key: &str) -> Result<Self, Error> {
         const CERTIFICATE: &str = "authority certificate";
         let der = CertificateDer::from_pem_slice(certificate.as_bytes())
@@ -82,12 +82,12 @@ impl Issuer {
         Ok(Self { name: parsed.subject().as_raw().to_vec(), key_id, not_after, signer, algorithm })
     }
 
-    /// The end of the authority's validity.
+    /// When the CA certificate expires.
     pub fn not_after(&self) -> OffsetDateTime {
         self.not_after
     }
 
-    /// The certificate as PEM. It is never one of an authority.
+    /// Returns the certificate as PEM. It is never a CA certificate.
     pub fn issue(&self, template: &Template<'_>) -> Result<String, Error> {
         if self.not_after <= template.not_before {
             return Err(Error::IssuerExpired(self.not_after));
@@ -182,7 +182,7 @@ fn write_tagged_bytes(list: &mut DERWriterSeq<'_>, tag: u64, bytes: &[u8]) {
     list.next().write_tagged_implicit(Tag::context(tag), |value| value.write_bytes(bytes));
 }
 
-/// RFC 5280 wants whole seconds, as UTCTime up to the year 2049.
+/// RFC 5280 requires whole seconds, and UTCTime through the year 2049.
 fn write_time(writer: DERWriter<'_>, time: OffsetDateTime) {
     let time = time - time::Duration::nanoseconds(time.nanosecond().into());
     match UTCTime::from_datetime_opt(time) {
@@ -193,7 +193,7 @@ fn write_time(writer: DERWriter<'_>, time: OffsetDateTime) {
 
 #[derive(Default)]
 struct Usages {
-    /// The KeyUsage bit string, with its first bit as the highest.
+    /// The KeyUsage bit string, with bit 0 as the most significant bit.
     bits: u16,
     extended: Vec<ObjectIdentifier>,
 }

@@ -28,7 +28,7 @@ pub struct AltNames {
     pub uris: Vec<String>,
 }
 
-/// All of a request that can reach a certificate. Requested usages, CA flags and other extensions never do.
+/// The parts of a request that can end up in a certificate. Requested usages, CA flags and other extensions never do.
 #[derive(Debug, Clone)]
 pub struct Request {
     pub subject: Subject,
@@ -60,8 +60,8 @@ impl Request {
     }
 }
 
-/// The content of the only PEM block. Text around it is allowed. PEM readers disagree on which of several blocks is the
-/// first, so a second one is refused wherever its marker stands.
+/// Decodes the only PEM block. Surrounding text is allowed. PEM parsers disagree on which of several blocks is the
+/// first, so a second BEGIN marker is rejected wherever it appears.
 fn only_block(pem: &[u8]) -> Result<Vec<u8>, Error> {
     let text = String::from_utf8_lossy(pem);
     if text.matches("-----BEGIN").count() > 1 {

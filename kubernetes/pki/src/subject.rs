@@ -22,7 +22,7 @@ const POSTAL_CODE: u64 = 17;
 /// The standard attributes of a subject. Others are dropped, as by Kubernetes' signer: one of them sets a user's uid.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Subject {
-    /// The user name. Of several common names only the last is kept.
+    /// The user name. If there are several common names, only the last is kept.
     pub common_name: String,
     /// The other attributes in their order, each with its type.
     attributes: Vec<(u64, String)>,
@@ -72,7 +72,7 @@ impl Subject {
                 name.next().write_set(|set| {
                     set.next().write_sequence(|pair| {
                         pair.next().write_oid(&ObjectIdentifier::from_slice(&[2, 5, 4, *kind]));
-                        // RFC 5280 wants these two as PrintableString.
+                        // RFC 5280 requires PrintableString for the country and the serial number.
                         let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b" -.".contains(&byte));
                         if is_plain && matches!(*kind, COUNTRY | SERIAL_NUMBER) {
                             pair.next().write_printable_string(text);
@@ -99,13 +99,13 @@ fn text(value: &TaggedDerValue) -> Result<String, Error> {
         TAG_TELETEXSTRING => Some(bytes.iter().copied().map(char::from).collect()),
         TAG_BMPSTRING => {
             let (pairs, rest) = bytes.as_chunks::<2>();
-            let letters = pairs.iter().map(|pair| char::from_u32(u16::from_be_bytes(*pair).into()));
-            letters.collect::<Option<String>>().filter(|_| rest.is_empty())
+            let characters = pairs.iter().map(|pair| char::from_u32(u16::from_be_bytes(*pair).into()));
+            characters.collect::<Option<String>>().filter(|_| rest.is_empty())
         }
         _ => None,
     };
     let text = text.ok_or_else(|| Error::malformed("subject", "an attribute is not a valid string"))?;
-    // Some parsers cut a name at a NUL.
+    // Some parsers truncate a name at a NUL.
     if text.contains(char::is_control) {
         return Err(Error::malformed("subject", format_args!("{text:?} contains a control character")));
     }

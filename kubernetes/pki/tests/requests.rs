@@ -1,4 +1,4 @@
-//! Requests as tools write them, and as somebody would who wants another certificate than the one that is checked.
+//! Tests with ordinary certificate requests, and with requests crafted to obtain more than validation saw.
 
 use std::sync::Arc;
 
@@ -82,7 +82,7 @@ fn authority(key: &KeyPair) -> rcgen::Certificate {
     params.self_signed(key).unwrap()
 }
 
-/// Issues a client certificate with this authority key, and verifies it as a TLS server would.
+/// Issues a client certificate with this CA key, and verifies it as a TLS server would.
 fn issue_with(request: &Request, key: &KeyPair, key_pem: &str) -> CertificateDer<'static> {
     let authority = authority(key);
     let template = Template {
@@ -186,7 +186,7 @@ fn requested_extensions_are_not_copied() {
     use x509_parser::extensions::GeneralName::{DNSName, IPAddress};
     let names = &issued.subject_alternative_name().unwrap().unwrap().value.general_names;
     assert_eq!(*names, [DNSName("a.example"), IPAddress(&[10, 0, 0, 1])]);
-    assert_eq!(issued.validity().not_after.to_datetime(), date_time_ymd(3000, 1, 1), "the authority's end");
+    assert_eq!(issued.validity().not_after.to_datetime(), date_time_ymd(3000, 1, 1), "capped at the CA's expiry");
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn ambiguous_alternative_names_are_refused() {
 }
 
 #[test]
-fn authorities_may_have_any_usual_key() {
+fn common_ca_key_types_are_supported() {
     let request = read(&[&[utf8(CN, "u")]]).unwrap();
     for algorithm in [&rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519] {
         let key = KeyPair::generate_for(algorithm).unwrap();
