@@ -1,35 +1,37 @@
-# Makes a machine out of fresh namespaces.
+# Sets up a test machine inside fresh namespaces.
 set -e
 
 mount --make-rprivate /
 mount --make-rshared /
 mount -t proc proc /proc
 
-# The system's files stay in sight; what is written goes to memory.
+# The host's files stay visible, and writes to these directories go to tmpfs.
 mount -t tmpfs -o mode=755 tmpfs /run
-for folder in /etc /var/lib; do
-    mkdir -p "/run/machine$folder" "/run/machine$folder.work"
-    mount -t overlay -o "lowerdir=$folder,upperdir=/run/machine$folder,workdir=/run/machine$folder.work" overlay "$folder"
+for directory in /etc /var/lib; do
+    mkdir -p "/run/machine$directory" "/run/machine$directory.work"
+    mount -t overlay -o "lowerdir=$directory,upperdir=/run/machine$directory,workdir=/run/machine$directory.work" \
+        overlay "$directory"
 done
-for folder in /etc/cni /etc/containerd /etc/kubernetes /var/lib/cni /var/lib/containerd /var/lib/kubelet /var/lib/rudder /var/log; do
-    mkdir -p "$folder"
-    mount -t tmpfs -o mode=755 tmpfs "$folder"
+for directory in /etc/cni /etc/containerd /etc/kubernetes \
+    /var/lib/cni /var/lib/containerd /var/lib/kubelet /var/lib/rudder /var/log; do
+    mkdir -p "$directory"
+    mount -t tmpfs -o mode=755 tmpfs "$directory"
 done
 
-groups=/sys/fs/cgroup
-if [ -e $groups/cgroup.controllers ]; then
-    umount -R $groups
-    mount -t cgroup2 cgroup2 $groups
-    # Only a group without processes of its own shares out its controllers.
-    mkdir $groups/init
-    while read -r process; do echo "$process" >$groups/init/cgroup.procs; done <$groups/cgroup.procs
+cgroups=/sys/fs/cgroup
+if [ -e $cgroups/cgroup.controllers ]; then
+    umount -R $cgroups
+    mount -t cgroup2 cgroup2 $cgroups
+    # Only a cgroup without processes of its own can delegate its controllers.
+    mkdir $cgroups/init
+    while read -r process; do echo "$process" >$cgroups/init/cgroup.procs; done <$cgroups/cgroup.procs
 else
-    umount -R $groups
-    mount -t tmpfs -o mode=755 tmpfs $groups
+    umount -R $cgroups
+    mount -t tmpfs -o mode=755 tmpfs $cgroups
     cut -d: -f2 /proc/self/cgroup | while read -r name; do
         [ -n "$name" ] || continue
-        mkdir "$groups/${name#name=}"
-        mount -t cgroup -o "$name" cgroup "$groups/${name#name=}"
+        mkdir "$cgroups/${name#name=}"
+        mount -t cgroup -o "$name" cgroup "$cgroups/${name#name=}"
     done
 fi
 
@@ -38,7 +40,7 @@ printf '127.0.0.1 localhost\n%s machine\n' "$ADDRESS" >/etc/hosts
 rm -f /etc/resolv.conf
 : >/etc/resolv.conf
 
-# The cable leads nowhere; without a route the kernel refuses what a Service's rules would answer.
+# The veth pair has no uplink. Without a default route, the kernel would reject Service IPs before their rules apply.
 ip link set lo up
 ip link add eth0 type veth peer name outside
 ip link set outside up
@@ -46,7 +48,7 @@ ip link set eth0 up
 ip addr add "$ADDRESS/24" dev eth0
 ip route add default dev eth0
 
-# Where a machine may not protect processes from the kernel's choice when memory is short, containers start all the same.
+# restrict_oom_score_adj lets containers start on hosts that do not permit lowering OOM scores.
 cat >/etc/containerd/config.toml <<'END'
 version = 2
 [plugins."io.containerd.grpc.v1.cri"]

@@ -1,4 +1,4 @@
-//! An image without a registry: the system's static busybox.
+//! Builds container images from the host's static busybox, so that tests need no registry.
 
 use std::{
     fs,
@@ -11,15 +11,15 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 pub const NAME: &str = "docker.io/library/busybox:test";
-/// What this machine's containerd makes a pod's sandbox of.
+/// The sandbox image that the test machine's containerd is configured with.
 pub const SANDBOX: &str = "docker.io/library/pause:test";
 
-/// Gives it these names in the containerd that runs or is about to.
+/// Imports the busybox image into containerd under these names. containerd may still be starting.
 pub fn import(names: &[&str]) -> io::Result<()> {
     load(names, busybox()?, &json!({"Cmd": ["sleep", "1000000"]}))
 }
 
-/// The same with one more program and its libraries, at this place in the image, which runs it.
+/// Like [`import`], but adds `program` at the path `place` as the entrypoint, along with its shared libraries.
 pub fn import_program(program: &Path, place: &str, names: &[&str]) -> io::Result<()> {
     let mut layer = busybox()?;
     add(&mut layer, place, &fs::read(program)?)?;
@@ -63,9 +63,9 @@ fn load(names: &[&str], layer: tar::Builder<Vec<u8>>, settings: &Value) -> io::R
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .spawn()?;
-    import.stdin.take().expect("it is piped").write_all(&archive.into_inner()?)?;
-    let end = import.wait()?;
-    if end.success() { Ok(()) } else { Err(io::Error::other("ctr images import failed")) }
+    import.stdin.take().expect("the stream is piped").write_all(&archive.into_inner()?)?;
+    let status = import.wait()?;
+    if status.success() { Ok(()) } else { Err(io::Error::other("ctr images import failed")) }
 }
 
 fn add(archive: &mut tar::Builder<Vec<u8>>, path: &str, content: &[u8]) -> io::Result<()> {

@@ -1,8 +1,8 @@
-//! A machine for one test program: namespaces of its own without a way out, disks in memory, control groups of its own.
+//! An isolated machine for one test binary: its own namespaces and cgroups, tmpfs storage, and no external network.
 //!
-//! Takes root, the packages that `script/setup --cluster` installs, and Debian's `busybox-static`.
+//! It requires root, the packages that `script/setup --cluster` installs, and Debian's `busybox-static`.
 
-mod groups;
+mod cgroups;
 pub mod image;
 pub mod second;
 
@@ -12,41 +12,45 @@ use std::{
     process::{self, Command, ExitStatus, Stdio},
 };
 
-use groups::Groups;
+use cgroups::Cgroups;
 
-/// Set inside.
-const INSIDE: &str = "TEST_MACHINE";
+/// The environment variable that is set inside the test machine.
+const INSIDE_VARIABLE: &str = "TEST_MACHINE";
 const NAMESPACES: [&str; 9] =
     ["--net", "--mount", "--uts", "--ipc", "--pid", "--cgroup", "--fork", "--kill-child", "--"];
 const BOOT: &str = include_str!("boot.sh");
 pub const ADDRESS: &str = "10.88.0.1";
 
-/// Runs this program again as the first process of a new machine, and the test there. All that the test has started ends
-/// with it.
+/// Re-executes this binary as PID 1 of a new test machine and runs `test` there. All processes that the test started
+/// are killed when it exits.
 pub fn run(test: impl FnOnce()) {
-    if env::var_os(INSIDE).is_some() {
-        boot().expect("namespaces and mounts");
+    if env::var_os(INSIDE_VARIABLE).is_some() {
+        boot().expect("failed to set up the test machine");
         test();
         process::exit(0);
     }
-    // SAFETY: it only tells.
-    assert_eq!(unsafe { libc::geteuid() }, 0, "a machine of its own takes root");
-    let end = start().expect("util-linux and control groups are there");
-    assert!(end.success(), "{end}");
+    // SAFETY: geteuid has no preconditions.
+    assert_eq!(unsafe { libc::geteuid() }, 0, "a test machine requires root");
+    let status = start().expect("starting a test machine requires util-linux and cgroups");
+    assert!(status.success(), "{status}");
 }
 
 fn start() -> io::Result<ExitStatus> {
-    let groups = Groups::new()?;
+    let cgroups = Cgroups::new()?;
     let mut command = Command::new("unshare");
     command.args(NAMESPACES);
-    command.arg(env::current_exe()?).args(env::args_os().skip(1)).env(INSIDE, "1").stdin(Stdio::null());
-    let enter = groups.enter()?;
-    // SAFETY: between fork and exec it writes to open files only.
+    command.arg(env::current_exe()?).args(env::args_os().skip(1)).env(INSIDE_VARIABLE, "1").stdin(Stdio::null());
+    let enter = cgroups.enter()?;
+    // SAFETY: between fork and exec, the closure only writes to files that are already open.
     unsafe { command.pre_exec(enter) };
     command.status()
 }
 
 fn boot() -> io::Result<()> {
-    let end = Command::new("sh").arg("-c").arg(BOOT).env("ADDRESS", ADDRESS).output()?;
-    if end.status.success() { Ok(()) } else { Err(io::Error::other(String::from_utf8_lossy(&end.stderr).into_owned())) }
+    let status = Command::new("sh").arg("-c").arg(BOOT).env("ADDRESS", ADDRESS).output()?;
+    if status.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(String::from_utf8_lossy(&status.stderr).into_owned()))
+    }
 }

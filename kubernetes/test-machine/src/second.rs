@@ -1,4 +1,4 @@
-//! A second machine, at the other end of the first one's cable.
+//! A second test machine, at the other end of the first machine's veth pair.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -7,41 +7,41 @@ use std::{
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
 };
 
-use crate::{BOOT, NAMESPACES, groups::Groups};
+use crate::{BOOT, NAMESPACES, cgroups::Cgroups};
 
 pub const ADDRESS: &str = "10.88.0.2";
-/// Ends a command's output, followed by its exit status.
+/// Marks the end of a command's output. The exit status follows it.
 const END: &str = "end-of-command";
 
-/// Its first process is a shell that runs what it is sent. It ends with the first machine.
+/// A machine whose PID 1 is a shell that reads commands from a pipe. It exits with the first machine.
 pub struct Machine {
     process: Child,
     commands: ChildStdin,
     output: BufReader<ChildStdout>,
-    /// Removed with the first machine's control groups, which contain them.
-    _groups: std::mem::ManuallyDrop<Groups>,
+    /// These cgroups are nested in those of the first machine and are removed with them.
+    _cgroups: std::mem::ManuallyDrop<Cgroups>,
 }
 
 impl Machine {
-    /// Call it inside [`crate::run`], before anything is started there.
+    /// Must be called inside [`crate::run`], before any other process is started there.
     pub fn start() -> Self {
-        let groups = Groups::new().expect("control groups");
+        let cgroups = Cgroups::new().expect("failed to set up cgroups");
         let mut command = Command::new("unshare");
         command.args(NAMESPACES).arg("sh").env("ADDRESS", ADDRESS).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let enter = groups.enter().expect("control groups");
-        // SAFETY: between fork and exec it writes to open files only.
-        let mut process = unsafe { command.pre_exec(enter) }.spawn().expect("util-linux is there");
-        let commands = process.stdin.take().expect("it is piped");
-        let output = BufReader::new(process.stdout.take().expect("it is piped"));
-        let mut machine = Self { process, commands, output, _groups: std::mem::ManuallyDrop::new(groups) };
+        let enter = cgroups.enter().expect("failed to set up cgroups");
+        // SAFETY: between fork and exec, the closure only writes to files that are already open.
+        let mut process = unsafe { command.pre_exec(enter) }.spawn().expect("util-linux is installed");
+        let commands = process.stdin.take().expect("the stream is piped");
+        let output = BufReader::new(process.stdout.take().expect("the stream is piped"));
+        let mut machine = Self { process, commands, output, _cgroups: std::mem::ManuallyDrop::new(cgroups) };
 
-        // The first machine's overlays go, since they cannot be stacked much deeper.
+        // Unmount the first machine's overlays, because the kernel limits how deeply overlayfs can be stacked.
         machine.must(&format!(
             "mount --make-rprivate /; umount -l /etc /var/lib\n{BOOT}\nhostname second; ip link delete eth0"
         ));
         let id = machine.process.id().to_string();
         let moved = Command::new("ip").args(["link", "set", "outside", "netns", &id]).status();
-        assert!(moved.expect("iproute2 is there").success());
+        assert!(moved.expect("iproute2 is installed").success());
         machine.must(&format!(
             "ip link set outside name eth0 up; ip address add {ADDRESS}/24 dev eth0; ip route add default dev eth0"
         ));
@@ -54,13 +54,13 @@ impl Machine {
         writeln!(self.commands, "(set -e\n{script}\n) </dev/null 2>&1; echo \"\n{END} $?\"").expect("the machine runs");
         let mut printed = String::new();
         for line in (&mut self.output).lines() {
-            let line = line.expect("it prints text");
+            let line = line.expect("the output is UTF-8");
             if let Some(status) = line.strip_prefix(END) {
                 return (status == " 0", printed.trim_end().to_owned());
             }
             printed.extend([&line, "\n"]);
         }
-        panic!("the second machine has ended: {printed}");
+        panic!("the second machine has exited: {printed}");
     }
 
     /// Runs a shell script that must succeed, and returns what it printed.
@@ -70,7 +70,7 @@ impl Machine {
         printed
     }
 
-    /// Where the first machine finds a file of this one.
+    /// The path at which the first machine can access a file of this machine.
     pub fn path(&self, absolute: &str) -> PathBuf {
         format!("/proc/{}/root{absolute}", self.process.id()).into()
     }
