@@ -1,4 +1,4 @@
-//! Packs the descriptions that the crate `k8s-openapi` has of Kubernetes' types.
+//! Compresses the descriptions of the Kubernetes types from the `k8s-openapi` crate.
 
 use std::{collections::BTreeMap, env, fs::File, path::Path};
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 macro_rules! kinds {
     ($($($module:ident)::+ { $($kind:ident)+ })+) => {
-        /// Adds the schemas of all kinds, and of all that they refer to.
+        /// Adds the schemas of all kinds and of the types that they reference.
         fn add_kinds(generator: &mut SchemaGenerator) {
             $({
                 use k8s_openapi::$($module)::+ as module;
@@ -68,8 +68,8 @@ kinds! {
     kube_aggregator::pkg::apis::apiregistration::v1 { APIService }
 }
 
-/// The texts of a schema: its own under "", the others by property.
-fn texts(schema: &Value) -> BTreeMap<&str, &str> {
+/// The descriptions in a schema by property name. The schema's own description has the key "".
+fn descriptions(schema: &Value) -> BTreeMap<&str, &str> {
     let properties = schema["properties"].as_object().into_iter().flatten();
     let all = properties.map(|(name, property)| (name.as_str(), property)).chain([("", schema)]);
     all.filter_map(|(name, schema)| Some((name, schema["description"].as_str()?))).collect()
@@ -80,10 +80,11 @@ fn main() {
     let mut generator = SchemaGenerator::default();
     add_kinds(&mut generator);
     let schemas = generator.take_definitions(false);
-    let texts: BTreeMap<&str, _> = schemas.iter().map(|(name, schema)| (name.as_str(), texts(schema))).collect();
-    let folder = env::var_os("OUT_DIR").expect("cargo names a folder");
-    let file = File::create(Path::new(&folder).join("descriptions")).expect("a file for the texts");
-    let mut packed = DeflateEncoder::new(file, Compression::best());
-    serde_json::to_writer(&mut packed, &texts).expect("the texts are written");
-    packed.finish().expect("the texts are written");
+    let descriptions: BTreeMap<&str, _> =
+        schemas.iter().map(|(name, schema)| (name.as_str(), descriptions(schema))).collect();
+    let directory = env::var_os("OUT_DIR").expect("cargo sets OUT_DIR");
+    let file = File::create(Path::new(&directory).join("descriptions")).expect("OUT_DIR is writable");
+    let mut compressed = DeflateEncoder::new(file, Compression::best());
+    serde_json::to_writer(&mut compressed, &descriptions).expect("the descriptions are written");
+    compressed.finish().expect("the descriptions are written");
 }

@@ -1,6 +1,7 @@
-//! What each field of a built-in object is for, in Kubernetes' own words, which `kubectl explain` shows.
+//! Upstream's descriptions of the built-in API fields, which `kubectl explain` shows.
 //!
-//! The texts come from the crate `k8s-openapi` when this one is built. They're a megabyte, and packed until somebody asks.
+//! They are taken from the `k8s-openapi` crate at build time. They total a megabyte, so they stay compressed until
+//! needed.
 
 use std::collections::HashMap;
 
@@ -10,11 +11,13 @@ pub struct Descriptions(HashMap<String, HashMap<String, String>>);
 
 impl Descriptions {
     pub fn unpack() -> Descriptions {
-        let packed: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptions"));
-        Descriptions(serde_json::from_reader(DeflateDecoder::new(packed)).expect("the build script wrote the texts"))
+        let compressed: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptions"));
+        Descriptions(
+            serde_json::from_reader(DeflateDecoder::new(compressed)).expect("the build script wrote the descriptions"),
+        )
     }
 
-    /// The text of a property of a schema, or with `""` that of the schema itself. Schemas have their names in OpenAPI.
+    /// The description of a property, or of the schema itself if `property` is empty. `schema` is the OpenAPI name.
     pub fn of(&self, schema: &str, property: &str) -> Option<&str> {
         Some(self.0.get(schema)?.get(property)?.as_str())
     }
@@ -25,21 +28,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_field_of_every_served_kind_has_one() {
-        let texts = Descriptions::unpack();
-        let mut lacking = Vec::new();
+    fn every_field_of_every_served_kind_has_a_description() {
+        let descriptions = Descriptions::unpack();
+        let mut missing = Vec::new();
         for resource in schema::resources() {
             let of = &resource.schema;
             let properties = of.fields.iter().map(|field| field.name.as_ref()).chain([""]);
-            lacking.extend(
+            missing.extend(
                 properties
-                    .filter(|name| texts.of(&of.openapi, name).is_none())
+                    .filter(|name| descriptions.of(&of.openapi, name).is_none())
                     .map(|name| format!("{}: {name}", of.name)),
             );
         }
-        // Kubernetes has nothing to say here.
-        assert_eq!(lacking, ["certificates.k8s.io/v1.CertificateSigningRequest: metadata"]);
-        let replicas = texts.of("io.k8s.api.apps.v1.DeploymentSpec", "replicas").unwrap();
+        // Upstream has no description for this field.
+        assert_eq!(missing, ["certificates.k8s.io/v1.CertificateSigningRequest: metadata"]);
+        let replicas = descriptions.of("io.k8s.api.apps.v1.DeploymentSpec", "replicas").unwrap();
         assert!(replicas.starts_with("Number of desired pods."), "{replicas}");
     }
 }
