@@ -1,7 +1,9 @@
-//! Requests with one thing wrong or changed each, and what kube-apiserver 1.36 answered to them: `tests/answers/`.
+//! Replays the requests in `tests/answers/` and compares the responses with those recorded from kube-apiserver 1.36.
+//! Each request has one invalid or changed field.
 //!
-//! `NAME.differing.txt` names those that are answered otherwise so far. A test fails when its list is not right any more, for
-//! better or worse; `UPDATE=1` writes it anew. Either way `NAME.jsonl` in the target folder's `tmp` has both answers.
+//! `NAME.differing.txt` lists the cases whose responses are known to differ. A test fails if that list changes in
+//! either direction, and `UPDATE=1` rewrites it. Both responses are written to `tmp/NAME.jsonl` in the target
+//! directory.
 
 #[path = "common/mod.rs"]
 mod common;
@@ -32,7 +34,7 @@ struct Case {
     id: String,
     method: String,
     path: String,
-    /// It changes what is there; the others only try.
+    /// Set if the request changes stored state. The other requests are dry runs or reads.
     #[serde(default)]
     keep: Value,
     r#type: Option<String>,
@@ -44,44 +46,44 @@ struct Case {
     warnings: Vec<Value>,
 }
 
-/// What both servers set themselves, each to something else.
-const SET: [&str; 6] =
+/// Fields that the server generates, and that therefore differ between servers.
+const GENERATED_FIELDS: [&str; 6] =
     ["uid", "creationTimestamp", "resourceVersion", "time", "deletionTimestamp", "lastPhaseTransitionTime"];
-/// The same within other texts: identities of objects and certificates.
+/// Matches UIDs and certificate fingerprints inside other strings.
 static IDENTITIES: LazyLock<Regex> =
     LazyLock::new(|| Regex::new("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|SHA256=[0-9a-f]{64}").unwrap());
 /// Kinds whose status the server writes a moment after the object.
 const WRITTEN_LATER: [&str; 2] = ["CustomResourceDefinition", "APIService"];
 
-/// Hides what depends on who answers, and when.
-fn settle(value: &mut Value) {
+/// Masks the values that depend on the server or the time.
+fn normalize(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             let is_written_later = fields.get("kind").is_some_and(|kind| WRITTEN_LATER.iter().any(|one| kind == one));
             for (key, value) in fields.iter_mut() {
                 let is_single = !matches!(value, Value::Null | Value::Object(_) | Value::Array(_));
                 match (key.as_str(), &mut *value) {
-                    (key, _) if is_single && SET.contains(&key) => *value = "<set>".into(),
+                    (key, _) if is_single && GENERATED_FIELDS.contains(&key) => *value = "<set>".into(),
                     ("status", Value::Object(_)) if is_written_later => *value = "<set>".into(),
                     ("columnDefinitions", Value::Array(columns)) => {
                         columns.iter_mut().for_each(|column| column["description"] = "<text>".into());
                     }
-                    // Their order depends on whether a second has ended between two writes.
+                    // The order of entries depends on whether two writes fall into the same second.
                     ("managedFields", Value::Array(managers)) => {
-                        managers.iter_mut().for_each(settle);
+                        managers.iter_mut().for_each(normalize);
                         managers.sort_by_key(|entry| {
                             ["manager", "operation", "subresource"].map(|key| entry[key].to_string())
                         });
                     }
                     ("cells", Value::Array(cells)) => {
-                        cells.iter_mut().for_each(settle);
+                        cells.iter_mut().for_each(normalize);
                         cells.iter_mut().filter(|cell| is_age(cell)).for_each(|cell| *cell = "<age>".into());
                     }
-                    _ => settle(value),
+                    _ => normalize(value),
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(settle),
+        Value::Array(items) => items.iter_mut().for_each(normalize),
         Value::String(text) if IDENTITIES.is_match(text) => {
             *text = IDENTITIES.replace_all(text, "<identity>").into_owned();
         }
@@ -89,14 +91,14 @@ fn settle(value: &mut Value) {
     }
 }
 
-/// How old something is, or when it was made.
+/// Whether a table cell is an age or a timestamp.
 fn is_age(cell: &Value) -> bool {
     let text = cell.as_str().unwrap_or_default();
     let number = text.strip_suffix(['s', 'm', 'h', 'd']);
     number.is_some_and(|number| number.parse::<u32>().is_ok()) || schema::time::parse(text).is_some()
 }
 
-/// `*` was recorded where kube-apiserver itself answered twice in different ways.
+/// Compares responses. `*` matches anything: it marks values that differed between two runs of kube-apiserver.
 fn same(recorded: &Value, found: &Value) -> bool {
     match (recorded, found) {
         (Value::String(any), _) if any == "*" => true,
@@ -111,8 +113,8 @@ fn same(recorded: &Value, found: &Value) -> bool {
     }
 }
 
-/// What is answered instead of what was recorded.
-async fn other_answer(server: &Server, case: &Case) -> Option<Value> {
+/// Sends the request, and returns both responses if they differ.
+async fn mismatch(server: &Server, case: &Case) -> Option<Value> {
     let body = if case.body.is_null() { Bytes::new() } else { case.body.to_string().into() };
     let request = Request::builder()
         .method(case.method.as_str())
@@ -128,16 +130,16 @@ async fn other_answer(server: &Server, case: &Case) -> Option<Value> {
     let bytes = response.into_body().collect().await.unwrap().to_bytes();
     let mut answer: Value =
         serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned().into());
-    settle(&mut answer);
+    normalize(&mut answer);
     let recorded = json!({"code": case.code, "answer": case.answer, "warnings": case.warnings});
     let found = json!({"code": code, "answer": answer, "warnings": warnings});
     (!same(&recorded, &found)).then(|| json!({"id": case.id, "recorded": recorded, "found": found}))
 }
 
-/// The other answers to the cases, asked by several threads.
-fn other_answers(runtime: &Runtime, server: &Server, cases: &[Case]) -> Vec<Value> {
+/// Runs the cases on several threads and returns the mismatches.
+fn mismatches(runtime: &Runtime, server: &Server, cases: &[Case]) -> Vec<Value> {
     let threads = thread::available_parallelism().map_or(1, usize::from);
-    let ask = |case| runtime.block_on(other_answer(server, case));
+    let ask = |case| runtime.block_on(mismatch(server, case));
     thread::scope(|scope| {
         let shares = cases.chunks(cases.len().div_ceil(threads));
         let threads: Vec<_> =
@@ -146,7 +148,7 @@ fn other_answers(runtime: &Runtime, server: &Server, cases: &[Case]) -> Vec<Valu
     })
 }
 
-/// Waits until the server has said what became of an object that it was given.
+/// Waits until the server's controllers have written the status of a created object.
 fn await_status(runtime: &Runtime, server: &Server, case: &Case) {
     let (kind, name) = (&case.body["kind"], case.body["metadata"]["name"].as_str().unwrap_or_default());
     if case.method != "POST" || !["APIService", "CustomResourceDefinition", "FlowSchema"].iter().any(|one| kind == one)
@@ -158,7 +160,7 @@ fn await_status(runtime: &Runtime, server: &Server, case: &Case) {
     while let (200, object) = runtime.block_on(server.ask(http::Method::GET, &path, "", ""))
         && has_none(&object)
     {}
-    // A definition is served a moment after it is established.
+    // A CRD is served shortly after it is established.
     let spec = &case.body["spec"];
     if let (201, Some(plural)) = (case.code.as_u64().unwrap_or(0), spec["names"]["plural"].as_str()) {
         let path = format!("/apis/{}/{}/{plural}", spec.text("/group"), spec.text("/versions/0/name"));
@@ -167,31 +169,31 @@ fn await_status(runtime: &Runtime, server: &Server, case: &Case) {
 }
 
 #[test]
-fn common_fields_are_answered_as_by_kube_apiserver() {
+fn common_fields_match_kube_apiserver() {
     replay("common");
 }
 
-/// Each field of each type once, those of the status too.
+/// Covers each field of each type once, including status fields.
 #[test]
-fn rare_fields_are_answered_as_by_kube_apiserver() {
+fn rare_fields_match_kube_apiserver() {
     replay("rare");
 }
 
-/// Rules of definitions, each repeated so often that the refusal tells its estimated cost; and selectors of devices.
+/// Covers device selectors and CRD validation rules. Each rule is repeated until the error reveals its estimated cost.
 #[test]
-fn expressions_are_answered_as_by_kube_apiserver() {
+fn cel_expressions_match_kube_apiserver() {
     replay("expressions");
 }
 
-/// URLs, addresses, times and numbers, by the formats of schemas and by the functions of CEL.
+/// Covers URLs, addresses, times and numbers, as parsed by schema formats and CEL functions.
 #[test]
-fn texts_are_read_as_by_kube_apiserver() {
+fn string_formats_match_kube_apiserver() {
     replay("texts");
 }
 
-/// Server-side apply of objects as people write them, and with one thing wrong.
+/// Covers server-side apply of typical objects, both valid and with one error.
 #[test]
-fn applied_objects_are_answered_as_by_kube_apiserver() {
+fn server_side_apply_matches_kube_apiserver() {
     replay("applied");
 }
 
@@ -207,27 +209,27 @@ fn replay(name: &str) {
     ] {
         let object = object.to_string();
         let path = format!("{path}?fieldManager=cases");
-        let made = runtime.block_on(server.ask(http::Method::POST, &path, "application/json", &object));
-        assert_eq!(made.0, 201);
+        let created = runtime.block_on(server.ask(http::Method::POST, &path, "application/json", &object));
+        assert_eq!(created.0, 201);
     }
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/answers");
-    let recorded = BufReader::new(GzDecoder::new(File::open(folder.join(format!("{name}.jsonl.gz"))).unwrap()));
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/answers");
+    let recorded = BufReader::new(GzDecoder::new(File::open(directory.join(format!("{name}.jsonl.gz"))).unwrap()));
     let mut cases: Vec<Case> = recorded.lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
-    // Some requests have brought the original down.
+    // Skip the requests that crashed kube-apiserver.
     cases.retain(|case| case.code != 0);
-    cases.iter_mut().for_each(|case| settle(&mut case.answer));
+    cases.iter_mut().for_each(|case| normalize(&mut case.answer));
     let mut differing = String::new();
     let mut answers = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.jsonl"))).unwrap();
-    for at_once in cases.chunk_by(|one, next| one.keep.is_null() && next.keep.is_null()) {
-        for answer in other_answers(&runtime, &server, at_once) {
+    for batch in cases.chunk_by(|one, next| one.keep.is_null() && next.keep.is_null()) {
+        for answer in mismatches(&runtime, &server, batch) {
             differing += answer["id"].as_str().unwrap();
             differing.push('\n');
             writeln!(answers, "{answer}").unwrap();
         }
-        at_once.iter().filter(|case| !case.keep.is_null()).for_each(|case| await_status(&runtime, &server, case));
+        batch.iter().filter(|case| !case.keep.is_null()).for_each(|case| await_status(&runtime, &server, case));
     }
     runtime.block_on(server.handle.stop());
-    let list = folder.join(format!("{name}.differing.txt"));
+    let list = directory.join(format!("{name}.differing.txt"));
     if std::env::var_os("UPDATE").is_some() {
         fs::write(list, differing).unwrap();
         return;
@@ -238,7 +240,7 @@ fn replay(name: &str) {
     };
     assert!(
         known == differing,
-        "answered otherwise, and not in the list:\n  {}\nin the list, and answered as recorded:\n  {}",
+        "responses that differ but are not listed:\n  {}\nlisted responses that now match:\n  {}",
         only(&differing, &known),
         only(&known, &differing)
     );

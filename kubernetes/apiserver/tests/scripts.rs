@@ -1,7 +1,8 @@
-//! What is asked and what is answered, as files that can be read: `tests/scripts/`.
+//! Golden tests: the files in `tests/scripts/` hold requests and their expected responses.
 //!
-//! A request is a line `METHOD path`, and below it the object that is sent, if any. The answer follows after `→`. Times,
-//! uids and fingerprints are left out; resource versions are numbered as they appear. `UPDATE=1` writes the answers anew.
+//! A request is a line `METHOD path`, optionally followed by a body. The response follows after `→`. Times, UIDs and
+//! fingerprints are masked, and resource versions are numbered in order of appearance. `UPDATE=1` rewrites the
+//! responses.
 
 #[path = "common/mod.rs"]
 mod common;
@@ -15,13 +16,13 @@ use http_body_util::BodyExt;
 use serde_json::Value;
 use server::Server;
 
-/// Replaces what differs from run to run.
+/// Masks the values that differ between runs.
 #[derive(Default)]
-struct Seen(HashMap<String, usize>);
+struct Normalizer(HashMap<String, usize>);
 
-impl Seen {
-    fn settle(&mut self, value: &mut Value) {
-        // A list tells of the whole store, which others write to as well.
+impl Normalizer {
+    fn normalize(&mut self, value: &mut Value) {
+        // A list has the revision of the whole store, which background controllers also advance.
         if value["items"].is_array() {
             value["metadata"]["resourceVersion"] = "".into();
         }
@@ -40,25 +41,25 @@ impl Seen {
                     {
                         *value = "…".into();
                     } else {
-                        self.settle(value);
+                        self.normalize(value);
                     }
                 }
             }
-            Value::Array(items) => items.iter_mut().for_each(|item| self.settle(item)),
+            Value::Array(items) => items.iter_mut().for_each(|item| self.normalize(item)),
             _ => {}
         }
     }
 }
 
 async fn run(server: &Server, script: &str) -> String {
-    let mut played = String::new();
-    let mut seen = Seen::default();
+    let mut transcript = String::new();
+    let mut normalizer = Normalizer::default();
     let mut lines = script.lines().peekable();
     while let Some(line) = lines.next() {
         if line.starts_with('→') {
             continue;
         }
-        writeln!(played, "{line}").unwrap();
+        writeln!(transcript, "{line}").unwrap();
         let Some((method, path)) =
             line.split_once(' ').filter(|(word, _)| word.bytes().all(|b| b.is_ascii_uppercase()))
         else {
@@ -66,10 +67,10 @@ async fn run(server: &Server, script: &str) -> String {
         };
         let mut body = String::new();
         while let Some(line) = lines.next_if(|line| line.starts_with([' ', '{', '['])) {
-            writeln!(played, "{line}").unwrap();
+            writeln!(transcript, "{line}").unwrap();
             body.push_str(line);
         }
-        // What happens in the background is awaited: `WAIT path` until it is there, `GONE path` until it is not.
+        // `WAIT path` polls until the object exists, and `GONE path` until it does not.
         if matches!(method, "WAIT" | "GONE") {
             while (server.ask(Method::GET, path, "", "").await.0 == 200) == (method == "GONE") {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -78,28 +79,28 @@ async fn run(server: &Server, script: &str) -> String {
         }
         let (path, kind) = path.split_once(" as ").unwrap_or((path, "application/json"));
         let method = Method::from_bytes(method.as_bytes()).unwrap();
-        let (code, mut answer) = server.ask(method, path, kind, &body).await;
-        seen.settle(&mut answer);
-        writeln!(played, "→ {code} {answer}").unwrap();
+        let (code, mut response) = server.ask(method, path, kind, &body).await;
+        normalizer.normalize(&mut response);
+        writeln!(transcript, "→ {code} {response}").unwrap();
     }
-    played
+    transcript
 }
 
 #[tokio::test]
-async fn scripts_are_answered_as_written() {
+async fn responses_match_the_golden_scripts() {
     let server = Server::start(|_| {}).await;
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    let mut paths: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
+    let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let mut differing = Vec::new();
     for path in paths {
         let script = fs::read_to_string(&path).unwrap();
-        let played = run(&server, &script).await;
+        let transcript = run(&server, &script).await;
         if std::env::var_os("UPDATE").is_some() {
-            fs::write(&path, &played).unwrap();
-        } else if played != script {
+            fs::write(&path, &transcript).unwrap();
+        } else if transcript != script {
             let (expected, found): (Vec<_>, Vec<_>) =
-                script.lines().zip(played.lines()).filter(|(old, new)| old != new).unzip();
+                script.lines().zip(transcript.lines()).filter(|(old, new)| old != new).unzip();
             differing.push(format!("{}:\n-{}\n+{}", path.display(), expected.join("\n-"), found.join("\n+")));
         }
     }
@@ -108,7 +109,7 @@ async fn scripts_are_answered_as_written() {
 }
 
 #[tokio::test]
-async fn what_is_only_asked_has_no_table() {
+async fn a_review_cannot_be_returned_as_a_table() {
     let server = Server::start(|_| {}).await;
     let review = r#"{"spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}}"#.to_owned();
     let request = Request::post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")

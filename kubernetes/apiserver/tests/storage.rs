@@ -1,4 +1,4 @@
-//! What the store's door promises, on a real etcd.
+//! Tests of the storage layer against a real etcd.
 
 mod common;
 
@@ -9,7 +9,7 @@ use client::Client;
 use serde_json::json;
 
 #[tokio::test]
-async fn writes_hold_for_the_state_they_were_made_for() {
+async fn writes_are_conditional_on_the_revision_that_was_read() {
     let store = common::Store::start().await;
     let storage = Storage::new(Client::connect([store.url()]).unwrap(), "/registry");
     let key = storage.key("configmaps/default/a");
@@ -27,7 +27,7 @@ async fn writes_hold_for_the_state_they_were_made_for() {
         panic!("nobody else writes")
     };
 
-    // Each of these was made for the first state, and brings back what is there instead.
+    // Each of these writes has a stale precondition, so it fails and returns the current value.
     for outcome in [
         storage.create(&key, text("3"), 0).await.unwrap(),
         storage.replace(&first, text("3"), 0).await.unwrap(),

@@ -1,4 +1,4 @@
-//! A store of its own for each test: etcd on a Unix socket, so that nothing listens on a network.
+//! Starts one etcd per test, on a Unix socket so that nothing listens on the network.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Starts etcd and waits until it answers.
+    /// Starts etcd and waits until it is ready.
     pub async fn start() -> Store {
         let directory = tempfile::tempdir().expect("a directory for the store");
         let mut command = launch::single(&launch::etcd(), Path::new("data"), "unix://client:1", "unix://peer:1");
@@ -24,7 +24,7 @@ impl Store {
         format!("unix://{}", self.directory.path().join("client:1").display())
     }
 
-    /// Where files of the test may stand.
+    /// A directory for the test's files.
     #[allow(dead_code, reason = "not every test has files")]
     pub fn path(&self) -> &Path {
         self.directory.path()

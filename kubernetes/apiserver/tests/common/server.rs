@@ -1,4 +1,4 @@
-//! An API server for a test, with an administrator who asks it.
+//! An API server for a test, with an administrator as its client.
 
 use apiserver::{Config, Handle, PeerCertificates, Service};
 use bytes::Bytes;
@@ -33,7 +33,7 @@ impl Server {
         let admin = admin.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
         let mut config =
             Config { store: vec![store.url()], client_ca: Some(certificate.pem().into_bytes()), ..Config::default() };
-        // Nobody creates the accounts that pods would get here.
+        // No controller creates the default service accounts in these tests.
         config.plugins = vec![("ServiceAccount".to_owned(), false)];
         change(&mut config);
         let handle = apiserver::start(config).await.unwrap();
@@ -46,7 +46,7 @@ impl Server {
         self.service.clone().oneshot(request).await.unwrap()
     }
 
-    /// Code and body of what is answered. A body that is no JSON is shown as text.
+    /// Returns the status code and the response body. A body that is not JSON is returned as a string.
     pub async fn ask(&self, method: Method, path: &str, kind: &str, body: &str) -> (u16, Value) {
         let body = Full::new(Bytes::from(body.to_owned())).map_err(|never| match never {}).boxed_unsync();
         let mut request = Request::builder().method(method).uri(path);

@@ -1,4 +1,4 @@
-//! Nobody gets more than their permissions say.
+//! Authorization: no request gets more than its user's permissions allow.
 
 use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
@@ -12,7 +12,7 @@ const REVIEWS: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
 const NETWORKS: &str = "/apis/rudder.io/v1/podnetworks";
 
 impl Server {
-    /// Gives the user "limited" these rules, and waits until the first holds.
+    /// Grants these rules to the user "limited", and waits until the first one takes effect.
     async fn limit(&self, rules: Value) {
         self.create(&format!("{RBAC}/clusterroles"), &json!({"metadata": {"name": "limited"}, "rules": rules})).await;
         let binding = json!({
@@ -29,7 +29,7 @@ impl Server {
         soon(async || self.create(REVIEWS, &review).await["status"]["allowed"] == true).await;
     }
 
-    /// Asks as this user, in the group `system:nodes` if it is a node.
+    /// Sends a request that impersonates `user`. A node also gets the group `system:nodes`.
     async fn ask_as(&self, user: &[u8], method: Method, path: &str, body: &Value) -> (u16, Value) {
         let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         let mut request = Request::builder().method(method).uri(path).header("content-type", kind);
@@ -51,8 +51,8 @@ impl Server {
 #[tokio::test]
 async fn an_impersonated_name_need_not_be_ascii() {
     let server = Server::start(|_| {}).await;
-    let (code, answer) = server.ask_as("jörg".as_bytes(), Method::GET, MAPS, &Value::Null).await;
-    assert!(code == 403 && answer.text("/message").contains("jörg"), "{answer}");
+    let (code, response) = server.ask_as("jörg".as_bytes(), Method::GET, MAPS, &Value::Null).await;
+    assert!(code == 403 && response.text("/message").contains("jörg"), "{response}");
     assert_eq!(server.ask_as(b"j\xf6rg", Method::GET, MAPS, &Value::Null).await.0, 400);
 }
 
@@ -107,13 +107,13 @@ async fn a_local_review_takes_its_namespace_from_the_url() {
 }
 
 #[tokio::test]
-async fn an_authorization_webhook_is_told_only_selectors_that_apply() {
+async fn an_authorization_webhook_receives_only_selectors_that_apply() {
     let (port, ca) = backend::start("localhost", |request| {
         let review: Value = serde_json::from_slice(request.body()).unwrap();
         let allowed = review.text("/spec/resourceAttributes/labelSelector/requirements/0/key") == "team";
-        let answer =
+        let response =
             json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "status": {"allowed": allowed}});
-        Response::new(answer.to_string())
+        Response::new(response.to_string())
     })
     .await;
     let ca = base64::Engine::decode(&base64::prelude::BASE64_STANDARD, ca).ok();
@@ -134,7 +134,7 @@ async fn an_authorization_webhook_is_told_only_selectors_that_apply() {
 }
 
 #[tokio::test]
-async fn a_node_does_not_choose_its_pod_range() {
+async fn a_node_cannot_set_its_pod_cidr() {
     let server = Server::start(|config| config.plugins.push(("NodeRestriction".to_owned(), true))).await;
     let as_node = async |method, path: &str, body: Value| server.ask_as(b"system:node:a", method, path, &body).await.0;
     let (nodes, own) = ("/api/v1/nodes", "/api/v1/nodes/a");
@@ -157,7 +157,7 @@ async fn a_node_does_not_choose_its_pod_range() {
 }
 
 #[tokio::test]
-async fn a_request_for_a_certificate_hides_nothing_from_admission() {
+async fn a_csr_cannot_hide_a_group_from_admission() {
     use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
     let server = Server::start(|_| {}).await;
     let pem = |group: DnValue| {
@@ -175,8 +175,8 @@ async fn a_request_for_a_certificate_hides_nothing_from_admission() {
         let spec =
             json!({"signerName": "kubernetes.io/kube-apiserver-client", "usages": ["client auth"], "request": request});
         let object = json!({"metadata": {"generateName": "a"}, "spec": spec});
-        let (answered, answer) = server.post("/apis/certificates.k8s.io/v1/certificatesigningrequests", &object).await;
-        assert_eq!(answered, code, "{answer}");
+        let (actual, response) = server.post("/apis/certificates.k8s.io/v1/certificatesigningrequests", &object).await;
+        assert_eq!(actual, code, "{response}");
     }
 }
 
@@ -213,7 +213,7 @@ async fn pod_networks_show_nothing_else_of_pods() {
         assert_eq!(server.as_limited(method, path).await, code, "{path}");
     }
 
-    // Events are encoded once for all watchers of a form, so a watcher of whole pods reads them first.
+    // Events are encoded once for all watchers of a format, so the watcher of full pods reads first.
     let since = format!("?watch=1&resourceVersion={}", created.resource_version());
     let json = ("accept", "application/json");
     let whole = server.open(&format!("{PODS}{since}"), json).await;

@@ -1,4 +1,4 @@
-//! What webhooks and policies are shown.
+//! What admission webhooks and policies receive.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -10,23 +10,25 @@ use crate::{MAPS, Server, backend, named, soon};
 
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 
-/// Refuses a delete with what it was asked, and spoils the owners of a new object.
-fn answer(request: Request<Bytes>) -> Response<String> {
+/// Denies a delete with the request's URI and name as the message, and corrupts `managedFields` on a create.
+fn handler(request: Request<Bytes>) -> Response<String> {
     let mut review: Value = serde_json::from_slice(request.body()).unwrap();
-    let asked = review["request"].take();
+    let review_request = review["request"].take();
     let patch = json!([{"op": "replace", "path": "/metadata/managedFields/0/operation", "value": "Spoil"}]);
-    review["response"] = match asked.text("/operation") {
-        "DELETE" => json!({"allowed": false, "status": {"message": format!("{} {}", request.uri(), asked["name"])}}),
+    review["response"] = match review_request.text("/operation") {
+        "DELETE" => {
+            json!({"allowed": false, "status": {"message": format!("{} {}", request.uri(), review_request["name"])}})
+        }
         _ => json!({"allowed": true, "patchType": "JSONPatch", "patch": BASE64_STANDARD.encode(patch.to_string())}),
     };
-    review["response"]["uid"] = asked["uid"].clone();
+    review["response"]["uid"] = review_request["uid"].clone();
     Response::new(review.to_string())
 }
 
 #[tokio::test]
-async fn a_webhook_is_told_the_time_left_and_cannot_spoil_owners() {
+async fn a_webhook_gets_the_remaining_timeout_and_cannot_corrupt_managed_fields() {
     let server = Server::start(|_| {}).await;
-    let (port, bundle) = backend::start("127.0.0.1", answer).await;
+    let (port, bundle) = backend::start("127.0.0.1", handler).await;
     let rule = json!({"operations": ["CREATE", "DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
     let hook = json!({"name": "a.b.example", "admissionReviewVersions": ["v1"], "sideEffects": "None", "rules": [rule],
         "timeoutSeconds": 30, "clientConfig": {"url": format!("https://127.0.0.1:{port}"), "caBundle": bundle}});
@@ -37,16 +39,16 @@ async fn a_webhook_is_told_the_time_left_and_cannot_spoil_owners() {
             &json!({"metadata": {"name": "a"}, "webhooks": [hook]}),
         )
         .await;
-    let refusal = async |path: String| server.ask(Method::DELETE, &path, "", "").await.1.text("/message").to_owned();
-    soon(async || refusal(format!("{MAPS}/a?dryRun=All")).await.ends_with(r#" /?timeout=30s "a""#)).await;
-    let of_all = refusal(format!("{MAPS}?timeout=19500ms")).await;
+    let denial = async |path: String| server.ask(Method::DELETE, &path, "", "").await.1.text("/message").to_owned();
+    soon(async || denial(format!("{MAPS}/a?dryRun=All")).await.ends_with(r#" /?timeout=30s "a""#)).await;
+    let of_all = denial(format!("{MAPS}?timeout=19500ms")).await;
     assert!(of_all.ends_with("s null") && !of_all.contains("30s"), "a collection has no name: {of_all}");
-    let made = server.create(MAPS, &json!({"metadata": {"name": "b"}, "data": {"a": ""}})).await;
-    assert_eq!(made.text("/metadata/managedFields/0/operation"), "Update");
+    let created = server.create(MAPS, &json!({"metadata": {"name": "b"}, "data": {"a": ""}})).await;
+    assert_eq!(created.text("/metadata/managedFields/0/operation"), "Update");
 }
 
 #[tokio::test]
-async fn a_policy_guards_webhooks_and_neither_itself_nor_reviews() {
+async fn a_policy_applies_to_webhook_configurations_but_not_to_bindings_or_reviews() {
     let server = Server::start(|_| {}).await;
     let all = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
     let expression = "!authorizer.requestResource.check('get').allowed() || has(params.data)";

@@ -1,4 +1,4 @@
-//! Another API server behind this one.
+//! Aggregated API servers.
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -11,7 +11,7 @@ const DOCUMENT: &str = "/openapi/v3/apis/a.example/v1?hash=AB";
 const THINGS: &str = "/apis/a.example/v1/things";
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-fn answer(request: Request<Bytes>) -> Response<String> {
+fn handler(request: Request<Bytes>) -> Response<String> {
     let body = match request.uri().path() {
         "/apis/a.example/v1/moved" => {
             return Response::builder().status(302).header("location", "/elsewhere").body(String::new()).unwrap();
@@ -24,10 +24,10 @@ fn answer(request: Request<Bytes>) -> Response<String> {
 }
 
 #[tokio::test]
-async fn it_is_stale_until_it_answers_and_then_gets_the_user_without_credentials() {
+async fn an_api_service_is_stale_until_available_and_gets_the_user_without_credentials() {
     let mut urls = Vec::new();
     let server = Server::start(|config| urls.clone_from(&config.store)).await;
-    let (port, bundle) = backend::start("a.default.svc", answer).await;
+    let (port, bundle) = backend::start("a.default.svc", handler).await;
     let registered = json!({"metadata": {"name": "v1.a.example"}, "spec": {
         "group": "a.example", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1,
         "service": {"namespace": "default", "name": "a"}, "caBundle": bundle,

@@ -1,4 +1,4 @@
-//! No address or node port of a Service is given twice or leaked.
+//! Cluster IPs and node ports are never allocated twice or leaked.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const SERVICES: &str = "/api/v1/namespaces/default/services";
 const ADDRESSES: &str = "/apis/networking.k8s.io/v1/ipaddresses";
 const BITMAP: &str = "/registry/ranges/servicenodeports";
 
-/// With the address 10.96.0.`host` and a node port. 0 leaves the choice to the server.
+/// A Service with the cluster IP 10.96.0.`host` and a node port. For 0, the server allocates one.
 fn service(name: &str, host: u8, node_port: u16) -> Value {
     let address = if host == 0 { String::new() } else { format!("10.96.0.{host}") };
     let ports = json!([{"port": 80, "nodePort": node_port}]);
@@ -102,7 +102,7 @@ fn allow(request: Request<Bytes>) -> Response<String> {
 }
 
 #[tokio::test]
-async fn a_deleted_ip_address_comes_back() {
+async fn a_deleted_ip_address_is_restored() {
     let (server, urls) = start().await;
     server.create(SERVICES, &service("a", 77, 30080)).await;
     assert_eq!(server.ask(Method::DELETE, &format!("{ADDRESSES}/10.96.0.77"), "", "").await.0, 200);
@@ -121,7 +121,7 @@ async fn a_failed_create_leaves_the_address_to_another_create_of_that_service() 
     let (server, _) = start().await;
     let webhook = Webhook::register(&server).await;
 
-    // The other one is stored first.
+    // The other create is stored first.
     let slow = held(service("a", 77, 0));
     let mut failing = Box::pin(server.post(SERVICES, &slow));
     let review = webhook.reached_by(&mut failing).await;
@@ -130,7 +130,7 @@ async fn a_failed_create_leaves_the_address_to_another_create_of_that_service() 
     assert_eq!(failing.await.0, 409);
     assert_taken(&server, 77, 30077).await;
 
-    // The other one is stored after the failed one has released the address.
+    // The other create is stored after the failed one has released the address.
     let (first, second) = (held(service("b", 78, 0)), held(service("b", 78, 30078)));
     let (mut failing, mut other) = (Box::pin(server.post(SERVICES, &first)), Box::pin(server.post(SERVICES, &second)));
     let (refused, allowed) = (webhook.reached_by(&mut failing).await, webhook.reached_by(&mut other).await);
@@ -180,7 +180,7 @@ async fn a_write_whose_response_is_lost_keeps_its_address_and_port() {
 }
 
 #[tokio::test]
-async fn a_second_server_does_not_give_away_what_a_slow_create_gets() {
+async fn a_second_server_does_not_duplicate_the_allocations_of_a_slow_create() {
     let (first, urls) = start().await;
     let webhook = Webhook::register(&first).await;
     let (kept, overtaken) = (held(service("a", 77, 30080)), held(service("b", 78, 30081)));
@@ -204,12 +204,12 @@ async fn concurrent_creates_use_each_port_of_the_range_once() {
     let mut ports: Vec<i64> = responses.iter().filter_map(|(_, it)| it.int("/spec/ports/0/nodePort")).collect();
     ports.sort_unstable();
     assert_eq!(ports, (30000..=30015).collect::<Vec<_>>());
-    // One is that of the Service `kubernetes`.
+    // One address belongs to the Service `kubernetes`.
     assert_eq!(server.get(ADDRESSES).await.1.items("/items").len(), 17);
 }
 
 #[tokio::test]
-async fn an_update_that_ends_a_service_frees_everything() {
+async fn removing_the_last_finalizer_releases_all_allocations() {
     let (server, _) = start().await;
     let (path, mut finalized) = (format!("{SERVICES}/a"), service("a", 77, 30080));
     finalized["metadata"]["finalizers"] = json!(["a.example/hold"]);
@@ -247,7 +247,7 @@ async fn repair_restores_what_is_missing_and_frees_what_has_leaked() {
         server.create(ADDRESSES, &json!({"metadata": metadata, "spec": {"parentRef": parent}})).await;
     }
 
-    // A start restores at once, but what looks leaked may belong to a stock server's request.
+    // Startup repairs missing allocations at once, but an apparent leak may belong to an upstream server's request.
     let started = Server::start(|config| config.store.clone_from(&urls)).await;
     assert_taken(&started, 77, 30080).await;
     assert_taken(&started, 79, 30081).await;

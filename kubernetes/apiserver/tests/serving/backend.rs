@@ -1,4 +1,4 @@
-//! A server that the API server calls, on the loopback address.
+//! A mock HTTPS backend for the API server to call, on the loopback address.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -18,8 +18,8 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{Server, connections::identity};
 
-/// Gives its port and its `caBundle`.
-pub async fn start(name: &str, answer: fn(Request<Bytes>) -> Response<String>) -> (u16, String) {
+/// Starts the backend and returns its port and `caBundle`.
+pub async fn start(name: &str, handler: fn(Request<Bytes>) -> Response<String>) -> (u16, String) {
     let own = identity(name);
     let chain = vec![CertificateDer::from_pem_slice(&own.certificates).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(&own.key).unwrap();
@@ -28,7 +28,7 @@ pub async fn start(name: &str, answer: fn(Request<Bytes>) -> Response<String>) -
     let port = listener.local_addr().unwrap().port();
     let service = service_fn(move |request: Request<Incoming>| async move {
         let (head, body) = request.into_parts();
-        Ok::<_, Infallible>(answer(Request::from_parts(head, body.collect().await.unwrap().to_bytes())))
+        Ok::<_, Infallible>(handler(Request::from_parts(head, body.collect().await.unwrap().to_bytes())))
     });
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -40,11 +40,11 @@ pub async fn start(name: &str, answer: fn(Request<Bytes>) -> Response<String>) -
     (port, BASE64_STANDARD.encode(own.certificates))
 }
 
-/// Makes it the endpoint of `a.default.svc`. `urls` are the store's.
+/// Makes the backend the endpoint of `a.default.svc`. `urls` are the store's endpoints.
 pub async fn behind_service(server: &Server, urls: Vec<String>, port: u16) {
     let service = json!({"metadata": {"name": "a"}, "spec": {"ports": [{"port": 443}]}});
     server.create("/api/v1/namespaces/default/services", &service).await;
-    // Into the store: the API takes no endpoints on the loopback address.
+    // Write to the store directly, because validation rejects loopback endpoints.
     let subset = json!({"addresses": [{"ip": "127.0.0.1"}], "ports": [{"port": port}]});
     let endpoints = json!({"kind": "Endpoints", "apiVersion": "v1", "subsets": [subset]});
     let put = client::Put::new("/registry/services/endpoints/default/a", endpoints.to_string());

@@ -1,4 +1,4 @@
-//! What needs a real connection, on the loopback address.
+//! Tests that need a real connection, on the loopback address.
 
 use std::{io, sync::Arc};
 
@@ -24,8 +24,8 @@ use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
 use crate::{MAPS, PODS, PROTOBUF, Server, backend, named, pod, soon};
 
 pub fn identity(name: &str) -> Identity {
-    let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-    Identity { certificates: made.cert.pem().into(), key: made.signing_key.serialize_pem().into() }
+    let created = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+    Identity { certificates: created.cert.pem().into(), key: created.signing_key.serialize_pem().into() }
 }
 
 struct Listening {
@@ -83,8 +83,8 @@ async fn a_watch_over_websocket_has_one_event_in_each_message() {
             .with_header("accept", media)
             .with_sub_protocol("base64url.bearer.authorization.k8s.io.YWRtaW4")
             .with_sub_protocol("any");
-        let (mut socket, answer) = tokio_tungstenite::client_async(request, listening.connect().await).await.unwrap();
-        assert_eq!(answer.headers()["sec-websocket-protocol"], "any");
+        let (mut socket, response) = tokio_tungstenite::client_async(request, listening.connect().await).await.unwrap();
+        assert_eq!(response.headers()["sec-websocket-protocol"], "any");
         for name in ["a", "b"] {
             match socket.next().await.unwrap().unwrap() {
                 Message::Binary(event) if media == PROTOBUF => assert!(event.starts_with(b"\x0a\x05ADDED")),
@@ -119,7 +119,7 @@ async fn half_closed_connections_end_and_change_nothing() {
     }
     listening.until_watches_are(0).await;
     for stream in &mut streams {
-        // With TLS's goodbye or without.
+        // The connection may end with or without a TLS close_notify.
         let _ = stream.read_to_end(&mut Vec::new()).await;
     }
     assert_eq!(listening.server.get(&format!("{MAPS}/a")).await.0, 404);
@@ -146,7 +146,7 @@ async fn certificates_are_chosen_by_name_and_renewed() {
 }
 
 #[tokio::test]
-async fn the_authority_of_kubelets_is_renewed() {
+async fn the_kubelet_ca_is_reloaded() {
     let listening = Listening::start(|config| config.kubelet_ca = Some(identity("other").certificates)).await;
     let (port, bundle) = backend::start("localhost", |_| Response::new(String::new())).await;
     let addresses = json!([{"type": "Hostname", "address": "localhost"}]);
@@ -163,7 +163,7 @@ async fn the_authority_of_kubelets_is_renewed() {
 }
 
 #[tokio::test]
-async fn a_client_that_is_sent_away_gets_its_answer_first() {
+async fn a_client_gets_its_response_before_goaway() {
     let listening = Listening::start(|config| config.limits.goaway_chance = 1.0).await;
     let stream = TokioIo::new(listening.connect().await);
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();

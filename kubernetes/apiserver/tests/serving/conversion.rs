@@ -1,4 +1,4 @@
-//! A custom resource whose versions differ, with a webhook between them.
+//! Conversion webhooks for custom resources.
 
 use bytes::Bytes;
 use http::{Method, Request, Response};
@@ -7,21 +7,22 @@ use serde_json::{Value, json};
 
 use crate::{Server, backend, soon};
 
-/// `size` of v1 is `count` of v2.
+/// Converts between `size` in v1 and `count` in v2.
 fn convert(request: Request<Bytes>) -> Response<String> {
     let mut review: Value = serde_json::from_slice(request.body()).unwrap();
-    let mut asked = review["request"].take();
-    let version = asked["desiredAPIVersion"].take();
+    let mut conversion = review["request"].take();
+    let version = conversion["desiredAPIVersion"].take();
     let (from, to) = if version == "a.example/v2" { ("size", "count") } else { ("count", "size") };
-    for object in asked["objects"].as_array_mut().unwrap() {
+    for object in conversion["objects"].as_array_mut().unwrap() {
         object["apiVersion"] = version.clone();
         object["metadata"]["annotations"]["converted-to"] = version.clone();
         if let Some(value) = object.as_object_mut().unwrap().remove(from) {
             object[to] = value;
         }
     }
-    review["response"] =
-        json!({"uid": asked["uid"], "result": {"status": "Success"}, "convertedObjects": asked["objects"]});
+    review["response"] = json!({
+        "uid": conversion["uid"], "result": {"status": "Success"}, "convertedObjects": conversion["objects"],
+    });
     Response::new(review.to_string())
 }
 
@@ -56,6 +57,6 @@ async fn a_field_is_owned_under_its_name_in_each_version() {
     assert_eq!((code, released.int("/size")), (200, None));
 
     let other = json!({"apiVersion": "a.example/v2", "kind": "Thing", "metadata": {"name": "b"}});
-    let made = server.create("/apis/a.example/v2/things", &other).await;
-    assert_eq!(made.annotation("converted-to"), Some("a.example/v2"), "a write shows what a read does");
+    let created = server.create("/apis/a.example/v2/things", &other).await;
+    assert_eq!(created.annotation("converted-to"), Some("a.example/v2"), "a write shows what a read does");
 }

@@ -1,4 +1,4 @@
-//! What operators' definitions rely on.
+//! CustomResourceDefinition behaviour that operators rely on.
 
 use http::Method;
 use http_body_util::BodyExt;
@@ -11,7 +11,7 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/things.a.example";
 const THINGS: &str = "/apis/a.example/v1/things";
 
-/// `v1` is the stored one.
+/// A CRD version. `v1` is the storage version.
 fn version(name: &str, properties: Value) -> Value {
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": properties}});
     json!({"name": name, "served": true, "storage": name == "v1", "schema": schema})
@@ -59,8 +59,8 @@ async fn a_read_has_the_defaults_of_the_stored_version_only() {
     let (number, with) = (json!({"type": "integer"}), |n: i64| json!({"type": "integer", "default": n}));
     let v1 = version("v1", json!({"one": with(1), "two": number}));
     let server = serving(&[v1, version("v2", json!({"one": number, "two": with(2), "own": number}))]).await;
-    let made = server.create("/apis/a.example/v2/things", &thing("v2", json!({"own": 3}))).await;
-    assert_eq!([made.int("/one"), made.int("/two"), made.int("/own")], [Some(1), Some(2), None]);
+    let created = server.create("/apis/a.example/v2/things", &thing("v2", json!({"own": 3}))).await;
+    assert_eq!([created.int("/one"), created.int("/two"), created.int("/own")], [Some(1), Some(2), None]);
     server.merge(&format!("{THINGS}/a"), &json!({"two": null})).await;
     assert_eq!(server.get("/apis/a.example/v2/things/a").await.1.int("/two"), None);
 }
@@ -71,7 +71,7 @@ async fn a_watch_ends_when_the_schema_changes_and_not_for_a_label() {
     let watch = server.open(&format!("{THINGS}?watch=1&timeoutSeconds=3600"), ("accept", "*/*")).await;
     let mut watch = watch.into_body();
     server.merge(DEFINITION, &json!({"metadata": {"labels": {"a": "b"}}})).await;
-    // Definitions are followed in order.
+    // CRD changes are processed in order, so once this CRD is served, the label change has been processed.
     let mut other = definition(&[version("v1", json!({}))]);
     (other["metadata"]["name"], other["spec"]["group"]) = ("things.b.example".into(), "b.example".into());
     server.create(DEFINITIONS, &other).await;
@@ -84,7 +84,7 @@ async fn a_watch_ends_when_the_schema_changes_and_not_for_a_label() {
 }
 
 #[tokio::test]
-async fn an_embedded_object_has_metadata_like_any() {
+async fn embedded_resource_metadata_is_validated() {
     let properties = json!({"kind": {"type": "string", "default": "Pod"}, "apiVersion": {"type": "string"}});
     let whole = json!({"type": "object", "x-kubernetes-embedded-resource": true, "properties": properties});
     let server = serving(&[version("v1", json!({"whole": whole}))]).await;
@@ -95,7 +95,7 @@ async fn an_embedded_object_has_metadata_like_any() {
 }
 
 #[tokio::test]
-async fn nothing_is_applied_into_a_definition_that_ends() {
+async fn apply_cannot_create_objects_of_a_terminating_crd() {
     let server = serving(&[version("v1", json!({}))]).await;
     server.create(THINGS, &thing("v1", json!({"metadata": {"finalizers": ["a.example/stays"]}}))).await;
     server.ask(Method::DELETE, DEFINITION, "", "").await;
@@ -107,7 +107,7 @@ async fn nothing_is_applied_into_a_definition_that_ends() {
 }
 
 #[tokio::test]
-async fn conditions_tell_of_approval_and_of_an_unreadable_authority() {
+async fn conditions_report_api_approval_and_an_invalid_ca_bundle() {
     let server = Server::start(|_| {}).await;
     let mut wanted = definition(&[version("v1", json!({}))]);
     wanted["metadata"] =
@@ -126,7 +126,7 @@ async fn conditions_tell_of_approval_and_of_an_unreadable_authority() {
 }
 
 #[tokio::test]
-async fn a_list_that_no_longer_fits_may_change_its_order() {
+async fn ratcheting_allows_reordering_an_invalid_map_list() {
     let list = |most: i64| {
         let items = json!({"type": "object", "required": ["n"], "properties": {"n": {"type": "integer"}}});
         let list = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["n"],
@@ -142,7 +142,7 @@ async fn a_list_that_no_longer_fits_may_change_its_order() {
 }
 
 #[tokio::test]
-async fn another_servers_version_takes_the_place_of_a_definitions() {
+async fn an_api_service_overrides_a_crd_version() {
     let server = serving(&[version("v1", json!({})), version("v2", json!({}))]).await;
     let registration = "/apis/apiregistration.k8s.io/v1/apiservices/v1.a.example";
     let spec = json!({"groupPriorityMinimum": 19_000, "versionPriority": 200, "insecureSkipTLSVerify": true,
@@ -157,7 +157,7 @@ async fn another_servers_version_takes_the_place_of_a_definitions() {
 }
 
 #[tokio::test]
-async fn a_definition_of_definitions_takes_none_of_them_along() {
+async fn deleting_a_crd_named_like_the_crd_resource_keeps_other_crds() {
     let server = serving(&[version("v1", json!({}))]).await;
     let name = "customresourcedefinitions.apiextensions.k8s.io";
     let mut odd = definition(&[version("v1", json!({}))]);

@@ -1,4 +1,4 @@
-//! What authorization and admission see of subresources, and their settings.
+//! Authorization and admission of subresources, and their configuration.
 
 use http::Method;
 use schema::ObjectExt;
@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::{PODS, Server, pod, soon};
 
 #[tokio::test]
-async fn who_may_only_read_gets_no_stream_into_a_container() {
+async fn get_permission_does_not_allow_exec_attach_or_port_forward() {
     let server = Server::start(|_| {}).await;
     server.create(PODS, &pod("a")).await;
     let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "reader"}));
@@ -26,7 +26,7 @@ async fn who_may_only_read_gets_no_stream_into_a_container() {
 }
 
 #[tokio::test]
-async fn rights_in_a_namespace_do_not_reach_the_clusters_own_objects() {
+async fn namespace_permissions_do_not_cover_cluster_scoped_objects() {
     let server = Server::start(|_| {}).await;
     let binding = json!({
         "metadata": {"name": "tenant"}, "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
@@ -44,16 +44,16 @@ async fn rights_in_a_namespace_do_not_reach_the_clusters_own_objects() {
     ] {
         assert_eq!(code(path).await, expected, "{path}");
     }
-    // Who may create only what has this name would create anything.
+    // Otherwise, permission to create one named object would allow creating any object.
     assert_eq!(server.post(&format!("{PODS}/a"), &pod("b")).await.0, 405);
 }
 
 #[tokio::test]
-async fn a_binding_brings_the_nodes_zone() {
+async fn a_binding_copies_the_nodes_topology_labels() {
     let server = Server::start(|_| {}).await;
     let labels = json!({"topology.kubernetes.io/zone": "north"});
     server.create("/api/v1/nodes", &json!({"metadata": {"name": "n", "labels": labels}})).await;
-    // By the older path the original brings none either.
+    // Upstream does not copy the labels through the legacy `bindings` resource either.
     for (name, path, labels) in [("a", "pods/a/binding", labels), ("b", "bindings", json!(null))] {
         server.create(PODS, &pod(name)).await;
         let binding = json!({"metadata": {"name": name}, "target": {"kind": "Node", "name": "n"}});
@@ -64,7 +64,7 @@ async fn a_binding_brings_the_nodes_zone() {
 }
 
 #[tokio::test]
-async fn a_policy_for_scales_holds() {
+async fn a_policy_applies_to_the_scale_subresource() {
     let server = Server::start(|_| {}).await;
     let all = "/api/v1/namespaces/default/replicationcontrollers";
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod("")["spec"]});
@@ -95,20 +95,20 @@ async fn a_policy_for_scales_holds() {
 
 #[tokio::test]
 async fn pod_security_has_defaults_and_exemptions() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let all = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins: [{name: PodSecurity, path: own}]";
     let own = "apiVersion: pod-security.admission.config.k8s.io/v1\r\nkind: PodSecurityConfiguration\r\n\
                defaults: {enforce: restricted, enforce-version: v1.30}\r\nexemptions: {namespaces: [kube-system]}";
-    std::fs::write(folder.path().join("all"), all).unwrap();
-    std::fs::write(folder.path().join("own"), own).unwrap();
-    let server = Server::start(|config| config.admission_file = Some(folder.path().join("all"))).await;
-    let (code, refusal) = server.post(PODS, &pod("a")).await;
-    assert!(code == 403 && refusal.text("/message").contains("restricted:v1.30"), "{refusal}");
+    std::fs::write(directory.path().join("all"), all).unwrap();
+    std::fs::write(directory.path().join("own"), own).unwrap();
+    let server = Server::start(|config| config.admission_file = Some(directory.path().join("all"))).await;
+    let (code, denial) = server.post(PODS, &pod("a")).await;
+    assert!(code == 403 && denial.text("/message").contains("restricted:v1.30"), "{denial}");
     server.create("/api/v1/namespaces/kube-system/pods", &pod("a")).await;
 }
 
 #[tokio::test]
-async fn a_whole_pod_is_resized_only_on_a_node_that_can_do_it() {
+async fn pod_level_resize_requires_the_declared_node_feature() {
     let server = Server::start(|_| {}).await;
     let cpus = |count: u8| json!({"requests": {"cpu": count}});
     for (name, features, code) in [("old", vec![], 403), ("new", vec!["InPlacePodLevelResourcesVerticalScaling"], 200)]
@@ -118,8 +118,8 @@ async fn a_whole_pod_is_resized_only_on_a_node_that_can_do_it() {
         let mut bound = pod(name);
         (bound["spec"]["nodeName"], bound["spec"]["resources"]) = (name.into(), cpus(1));
         server.create(PODS, &bound).await;
-        let answer = server.merge(&format!("{PODS}/{name}/resize"), &json!({"spec": {"resources": cpus(2)}})).await;
-        assert_eq!(answer.0, code, "{}", answer.1);
+        let response = server.merge(&format!("{PODS}/{name}/resize"), &json!({"spec": {"resources": cpus(2)}})).await;
+        assert_eq!(response.0, code, "{}", response.1);
     }
 }
 
@@ -143,7 +143,7 @@ async fn a_gated_field_needs_its_gate_or_an_object_that_has_it() {
 }
 
 #[tokio::test]
-async fn what_the_cluster_itself_relies_on_stays() {
+async fn system_priority_classes_and_mandatory_flow_control_objects_are_protected() {
     let server = Server::start(|_| {}).await;
     let class = "/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical";
     assert_eq!(server.ask(http::Method::DELETE, class, "", "").await.0, 403);

@@ -1,4 +1,4 @@
-//! Lists that are longer than a page of the store.
+//! Lists that span several storage pages.
 
 use client::{Client, Delete, Op, Put, Txn};
 use http::Method;
@@ -36,7 +36,7 @@ async fn filled_with(bytes: usize) -> (Server, Client) {
 }
 
 #[tokio::test]
-async fn all_forms_have_the_same_items() {
+async fn all_list_formats_have_the_same_items() {
     let (server, _) = filled().await;
     let list = server.get(MAPS).await.1;
     assert_eq!(list.items("/items").len(), COUNT);
@@ -46,8 +46,8 @@ async fn all_forms_have_the_same_items() {
     assert_eq!(codec::decode(&protobuf, &of, Encoding::Protobuf, Strictness::Strict).unwrap().object, list);
     let yaml = server.bytes(&path, ("accept", "application/yaml")).await;
     assert_eq!(codec::decode_untyped(&yaml, Encoding::Yaml, Strictness::Strict).unwrap().object, list);
-    let packed = server.bytes(&path, ("accept-encoding", "gzip")).await;
-    assert_eq!(serde_json::from_reader::<_, Value>(flate2::read::GzDecoder::new(&*packed)).unwrap(), list);
+    let compressed = server.bytes(&path, ("accept-encoding", "gzip")).await;
+    assert_eq!(serde_json::from_reader::<_, Value>(flate2::read::GzDecoder::new(&*compressed)).unwrap(), list);
     let pretty = server.bytes(&path, ("user-agent", "curl/8")).await;
     assert_eq!(serde_json::from_slice::<Value>(&pretty).unwrap(), list);
     assert!(pretty.ends_with(b"\n    }\n  ]\n}"));
@@ -58,7 +58,7 @@ async fn all_forms_have_the_same_items() {
 }
 
 #[tokio::test]
-async fn selectors_and_limits_reach_over_pages() {
+async fn selectors_and_limits_span_storage_pages() {
     let (server, _) = filled().await;
     for (query, pages) in [
         ("limit=550", vec![550, 50]),
@@ -82,7 +82,7 @@ async fn selectors_and_limits_reach_over_pages() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_gets_the_state_of_its_start_or_a_broken_answer() {
+async fn a_slow_reader_gets_a_consistent_snapshot_or_an_aborted_response() {
     let (server, store) = filled().await;
     let (slow, slower) = (server.open(MAPS, ("accept", "*/*")).await, server.open(MAPS, ("accept", "*/*")).await);
     let later = server.create(MAPS, &named("z")).await;
@@ -93,7 +93,7 @@ async fn a_slow_reader_gets_the_state_of_its_start_or_a_broken_answer() {
 }
 
 #[tokio::test]
-async fn a_long_list_in_protobuf_is_not_kept_whole() {
+async fn a_long_protobuf_list_is_streamed() {
     let (server, store) = filled_with(36_000).await;
     let (slow, slower) = (server.open(MAPS, ("accept", PROTOBUF)).await, server.open(MAPS, ("accept", PROTOBUF)).await);
     let later = server.create(MAPS, &named("z")).await;
@@ -104,7 +104,7 @@ async fn a_long_list_in_protobuf_is_not_kept_whole() {
     assert!(slower.collect().await.is_err());
 }
 
-/// All names, page by page. Each page must say rightly how many follow, if it says so.
+/// Collects all names page by page, and checks `remainingItemCount` wherever it is set.
 async fn names(server: &Server, path: &str) -> Vec<String> {
     let (mut names, mut totals, mut token) = (Vec::new(), Vec::new(), String::new());
     loop {
@@ -121,7 +121,7 @@ async fn names(server: &Server, path: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn where_earlier_pages_ended_changes_no_list() {
+async fn page_boundaries_of_earlier_lists_do_not_affect_results() {
     let mut urls = Vec::new();
     let server = Server::start(|config| urls.clone_from(&config.store)).await;
     let store = Client::connect(urls).unwrap();
@@ -181,7 +181,7 @@ async fn a_scale_has_a_table_of_its_own() {
     assert_eq!((table.int("/rows/0/cells/1"), table.text("/columnDefinitions/2/name")), (Some(3), "Available"));
 }
 
-/// How many lists of pods were answered from memory. All tests share the count, and no other has so many pods.
+/// How many pod lists were served from the cache. All tests share the counter, but no other test has this many pods.
 async fn cached(server: &Server) -> u64 {
     let metrics = server.get("/metrics").await.1;
     let series = r#"apiserver_cache_list_total{group="",resource="pods"} "#;
@@ -189,11 +189,11 @@ async fn cached(server: &Server) -> u64 {
 }
 
 #[tokio::test]
-async fn a_list_from_memory_is_the_one_of_the_store() {
+async fn a_cached_list_matches_the_store() {
     let mut urls = Vec::new();
     let server = Server::start(|config| urls.clone_from(&config.store)).await;
     let store = Client::connect(urls).unwrap();
-    // As another server writes.
+    // Write to the store directly, as another API server would.
     let put = |namespace: &str, number: usize, turn: usize| {
         let mut object = pod(&format!("p{number}"));
         (object["kind"], object["apiVersion"]) = ("Pod".into(), "v1".into());

@@ -1,4 +1,4 @@
-//! What a script of single requests cannot show: long lists, pressure, several servers, settings.
+//! Tests that the golden scripts cannot express: long lists, overload, several servers and configuration.
 
 mod access;
 mod admission;
@@ -46,9 +46,9 @@ impl Server {
     }
 
     async fn create(&self, path: &str, object: &Value) -> Value {
-        let (code, answer) = self.post(path, object).await;
-        assert_eq!(code, 201, "{answer}");
-        answer
+        let (code, response) = self.post(path, object).await;
+        assert_eq!(code, 201, "{response}");
+        response
     }
 
     async fn merge(&self, path: &str, patch: &Value) -> (u16, Value) {
@@ -74,16 +74,16 @@ fn pod(name: &str) -> Value {
 
 /// The first event of a watch.
 async fn first_event(mut watch: Response<Body>) -> Value {
-    let piece = watch.frame().await.unwrap().unwrap().into_data().unwrap();
-    serde_json::Deserializer::from_slice(&piece).into_iter().next().unwrap().unwrap()
+    let chunk = watch.frame().await.unwrap().unwrap().into_data().unwrap();
+    serde_json::Deserializer::from_slice(&chunk).into_iter().next().unwrap().unwrap()
 }
 
-/// Roles and policies hold a moment after they are written, and nothing tells when.
+/// Polls until `holds` is true. Roles and policies take effect asynchronously, with no event to wait for.
 async fn soon(holds: impl AsyncFn() -> bool) {
-    let asking = async {
+    let polling = async {
         while !holds().await {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(60), asking).await.expect("it holds in time");
+    tokio::time::timeout(std::time::Duration::from_secs(60), polling).await.expect("it holds in time");
 }

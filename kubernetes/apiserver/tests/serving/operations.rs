@@ -1,4 +1,4 @@
-//! What those who run a server rely on: health, metrics, the audit log.
+//! Health checks, metrics, audit logging and other operational behaviour.
 
 use std::{os::unix::fs::PermissionsExt, time::Duration};
 
@@ -27,7 +27,7 @@ async fn without_its_store_a_server_is_alive_and_not_ready() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_about_to_stop_says_so_and_serves() {
+async fn during_the_shutdown_delay_a_server_is_unready_but_serves() {
     let server = Server::start(|config| config.limits.shutdown_delay = Duration::from_secs(3600)).await;
     let mut stopping = Box::pin(server.handle.stop());
     assert!(futures::poll!(&mut stopping).is_pending());
@@ -38,7 +38,7 @@ async fn a_server_that_is_about_to_stop_says_so_and_serves() {
 }
 
 #[tokio::test]
-async fn metrics_have_the_stock_names_and_none_that_a_client_made_up() {
+async fn metrics_have_upstream_names_and_no_client_chosen_labels() {
     let server = Server::start(|_| {}).await;
     let has_seat =
         async || server.open(MAPS, ("accept", "*/*")).await.headers().contains_key("x-kubernetes-pf-flowschema-uid");
@@ -69,7 +69,7 @@ async fn metrics_have_the_stock_names_and_none_that_a_client_made_up() {
 }
 
 #[tokio::test]
-async fn refusals_too_tell_browsers_to_keep_to_tls() {
+async fn error_responses_carry_the_hsts_header() {
     let server = Server::start(|config| config.strict_transport_security = "max-age=1; preload".parse().ok()).await;
     let refused = server.service.clone().oneshot(Request::get(MAPS).body(api_client::body("")).unwrap()).await.unwrap();
     assert!(refused.status().is_client_error());
@@ -78,20 +78,20 @@ async fn refusals_too_tell_browsers_to_keep_to_tls() {
 
 #[tokio::test]
 async fn the_audit_log_shows_protobuf_as_objects_one_event_a_line() {
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("audit.log");
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("audit.log");
     let policy = json!({"omitStages": ["RequestReceived"], "rules": [{"level": "RequestResponse"}]});
     let audit = Audit { policy, log: Some(log.clone()), ..Audit::default() };
     let server = Server::start(|config| config.audit = Some(audit)).await;
     let object = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"a": "\"}\n{"}});
     let body = codec::encode_protobuf(&object, &schema::builtin("core/v1.ConfigMap").unwrap());
-    // With the host, as in HTTP/2.
+    // The URI includes the host, as in HTTP/2.
     let request =
         Request::post(format!("https://a.example{MAPS}")).header("content-type", PROTOBUF).header("accept", PROTOBUF);
     assert_eq!(server.send(request.body(api_client::body(body)).unwrap()).await.status(), 201);
     let event: Value =
         serde_json::from_str(&std::fs::read_to_string(&log).unwrap()).expect("it is there with the answer");
-    // A client that does not wait for its answer.
+    // This client disconnects before it gets the response.
     assert!(futures::poll!(Box::pin(server.post(MAPS, &named("b")))).is_pending());
     server.handle.stop().await;
     let text = std::fs::read_to_string(&log).unwrap();
@@ -103,7 +103,7 @@ async fn the_audit_log_shows_protobuf_as_objects_one_event_a_line() {
 }
 
 #[tokio::test]
-async fn writing_an_object_back_brings_it_into_the_new_stored_version() {
+async fn a_no_op_write_migrates_an_object_to_the_new_storage_version() {
     let server = Server::start(|_| {}).await;
     let versions = |stored: &str| {
         let schema = json!({"openAPIV3Schema": {"type": "object"}});
@@ -114,17 +114,17 @@ async fn writing_an_object_back_brings_it_into_the_new_stored_version() {
     let spec = json!({"group": "a.example", "scope": "Cluster", "names": names, "versions": versions("v1")});
     server.create(definitions, &json!({"metadata": {"name": "things.a.example"}, "spec": spec})).await;
     crate::soon(async || server.get(all).await.0 == 200).await;
-    let made =
+    let created =
         server.create(all, &json!({"apiVersion": "a.example/v1", "kind": "Thing", "metadata": {"name": "a"}})).await;
     let written_back = async || server.merge(&format!("{all}/a"), &json!({})).await.1;
-    assert_eq!(written_back().await, made);
+    assert_eq!(written_back().await, created);
 
     let hash = async || server.get("/apis/a.example/v1").await.1.text("/resources/0/storageVersionHash").to_owned();
     let before = hash().await;
     server.merge(&format!("{definitions}/things.a.example"), &json!({"spec": {"versions": versions("v2")}})).await;
     crate::soon(async || hash().await != before).await;
     let moved = written_back().await;
-    assert!(moved["kind"] == "Thing" && moved.resource_version() != made.resource_version(), "{moved}");
+    assert!(moved["kind"] == "Thing" && moved.resource_version() != created.resource_version(), "{moved}");
     assert_eq!(written_back().await, moved);
 }
 
@@ -141,7 +141,7 @@ async fn events_can_have_a_store_of_their_own() {
 }
 
 #[tokio::test]
-async fn a_start_adds_a_second_family_and_removes_leases_of_servers_that_are_gone() {
+async fn startup_adds_a_second_ip_family_and_removes_expired_identity_leases() {
     let store = Store::start().await;
     let start = |ranges: &'static [&str]| {
         Server::start(|config| {

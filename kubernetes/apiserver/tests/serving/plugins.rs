@@ -1,4 +1,4 @@
-//! The settings of admission plugins.
+//! Admission plugin configuration.
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -29,8 +29,8 @@ async fn a_flood_of_events_is_refused() {
         with("EventRateLimit", json!({"apiVersion": version, "kind": "Configuration", "limits": [limit]})).await;
     let (path, event) = ("/api/v1/namespaces/default/events", json!({"metadata": {"generateName": "e"}}));
     server.create(path, &event).await;
-    let refusal = "Too many requests: limit reached on type Namespace for key default";
-    soon(async || server.post(path, &event).await.1["message"] == refusal).await;
+    let denial = "Too many requests: limit reached on type Namespace for key default";
+    soon(async || server.post(path, &event).await.1["message"] == denial).await;
     server.create(MAPS, &named("a")).await;
 }
 
@@ -47,7 +47,7 @@ async fn pods_get_the_default_node_selector_and_no_other_than_allowed() {
 }
 
 #[tokio::test]
-async fn what_is_limited_needs_a_quota() {
+async fn limited_resources_need_a_covering_quota() {
     let scopes = json!([{"scopeName": "PriorityClass", "operator": "In", "values": ["system-node-critical"]}]);
     let limited = json!([{"resource": "pods", "matchScopes": scopes, "matchContains": ["requests.cpu"]}]);
     let settings = json!({"apiVersion": VERSION, "kind": "ResourceQuotaConfiguration", "limitedResources": limited});
@@ -57,17 +57,14 @@ async fn what_is_limited_needs_a_quota() {
     hungry["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": 1}});
     critical["spec"]["priorityClassName"] = "system-node-critical".into();
     assert!(server.post(PODS, &hungry).await.1.text("/message").ends_with("quota to consume: requests.cpu"));
-    let refusal = server.post(PODS, &critical).await.1;
-    assert!(
-        refusal.text("/message").ends_with("these scopes: [{PriorityClass In [system-node-critical]}]"),
-        "{refusal}"
-    );
+    let denial = server.post(PODS, &critical).await.1;
+    assert!(denial.text("/message").ends_with("these scopes: [{PriorityClass In [system-node-critical]}]"), "{denial}");
     let quota = json!({"metadata": {"name": "q"}, "spec": {"scopeSelector": {"matchExpressions": scopes}}});
     server.create("/api/v1/namespaces/default/resourcequotas", &quota).await;
     soon(async || server.post(PODS, &critical).await.0 == 201).await;
 }
 
-/// Refuses, with the credentials that it was shown as the reason.
+/// Denies the request, with the credentials that it received as the message.
 fn echo(request: Request<Bytes>) -> Response<String> {
     let mut review: Value = serde_json::from_slice(request.body()).unwrap();
     let status = json!({"message": format!("{:?}", request.headers().get("authorization"))});
@@ -75,8 +72,8 @@ fn echo(request: Request<Bytes>) -> Response<String> {
     Response::new(review.to_string())
 }
 
-/// What a webhook that is reached so says of a ConfigMap.
-async fn said_by(server: &Server, client: Value) -> String {
+/// Registers a webhook with this `clientConfig`, and returns its denial message for a ConfigMap.
+async fn denial_message(server: &Server, client: Value) -> String {
     let hook = json!({
         "name": "a.b.example", "clientConfig": client, "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}],
@@ -88,7 +85,7 @@ async fn said_by(server: &Server, client: Value) -> String {
 }
 
 #[tokio::test]
-async fn a_webhook_is_shown_the_credentials_for_its_host() {
+async fn a_webhook_receives_the_credentials_for_its_host() {
     let (port, bundle) = backend::start("localhost", echo).await;
     let file = tempfile::NamedTempFile::new().unwrap();
     let user = |name: &str, token: &str| json!({"name": name, "user": {"token": token}});
@@ -97,8 +94,9 @@ async fn a_webhook_is_shown_the_credentials_for_its_host() {
     let settings =
         json!({"apiVersion": VERSION, "kind": "WebhookAdmissionConfiguration", "kubeConfigFile": file.path()});
     let server = with("ValidatingAdmissionWebhook", settings).await;
-    let said = said_by(&server, json!({"url": format!("https://localhost:{port}"), "caBundle": bundle})).await;
-    assert!(said.contains("Bearer own"), "{said}");
+    let message =
+        denial_message(&server, json!({"url": format!("https://localhost:{port}"), "caBundle": bundle})).await;
+    assert!(message.contains("Bearer own"), "{message}");
 }
 
 #[tokio::test]
@@ -118,7 +116,7 @@ async fn a_webhook_is_reached_by_its_endpoint_or_its_external_name() {
         } else {
             backend::behind_service(&server, urls, port).await;
         }
-        let said = said_by(&server, json!({"service": service, "caBundle": bundle})).await;
-        assert!(said.ends_with("denied the request: None"), "{said}");
+        let message = denial_message(&server, json!({"service": service, "caBundle": bundle})).await;
+        assert!(message.ends_with("denied the request: None"), "{message}");
     }
 }

@@ -1,4 +1,4 @@
-//! Requests that ask too much.
+//! Oversized requests and large numbers of watches.
 
 use http::Method;
 use schema::ObjectExt;
@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::{MAPS, Server, first_event, named};
 
 #[tokio::test]
-async fn what_is_too_much_is_refused_and_changes_nothing() {
+async fn oversized_patches_are_rejected_and_change_nothing() {
     let server = Server::start(|_| {}).await;
     let before = server.create(MAPS, &named("a")).await;
     let labels: String = (0..1_000_000).map(|number| format!("\"l{number}\":\"\",")).collect();
@@ -19,15 +19,15 @@ async fn what_is_too_much_is_refused_and_changes_nothing() {
         ("merge", format!("{}1{}", r#"{"data":"#.repeat(1000), "}".repeat(1000)), 400),
         ("json", format!(r#"[{operations}{{"op":"remove","path":"/data"}}]"#), 413),
     ] {
-        let answer =
+        let response =
             server.ask(Method::PATCH, &format!("{MAPS}/a"), &format!("application/{kind}-patch+json"), &body).await;
-        assert_eq!(answer.0, code, "{body:.40}: {:.200}", answer.1.text("/message"));
+        assert_eq!(response.0, code, "{body:.40}: {:.200}", response.1.text("/message"));
     }
     assert_eq!(server.get(&format!("{MAPS}/a")).await.1, before);
 }
 
 #[tokio::test]
-async fn thousands_of_watches_that_nobody_reads_hold_up_nobody() {
+async fn thousands_of_unread_watches_do_not_block_writes() {
     let server = Server::start(|_| {}).await;
     let version = server.create(MAPS, &named("a")).await.resource_version().to_owned();
     let path = format!("{MAPS}?watch=1&resourceVersion={version}&timeoutSeconds={}", i64::MAX);

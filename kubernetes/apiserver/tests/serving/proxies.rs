@@ -1,4 +1,4 @@
-//! The proxy to nodes and pods. It refuses loopback addresses, so an egress tunnel leads every address to a mock.
+//! The node and pod proxy. It rejects loopback addresses, so an egress tunnel routes every address to a mock.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -22,7 +22,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{PODS, Server, connections::identity, pod};
 
-/// Speaks TLS, as the node `a`, on all ports but 80.
+/// Serves TLS as the node `a` on all ports except 80.
 async fn mock(stream: UnixStream, tls: TlsAcceptor) {
     let (mut stream, mut head) = (BufReader::new(stream), String::new());
     while !head.ends_with("\r\n\r\n") {
@@ -50,7 +50,7 @@ async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin, client: &'static s
         };
         Ok::<_, Infallible>(response.unwrap())
     });
-    // The API server may hang up first.
+    // The API server may disconnect first.
     let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
 }
 
@@ -107,7 +107,7 @@ async fn start_with(change: impl FnOnce(&mut Config, Identity)) -> (Server, Temp
 }
 
 #[tokio::test]
-async fn only_the_nodes_own_kubelet_is_asked_with_the_client_certificate() {
+async fn the_client_certificate_is_sent_only_to_the_nodes_own_kubelet() {
     let (server, _directory) = start().await;
     let client = async |node: &str| server.get(&format!("/api/v1/nodes/{node}/proxy/client")).await;
     for (node, expected) in

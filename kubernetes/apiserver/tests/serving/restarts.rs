@@ -1,4 +1,4 @@
-//! What clients see of a server that starts on a store with content.
+//! What clients see while a server starts on a store that already has data.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn definition(plural: &str) -> Value {
 }
 
 #[tokio::test]
-async fn what_exists_is_never_missing_while_a_server_starts() {
+async fn existing_resources_never_return_404_during_startup() {
     const THING: &str = "/apis/a.example/v1/things/a";
     const AGGREGATED: &str = "/apis/b.example/v1/things/a";
     let mut urls = Vec::new();
@@ -55,7 +55,7 @@ async fn what_exists_is_never_missing_while_a_server_starts() {
         tokio::time::sleep(Duration::from_millis(20)).await;
         client.ask(Method::GET, path, None).await
     };
-    let asking = async {
+    let polling = async {
         soon(async || get("/version").await.is_ok()).await;
         for path in [THING, AGGREGATED, "/apis", "/apis/a.example", "/apis/a.example/v1"] {
             let error = get(path).await.unwrap_err();
@@ -68,7 +68,7 @@ async fn what_exists_is_never_missing_while_a_server_starts() {
         })
         .await;
     };
-    let (second, ()) = tokio::join!(starting, asking);
+    let (second, ()) = tokio::join!(starting, polling);
     assert_eq!(second.get(AGGREGATED).await.0, 503);
     assert!(second.get("/apis").await.1.items("/groups").iter().any(|group| group["name"] == "b.example"));
 }
@@ -88,7 +88,7 @@ async fn a_change_at_the_compacted_revision_is_neither_lost_nor_mislabelled() {
         assert_eq!(first.ask(method, &format!("{collection}/a"), kind, body).await.0, 200);
         let changed: i64 = first_event(live).await["object"].resource_version().parse().unwrap();
         store.compact(changed, true).await.unwrap();
-        // So that a lost event shows as a wrong one, not as silence.
+        // Write again, so that a lost event shows up as a wrong event instead of a hang.
         first.post(collection, &named("a")).await;
 
         let second = Server::start(|config| config.store.clone_from(&urls)).await;
@@ -108,7 +108,7 @@ async fn a_watch_from_before_the_start_gets_each_event_once_and_in_order() {
         first.create(MAPS, &named(name)).await;
     }
     let second = Server::start(|config| config.store = urls).await;
-    // This one starts the hub, whose history begins after that of the next.
+    // This watch starts the watch hub, so the hub's history begins after the next watch's resource version.
     let newest = format!("{MAPS}?watch=1&resourceVersion={}", second.get(MAPS).await.1.resource_version());
     let _newest = second.open(&newest, ("accept", "*/*")).await;
     let mut watch = second.open(&format!("{MAPS}?watch=1&resourceVersion={from}"), ("accept", "*/*")).await;
@@ -120,15 +120,15 @@ async fn a_watch_from_before_the_start_gets_each_event_once_and_in_order() {
             first.create(MAPS, &named("last")).await;
         }
         let frame = tokio::time::timeout(Duration::from_secs(60), watch.frame()).await.expect("events are missing");
-        let piece = frame.unwrap().unwrap().into_data().unwrap();
-        let events = serde_json::Deserializer::from_slice(&piece).into_iter::<Value>();
+        let chunk = frame.unwrap().unwrap().into_data().unwrap();
+        let events = serde_json::Deserializer::from_slice(&chunk).into_iter::<Value>();
         seen.extend(events.map(|event| event.unwrap()["object"].name().to_owned()));
     }
     assert_eq!(seen, names);
 }
 
 #[tokio::test]
-async fn a_kind_stays_with_its_definition() {
+async fn accepted_crd_names_survive_a_restart() {
     let mut urls = Vec::new();
     let first = Server::start(|config| urls.clone_from(&config.store)).await;
     // The loser is listed first.

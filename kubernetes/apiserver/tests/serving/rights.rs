@@ -1,4 +1,4 @@
-//! Fields that need more than the right to write their object.
+//! Fields that need more than the permission to write their object.
 
 use http::{Method, Request};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use crate::{Server, soon};
 const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
 
 impl Server {
-    /// Lets the tenant do something with a resource of any group.
+    /// Grants the tenant a verb on a resource in any API group.
     async fn grant(&self, verb: &str, resource: &str) {
         let (rbac, name) = ("/apis/rbac.authorization.k8s.io/v1", resource.replace('/', "-"));
         let rules = json!([{"apiGroups": ["*"], "resources": [resource], "verbs": [verb]}]);
@@ -49,7 +49,7 @@ async fn admin_access_to_devices_needs_a_namespace_for_it() {
 }
 
 #[tokio::test]
-async fn allocating_and_speaking_for_a_driver_are_rights_of_their_own() {
+async fn claim_allocation_and_device_status_need_separate_permissions() {
     let server = Server::start(|_| {}).await;
     server.create(CLAIMS, &claim(false)).await;
     server.grant("patch", "resourceclaims/status").await;

@@ -1,4 +1,4 @@
-//! Two servers on one store.
+//! Two API servers that share a store.
 
 use http::Method;
 use serde_json::json;
@@ -12,7 +12,7 @@ async fn two() -> (Server, Server) {
 }
 
 #[tokio::test]
-async fn what_a_server_has_written_last_never_hides_the_others_write() {
+async fn a_cached_write_never_hides_another_servers_write() {
     let (one, other) = two().await;
     let path = format!("{MAPS}/a");
     let data = |key: &str, value: &str| json!({"data": {key: value}});
@@ -21,12 +21,12 @@ async fn what_a_server_has_written_last_never_hides_the_others_write() {
     other.merge(&path, &data("other", "1")).await;
     assert_eq!(one.merge(&path, &data("one", "2")).await.1["data"], json!({"one": "2", "other": "1"}));
 
-    // It would change nothing of what the server remembers.
+    // Against the first server's cached copy, this patch would be a no-op.
     other.merge(&path, &data("one", "3")).await;
     one.merge(&path, &data("one", "2")).await;
     assert_eq!(other.get(&path).await.1["data"]["one"], "2");
 
-    // It would be in conflict with it.
+    // Against the first server's cached copy, this update would conflict.
     let mut newest = other.merge(&path, &data("other", "2")).await.1;
     newest["data"]["one"] = "4".into();
     assert_eq!(one.ask(Method::PUT, &path, "", &newest.to_string()).await.0, 200);
@@ -37,7 +37,7 @@ async fn what_a_server_has_written_last_never_hides_the_others_write() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_at_the_other_server() {
+async fn a_watch_resumes_on_another_server() {
     let (one, other) = two().await;
     let seen = other.create(MAPS, &named("a")).await;
     other.create(MAPS, &named("b")).await;
