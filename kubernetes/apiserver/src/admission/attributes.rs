@@ -24,39 +24,39 @@ impl Operation {
     }
 }
 
-/// A write on its way to the store, as admission sees it.
+/// A write request, as admission plugins see it.
 #[derive(Debug, Clone)]
 pub struct Attributes {
     pub user: Arc<User>,
     pub operation: Operation,
     pub group: String,
-    /// Of the request.
+    /// The API version of the request.
     pub version: String,
-    /// The plural.
+    /// The plural resource name.
     pub resource: String,
     /// Empty for the resource itself.
     pub subresource: String,
     pub namespace: String,
-    /// Empty when it will be generated, and where a whole collection is deleted.
+    /// Empty for `generateName` and for deletecollection.
     pub name: String,
-    /// What is to be stored (or, for a subresource, what was sent: a `Binding`, a `Scale`, `PodExecOptions`); null for a
+    /// The object to store or, for a subresource, the request body (`Binding`, `Scale`, `PodExecOptions`). Null for a
     /// delete.
     pub object: Object,
-    /// What is stored now; none for a create.
+    /// The stored object. `None` for a create.
     pub old_object: Option<Arc<Object>>,
-    /// `CreateOptions` and the like, as sent.
+    /// The request's `CreateOptions`, `UpdateOptions` or `DeleteOptions`.
     pub options: Object,
     pub dry_run: bool,
-    /// When the client gets a timeout in place of an answer.
+    /// When the request times out.
     pub deadline: Option<Instant>,
-    /// Plugins add what the client shall read in `Warning` headers.
+    /// Warnings that plugins add. The client receives them in `Warning` headers.
     pub warnings: Vec<String>,
-    /// Plugins add what the audit log shall know.
+    /// Audit annotations that plugins add.
     pub annotations: BTreeMap<String, String>,
 }
 
 impl Attributes {
-    /// Alice creates an object of a resource: `deployments.apps`.
+    /// A create by the user `alice`. `resource` includes the group, as in `deployments.apps`.
     #[cfg(test)]
     pub fn creating(resource: &str, object: Object) -> Self {
         let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
@@ -79,12 +79,11 @@ impl Attributes {
         }
     }
 
-    /// Whether the write is to this resource itself, not to a subresource.
+    /// Whether the request is for this resource and not for one of its subresources.
     pub fn is(&self, group: &str, resource: &str) -> bool {
         self.subresource.is_empty() && self.group == group && self.resource == resource
     }
 
-    /// Whether the write creates or updates.
     pub fn is_create(&self) -> bool {
         self.operation == Operation::Create
     }
@@ -93,17 +92,17 @@ impl Attributes {
         self.operation == Operation::Update
     }
 
-    /// Whether it is a pod that is written, and not a subresource.
+    /// Whether the request is for a pod and not for one of its subresources.
     pub fn is_pod(&self) -> bool {
         self.is("", "pods")
     }
 
-    /// What is stored now, null if there is nothing.
+    /// The stored object, or null if there is none.
     pub fn old(&self) -> &Object {
         self.old_object.as_deref().unwrap_or(&Object::Null)
     }
 
-    /// The 403 of a plugin that refuses the write.
+    /// The 403 with which a plugin rejects the request.
     pub fn forbidden(&self, why: &str) -> Status {
         let names = [&self.name, self.object.name(), self.object.text("/metadata/generateName"), "Unknown"];
         let name = names.into_iter().find(|name| !name.is_empty()).expect("the last one is not");

@@ -1,4 +1,4 @@
-//! Requests for certificates: who may approve and sign them, and what nobody gets that way.
+//! The CertificateApproval, CertificateSigning, CertificateSubjectRestriction and ClusterTrustBundleAttest plugins.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use schema::ObjectExt;
@@ -49,7 +49,7 @@ pub async fn validate(on: Plugins, authorizer: &Authorizer, attributes: &Attribu
     Err(attributes.forbidden(&format!("user not permitted to {verb} requests with signerName {signer:?}")))
 }
 
-/// Whether the user may do this for the signer, or for all of its domain: `kubernetes.io/*`.
+/// Whether the user has permission for `verb` on the signer, or on its whole domain (`kubernetes.io/*`).
 async fn may(authorizer: &Authorizer, attributes: &Attributes, verb: &str, signer: &str) -> bool {
     let domain = format!("{}/*", signer.split('/').next().unwrap_or(""));
     for name in [signer, &domain] {
@@ -61,7 +61,7 @@ async fn may(authorizer: &Authorizer, attributes: &Attributes, verb: &str, signe
     false
 }
 
-/// The subject of a `spec.request`, as the signer will read it.
+/// The subject of a CSR's `spec.request`, parsed the same way as the signer parses it.
 pub fn subject(request: &str) -> Result<pki::Subject, String> {
     let pem = BASE64_STANDARD.decode(request).map_err(|error| error.to_string())?;
     pki::Request::from_pem(&pem).map(|request| request.subject).map_err(|error| error.to_string())

@@ -1,4 +1,4 @@
-//! What plugins know of the cluster: small kinds of objects that are kept, everything else as it is asked for.
+//! Cluster state for admission plugins: informer caches of small resources, and loopback reads of all others.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
     mirror::{Mirror, Objects},
 };
 
-/// How long a new namespace may take to get its service account.
+/// How long to wait for the `default` ServiceAccount of a new namespace.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 pub struct Cluster {
@@ -47,7 +47,7 @@ impl Cluster {
         }
     }
 
-    /// None if it does not exist.
+    /// Reads an object through the loopback client. `None` if it does not exist.
     pub async fn get(
         &self,
         group: &str,
@@ -62,7 +62,7 @@ impl Cluster {
         }
     }
 
-    /// From what is kept; what is not there may be too new, so then the store is asked.
+    /// Reads from the informer cache. The cache may lag, so a miss falls back to a live read.
     async fn find(
         &self,
         kept: &Objects,
@@ -76,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// The plural of a kind, and whether its objects are in namespaces. None if it is not known.
+    /// The REST mapping of a kind: its plural and whether it is namespaced. `None` for an unknown kind.
     pub async fn resource(&self, group: &str, version: &str, kind: &str) -> Result<Option<(String, bool)>, Status> {
         if let Some(known) = resource_of_kind(group, version, kind) {
             return Ok(Some((known.plural.to_owned(), known.namespaced)));
@@ -90,7 +90,7 @@ impl Cluster {
         }))
     }
 
-    /// The type of an object, None if its kind is not known.
+    /// The schema of an object. `None` for an unknown kind.
     pub async fn type_of(&self, object: &Object) -> Result<Option<TypeRef>, Status> {
         if let Some(of) = type_of(object) {
             return Ok(Some(of));
@@ -123,7 +123,7 @@ impl Cluster {
         self.find(&self.runtime_classes, ("node.k8s.io", "runtimeclasses"), "", name).await
     }
 
-    /// Waits a moment for the account `default`, which a controller creates for each new namespace.
+    /// Waits briefly for the `default` ServiceAccount, because a controller creates it only after the namespace.
     pub async fn service_account(&self, namespace: &str, name: &str) -> Result<Option<Arc<Object>>, Status> {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -136,7 +136,7 @@ impl Cluster {
     }
 }
 
-/// The newest of the classes that are marked as the default one.
+/// The newest class that is annotated as the default.
 pub fn default_class(classes: &Objects, annotations: &[&str]) -> Option<Arc<Object>> {
     let is_marked = |class: &Object| annotations.iter().any(|key| class.annotation(key) == Some("true"));
     let newest = |a: &&Arc<Object>, b: &&Arc<Object>| {

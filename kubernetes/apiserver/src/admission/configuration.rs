@@ -1,4 +1,4 @@
-//! The file of `--admission-control-config-file`.
+//! `AdmissionConfiguration`, the file that `--admission-control-config-file` names.
 
 use std::{path::Path, sync::Arc};
 
@@ -30,7 +30,7 @@ struct Configuration {
     plugins: Vec<Plugin>,
 }
 
-/// Its settings stand in it, or in a file of their own.
+/// A plugin's configuration, either inline or in a separate file.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Plugin {
@@ -39,7 +39,7 @@ struct Plugin {
     configuration: Value,
 }
 
-/// Settings that would have no effect are refused: somebody relies on them.
+/// Reads the file. Unsupported configuration is an error, because the administrator relies on it being enforced.
 pub fn read(path: &Path, view: &Arc<dyn View>) -> Result<Settings, String> {
     let failed = |why: String| format!("{}: {why}", path.display());
     let versions = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];

@@ -1,4 +1,4 @@
-//! Ingresses that name no class get the default one.
+//! The DefaultIngressClass plugin: an Ingress without a class gets the default IngressClass.
 
 use schema::ObjectExt;
 

@@ -1,4 +1,4 @@
-//! Limits of a namespace: containers that do not say what they need get the defaults, then all must be within bounds.
+//! The LimitRanger plugin: applies the default requests and limits of LimitRanges, then enforces their bounds.
 
 use schema::{
     Object, ObjectExt, Quantity,
@@ -47,7 +47,7 @@ pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), 
     Ok(())
 }
 
-/// Fills in what containers do not ask for, and notes it in an annotation.
+/// Sets missing container requests and limits to the defaults, and lists them in an annotation.
 fn set_defaults(pod: &mut Object, range: &Object) {
     let defaults = |field: &str| {
         let limits = range.items("/spec/limits").iter().filter(|limit| limit["type"] == "Container");

@@ -1,4 +1,4 @@
-//! Which writes a webhook or a policy is about: by rules, by the labels of the object and of its namespace.
+//! Matches requests against the rules, `objectSelector` and `namespaceSelector` of a webhook or policy.
 
 use std::borrow::Cow;
 
@@ -8,23 +8,23 @@ use serde_json::Value;
 use super::{Attributes, cluster::Cluster};
 use crate::{Served, Status, catalog::api_version};
 
-/// Everything that must fit.
+/// The match criteria. A request must satisfy all of them.
 pub struct Matching {
-    /// None: all writes.
+    /// `None` matches every request.
     rules: Option<Vec<Rule>>,
     excluded: Vec<Rule>,
-    /// `matchPolicy: Exact`: rules for another version of the resource do not count.
+    /// `matchPolicy: Exact`: rules for an equivalent version of the resource do not match.
     is_exact: bool,
     namespaces: Result<LabelSelector, String>,
     objects: Result<LabelSelector, String>,
 }
 
-/// How a write is shown to whom it is about.
+/// The API version in which a webhook or policy receives a request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Form {
-    /// As it was sent.
+    /// The version that the client used.
     Own,
-    /// In the version that its rules name.
+    /// An equivalent version that the rules name (`matchPolicy: Equivalent`).
     Other(Served),
 }
 
@@ -72,19 +72,19 @@ impl Matching {
         }
     }
 
-    /// Of an entry of `webhooks`: without rules it is about nothing.
+    /// Parses an entry of `webhooks`. Without rules it matches nothing.
     pub fn of_webhook(webhook: &Value) -> Self {
         Self::new(webhook, Some(rules(webhook.items("/rules"))), Vec::new())
     }
 
-    /// Of `matchConstraints` or `matchResources`: without rules it is about everything.
+    /// Parses `matchConstraints` or `matchResources`. Without rules it matches everything.
     pub fn of_policy(value: &Value) -> Self {
         let wanted = value.items("/resourceRules");
         let wanted = (!wanted.is_empty()).then(|| rules(wanted));
         Self::new(value, wanted, rules(value.items("/excludeResourceRules")))
     }
 
-    /// None if it is not about this write.
+    /// The version in which the request matches, or `None` if it does not match.
     pub async fn form(&self, cluster: &Cluster, attributes: &Attributes) -> Result<Option<Form>, Status> {
         let form = self.rules.as_ref().map_or(Some(Form::Own), |rules| self.among(rules, cluster, attributes));
         if form.is_none() || self.among(&self.excluded, cluster, attributes).is_some() {
@@ -109,7 +109,7 @@ impl Matching {
         Ok(form.filter(|_| namespaces.matches(&namespace)))
     }
 
-    /// The form in which one of the rules fits.
+    /// The version in which one of `rules` matches the request.
     fn among(&self, rules: &[Rule], cluster: &Cluster, attributes: &Attributes) -> Option<Form> {
         let fitting: Vec<&Rule> = rules.iter().filter(|rule| rule.is_for(attributes)).collect();
         let Attributes { group, version, resource, .. } = attributes;
@@ -129,7 +129,7 @@ impl Matching {
 }
 
 impl Rule {
-    /// Whether it fits but for what is written.
+    /// Whether scope, operation and name match. The resource is checked separately.
     fn is_for(&self, attributes: &Attributes) -> bool {
         let is_clusters =
             attributes.namespace.is_empty() || attributes.group.is_empty() && attributes.resource == "namespaces";
@@ -154,7 +154,7 @@ impl Rule {
 }
 
 impl Form {
-    /// The write in this form.
+    /// Converts the request to this version.
     pub async fn of<'a>(&self, cluster: &Cluster, attributes: &'a Attributes) -> Result<Cow<'a, Attributes>, Status> {
         let Form::Other(other) = self else { return Ok(Cow::Borrowed(attributes)) };
         let mut seen = attributes.clone();
@@ -168,7 +168,7 @@ impl Form {
         Ok(Cow::Owned(seen))
     }
 
-    /// An object of the write in this form. One of another kind, a `Scale`, is the same for all versions.
+    /// Converts one object of the request. A kind from another group, such as `Scale`, needs no conversion.
     async fn converted(&self, cluster: &Cluster, of: &Attributes, object: Object) -> Result<Object, Status> {
         match self {
             Form::Other(other) if object["apiVersion"] == api_version(&of.group, &of.version) => {
@@ -178,7 +178,7 @@ impl Form {
         }
     }
 
-    /// An object in this form as the client has sent it.
+    /// Converts an object back to the version that the client used.
     pub async fn back(&self, cluster: &Cluster, of: &Attributes, object: Object) -> Result<Object, Status> {
         match self {
             Form::Other(other) if object["apiVersion"] == api_version(&other.group, &other.version) => {

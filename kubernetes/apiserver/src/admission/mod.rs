@@ -1,6 +1,6 @@
-//! What may be stored: plugins that complete an object (`mutate`), then plugins that judge it (`validate`).
+//! Admission control: mutating plugins run first (`mutate`), then validating plugins (`validate`).
 //!
-//! The plugins and their order are those of a stock server. Each has a file, which says what it is for.
+//! The plugins and their order are upstream's. Each file's header names the plugins that it implements.
 
 mod attributes;
 mod certificates;
@@ -55,7 +55,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Must be called in a Tokio runtime: some kinds of objects are followed from now on.
+    /// Must be called in a Tokio runtime, because it starts informer caches.
     pub fn new(config: &Config, view: Arc<dyn View>, authorizer: Arc<Authorizer>) -> Result<Self, String> {
         let mut on = Plugins::new(&config.plugins)?;
         if config.node_restriction {
@@ -81,12 +81,12 @@ impl Admission {
         })
     }
 
-    /// Completes the object. Before it gets its uid, and its name if that is generated.
+    /// Runs mutating admission. The object has no UID yet, and no name if it uses `generateName`.
     pub async fn mutate(&self, attributes: &mut Attributes) -> Result<(), Status> {
         self.mutate_request(attributes, false).await
     }
 
-    /// `is_post`: the name is the body's, and the URL has none.
+    /// `is_post` means that the name comes from the body and the URL has none.
     pub(crate) async fn mutate_request(&self, attributes: &mut Attributes, is_post: bool) -> Result<(), Status> {
         let (mut turns, mut rounds) = (Turns::default(), Rounds::default());
         self.complete(attributes).await?;
@@ -103,7 +103,7 @@ impl Admission {
         self.webhooks.has_mutating()
     }
 
-    /// What users have added to the chain.
+    /// Runs mutating admission policies and webhooks.
     async fn extend(&self, attributes: &mut Attributes, turns: &mut Turns, rounds: &mut Rounds) -> Result<(), Status> {
         if self.on.has(Plugin::MutatingAdmissionPolicy) {
             self.policies.mutate(&self.cluster, turns, attributes).await?;
@@ -114,7 +114,7 @@ impl Admission {
         Ok(())
     }
 
-    /// What this server knows itself.
+    /// Runs the built-in mutating plugins.
     async fn complete(&self, attributes: &mut Attributes) -> Result<(), Status> {
         let (on, cluster) = (self.on, &self.cluster);
         if on.has(Plugin::NamespaceAutoProvision) {
@@ -160,7 +160,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Judges the object as it would be stored.
+    /// Runs validating admission on the object as it would be stored.
     pub async fn validate(&self, attributes: &mut Attributes) -> Result<(), Status> {
         let (on, cluster) = (self.on, &self.cluster);
         if on.has(Plugin::LimitRanger) {

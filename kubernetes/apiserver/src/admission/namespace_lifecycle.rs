@@ -1,4 +1,4 @@
-//! Nothing is created in a namespace that is not there or about to go; some namespaces cannot go.
+//! The NamespaceLifecycle plugin: rejects creates in missing or terminating namespaces and protects system namespaces.
 
 use std::{
     collections::HashMap,
@@ -12,10 +12,10 @@ use super::{Attributes, Operation, cluster::Cluster};
 use crate::Status;
 
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
-/// After a delete the namespace's state is asked for, as what is kept of it may be older.
+/// For this long after a delete request the namespace is read live, because the informer cache may be stale.
 const DOUBT: Duration = Duration::from_secs(30);
 
-/// The namespaces that someone wanted to delete a short time ago.
+/// Namespaces with a recent delete request.
 #[derive(Default)]
 pub struct Deleted(Mutex<HashMap<String, Instant>>);
 

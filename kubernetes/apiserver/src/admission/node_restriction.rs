@@ -1,4 +1,5 @@
-//! A node writes its own objects and the state of its own pods, nothing else: one that was taken over harms no other.
+//! The NodeRestriction plugin: a kubelet may write only the objects of its own node and the status of its own pods,
+//! so that a compromised node cannot affect others.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -203,13 +204,13 @@ impl Request<'_> {
             let what = if is_create { "create pods with a" } else { "update configSource to a new" };
             return self.refuse(format!("node {node:?} is not allowed to {what} non-nil configSource"));
         }
-        // Stricter than Kubernetes, which lets a node fill them in: all other nodes route these ranges to it.
+        // Upstream lets a node set its pod CIDRs. We do not, because all other nodes route these ranges to it.
         let ranges = |node: &Object| (node.text("/spec/podCIDR").to_owned(), node.items("/spec/podCIDRs").to_vec());
-        // A write to the status ignores the spec in its body.
+        // A status update ignores the spec in its body.
         if self.attributes.subresource.is_empty() && ranges(object) != ranges(old) {
             return self.refuse(format!("node {node:?} is not allowed to set or modify podCIDRs"));
         }
-        // An owner that the node can delete would let it have its Node collected, and register again without taints.
+        // By deleting an owner, a node could have its Node garbage collected and register again without taints.
         if is_create && !object.items("/metadata/ownerReferences").is_empty() {
             return self.refuse(format!("node {node:?} is not allowed to set ownerReferences"));
         }
@@ -235,7 +236,8 @@ impl Request<'_> {
         }
     }
 
-    /// Tokens of the accounts of its pods, for those whom the pods' volumes name.
+    /// A node may request tokens only for its own pods, and for audiences that their volumes reference or that it is
+    /// authorized for.
     async fn token(&self) -> Result<(), Status> {
         let spec = &self.attributes.object["spec"];
         let bound = &spec["boundObjectRef"];
@@ -281,7 +283,7 @@ impl Request<'_> {
         ))
     }
 
-    /// Whether a volume of the pod, or the driver behind one, asks for tokens for this audience.
+    /// Whether a volume of the pod, or its CSI driver, requests tokens for this audience.
     async fn names_audience(&self, pod: &Object, audience: &str) -> Result<bool, Status> {
         let view = &self.cluster.view;
         for volume in pod.items("/spec/volumes") {
@@ -371,7 +373,7 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// Requests for certificates of nodes must be for its own name.
+    /// A CSR for a kubelet signer must have the node's own name as its common name.
     fn certificate(&self) -> Result<(), Status> {
         let spec = &self.attributes.object["spec"];
         let signers = ["kubernetes.io/kubelet-serving", "kubernetes.io/kube-apiserver-client-kubelet"];
@@ -400,7 +402,7 @@ const OWN_LABELS: [&str; 11] = [
     "beta.kubernetes.io/arch",
 ];
 
-/// Whether a node may label itself so. Those of the cluster's own domains it may only if they are for that.
+/// Whether a kubelet may set this label. Under `kubernetes.io` and `k8s.io`, only kubelet labels are allowed.
 fn is_own_label(key: &str) -> bool {
     let domain = key.split_once('/').map_or("", |(domain, _)| domain);
     let is_in = |parent: &str| domain.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
@@ -411,7 +413,7 @@ fn is_own_label(key: &str) -> bool {
     !is_system || OWN_LABELS.contains(&key) || is_in("kubelet.kubernetes.io") || is_in("node.kubernetes.io")
 }
 
-/// What of the API a pod needs, if anything.
+/// The first API resource that the pod references, if any.
 fn api_reference(pod: &Object) -> Option<&'static str> {
     if !pod.text("/spec/serviceAccountName").is_empty() {
         return Some("serviceaccounts");

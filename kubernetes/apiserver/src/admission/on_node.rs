@@ -1,4 +1,4 @@
-//! What a pod takes from the node it is bound to, and what it may not ask of it later.
+//! Plugins that read a pod's node: PodTopologyLabels, NodeDeclaredFeatureValidator and PodResizeValidator.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::Status;
 
 const TOPOLOGY: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
-/// Copies the labels that say where the node stands to the pod, so that its containers can know.
+/// Copies the node's topology labels to the pod, so that containers can read them through the downward API.
 pub async fn label(cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
     if !attributes.group.is_empty() || attributes.resource != "pods" || !attributes.is_create() {
         return Ok(());
@@ -41,7 +41,7 @@ pub async fn label(cluster: &Cluster, attributes: &mut Attributes) -> Result<(),
     Ok(())
 }
 
-/// The node of a pod that is being resized.
+/// The pod's node, if the request resizes a scheduled pod.
 async fn resized_on(cluster: &Cluster, attributes: &Attributes) -> Result<Option<Arc<Object>>, Status> {
     let is_resize = attributes.group.is_empty() && attributes.resource == "pods" && attributes.subresource == "resize";
     let name = attributes.object.text("/spec/nodeName");
@@ -52,7 +52,7 @@ async fn resized_on(cluster: &Cluster, attributes: &Attributes) -> Result<Option
     node.map(Some).ok_or_else(|| attributes.forbidden(&format!("node {name:?} not found")))
 }
 
-/// Some resizes need a kubelet that says it can do them.
+/// Rejects a resize that needs a feature missing from the node's `status.declaredFeatures`.
 pub async fn check_features(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
     let Some(node) = resized_on(cluster, attributes).await? else { return Ok(()) };
     let (new, old) = (&attributes.object["spec"], &attributes.old()["spec"]);
@@ -73,7 +73,7 @@ pub async fn check_features(cluster: &Cluster, attributes: &Attributes) -> Resul
         .forbidden(&format!("pod update requires features {lacking} which are not available on node {name:?}")))
 }
 
-/// A running pod grows only as far as its node can ever give.
+/// Rejects a resize beyond the node's allocatable resources, or on a node that does not run Linux.
 pub async fn check_resize(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
     let Some(node) = resized_on(cluster, attributes).await? else { return Ok(()) };
     let (pod, name) = (&attributes.object, node.name());

@@ -1,4 +1,5 @@
-//! Who names an owner may thereby cause a delete, or hold one up: only those may who could do that themselves.
+//! The OwnerReferencesPermissionEnforcement plugin. An owner reference can cause or block a deletion, so setting one
+//! requires the corresponding permission.
 
 use schema::ObjectExt;
 use serde_json::Value;

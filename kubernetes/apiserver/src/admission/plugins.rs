@@ -1,6 +1,6 @@
-//! Which plugins are on. Their names are those of `--enable-admission-plugins`.
+//! The set of enabled plugins. The names are those of `--enable-admission-plugins`.
 
-/// In the order in which a stock server runs them.
+/// The admission plugins, in upstream's order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plugin {
     AlwaysAdmit,
@@ -45,7 +45,7 @@ pub enum Plugin {
 
 use Plugin as P;
 
-/// Each with its name, and whether it is on by itself.
+/// Each plugin, its name, and whether it is enabled by default.
 const ALL: [(Plugin, &str, bool); 38] = [
     (P::AlwaysAdmit, "AlwaysAdmit", false),
     (P::NamespaceAutoProvision, "NamespaceAutoProvision", false),
@@ -87,7 +87,7 @@ const ALL: [(Plugin, &str, bool); 38] = [
     (P::AlwaysDeny, "AlwaysDeny", false),
 ];
 
-/// Plugins of a stock server that do nothing by themselves there either, so that naming them is no mistake.
+/// Plugins that do nothing in upstream's default configuration either. Their names are accepted and ignored.
 const IDLE: [&str; 3] = ["JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
 
 /// A set of plugins, one bit each.
@@ -95,7 +95,7 @@ const IDLE: [&str; 3] = ["JobValidation", "PodGroupProtection", "PodGroupWorkloa
 pub struct Plugins(u64);
 
 impl Plugins {
-    /// What is on by itself, and what is turned on or off by name.
+    /// The default plugins, with the given ones enabled or disabled by name.
     pub fn new(wanted: &[(String, bool)]) -> Result<Self, String> {
         let mut plugins = Self(0);
         ALL.iter().filter(|(_, _, is_on)| *is_on).for_each(|(plugin, ..)| plugins.set(*plugin, true));

@@ -1,4 +1,4 @@
-//! A pod's priority class becomes a number.
+//! The Priority plugin: resolves a pod's `priorityClassName` to a priority and a preemption policy.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{Attributes, Operation, cluster::Cluster};
 use crate::Status;
 
-/// The class of pods that name none; of several the lowest.
+/// The `globalDefault` PriorityClass. If there are several, the one with the lowest value wins.
 async fn default_class(cluster: &Cluster) -> Option<Arc<Object>> {
     let classes = cluster.priority_classes.list("").await;
     let defaults = classes.into_iter().filter(|class| class.flag("/globalDefault"));
@@ -72,7 +72,7 @@ pub async fn mutate(cluster: &Cluster, attributes: &mut Attributes) -> Result<()
     Ok(())
 }
 
-/// Only one class may be the default one.
+/// Rejects a second `globalDefault` PriorityClass.
 pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
     let is_written = attributes.is_create() || attributes.is_update();
     if !attributes.is("scheduling.k8s.io", "priorityclasses") || !is_written {

@@ -1,15 +1,15 @@
-//! The secrets and config maps that a pod names.
+//! The Secrets and ConfigMaps that a pod references.
 
 use schema::{Object, ObjectExt};
 use serde_json::Value;
 
-/// All containers, those that were added to the running pod included.
+/// All init, regular and ephemeral containers.
 pub fn containers(pod: &Object) -> impl Iterator<Item = &Value> {
     let lists = ["/spec/initContainers", "/spec/containers", "/spec/ephemeralContainers"];
     lists.into_iter().flat_map(|list| pod.items(list))
 }
 
-/// Where volumes name secrets.
+/// The JSON pointers to Secret names in a volume.
 const SECRETS: [&str; 10] = [
     "/secret/secretName",
     "/azureFile/secretName",

@@ -1,7 +1,7 @@
-//! Quotas of a namespace: what is created is charged before it is stored, so that many at once cannot exceed them.
+//! The ResourceQuota plugin. Usage is charged before the object is stored, so concurrent requests cannot exceed quota.
 //!
-//! Requests of a namespace that come at the same time are charged together: one of them does it for all, with one write a
-//! quota. What is charged for an object that is then not stored, a controller gives back.
+//! Concurrent requests in a namespace are batched: one request charges for all, with one status update for each quota.
+//! If a charged object is then not stored, the quota controller corrects the usage.
 
 mod limited;
 
@@ -22,17 +22,17 @@ pub use self::limited::Limited;
 use super::{Attributes, cluster::Cluster};
 use crate::Status;
 
-/// How often a charge is tried again when others have changed the quota.
+/// How often a charge is retried after a conflict.
 const RETRIES: usize = 3;
 
-/// What a request takes.
+/// The quota usage of a request.
 #[derive(Debug, Clone)]
 struct Charge {
     kind: Kind,
     new: Usage,
-    /// What the object has taken so far.
+    /// The object's usage before an update.
     old: Option<Usage>,
-    /// What has happened already is charged even if it is too much.
+    /// A status update reports what has already happened, so it is charged even if it exceeds the quota.
     is_fact: bool,
     dry_run: bool,
 }
@@ -45,11 +45,11 @@ enum Refusal {
 
 type Answer = Result<(), Refusal>;
 
-/// The requests of one namespace.
+/// The pending requests of one namespace.
 #[derive(Default)]
 struct Queue {
     waiting: Mutex<Vec<(Charge, oneshot::Sender<Answer>)>>,
-    /// Quotas as they were last written here, until it is seen that they were. Whoever holds it charges for all.
+    /// The quotas last written, until the informer cache catches up. The holder of this lock charges for all requests.
     written: tokio::sync::Mutex<HashMap<String, Arc<Object>>>,
 }
 
@@ -65,7 +65,7 @@ fn is_ignored(attributes: &Attributes) -> bool {
         || resource == "localsubjectaccessreviews"
 }
 
-/// None if the write takes nothing.
+/// `None` if the request does not affect quota usage.
 fn charge(attributes: &Attributes) -> Option<Charge> {
     let kind = Kind::of(&attributes.group, &attributes.resource);
     let (object, old) = (&attributes.object, attributes.old());
@@ -117,14 +117,14 @@ impl Quotas {
             match answer.try_recv() {
                 Ok(answer) => break answer,
                 Err(TryRecvError::Empty) => {}
-                // The request that was charging for this one was given up.
+                // The request that was charging for this one was cancelled.
                 Err(TryRecvError::Closed) => answer = enqueue(),
             }
             let (charges, senders): (Vec<Charge>, Vec<oneshot::Sender<Answer>>) =
                 std::mem::take(&mut *queue.waiting.lock()).into_iter().unzip();
             let answers = charge_all(cluster, namespace, &mut written, &charges).await;
             for (sender, answer) in senders.into_iter().zip(answers) {
-                // Who has given up waiting wants no answer.
+                // The request may have been cancelled: ignore a closed channel.
                 let _ = sender.send(answer);
             }
         };
@@ -135,7 +135,7 @@ impl Quotas {
     }
 }
 
-/// Charges all quotas of the namespace for all requests, and answers each.
+/// Charges a batch of requests to the namespace's quotas, and returns one result for each request.
 async fn charge_all(
     cluster: &Cluster,
     namespace: &str,
@@ -181,7 +181,7 @@ async fn charge_all(
                     quotas = newer.into_iter().flatten().collect();
                     continue;
                 }
-                // A quota that cannot be read cannot be charged, so the writes must not pass.
+                // A quota that cannot be read cannot be charged, so the requests must fail.
                 Err(unread) => status = unread,
             }
         }
@@ -207,7 +207,7 @@ impl<'a> Account<'a> {
         Self { quota, hard: amounts("hard"), used: amounts("used"), is_changed: false }
     }
 
-    /// The quota with what is used now.
+    /// The quota with its updated `status.used`.
     fn charged(&self) -> Object {
         let mut quota = self.quota.clone();
         let before = amounts::parse(quota["status"]["used"].as_object());
@@ -219,7 +219,7 @@ impl<'a> Account<'a> {
         quota
     }
 
-    /// What is used afterwards; None if the quota is not about it; an error if it is too much.
+    /// The usage after the charge. `None` if the quota does not apply, an error if it is exceeded.
     fn after(&self, charge: &Charge) -> Result<Option<Amounts>, String> {
         let name = self.quota.name();
         let limited: Vec<&String> = self.hard.keys().filter(|name| charge.kind.has(name)).collect();
@@ -266,7 +266,7 @@ impl<'a> Account<'a> {
     }
 }
 
-/// Charges all quotas, or none.
+/// Charges either all quotas or none.
 fn take(accounts: &mut [Account<'_>], charge: &Charge) -> Result<(), String> {
     let after: Vec<Option<Amounts>> = accounts.iter().map(|account| account.after(charge)).collect::<Result<_, _>>()?;
     if charge.dry_run {

@@ -1,4 +1,4 @@
-//! A pod's runtime class says what it needs besides its containers, and where it can run.
+//! The RuntimeClass plugin: applies the class's pod overhead, node selector and tolerations.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Every pod has a service account, and a token of it where its containers look for one.
+//! The ServiceAccount plugin: defaults a pod's ServiceAccount, and adds its token volume and image pull secrets.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub async fn mutate(cluster: &Cluster, attributes: &mut Attributes) -> Result<()
     let account = account(cluster, attributes, &name).await?;
     let spec = &mut attributes.object["spec"];
     spec["serviceAccountName"] = name.as_str().into();
-    // The field's old name is kept for clients that know no other.
+    // The deprecated alias is kept in sync for old clients.
     spec["serviceAccount"] = name.into();
     let places = [&spec["automountServiceAccountToken"], &account["automountServiceAccountToken"]];
     if places.into_iter().find_map(Value::as_bool).unwrap_or(true) {
@@ -69,7 +69,7 @@ pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), 
     validate_with(&*account(cluster, attributes, name).await?, attributes)
 }
 
-/// Pods that a node made up itself get nothing from the API.
+/// A mirror pod may not reference ServiceAccounts, their tokens or Secrets.
 fn check_mirror_pod(attributes: &Attributes) -> Result<(), Status> {
     let pod = &attributes.object;
     let sources = || pod.items("/spec/volumes").iter().flat_map(|volume| volume.items("/projected/sources"));
@@ -85,7 +85,7 @@ fn check_mirror_pod(attributes: &Attributes) -> Result<(), Status> {
     Ok(())
 }
 
-/// Accounts may ask that their pods use no secrets but theirs.
+/// With `kubernetes.io/enforce-mountable-secrets`, a pod may use only the Secrets that its ServiceAccount lists.
 fn validate_with(account: &Object, attributes: &Attributes) -> Result<(), Status> {
     let is_strict = account.annotation("kubernetes.io/enforce-mountable-secrets");
     if !is_strict.is_some_and(|value| ["1", "t", "T", "TRUE", "true", "True"].contains(&value)) {
@@ -139,14 +139,14 @@ fn validate_with(account: &Object, attributes: &Attributes) -> Result<(), Status
     Ok(())
 }
 
-/// A suffix that makes a name unique, of letters that make no words.
+/// A random name suffix. The alphabet has no vowels, so that it cannot form words.
 fn suffix() -> String {
     let mut random = rand::rng();
     let letters = b"bcdfghjklmnpqrstvwxz2456789";
     (0..5).map(|_| char::from(*letters.choose(&mut random).expect("there are letters"))).collect()
 }
 
-/// Gives the containers a token of the account, the cluster's authority and the namespace, unless they have their own.
+/// Mounts a projected volume with the token, the CA bundle and the namespace, unless a container uses that path.
 fn mount_token(pod: &mut Object) {
     let volumes = pod.items("/spec/volumes").iter();
     let existing = volumes.map(|volume| volume.text("/name")).find(|name| name.starts_with(VOLUME));

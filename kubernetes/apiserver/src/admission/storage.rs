@@ -1,4 +1,4 @@
-//! Volumes and claims: the default class, protection while in use, and who may grow.
+//! The DefaultStorageClass, StorageObjectInUseProtection and PersistentVolumeClaimResize plugins.
 
 use schema::{Object, ObjectExt, quota::amounts::quantity};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ const DEFAULT: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// Gives claims that name no class the default one.
+/// Sets the default StorageClass on a PVC that has no class.
 pub async fn set_class(cluster: &Cluster, attributes: &mut Attributes) {
     if !attributes.is("", "persistentvolumeclaims") || !attributes.is_create() {
         return;
@@ -28,7 +28,7 @@ pub async fn set_class(cluster: &Cluster, attributes: &mut Attributes) {
     }
 }
 
-/// What is in use is deleted only afterwards: a controller takes the finalizer away.
+/// Adds the protection finalizer. A controller removes it when the object is no longer in use.
 pub fn protect(attributes: &mut Attributes) {
     if !attributes.is_create() || !attributes.subresource.is_empty() {
         return;
@@ -51,7 +51,7 @@ fn class(claim: &Object) -> &str {
     claim.annotation(CLASS).unwrap_or_else(|| claim.text("/spec/storageClassName"))
 }
 
-/// Claims grow only where their class can do it.
+/// Allows a PVC to grow only if it is bound and its StorageClass has `allowVolumeExpansion`.
 pub async fn check_resize(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
     if !attributes.is("", "persistentvolumeclaims") || !attributes.is_update() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! New nodes get no pods before they are ready; pods stay for a while on nodes that no longer are.
+//! The TaintNodesByCondition plugin, which taints new nodes as not ready, and the DefaultTolerationSeconds plugin.
 
 use schema::{Taint, taints::NO_SCHEDULE};
 use serde_json::{Value, json};

@@ -28,7 +28,7 @@ impl Fixture {
         self.admission.validate(attributes).await
     }
 
-    /// What a user's create becomes, or why it is refused.
+    /// Returns the admitted object, or the rejection message.
     async fn create(&self, resource: &str, object: Object) -> Result<Object, String> {
         let mut attributes = create(resource, object);
         self.admit(&mut attributes).await.map_err(|status| status.message)?;

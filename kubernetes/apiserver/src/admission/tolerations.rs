@@ -1,9 +1,9 @@
-//! Tolerations of several sources in one list.
+//! Merges tolerations from several sources.
 
 use schema::Toleration;
 use serde_json::Value;
 
-/// Leaves out tolerations that another one covers.
+/// Drops each toleration that another one covers.
 pub fn merge(all: &[Value]) -> Vec<Value> {
     let covers =
         |wide: &Value, narrow: &Value| covers(&Toleration::from_object(wide), &Toleration::from_object(narrow));

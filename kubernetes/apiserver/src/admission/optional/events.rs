@@ -1,4 +1,4 @@
-//! Limits of the rate at which events are written: a token bucket for each namespace, user or source.
+//! The EventRateLimit plugin: token buckets for the server and for each namespace, user or event source.
 
 use std::{collections::HashMap, time::Instant};
 
@@ -24,7 +24,7 @@ struct Limit {
     burst: u32,
     #[serde(default)]
     cache_size: usize,
-    /// The tokens that were left, and when.
+    /// For each key, the remaining tokens and the time of the last update.
     #[serde(skip)]
     buckets: Mutex<HashMap<String, (f64, Instant)>>,
 }

@@ -1,4 +1,4 @@
-//! ImagePolicyWebhook: a server elsewhere says which images pods may have.
+//! The ImagePolicyWebhook plugin: an external backend decides which images pods may use.
 
 use std::{ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 const AUDIT_PREFIX: &str = "imagepolicywebhook.image-policy.k8s.io/";
 
-/// A time of 0 is the usual one, and one of -1 is none.
+/// For each duration, 0 selects the default and -1 disables it.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Settings {
@@ -28,11 +28,11 @@ struct Settings {
 }
 
 pub struct ImagePolicy {
-    /// A review's status by its spec.
+    /// Sends ImageReviews and caches their status by spec.
     reviewer: Reviewer<String, Value>,
     allowed_for: Duration,
     refused_for: Duration,
-    /// Whether a pod is let in while the server cannot be asked.
+    /// Whether pods are admitted when the backend cannot be reached.
     is_optional: bool,
 }
 
@@ -93,7 +93,7 @@ impl ImagePolicy {
     }
 }
 
-/// What is asked; nothing for a write that sets no images.
+/// The ImageReview spec, or `None` for a request that sets no images.
 fn spec(attributes: &Attributes) -> Option<Value> {
     let is_written = attributes.is_create() || attributes.is_update();
     let lists: &[&str] =

@@ -1,4 +1,4 @@
-//! Plugins that are off unless they are asked for.
+//! Admission plugins that are disabled by default.
 
 mod events;
 mod images;
@@ -20,7 +20,7 @@ pub use images::ImagePolicy;
 pub use namespaces::provision;
 pub use node_selector::NodeSelectors;
 
-/// Those that complete pods, after their image policy and before their priority is set.
+/// Runs the optional plugins that mutate pods. Their place in the chain is between ImagePolicyWebhook and Priority.
 pub async fn mutate(on: Plugins, cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
     if !attributes.is_pod() || !attributes.is_create() && !attributes.is_update() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Rules that a namespace's annotations make for its pods, and namespaces that come by themselves.
+//! The NamespaceAutoProvision and PodTolerationRestriction plugins.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::Status;
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/defaultTolerations";
 const ALLOWED: &str = "scheduler.alpha.kubernetes.io/tolerationsWhitelist";
 
-/// Creates the namespace that something is created in, if it is not there.
+/// Creates the request's namespace if it does not exist.
 pub async fn provision(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
     let name = &attributes.namespace;
     if !attributes.is_create() || attributes.dry_run || name.is_empty() || attributes.resource == "namespaces" {
@@ -43,7 +43,7 @@ fn listed(namespace: &Object, annotation: &str) -> Result<Vec<Value>, Status> {
     }
 }
 
-/// Pods get the tolerations of their namespace.
+/// Adds the namespace's default tolerations, and a memory-pressure toleration unless the pod is BestEffort.
 pub async fn tolerate(cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
     let mut more = match attributes.is_create() {
         true => listed(&*namespace(cluster, attributes).await?, TOLERATIONS)?,

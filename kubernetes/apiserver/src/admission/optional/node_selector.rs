@@ -1,4 +1,4 @@
-//! Pods run only on the nodes that are for their namespace.
+//! The PodNodeSelector plugin: restricts pods to the nodes that their namespace selects.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,7 @@ const DEFAULT: &str = "clusterDefaultNodeSelector";
 
 type Labels = Map<String, Value>;
 
-/// The only labels that pods of a namespace may select; under [`DEFAULT`], those for namespaces without an annotation.
+/// The allowed node selector labels by namespace. The [`DEFAULT`] entry is the selector of unannotated namespaces.
 #[derive(Default)]
 pub struct NodeSelectors(HashMap<String, Labels>);
 
@@ -40,7 +40,7 @@ fn labels(text: &str) -> Result<Labels, String> {
     text.split_terminator(',').map(label).collect()
 }
 
-/// The pod's own selector with that of its namespace, if it may have them.
+/// Merges the node selectors of pod and namespace. Fails if they conflict or use labels that are not allowed.
 pub async fn merged(cluster: &Cluster, attributes: &Attributes) -> Result<Labels, Status> {
     let NodeSelectors(settings) = &cluster.settings.node_selectors;
     let mut all = match namespace(cluster, attributes).await?.annotation(ANNOTATION) {

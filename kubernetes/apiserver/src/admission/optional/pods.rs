@@ -1,4 +1,4 @@
-//! Rules for all pods of the cluster.
+//! The AlwaysPullImages, ExtendedResourceToleration and LimitPodHardAntiAffinityTopology plugins.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::super::{Attributes, references::containers};
 use crate::Status;
 
-/// Images are pulled for each pod, so that nobody uses one that they have no credentials for.
+/// Sets the pull policy to `Always`, so that a pod cannot use a cached image without credentials for it.
 pub fn pull_always(attributes: &mut Attributes) {
     let images = |pod: &Object| -> BTreeSet<String> {
         containers(pod).map(|container| container.text("/image").to_owned()).collect()
@@ -29,7 +29,7 @@ pub fn pull_always(attributes: &mut Attributes) {
     }
 }
 
-/// Pods that need a special resource may run on the nodes that are kept free for them.
+/// Adds a toleration for each extended resource that the pod requests, so that it can run on dedicated nodes.
 pub fn tolerate_resources(attributes: &mut Attributes) {
     let pod = &attributes.object;
     let containers = pod.items("/spec/containers").iter().chain(pod.items("/spec/initContainers"));
@@ -48,7 +48,7 @@ pub fn tolerate_resources(attributes: &mut Attributes) {
     }
 }
 
-/// Pods may keep others off their node, but not off a whole zone.
+/// Allows required pod anti-affinity only by hostname, so that a pod cannot block a whole zone.
 pub fn check_affinity(attributes: &Attributes) -> Result<(), Status> {
     const HOST: &str = "kubernetes.io/hostname";
     let place = "/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution";

@@ -1,4 +1,4 @@
-//! The Pod Security Standards: what a pod must not do at each level, since which version.
+//! The checks of the Pod Security Standards, by level and policy version.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::{
     policy::{Level, Mode, Version},
 };
 
-/// The last version that has changed anything.
+/// The latest minor version that changed a check.
 const NEWEST: u32 = 35;
 
 /// Why a pod is not allowed.
@@ -20,15 +20,15 @@ pub struct Violation {
     pub detail: String,
 }
 
-/// A pod, or the template of one.
+/// A pod or a pod template.
 pub struct Pod<'a> {
-    /// With `metadata` and `spec`.
+    /// An object with `metadata` and `spec`.
     pub object: &'a Object,
 }
 
 type Check = fn(&Pod<'_>, u32) -> Option<Violation>;
 
-/// In the order of their names, as all violations are listed.
+/// Each check with the minor version that introduced it. Violations are reported in this order, by upstream's check ID.
 const BASELINE: [(u32, Check); 12] = [
     (0, app_armor),
     (0, default_capabilities),
@@ -54,11 +54,11 @@ const RESTRICTED: [(u32, Check); 7] = [
     (19, required_seccomp),
 ];
 
-/// Which checks of the lower level are replaced by stricter ones, since when.
+/// The baseline checks that a restricted check overrides, each with the minor version from which it does.
 const REPLACED: [(u32, Check); 4] =
     [(22, default_capabilities), (0, host_path_volumes), (35, proc_mount), (19, seccomp)];
 
-/// Everything that is wrong with a pod.
+/// All violations of the given level and version.
 pub fn violations(mode: Mode, pod: &Pod<'_>) -> Vec<Violation> {
     let version = match mode.version {
         Version::Minor(minor) => minor.min(NEWEST),
@@ -84,18 +84,18 @@ impl Pod<'_> {
         self.spec()["os"]["name"] == "windows"
     }
 
-    /// Whether root in the pod is nobody on the node.
+    /// Whether the pod runs in a user namespace, where its root is unprivileged on the node.
     fn has_own_users(&self) -> bool {
         self.spec()["hostUsers"] == false
     }
 
-    /// The names of the containers for which something is the case.
+    /// The names of the containers for which `is_bad` holds.
     fn containers(&self, mut is_bad: impl FnMut(&Value) -> bool) -> Vec<String> {
         let bad = containers(self.object).filter(|container| is_bad(container));
         bad.map(|container| container.text("/name").to_owned()).collect()
     }
 
-    /// Who sets something wrongly, the pod or containers: `pod and container "a"`. None if nobody does.
+    /// Describes where a forbidden security context is set, as in `pod and container "a"`. `None` if nowhere.
     fn setters(&self, mut is_bad: impl FnMut(&Value) -> bool) -> Option<String> {
         let mut setters: Vec<String> = Vec::new();
         if is_bad(&self.spec()["securityContext"]) {
@@ -118,7 +118,7 @@ fn plural(word: &str, count: usize) -> String {
     if count == 1 { word.to_owned() } else { format!("{word}s") }
 }
 
-/// `containers "a", "b"`
+/// Formats a list such as `containers "a", "b"`.
 fn named(word: &str, items: &[String]) -> String {
     format!("{} {}", plural(word, items.len()), quote(items))
 }
@@ -179,7 +179,7 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-/// Those that add capabilities that are not allowed, and which.
+/// Describes the containers that add capabilities outside `allowed`, and those capabilities.
 fn added_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Option<String> {
     let mut added: BTreeSet<String> = BTreeSet::new();
     let containers = pod.containers(|container| {
@@ -315,7 +315,7 @@ fn is_confined(kind: &str) -> bool {
     kind == "RuntimeDefault" || kind == "Localhost"
 }
 
-/// Those that set a profile that confines nothing.
+/// Reports seccomp profiles that are explicitly set to an unconfined type.
 fn set_seccomp(pod: &Pod<'_>) -> Option<Violation> {
     let mut kinds: BTreeSet<String> = BTreeSet::new();
     let setters = pod.setters(|context| {
@@ -368,7 +368,7 @@ fn required_seccomp(pod: &Pod<'_>, version: u32) -> Option<Violation> {
     (!containers.is_empty()).then(|| violation("seccompProfile", detail()))?
 }
 
-/// Since which version a setting of the kernel is harmless.
+/// The safe sysctls, each with the minor version from which it is allowed.
 const SYSCTLS: [(u32, &str); 12] = [
     (0, "kernel.shm_rmid_forced"),
     (0, "net.ipv4.ip_local_port_range"),

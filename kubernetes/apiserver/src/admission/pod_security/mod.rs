@@ -1,4 +1,4 @@
-//! Pod Security: how much a pod may do to its node is a matter of its namespace's labels.
+//! The PodSecurity plugin: enforces the Pod Security Standards that a namespace's labels select.
 
 mod checks;
 mod policy;
@@ -20,10 +20,10 @@ use self::{
 use super::{Attributes, cluster::Cluster, references::containers};
 use crate::{Status, authentication::aggregate};
 
-/// How many pods are looked at when a namespace becomes stricter.
+/// How many existing pods are checked when a namespace's enforce level becomes stricter.
 const CHECKED_MAX: usize = 3000;
 
-/// Where a kind that makes pods has their template.
+/// The JSON pointer to the pod template of a workload resource.
 pub fn template(group: &str, resource: &str) -> Option<&'static str> {
     Some(match (group, resource) {
         ("", "replicationcontrollers")
@@ -93,7 +93,7 @@ fn note(attributes: &mut Attributes, key: &str, value: &str) {
     attributes.annotations.insert(format!("{PREFIX}{key}"), value.to_owned());
 }
 
-/// Refuses pods that break the rules; of templates it only warns.
+/// Evaluates the policy. Only pods are rejected; pod templates get warnings and audit annotations.
 fn judge(
     attributes: &mut Attributes,
     policy: &Policy,
@@ -122,7 +122,7 @@ fn judge(
     }
     if !refused.is_empty() {
         let why = format!("violates PodSecurity \"{enforce}\": {}", detail(&refused));
-        // A name that will be generated is not known here, so the message has none.
+        // A generated name is not known yet, so the message then has no name.
         let name = if attributes.name.is_empty() { object.name() } else { &attributes.name };
         return Err(Status::forbidden(&attributes.group, &attributes.resource, name, &why));
     }
@@ -132,7 +132,7 @@ fn judge(
     Ok(())
 }
 
-/// Whether an update brings other programs into the pod.
+/// Whether an update changes the pod's containers or their images.
 fn is_significant(pod: &Object, old: &Object) -> bool {
     let of = |pod: &Object| -> Vec<(Value, Value)> {
         containers(pod).map(|container| (container["name"].clone(), container["image"].clone())).collect()
@@ -140,7 +140,7 @@ fn is_significant(pod: &Object, old: &Object) -> bool {
     of(pod) != of(old)
 }
 
-/// Refuses labels that mean nothing, and tells which pods would not be let into a namespace that becomes stricter.
+/// Rejects invalid labels, and warns about existing pods that violate a stricter enforce level.
 async fn check_namespace(settings: &Settings, cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
     let (policy, causes) = Policy::of(&attributes.object, settings.defaults);
     let (old, old_causes) = Policy::of(attributes.old(), settings.defaults);
@@ -168,7 +168,7 @@ async fn check_namespace(settings: &Settings, cluster: &Cluster, attributes: &mu
 
 fn warnings(namespace: &str, enforce: Mode, pods: &[Arc<Object>]) -> Vec<String> {
     let mut owners: HashSet<String> = HashSet::new();
-    // Pods of the same owner are alike, so one of each comes first.
+    // Pods of one controller are alike, so one pod of each controller is checked first.
     let is_first =
         |pod: &&Arc<Object>| pod.controller().is_none_or(|owner| owners.insert(owner.text("/uid").to_owned()));
     let (first, others): (Vec<_>, Vec<_>) = pods.iter().partition(is_first);

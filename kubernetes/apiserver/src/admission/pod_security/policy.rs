@@ -1,4 +1,4 @@
-//! What a namespace's labels ask of its pods: a level and a version, each for refusing, warning and auditing.
+//! A namespace's Pod Security policy: a level and a version for each of the enforce, audit and warn modes.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub enum Level {
     Restricted,
 }
 
-/// The minor version of Kubernetes whose checks are meant.
+/// The Kubernetes minor version whose checks apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     Minor(u32),
@@ -78,8 +78,8 @@ impl Policy {
         [self.enforce, self.audit, self.warn].iter().all(|mode| mode.level == Level::Privileged)
     }
 
-    /// What a namespace asks for, and what is wrong with its labels. A level for refusing that is wrong counts as the
-    /// strictest one, others as none.
+    /// Parses a namespace's labels into a policy and validation errors. An invalid enforce level counts as
+    /// `restricted`, an invalid audit or warn level as `privileged`.
     pub fn of(namespace: &Object, defaults: Policy) -> (Policy, Vec<Cause>) {
         let mut policy = defaults;
         let mut causes: Vec<Cause> = Vec::new();
@@ -117,7 +117,7 @@ impl Policy {
                 });
             }
         }
-        // What is refused of pods is a warning to those who write their templates.
+        // The warn level defaults to the enforce level, so that authors of pod templates learn of violations.
         if has_enforce && label("warn").is_none() && policy.enforce.level > policy.warn.level {
             policy.warn.level = policy.enforce.level;
             if label("warn-version").is_none() {

@@ -1,4 +1,4 @@
-//! A `PodSecurityConfiguration`: what holds in namespaces without labels, and for whom nothing does.
+//! `PodSecurityConfiguration`: the defaults for namespaces without labels, and the exemptions.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ impl Settings {
 }
 
 impl Exemptions {
-    /// Why something is not looked at, in the audit log's word. What is empty exempts nothing.
+    /// The reason for an exemption, as the audit annotation spells it. An empty name never matches.
     pub fn reason(&self, namespace: &str, user: &str, runtime_class: &str) -> Option<&'static str> {
         let all = [
             ("namespace", &self.namespaces, namespace),

@@ -1,7 +1,7 @@
-//! What expressions ask with `authorizer`: `authorizer.group('').resource('pods').check('get').allowed()`.
+//! The CEL `authorizer` library: `authorizer.group('').resource('pods').check('get').allowed()`.
 //!
-//! An expression cannot wait, and other servers may have to be asked. So a question without an answer ends the evaluation;
-//! the answer is awaited, and the expression is evaluated again.
+//! CEL evaluation is synchronous, but authorization may call a webhook. A check without a cached decision therefore
+//! aborts the evaluation. The decision is awaited and the expression is evaluated again.
 
 use std::{borrow::Cow, fmt, rc::Rc};
 
@@ -17,7 +17,7 @@ use crate::{
 
 type Answer<'a> = Result<Val<'a>, Failure>;
 
-/// What Kubernetes counts for a question to the authorizer, in steps.
+/// Upstream's CEL cost of one authorization check.
 const QUESTION_COST: u64 = 350_000;
 
 #[derive(Clone, PartialEq)]
@@ -27,7 +27,7 @@ struct Question {
     target: Target,
 }
 
-/// What was asked about one write.
+/// The authorization decisions made for one request.
 #[derive(Default)]
 pub struct Answers {
     known: Mutex<Vec<(Question, Decision)>>,
@@ -35,7 +35,7 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Evaluates until nothing is open any more. Each question is asked once, and its cost bounds how many there are.
+    /// Evaluates until no check is pending. Each check is authorized once, and the cost budget bounds their number.
     pub async fn settle<T>(&self, authorizer: &Authorizer, evaluate: impl Fn() -> T) -> T {
         loop {
             let value = evaluate();
@@ -54,7 +54,7 @@ impl Answers {
     }
 }
 
-/// How far a question has come.
+/// The stage of the builder chain, which determines the CEL type.
 #[derive(Clone, PartialEq)]
 enum Step {
     Start,
@@ -108,7 +108,7 @@ impl<'a> Asking<'a> {
         Self { answers, attributes, user, step: Step::Start, target: Target::default() }
     }
 
-    /// The question, one step further.
+    /// Returns the next value in the builder chain.
     fn then(&self, step: Step, change: impl FnOnce(&mut Target)) -> Answer<'a> {
         let mut next = self.clone();
         next.step = step;

@@ -1,4 +1,4 @@
-//! What expressions know of a write.
+//! The variables that CEL expressions can use during admission.
 
 use std::rc::Rc;
 
@@ -11,7 +11,7 @@ use super::{
     asking::{Answers, Asking},
 };
 
-/// The request as webhooks see it, but for the objects. `sent` is what the client has sent.
+/// The `request` variable: an AdmissionRequest without its objects. `sent` is the request before version conversion.
 pub fn request(attributes: &Attributes, sent: &Attributes) -> Value {
     let mut request = admission_review(attributes, sent, "", "v1")["request"].take();
     if let Some(fields) = request.as_object_mut() {
@@ -21,7 +21,7 @@ pub fn request(attributes: &Attributes, sent: &Attributes) -> Value {
     request
 }
 
-/// Everything that expressions about one write name.
+/// The values of the CEL variables for one request.
 pub struct Seen<'a> {
     pub attributes: &'a Attributes,
     pub request: &'a Value,
@@ -43,7 +43,7 @@ impl<'a> Seen<'a> {
     }
 }
 
-/// A namespace without what says who manages it.
+/// The `namespaceObject` variable: the namespace without `managedFields`, `ownerReferences` and `selfLink`.
 pub fn shown(namespace: &Object) -> Object {
     let mut namespace = namespace.clone();
     if let Some(metadata) = namespace.get_mut("metadata").and_then(Value::as_object_mut) {

@@ -1,4 +1,4 @@
-//! What a policy gives, put into the object.
+//! Applies a policy's mutation, an apply configuration or a JSON Patch, to an object.
 
 use cel_rules::Mutation;
 use schema::{
@@ -9,7 +9,7 @@ use schema::{
 };
 use serde_json::Value;
 
-/// The object after a policy's change. `of` is its type.
+/// Returns the mutated and defaulted object. `of` is its schema.
 pub fn changed(object: &Object, mutation: Mutation, of: &TypeRef) -> Result<Object, String> {
     let mut changed = match mutation {
         Mutation::Apply(wanted) => merge(object, wanted, of).map_err(|why| format!("error applying patch: {why}"))?,
@@ -17,7 +17,7 @@ pub fn changed(object: &Object, mutation: Mutation, of: &TypeRef) -> Result<Obje
             let mut patched = object.clone();
             match apply_json_patch(&mut patched, &patch) {
                 Ok(()) => read(patched, of)?,
-                // A test that fails means that there is nothing to do.
+                // A failed `test` operation means that the patch is skipped.
                 Err(PatchError::DoesNotApply { why }) if why.starts_with("testing") => return Ok(object.clone()),
                 Err(error) => return Err(format!("JSON Patch: {error}")),
             }
@@ -31,7 +31,7 @@ pub fn changed(object: &Object, mutation: Mutation, of: &TypeRef) -> Result<Obje
     Ok(changed)
 }
 
-/// A patch may write anything.
+/// Decodes the patched object again, because a patch can write arbitrary JSON.
 fn read(object: Object, of: &TypeRef) -> Result<Object, String> {
     if of.openapi.is_empty() {
         let mut object = object;
@@ -42,7 +42,7 @@ fn read(object: Object, of: &TypeRef) -> Result<Object, String> {
     decoded.map(|decoded| decoded.object).map_err(|error| error.to_string())
 }
 
-/// Merges as server-side apply does, but nobody comes to own anything.
+/// Merges like server-side apply, but leaves `managedFields` unchanged.
 fn merge(object: &Object, mut wanted: Value, of: &TypeRef) -> Result<Object, String> {
     let mut whole = Vec::new();
     let shape = Shape::Struct(of.clone());
@@ -78,7 +78,7 @@ fn merge(object: &Object, mut wanted: Value, of: &TypeRef) -> Result<Object, Str
     Ok(merged)
 }
 
-/// Where the wanted object would replace something as a whole, and so take away what it does not name.
+/// Collects the paths of atomic lists, maps and structs. Applying one would drop the entries that it omits.
 fn find_whole(path: String, shape: &Shape, is_atomic: bool, wanted: &Value, found: &mut Vec<String>) {
     match (shape, wanted) {
         (Shape::Struct(of), Value::Object(fields)) => {

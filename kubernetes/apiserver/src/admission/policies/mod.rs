@@ -1,4 +1,4 @@
-//! Admission policies: rules in CEL that users write, and bindings that say where they hold.
+//! ValidatingAdmissionPolicy and MutatingAdmissionPolicy: CEL policies and the bindings that put them into effect.
 
 mod asking;
 pub mod input;
@@ -22,7 +22,7 @@ use crate::{
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// What is needed to get rid of a policy, and the reviews, without which nobody could be let in to do so.
+/// Policies, bindings and auth reviews are exempt, so that a broken policy can always be removed.
 fn is_exempt(attributes: &Attributes) -> bool {
     match attributes.group.as_str() {
         GROUP => !attributes.resource.ends_with("webhookconfigurations"),
@@ -30,7 +30,7 @@ fn is_exempt(attributes: &Attributes) -> bool {
     }
 }
 
-/// The policies and bindings of one of the two kinds.
+/// The informer caches of either the mutating or the validating policies and bindings.
 struct Policies {
     policies: Objects<Arc<Policy>>,
     bindings: Objects<Arc<Binding>>,
@@ -41,19 +41,19 @@ pub struct Engine {
     validating: Policies,
 }
 
-/// What has happened to an object in the chain so far, as for webhooks.
+/// The reinvocation state of mutating policies for one request. It works like that of webhooks.
 #[derive(Default)]
 pub struct Turns {
-    /// Whether this is the second and last run.
+    /// Whether this is the second and last pass.
     pub is_second: bool,
-    /// Whether the chain must run again.
+    /// Whether a policy changed the object, so that the chain must run again.
     pub is_changed: bool,
     asked: HashSet<String>,
     again: HashSet<String>,
     last: Object,
 }
 
-/// A policy that is about the write, with one set of parameters.
+/// A matching policy and binding, with one parameter object.
 struct Turn {
     policy: Arc<Policy>,
     binding: Arc<Binding>,
@@ -61,7 +61,7 @@ struct Turn {
     form: Form,
 }
 
-/// A binding that cannot be used.
+/// A misconfigured binding.
 struct Fault {
     policy: Arc<Policy>,
     binding: Arc<Binding>,
@@ -79,7 +79,7 @@ impl Engine {
 }
 
 impl Policies {
-    /// What is to be asked about a write, and what should be but cannot.
+    /// The invocations for a request, and the matching bindings that are misconfigured.
     async fn turns(&self, cluster: &Cluster, attributes: &Attributes) -> Result<(Vec<Turn>, Vec<Fault>), Status> {
         let (mut turns, mut faults) = (Vec::new(), Vec::new());
         self.policies.synced().await;
@@ -89,7 +89,7 @@ impl Policies {
         let bindings = self.bindings.list("").await;
         for policy in self.policies.list("").await {
             let own: Vec<&Arc<Binding>> = bindings.iter().filter(|binding| binding.policy == policy.name).collect();
-            // A policy holds nowhere without a binding.
+            // A policy without a binding has no effect.
             if own.is_empty() {
                 continue;
             }
@@ -117,7 +117,7 @@ impl Policies {
     }
 }
 
-/// The namespace of what is written, null for the cluster's own objects.
+/// The request's namespace object, or null for a cluster-scoped resource.
 async fn namespace(cluster: &Cluster, attributes: &Attributes) -> Result<Object, Status> {
     if attributes.namespace.is_empty() || attributes.group.is_empty() && attributes.resource == "namespaces" {
         return Ok(Object::Null);

@@ -1,4 +1,4 @@
-//! Policies that change what is stored.
+//! The MutatingAdmissionPolicy plugin.
 
 use schema::{Object, ObjectExt};
 
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::Status;
 
-/// Why a request is refused: what is told, and whether an expression is to blame.
+/// A rejection's message, and whether an expression caused it.
 struct Refusal {
     message: String,
     is_invalid: bool,
@@ -70,7 +70,7 @@ impl Engine {
     }
 }
 
-/// The object as the policy wants it, None if it does not get a turn; and what went wrong. A change that fails is left out.
+/// Returns the mutated object, or `None` if the policy is skipped, and the errors. A failed mutation is not applied.
 async fn take(
     turn: &Turn,
     cluster: &Cluster,

@@ -1,4 +1,4 @@
-//! The objects that a binding gives to its policy as parameters.
+//! Resolves a binding's `paramRef` to parameter objects.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::{
     policy::{Binding, Policy},
 };
 
-/// One turn of the policy for each. Null for policies without parameters.
+/// The policy is evaluated once for each returned object. A policy without parameters gets a single null.
 pub async fn collect(
     cluster: &Cluster,
     attributes: &Attributes,

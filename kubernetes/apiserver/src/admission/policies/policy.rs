@@ -1,4 +1,4 @@
-//! Policies and bindings as they are configured.
+//! Parsed policies and bindings.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::mirror::Parse;
 pub struct Policy {
     pub name: String,
     pub is_repeated: bool,
-    /// `apiVersion` and `kind` of its parameters.
+    /// The `apiVersion` and `kind` of `spec.paramKind`.
     pub param_kind: Option<(String, String)>,
     pub matching: Matching,
     pub program: cel_rules::Policy,
@@ -22,7 +22,7 @@ pub struct Binding {
     pub policy: String,
     pub params: Value,
     pub matching: Matching,
-    /// `Deny`, `Warn`, `Audit`.
+    /// The `validationActions`: `Deny`, `Warn` or `Audit`.
     pub actions: Vec<String>,
 }
 

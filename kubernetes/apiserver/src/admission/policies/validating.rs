@@ -1,4 +1,4 @@
-//! Policies that judge.
+//! The ValidatingAdmissionPolicy plugin.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::Status;
 
-/// The policy's and the binding's name, what is told, and the reason, which may be empty.
+/// A rejection's message, which names policy and binding, and its reason, which may be empty.
 struct Refusal(String, String);
 
 impl Refusal {
@@ -74,7 +74,7 @@ impl Engine {
     }
 }
 
-/// Does what the binding wants to be done where the policy does not hold. The refusal, if it wants one.
+/// Applies the binding's `validationActions` to a failed validation. Returns a rejection for `Deny`.
 fn carry_out(turn: &Turn, denial: &Denial, attributes: &mut Attributes) -> Option<Refusal> {
     let (policy, binding) = (&turn.policy.name, &turn.binding);
     let Denial { index, message, reason } = denial;
@@ -87,7 +87,7 @@ fn carry_out(turn: &Turn, denial: &Denial, attributes: &mut Attributes) -> Optio
                 binding.name
             )),
             _ => {
-                // In this order.
+                // The JSON is formatted by hand to keep upstream's field order.
                 let [message, policy, name] = [message, policy, &binding.name].map(|text| json!(text));
                 let note = format!(
                     r#"[{{"message":{message},"policy":{policy},"binding":{name},"expressionIndex":{index},"validationActions":{}}}]"#,

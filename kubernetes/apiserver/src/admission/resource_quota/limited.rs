@@ -1,4 +1,4 @@
-//! What may be used only in namespaces that have a quota for it, such as a high priority class.
+//! `limitedResources`: resources and scopes, such as a high priority class, that need a covering quota to be used.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Who this server is to webhooks: the users of a kubeconfig, named after the hosts that they are for.
+//! Client credentials for admission webhooks: the users of a kubeconfig, each named after the host that it is for.
 
 use std::path::PathBuf;
 
@@ -34,7 +34,7 @@ impl Credentials {
     }
 }
 
-/// Those that fit a server, the best first.
+/// The kubeconfig user names that match a URL, most specific first.
 fn names(url: &http::Uri) -> Vec<String> {
     let (host, port) = (url.host().unwrap_or(""), url.port_u16().unwrap_or(443));
     let wider = host.match_indices('.').map(|(at, _)| format!("*{}", &host[at..]));

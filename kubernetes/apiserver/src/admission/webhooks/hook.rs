@@ -1,4 +1,4 @@
-//! Webhooks as they are configured.
+//! Parsed webhook configurations.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -19,17 +19,17 @@ use crate::{
 pub struct Hook {
     pub name: String,
     pub configuration: String,
-    /// What tells it from all others.
+    /// Identifies the webhook across all configurations.
     pub id: String,
     pub matching: Matching,
-    /// None if it wants to see everything that matches.
+    /// The `matchConditions`, if there are any.
     pub conditions: Option<Conditions>,
     pub is_optional: bool,
-    /// Whether it may be asked without anything being done.
+    /// Whether `sideEffects` allows calling the webhook for a dry run.
     pub is_harmless: bool,
     pub is_repeated: bool,
     pub timeout: Duration,
-    /// The first of its versions that is known here.
+    /// The first supported entry of `admissionReviewVersions`.
     pub version: Option<&'static str>,
     peer: Peer,
     remote: OnceLock<Result<Remote, String>>,

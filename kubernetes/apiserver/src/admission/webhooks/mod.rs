@@ -1,4 +1,4 @@
-//! Programs elsewhere that change and judge what is to be stored.
+//! The MutatingAdmissionWebhook and ValidatingAdmissionWebhook plugins.
 
 mod credentials;
 mod hook;
@@ -29,7 +29,7 @@ use crate::{
     mirror::{Mirror, Objects},
 };
 
-/// What the keys of audit annotations with a webhook's patch begin with.
+/// The key prefix of audit annotations that record a webhook's patch.
 pub const PATCH_ANNOTATION: &str = "patch.webhook.admission.k8s.io/";
 
 pub struct Webhooks {
@@ -37,12 +37,12 @@ pub struct Webhooks {
     validating: Objects<Hooks>,
 }
 
-/// What has happened to an object in the chain so far: webhooks may ask to see what others have changed after them.
+/// The reinvocation state for one request. An `IfNeeded` webhook is called again if the object changed after its call.
 #[derive(Default)]
 pub struct Rounds {
-    /// Whether this is the second and last run.
+    /// Whether this is the second and last pass.
     pub is_second: bool,
-    /// Whether the chain must run again.
+    /// Whether a webhook changed the object, so that the chain must run again.
     pub is_changed: bool,
     asked: HashSet<String>,
     again: HashSet<String>,
@@ -50,17 +50,17 @@ pub struct Rounds {
 }
 
 enum Failure {
-    /// The webhook could not be asked.
+    /// The call failed. The webhook's `failurePolicy` applies.
     Call(String),
     Status(Status),
 }
 
-/// What is needed to get rid of a webhook is never shown to one.
+/// The admissionregistration group is exempt, so that a broken webhook can always be removed.
 fn is_exempt(attributes: &Attributes) -> bool {
     attributes.group == "admissionregistration.k8s.io"
 }
 
-/// All webhooks, by the names of their configurations.
+/// All webhooks, ordered by configuration name.
 async fn hooks(of: &Objects<Hooks>) -> Vec<Arc<Hook>> {
     of.synced().await;
     of.read().list("").flat_map(|hooks| hooks.iter().cloned()).collect()
@@ -125,7 +125,7 @@ impl Webhooks {
         Ok(())
     }
 
-    /// Asks all at once; the first refusal counts.
+    /// Calls all matching webhooks concurrently. The first rejection in configuration order is returned.
     pub async fn validate(&self, cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
         if is_exempt(attributes) {
             return Ok(());
@@ -154,12 +154,12 @@ impl Webhooks {
     }
 }
 
-/// For the audit log. `more`: further members of the JSON object, whose order is fixed.
+/// Formats an audit annotation. `more` holds further JSON members, as text because their order is fixed.
 fn note(hook: &Hook, more: &str) -> String {
     format!(r#"{{"configuration":{},"webhook":{},{more}}}"#, json!(hook.configuration), json!(hook.name))
 }
 
-/// In which form a webhook wants to see the write, if it does.
+/// The version in which the webhook receives the request, or `None` if its rules or match conditions exclude it.
 async fn wants(hook: &Hook, cluster: &Cluster, attributes: &Attributes) -> Result<Option<Form>, Status> {
     let Some(form) = hook.matching.form(cluster, attributes).await? else { return Ok(None) };
     let Some(conditions) = &hook.conditions else { return Ok(Some(form)) };
@@ -222,7 +222,7 @@ async fn call(
     answer.map_err(|error| Failure::Call(format!("received invalid webhook response: {error}")))
 }
 
-/// Keeps what the client and the audit log shall know, and gives the patch.
+/// Records the response's warnings and audit annotations, and returns its patch.
 fn take(hook: &Hook, attributes: &mut Attributes, answer: Result<Answer, Failure>) -> Result<Option<Object>, Failure> {
     let answer = answer?;
     let annotations = answer.annotations.into_iter().map(|(key, value)| (format!("{}/{key}", hook.name), value));
@@ -231,7 +231,7 @@ fn take(hook: &Hook, attributes: &mut Attributes, answer: Result<Answer, Failure
     if answer.allowed { Ok(answer.patch) } else { Err(Failure::Status(review::refusal(hook, &answer.status))) }
 }
 
-/// Lets the write pass if the webhook may fail, and notes that.
+/// Applies `failurePolicy` to a failed call. Failing open is recorded in an audit annotation.
 fn fail(
     hook: &Hook,
     attributes: &mut Attributes,
@@ -249,7 +249,7 @@ fn fail(
     Ok(())
 }
 
-/// Applies a webhook's patch. Whether it has changed anything.
+/// Applies a webhook's patch, and returns whether the object changed.
 async fn change(
     hook: &Hook,
     form: &Form,
@@ -268,7 +268,7 @@ async fn change(
     match cluster.type_of(&object).await? {
         Some(of) if of.openapi.is_empty() => schema::custom::default(&mut object, &of),
         Some(of) => {
-            // As any body: a patch may hold anything.
+            // A patch can write arbitrary JSON, so the result is decoded like a request body.
             let read = schema::decode(object.to_string().as_bytes(), &of, Encoding::Json, Strictness::Ignore);
             object = read.map_err(|error| Status::internal(&error.to_string()))?.object;
             schema::defaults::apply(&mut object, &of, schema::time::now());

@@ -1,4 +1,4 @@
-//! What a webhook is asked, and what it answers.
+//! AdmissionReview requests and responses.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use schema::{Object, ObjectExt};
@@ -13,7 +13,7 @@ pub struct Answer {
     pub patch: Option<Value>,
     pub warnings: Vec<String>,
     pub annotations: Vec<(String, String)>,
-    /// Why not.
+    /// The reason for a rejection.
     pub status: Value,
 }
 
@@ -24,14 +24,14 @@ fn kind(object: &Object) -> Value {
     json!({"group": group, "version": version, "kind": object.text("/kind")})
 }
 
-/// What a write is about: a kind and a resource.
+/// The GroupVersionKind and GroupVersionResource of a request.
 fn place(attributes: &Attributes) -> (Value, Value) {
     let Attributes { group, version, resource, object, .. } = attributes;
     let kind = kind(if object.is_null() { attributes.old() } else { object });
     (kind, json!({"group": group, "version": version, "resource": resource}))
 }
 
-/// `attributes` are in the form in which the webhook wants to see them, `sent` in that of the client.
+/// Builds an AdmissionReview. `attributes` are in the webhook's API version, `sent` in the client's.
 pub fn request(attributes: &Attributes, sent: &Attributes, uid: &str, version: &str) -> Value {
     let Attributes { subresource, namespace, name, .. } = attributes;
     let (object, old) = (&attributes.object, attributes.old());
@@ -51,7 +51,7 @@ pub fn request(attributes: &Attributes, sent: &Attributes, uid: &str, version: &
     json!({"kind": "AdmissionReview", "apiVersion": format!("admission.k8s.io/{version}"), "request": request})
 }
 
-/// Reads the answer to the request with this `uid`.
+/// Parses and validates the response to the request with this `uid`.
 pub fn answer(review: &Value, uid: &str, version: &str, is_mutating: bool) -> Result<Answer, String> {
     let response =
         review.get("response").filter(|response| response.is_object()).ok_or("webhook response was absent")?;
@@ -100,7 +100,7 @@ pub fn answer(review: &Value, uid: &str, version: &str, is_mutating: bool) -> Re
     })
 }
 
-/// The refusal of a webhook, as the client gets it.
+/// The Status that the client receives when a webhook denies the request.
 pub fn refusal(hook: &Hook, status: &Value) -> Status {
     let by = format!("admission webhook {:?} denied the request", hook.name);
     let (message, reason) = (status.text("/message"), status.text("/reason"));

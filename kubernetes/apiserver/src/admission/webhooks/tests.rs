@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::{Authorizer, answering::Answering, memory::Memory};
 
-/// A webhook that gives these answers, then lets everything pass.
+/// Starts a webhook that returns these responses and then allows everything.
 async fn server(answers: Vec<Value>) -> Answering {
     let answers = Mutex::new(VecDeque::from(answers));
     let answer = move |_: &str, review: &Value| {
@@ -118,7 +118,7 @@ async fn only_those_are_asked_that_want_to_be() {
 
 #[tokio::test]
 async fn a_webhook_that_is_not_there_stops_the_write_unless_it_may_fail() {
-    // Nobody listens at a port that was free a moment ago.
+    // The listener is dropped at once, so connections to its port are refused.
     let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let refused = run("validating", &[configuration("a", address, json!({}))], &mut attributes()).await.err().unwrap();
     assert_eq!(refused.code, 500);
