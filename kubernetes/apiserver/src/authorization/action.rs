@@ -1,22 +1,22 @@
 use crate::{RequestInfo, Status, User, qualified};
 
-/// What someone wants to do. Besides the verbs of requests there are those that only rules know: `bind`, `escalate`,
-/// `impersonate`, `approve`, `sign`, `use`…
+/// The attributes of an authorization check. Besides request verbs, `verb` can be one that exists only in
+/// authorization, such as `bind`, `escalate`, `impersonate`, `approve`, `sign` or `use`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Action<'a> {
     pub verb: &'a str,
     pub group: &'a str,
     pub version: &'a str,
-    /// Empty for paths that are no resources.
+    /// Empty for a non-resource request.
     pub resource: &'a str,
     pub subresource: &'a str,
     pub namespace: &'a str,
     pub name: &'a str,
-    /// Only for what is no resource.
+    /// Set only for a non-resource request.
     pub path: &'a str,
-    /// The field selector of a list, watch or deletecollection, as asked.
+    /// The raw field selector of a list, watch or deletecollection.
     pub fields: &'a str,
-    /// The label selector, likewise.
+    /// The raw label selector of a list, watch or deletecollection.
     pub labels: &'a str,
 }
 
@@ -39,8 +39,8 @@ impl<'a> From<&'a RequestInfo> for Action<'a> {
 }
 
 impl<'a> Action<'a> {
-    /// The field selector's terms: the field, whether it must equal the value, and the value. A selector with escapes
-    /// has none here, which makes the question broader and so cannot allow more.
+    /// The field selector's requirements as (field, is equality, value). A selector with escapes yields none, which
+    /// broadens the check and so cannot allow more.
     pub(super) fn field_terms(&self) -> impl Iterator<Item = (&'a str, bool, &'a str)> + use<'a> {
         let fields = if self.fields.contains('\\') { "" } else { self.fields };
         fields.split(',').filter_map(|term| {
@@ -52,7 +52,7 @@ impl<'a> Action<'a> {
         })
     }
 
-    /// With the name of the one object that a list or watch selects: rules are about that object then.
+    /// Takes the name from the `metadata.name` selector of a list or watch, so that `resourceNames` rules apply.
     pub fn with_selected_name(mut self) -> Self {
         if self.name.is_empty() && ["list", "watch"].contains(&self.verb) {
             let selected = self.field_terms().find(|(field, is_equal, _)| *field == "metadata.name" && *is_equal);
@@ -61,7 +61,7 @@ impl<'a> Action<'a> {
         self
     }
 
-    /// `pods/exec`, as rules name it.
+    /// The resource and subresource as RBAC rules spell them, such as `pods/exec`.
     pub fn full_resource(&self) -> String {
         if self.subresource.is_empty() {
             self.resource.to_owned()
@@ -70,7 +70,7 @@ impl<'a> Action<'a> {
         }
     }
 
-    /// The 403 that tells `user` what they may not do, with the authorizer's reason, if there is one.
+    /// The 403 for this action, with the authorizer's reason if there is one.
     pub fn forbidden(&self, user: &User, reason: &str) -> Status {
         let mut why = if self.resource.is_empty() {
             format!("User {:?} cannot {} path {:?}", user.name, self.verb, self.path)
@@ -89,17 +89,17 @@ impl<'a> Action<'a> {
         Status::forbidden(self.group, self.resource, self.name, &why)
     }
 
-    /// `deployments.apps`
+    /// The resource with its group, such as `deployments.apps`.
     pub fn qualified(&self) -> String {
         qualified(self.group, self.resource)
     }
 }
 
-/// What the authorizer says of an action.
+/// An authorizer's decision: allow, deny or no opinion.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Decision {
     pub allowed: bool,
-    /// Refused by a mode, and not only allowed by none.
+    /// Whether an authorizer explicitly denied the action, as opposed to having no opinion.
     pub denied: bool,
     pub reason: String,
 }

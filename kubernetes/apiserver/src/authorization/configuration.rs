@@ -1,4 +1,4 @@
-//! `AuthorizationConfiguration`: who decides what users may do, in order.
+//! `AuthorizationConfiguration`: the ordered list of authorizers.
 
 use std::{collections::HashSet, path::Path, time::Duration};
 
@@ -60,12 +60,12 @@ const VERSIONS: [&str; 3] =
     ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1", "apiserver.config.k8s.io/v1alpha1"];
 const MODES: [&str; 6] = ["ABAC", "AlwaysAllow", "AlwaysDeny", "Node", "RBAC", "Webhook"];
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// What a file that leaves them out means.
+/// The defaults of `authorizedTTL` and `unauthorizedTTL`.
 const ALLOWED: Duration = Duration::from_secs(300);
 const REFUSED: Duration = Duration::from_secs(30);
 const CONDITIONS_MAX: usize = 64;
 
-/// The modes that a file with this text names.
+/// Parses and validates the file's content.
 pub fn read(text: &[u8]) -> Result<Vec<AuthorizationMode>, String> {
     let read: Configuration = parse(text, "AuthorizationConfiguration", &VERSIONS)
         .map_err(|why| format!("failed to load AuthorizationConfiguration from file: {why}"))?;
@@ -73,7 +73,7 @@ pub fn read(text: &[u8]) -> Result<Vec<AuthorizationMode>, String> {
     read.authorizers.into_iter().map(mode).collect()
 }
 
-/// The server that a kubeconfig names.
+/// Reads a server's address and credentials from a kubeconfig.
 pub fn peer(path: &Path) -> Result<Peer, String> {
     let found = Kubeconfig::read(path).map_err(|error| error.to_string())?;
     let token = found.token.map(|token| token.text()).transpose().map_err(|error| error.to_string())?;
@@ -156,7 +156,7 @@ fn check(read: &Configuration) -> Result<(), String> {
         }
     }
     faults.finish()?;
-    // The others have no settings, and so no choice of a name.
+    // Authorizers other than webhooks have no configuration, so their names are fixed.
     let others = read.authorizers.iter().filter(|entry| entry.r#type != "Webhook");
     let misnamed = others.filter(|entry| entry.name != entry.r#type.to_lowercase()).map(|entry| {
         let (kind, name) = (&entry.r#type, &entry.name);
@@ -167,7 +167,7 @@ fn check(read: &Configuration) -> Result<(), String> {
 }
 
 impl Webhook {
-    /// Fields of webhooks stand directly below their authorizer in what is told.
+    /// In error paths, a webhook's fields appear directly under the authorizer, without `.webhook`.
     fn check(&self, faults: &mut Faults, place: &str) {
         let at = |field: &str| format!("{place}.{field}");
         match self.timeout {

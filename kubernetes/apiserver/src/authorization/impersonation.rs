@@ -1,7 +1,7 @@
-//! Acting as someone else, by the headers `Impersonate-*`: for those who may.
+//! Impersonation through the `Impersonate-*` headers.
 //!
-//! There are narrow rights, `impersonate:user-info` and the like, which hold only together with a right for what is then
-//! done, `impersonate-on:user-info:list`; and the old right, `impersonate`, which is good for everything.
+//! Constrained impersonation needs a permission for the identity (`impersonate:user-info`) and one for the action
+//! (`impersonate-on:user-info:list`). The legacy `impersonate` verb covers every action.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,12 +14,12 @@ use crate::{
 };
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
-/// From how many groups or extra values on a right for all of them is looked for first.
+/// With this many groups or extra values, a wildcard permission is checked first.
 const MANY: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// The node that the asking service account's pod runs on.
+    /// The node on which the requesting service account's pod runs.
     AssociatedNode,
     ArbitraryNode,
     ServiceAccount,
@@ -27,11 +27,11 @@ enum Mode {
     Legacy,
 }
 
-/// Whom somebody acts as.
+/// The result of a successful impersonation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Impersonated {
     pub user: Arc<User>,
-    /// The narrow right that allows it, if it is one: `user-info`.
+    /// The constrained mode that allowed it, such as `user-info`. `None` for legacy impersonation.
     pub constraint: Option<&'static str>,
 }
 
@@ -67,7 +67,7 @@ impl Mode {
 }
 
 impl Authorizer {
-    /// Whom a request acts as, if it asks for that. A 403 if `user` may not.
+    /// The impersonated user, if the headers request one. Fails with 403 if `user` lacks permission.
     pub async fn impersonate(
         &self,
         user: &User,
@@ -101,7 +101,7 @@ impl Authorizer {
             self.check(user, &Action { verb: &verb, ..Action::from(info) }).await?;
         }
         let action = Action { verb: &verb, group: AUTHENTICATION, version: "v1", ..Action::default() };
-        // The old right is one for users and groups as if they were objects of the core group.
+        // The legacy verb treats users and groups as resources of the core group.
         let named = Action { group: if is_narrow { AUTHENTICATION } else { "" }, ..action };
         let refuse = |action: Action<'_>, why: &str| Err(action.forbidden(user, why));
         let mut actual = wanted.clone();
@@ -203,7 +203,7 @@ fn wrong_extra(key: &str, values: &[String]) -> Option<&'static str> {
     values.iter().any(String::is_empty).then_some("impersonating the empty string value in extra is not allowed")
 }
 
-/// Whom the headers ask for.
+/// The user that the headers request.
 fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
     let text = |name: &str| headers.get(name).map_or(Ok(String::new()), header_text).map_err(Status::bad_request);
     let groups = headers.get_all("impersonate-group").iter().map(header_text);
@@ -223,7 +223,7 @@ fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
     Err(Status::bad_request(format!("requested {asked} without impersonating a user name")))
 }
 
-/// Lower-case letters, digits, and dashes between them.
+/// Whether the text consists of lower-case letters, digits and inner dashes.
 fn is_word(text: &str) -> bool {
     let is_inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     !text.is_empty() && text.bytes().all(is_inner) && !text.starts_with('-') && !text.ends_with('-')
@@ -233,13 +233,13 @@ fn is_subdomain(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(is_word)
 }
 
-/// Namespace and name of the service account whose name as a user this is.
+/// Splits a service account's user name into namespace and name.
 pub(super) fn service_account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
     (is_word(namespace) && namespace.len() <= 63 && is_subdomain(name)).then_some((namespace, name))
 }
 
-/// The node whose name as a user this is.
+/// The node name in a `system:node:` user name.
 fn node(user: &str) -> Option<&str> {
     user.strip_prefix("system:node:").filter(|name| is_subdomain(name))
 }

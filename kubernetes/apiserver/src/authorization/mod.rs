@@ -1,4 +1,4 @@
-//! Who may do what: modes asked in order, the first that has an opinion decides.
+//! Authorization: authorizers run in order, and the first one that allows or denies a request decides.
 
 mod action;
 mod configuration;
@@ -24,7 +24,7 @@ use crate::{
 };
 pub use impersonation::Impersonated;
 
-/// Decides whether a user may do something.
+/// The chain of authorizers.
 pub struct Authorizer {
     view: Arc<dyn View>,
     nodes: Nodes,
@@ -56,7 +56,7 @@ impl Mode {
 }
 
 impl Authorizer {
-    /// By nodes and roles. Must be called in a Tokio runtime: roles, bindings and pods are followed from now on.
+    /// Uses the Node and RBAC modes. Must be called in a Tokio runtime, because it starts informer caches.
     pub fn new(view: Arc<dyn View>) -> Self {
         Self {
             rbac: Rbac::new(&*view),
@@ -67,13 +67,13 @@ impl Authorizer {
         }
     }
 
-    /// By these modes, in order.
+    /// Uses these modes, in order.
     pub fn with(self, modes: &[AuthorizationMode]) -> Result<Self, String> {
         self.replace(modes)?;
         Ok(self)
     }
 
-    /// By the modes that a file names.
+    /// Uses the modes in an `AuthorizationConfiguration` file.
     pub fn with_file(self, path: &Path) -> Result<Self, String> {
         let text = read(path)?;
         self.replace(&configuration::read(&text)?)?;
@@ -87,7 +87,7 @@ impl Authorizer {
         Ok(())
     }
 
-    /// Follows the file that tells of modes, if there is one: webhooks change while the server runs.
+    /// Reloads the configuration file, if there is one, whenever it changes.
     pub async fn follow(&self) {
         let Some(mut file) = self.configuration.lock().take() else { return };
         loop {

@@ -1,4 +1,4 @@
-//! The mode ABAC: a file with one policy in each line.
+//! The ABAC authorizer: a file with one JSON policy on each line.
 
 use schema::ObjectExt;
 use serde_json::Value;
@@ -19,7 +19,7 @@ impl Policies {
             if policy["kind"] != "Policy" || policy["apiVersion"] != VERSION {
                 return Err(failed(&format!("no kind \"Policy\" is registered for version {}", policy["apiVersion"])));
             }
-            // Read as absent, a field of the wrong type would widen the policy.
+            // Treating a field of the wrong type as absent would widen the policy.
             let is_wrong = |field: &str, fits: fn(&Value) -> bool| {
                 policy["spec"].get(field).is_some_and(|value| !value.is_null() && !fits(value))
             };
@@ -45,7 +45,7 @@ fn is_about(policy: &Value, user: &User) -> bool {
     let (name, group) = (policy.text("/user"), policy.text("/group"));
     let is_user = name.is_empty() || name == "*" || name == user.name;
     let is_member = group.is_empty() || group == "*" || user.groups.iter().any(|own| own == group);
-    // `*` stands for all who are authenticated, never for anonymous clients.
+    // `*` matches all authenticated users, never anonymous ones.
     let is_known = (name != "*" && group != "*") || user.groups.iter().any(|own| own == AUTHENTICATED);
     is_user && is_member && is_known && !(name.is_empty() && group.is_empty())
 }

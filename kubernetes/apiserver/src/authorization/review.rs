@@ -1,4 +1,4 @@
-//! Questions about what someone may do: `SubjectAccessReview` and its kin. They are answered, not stored.
+//! SubjectAccessReview and the related review resources. They are evaluated and never stored.
 
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
@@ -9,8 +9,8 @@ use crate::{Cause, Status, User, authentication::aggregate};
 const GROUP: &str = "authorization.k8s.io";
 
 impl Authorizer {
-    /// Answers an object of `subjectaccessreviews`, `localsubjectaccessreviews`, `selfsubjectaccessreviews` or
-    /// `selfsubjectrulesreviews`; `namespace` is the request's.
+    /// Evaluates an object of `subjectaccessreviews`, `localsubjectaccessreviews`, `selfsubjectaccessreviews` or
+    /// `selfsubjectrulesreviews`. `namespace` is the request's namespace.
     pub async fn review(
         &self,
         user: &User,
@@ -83,7 +83,7 @@ impl Authorizer {
         let mut is_incomplete = false;
         let modes = self.modes.read().clone();
         for mode in modes.iter() {
-            // Some cannot tell what they would allow.
+            // Some authorizers cannot list their rules.
             let silent = match mode {
                 Mode::Node if is_node => "node",
                 Mode::Webhook(_) => "webhook",
@@ -123,7 +123,7 @@ impl Authorizer {
     }
 }
 
-/// Whom a review is about.
+/// The user that a review's spec describes.
 fn subject(spec: &Value) -> User {
     let texts = |value: &Value| -> Vec<String> {
         value.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
@@ -137,7 +137,7 @@ fn subject(spec: &Value) -> User {
     }
 }
 
-/// A selector as in a request. What cannot be said so is left out: it would only narrow what is asked for.
+/// Serializes a selector. A requirement that cannot be expressed is dropped, which only broadens the check.
 fn selector(selector: &Value) -> String {
     let raw = selector.text("/rawSelector");
     if !raw.is_empty() {
@@ -145,7 +145,7 @@ fn selector(selector: &Value) -> String {
     }
     let requirements = selector.items("/requirements").iter().filter_map(|requirement| {
         let (key, values) = (requirement.text("/key"), requirement.items("/values"));
-        // Written out, such a text would read as further terms.
+        // Serialized, such a key or value would parse as additional requirements.
         let has_syntax = |text: &str| text.contains([',', '=', '!', '(', ')', '\\', ' ']);
         if has_syntax(key) || values.iter().filter_map(Value::as_str).any(has_syntax) {
             return None;
@@ -165,7 +165,7 @@ fn selector(selector: &Value) -> String {
     requirements.collect::<Vec<String>>().join(",")
 }
 
-/// What is wrong with a question.
+/// Validates an access review.
 fn faults(review: &Object, resource: &str) -> Vec<Cause> {
     let mut causes: Vec<Cause> = Vec::new();
     let mut invalid = |field: &str, value: &Value, detail: &str| {

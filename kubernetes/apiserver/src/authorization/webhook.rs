@@ -1,4 +1,4 @@
-//! Another server that decides who may do what.
+//! The Webhook authorizer: sends SubjectAccessReviews to an external server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{Action, Decision};
 use crate::{AuthorizationWebhook, User, View, authentication::user_info, reviewer::Reviewer};
 
-/// Questions that are longer than this are not remembered: who asks decides how long they are.
+/// Decisions for attributes of this many bytes or more are not cached, because the client controls their size.
 const REMEMBERED_MAX: usize = 10_000;
 
 pub struct Webhook {
@@ -21,7 +21,7 @@ pub struct Webhook {
     conditions: Vec<Program>,
 }
 
-/// What a condition may name of a review.
+/// The CEL type of `request` in match conditions.
 fn request() -> Type {
     let resource = [
         ("namespace", "string"),
@@ -62,7 +62,7 @@ fn requirement(key: &str, operator: &str, values: &[String]) -> Value {
     requirement
 }
 
-/// `spec.nodeName=n1,metadata.name!=a`, term by term.
+/// Converts a field selector such as `spec.nodeName=n1,metadata.name!=a` to requirements.
 fn fields(action: &Action<'_>) -> Vec<Value> {
     let operator = |is_equal: bool| if is_equal { "In" } else { "NotIn" };
     action
@@ -79,7 +79,7 @@ fn labels(text: &str) -> Vec<Value> {
             Operator::NotIn | Operator::NotEquals => "NotIn",
             Operator::Exists => "Exists",
             Operator::DoesNotExist => "DoesNotExist",
-            // Reviews cannot say it. Without it the question is about more.
+            // A review cannot express these operators. Dropping the requirement only broadens the check.
             Operator::GreaterThan | Operator::LessThan => return None,
         };
         Some(requirement(term.key(), operator, term.values()))
@@ -87,7 +87,7 @@ fn labels(text: &str) -> Vec<Value> {
     requirements.collect()
 }
 
-/// The spec of a review, with all fields that are texts.
+/// The SubjectAccessReview spec, including empty attributes, which match conditions may read.
 fn question(user: &User, action: &Action<'_>) -> Value {
     let mut spec = user_info(user);
     if let Some(name) = spec.as_object_mut().and_then(|spec| spec.remove("username")) {
@@ -123,7 +123,7 @@ impl Webhook {
         })
     }
 
-    /// Whether the server wants to be asked this.
+    /// Evaluates the match conditions.
     fn matches(&self, question: &Value) -> Result<bool, String> {
         if self.conditions.is_empty() {
             return Ok(true);
@@ -169,7 +169,7 @@ impl Webhook {
         if self.reviewer.is_beta()
             && let Some(groups) = spec.as_object_mut().and_then(|spec| spec.remove("groups"))
         {
-            // The older version has another name for them.
+            // v1beta1 calls this field `group`.
             spec["group"] = groups;
         }
         let answer = match self.reviewer.ask(spec, json!({"allowed": false}), self.timeout).await {

@@ -1,4 +1,4 @@
-//! Nodes: they read what their pods need, and write their own state.
+//! The Node authorizer: a kubelet may read what its pods reference and write its own state.
 
 mod references;
 mod volumes;
@@ -16,11 +16,11 @@ use self::{
 use super::{Action, Decision, rbac::Rule};
 use crate::{Status, User, View, mirror::Mirror};
 
-/// How long after a pod was bound to a node its references may take to be known here.
+/// How long to wait for the informer cache to see a pod that was just bound to the node.
 const PATIENCE: Duration = Duration::from_millis(250);
 const LEASES: &str = "kube-node-lease";
 
-/// The node that a user is: its name, perhaps empty.
+/// The node name, possibly empty, if the user is a node.
 pub fn node_of(user: &User) -> Option<&str> {
     let name = user.name.strip_prefix("system:node:")?;
     user.groups.iter().any(|group| group == "system:nodes").then_some(name)
@@ -30,7 +30,7 @@ pub struct Nodes {
     view: Arc<dyn View>,
     references: Mirror<References>,
     volumes: Mirror<Volumes>,
-    /// What every node may do besides, as the role `system:node`.
+    /// The rules of the `system:node` ClusterRole. They apply to all other resources.
     rules: Vec<Rule>,
 }
 
@@ -45,7 +45,7 @@ impl Nodes {
         }
     }
 
-    /// No opinion on those who are no nodes.
+    /// Has no opinion on users that are not nodes.
     pub async fn authorize(&self, user: &User, action: &Action<'_>) -> Decision {
         let Some(node) = node_of(user) else { return Decision::no_opinion("") };
         if node.is_empty() {
@@ -122,8 +122,8 @@ impl Request<'_> {
         Err(format!("no relationship found between node '{}' and this object", self.node))
     }
 
-    /// Whether a pod of the node needs the object. A node hears of a new pod at the same time as this server does, so it
-    /// gets a moment.
+    /// Whether a pod on the node references the object. The kubelet may see a new pod before this server's informer
+    /// cache does, so a miss waits briefly.
     async fn related(&self, kind: Kind) -> Answer {
         let (namespace, name) = (self.action.namespace, self.action.name);
         if name.is_empty() {
@@ -152,14 +152,14 @@ impl Request<'_> {
         found.ok()
     }
 
-    /// Whether a volume that the node's pods use needs the secret to be mounted. It may be in any namespace.
+    /// Whether a PersistentVolume that the node's pods use references the Secret, which may be in any namespace.
     fn is_of_volume(&self, secret: &str) -> bool {
         let (volumes, references) = (self.nodes.volumes.read(), self.nodes.references.read());
         let mut claims = volumes.claims_needing(self.action.namespace, secret);
         claims.any(|(namespace, name)| references.has(self.node, Kind::Claim, namespace, name))
     }
 
-    /// A volume is the node's if a pod there uses the claim that it is bound to.
+    /// A node may read a PersistentVolume if one of its pods uses the bound claim.
     async fn volume(&self) -> Answer {
         let Some(volume) = self.get("", "persistentvolumes", "", self.action.name).await else {
             return self.unrelated();
@@ -173,7 +173,7 @@ impl Request<'_> {
         self.related(Kind::Claim).await
     }
 
-    /// For kinds that name their node themselves.
+    /// Allows access to an object whose `spec.nodeName` is this node.
     async fn own(&self, resource: &str) -> Answer {
         let (namespace, name) = (self.action.namespace, self.action.name);
         match self.get(self.action.group, resource, namespace, name).await {
@@ -221,7 +221,7 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// Whether only objects are asked for that have the node in this field.
+    /// Whether the field selector requires `field` to equal the node's name.
     fn selects_own(&self, field: &str) -> bool {
         self.action.field_terms().any(|term| term == (field, true, self.node))
     }

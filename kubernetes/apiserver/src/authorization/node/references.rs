@@ -1,4 +1,4 @@
-//! Which nodes need an object: those that run a pod which names it.
+//! The Node authorizer's graph: for each object, the nodes that run a pod which references it.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -9,7 +9,7 @@ use schema::{Object, ObjectExt};
 
 use crate::{admission::references, mirror::Keep};
 
-/// What a pod refers to.
+/// The kind of object that a pod references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
     Secret,
@@ -19,26 +19,26 @@ pub enum Kind {
     ServiceAccount,
 }
 
-/// How many pods of a node name the object.
+/// For each node, the number of its pods that reference the object.
 type Nodes = BTreeMap<Arc<str>, u32>;
 
-/// A pod on a node, and what it names.
+/// A scheduled pod and the objects that it references.
 struct Pod {
     node: Arc<str>,
     names: Vec<(Kind, String)>,
 }
 
-/// The references of all pods that are on a node.
+/// The references of all scheduled pods.
 #[derive(Default)]
 pub struct References {
     pods: HashMap<String, HashMap<String, Pod>>,
-    /// By kind, namespace and name.
+    /// Indexed by kind, namespace and name.
     nodes: HashMap<Kind, HashMap<String, HashMap<String, Nodes>>>,
 }
 
 fn names(pod: &Object) -> Vec<(Kind, String)> {
     let mut names: Vec<(Kind, String)> = Vec::new();
-    // Such a pod comes from the node itself, and gets nothing for it.
+    // A node creates its mirror pods itself, so they must not grant it access.
     if pod.annotation("kubernetes.io/config.mirror").is_some() {
         return names;
     }
@@ -92,7 +92,7 @@ impl Keep for References {
             return;
         }
         let names = names(object);
-        // Most changes of a pod are of its state.
+        // Most pod updates change only the status and leave the references as they are.
         let known = self.pods.get(namespace).and_then(|pods| pods.get(name));
         if known.is_some_and(|known| *known.node == *node && known.names == names) {
             return;

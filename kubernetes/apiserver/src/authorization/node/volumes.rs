@@ -1,4 +1,4 @@
-//! Which secrets volumes need, and which claims they are bound to.
+//! The Secrets that PersistentVolumes reference, and the claims that those volumes are bound to.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -14,7 +14,7 @@ struct Volume {
     secrets: Vec<Named>,
 }
 
-/// Bound volumes with secrets, by name.
+/// The bound PersistentVolumes that reference Secrets, by name.
 #[derive(Default)]
 pub struct Volumes(HashMap<String, Volume>);
 
@@ -37,7 +37,7 @@ impl Keep for Volumes {
 }
 
 impl Volumes {
-    /// The claims whose volumes need a secret. The volume says whose it is: a claim could name any.
+    /// The claims whose volumes reference a Secret. Only `claimRef` is trusted, because a claim can name any volume.
     pub fn claims_needing(&self, namespace: &str, name: &str) -> impl Iterator<Item = &Named> {
         let is_needed = move |volume: &&Volume| volume.secrets.iter().any(|it| it.0 == namespace && it.1 == name);
         self.0.values().filter(is_needed).map(|volume| &volume.claim)

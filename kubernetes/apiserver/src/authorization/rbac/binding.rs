@@ -1,4 +1,4 @@
-//! Bindings, found by whom they are for.
+//! RoleBindings and ClusterRoleBindings, indexed by subject.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -9,7 +9,7 @@ use schema::{Object, ObjectExt};
 
 use crate::{User, authentication::username, mirror::Keep};
 
-/// What is kept of a RoleBinding or ClusterRoleBinding.
+/// The cached form of a RoleBinding or ClusterRoleBinding.
 pub struct Binding {
     name: String,
     pub namespace: String,
@@ -22,11 +22,11 @@ struct Subject {
     kind: String,
     name: String,
     namespace: String,
-    /// The user or group that it stands for.
+    /// The user or group name that the subject matches.
     who: String,
 }
 
-/// A binding, and which of its subjects the user is.
+/// A binding and the index of its matching subject.
 #[derive(Clone)]
 pub struct Bound {
     pub binding: Arc<Binding>,
@@ -39,7 +39,7 @@ struct Subjects {
     groups: HashMap<String, Vec<Bound>>,
 }
 
-/// The bindings of all namespaces; those of the cluster are in the namespace without a name.
+/// The bindings of all namespaces. ClusterRoleBindings are under the empty namespace.
 #[derive(Default)]
 pub struct Bindings {
     by_name: HashMap<String, BTreeMap<String, Arc<Binding>>>,
@@ -83,7 +83,7 @@ impl Subjects {
 }
 
 impl Bindings {
-    /// The bindings of a namespace that are for this user, each once.
+    /// The bindings in a namespace that apply to the user, without duplicates.
     pub fn of<'a>(&'a self, user: &'a User, namespace: &str) -> impl Iterator<Item = &'a Bound> {
         let subjects = self.by_subject.get(namespace);
         let by_name = subjects.and_then(|subjects| subjects.users.get(&user.name));
@@ -123,7 +123,7 @@ impl Subject {
 }
 
 impl Bound {
-    /// `ClusterRoleBinding "b" of ClusterRole "r" to Group "g"`
+    /// Describes the binding, as in `ClusterRoleBinding "b" of ClusterRole "r" to Group "g"`.
     pub fn describe(&self) -> String {
         let (binding, subject) = (&self.binding, &self.binding.subjects[self.subject]);
         let (kind, name) = match binding.namespace.as_str() {

@@ -1,5 +1,5 @@
-//! Nobody may grant what they do not have: roles are written by those who hold all their rules, or may `escalate`;
-//! bindings by those who hold the role's rules, or may `bind` it.
+//! Privilege escalation prevention. Writing a role requires all of its permissions or the `escalate` verb. Writing a
+//! binding requires all permissions of the bound role or the `bind` verb.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,12 @@ use schema::{Object, ObjectExt};
 use super::{GROUP, Rbac, Rule, aggregate, compact, missing, quoted};
 use crate::{Attributes, Authorizer, Status, User, admission::Operation, authorization::Action};
 
-/// Refuses a role or binding that gives more than its writer has. Everything else passes.
+/// Rejects a role or binding that grants permissions which the user does not hold. Other requests pass.
 pub async fn check(authorizer: &Authorizer, attributes: &Attributes) -> Result<(), Status> {
     check_at(authorizer, attributes, &attributes.name).await
 }
 
-/// The same with the name in the request's URL, which is what `escalate` must be granted for. A POST has none.
+/// Like [`check`], but `escalate` is checked for the name in the request URL. A POST has no name there.
 pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, url_name: &str) -> Result<(), Status> {
     let (user, object) = (&*attributes.user, &attributes.object);
     let is_write = matches!(attributes.operation, Operation::Create | Operation::Update);
@@ -62,7 +62,7 @@ pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, u
             rbac.synced().await;
             let rules = rbac.role(kind, name, &attributes.namespace).map_err(|error| match roles {
                 "" => Status::internal(&error),
-                // In stock messages of these lookups the kind stands for the resource.
+                // Upstream's message uses the kind in place of the resource here.
                 _ => Status::not_found(GROUP, &kind.to_lowercase(), name),
             })?;
             rbac.confirm(user, &attributes.namespace, &rules).await.map_err(refuse)
@@ -71,7 +71,7 @@ pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, u
     }
 }
 
-/// Whether a write changes nothing but what the garbage collector keeps there.
+/// Whether an update changes only the fields that the garbage collector maintains.
 fn only_ownership_changes(object: &Object, old: &Object) -> bool {
     let without = |object: &Object| {
         let mut object = object.clone();
@@ -86,7 +86,7 @@ fn only_ownership_changes(object: &Object, old: &Object) -> bool {
 }
 
 impl Rbac {
-    /// An error that names the rules that a user does not hold.
+    /// Fails with a list of the rules that the user does not hold.
     async fn confirm(&self, user: &User, namespace: &str, rules: &[Rule]) -> Result<(), String> {
         let (held, errors) = self.rules_for(user, namespace).await;
         let missing = missing(&held, rules);

@@ -1,4 +1,4 @@
-//! Roles and bindings. Rights only add up: a request is allowed if any rule of any role bound to its user allows it.
+//! The RBAC authorizer. Permissions are additive: any rule of any role bound to the user can allow a request.
 
 mod binding;
 mod escalation;
@@ -62,7 +62,7 @@ impl Rbac {
         }
     }
 
-    /// All rules that apply to a user in a namespace (empty: in none), and what could not be found out.
+    /// The user's rules in a namespace (empty for cluster scope), and the errors from resolving roles.
     pub async fn rules_for(&self, user: &User, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         self.synced().await;
         let (mut all, mut errors) = (Vec::new(), Vec::new());
@@ -90,7 +90,7 @@ impl Rbac {
         self.cluster_bindings.synced().await;
     }
 
-    /// Shows `each` the rules that apply, and where they come from, until it breaks.
+    /// Calls `each` with every applicable binding and its rules, until it breaks.
     fn visit<T>(
         &self,
         user: &User,

@@ -1,4 +1,4 @@
-//! One rule of a role: which actions it allows, and which other rules it covers.
+//! An RBAC PolicyRule: which actions it allows, and which other rules it covers.
 
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// From an entry of a role's `rules`.
+    /// Parses an entry of a role's `rules`.
     pub fn parse(rule: &Object) -> Self {
         let texts = |field: &str| -> Vec<String> {
             rule.items(field).iter().filter_map(Value::as_str).map(str::to_owned).collect()
@@ -56,7 +56,7 @@ impl Rule {
             && (self.names.is_empty() || has(&self.names, action.name))
     }
 
-    /// Whether this rule allows all that `other`, a rule of single items, allows.
+    /// Whether this rule allows everything that `other` allows. `other` must come from [`Rule::breakdown`].
     fn covers(&self, other: &Rule) -> bool {
         let all = |own: &[String], others: &[String]| others.iter().all(|item| has(own, item));
         (has(&self.verbs, "*") || all(&self.verbs, &other.verbs))
@@ -70,7 +70,7 @@ impl Rule {
             && other.paths.iter().all(|path| self.paths.iter().any(|own| path_covers(own, path)))
     }
 
-    /// The same as rules of one verb, group, resource, name each.
+    /// Splits the rule into rules with a single verb, group, resource and name, or a single verb and path.
     fn single(&self) -> Vec<Rule> {
         let mut rules: Vec<Rule> = Vec::new();
         let one = |text: &String| vec![text.clone()];
@@ -99,7 +99,7 @@ impl Rule {
         rules
     }
 
-    /// The rule as refusals print it.
+    /// Formats the rule for error messages.
     pub fn describe(&self) -> String {
         let parts: Vec<String> = [
             ("APIGroups", &self.groups),
@@ -116,18 +116,18 @@ impl Rule {
     }
 }
 
-/// `["a" "b"]`
+/// Formats a list like Go's `%q`: `["a" "b"]`.
 pub fn quoted(texts: &[String]) -> String {
     let texts: Vec<String> = texts.iter().map(|text| format!("{text:?}")).collect();
     format!("[{}]", texts.join(" "))
 }
 
-/// What of `wanted` no rule of `held` covers, as rules of single items.
+/// The parts of `wanted` that no rule in `held` covers, broken down into single-item rules.
 pub fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
     wanted.iter().flat_map(Rule::single).filter(|rule| !held.iter().any(|own| own.covers(rule))).collect()
 }
 
-/// Puts rules together that differ only in their verbs and name one group and one resource.
+/// Merges rules that have a single group and resource and differ only in their verbs.
 pub fn compact(rules: Vec<Rule>) -> Vec<Rule> {
     let mut compacted: Vec<Rule> = Vec::new();
     for rule in rules {
@@ -152,7 +152,7 @@ fn resource_matches(rule: &str, action: &Action<'_>) -> bool {
         return true;
     }
     match rule.split_once('/') {
-        // A review may ask for `pods/log` as a resource.
+        // A SubjectAccessReview may give `pods/log` as the resource.
         _ if action.subresource.is_empty() => rule == action.resource,
         None => false,
         Some((resource, subresource)) => {

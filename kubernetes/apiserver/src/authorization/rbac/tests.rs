@@ -25,7 +25,7 @@ fn binding(namespace: &str, name: &str, role: &str, kind: &str, who: &str) -> Ob
 }
 
 async fn eventually(authorizer: &Authorizer, user: &User, action: &Action<'_>, allowed: bool) -> Decision {
-    // A role counts once its watch has told of it, which nothing here can be told: up to ten seconds on a busy machine.
+    // No event signals that the informer cache has seen a change, so poll for at least ten seconds.
     for _ in 0..10_000 {
         let decision = authorizer.authorize(user, action).await;
         if decision.allowed == allowed {
@@ -221,7 +221,7 @@ async fn a_node_reads_what_its_pods_need() {
     let services = Action { verb: "list", resource: "services", ..Action::default() };
     assert!(authorizer.authorize(&first, &services).await.allowed);
 
-    // The node may ask before this server has seen that the pod is its own.
+    // The node's request may arrive before this server has seen the pod's binding.
     let (asked, _) = tokio::join!(authorizer.authorize(&second, &get), async { memory.put("pods", pod("n2")) });
     assert!(asked.allowed);
 }
