@@ -1,4 +1,4 @@
-//! The log as a file: a full one is put aside under the time of its end, and old ones are deleted.
+//! The audit log file and its rotation. A full file is renamed with a timestamp, and old backups are deleted.
 //!
 //! ```text
 //!  audit.log   audit-2026-01-31T10-20-30.123.log   audit-2026-01-30T08-10-20.456.log.gz
@@ -22,7 +22,7 @@ use tracing::warn;
 
 const GZIP: &str = ".gz";
 
-/// As `--audit-log-maxsize`, `--audit-log-maxbackup` and `--audit-log-maxage`; 0 is no limit.
+/// `--audit-log-maxsize`, `--audit-log-maxbackup` and `--audit-log-maxage`. Zero means no limit.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rotation {
     pub megabytes: u64,
@@ -37,7 +37,7 @@ pub struct Log {
     rotation: Rotation,
     file: File,
     size: u64,
-    /// Beside the log, which goes on.
+    /// Compression of the latest backup runs in the background, so that it does not block logging.
     compressing: Option<JoinHandle<io::Result<()>>>,
 }
 
@@ -47,7 +47,7 @@ async fn open(path: &Path) -> io::Result<(File, u64)> {
     Ok((file, size))
 }
 
-/// Replaces a file by its compressed form, which gets its name only when it is whole.
+/// Replaces a file with its gzipped form, which gets its final name only when it is complete.
 fn compress(path: &Path) -> io::Result<()> {
     let [begun, whole] = [".part", GZIP].map(|end| {
         let mut name = path.as_os_str().to_owned();
@@ -79,7 +79,7 @@ impl Log {
         Ok(())
     }
 
-    /// What stands before and after the time in the names of older files.
+    /// The parts of a backup's file name before and after the timestamp.
     fn name(&self) -> (String, String) {
         let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
         let (stem, extension) = (text(self.path.file_stem()), text(self.path.extension()));
@@ -99,7 +99,7 @@ impl Log {
         Ok(())
     }
 
-    /// Waits for the file that was put aside last.
+    /// Waits until the latest backup is compressed.
     async fn compressed(&mut self) {
         if let Some(compressing) = self.compressing.take()
             && let Ok(Err(error)) = compressing.await
@@ -122,7 +122,7 @@ impl Log {
                 older.push((name, entry.metadata().await?.modified()?));
             }
         }
-        // The newest first: their names are times.
+        // The names contain timestamps, so this sorts the newest first.
         older.sort_by(|(a, _), (b, _)| b.cmp(a));
         let age = Duration::from_secs(self.rotation.days * 86_400);
         for (at, (name, written)) in older.iter().enumerate() {
@@ -163,7 +163,7 @@ mod tests {
         let mut log = Log::open(&folder.path().join("audit.log"), rotation).await.unwrap();
         for _ in 0..5 {
             log.write(&vec![b'a'; 700 << 10]).await.unwrap();
-            // Their names are times, to a thousandth of a second.
+            // Backup names have millisecond resolution and must differ.
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let mut names: Vec<String> = std::fs::read_dir(folder.path())

@@ -1,4 +1,4 @@
-//! Who did what, when: one `audit.k8s.io/v1` event a line, and to a webhook in lists.
+//! Audit logging: `audit.k8s.io/v1` events go to a log as JSON lines and to a webhook as EventLists.
 
 mod file;
 mod policy;
@@ -28,30 +28,30 @@ use crate::{
     write::metadata,
 };
 
-/// What is written, and where.
+/// The audit configuration: the policy and the backends.
 #[derive(Clone, Default)]
 pub struct Audit {
     /// An `audit.k8s.io/v1` Policy.
     pub policy: Object,
-    /// As `--audit-log-path`; `-` is the standard output.
+    /// `--audit-log-path`. `-` means standard output.
     pub log: Option<PathBuf>,
     pub rotation: Rotation,
     pub to_log: Delivery,
-    /// As `--audit-webhook-config-file`.
+    /// `--audit-webhook-config-file`.
     pub webhook: Option<Peer>,
     pub to_webhook: Delivery,
 }
 
-/// How long a webhook may take.
+/// The timeout of one webhook call.
 const ANSWER: Duration = Duration::from_secs(30);
 
-/// A webhook that does not take events is asked again after this time, then after longer ones, and then no more.
+/// The delay before the first retry of a failed webhook call. It grows with each attempt.
 const AGAIN: Duration = Duration::from_secs(10);
 const TRIES: u32 = 5;
 
 pub(crate) struct Auditor {
     policy: Object,
-    /// To the file, and to the webhook: none of them waits for the other.
+    /// One sink for each backend, so that the log and the webhook do not wait for each other.
     sinks: Vec<Sink>,
 }
 
@@ -87,21 +87,22 @@ impl Auditor {
         policy::decide(&self.policy, user, info)
     }
 
-    /// Waits until a request may be served; false if it may not, since its first event, of this stage, is not written.
+    /// Records a request's first event and waits until the request may be served. Returns false if a
+    /// `blocking-strict` backend failed to write the event.
     pub async fn admit(&self, decision: &Decision, event: Value, stage: &str) -> bool {
         let event = staged(decision, event, stage);
         let admitted = self.sinks.iter().map(|sink| sink.admit(event.as_ref()));
         futures::future::join_all(admitted).await.into_iter().all(|is_admitted| is_admitted)
     }
 
-    /// Writes a request's last event down before it is answered.
+    /// Records the `ResponseComplete` event before the response is sent.
     pub async fn conclude(&self, decision: &Decision, event: Value) {
         if let Some(event) = staged(decision, event, "ResponseComplete") {
             futures::future::join_all(self.sinks.iter().map(|sink| sink.conclude(event.clone()))).await;
         }
     }
 
-    /// Writes a later event down.
+    /// Records a later event without waiting.
     pub fn tell(&self, decision: &Decision, event: Value, stage: &str) {
         if let Some(event) = staged(decision, event, stage) {
             self.sinks.iter().for_each(|sink| sink.tell(event.clone()));
@@ -109,7 +110,7 @@ impl Auditor {
     }
 }
 
-/// None if the stage is not wanted.
+/// Sets the event's stage and timestamp. `None` if the policy omits the stage.
 fn staged(decision: &Decision, mut event: Value, stage: &str) -> Option<Arc<Value>> {
     if decision.level == Level::None || decision.omitted_stages.iter().any(|omitted| omitted == stage) {
         return None;
@@ -119,7 +120,7 @@ fn staged(decision: &Decision, mut event: Value, stage: &str) -> Option<Arc<Valu
     Some(Arc::new(event))
 }
 
-/// What is known of a request when it comes.
+/// Builds an event from what is known when the request arrives.
 fn event(decision: &Decision, id: &str, uri: &str, agent: &str, user: &User, info: &RequestInfo) -> Value {
     let mut event = json!({
         "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": decision.level.as_str(), "auditID": id,
@@ -161,7 +162,7 @@ fn user_info(user: &User) -> Value {
     info
 }
 
-/// A body as an event shows it, whatever its encoding; nothing if it is no document.
+/// Decodes a JSON, YAML or protobuf body for an event. Null if it cannot be decoded.
 fn shown(headers: &HeaderMap, body: &[u8], omits_managed_fields: bool) -> Value {
     let is_yaml = headers.get(header::CONTENT_TYPE).is_some_and(|name| name.as_bytes().ends_with(b"yaml"));
     let read = if let Some(kind) = codec::protobuf_kind(body) {
@@ -208,7 +209,7 @@ async fn deliver(webhook: &Remote, list: Bytes, stopping: &CancellationToken) ->
     let mut pause = AGAIN;
     for _ in 1..TRIES {
         match webhook.tell(list.clone(), ANSWER).await {
-            // It tells nobody when it answers again.
+            // Nothing signals that the webhook has recovered, so back off and retry.
             Err(_) if !stopping.is_cancelled() => drop(tokio::time::timeout(pause, stopping.cancelled()).await),
             last => return last,
         }

@@ -1,4 +1,4 @@
-//! How much of a request is written down: the first rule of the policy that is about it decides.
+//! Audit policy evaluation: the first matching rule determines a request's audit level.
 
 use schema::{Object, ObjectExt};
 use serde_json::Value;
@@ -33,7 +33,7 @@ impl Level {
     }
 }
 
-/// What is to be written of a request.
+/// What to record for a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
     pub level: Level,
@@ -45,12 +45,12 @@ fn texts<'a>(rule: &'a Value, field: &str) -> impl Iterator<Item = &'a str> + us
     rule[field].as_array().map_or(&[] as &[Value], Vec::as_slice).iter().filter_map(Value::as_str)
 }
 
-/// A list that is not given is about everything.
+/// An absent list matches everything.
 fn allows(rule: &Value, field: &str, wanted: &str) -> bool {
     rule.get(field).is_none() || texts(rule, field).any(|text| text == wanted)
 }
 
-/// `policy` is an `audit.k8s.io/v1` Policy. What no rule is about is not written.
+/// Evaluates an `audit.k8s.io/v1` Policy. A request that matches no rule is not audited.
 pub fn decide(policy: &Object, user: &User, info: &RequestInfo) -> Decision {
     let mut decision = Decision { level: Level::None, omitted_stages: Vec::new(), omits_managed_fields: false };
     if let Some(rule) = policy.items("/rules").iter().find(|rule| is_about(rule, user, info)) {

@@ -1,4 +1,4 @@
-//! A request on its way through the server, and what is written down of it meanwhile.
+//! The audit filter: wraps request handling and records an event for each stage.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,7 +25,7 @@ use crate::{
     server::Server,
 };
 
-/// What is found out about a request while it is served.
+/// The audit context: annotations and the impersonated user, collected while a request is served.
 #[derive(Debug, Default)]
 pub struct Remarks {
     annotations: Mutex<BTreeMap<String, String>>,
@@ -56,7 +56,7 @@ impl Remarks {
             }
         }
         let mut annotations = self.annotations.lock();
-        // A patch shows parts of the object.
+        // A webhook's patch reveals parts of the object, so it needs at least the Request level.
         annotations.retain(|key, _| level >= Level::Request || !key.starts_with(PATCH_ANNOTATION));
         if !annotations.is_empty() {
             event["annotations"] = json!(*annotations);
@@ -64,7 +64,7 @@ impl Remarks {
     }
 }
 
-/// Where a request comes from: as proxies say it, and who has connected.
+/// The `sourceIPs`: addresses from proxy headers, then the peer address.
 fn sources(parts: &Parts) -> Vec<String> {
     let text = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
     let forwarded = text("x-forwarded-for").split(',').chain([text("x-real-ip")]).map(str::trim);
@@ -80,7 +80,7 @@ fn sources(parts: &Parts) -> Vec<String> {
     sources
 }
 
-/// In HTTP/2 the request's URI has the host, too.
+/// The request URI without the scheme and host, which HTTP/2 includes.
 fn path_and_query(parts: &Parts) -> &str {
     parts.uri.path_and_query().map_or("/", |uri| uri.as_str())
 }
@@ -89,7 +89,7 @@ fn agent(headers: &HeaderMap) -> &str {
     headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("")
 }
 
-/// Tells that an answer is over when it is dropped: a watch ends so, and a request whose client has hung up.
+/// Records `ResponseComplete` when it is dropped. This covers watches and requests whose client disconnects.
 struct Ending {
     server: Arc<Server>,
     decision: Decision,
@@ -106,7 +106,7 @@ impl Drop for Ending {
     }
 }
 
-/// What an event shows of an answer: a failure as it was told.
+/// The event's `responseStatus`. If the body is a Status, its fields are copied.
 fn status(code: u16, told: &Value) -> Value {
     let mut status = json!({"metadata": {}, "code": code});
     if told["kind"] == "Status" {
@@ -127,7 +127,7 @@ async fn taken(response: Response<Body>, accepted: &Accepted) -> (Response<Body>
     }
 }
 
-/// Answers a request, and writes down what the audit policy wants to know of it.
+/// Serves a request and records the events that the audit policy requires.
 pub async fn audited(
     server: &Arc<Server>,
     id: &HeaderValue,
@@ -166,7 +166,7 @@ pub async fn audited(
         }
     }
     if decision.level == Level::RequestResponse {
-        // The answer is to be read here, too.
+        // The event includes the response body, so it must not be compressed.
         known.0.headers.remove(header::ACCEPT_ENCODING);
     }
     let served = Box::pin(serve(server, known, body, remarks));
@@ -178,7 +178,7 @@ pub async fn audited(
         audit.tell(decision, event.clone(), "ResponseStarted");
         return response.map(|body| {
             let told = body.map_frame(move |frame| {
-                // It is there for as long as the body is.
+                // Capture the guard, so that it is dropped with the body.
                 let _ = &ending;
                 frame
             });
@@ -201,7 +201,7 @@ pub async fn audited(
     response
 }
 
-/// Writes down that somebody is not who they say, or says nothing.
+/// Records a request that failed authentication.
 pub async fn unauthorized(server: &Server, id: &HeaderValue, parts: &Parts, target: &Target, refused: &Status) {
     let Some(audit) = &server.audit else { return };
     let nobody = User::default();

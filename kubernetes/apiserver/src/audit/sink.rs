@@ -1,4 +1,4 @@
-//! Events on their way to the file or to the webhook: what waits for them, and what is too large.
+//! The queue in front of an audit backend: backpressure, batching and truncation.
 
 use std::sync::Arc;
 
@@ -13,27 +13,27 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-/// Events that wait to be written.
+/// The capacity of the queue, in events.
 const QUEUE: usize = 10_000;
-/// Events that are written at once.
+/// The maximum number of events in a batch.
 const BATCH: usize = 400;
 
-/// As `--audit-log-mode` and `--audit-webhook-mode`: what happens when events come faster than they are written.
+/// `--audit-log-mode` and `--audit-webhook-mode`: what happens when events arrive faster than they are written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// They are lost, and that is said.
+    /// Excess events are dropped with a warning.
     Batch,
-    /// New requests wait, and each answer until its event is written.
+    /// New requests wait for room in the queue, and each response waits until its event is written.
     #[default]
     Blocking,
-    /// A request also waits until its arrival is written down, and fails if that does.
+    /// A request also waits until its `RequestReceived` event is written, and fails if the write fails.
     BlockingStrict,
 }
 
-/// As `--audit-log-truncate-*` and `--audit-webhook-truncate-*`, in bytes.
+/// `--audit-log-truncate-*` and `--audit-webhook-truncate-*`, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Truncation {
-    /// A larger event loses its objects. If it is still too large, it is left out.
+    /// A larger event loses its request and response objects. If it is still too large, it is dropped.
     pub event: usize,
     pub batch: usize,
 }
@@ -44,7 +44,7 @@ pub struct Delivery {
     pub truncation: Option<Truncation>,
 }
 
-/// An event, and who waits to hear that it is written.
+/// An event, and an optional channel that is notified once the event is written.
 type Entry = (Arc<Value>, Option<oneshot::Sender<()>>);
 
 pub struct Sink {
@@ -56,14 +56,14 @@ pub struct Sink {
 pub struct Queue {
     entries: mpsc::Receiver<Entry>,
     truncation: Option<Truncation>,
-    /// What did not fit into the last batch.
+    /// The event that did not fit into the previous batch.
     left: Option<(String, Option<oneshot::Sender<()>>)>,
     pub stopping: CancellationToken,
 }
 
 #[derive(Default)]
 pub struct Batch {
-    /// Each in JSON.
+    /// The events, serialized as JSON.
     pub events: Vec<String>,
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -74,7 +74,7 @@ pub fn new(Delivery { mode, truncation }: Delivery, stopping: CancellationToken)
 }
 
 impl Sink {
-    /// Before a request is served, with the event of its arrival if that is wanted. False: it must not be served.
+    /// Called before a request is served, with its first event unless that is omitted. False rejects the request.
     pub async fn admit(&self, arrival: Option<&Arc<Value>>) -> bool {
         if self.mode == Mode::Batch {
             arrival.into_iter().for_each(|event| self.tell(event.clone()));
@@ -88,18 +88,18 @@ impl Sink {
         !is_strict || hears.await.is_ok()
     }
 
-    /// Before an answer goes out: a client that has it finds its request in the log.
+    /// Called before the response is sent. In the blocking modes, a client with a response finds its event in the log.
     pub async fn conclude(&self, event: Arc<Value>) {
         if self.mode == Mode::Batch {
             return self.tell(event);
         }
         let (written, hears) = oneshot::channel();
         self.push((event, Some(written)));
-        // The request has had its effect, whether this is written or not.
+        // The request has already taken effect, so a failed write cannot fail it.
         drop(hears.await);
     }
 
-    /// Of a request that was admitted. It does not wait: there are only as many of these as requests had begun.
+    /// Queues an event of an admitted request without waiting. The number of admitted requests bounds these events.
     pub fn tell(&self, event: Arc<Value>) {
         self.push((event, None));
     }
@@ -119,7 +119,7 @@ impl Sink {
 }
 
 impl Queue {
-    /// None when the server has stopped and all was handed over.
+    /// The next batch, or `None` once the server has stopped and the queue is drained.
     pub async fn next(&mut self) -> Option<Batch> {
         let (mut batch, mut bytes) = (Batch::default(), 0);
         while batch.events.len() < BATCH {
@@ -170,10 +170,10 @@ impl Queue {
 }
 
 impl Batch {
-    /// Who waits for a batch that is dropped without this hears of a failure.
+    /// Notifies the waiting requests of success. Dropping the batch instead signals failure.
     pub fn confirm(self) {
         for written in self.waiting {
-            // Who has hung up need not know.
+            // The request may have been cancelled: ignore a closed channel.
             let _ = written.send(());
         }
     }
@@ -186,7 +186,7 @@ mod tests {
 
     use super::*;
 
-    /// How many events of one more than the queue holds arrive, and whether a new request had to wait.
+    /// Overfills the queue by one event. Returns how many events arrive, and whether a new request had to wait.
     async fn overflow(mode: Mode) -> (usize, bool) {
         let (sink, mut queue) = new(Delivery { mode, truncation: None }, CancellationToken::new());
         (0..=QUEUE).for_each(|number| sink.tell(Arc::new(json!(number))));

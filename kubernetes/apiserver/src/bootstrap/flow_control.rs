@@ -1,4 +1,4 @@
-//! Priority and fairness of a fresh cluster: levels, and which requests go to which.
+//! The default PriorityLevelConfigurations and FlowSchemas of API Priority and Fairness.
 
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use crate::{Status, View};
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 
-/// Name, shares, percentage that others may use, queues, hand size. Without queues what is too much is refused.
+/// Name, nominal concurrency shares, lendable percent, queues, hand size. A level without queues rejects excess load.
 const LEVELS: [(&str, u32, u32, u32, u32); 7] = [
     ("catch-all", 5, 0, 0, 0),
     ("system", 30, 33, 64, 6),
@@ -19,7 +19,7 @@ const LEVELS: [(&str, u32, u32, u32, u32); 7] = [
     ("global-default", 20, 50, 128, 6),
 ];
 
-/// Name, level, precedence, what makes a flow, whose requests. Lower numbers are asked first.
+/// Name, priority level, matching precedence (lowest first), distinguisher method, subjects.
 const SCHEMAS: [(&str, &str, u32, &str, &str); 11] = [
     ("exempt", "exempt", 1, "", "Group:system:masters"),
     ("probes", "exempt", 2, "", "Group:system:unauthenticated Group:system:authenticated"),
@@ -83,7 +83,7 @@ fn rules(name: &str) -> (Vec<Value>, Vec<Value>) {
     }
 }
 
-/// What lets administrators in, and gives everybody else a place, cannot be changed. The exempt level's shares can.
+/// Rejects changes to the mandatory `exempt` and `catch-all` objects. Only the exempt priority level may change.
 pub fn changed_mandatory(object: &Object) -> Option<schema::Cause> {
     let name = Some(object.name()).filter(|name| ["exempt", "catch-all"].contains(name))?;
     let all = if object["kind"] == "FlowSchema" { schemas() } else { levels() };
@@ -126,7 +126,7 @@ fn schemas() -> Vec<Object> {
     schemas.collect()
 }
 
-/// Creates what is missing, and renews what nobody has taken over.
+/// Creates missing objects, and resets the spec of those that still have auto-update enabled.
 pub async fn ensure(view: &dyn View) -> Result<(), Status> {
     for (resource, objects) in [("prioritylevelconfigurations", levels()), ("flowschemas", schemas())] {
         for expected in objects {
@@ -141,7 +141,7 @@ pub async fn ensure(view: &dyn View) -> Result<(), Status> {
                 Err(status) => Err(status),
             };
             match written {
-                // Another server of the cluster does the same at this moment.
+                // Another API server may be writing the same object concurrently.
                 Err(status) if !status.is_conflict() && !status.is_already_exists() => return Err(status),
                 _ => {}
             }

@@ -1,4 +1,4 @@
-//! What a fresh cluster has, written at each start where it is missing.
+//! The default objects of a cluster, reconciled at each start.
 
 pub mod flow_control;
 mod rbac;
@@ -11,7 +11,7 @@ use crate::{Config, Status, View};
 
 const NAMESPACES: [&str; 4] = ["kube-system", "kube-public", "kube-node-lease", "default"];
 
-/// Creates and completes the stock namespaces, priority classes, roles, bindings and flow schemas.
+/// Reconciles the system namespaces, PriorityClasses, RBAC policy, flow control objects and authentication ConfigMap.
 pub async fn run(config: &Config, view: &dyn View) -> Result<(), Status> {
     for name in NAMESPACES {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
@@ -25,13 +25,13 @@ pub async fn run(config: &Config, view: &dyn View) -> Result<(), Status> {
     trust::ensure(config, view).await
 }
 
-/// The role `system:node`, whose rules the node authorizer gives to every node.
+/// The `system:node` ClusterRole, whose rules the Node authorizer grants to every node.
 pub(crate) fn node_role() -> Object {
     let is_it = |object: &Object| object["kind"] == "ClusterRole" && object.name() == "system:node";
     rbac::objects().into_iter().find(is_it).expect("the table has the role")
 }
 
-/// The two classes of pods that the cluster itself needs.
+/// The two system PriorityClasses.
 fn priority_classes() -> Vec<Object> {
     let class = |name: &str, value: i64, description: &str| {
         json!({

@@ -1,4 +1,4 @@
-//! The stock roles and bindings, from the table `rbac.txt`; completed at each start, with what others added kept.
+//! The default roles and bindings from `rbac.txt`. Reconciliation adds what is missing and keeps users' additions.
 
 use schema::{Object, ObjectExt};
 use serde_json::{Map, Value, json};
@@ -14,7 +14,7 @@ const TABLE: &str = include_str!("rbac.txt");
 /// `/.well-known/*` to anonymous clients.
 const RETIRED: [&str; 2] = ["system:openshift:public-info-viewer", "system:controller:service-ca-cert-publisher"];
 
-/// All stock objects, roles before bindings.
+/// All default RBAC objects, roles before bindings.
 pub fn objects() -> Vec<Object> {
     let mut objects: Vec<Object> = Vec::new();
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -68,7 +68,7 @@ pub fn objects() -> Vec<Object> {
                 } else if let Some(from) = word.strip_prefix("from:") {
                     let selector = json!({"matchLabels": {label(from): "true"}});
                     object["aggregationRule"] = json!({"clusterRoleSelectors": [selector]});
-                    // Others have its rules.
+                    // The aggregation controller fills in the rules.
                     object["rules"] = Value::Null;
                 }
             }
@@ -82,7 +82,7 @@ fn list(words: &str) -> Vec<String> {
     words.split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-/// From `Group:system:masters` or `ServiceAccount:kube-system/default`.
+/// Parses `Group:system:masters` or `ServiceAccount:kube-system/default`.
 fn subject(word: &str) -> Value {
     let (kind, name) = word.split_once(':').unwrap_or_default();
     match name.split_once('/') {
@@ -93,7 +93,7 @@ fn subject(word: &str) -> Value {
     }
 }
 
-/// Creates what is missing and completes what there is. Tries all, then tells the first error.
+/// Creates or reconciles every object. It continues after an error and returns the first one.
 pub async fn ensure(view: &dyn View) -> Result<(), Status> {
     let mut result = Ok(());
     for object in objects() {
@@ -123,7 +123,7 @@ async fn retire(view: &dyn View, name: &str) -> Result<(), Status> {
 
 async fn ensure_one(view: &dyn View, expected: Object) -> Result<(), Status> {
     let resource = format!("{}s", expected.text("/kind").to_lowercase());
-    // A conflict means that another server of the cluster does the same at this moment.
+    // A conflict means that another API server is reconciling the same object.
     for _ in 0..5 {
         let written = match view.get(GROUP, &resource, expected.namespace(), expected.name()).await {
             Ok(existing) => match reconciled(&existing, &expected) {
@@ -141,7 +141,7 @@ async fn ensure_one(view: &dyn View, expected: Object) -> Result<(), Status> {
     Err(Status::conflict(GROUP, &resource, expected.name(), "it keeps changing"))
 }
 
-/// What the object must become, if it lacks anything of what is expected.
+/// The reconciled object, or `None` if no update is needed or auto-update is disabled.
 fn reconciled(existing: &Object, expected: &Object) -> Option<Object> {
     if existing.annotation("rbac.authorization.kubernetes.io/autoupdate") == Some("false") {
         return None;

@@ -1,5 +1,5 @@
-//! What aggregated API servers need to know whom this server lets in: the config map
-//! `kube-system/extension-apiserver-authentication`.
+//! The ConfigMap `kube-system/extension-apiserver-authentication`, from which aggregated API servers learn the client
+//! CA and the front proxy configuration.
 
 use schema::{Object, time};
 use serde_json::json;
@@ -10,8 +10,8 @@ use crate::{Config, Status, View};
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 
-/// The certificates of both texts that have not expired, each once. Others of the cluster's servers may have newer or older
-/// ones.
+/// Merges two PEM bundles, dropping duplicate and expired certificates. The stored bundle is kept because other API
+/// servers may use older or newer CAs.
 fn combine(own: &[u8], known: &str) -> String {
     let now = time::now().unix_timestamp();
     let mut blocks: Vec<Vec<u8>> = Vec::new();
@@ -72,7 +72,7 @@ pub async fn ensure(config: &Config, view: &dyn View) -> Result<(), Status> {
         Err(status) => Err(status),
     };
     match written {
-        // Another server of the cluster does the same at this moment.
+        // Another API server may be writing the same object concurrently.
         Err(status) if !status.is_conflict() && !status.is_already_exists() => Err(status),
         _ => Ok(()),
     }
