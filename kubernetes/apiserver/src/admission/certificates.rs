@@ -10,17 +10,17 @@ use super::{
 use crate::{Authorizer, Status, authorization::Action};
 
 const GROUP: &str = "certificates.k8s.io";
-const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
-pub async fn validate(on: Plugins, authorizer: &Authorizer, attributes: &Attributes) -> Result<(), Status> {
+pub async fn validate(enabled: Plugins, authorizer: &Authorizer, attributes: &Attributes) -> Result<(), Status> {
     let signer = attributes.object.text("/spec/signerName");
-    if on.has(Plugin::ClusterTrustBundleAttest)
+    if enabled.has(Plugin::ClusterTrustBundleAttest)
         && attributes.is(GROUP, "clustertrustbundles")
         && !signer.is_empty()
         && ["/spec", "/metadata/labels"]
             .iter()
             .any(|part| attributes.object.pointer(part) != attributes.old().pointer(part))
-        && !may(authorizer, attributes, "attest", signer).await
+        && !is_authorized_for_signer(authorizer, attributes, "attest", signer).await
     {
         return Err(attributes.forbidden(&format!("user not permitted to attest for signerName {signer:?}")));
     }
@@ -29,28 +29,28 @@ pub async fn validate(on: Plugins, authorizer: &Authorizer, attributes: &Attribu
     }
     let old = attributes.old();
     let verb = match attributes.subresource.as_str() {
-        "approval" if on.has(Plugin::CertificateApproval) && attributes.is_update() => "approve",
-        "status" if on.has(Plugin::CertificateSigning) && attributes.is_update() => {
+        "approval" if enabled.has(Plugin::CertificateApproval) && attributes.is_update() => "approve",
+        "status" if enabled.has(Plugin::CertificateSigning) && attributes.is_update() => {
             let same = |field: &str| old["status"].get(field) == attributes.object["status"].get(field);
             if same("certificate") && same("conditions") {
                 return Ok(());
             }
             "sign"
         }
-        "" if on.has(Plugin::CertificateSubjectRestriction) && attributes.is_create() => {
+        "" if enabled.has(Plugin::CertificateSubjectRestriction) && attributes.is_create() => {
             return check_subject(attributes);
         }
         _ => return Ok(()),
     };
     let signer = old.text("/spec/signerName");
-    if may(authorizer, attributes, verb, signer).await {
+    if is_authorized_for_signer(authorizer, attributes, verb, signer).await {
         return Ok(());
     }
     Err(attributes.forbidden(&format!("user not permitted to {verb} requests with signerName {signer:?}")))
 }
 
 /// Whether the user has permission for `verb` on the signer, or on its whole domain (`kubernetes.io/*`).
-async fn may(authorizer: &Authorizer, attributes: &Attributes, verb: &str, signer: &str) -> bool {
+async fn is_authorized_for_signer(authorizer: &Authorizer, attributes: &Attributes, verb: &str, signer: &str) -> bool {
     let domain = format!("{}/*", signer.split('/').next().unwrap_or(""));
     for name in [signer, &domain] {
         let action = Action { verb, group: GROUP, version: "*", resource: "signers", name, ..Action::default() };
@@ -68,13 +68,13 @@ pub fn subject(request: &str) -> Result<pki::Subject, String> {
 }
 
 fn check_subject(attributes: &Attributes) -> Result<(), Status> {
-    if attributes.object.text("/spec/signerName") != CLIENT {
+    if attributes.object.text("/spec/signerName") != CLIENT_SIGNER {
         return Ok(());
     }
     let subject = subject(attributes.object.text("/spec/request"))
         .map_err(|error| attributes.forbidden(&format!("failed to parse CSR: {error}")))?;
     if subject.organizations().contains(&"system:masters") {
-        let why = format!("use of {CLIENT} signer with system:masters group is not allowed");
+        let why = format!("use of {CLIENT_SIGNER} signer with system:masters group is not allowed");
         return Err(attributes.forbidden(&why));
     }
     Ok(())

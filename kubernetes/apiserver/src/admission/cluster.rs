@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// How long to wait for the `default` ServiceAccount of a new namespace.
-const PATIENCE: Duration = Duration::from_secs(2);
+const DEFAULT_ACCOUNT_WAIT: Duration = Duration::from_secs(2);
 
 pub struct Cluster {
     pub view: Arc<dyn View>,
@@ -65,12 +65,12 @@ impl Cluster {
     /// Reads from the informer cache. The cache may lag, so a miss falls back to a live read.
     async fn find(
         &self,
-        kept: &Objects,
+        cache: &Objects,
         (group, resource): (&str, &str),
         namespace: &str,
         name: &str,
     ) -> Result<Option<Arc<Object>>, Status> {
-        match kept.get(namespace, name).await {
+        match cache.get(namespace, name).await {
             Some(object) => Ok(Some(object)),
             None => self.get(group, resource, namespace, name).await,
         }
@@ -82,10 +82,10 @@ impl Cluster {
             return Ok(Some((known.plural.to_owned(), known.namespaced)));
         }
         let definitions = self.view.list("apiextensions.k8s.io", "customresourcedefinitions", "").await?;
-        let is_it = |definition: &&Arc<Object>| {
+        let defines_kind = |definition: &&Arc<Object>| {
             definition.text("/spec/group") == group && definition.text("/spec/names/kind") == kind
         };
-        Ok(definitions.iter().find(is_it).map(|definition| {
+        Ok(definitions.iter().find(defines_kind).map(|definition| {
             (definition.text("/spec/names/plural").to_owned(), definition.text("/spec/scope") == "Namespaced")
         }))
     }
@@ -97,10 +97,10 @@ impl Cluster {
         }
         let (group, version) = object.text("/apiVersion").split_once('/').unwrap_or_default();
         let definitions = self.view.list("apiextensions.k8s.io", "customresourcedefinitions", "").await?;
-        let is_it = |definition: &&Arc<Object>| {
+        let defines_kind = |definition: &&Arc<Object>| {
             definition.text("/spec/group") == group && definition["spec"]["names"]["kind"] == object["kind"]
         };
-        Ok(definitions.iter().find(is_it).and_then(|definition| {
+        Ok(definitions.iter().find(defines_kind).and_then(|definition| {
             let of = definition.items("/spec/versions").iter().find(|known| known["name"] == version)?;
             let keeps_unknown = definition.flag("/spec/preserveUnknownFields");
             Some(schema::custom::type_of(of, group, object.text("/kind"), keeps_unknown))
@@ -125,7 +125,7 @@ impl Cluster {
 
     /// Waits briefly for the `default` ServiceAccount, because a controller creates it only after the namespace.
     pub async fn service_account(&self, namespace: &str, name: &str) -> Result<Option<Arc<Object>>, Status> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + DEFAULT_ACCOUNT_WAIT;
         loop {
             let change = self.service_accounts.changed();
             let found = self.find(&self.service_accounts, ("", "serviceaccounts"), namespace, name).await?;

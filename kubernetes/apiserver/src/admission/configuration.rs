@@ -51,13 +51,15 @@ pub fn read(path: &Path, view: &Arc<dyn View>) -> Result<Settings, String> {
             Value::Null => file::read(&path.with_file_name(&plugin.path))?,
             given => given.to_string().into_bytes(),
         };
-        settings.take(&plugin.name, &text, view).map_err(|why| failed(format!("plugin {:?}: {why}", plugin.name)))?;
+        settings
+            .configure(&plugin.name, &text, view)
+            .map_err(|why| failed(format!("plugin {:?}: {why}", plugin.name)))?;
     }
     Ok(settings)
 }
 
 impl Settings {
-    fn take(&mut self, plugin: &str, text: &[u8], view: &Arc<dyn View>) -> Result<(), String> {
+    fn configure(&mut self, plugin: &str, text: &[u8], view: &Arc<dyn View>) -> Result<(), String> {
         match plugin {
             "EventRateLimit" => self.events = Some(EventLimits::read(text)?),
             "ImagePolicyWebhook" => self.images = Some(ImagePolicy::read(text, view)?),

@@ -37,8 +37,8 @@ pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), 
     }
     for range in cluster.limit_ranges.list(&attributes.namespace).await {
         let errors = match attributes.resource.as_str() {
-            "pods" => faults_of_pod(&attributes.object, &range),
-            _ => faults_of_claim(&attributes.object, &range),
+            "pods" => pod_violations(&attributes.object, &range),
+            _ => claim_violations(&attributes.object, &range),
         };
         if !errors.is_empty() {
             return Err(attributes.forbidden(&aggregate(&errors)));
@@ -91,7 +91,7 @@ fn set_defaults(pod: &mut Object, range: &Object) {
     }
 }
 
-fn faults_of_pod(pod: &Object, range: &Object) -> Vec<String> {
+fn pod_violations(pod: &Object, range: &Object) -> Vec<String> {
     let mut errors: Vec<String> = Vec::new();
     for limit in range.items("/spec/limits") {
         match limit.text("/type") {
@@ -112,18 +112,18 @@ fn faults_of_pod(pod: &Object, range: &Object) -> Vec<String> {
     errors
 }
 
-fn faults_of_claim(claim: &Object, range: &Object) -> Vec<String> {
+fn claim_violations(claim: &Object, range: &Object) -> Vec<String> {
     let mut errors: Vec<String> = Vec::new();
     let requests = amounts::parse(claim["spec"]["resources"]["requests"].as_object());
     for limit in range.items("/spec/limits").iter().filter(|limit| limit["type"] == "PersistentVolumeClaim") {
-        for (resource, least) in amounts::parse(limit["min"].as_object()) {
-            errors.extend(below(&resource, "PersistentVolumeClaim", least, &requests, &Amounts::new()));
+        for (resource, min) in amounts::parse(limit["min"].as_object()) {
+            errors.extend(check_min(&resource, "PersistentVolumeClaim", min, &requests, &Amounts::new()));
         }
-        for (resource, most) in amounts::parse(limit["max"].as_object()) {
-            let start = format!("maximum {resource} usage per PersistentVolumeClaim is {most}");
+        for (resource, max) in amounts::parse(limit["max"].as_object()) {
+            let start = format!("maximum {resource} usage per PersistentVolumeClaim is {max}");
             match requests.get(&resource) {
                 None => errors.push(format!("{start}.  No request is specified")),
-                Some(request) if *request > most => errors.push(format!("{start}, but request is {request}")),
+                Some(request) if *request > max => errors.push(format!("{start}, but request is {request}")),
                 Some(_) => {}
             }
         }
@@ -133,27 +133,27 @@ fn faults_of_claim(claim: &Object, range: &Object) -> Vec<String> {
 
 fn check(limit: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<String>) {
     let kind = limit.text("/type");
-    for (resource, least) in amounts::parse(limit["min"].as_object()) {
-        errors.extend(below(&resource, kind, least, requests, limits));
+    for (resource, min) in amounts::parse(limit["min"].as_object()) {
+        errors.extend(check_min(&resource, kind, min, requests, limits));
     }
-    for (resource, most) in amounts::parse(limit["max"].as_object()) {
-        let start = format!("maximum {resource} usage per {kind} is {most}");
+    for (resource, max) in amounts::parse(limit["max"].as_object()) {
+        let start = format!("maximum {resource} usage per {kind} is {max}");
         match (limits.get(&resource), requests.get(&resource)) {
             (None, _) => errors.push(format!("{start}.  No limit is specified")),
-            (Some(limit), _) if *limit > most => errors.push(format!("{start}, but limit is {limit}")),
-            (_, Some(request)) if *request > most => errors.push(format!("{start}, but request is {request}")),
+            (Some(limit), _) if *limit > max => errors.push(format!("{start}, but limit is {limit}")),
+            (_, Some(request)) if *request > max => errors.push(format!("{start}, but request is {request}")),
             _ => {}
         }
     }
-    for (resource, most) in amounts::parse(limit["maxLimitRequestRatio"].as_object()) {
-        let start = format!("{resource} max limit to request ratio per {kind} is {most}");
+    for (resource, max) in amounts::parse(limit["maxLimitRequestRatio"].as_object()) {
+        let start = format!("{resource} max limit to request ratio per {kind} is {max}");
         let positive = |amounts: &Amounts| amounts.get(&resource).copied().filter(|amount| !amount.is_zero());
         match (positive(requests), positive(limits)) {
             (None, _) => errors.push(format!("{start}, but no request is specified or request is 0")),
             (_, None) => errors.push(format!("{start}, but no limit is specified or limit is 0")),
             (Some(request), Some(limit)) => {
                 let ratio = limit.as_f64() / request.as_f64();
-                if ratio > most.as_f64() {
+                if ratio > max.as_f64() {
                     errors.push(format!("{start}, but provided ratio is {ratio:.6}"));
                 }
             }
@@ -161,12 +161,12 @@ fn check(limit: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<S
     }
 }
 
-fn below(resource: &str, kind: &str, least: Quantity, requests: &Amounts, limits: &Amounts) -> Option<String> {
-    let start = format!("minimum {resource} usage per {kind} is {least}");
+fn check_min(resource: &str, kind: &str, min: Quantity, requests: &Amounts, limits: &Amounts) -> Option<String> {
+    let start = format!("minimum {resource} usage per {kind} is {min}");
     match (requests.get(resource), limits.get(resource)) {
         (None, _) => Some(format!("{start}.  No request is specified")),
-        (Some(request), _) if *request < least => Some(format!("{start}, but request is {request}")),
-        (_, Some(limit)) if *limit < least => Some(format!("{start}, but limit is {limit}")),
+        (Some(request), _) if *request < min => Some(format!("{start}, but request is {request}")),
+        (_, Some(limit)) if *limit < min => Some(format!("{start}, but limit is {limit}")),
         _ => None,
     }
 }

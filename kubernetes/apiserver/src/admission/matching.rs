@@ -21,11 +21,11 @@ pub struct Matching {
 
 /// The API version in which a webhook or policy receives a request.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Form {
+pub enum MatchedVersion {
     /// The version that the client used.
-    Own,
+    Requested,
     /// An equivalent version that the rules name (`matchPolicy: Equivalent`).
-    Other(Served),
+    Equivalent(Served),
 }
 
 struct Rule {
@@ -85,57 +85,64 @@ impl Matching {
     }
 
     /// The version in which the request matches, or `None` if it does not match.
-    pub async fn form(&self, cluster: &Cluster, attributes: &Attributes) -> Result<Option<Form>, Status> {
-        let form = self.rules.as_ref().map_or(Some(Form::Own), |rules| self.among(rules, cluster, attributes));
-        if form.is_none() || self.among(&self.excluded, cluster, attributes).is_some() {
+    pub async fn matched_version(
+        &self,
+        cluster: &Cluster,
+        attributes: &Attributes,
+    ) -> Result<Option<MatchedVersion>, Status> {
+        let matched = self
+            .rules
+            .as_ref()
+            .map_or(Some(MatchedVersion::Requested), |rules| self.match_rules(rules, cluster, attributes));
+        if matched.is_none() || self.match_rules(&self.excluded, cluster, attributes).is_some() {
             return Ok(None);
         }
-        let wrong = |error: &String| Status::internal(error);
-        let objects = self.objects.as_ref().map_err(wrong)?;
+        let internal_error = |error: &String| Status::internal(error);
+        let objects = self.objects.as_ref().map_err(internal_error)?;
         let is_selected = |object: &Object| !object.is_null() && objects.matches(object);
         if !objects.is_everything() && !is_selected(&attributes.object) && !is_selected(attributes.old()) {
             return Ok(None);
         }
-        let namespaces = self.namespaces.as_ref().map_err(wrong)?;
+        let namespaces = self.namespaces.as_ref().map_err(internal_error)?;
         if namespaces.is_everything() || attributes.namespace.is_empty() && attributes.resource != "namespaces" {
-            return Ok(form);
+            return Ok(matched);
         }
         if attributes.is("", "namespaces") && (attributes.is_create() || attributes.is_update()) {
-            return Ok(form.filter(|_| namespaces.matches(&attributes.object)));
+            return Ok(matched.filter(|_| namespaces.matches(&attributes.object)));
         }
         let name = if attributes.namespace.is_empty() { &attributes.name } else { &attributes.namespace };
         let namespace = cluster.namespace(name).await?;
         let namespace = namespace.ok_or_else(|| Status::not_found("", "namespaces", name))?;
-        Ok(form.filter(|_| namespaces.matches(&namespace)))
+        Ok(matched.filter(|_| namespaces.matches(&namespace)))
     }
 
     /// The version in which one of `rules` matches the request.
-    fn among(&self, rules: &[Rule], cluster: &Cluster, attributes: &Attributes) -> Option<Form> {
-        let fitting: Vec<&Rule> = rules.iter().filter(|rule| rule.is_for(attributes)).collect();
+    fn match_rules(&self, rules: &[Rule], cluster: &Cluster, attributes: &Attributes) -> Option<MatchedVersion> {
+        let candidates: Vec<&Rule> = rules.iter().filter(|rule| rule.matches_request(attributes)).collect();
         let Attributes { group, version, resource, .. } = attributes;
-        if fitting.iter().any(|rule| rule.names(group, version, resource, &attributes.subresource)) {
-            return Some(Form::Own);
+        if candidates.iter().any(|rule| rule.matches_resource(group, version, resource, &attributes.subresource)) {
+            return Some(MatchedVersion::Requested);
         }
-        if self.is_exact || fitting.is_empty() {
+        if self.is_exact || candidates.is_empty() {
             return None;
         }
         let others = cluster.view.equivalents(group, version, resource).into_iter();
         let names = |other: &Served| {
             let Served { group, version, resource, .. } = other;
-            fitting.iter().any(|rule| rule.names(group, version, resource, &attributes.subresource))
+            candidates.iter().any(|rule| rule.matches_resource(group, version, resource, &attributes.subresource))
         };
-        others.filter(names).map(Form::Other).next()
+        others.filter(names).map(MatchedVersion::Equivalent).next()
     }
 }
 
 impl Rule {
     /// Whether scope, operation and name match. The resource is checked separately.
-    fn is_for(&self, attributes: &Attributes) -> bool {
-        let is_clusters =
+    fn matches_request(&self, attributes: &Attributes) -> bool {
+        let is_cluster_scoped =
             attributes.namespace.is_empty() || attributes.group.is_empty() && attributes.resource == "namespaces";
         let is_in_scope = match self.scope.as_str() {
-            "Namespaced" => !is_clusters,
-            "Cluster" => is_clusters,
+            "Namespaced" => !is_cluster_scoped,
+            "Cluster" => is_cluster_scoped,
             _ => true,
         };
         is_in_scope
@@ -143,7 +150,7 @@ impl Rule {
             && (self.names.is_empty() || self.names.contains(&attributes.name))
     }
 
-    fn names(&self, group: &str, version: &str, resource: &str, subresource: &str) -> bool {
+    fn matches_resource(&self, group: &str, version: &str, resource: &str, subresource: &str) -> bool {
         has(&self.groups, group)
             && has(&self.versions, version)
             && self.resources.iter().any(|wanted| {
@@ -153,25 +160,25 @@ impl Rule {
     }
 }
 
-impl Form {
+impl MatchedVersion {
     /// Converts the request to this version.
     pub async fn of<'a>(&self, cluster: &Cluster, attributes: &'a Attributes) -> Result<Cow<'a, Attributes>, Status> {
-        let Form::Other(other) = self else { return Ok(Cow::Borrowed(attributes)) };
-        let mut seen = attributes.clone();
-        seen.object = self.converted(cluster, attributes, seen.object).await?;
+        let MatchedVersion::Equivalent(other) = self else { return Ok(Cow::Borrowed(attributes)) };
+        let mut versioned = attributes.clone();
+        versioned.object = self.converted(cluster, attributes, versioned.object).await?;
         if let Some(old) = &attributes.old_object {
-            seen.old_object = Some(self.converted(cluster, attributes, Object::clone(old)).await?.into());
+            versioned.old_object = Some(self.converted(cluster, attributes, Object::clone(old)).await?.into());
         }
-        seen.group.clone_from(&other.group);
-        seen.version.clone_from(&other.version);
-        seen.resource.clone_from(&other.resource);
-        Ok(Cow::Owned(seen))
+        versioned.group.clone_from(&other.group);
+        versioned.version.clone_from(&other.version);
+        versioned.resource.clone_from(&other.resource);
+        Ok(Cow::Owned(versioned))
     }
 
     /// Converts one object of the request. A kind from another group, such as `Scale`, needs no conversion.
     async fn converted(&self, cluster: &Cluster, of: &Attributes, object: Object) -> Result<Object, Status> {
         match self {
-            Form::Other(other) if object["apiVersion"] == api_version(&of.group, &of.version) => {
+            MatchedVersion::Equivalent(other) if object["apiVersion"] == api_version(&of.group, &of.version) => {
                 cluster.view.convert(object, &api_version(&other.group, &other.version)).await
             }
             _ => Ok(object),
@@ -179,9 +186,9 @@ impl Form {
     }
 
     /// Converts an object back to the version that the client used.
-    pub async fn back(&self, cluster: &Cluster, of: &Attributes, object: Object) -> Result<Object, Status> {
+    pub async fn convert_back(&self, cluster: &Cluster, of: &Attributes, object: Object) -> Result<Object, Status> {
         match self {
-            Form::Other(other) if object["apiVersion"] == api_version(&other.group, &other.version) => {
+            MatchedVersion::Equivalent(other) if object["apiVersion"] == api_version(&other.group, &other.version) => {
                 cluster.view.convert(object, &api_version(&of.group, &of.version)).await
             }
             _ => Ok(object),

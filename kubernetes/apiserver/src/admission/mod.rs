@@ -11,10 +11,10 @@ mod limit_ranger;
 mod matching;
 mod namespace_lifecycle;
 mod node_restriction;
-mod on_node;
 mod optional;
 mod owner_references;
 mod plugins;
+mod pod_node;
 mod pod_security;
 mod policies;
 mod priority;
@@ -36,15 +36,15 @@ pub use webhooks::PATCH_ANNOTATION;
 use self::{
     cluster::Cluster,
     plugins::{Plugin, Plugins},
-    policies::{Engine, Turns},
+    policies::{Engine, PolicyReinvocation},
     resource_quota::Quotas,
-    webhooks::{Rounds, Webhooks},
+    webhooks::{WebhookReinvocation, Webhooks},
 };
 use crate::{Authorizer, Config, Status, View, authorization::rbac};
 
 /// The chain of admission plugins.
 pub struct Admission {
-    on: Plugins,
+    enabled: Plugins,
     toleration_seconds: [i64; 2],
     cluster: Cluster,
     authorizer: Arc<Authorizer>,
@@ -57,20 +57,20 @@ pub struct Admission {
 impl Admission {
     /// Must be called in a Tokio runtime, because it starts informer caches.
     pub fn new(config: &Config, view: Arc<dyn View>, authorizer: Arc<Authorizer>) -> Result<Self, String> {
-        let mut on = Plugins::new(&config.plugins)?;
+        let mut enabled = Plugins::new(&config.plugins)?;
         if config.node_restriction {
-            on.set(Plugin::NodeRestriction, true);
+            enabled.set(Plugin::NodeRestriction, true);
         }
         let settings = config.admission_file.as_deref().map(|path| configuration::read(path, &view));
         let settings = settings.transpose()?.unwrap_or_default();
-        if on.has(Plugin::EventRateLimit) && settings.events.is_none() {
+        if enabled.has(Plugin::EventRateLimit) && settings.events.is_none() {
             return Err("the plugin EventRateLimit needs limits in --admission-control-config-file".to_owned());
         }
-        if on.has(Plugin::ImagePolicyWebhook) && settings.images.is_none() {
+        if enabled.has(Plugin::ImagePolicyWebhook) && settings.images.is_none() {
             return Err("the plugin ImagePolicyWebhook needs settings in --admission-control-config-file".to_owned());
         }
         Ok(Self {
-            on,
+            enabled,
             toleration_seconds: config.toleration_seconds,
             policies: Engine::new(&*view),
             webhooks: Webhooks::new(&*view),
@@ -88,13 +88,13 @@ impl Admission {
 
     /// `is_post` means that the name comes from the body and the URL has none.
     pub(crate) async fn mutate_request(&self, attributes: &mut Attributes, is_post: bool) -> Result<(), Status> {
-        let (mut turns, mut rounds) = (Turns::default(), Rounds::default());
-        self.complete(attributes).await?;
-        self.extend(attributes, &mut turns, &mut rounds).await?;
-        if turns.is_changed || rounds.is_changed {
-            (turns.is_second, rounds.is_second) = (true, true);
-            self.complete(attributes).await?;
-            self.extend(attributes, &mut turns, &mut rounds).await?;
+        let (mut policy_state, mut webhook_state) = (PolicyReinvocation::default(), WebhookReinvocation::default());
+        self.mutate_builtin(attributes).await?;
+        self.mutate_dynamic(attributes, &mut policy_state, &mut webhook_state).await?;
+        if policy_state.is_changed || webhook_state.is_changed {
+            (policy_state.is_reinvocation, webhook_state.is_reinvocation) = (true, true);
+            self.mutate_builtin(attributes).await?;
+            self.mutate_dynamic(attributes, &mut policy_state, &mut webhook_state).await?;
         }
         rbac::check_escalation_at(&self.authorizer, attributes, if is_post { "" } else { &attributes.name }).await
     }
@@ -104,104 +104,109 @@ impl Admission {
     }
 
     /// Runs mutating admission policies and webhooks.
-    async fn extend(&self, attributes: &mut Attributes, turns: &mut Turns, rounds: &mut Rounds) -> Result<(), Status> {
-        if self.on.has(Plugin::MutatingAdmissionPolicy) {
-            self.policies.mutate(&self.cluster, turns, attributes).await?;
+    async fn mutate_dynamic(
+        &self,
+        attributes: &mut Attributes,
+        policy_state: &mut PolicyReinvocation,
+        webhook_state: &mut WebhookReinvocation,
+    ) -> Result<(), Status> {
+        if self.enabled.has(Plugin::MutatingAdmissionPolicy) {
+            self.policies.mutate(&self.cluster, policy_state, attributes).await?;
         }
-        if self.on.has(Plugin::MutatingAdmissionWebhook) {
-            self.webhooks.mutate(&self.cluster, rounds, attributes).await?;
+        if self.enabled.has(Plugin::MutatingAdmissionWebhook) {
+            self.webhooks.mutate(&self.cluster, webhook_state, attributes).await?;
         }
         Ok(())
     }
 
     /// Runs the built-in mutating plugins.
-    async fn complete(&self, attributes: &mut Attributes) -> Result<(), Status> {
-        let (on, cluster) = (self.on, &self.cluster);
-        if on.has(Plugin::NamespaceAutoProvision) {
+    async fn mutate_builtin(&self, attributes: &mut Attributes) -> Result<(), Status> {
+        let (enabled, cluster) = (self.enabled, &self.cluster);
+        if enabled.has(Plugin::NamespaceAutoProvision) {
             optional::provision(cluster, attributes).await?;
         }
-        if on.has(Plugin::NamespaceLifecycle) {
+        if enabled.has(Plugin::NamespaceLifecycle) {
             namespace_lifecycle::check(cluster, &self.deleted, attributes).await?;
         }
-        if on.has(Plugin::LimitRanger) {
+        if enabled.has(Plugin::LimitRanger) {
             limit_ranger::mutate(cluster, attributes).await?;
         }
-        if on.has(Plugin::ServiceAccount) {
+        if enabled.has(Plugin::ServiceAccount) {
             service_account::mutate(cluster, attributes).await?;
         }
-        if on.has(Plugin::NodeRestriction) {
+        if enabled.has(Plugin::NodeRestriction) {
             node_restriction::check(cluster, &self.authorizer, attributes).await?;
         }
-        if on.has(Plugin::TaintNodesByCondition) {
+        if enabled.has(Plugin::TaintNodesByCondition) {
             taints::mutate(attributes);
         }
-        optional::mutate(on, cluster, attributes).await?;
-        if on.has(Plugin::Priority) {
+        optional::mutate(enabled, cluster, attributes).await?;
+        if enabled.has(Plugin::Priority) {
             priority::mutate(cluster, attributes).await?;
         }
-        if on.has(Plugin::DefaultTolerationSeconds) {
+        if enabled.has(Plugin::DefaultTolerationSeconds) {
             taints::tolerate(attributes, self.toleration_seconds);
         }
-        if on.has(Plugin::DefaultStorageClass) {
+        if enabled.has(Plugin::DefaultStorageClass) {
             storage::set_class(cluster, attributes).await;
         }
-        if on.has(Plugin::StorageObjectInUseProtection) {
+        if enabled.has(Plugin::StorageObjectInUseProtection) {
             storage::protect(attributes);
         }
-        if on.has(Plugin::RuntimeClass) {
+        if enabled.has(Plugin::RuntimeClass) {
             runtime_class::mutate(cluster, attributes).await?;
         }
-        if on.has(Plugin::DefaultIngressClass) {
+        if enabled.has(Plugin::DefaultIngressClass) {
             ingress_class::mutate(cluster, attributes).await;
         }
-        if on.has(Plugin::PodTopologyLabels) {
-            on_node::label(cluster, attributes).await?;
+        if enabled.has(Plugin::PodTopologyLabels) {
+            pod_node::label(cluster, attributes).await?;
         }
         Ok(())
     }
 
     /// Runs validating admission on the object as it would be stored.
     pub async fn validate(&self, attributes: &mut Attributes) -> Result<(), Status> {
-        let (on, cluster) = (self.on, &self.cluster);
-        if on.has(Plugin::LimitRanger) {
+        let (enabled, cluster) = (self.enabled, &self.cluster);
+        if enabled.has(Plugin::LimitRanger) {
             limit_ranger::validate(cluster, attributes).await?;
         }
-        if on.has(Plugin::ServiceAccount) {
+        if enabled.has(Plugin::ServiceAccount) {
             service_account::validate(cluster, attributes).await?;
         }
-        if let Some(images) = cluster.settings.images.as_ref().filter(|_| on.has(Plugin::ImagePolicyWebhook)) {
+        if let Some(images) = cluster.settings.images.as_ref().filter(|_| enabled.has(Plugin::ImagePolicyWebhook)) {
             Box::pin(images.check(attributes)).await?;
         }
-        if on.has(Plugin::PodSecurity) {
+        if enabled.has(Plugin::PodSecurity) {
             pod_security::validate(&cluster.settings.pod_security, cluster, attributes).await?;
         }
-        if on.has(Plugin::Priority) {
+        if enabled.has(Plugin::Priority) {
             priority::validate(cluster, attributes).await?;
         }
-        if on.has(Plugin::OwnerReferencesPermissionEnforcement) {
+        if enabled.has(Plugin::OwnerReferencesPermissionEnforcement) {
             owner_references::validate(&self.authorizer, cluster, attributes).await?;
         }
-        if on.has(Plugin::PersistentVolumeClaimResize) {
+        if enabled.has(Plugin::PersistentVolumeClaimResize) {
             storage::check_resize(cluster, attributes).await?;
         }
-        if on.has(Plugin::RuntimeClass) {
+        if enabled.has(Plugin::RuntimeClass) {
             runtime_class::validate(cluster, attributes).await?;
         }
-        certificates::validate(on, &self.authorizer, attributes).await?;
-        optional::validate(on, cluster, attributes).await?;
-        if on.has(Plugin::NodeDeclaredFeatureValidator) {
-            on_node::check_features(cluster, attributes).await?;
+        certificates::validate(enabled, &self.authorizer, attributes).await?;
+        optional::validate(enabled, cluster, attributes).await?;
+        if enabled.has(Plugin::NodeDeclaredFeatureValidator) {
+            pod_node::check_features(cluster, attributes).await?;
         }
-        if on.has(Plugin::PodResizeValidator) {
-            on_node::check_resize(cluster, attributes).await?;
+        if enabled.has(Plugin::PodResizeValidator) {
+            pod_node::check_resize(cluster, attributes).await?;
         }
-        if on.has(Plugin::ValidatingAdmissionPolicy) {
+        if enabled.has(Plugin::ValidatingAdmissionPolicy) {
             self.policies.validate(cluster, attributes).await?;
         }
-        if on.has(Plugin::ValidatingAdmissionWebhook) {
+        if enabled.has(Plugin::ValidatingAdmissionWebhook) {
             self.webhooks.validate(cluster, attributes).await?;
         }
-        if on.has(Plugin::ResourceQuota) {
+        if enabled.has(Plugin::ResourceQuota) {
             self.quotas.charge(cluster, attributes).await?;
         }
         Ok(())

@@ -13,7 +13,7 @@ use crate::Status;
 
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
 /// For this long after a delete request the namespace is read live, because the informer cache may be stale.
-const DOUBT: Duration = Duration::from_secs(30);
+const LIVE_LOOKUP_TTL: Duration = Duration::from_secs(30);
 
 /// Namespaces with a recent delete request.
 #[derive(Default)]
@@ -22,12 +22,12 @@ pub struct Deleted(Mutex<HashMap<String, Instant>>);
 impl Deleted {
     fn add(&self, name: &str) {
         let mut deleted = self.0.lock();
-        deleted.retain(|_, since| since.elapsed() < DOUBT);
+        deleted.retain(|_, since| since.elapsed() < LIVE_LOOKUP_TTL);
         deleted.insert(name.to_owned(), Instant::now());
     }
 
     fn has(&self, name: &str) -> bool {
-        self.0.lock().get(name).is_some_and(|since| since.elapsed() < DOUBT)
+        self.0.lock().get(name).is_some_and(|since| since.elapsed() < LIVE_LOOKUP_TTL)
     }
 }
 

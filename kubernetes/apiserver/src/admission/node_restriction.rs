@@ -12,8 +12,8 @@ use crate::{
     authorization::{Action, node::node_of},
 };
 
-const MIRROR: &str = "kubernetes.io/config.mirror";
-const LEASES: &str = "kube-node-lease";
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 const CERTIFICATES: &str = "certificates.k8s.io";
 
 pub async fn check(cluster: &Cluster, authorizer: &Authorizer, attributes: &Attributes) -> Result<(), Status> {
@@ -23,7 +23,7 @@ pub async fn check(cluster: &Cluster, authorizer: &Authorizer, attributes: &Attr
     }
     let request = Request { cluster, authorizer, attributes, node };
     if node.is_empty() {
-        return request.refuse(format!("could not determine node from user {:?}", attributes.user.name));
+        return request.forbid(format!("could not determine node from user {:?}", attributes.user.name));
     }
     let object = &attributes.object;
     let own_name = if attributes.is_create() { object.name() } else { attributes.name.as_str() };
@@ -32,19 +32,19 @@ pub async fn check(cluster: &Cluster, authorizer: &Authorizer, attributes: &Attr
         ("", "pods", "status") => request.pod_status(),
         ("", "pods", "eviction") => request.eviction().await,
         ("", "pods", other) => {
-            request.refuse(format!("unexpected pod subresource {other:?}, only 'status' and 'eviction' are allowed"))
+            request.forbid(format!("unexpected pod subresource {other:?}, only 'status' and 'eviction' are allowed"))
         }
         ("", "nodes", _) => request.node(),
         ("", "persistentvolumeclaims", "status") => request.claim_status(),
-        ("", "persistentvolumeclaims", _) => request.refuse("may only update PVC status"),
+        ("", "persistentvolumeclaims", _) => request.forbid("may only update PVC status"),
         ("", "serviceaccounts", "token") if attributes.is_create() => request.token().await,
         ("coordination.k8s.io", "leases", _) => {
-            if attributes.namespace != LEASES {
-                return request.refuse(format!("can only access leases in the {LEASES:?} system namespace"));
+            if attributes.namespace != LEASE_NAMESPACE {
+                return request.forbid(format!("can only access leases in the {LEASE_NAMESPACE:?} system namespace"));
             }
-            request.own(own_name, "node lease")
+            request.require_node_name(own_name, "node lease")
         }
-        ("storage.k8s.io", "csinodes", _) => request.own(own_name, "CSINode"),
+        ("storage.k8s.io", "csinodes", _) => request.require_node_name(own_name, "CSINode"),
         ("resource.k8s.io", "resourceslices", _) => request.resource_slice(),
         (CERTIFICATES, "podcertificaterequests", _) => request.pod_certificate().await,
         (CERTIFICATES, "certificatesigningrequests", _) if attributes.is_create() => request.certificate(),
@@ -60,15 +60,15 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    fn refuse(&self, why: impl AsRef<str>) -> Result<(), Status> {
+    fn forbid(&self, why: impl AsRef<str>) -> Result<(), Status> {
         Err(self.attributes.forbidden(why.as_ref()))
     }
 
-    fn own(&self, name: &str, what: &str) -> Result<(), Status> {
+    fn require_node_name(&self, name: &str, what: &str) -> Result<(), Status> {
         if name == self.node {
             return Ok(());
         }
-        self.refuse(format!("can only access {what} with the same name as the requesting node"))
+        self.forbid(format!("can only access {what} with the same name as the requesting node"))
     }
 
     async fn existing_pod(&self, name: &str) -> Result<Arc<Object>, Status> {
@@ -84,43 +84,45 @@ impl Request<'_> {
                 if existing.text("/spec/nodeName") == node {
                     return Ok(());
                 }
-                return self.refuse(format!("node {node:?} can only delete pods with spec.nodeName set to itself"));
+                return self.forbid(format!("node {node:?} can only delete pods with spec.nodeName set to itself"));
             }
             other => {
                 let operation = other.as_str();
-                return self.refuse(format!(
+                return self.forbid(format!(
                     "unexpected operation {operation:?}, node {node:?} can only create and delete mirror pods"
                 ));
             }
         }
-        if pod.annotation(MIRROR).is_none() {
-            let why = format!("pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods");
-            return self.refuse(why);
+        if pod.annotation(MIRROR_ANNOTATION).is_none() {
+            let why = format!(
+                "pod does not have {MIRROR_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"
+            );
+            return self.forbid(why);
         }
         if pod.text("/spec/nodeName") != node {
-            return self.refuse(format!("node {node:?} can only create pods with spec.nodeName set to itself"));
+            return self.forbid(format!("node {node:?} can only create pods with spec.nodeName set to itself"));
         }
         let only = |what: &str| format!("node {node:?} can only create pods with {what} owner reference set to itself");
         let owner = match pod.items("/metadata/ownerReferences") {
             [owner] => owner,
-            [] => return self.refuse(only("an")),
-            _ => return self.refuse(only("a single")),
+            [] => return self.forbid(only("an")),
+            _ => return self.forbid(only("a single")),
         };
         if owner["apiVersion"] != "v1" || owner["kind"] != "Node" || owner["name"] != node {
-            return self.refuse(only("an"));
+            return self.forbid(only("an"));
         }
         if !owner.flag("/controller") {
-            return self.refuse(only("a controller"));
+            return self.forbid(only("a controller"));
         }
         if owner.flag("/blockOwnerDeletion") {
-            return self.refuse(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
+            return self.forbid(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
         }
         let uid = self.cluster.view.get("", "nodes", "", node).await?.uid().to_owned();
         if owner.text("/uid") != uid {
-            return self.refuse(format!("node {node} UID mismatch: expected {} got {uid}", owner.text("/uid")));
+            return self.forbid(format!("node {node} UID mismatch: expected {} got {uid}", owner.text("/uid")));
         }
         match api_reference(pod) {
-            Some(what) => self.refuse(format!("node {node:?} can not create pods that reference {what}")),
+            Some(what) => self.forbid(format!("node {node:?} can not create pods that reference {what}")),
             None => Ok(()),
         }
     }
@@ -128,46 +130,46 @@ impl Request<'_> {
     fn pod_status(&self) -> Result<(), Status> {
         let (node, pod, old) = (self.node, &self.attributes.object, self.attributes.old());
         if !self.attributes.is_update() {
-            return self.refuse(format!("unexpected operation {:?}", self.attributes.operation.as_str()));
+            return self.forbid(format!("unexpected operation {:?}", self.attributes.operation.as_str()));
         }
         if old.text("/spec/nodeName") != node {
             let why = format!("node {node:?} can only update pod status for pods with spec.nodeName set to itself");
-            return self.refuse(why);
+            return self.forbid(why);
         }
         let labels = |pod: &Object| pod.map("/metadata/labels").cloned().unwrap_or_default();
         if labels(pod) != labels(old) {
-            return self.refuse(format!("node {node:?} cannot update labels through pod status"));
+            return self.forbid(format!("node {node:?} cannot update labels through pod status"));
         }
         if pod.items("/status/resourceClaimStatuses") != old.items("/status/resourceClaimStatuses") {
-            return self.refuse(format!("node {node:?} cannot update resource claim statues"));
+            return self.forbid(format!("node {node:?} cannot update resource claim statues"));
         }
         let extended = |pod: &Object| pod["status"]["extendedResourceClaimStatus"].clone();
         if extended(pod) != extended(old) {
-            return self.refuse(format!("node {node:?} cannot update extended resource claim status"));
+            return self.forbid(format!("node {node:?} cannot update extended resource claim status"));
         }
         Ok(())
     }
 
     async fn eviction(&self) -> Result<(), Status> {
         if !self.attributes.is_create() {
-            return self.refuse(format!("unexpected operation {}", self.attributes.operation.as_str()));
+            return self.forbid(format!("unexpected operation {}", self.attributes.operation.as_str()));
         }
         let name = match self.attributes.name.as_str() {
             "" => self.attributes.object.name(),
             name => name,
         };
         if name.is_empty() {
-            return self.refuse("could not determine pod from request data");
+            return self.forbid("could not determine pod from request data");
         }
         if self.existing_pod(name).await?.text("/spec/nodeName") == self.node {
             return Ok(());
         }
-        self.refuse(format!("node {} can only evict pods with spec.nodeName set to itself", self.node))
+        self.forbid(format!("node {} can only evict pods with spec.nodeName set to itself", self.node))
     }
 
     fn claim_status(&self) -> Result<(), Status> {
         if !self.attributes.is_update() {
-            return self.refuse(format!("unexpected operation {:?}", self.attributes.operation.as_str()));
+            return self.forbid(format!("unexpected operation {:?}", self.attributes.operation.as_str()));
         }
         let rest = |claim: &Object| {
             let mut claim = claim.clone();
@@ -184,7 +186,7 @@ impl Request<'_> {
         if rest(&self.attributes.object) == rest(self.attributes.old()) {
             return Ok(());
         }
-        self.refuse(format!(
+        self.forbid(format!(
             "node {:?} is not allowed to update fields other than status.quantity and status.conditions",
             self.node
         ))
@@ -194,7 +196,7 @@ impl Request<'_> {
         let (node, object, old) = (self.node, &self.attributes.object, self.attributes.old());
         if self.attributes.name != node {
             let other = &self.attributes.name;
-            return self.refuse(format!("node {node:?} is not allowed to modify node {other:?}"));
+            return self.forbid(format!("node {node:?} is not allowed to modify node {other:?}"));
         }
         let is_create = self.attributes.is_create();
         if !is_create && !self.attributes.is_update() {
@@ -202,22 +204,22 @@ impl Request<'_> {
         }
         if object.pointer("/spec/configSource").is_some_and(|source| *source != old["spec"]["configSource"]) {
             let what = if is_create { "create pods with a" } else { "update configSource to a new" };
-            return self.refuse(format!("node {node:?} is not allowed to {what} non-nil configSource"));
+            return self.forbid(format!("node {node:?} is not allowed to {what} non-nil configSource"));
         }
         // Upstream lets a node set its pod CIDRs. We do not, because all other nodes route these ranges to it.
         let ranges = |node: &Object| (node.text("/spec/podCIDR").to_owned(), node.items("/spec/podCIDRs").to_vec());
         // A status update ignores the spec in its body.
         if self.attributes.subresource.is_empty() && ranges(object) != ranges(old) {
-            return self.refuse(format!("node {node:?} is not allowed to set or modify podCIDRs"));
+            return self.forbid(format!("node {node:?} is not allowed to set or modify podCIDRs"));
         }
         // By deleting an owner, a node could have its Node garbage collected and register again without taints.
         if is_create && !object.items("/metadata/ownerReferences").is_empty() {
-            return self.refuse(format!("node {node:?} is not allowed to set ownerReferences"));
+            return self.forbid(format!("node {node:?} is not allowed to set ownerReferences"));
         }
         if !is_create {
-            for (place, what) in [("/spec/taints", "taints"), ("/metadata/ownerReferences", "ownerReferences")] {
-                if object.items(place) != old.items(place) {
-                    return self.refuse(format!("node {node:?} is not allowed to modify {what}"));
+            for (pointer, what) in [("/spec/taints", "taints"), ("/metadata/ownerReferences", "ownerReferences")] {
+                if object.items(pointer) != old.items(pointer) {
+                    return self.forbid(format!("node {node:?} is not allowed to modify {what}"));
                 }
             }
         }
@@ -225,14 +227,14 @@ impl Request<'_> {
         let labels = object.map("/metadata/labels").unwrap_or(&empty);
         let old_labels = old.map("/metadata/labels").unwrap_or(&empty);
         let changed = labels.keys().chain(old_labels.keys()).filter(|key| labels.get(*key) != old_labels.get(*key));
-        let forbidden: BTreeSet<&str> = changed.map(String::as_str).filter(|key| !is_own_label(key)).collect();
+        let forbidden: BTreeSet<&str> = changed.map(String::as_str).filter(|key| !is_kubelet_label(key)).collect();
         if forbidden.is_empty() {
             return Ok(());
         }
         let forbidden = forbidden.into_iter().collect::<Vec<&str>>().join(", ");
         match is_create {
-            true => self.refuse(format!("node {node:?} is not allowed to set the following labels: {forbidden}")),
-            false => self.refuse(format!("is not allowed to modify labels: {forbidden}")),
+            true => self.forbid(format!("node {node:?} is not allowed to set the following labels: {forbidden}")),
+            false => self.forbid(format!("is not allowed to modify labels: {forbidden}")),
         }
     }
 
@@ -242,28 +244,28 @@ impl Request<'_> {
         let spec = &self.attributes.object["spec"];
         let bound = &spec["boundObjectRef"];
         if bound["apiVersion"] != "v1" || bound["kind"] != "Pod" || bound.text("/name").is_empty() {
-            return self.refuse("node requested token not bound to a pod");
+            return self.forbid("node requested token not bound to a pod");
         }
         let uid = bound.text("/uid");
         if uid.is_empty() {
-            return self.refuse("node requested token with a pod binding without a uid");
+            return self.forbid("node requested token with a pod binding without a uid");
         }
         let pod = self.existing_pod(bound.text("/name")).await?;
         if pod.uid() != uid {
-            return self.refuse(format!(
+            return self.forbid(format!(
                 "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have \
                  been deleted and then recreated"
             ));
         }
         if pod.text("/spec/nodeName") != self.node {
-            return self.refuse("node requested token bound to a pod scheduled on a different node");
+            return self.forbid("node requested token bound to a pod scheduled on a different node");
         }
         let audience = match spec.items("/audiences") {
             [] => "",
             [audience] => audience.as_str().unwrap_or(""),
-            _ => return self.refuse("node may only request 0 or 1 audiences"),
+            _ => return self.forbid("node may only request 0 or 1 audiences"),
         };
-        if self.names_audience(&pod, audience).await? {
+        if self.references_audience(&pod, audience).await? {
             return Ok(());
         }
         let action = Action {
@@ -277,14 +279,14 @@ impl Request<'_> {
         if self.authorizer.authorize(&self.attributes.user, &action).await.allowed {
             return Ok(());
         }
-        self.refuse(format!(
+        self.forbid(format!(
             "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",
             self.attributes.user.name
         ))
     }
 
     /// Whether a volume of the pod, or its CSI driver, requests tokens for this audience.
-    async fn names_audience(&self, pod: &Object, audience: &str) -> Result<bool, Status> {
+    async fn references_audience(&self, pod: &Object, audience: &str) -> Result<bool, Status> {
         let view = &self.cluster.view;
         for volume in pod.items("/spec/volumes") {
             let mut tokens = volume.items("/projected/sources").iter().filter_map(|it| it.get("serviceAccountToken"));
@@ -322,16 +324,16 @@ impl Request<'_> {
         if slice.text("/spec/nodeName") == self.node {
             return Ok(());
         }
-        self.refuse(format!("can only {verb} ResourceSlice with the same NodeName as the requesting node"))
+        self.forbid(format!("can only {verb} ResourceSlice with the same NodeName as the requesting node"))
     }
 
     async fn pod_certificate(&self) -> Result<(), Status> {
         let (spec, namespace) = (&self.attributes.object["spec"], &self.attributes.namespace);
         if !self.attributes.is_create() || !self.attributes.subresource.is_empty() {
-            return self.refuse(format!("unexpected operation {}", self.attributes.operation.as_str()));
+            return self.forbid(format!("unexpected operation {}", self.attributes.operation.as_str()));
         }
         if spec.text("/nodeName") != self.node {
-            return self.refuse(format!(
+            return self.forbid(format!(
                 "PodCertificateRequest.Spec.NodeName={:?}, which is not the requesting node {:?}",
                 spec.text("/nodeName"),
                 self.node
@@ -340,17 +342,17 @@ impl Request<'_> {
         let pod = self.existing_pod(spec.text("/podName")).await?;
         let name = format!("{namespace}/{}", pod.name());
         if pod.text("/spec/nodeName") != self.node {
-            return self.refuse(format!(
+            return self.forbid(format!(
                 "pod {name:?} is not running on node {:?} named in the PodCertificateRequest",
                 self.node
             ));
         }
-        if pod.annotation(MIRROR).is_some() {
-            return self.refuse(format!("pod {name:?} is a mirror pod"));
+        if pod.annotation(MIRROR_ANNOTATION).is_some() {
+            return self.forbid(format!("pod {name:?} is a mirror pod"));
         }
         let account = pod.text("/spec/serviceAccountName");
         if spec.text("/serviceAccountName") != account {
-            return self.refuse(format!(
+            return self.forbid(format!(
                 "PodCertificateRequest for pod {name:?} contains serviceAccountName ({:?}) that differs from running pod \
                  ({account:?})",
                 spec.text("/serviceAccountName")
@@ -362,7 +364,7 @@ impl Request<'_> {
             [("/nodeUID", "node", &node), ("/podUID", "pod", &pod), ("/serviceAccountUID", "service account", &account)]
         {
             if spec.text(field) != object.uid() {
-                return self.refuse(format!(
+                return self.forbid(format!(
                     "PodCertificateRequest for pod {name:?} names {what} UID {:?}, which differs from the running {what} \
                      ({:?})",
                     spec.text(field),
@@ -381,14 +383,14 @@ impl Request<'_> {
             return Ok(());
         }
         match subject(spec.text("/request")) {
-            Err(error) => self.refuse(format!("unable to parse csr: {error}")),
+            Err(error) => self.forbid(format!("unable to parse csr: {error}")),
             Ok(subject) if subject.common_name.strip_prefix("system:node:") == Some(self.node) => Ok(()),
-            Ok(_) => self.refuse(format!("can only create a node CSR with CN=system:node:{}", self.node)),
+            Ok(_) => self.forbid(format!("can only create a node CSR with CN=system:node:{}", self.node)),
         }
     }
 }
 
-const OWN_LABELS: [&str; 11] = [
+const KUBELET_LABELS: [&str; 11] = [
     "kubernetes.io/hostname",
     "topology.kubernetes.io/zone",
     "topology.kubernetes.io/region",
@@ -403,14 +405,14 @@ const OWN_LABELS: [&str; 11] = [
 ];
 
 /// Whether a kubelet may set this label. Under `kubernetes.io` and `k8s.io`, only kubelet labels are allowed.
-fn is_own_label(key: &str) -> bool {
+fn is_kubelet_label(key: &str) -> bool {
     let domain = key.split_once('/').map_or("", |(domain, _)| domain);
     let is_in = |parent: &str| domain.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
     if is_in("node-restriction.kubernetes.io") {
         return false;
     }
     let is_system = is_in("kubernetes.io") || is_in("k8s.io");
-    !is_system || OWN_LABELS.contains(&key) || is_in("kubelet.kubernetes.io") || is_in("node.kubernetes.io")
+    !is_system || KUBELET_LABELS.contains(&key) || is_in("kubelet.kubernetes.io") || is_in("node.kubernetes.io")
 }
 
 /// The first API resource that the pod references, if any.

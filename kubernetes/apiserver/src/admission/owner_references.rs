@@ -7,13 +7,13 @@ use serde_json::Value;
 use super::{Attributes, cluster::Cluster};
 use crate::{Authorizer, Status, authorization::Action};
 
-const OWNERS: &str = "/metadata/ownerReferences";
+const OWNER_REFERENCES: &str = "/metadata/ownerReferences";
 
 pub async fn validate(authorizer: &Authorizer, cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
     let is_written = attributes.is_create() || attributes.is_update();
     let is_pod_status =
         attributes.group.is_empty() && attributes.resource == "pods" && attributes.subresource == "status";
-    let (owners, old) = (attributes.object.items(OWNERS), attributes.old().items(OWNERS));
+    let (owners, old) = (attributes.object.items(OWNER_REFERENCES), attributes.old().items(OWNER_REFERENCES));
     if !is_written || is_pod_status || owners == old {
         return Ok(());
     }

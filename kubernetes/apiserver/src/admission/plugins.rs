@@ -88,7 +88,7 @@ const ALL: [(Plugin, &str, bool); 38] = [
 ];
 
 /// Plugins that do nothing in upstream's default configuration either. Their names are accepted and ignored.
-const IDLE: [&str; 3] = ["JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
+const IGNORED: [&str; 3] = ["JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"];
 
 /// A set of plugins, one bit each.
 #[derive(Debug, Clone, Copy)]
@@ -98,20 +98,20 @@ impl Plugins {
     /// The default plugins, with the given ones enabled or disabled by name.
     pub fn new(wanted: &[(String, bool)]) -> Result<Self, String> {
         let mut plugins = Self(0);
-        ALL.iter().filter(|(_, _, is_on)| *is_on).for_each(|(plugin, ..)| plugins.set(*plugin, true));
-        for (name, is_on) in wanted {
+        ALL.iter().filter(|(_, _, is_enabled)| *is_enabled).for_each(|(plugin, ..)| plugins.set(*plugin, true));
+        for (name, is_enabled) in wanted {
             match ALL.iter().find(|(_, known, _)| known == name) {
-                Some((plugin, ..)) => plugins.set(*plugin, *is_on),
-                None if IDLE.contains(&name.as_str()) || !is_on => {}
+                Some((plugin, ..)) => plugins.set(*plugin, *is_enabled),
+                None if IGNORED.contains(&name.as_str()) || !is_enabled => {}
                 None => return Err(format!("admission plugin {name:?} is unknown")),
             }
         }
         Ok(plugins)
     }
 
-    pub fn set(&mut self, plugin: Plugin, is_on: bool) {
+    pub fn set(&mut self, plugin: Plugin, is_enabled: bool) {
         let bit = 1 << plugin as u32;
-        if is_on { self.0 |= bit } else { self.0 &= !bit }
+        if is_enabled { self.0 |= bit } else { self.0 &= !bit }
     }
 
     pub fn has(self, plugin: Plugin) -> bool {
@@ -124,11 +124,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plugins_are_turned_on_and_off_by_name() {
+    fn plugins_are_enabled_and_disabled_by_name() {
         for (at, (plugin, ..)) in ALL.iter().enumerate() {
             assert_eq!(*plugin as usize, at, "the table has the order of the type");
         }
-        let set = |name: &str, is_on: bool| Plugins::new(&[(name.to_owned(), is_on)]);
+        let set = |name: &str, is_enabled: bool| Plugins::new(&[(name.to_owned(), is_enabled)]);
         assert!(set("AlwaysPullImages", true).unwrap().has(P::AlwaysPullImages));
         assert!(!set("PodSecurity", false).unwrap().has(P::PodSecurity));
         assert!(set("PodSecurity", false).unwrap().has(P::LimitRanger));

@@ -33,22 +33,22 @@ struct Charge {
     /// The object's usage before an update.
     old: Option<Usage>,
     /// A status update reports what has already happened, so it is charged even if it exceeds the quota.
-    is_fact: bool,
+    is_status_update: bool,
     dry_run: bool,
 }
 
 #[derive(Debug, Clone)]
-enum Refusal {
+enum Rejection {
     Forbidden(String),
     Failed(Status),
 }
 
-type Answer = Result<(), Refusal>;
+type ChargeResult = Result<(), Rejection>;
 
 /// The pending requests of one namespace.
 #[derive(Default)]
 struct Queue {
-    waiting: Mutex<Vec<(Charge, oneshot::Sender<Answer>)>>,
+    waiting: Mutex<Vec<(Charge, oneshot::Sender<ChargeResult>)>>,
     /// The quotas last written, until the informer cache catches up. The holder of this lock charges for all requests.
     written: tokio::sync::Mutex<HashMap<String, Arc<Object>>>,
 }
@@ -82,7 +82,7 @@ fn charge(attributes: &Attributes) -> Option<Charge> {
     is_charged.then(|| Charge {
         new: kind.usage(object, now),
         old: (is_update && !old.is_null()).then(|| kind.usage(old, now)),
-        is_fact: attributes.subresource == "status",
+        is_status_update: attributes.subresource == "status",
         dry_run: attributes.dry_run,
         kind,
     })
@@ -107,30 +107,30 @@ impl Quotas {
         let Some(charge) = charge(attributes) else { return Ok(()) };
         let queue = self.queues.lock().entry(namespace.clone()).or_default().clone();
         let enqueue = || {
-            let (sender, answer) = oneshot::channel();
+            let (sender, result) = oneshot::channel();
             queue.waiting.lock().push((charge.clone(), sender));
-            answer
+            result
         };
-        let mut answer = enqueue();
+        let mut result = enqueue();
         let mut written = queue.written.lock().await;
-        let answer = loop {
-            match answer.try_recv() {
-                Ok(answer) => break answer,
+        let result = loop {
+            match result.try_recv() {
+                Ok(result) => break result,
                 Err(TryRecvError::Empty) => {}
                 // The request that was charging for this one was cancelled.
-                Err(TryRecvError::Closed) => answer = enqueue(),
+                Err(TryRecvError::Closed) => result = enqueue(),
             }
-            let (charges, senders): (Vec<Charge>, Vec<oneshot::Sender<Answer>>) =
+            let (charges, senders): (Vec<Charge>, Vec<oneshot::Sender<ChargeResult>>) =
                 std::mem::take(&mut *queue.waiting.lock()).into_iter().unzip();
-            let answers = charge_all(cluster, namespace, &mut written, &charges).await;
-            for (sender, answer) in senders.into_iter().zip(answers) {
+            let results = charge_all(cluster, namespace, &mut written, &charges).await;
+            for (sender, result) in senders.into_iter().zip(results) {
                 // The request may have been cancelled: ignore a closed channel.
-                let _ = sender.send(answer);
+                let _ = sender.send(result);
             }
         };
-        answer.map_err(|refusal| match refusal {
-            Refusal::Forbidden(why) => attributes.forbidden(&why),
-            Refusal::Failed(status) => status,
+        result.map_err(|rejection| match rejection {
+            Rejection::Forbidden(why) => attributes.forbidden(&why),
+            Rejection::Failed(status) => status,
         })
     }
 }
@@ -141,8 +141,8 @@ async fn charge_all(
     namespace: &str,
     written: &mut HashMap<String, Arc<Object>>,
     charges: &[Charge],
-) -> Vec<Answer> {
-    let mut answers: Vec<Answer> = vec![Ok(()); charges.len()];
+) -> Vec<ChargeResult> {
+    let mut results: Vec<ChargeResult> = vec![Ok(()); charges.len()];
     let version = |quota: &Object| quota.resource_version().parse::<u64>().unwrap_or(0);
     let mut quotas: Vec<Arc<Object>> = cluster.quotas.list(namespace).await;
     written.retain(|name, newer| {
@@ -155,26 +155,26 @@ async fn charge_all(
             is_newer
         })
     });
-    for turn in 0..=RETRIES {
-        let mut accounts: Vec<Account> = quotas.iter().map(|quota| Account::new(quota)).collect();
-        for (charge, answer) in charges.iter().zip(&mut answers) {
-            if answer.is_ok()
-                && let Err(why) = take(&mut accounts, charge)
+    for attempt in 0..=RETRIES {
+        let mut usages: Vec<QuotaUsage> = quotas.iter().map(|quota| QuotaUsage::new(quota)).collect();
+        for (charge, result) in charges.iter().zip(&mut results) {
+            if result.is_ok()
+                && let Err(why) = apply_charge(&mut usages, charge)
             {
-                *answer = Err(Refusal::Forbidden(why));
+                *result = Err(Rejection::Forbidden(why));
             }
         }
         let mut failed: Vec<(String, Status)> = Vec::new();
-        for account in accounts.iter().filter(|account| account.is_changed) {
-            let name = account.quota.name().to_owned();
-            match cluster.view.update("", "resourcequotas", "status", account.charged()).await {
+        for usage in usages.iter().filter(|usage| usage.is_changed) {
+            let name = usage.quota.name().to_owned();
+            match cluster.view.update("", "resourcequotas", "status", usage.charged()).await {
                 Ok(quota) => drop(written.insert(name, quota)),
                 Err(status) => failed.push((name, status)),
             }
         }
         let Some((_, status)) = failed.first() else { break };
         let mut status = status.clone();
-        if turn < RETRIES && failed.iter().all(|(_, status)| status.is_conflict() || status.is_not_found()) {
+        if attempt < RETRIES && failed.iter().all(|(_, status)| status.is_conflict() || status.is_not_found()) {
             let reads = failed.iter().map(|(name, _)| cluster.get("", "resourcequotas", namespace, name));
             match futures::future::try_join_all(reads).await {
                 Ok(newer) => {
@@ -185,23 +185,23 @@ async fn charge_all(
                 Err(unread) => status = unread,
             }
         }
-        for answer in answers.iter_mut().filter(|answer| answer.is_ok()) {
-            *answer = Err(Refusal::Failed(status.clone()));
+        for result in results.iter_mut().filter(|result| result.is_ok()) {
+            *result = Err(Rejection::Failed(status.clone()));
         }
         break;
     }
-    answers
+    results
 }
 
 /// A quota while it is being charged.
-struct Account<'a> {
+struct QuotaUsage<'a> {
     quota: &'a Object,
     hard: Amounts,
     used: Amounts,
     is_changed: bool,
 }
 
-impl<'a> Account<'a> {
+impl<'a> QuotaUsage<'a> {
     fn new(quota: &'a Object) -> Self {
         let amounts = |field: &str| amounts::parse(quota["status"][field].as_object());
         Self { quota, hard: amounts("hard"), used: amounts("used"), is_changed: false }
@@ -220,7 +220,7 @@ impl<'a> Account<'a> {
     }
 
     /// The usage after the charge. `None` if the quota does not apply, an error if it is exceeded.
-    fn after(&self, charge: &Charge) -> Result<Option<Amounts>, String> {
+    fn used_after(&self, charge: &Charge) -> Result<Option<Amounts>, String> {
         let name = self.quota.name();
         let limited: Vec<&String> = self.hard.keys().filter(|name| charge.kind.has(name)).collect();
         if limited.is_empty() || !charge.new.is_of(self.quota) {
@@ -254,7 +254,7 @@ impl<'a> Account<'a> {
         amounts::add(&mut used, &requested);
         let exceeded = |name: &String| requested.contains_key(name) && used.get(name) > self.hard.get(name);
         let exceeded: Vec<&String> = self.hard.keys().filter(|name| exceeded(name)).collect();
-        if exceeded.is_empty() || charge.is_fact {
+        if exceeded.is_empty() || charge.is_status_update {
             return Ok(Some(used));
         }
         let only = |amounts: &Amounts| {
@@ -267,15 +267,15 @@ impl<'a> Account<'a> {
 }
 
 /// Charges either all quotas or none.
-fn take(accounts: &mut [Account<'_>], charge: &Charge) -> Result<(), String> {
-    let after: Vec<Option<Amounts>> = accounts.iter().map(|account| account.after(charge)).collect::<Result<_, _>>()?;
+fn apply_charge(usages: &mut [QuotaUsage<'_>], charge: &Charge) -> Result<(), String> {
+    let after: Vec<Option<Amounts>> = usages.iter().map(|usage| usage.used_after(charge)).collect::<Result<_, _>>()?;
     if charge.dry_run {
         return Ok(());
     }
-    for (account, used) in accounts.iter_mut().zip(after) {
+    for (usage, used) in usages.iter_mut().zip(after) {
         if let Some(used) = used {
-            account.used = used;
-            account.is_changed = true;
+            usage.used = used;
+            usage.is_changed = true;
         }
     }
     Ok(())

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use super::{Attributes, cluster::Cluster, references};
 use crate::Status;
 
-const MIRROR: &str = "kubernetes.io/config.mirror";
-const VOLUME: &str = "kube-api-access-";
-const PLACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
+const TOKEN_MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 async fn account(cluster: &Cluster, attributes: &Attributes, name: &str) -> Result<Arc<Object>, Status> {
     let namespace = &attributes.namespace;
@@ -25,7 +25,7 @@ pub async fn mutate(cluster: &Cluster, attributes: &mut Attributes) -> Result<()
     if !attributes.is_pod() || !attributes.is_create() {
         return Ok(());
     }
-    if attributes.object.annotation(MIRROR).is_some() {
+    if attributes.object.annotation(MIRROR_ANNOTATION).is_some() {
         return validate(cluster, attributes).await;
     }
     let name = match attributes.object.text("/spec/serviceAccountName") {
@@ -48,7 +48,7 @@ pub async fn mutate(cluster: &Cluster, attributes: &mut Attributes) -> Result<()
             attributes.object["spec"]["imagePullSecrets"] = secrets.into();
         }
     }
-    validate_with(&account, attributes)
+    enforce_mountable_secrets(&account, attributes)
 }
 
 pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
@@ -58,7 +58,7 @@ pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), 
         return Ok(());
     }
     let pod = &attributes.object;
-    if is_new && pod.annotation(MIRROR).is_some() {
+    if is_new && pod.annotation(MIRROR_ANNOTATION).is_some() {
         return check_mirror_pod(attributes);
     }
     let name = pod.text("/spec/serviceAccountName");
@@ -66,7 +66,7 @@ pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), 
         let why = format!("no service account specified for pod {}/{}", attributes.namespace, pod.name());
         return Err(attributes.forbidden(&why));
     }
-    validate_with(&*account(cluster, attributes, name).await?, attributes)
+    enforce_mountable_secrets(&*account(cluster, attributes, name).await?, attributes)
 }
 
 /// A mirror pod may not reference ServiceAccounts, their tokens or Secrets.
@@ -86,14 +86,14 @@ fn check_mirror_pod(attributes: &Attributes) -> Result<(), Status> {
 }
 
 /// With `kubernetes.io/enforce-mountable-secrets`, a pod may use only the Secrets that its ServiceAccount lists.
-fn validate_with(account: &Object, attributes: &Attributes) -> Result<(), Status> {
+fn enforce_mountable_secrets(account: &Object, attributes: &Attributes) -> Result<(), Status> {
     let is_strict = account.annotation("kubernetes.io/enforce-mountable-secrets");
     if !is_strict.is_some_and(|value| ["1", "t", "T", "TRUE", "true", "True"].contains(&value)) {
         return Ok(());
     }
     let (pod, owner) = (&attributes.object, account.name());
     let has = |list: &str, name: &str| account.items(list).iter().any(|secret| secret["name"] == name);
-    let refuse = |what: String, object: &str| {
+    let forbid = |what: String, object: &str| {
         Err(attributes.forbidden(&format!(
             "{what} is not allowed because service account {owner} does not reference that {object}"
         )))
@@ -103,7 +103,7 @@ fn validate_with(account: &Object, attributes: &Attributes) -> Result<(), Status
     for volume in volumes {
         let name = volume.text("/secret/secretName");
         if !name.is_empty() && !has("/secrets", name) {
-            return refuse(format!("volume with secret.secretName=\"{name}\""), "secret");
+            return forbid(format!("volume with secret.secretName=\"{name}\""), "secret");
         }
     }
     let lists: &[(&str, &str)] = match is_ephemeral {
@@ -118,13 +118,13 @@ fn validate_with(account: &Object, attributes: &Attributes) -> Result<(), Status
                 if !name.is_empty() && !has("/secrets", name) {
                     let variable = variable.text("/name");
                     let what = format!("{title} with envVar {variable} referencing secret.secretName=\"{name}\"");
-                    return refuse(what, "secret");
+                    return forbid(what, "secret");
                 }
             }
             for source in container.items("/envFrom") {
                 let name = source.text("/secretRef/name");
                 if !name.is_empty() && !has("/secrets", name) {
-                    return refuse(format!("{title} with envFrom referencing secret.secretName=\"{name}\""), "secret");
+                    return forbid(format!("{title} with envFrom referencing secret.secretName=\"{name}\""), "secret");
                 }
             }
         }
@@ -133,7 +133,7 @@ fn validate_with(account: &Object, attributes: &Attributes) -> Result<(), Status
     for (at, secret) in pull_secrets.iter().enumerate() {
         let name = secret.text("/name");
         if !has("/imagePullSecrets", name) {
-            return refuse(format!("imagePullSecrets[{at}].name=\"{name}\""), "imagePullSecret");
+            return forbid(format!("imagePullSecrets[{at}].name=\"{name}\""), "imagePullSecret");
         }
     }
     Ok(())
@@ -149,17 +149,17 @@ fn suffix() -> String {
 /// Mounts a projected volume with the token, the CA bundle and the namespace, unless a container uses that path.
 fn mount_token(pod: &mut Object) {
     let volumes = pod.items("/spec/volumes").iter();
-    let existing = volumes.map(|volume| volume.text("/name")).find(|name| name.starts_with(VOLUME));
+    let existing = volumes.map(|volume| volume.text("/name")).find(|name| name.starts_with(TOKEN_VOLUME_PREFIX));
     let has_volume = existing.is_some();
-    let name = existing.map_or_else(|| format!("{VOLUME}{}", suffix()), str::to_owned);
+    let name = existing.map_or_else(|| format!("{TOKEN_VOLUME_PREFIX}{}", suffix()), str::to_owned);
     let mut is_needed = false;
     for list in ["initContainers", "containers"] {
         for container in pod["spec"].get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
-            if container.items("/volumeMounts").iter().any(|mount| mount["mountPath"] == PLACE) {
+            if container.items("/volumeMounts").iter().any(|mount| mount["mountPath"] == TOKEN_MOUNT_PATH) {
                 continue;
             }
             is_needed = true;
-            let mount = json!({"name": name, "readOnly": true, "mountPath": PLACE});
+            let mount = json!({"name": name, "readOnly": true, "mountPath": TOKEN_MOUNT_PATH});
             match container.get_mut("volumeMounts").and_then(Value::as_array_mut) {
                 Some(mounts) => mounts.push(mount),
                 None => container["volumeMounts"] = json!([mount]),

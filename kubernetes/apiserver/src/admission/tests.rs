@@ -59,7 +59,7 @@ fn pod(spec: Value) -> Object {
 }
 
 #[tokio::test]
-async fn a_pod_gets_what_every_pod_has() {
+async fn a_pod_gets_the_default_token_priority_and_tolerations() {
     let pod = Fixture::new(&[]).create("pods", pod(json!({}))).await.unwrap();
     let spec = &pod["spec"];
     let volume = spec["volumes"][0]["name"].as_str().unwrap();
@@ -75,7 +75,7 @@ async fn a_pod_gets_what_every_pod_has() {
 }
 
 #[tokio::test]
-async fn what_a_pod_names_must_be_there() {
+async fn objects_that_a_pod_references_must_exist() {
     let fixture = Fixture::new(&[(
         "priorityclasses.scheduling.k8s.io",
         json!({"metadata": {"name": "high"}, "value": 1000, "preemptionPolicy": "Never"}),
@@ -98,16 +98,16 @@ async fn what_a_pod_names_must_be_there() {
 }
 
 #[tokio::test]
-async fn nothing_is_created_where_everything_goes() {
+async fn namespace_lifecycle_rejects_creates_and_protects_system_namespaces() {
     let fixture =
         Fixture::new(&[("namespaces", json!({"metadata": {"name": "old"}, "status": {"phase": "Terminating"}}))]);
     let object = |namespace: &str| json!({"metadata": {"namespace": namespace, "name": "x"}});
-    let refused = fixture.admit(&mut create("configmaps", object("old"))).await.unwrap_err();
+    let rejected = fixture.admit(&mut create("configmaps", object("old"))).await.unwrap_err();
     assert_eq!(
-        refused.message,
+        rejected.message,
         r#"configmaps "x" is forbidden: unable to create new content in namespace old because it is being terminated"#
     );
-    assert_eq!(refused.details["causes"][0]["reason"], "NamespaceTerminating");
+    assert_eq!(rejected.details["causes"][0]["reason"], "NamespaceTerminating");
     assert_eq!(fixture.create("configmaps", object("none")).await.unwrap_err(), r#"namespaces "none" not found"#);
     let mut delete = create("namespaces", json!({"metadata": {"name": "default"}}));
     delete.operation = Operation::Delete;
@@ -118,7 +118,7 @@ async fn nothing_is_created_where_everything_goes() {
 }
 
 #[tokio::test]
-async fn limits_fill_in_and_bound() {
+async fn limit_ranger_applies_defaults_and_enforces_bounds() {
     let range = json!({"metadata": {"namespace": "a", "name": "range"}, "spec": {"limits": [{"type": "Container",
         "default": {"cpu": "500m"}, "defaultRequest": {"cpu": "100m"}, "max": {"cpu": "1"}, "min": {"cpu": "50m"}}]}});
     let fixture = Fixture::new(&[("limitranges", range)]);
@@ -145,17 +145,17 @@ fn quota(hard: Value, used: Value) -> Object {
 }
 
 #[tokio::test]
-async fn a_quota_holds_when_many_come_at_once() {
+async fn concurrent_creates_cannot_exceed_a_quota() {
     let fixture = Fixture::new(&[(
         "resourcequotas",
         quota(json!({"pods": "3", "requests.cpu": "1"}), json!({"pods": "0", "requests.cpu": "0"})),
     )]);
     let small = || pod(json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "100m"}}}]}));
     let results = futures::future::join_all((0..8).map(|_| fixture.create("pods", small()))).await;
-    let refused: Vec<&String> = results.iter().filter_map(|result| result.as_ref().err()).collect();
-    assert_eq!(refused.len(), 5);
+    let rejected: Vec<&String> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+    assert_eq!(rejected.len(), 5);
     assert_eq!(
-        refused[0],
+        rejected[0],
         r#"pods "web" is forbidden: exceeded quota: q, requested: pods=1, used: pods=3, limited: pods=3"#
     );
     let quota = fixture.memory.get("", "resourcequotas", "a", "q").await.unwrap();
@@ -167,7 +167,7 @@ async fn a_quota_holds_when_many_come_at_once() {
 }
 
 #[tokio::test]
-async fn quotas_count_objects_and_know_scopes() {
+async fn quotas_count_objects_and_respect_scopes() {
     let mut scoped = quota(json!({"pods": "0"}), json!({"pods": "0"}));
     scoped["spec"] = json!({"scopes": ["NotBestEffort"]});
     let mut counted = quota(json!({"count/configmaps": "1"}), json!({"count/configmaps": "0"}));
@@ -182,7 +182,7 @@ async fn quotas_count_objects_and_know_scopes() {
 }
 
 #[tokio::test]
-async fn pods_must_be_as_careful_as_their_namespace_asks() {
+async fn pod_security_follows_the_namespace_labels() {
     let labels =
         json!({"pod-security.kubernetes.io/enforce": "baseline", "pod-security.kubernetes.io/warn": "restricted"});
     let fixture = Fixture::new(&[("namespaces", json!({"metadata": {"name": "a", "labels": labels}}))]);
@@ -234,7 +234,7 @@ async fn claims_and_ingresses_get_the_default_class() {
 }
 
 #[tokio::test]
-async fn a_node_keeps_to_itself() {
+async fn a_node_may_write_only_its_own_objects() {
     let other = json!({"metadata": {"namespace": "a", "name": "web", "uid": "1"}, "spec": {"nodeName": "n2"}});
     let fixture = Fixture::new(&[("pods", other.clone()), ("nodes", json!({"metadata": {"name": "n1"}}))]);
     let node = Arc::new(User {
@@ -242,25 +242,27 @@ async fn a_node_keeps_to_itself() {
         groups: vec!["system:nodes".to_owned()],
         ..User::default()
     });
-    let refused = async |mut attributes: Attributes| {
+    let rejected = async |mut attributes: Attributes| {
         attributes.user = node.clone();
         fixture.admit(&mut attributes).await.map_or_else(|status| status.message, |()| String::new())
     };
     let mut status = create("pods", other.clone());
     (status.operation, status.subresource) = (Operation::Update, "status".to_owned());
     status.old_object = Some(Arc::new(other));
-    assert!(refused(status).await.contains("can only update pod status for pods with spec.nodeName set to itself"));
-    assert!(refused(create("pods", pod(json!({})))).await.contains("can only create mirror pods"));
-    assert!(refused(create("nodes", json!({"metadata": {"name": "n2"}}))).await.contains("not allowed to modify node"));
+    assert!(rejected(status).await.contains("can only update pod status for pods with spec.nodeName set to itself"));
+    assert!(rejected(create("pods", pod(json!({})))).await.contains("can only create mirror pods"));
+    assert!(
+        rejected(create("nodes", json!({"metadata": {"name": "n2"}}))).await.contains("not allowed to modify node")
+    );
     let labelled = |key: &str| create("nodes", json!({"metadata": {"name": "n1", "labels": {key: "x"}}}));
-    assert_eq!(refused(labelled("topology.kubernetes.io/zone")).await, "");
-    assert!(refused(labelled("node-restriction.kubernetes.io/x")).await.contains("not allowed to set the following"));
+    assert_eq!(rejected(labelled("topology.kubernetes.io/zone")).await, "");
+    assert!(rejected(labelled("node-restriction.kubernetes.io/x")).await.contains("not allowed to set the following"));
     let lease = json!({"metadata": {"namespace": "a", "name": "n1"}});
-    assert!(refused(create("leases.coordination.k8s.io", lease)).await.contains("kube-node-lease"));
+    assert!(rejected(create("leases.coordination.k8s.io", lease)).await.contains("kube-node-lease"));
 }
 
 #[tokio::test]
-async fn nobody_becomes_a_master_by_a_certificate() {
+async fn a_client_csr_for_system_masters_is_rejected() {
     let fixture = Fixture::new(&[]);
     let request = |group: &str| {
         let mut params = rcgen::CertificateParams::default();

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::{Status, admission::Attributes, config::file};
 
-const BUCKETS: usize = 4096;
+const DEFAULT_CACHE_SIZE: usize = 4096;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -53,7 +53,7 @@ impl EventLimits {
         let now = Instant::now();
         let reached = self.limits.iter().filter_map(|limit| {
             let key = limit.key(attributes);
-            (!limit.takes(&key, now)).then(|| format!("limit reached on type {:?} for key {key}", limit.r#type))
+            (!limit.try_acquire(&key, now)).then(|| format!("limit reached on type {:?} for key {key}", limit.r#type))
         });
         let why = match reached.collect::<Vec<String>>().as_slice() {
             [] => return Ok(()),
@@ -79,10 +79,10 @@ impl Limit {
         }
     }
 
-    fn takes(&self, key: &str, now: Instant) -> bool {
+    fn try_acquire(&self, key: &str, now: Instant) -> bool {
         let (mut buckets, burst) = (self.buckets.lock(), f64::from(self.burst));
         let (left, since) = buckets.remove(key).unwrap_or((burst, now));
-        if buckets.len() >= if self.cache_size == 0 { BUCKETS } else { self.cache_size } {
+        if buckets.len() >= if self.cache_size == 0 { DEFAULT_CACHE_SIZE } else { self.cache_size } {
             let oldest = buckets.values().map(|(_, since)| *since).min();
             buckets.retain(|_, (_, since)| Some(*since) != oldest);
         }
@@ -99,11 +99,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_fill_up_again_and_the_oldest_is_forgotten() {
+    fn buckets_refill_and_the_least_recently_used_is_evicted() {
         let limit = Limit { r#type: Scope::User, qps: 10, burst: 2, cache_size: 2, buckets: Mutex::default() };
         let start = Instant::now();
-        let asked = [("a", 0), ("a", 1), ("a", 2), ("a", 110), ("a", 111), ("b", 112), ("c", 113), ("a", 114)];
-        let taken = asked.map(|(key, millis)| limit.takes(key, start + Duration::from_millis(millis)));
+        let requests = [("a", 0), ("a", 1), ("a", 2), ("a", 110), ("a", 111), ("b", 112), ("c", 113), ("a", 114)];
+        let taken = requests.map(|(key, millis)| limit.try_acquire(key, start + Duration::from_millis(millis)));
         assert_eq!(taken, [true, true, false, true, false, true, true, true]);
     }
 }

@@ -23,23 +23,23 @@ struct Settings {
     #[serde(rename = "denyTTL")]
     deny_seconds: i64,
     #[serde(rename = "retryBackoff")]
-    pause_millis: i64,
+    retry_backoff_millis: i64,
     default_allow: bool,
 }
 
 pub struct ImagePolicy {
     /// Sends ImageReviews and caches their status by spec.
     reviewer: Reviewer<String, Value>,
-    allowed_for: Duration,
-    refused_for: Duration,
+    allow_ttl: Duration,
+    deny_ttl: Duration,
     /// Whether pods are admitted when the backend cannot be reached.
-    is_optional: bool,
+    fails_open: bool,
 }
 
-fn time(name: &str, given: i64, usual: u64, allowed: RangeInclusive<i64>) -> Result<u64, String> {
+fn time(name: &str, given: i64, default: u64, allowed: RangeInclusive<i64>) -> Result<u64, String> {
     match given {
         -1 => Ok(0),
-        0 => Ok(usual),
+        0 => Ok(default),
         _ if allowed.contains(&given) => Ok(given.unsigned_abs()),
         _ => Err(format!("{name}: valid value is between {} and {}, got {given}", allowed.start(), allowed.end())),
     }
@@ -50,14 +50,14 @@ impl ImagePolicy {
         let mut read = decode_untyped(text, Encoding::Yaml, Strictness::Ignore).map_err(|error| error.to_string())?;
         let settings = read.object.get_mut("imagePolicy").ok_or("imagePolicy is missing")?.take();
         let settings: Settings = serde_json::from_value(settings).map_err(|error| error.to_string())?;
-        let pause = Duration::from_millis(time("retryBackoff", settings.pause_millis, 500, 1..=300_000)?);
+        let backoff = Duration::from_millis(time("retryBackoff", settings.retry_backoff_millis, 500, 1..=300_000)?);
         let peer = Peer { network: Network::Outside, ..peer(&settings.kube_config_file)? };
-        let remote = Remote::new(&peer, view)?.with_first_pause(pause);
+        let remote = Remote::new(&peer, view)?.with_first_pause(backoff);
         Ok(ImagePolicy {
             reviewer: Reviewer::at(remote, "imagepolicy.k8s.io/v1alpha1".to_owned(), "ImageReview"),
-            allowed_for: Duration::from_secs(time("allowTTL", settings.allow_seconds, 300, 1..=1800)?),
-            refused_for: Duration::from_secs(time("denyTTL", settings.deny_seconds, 30, 1..=1800)?),
-            is_optional: settings.default_allow,
+            allow_ttl: Duration::from_secs(time("allowTTL", settings.allow_seconds, 300, 1..=1800)?),
+            deny_ttl: Duration::from_secs(time("denyTTL", settings.deny_seconds, 30, 1..=1800)?),
+            fails_open: settings.default_allow,
         })
     }
 
@@ -65,8 +65,8 @@ impl ImagePolicy {
         let Some(spec) = spec(attributes) else { return Ok(()) };
         let status = match self.status(spec).await {
             Ok(status) => status,
-            Err(why) if self.is_optional => {
-                tracing::warn!(why, "the images of a pod were not reviewed");
+            Err(why) if self.fails_open => {
+                tracing::warn!(why, "image policy webhook failed; admitting the pod");
                 json!({"allowed": true, "auditAnnotations": {"failed-open": "true"}})
             }
             Err(why) => return Err(attributes.forbidden(&why)),
@@ -82,13 +82,13 @@ impl ImagePolicy {
     }
 
     async fn status(&self, spec: Value) -> Result<Value, String> {
-        let question = spec.to_string();
-        if let Some(status) = self.reviewer.known(&question) {
+        let cache_key = spec.to_string();
+        if let Some(status) = self.reviewer.known(&cache_key) {
             return Ok(status);
         }
         let status = self.reviewer.ask(spec, json!({"allowed": false}), TIMEOUT).await?["status"].clone();
-        let lifetime = if status.flag("/allowed") { self.allowed_for } else { self.refused_for };
-        self.reviewer.remember(question, status.clone(), lifetime);
+        let lifetime = if status.flag("/allowed") { self.allow_ttl } else { self.deny_ttl };
+        self.reviewer.remember(cache_key, status.clone(), lifetime);
         Ok(status)
     }
 }
@@ -106,10 +106,10 @@ fn spec(attributes: &Attributes) -> Option<Value> {
     let images = lists.iter().flat_map(|list| pod.items(list)).map(|container| json!({"image": container["image"]}));
     let mut spec = json!({"containers": images.collect::<Vec<Value>>(), "namespace": attributes.namespace});
     let annotations = pod["metadata"]["annotations"].as_object().into_iter().flatten();
-    let meant = annotations.filter(|(key, _)| key.contains(".image-policy.k8s.io/"));
-    let meant: Map<String, Value> = meant.map(|(key, value)| (key.clone(), value.clone())).collect();
-    if !meant.is_empty() {
-        spec["annotations"] = meant.into();
+    let forwarded = annotations.filter(|(key, _)| key.contains(".image-policy.k8s.io/"));
+    let forwarded: Map<String, Value> = forwarded.map(|(key, value)| (key.clone(), value.clone())).collect();
+    if !forwarded.is_empty() {
+        spec["annotations"] = forwarded.into();
     }
     Some(spec)
 }

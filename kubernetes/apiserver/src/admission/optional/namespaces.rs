@@ -36,7 +36,7 @@ pub async fn namespace(cluster: &Cluster, attributes: &Attributes) -> Result<Arc
     cluster.namespace(name).await?.ok_or_else(|| Status::not_found("", "namespaces", name))
 }
 
-fn listed(namespace: &Object, annotation: &str) -> Result<Vec<Value>, Status> {
+fn annotated_tolerations(namespace: &Object, annotation: &str) -> Result<Vec<Value>, Status> {
     match namespace.annotation(annotation) {
         None | Some("") => Ok(Vec::new()),
         Some(text) => serde_json::from_str(text).map_err(|error| Status::internal(&error.to_string())),
@@ -46,16 +46,16 @@ fn listed(namespace: &Object, annotation: &str) -> Result<Vec<Value>, Status> {
 /// Adds the namespace's default tolerations, and a memory-pressure toleration unless the pod is BestEffort.
 pub async fn tolerate(cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
     let mut more = match attributes.is_create() {
-        true => listed(&*namespace(cluster, attributes).await?, TOLERATIONS)?,
+        true => annotated_tolerations(&*namespace(cluster, attributes).await?, TOLERATIONS)?,
         false => Vec::new(),
     };
     let pod = &attributes.object;
     let mut containers = pod.items("/spec/containers").iter().chain(pod.items("/spec/initContainers"));
-    let asks = |container: &Value| {
+    let has_cpu_or_memory = |container: &Value| {
         let of = |side: &str| container["resources"][side].as_object().into_iter().flatten();
         of("requests").chain(of("limits")).any(|(name, _)| name == "cpu" || name == "memory")
     };
-    if containers.any(asks) {
+    if containers.any(has_cpu_or_memory) {
         let key = "node.kubernetes.io/memory-pressure";
         more.push(json!({"key": key, "operator": "Exists", "effect": "NoSchedule"}));
     }
@@ -67,7 +67,7 @@ pub async fn tolerate(cluster: &Cluster, attributes: &mut Attributes) -> Result<
 }
 
 pub async fn check_tolerations(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
-    let allowed = listed(&*namespace(cluster, attributes).await?, ALLOWED)?;
+    let allowed = annotated_tolerations(&*namespace(cluster, attributes).await?, ALLOWED)?;
     let allowed: Vec<Toleration> = allowed.iter().map(Toleration::from_object).collect();
     let is_allowed = |one: &Toleration| allowed.iter().any(|wide| covers(wide, one));
     if allowed.is_empty() || Toleration::of_pod(&attributes.object).iter().all(is_allowed) {

@@ -11,7 +11,7 @@ use super::{
 };
 
 /// The latest minor version that changed a check.
-const NEWEST: u32 = 35;
+const LATEST_MINOR: u32 = 35;
 
 /// Why a pod is not allowed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,21 +55,21 @@ const RESTRICTED: [(u32, Check); 7] = [
 ];
 
 /// The baseline checks that a restricted check overrides, each with the minor version from which it does.
-const REPLACED: [(u32, Check); 4] =
+const OVERRIDDEN: [(u32, Check); 4] =
     [(22, default_capabilities), (0, host_path_volumes), (35, proc_mount), (19, seccomp)];
 
 /// All violations of the given level and version.
 pub fn violations(mode: Mode, pod: &Pod<'_>) -> Vec<Violation> {
     let version = match mode.version {
-        Version::Minor(minor) => minor.min(NEWEST),
-        Version::Latest => NEWEST,
+        Version::Minor(minor) => minor.min(LATEST_MINOR),
+        Version::Latest => LATEST_MINOR,
     };
     let is_restricted = mode.level == Level::Restricted;
-    let is_replaced = |check: Check| {
+    let is_overridden = |check: Check| {
         is_restricted
-            && REPLACED.iter().any(|(since, replaced)| *since <= version && std::ptr::fn_addr_eq(*replaced, check))
+            && OVERRIDDEN.iter().any(|(since, replaced)| *since <= version && std::ptr::fn_addr_eq(*replaced, check))
     };
-    let baseline = BASELINE.iter().filter(|(_, check)| mode.level != Level::Privileged && !is_replaced(*check));
+    let baseline = BASELINE.iter().filter(|(_, check)| mode.level != Level::Privileged && !is_overridden(*check));
     let restricted = RESTRICTED.iter().filter(|_| is_restricted);
     let checks = baseline.chain(restricted).filter(|(since, _)| *since <= version);
     checks.filter_map(|(_, check)| check(pod, version)).collect()
@@ -85,7 +85,7 @@ impl Pod<'_> {
     }
 
     /// Whether the pod runs in a user namespace, where its root is unprivileged on the node.
-    fn has_own_users(&self) -> bool {
+    fn uses_user_namespace(&self) -> bool {
         self.spec()["hostUsers"] == false
     }
 
@@ -189,8 +189,8 @@ fn added_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Option<String> {
         added.extend(bad);
         is_bad
     });
-    let who = (!containers.is_empty()).then(|| named("container", &containers))?;
-    Some(format!("{who} must not include {} in securityContext.capabilities.add", quote(&added)))
+    let subjects = (!containers.is_empty()).then(|| named("container", &containers))?;
+    Some(format!("{subjects} must not include {} in securityContext.capabilities.add", quote(&added)))
 }
 
 fn default_capabilities(pod: &Pod<'_>, _: u32) -> Option<Violation> {
@@ -235,9 +235,9 @@ fn host_ports(pod: &Pod<'_>, _: u32) -> Option<Violation> {
     if containers.is_empty() {
         return None;
     }
-    let (who, what) = (named("container", &containers), plural("hostPort", ports.len()));
+    let (subjects, what) = (named("container", &containers), plural("hostPort", ports.len()));
     let ports: Vec<String> = ports.into_iter().collect();
-    violation("hostPort", format!("{who} {} {what} {}", uses(containers.len()), ports.join(", ")))
+    violation("hostPort", format!("{subjects} {} {what} {}", uses(containers.len()), ports.join(", ")))
 }
 
 fn probe_hosts(pod: &Pod<'_>, _: u32) -> Option<Violation> {
@@ -256,8 +256,8 @@ fn probe_hosts(pod: &Pod<'_>, _: u32) -> Option<Violation> {
         return None;
     }
     let what = plural("probe or lifecycle host", hosts.len());
-    let who = named("container", &names);
-    violation("probe or lifecycle host", format!("{who} {} {what} {}", uses(names.len()), quote(&hosts)))
+    let subjects = named("container", &names);
+    violation("probe or lifecycle host", format!("{subjects} {} {what} {}", uses(names.len()), quote(&hosts)))
 }
 
 fn privileged(pod: &Pod<'_>, _: u32) -> Option<Violation> {
@@ -279,7 +279,7 @@ fn default_proc_mount(pod: &Pod<'_>, _: u32) -> Option<Violation> {
 }
 
 fn proc_mount(pod: &Pod<'_>, version: u32) -> Option<Violation> {
-    if version >= 35 && pod.has_own_users() { None } else { default_proc_mount(pod, version) }
+    if version >= 35 && pod.uses_user_namespace() { None } else { default_proc_mount(pod, version) }
 }
 
 fn selinux(pod: &Pod<'_>, version: u32) -> Option<Violation> {
@@ -369,7 +369,7 @@ fn required_seccomp(pod: &Pod<'_>, version: u32) -> Option<Violation> {
 }
 
 /// The safe sysctls, each with the minor version from which it is allowed.
-const SYSCTLS: [(u32, &str); 12] = [
+const SAFE_SYSCTLS: [(u32, &str); 12] = [
     (0, "kernel.shm_rmid_forced"),
     (0, "net.ipv4.ip_local_port_range"),
     (0, "net.ipv4.tcp_syncookies"),
@@ -386,7 +386,7 @@ const SYSCTLS: [(u32, &str); 12] = [
 
 fn sysctls(pod: &Pod<'_>, version: u32) -> Option<Violation> {
     let names = pod.object.items("/spec/securityContext/sysctls").iter().map(|sysctl| sysctl.text("/name"));
-    let is_safe = |name: &&str| SYSCTLS.iter().any(|(since, safe)| since <= &version && safe == name);
+    let is_safe = |name: &&str| SAFE_SYSCTLS.iter().any(|(since, safe)| since <= &version && safe == name);
     let forbidden: Vec<&str> = names.filter(|name| !is_safe(name)).collect();
     (!forbidden.is_empty()).then(|| violation("forbidden sysctls", forbidden.join(", ")))?
 }
@@ -401,8 +401,8 @@ fn privilege_escalation(pod: &Pod<'_>, version: u32) -> Option<Violation> {
         return None;
     }
     let containers = pod.containers(|container| container["securityContext"]["allowPrivilegeEscalation"] != false);
-    let who = named("container", &containers);
-    let detail = format!("{who} must set securityContext.allowPrivilegeEscalation=false");
+    let subjects = named("container", &containers);
+    let detail = format!("{subjects} must set securityContext.allowPrivilegeEscalation=false");
     (!containers.is_empty()).then(|| violation("allowPrivilegeEscalation != false", detail))?
 }
 
@@ -430,13 +430,13 @@ fn volume_types(pod: &Pod<'_>, _: u32) -> Option<Violation> {
     if names.is_empty() {
         return None;
     }
-    let (who, what) = (named("volume", &names), plural("restricted volume type", kinds.len()));
-    violation("restricted volume types", format!("{who} {} {what} {}", uses(names.len()), quote(&kinds)))
+    let (subjects, what) = (named("volume", &names), plural("restricted volume type", kinds.len()));
+    violation("restricted volume types", format!("{subjects} {} {what} {}", uses(names.len()), quote(&kinds)))
 }
 
 fn run_as_non_root(pod: &Pod<'_>, version: u32) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
-    if version >= 35 && pod.has_own_users() {
+    if version >= 35 && pod.uses_user_namespace() {
         return None;
     }
     if let Some(setters) = pod.setters(|context| context["runAsNonRoot"] == false) {
@@ -446,13 +446,13 @@ fn run_as_non_root(pod: &Pod<'_>, version: u32) -> Option<Violation> {
         return None;
     }
     let containers = pod.containers(|container| !container["securityContext"]["runAsNonRoot"].is_boolean());
-    let who = named("container", &containers);
-    let detail = format!("pod or {who} must set securityContext.runAsNonRoot=true");
+    let subjects = named("container", &containers);
+    let detail = format!("pod or {subjects} must set securityContext.runAsNonRoot=true");
     (!containers.is_empty()).then(|| violation(REASON, detail))?
 }
 
 fn run_as_user(pod: &Pod<'_>, version: u32) -> Option<Violation> {
-    if version >= 35 && pod.has_own_users() {
+    if version >= 35 && pod.uses_user_namespace() {
         return None;
     }
     let setters = pod.setters(|context| context["runAsUser"] == 0)?;

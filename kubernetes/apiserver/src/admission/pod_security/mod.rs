@@ -50,17 +50,17 @@ pub async fn validate(settings: &Settings, cluster: &Cluster, attributes: &mut A
     if attributes.is("", "namespaces") {
         return check_namespace(settings, cluster, attributes).await;
     }
-    let place = template(&attributes.group, &attributes.resource);
+    let template_path = template(&attributes.group, &attributes.resource);
     let is_pod = attributes.group.is_empty()
         && attributes.resource == "pods"
         && ["", "ephemeralcontainers", "resize"].contains(&attributes.subresource.as_str());
-    if !is_pod && (place.is_none() || !attributes.subresource.is_empty()) {
+    if !is_pod && (template_path.is_none() || !attributes.subresource.is_empty()) {
         return Ok(());
     }
-    let pod = attributes.object.pointer(place.unwrap_or("")).unwrap_or(&Value::Null);
+    let pod = attributes.object.pointer(template_path.unwrap_or("")).unwrap_or(&Value::Null);
     let runtime_class = pod.text("/spec/runtimeClassName");
     if let Some(reason) = settings.exemptions.reason(&attributes.namespace, &attributes.user.name, runtime_class) {
-        note(attributes, "exempt", reason);
+        annotate(attributes, "exempt", reason);
         return Ok(());
     }
     let Some(namespace) = cluster.namespace(&attributes.namespace).await? else {
@@ -68,8 +68,8 @@ pub async fn validate(settings: &Settings, cluster: &Cluster, attributes: &mut A
     };
     let (policy, causes) = Policy::of(&namespace, settings.defaults);
     if is_pod {
-        if causes.is_empty() && policy.is_free() {
-            note(attributes, "enforce-policy", "privileged:latest");
+        if causes.is_empty() && policy.is_fully_privileged() {
+            annotate(attributes, "enforce-policy", "privileged:latest");
             return Ok(());
         }
         if attributes.is_update() && !is_significant(&attributes.object, attributes.old()) {
@@ -79,22 +79,22 @@ pub async fn validate(settings: &Settings, cluster: &Cluster, attributes: &mut A
         return Ok(());
     }
     let object = std::mem::take(&mut attributes.object);
-    let judged = place.map_or(Some(&object), |place| object.pointer(place));
-    let result = judged.map_or(Ok(()), |pod| judge(attributes, &policy, &Pod { object: pod }, is_pod, &object));
+    let evaluated = template_path.map_or(Some(&object), |template_path| object.pointer(template_path));
+    let result = evaluated.map_or(Ok(()), |pod| evaluate(attributes, &policy, &Pod { object: pod }, is_pod, &object));
     attributes.object = object;
     if !causes.is_empty() {
         let causes: Vec<String> = causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
-        note(attributes, "error", &format!("Failed to parse policy: {}", aggregate(&causes)));
+        annotate(attributes, "error", &format!("Failed to parse policy: {}", aggregate(&causes)));
     }
     result
 }
 
-fn note(attributes: &mut Attributes, key: &str, value: &str) {
+fn annotate(attributes: &mut Attributes, key: &str, value: &str) {
     attributes.annotations.insert(format!("{PREFIX}{key}"), value.to_owned());
 }
 
 /// Evaluates the policy. Only pods are rejected; pod templates get warnings and audit annotations.
-fn judge(
+fn evaluate(
     attributes: &mut Attributes,
     policy: &Policy,
     pod: &Pod<'_>,
@@ -111,17 +111,17 @@ fn judge(
             found
         }
     };
-    let refused = if is_pod { find(enforce) } else { Vec::new() };
+    let enforced = if is_pod { find(enforce) } else { Vec::new() };
     let (audited, warned) = (find(audit), find(warn));
     if is_pod {
-        note(attributes, "enforce-policy", &enforce.to_string());
+        annotate(attributes, "enforce-policy", &enforce.to_string());
     }
     if !audited.is_empty() {
         let text = format!("would violate PodSecurity \"{audit}\": {}", detail(&audited));
-        note(attributes, "audit-violations", &text);
+        annotate(attributes, "audit-violations", &text);
     }
-    if !refused.is_empty() {
-        let why = format!("violates PodSecurity \"{enforce}\": {}", detail(&refused));
+    if !enforced.is_empty() {
+        let why = format!("violates PodSecurity \"{enforce}\": {}", detail(&enforced));
         // A generated name is not known yet, so the message then has no name.
         let name = if attributes.name.is_empty() { object.name() } else { &attributes.name };
         return Err(Status::forbidden(&attributes.group, &attributes.resource, name, &why));
@@ -214,18 +214,18 @@ mod tests {
 
     use super::*;
 
-    fn judged(level: &str, pod: &Object) -> Vec<String> {
+    fn violation_messages(level: &str, pod: &Object) -> Vec<String> {
         let namespace = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}});
         let found = violations(Policy::of(&namespace, Policy::default()).0.enforce, &Pod { object: pod });
         found.iter().map(|violation| detail(std::slice::from_ref(violation))).collect()
     }
 
     #[test]
-    fn a_plain_pod_may_run_at_baseline_but_not_at_restricted() {
+    fn a_minimal_pod_passes_baseline_but_not_restricted() {
         let pod = json!({"spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
-        assert_eq!(judged("baseline", &pod), [""; 0]);
+        assert_eq!(violation_messages("baseline", &pod), [""; 0]);
         assert_eq!(
-            judged("restricted", &pod),
+            violation_messages("restricted", &pod),
             [
                 r#"allowPrivilegeEscalation != false (containers "a", "b" must set securityContext.allowPrivilegeEscalation=false)"#,
                 r#"unrestricted capabilities (containers "a", "b" must set securityContext.capabilities.drop=["ALL"])"#,
@@ -238,11 +238,11 @@ mod tests {
             "containers": [{"name": "a", "securityContext":
                 {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}}}],
         }});
-        assert_eq!(judged("restricted", &careful), [""; 0]);
+        assert_eq!(violation_messages("restricted", &careful), [""; 0]);
     }
 
     #[test]
-    fn what_reaches_the_node_is_named() {
+    fn baseline_reports_every_violation() {
         let pod = json!({"spec": {
             "hostNetwork": true, "hostPID": true,
             "securityContext": {"sysctls": [{"name": "kernel.msgmax"}], "seLinuxOptions": {"type": "x", "user": "u"}},
@@ -251,7 +251,7 @@ mod tests {
                 {"privileged": true, "capabilities": {"add": ["SYS_ADMIN"]}, "procMount": "Unmasked"}}],
         }});
         assert_eq!(
-            judged("baseline", &pod),
+            violation_messages("baseline", &pod),
             [
                 r#"non-default capabilities (container "a" must not include "SYS_ADMIN" in securityContext.capabilities.add)"#,
                 "host namespaces (hostNetwork=true, hostPID=true)",
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_say_level_and_version() {
+    fn labels_select_level_and_version() {
         let labels = |labels: Value| Policy::of(&json!({"metadata": {"labels": labels}}), Policy::default());
         let (policy, causes) = labels(json!({"pod-security.kubernetes.io/enforce": "baseline",
             "pod-security.kubernetes.io/enforce-version": "v1.24"}));

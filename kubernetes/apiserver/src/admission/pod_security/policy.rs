@@ -34,7 +34,7 @@ pub struct Policy {
 }
 
 pub const PREFIX: &str = "pod-security.kubernetes.io/";
-const FREE: Mode = Mode { level: Level::Privileged, version: Version::Latest };
+const PRIVILEGED: Mode = Mode { level: Level::Privileged, version: Version::Latest };
 
 impl fmt::Display for Mode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -69,12 +69,12 @@ pub fn version(text: &str) -> Result<Version, &'static str> {
 
 impl Default for Policy {
     fn default() -> Policy {
-        Policy { enforce: FREE, audit: FREE, warn: FREE }
+        Policy { enforce: PRIVILEGED, audit: PRIVILEGED, warn: PRIVILEGED }
     }
 }
 
 impl Policy {
-    pub fn is_free(&self) -> bool {
+    pub fn is_fully_privileged(&self) -> bool {
         [self.enforce, self.audit, self.warn].iter().all(|mode| mode.level == Level::Privileged)
     }
 

@@ -23,7 +23,7 @@ pub struct Exemptions {
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Written {
+struct Configuration {
     defaults: BTreeMap<String, String>,
     exemptions: Exemptions,
 }
@@ -31,7 +31,7 @@ struct Written {
 impl Settings {
     pub fn read(text: &[u8]) -> Result<Settings, String> {
         let versions = ["pod-security.admission.config.k8s.io/v1", "pod-security.admission.config.k8s.io/v1beta1"];
-        let written: Written = file::parse(text, "PodSecurityConfiguration", &versions)?;
+        let written: Configuration = file::parse(text, "PodSecurityConfiguration", &versions)?;
         let mut defaults = Policy::default();
         for (key, value) in written.defaults.iter().filter(|(_, value)| !value.is_empty()) {
             let invalid = |why: &str| format!("defaults.{key}: Invalid value: {value:?}: {why}");

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     super::{Attributes, webhooks::admission_review},
-    asking::{Answers, Asking},
+    cel_authorizer::{AuthorizerValue, DecisionCache},
 };
 
 /// The `request` variable: an AdmissionRequest without its objects. `sent` is the request before version conversion.
@@ -22,15 +22,15 @@ pub fn request(attributes: &Attributes, sent: &Attributes) -> Value {
 }
 
 /// The values of the CEL variables for one request.
-pub struct Seen<'a> {
+pub struct Activation<'a> {
     pub attributes: &'a Attributes,
     pub request: &'a Value,
     pub params: &'a Object,
     pub namespace: &'a Object,
-    pub answers: &'a Answers,
+    pub decisions: &'a DecisionCache,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> Activation<'a> {
     pub fn input(&self) -> Input<'a> {
         Input {
             object: &self.attributes.object,
@@ -38,13 +38,13 @@ impl<'a> Seen<'a> {
             request: self.request,
             params: self.params,
             namespace: self.namespace,
-            authorizer: Some(Rc::new(Asking::new(self.answers, self.attributes))),
+            authorizer: Some(Rc::new(AuthorizerValue::new(self.decisions, self.attributes))),
         }
     }
 }
 
 /// The `namespaceObject` variable: the namespace without `managedFields`, `ownerReferences` and `selfLink`.
-pub fn shown(namespace: &Object) -> Object {
+pub fn namespace_object(namespace: &Object) -> Object {
     let mut namespace = namespace.clone();
     if let Some(metadata) = namespace.get_mut("metadata").and_then(Value::as_object_mut) {
         for field in ["managedFields", "ownerReferences", "selfLink"] {

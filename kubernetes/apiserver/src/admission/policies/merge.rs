@@ -12,11 +12,11 @@ use serde_json::Value;
 /// Returns the mutated and defaulted object. `of` is its schema.
 pub fn changed(object: &Object, mutation: Mutation, of: &TypeRef) -> Result<Object, String> {
     let mut changed = match mutation {
-        Mutation::Apply(wanted) => merge(object, wanted, of).map_err(|why| format!("error applying patch: {why}"))?,
+        Mutation::Apply(applied) => merge(object, applied, of).map_err(|why| format!("error applying patch: {why}"))?,
         Mutation::Patch(patch) => {
             let mut patched = object.clone();
             match apply_json_patch(&mut patched, &patch) {
-                Ok(()) => read(patched, of)?,
+                Ok(()) => decode_patched(patched, of)?,
                 // A failed `test` operation means that the patch is skipped.
                 Err(PatchError::DoesNotApply { why }) if why.starts_with("testing") => return Ok(object.clone()),
                 Err(error) => return Err(format!("JSON Patch: {error}")),
@@ -32,7 +32,7 @@ pub fn changed(object: &Object, mutation: Mutation, of: &TypeRef) -> Result<Obje
 }
 
 /// Decodes the patched object again, because a patch can write arbitrary JSON.
-fn read(object: Object, of: &TypeRef) -> Result<Object, String> {
+fn decode_patched(object: Object, of: &TypeRef) -> Result<Object, String> {
     if of.openapi.is_empty() {
         let mut object = object;
         schema::custom::coerce(&mut object)?;
@@ -43,22 +43,22 @@ fn read(object: Object, of: &TypeRef) -> Result<Object, String> {
 }
 
 /// Merges like server-side apply, but leaves `managedFields` unchanged.
-fn merge(object: &Object, mut wanted: Value, of: &TypeRef) -> Result<Object, String> {
-    let mut whole = Vec::new();
+fn merge(object: &Object, mut applied: Value, of: &TypeRef) -> Result<Object, String> {
+    let mut atomic_paths = Vec::new();
     let shape = Shape::Struct(of.clone());
-    find_whole(String::new(), &shape, of.is_atomic, &wanted, &mut whole);
-    if !whole.is_empty() {
-        let places = whole.join(", ");
+    find_atomic_paths(String::new(), &shape, of.is_atomic, &applied, &mut atomic_paths);
+    if !atomic_paths.is_empty() {
+        let places = atomic_paths.join(", ");
         return Err(format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {places}"));
     }
     let (api_version, kind) = (object.text("/apiVersion"), object.text("/kind"));
     for (field, text) in [("apiVersion", api_version), ("kind", kind)] {
-        wanted[field] = text.into();
+        applied[field] = text.into();
     }
     let mut live = object.clone();
     let metadata = |object: &mut Object| object.get_mut("metadata").and_then(Value::as_object_mut).map(std::mem::take);
     let mut kept = metadata(&mut live).unwrap_or_default();
-    let owners = kept.remove("managedFields");
+    let managed_fields = kept.remove("managedFields");
     live["metadata"] = kept.into();
     let write = Write {
         schema: of,
@@ -70,22 +70,22 @@ fn merge(object: &Object, mut wanted: Value, of: &TypeRef) -> Result<Object, Str
         now: "",
         convert: &|_, _| None,
     };
-    let mut merged = apply(&write, Some(&live), &wanted, true).map_err(|error| error.to_string())?;
+    let mut merged = apply(&write, Some(&live), &applied, true).map_err(|error| error.to_string())?;
     if let Some(metadata) = merged.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
-        metadata.extend(owners.map(|owners| ("managedFields".to_owned(), owners)));
+        metadata.extend(managed_fields.map(|managed_fields| ("managedFields".to_owned(), managed_fields)));
     }
     Ok(merged)
 }
 
 /// Collects the paths of atomic lists, maps and structs. Applying one would drop the entries that it omits.
-fn find_whole(path: String, shape: &Shape, is_atomic: bool, wanted: &Value, found: &mut Vec<String>) {
-    match (shape, wanted) {
+fn find_atomic_paths(path: String, shape: &Shape, is_atomic: bool, applied: &Value, found: &mut Vec<String>) {
+    match (shape, applied) {
         (Shape::Struct(of), Value::Object(fields)) => {
             found.extend(is_atomic.then(|| path.clone()));
             for (name, value) in fields {
                 if let Some(field) = of.field(name) {
-                    find_whole(format!("{path}.{name}"), &field.shape, field.is_atomic(), value, found);
+                    find_atomic_paths(format!("{path}.{name}"), &field.shape, field.is_atomic(), value, found);
                 }
             }
         }
@@ -93,7 +93,7 @@ fn find_whole(path: String, shape: &Shape, is_atomic: bool, wanted: &Value, foun
         (Shape::List(list), Value::Array(items)) => {
             found.extend(is_atomic.then(|| path.clone()));
             for (at, item) in items.iter().enumerate() {
-                find_whole(format!("{path}[{at}]"), &list.items, list.items.is_atomic(), item, found);
+                find_atomic_paths(format!("{path}[{at}]"), &list.items, list.items.is_atomic(), item, found);
             }
         }
         _ => {}
@@ -107,13 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_policy_gives_is_merged_by_keys() {
+    fn an_apply_configuration_merges_lists_by_key() {
         let of = schema::builtin("core/v1.Pod").unwrap();
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web", "managedFields": [{"manager": "a"}]},
             "spec": {"containers": [{"name": "a", "image": "x"}]}});
-        let apply = |wanted: Value| changed(&pod, Mutation::Apply(wanted), &of);
-        let wanted = json!({"metadata": {"labels": {"k": "v"}}, "spec": {"containers": [{"name": "b", "image": "y"}]}});
-        let merged = apply(wanted).unwrap();
+        let apply = |applied: Value| changed(&pod, Mutation::Apply(applied), &of);
+        let applied =
+            json!({"metadata": {"labels": {"k": "v"}}, "spec": {"containers": [{"name": "b", "image": "y"}]}});
+        let merged = apply(applied).unwrap();
         let names: Vec<&str> =
             merged.items("/spec/containers").iter().map(|container| container.text("/name")).collect();
         assert_eq!((names, merged.label("k")), (vec!["a", "b"], Some("v")));

@@ -1,6 +1,6 @@
 //! ValidatingAdmissionPolicy and MutatingAdmissionPolicy: CEL policies and the bindings that put them into effect.
 
-mod asking;
+mod cel_authorizer;
 pub mod input;
 mod merge;
 mod mutating;
@@ -10,11 +10,11 @@ mod validating;
 
 use std::{collections::HashSet, sync::Arc};
 
-pub use asking::Answers;
+pub use cel_authorizer::DecisionCache;
 use schema::Object;
 
 use self::policy::{Binding, Policy};
-use super::{Attributes, cluster::Cluster, matching::Form};
+use super::{Attributes, cluster::Cluster, matching::MatchedVersion};
 use crate::{
     Status, View,
     mirror::{Mirror, Objects},
@@ -43,26 +43,26 @@ pub struct Engine {
 
 /// The reinvocation state of mutating policies for one request. It works like that of webhooks.
 #[derive(Default)]
-pub struct Turns {
+pub struct PolicyReinvocation {
     /// Whether this is the second and last pass.
-    pub is_second: bool,
+    pub is_reinvocation: bool,
     /// Whether a policy changed the object, so that the chain must run again.
     pub is_changed: bool,
-    asked: HashSet<String>,
-    again: HashSet<String>,
+    invoked: HashSet<String>,
+    to_reinvoke: HashSet<String>,
     last: Object,
 }
 
 /// A matching policy and binding, with one parameter object.
-struct Turn {
+struct Invocation {
     policy: Arc<Policy>,
     binding: Arc<Binding>,
     params: Arc<Object>,
-    form: Form,
+    matched: MatchedVersion,
 }
 
 /// A misconfigured binding.
-struct Fault {
+struct BindingError {
     policy: Arc<Policy>,
     binding: Arc<Binding>,
     error: String,
@@ -80,11 +80,15 @@ impl Engine {
 
 impl Policies {
     /// The invocations for a request, and the matching bindings that are misconfigured.
-    async fn turns(&self, cluster: &Cluster, attributes: &Attributes) -> Result<(Vec<Turn>, Vec<Fault>), Status> {
-        let (mut turns, mut faults) = (Vec::new(), Vec::new());
+    async fn invocations(
+        &self,
+        cluster: &Cluster,
+        attributes: &Attributes,
+    ) -> Result<(Vec<Invocation>, Vec<BindingError>), Status> {
+        let (mut invocations, mut binding_errors) = (Vec::new(), Vec::new());
         self.policies.synced().await;
         if is_exempt(attributes) || self.policies.read().list("").next().is_none() {
-            return Ok((turns, faults));
+            return Ok((invocations, binding_errors));
         }
         let bindings = self.bindings.list("").await;
         for policy in self.policies.list("").await {
@@ -93,27 +97,27 @@ impl Policies {
             if own.is_empty() {
                 continue;
             }
-            let Some(form) = policy.matching.form(cluster, attributes).await? else { continue };
+            let Some(matched) = policy.matching.matched_version(cluster, attributes).await? else { continue };
             for binding in own {
-                if binding.matching.form(cluster, attributes).await?.is_none() {
+                if binding.matching.matched_version(cluster, attributes).await?.is_none() {
                     continue;
                 }
                 match params::collect(cluster, attributes, &policy, binding).await {
-                    Ok(all) => turns.extend(all.into_iter().map(|params| Turn {
+                    Ok(all) => invocations.extend(all.into_iter().map(|params| Invocation {
                         policy: policy.clone(),
                         binding: binding.clone(),
                         params,
-                        form: form.clone(),
+                        matched: matched.clone(),
                     })),
                     Err(_) if policy.program.ignores_failures => {}
                     Err(error) => {
                         let error = format!("failed to configure binding: {error}");
-                        faults.push(Fault { policy: policy.clone(), binding: binding.clone(), error });
+                        binding_errors.push(BindingError { policy: policy.clone(), binding: binding.clone(), error });
                     }
                 }
             }
         }
-        Ok((turns, faults))
+        Ok((invocations, binding_errors))
     }
 }
 
@@ -124,7 +128,7 @@ async fn namespace(cluster: &Cluster, attributes: &Attributes) -> Result<Object,
     }
     let found = cluster.namespace(&attributes.namespace).await?;
     let found = found.ok_or_else(|| Status::not_found("", "namespaces", &attributes.namespace))?;
-    Ok(input::shown(&found))
+    Ok(input::namespace_object(&found))
 }
 
 #[cfg(test)]

@@ -4,21 +4,21 @@ use schema::{Object, ObjectExt};
 
 use super::{
     super::{Attributes, cluster::Cluster},
-    Answers, Engine, Turn, Turns,
-    input::{self, Seen},
+    DecisionCache, Engine, Invocation, PolicyReinvocation,
+    input::{self, Activation},
     merge, namespace,
 };
 use crate::Status;
 
 /// A rejection's message, and whether an expression caused it.
-struct Refusal {
+struct Rejection {
     message: String,
     is_invalid: bool,
 }
 
-impl Refusal {
-    fn new(policy: &str, binding: &str, error: &str, is_invalid: bool) -> Refusal {
-        Refusal { message: format!("policy '{policy}' with binding '{binding}' denied request: {error}"), is_invalid }
+impl Rejection {
+    fn new(policy: &str, binding: &str, error: &str, is_invalid: bool) -> Rejection {
+        Rejection { message: format!("policy '{policy}' with binding '{binding}' denied request: {error}"), is_invalid }
     }
 }
 
@@ -26,75 +26,82 @@ impl Engine {
     pub async fn mutate(
         &self,
         cluster: &Cluster,
-        turns: &mut Turns,
+        state: &mut PolicyReinvocation,
         attributes: &mut Attributes,
     ) -> Result<(), Status> {
-        let (due, faults) = self.mutating.turns(cluster, attributes).await?;
-        if due.is_empty() && faults.is_empty() {
+        let (invocations, binding_errors) = self.mutating.invocations(cluster, attributes).await?;
+        if invocations.is_empty() && binding_errors.is_empty() {
             return Ok(());
         }
-        if turns.is_second && turns.last != attributes.object {
-            turns.again.extend(turns.asked.drain());
+        if state.is_reinvocation && state.last != attributes.object {
+            state.to_reinvoke.extend(state.invoked.drain());
         }
-        let mut refusals: Vec<Refusal> = faults
+        let mut rejections: Vec<Rejection> = binding_errors
             .iter()
-            .map(|fault| Refusal::new(&fault.policy.name, &fault.binding.name, &fault.error, false))
+            .map(|fault| Rejection::new(&fault.policy.name, &fault.binding.name, &fault.error, false))
             .collect();
-        let (namespace, answers) = (namespace(cluster, attributes).await?, Answers::default());
-        for turn in &due {
-            let Turn { policy, binding, .. } = turn;
-            let key = format!("{}/{}/{}/{}", policy.name, binding.name, turn.params.namespace(), turn.params.name());
-            let is_due = !turns.is_second || turns.again.contains(&key);
-            let (object, errors) = take(turn, cluster, attributes, &namespace, &answers, is_due).await?;
+        let (namespace, decisions) = (namespace(cluster, attributes).await?, DecisionCache::default());
+        for invocation in &invocations {
+            let Invocation { policy, binding, .. } = invocation;
+            let key = format!(
+                "{}/{}/{}/{}",
+                policy.name,
+                binding.name,
+                invocation.params.namespace(),
+                invocation.params.name()
+            );
+            let should_invoke = !state.is_reinvocation || state.to_reinvoke.contains(&key);
+            let (object, errors) =
+                invoke(invocation, cluster, attributes, &namespace, &decisions, should_invoke).await?;
             if !policy.program.ignores_failures {
-                refusals.extend(errors.iter().map(|error| Refusal::new(&policy.name, &binding.name, error, true)));
+                rejections.extend(errors.iter().map(|error| Rejection::new(&policy.name, &binding.name, error, true)));
             }
             let Some(object) = object else { continue };
             if object != attributes.object {
                 attributes.object = object;
-                turns.again.extend(turns.asked.drain());
-                turns.is_changed = true;
+                state.to_reinvoke.extend(state.invoked.drain());
+                state.is_changed = true;
             }
-            if policy.is_repeated {
-                turns.asked.insert(key);
+            if policy.reinvoke_if_needed {
+                state.invoked.insert(key);
             }
         }
-        turns.last = attributes.object.clone();
-        let Some(first) = refusals.first() else { return Ok(()) };
+        state.last = attributes.object.clone();
+        let Some(first) = rejections.first() else { return Ok(()) };
         let mut status = attributes.forbidden("");
         status.message.clone_from(&first.message);
         if first.is_invalid {
             status.reason = "Invalid".to_owned();
         }
-        Err(refusals.iter().fold(status, |status, refusal| status.cause("", "", &refusal.message)))
+        Err(rejections.iter().fold(status, |status, rejection| status.cause("", "", &rejection.message)))
     }
 }
 
 /// Returns the mutated object, or `None` if the policy is skipped, and the errors. A failed mutation is not applied.
-async fn take(
-    turn: &Turn,
+async fn invoke(
+    invocation: &Invocation,
     cluster: &Cluster,
     attributes: &Attributes,
     namespace: &Object,
-    answers: &Answers,
-    is_due: bool,
+    decisions: &DecisionCache,
+    should_invoke: bool,
 ) -> Result<(Option<Object>, Vec<String>), Status> {
-    let program = &turn.policy.program;
-    let mut shown = turn.form.of(cluster, attributes).await?.into_owned();
-    let request = input::request(&shown, attributes);
-    let params = &*turn.params;
-    let first = Seen { attributes: &shown, request: &request, params, namespace, answers };
-    match answers.settle(&cluster.authorizer, || program.wants(&first.input())).await {
-        Ok(true) if is_due => {}
+    let program = &invocation.policy.program;
+    let mut versioned = invocation.matched.of(cluster, attributes).await?.into_owned();
+    let request = input::request(&versioned, attributes);
+    let params = &*invocation.params;
+    let first = Activation { attributes: &versioned, request: &request, params, namespace, decisions };
+    match decisions.resolve(&cluster.authorizer, || program.wants(&first.input())).await {
+        Ok(true) if should_invoke => {}
         Ok(_) => return Ok((None, Vec::new())),
         Err(error) => return Ok((None, vec![error])),
     }
     let mut errors = Vec::new();
-    if shown.object.is_null() {
+    if versioned.object.is_null() {
         return Ok((Some(Object::Null), errors));
     }
-    let Some(of) = cluster.type_of(&shown.object).await? else {
-        let (version, kind) = (shown.object.text("/apiVersion"), shown.object.text("/kind"));
+    let Some(of) = cluster.type_of(&versioned.object).await? else {
+        let (version, kind) = (versioned.object.text("/apiVersion"), versioned.object.text("/kind"));
         return Err(Status::new(
             503,
             "ServiceUnavailable",
@@ -106,14 +113,14 @@ async fn take(
     };
     for number in 0.. {
         let mutation = {
-            let seen = Seen { attributes: &shown, request: &request, params, namespace, answers };
-            answers.settle(&cluster.authorizer, || program.mutation(number, &seen.input())).await
+            let activation = Activation { attributes: &versioned, request: &request, params, namespace, decisions };
+            decisions.resolve(&cluster.authorizer, || program.mutation(number, &activation.input())).await
         };
         let Some(mutation) = mutation else { break };
-        match mutation.and_then(|mutation| merge::changed(&shown.object, mutation, &of)) {
-            Ok(object) => shown.object = object,
+        match mutation.and_then(|mutation| merge::changed(&versioned.object, mutation, &of)) {
+            Ok(object) => versioned.object = object,
             Err(error) => errors.push(error),
         }
     }
-    Ok((Some(turn.form.back(cluster, attributes, shown.object).await?), errors))
+    Ok((Some(invocation.matched.convert_back(cluster, attributes, versioned.object).await?), errors))
 }

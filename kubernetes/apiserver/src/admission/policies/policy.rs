@@ -10,7 +10,7 @@ use crate::mirror::Parse;
 
 pub struct Policy {
     pub name: String,
-    pub is_repeated: bool,
+    pub reinvoke_if_needed: bool,
     /// The `apiVersion` and `kind` of `spec.paramKind`.
     pub param_kind: Option<(String, String)>,
     pub matching: Matching,
@@ -32,7 +32,7 @@ impl Parse for Arc<Policy> {
         let param_kind = || (kind.text("/apiVersion").to_owned(), kind.text("/kind").to_owned());
         Arc::new(Policy {
             name: policy.name().to_owned(),
-            is_repeated: spec["reinvocationPolicy"] == "IfNeeded",
+            reinvoke_if_needed: spec["reinvocationPolicy"] == "IfNeeded",
             param_kind: kind.is_object().then(param_kind),
             matching: Matching::of_policy(&spec["matchConstraints"]),
             program: cel_rules::Policy::new(policy),

@@ -15,7 +15,7 @@ async fn admit(objects: Vec<(&str, Object)>, replicas: i64) -> Result<Attributes
     let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"namespace": "a", "name": "web"},
         "spec": {"replicas": replicas}});
     let mut attributes = Attributes::creating("deployments.apps", object);
-    engine.mutate(&cluster, &mut Turns::default(), &mut attributes).await?;
+    engine.mutate(&cluster, &mut PolicyReinvocation::default(), &mut attributes).await?;
     engine.validate(&cluster, &mut attributes).await?;
     Ok(attributes)
 }
@@ -38,7 +38,7 @@ fn objects(all: &[(String, Object)]) -> Vec<(&str, Object)> {
 }
 
 #[tokio::test]
-async fn a_policy_refuses_by_its_parameters() {
+async fn a_policy_denies_according_to_its_parameters() {
     let validations = json!([{"expression": "object.spec.replicas <= int(params.data.most)", "message": "too many"}]);
     let all = [
         policy(
@@ -49,9 +49,9 @@ async fn a_policy_refuses_by_its_parameters() {
         ("configmaps".to_owned(), json!({"metadata": {"namespace": "a", "name": "limits"}, "data": {"most": "3"}})),
     ];
     assert!(admit(objects(&all), 3).await.is_ok());
-    let refused = admit(objects(&all), 4).await.unwrap_err();
+    let rejected = admit(objects(&all), 4).await.unwrap_err();
     assert_eq!(
-        (refused.code, refused.message.as_str()),
+        (rejected.code, rejected.message.as_str()),
         (
             422,
             "deployments.apps \"web\" is forbidden: ValidatingAdmissionPolicy 'p' with binding 'b' denied request: too many"
@@ -60,7 +60,7 @@ async fn a_policy_refuses_by_its_parameters() {
 }
 
 #[tokio::test]
-async fn a_policy_asks_what_the_user_may_do_and_only_warns() {
+async fn a_failed_authorizer_check_warns_with_the_warn_action() {
     let expression = "authorizer.group('').resource('secrets').namespace('a').check('get').allowed()";
     let all = [
         policy("validating", json!({"validations": [{"expression": expression}]})),

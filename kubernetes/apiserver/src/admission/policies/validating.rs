@@ -7,52 +7,52 @@ use serde_json::json;
 
 use super::{
     super::{Attributes, cluster::Cluster},
-    Answers, Engine, Turn,
-    input::{self, Seen},
+    DecisionCache, Engine, Invocation,
+    input::{self, Activation},
     namespace,
 };
 use crate::Status;
 
 /// A rejection's message, which names policy and binding, and its reason, which may be empty.
-struct Refusal(String, String);
+struct Rejection(String, String);
 
-impl Refusal {
-    fn new(policy: &str, binding: &str, message: &str, reason: &str) -> Refusal {
+impl Rejection {
+    fn new(policy: &str, binding: &str, message: &str, reason: &str) -> Rejection {
         let by = format!("ValidatingAdmissionPolicy '{policy}' with binding '{binding}'");
-        Refusal(format!("{by} denied request: {message}"), reason.to_owned())
+        Rejection(format!("{by} denied request: {message}"), reason.to_owned())
     }
 }
 
 impl Engine {
     pub async fn validate(&self, cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
-        let (turns, faults) = self.validating.turns(cluster, attributes).await?;
-        if turns.is_empty() && faults.is_empty() {
+        let (invocations, binding_errors) = self.validating.invocations(cluster, attributes).await?;
+        if invocations.is_empty() && binding_errors.is_empty() {
             return Ok(());
         }
-        let mut refusals: Vec<Refusal> = faults
+        let mut rejections: Vec<Rejection> = binding_errors
             .iter()
-            .map(|fault| Refusal::new(&fault.policy.name, &fault.binding.name, &fault.error, ""))
+            .map(|fault| Rejection::new(&fault.policy.name, &fault.binding.name, &fault.error, ""))
             .collect();
-        let (namespace, answers) = (namespace(cluster, attributes).await?, Answers::default());
+        let (namespace, decisions) = (namespace(cluster, attributes).await?, DecisionCache::default());
         let mut notes: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for turn in &turns {
+        for invocation in &invocations {
             let verdict = {
-                let seen = turn.form.of(cluster, attributes).await?;
-                let request = input::request(&seen, attributes);
-                let seen = Seen {
-                    attributes: &seen,
+                let versioned = invocation.matched.of(cluster, attributes).await?;
+                let request = input::request(&versioned, attributes);
+                let activation = Activation {
+                    attributes: &versioned,
                     request: &request,
-                    params: &turn.params,
+                    params: &invocation.params,
                     namespace: &namespace,
-                    answers: &answers,
+                    decisions: &decisions,
                 };
-                answers.settle(&cluster.authorizer, || turn.policy.program.judge(&seen.input())).await
+                decisions.resolve(&cluster.authorizer, || invocation.policy.program.judge(&activation.input())).await
             };
             for denial in &verdict.denials {
-                refusals.extend(carry_out(turn, denial, attributes));
+                rejections.extend(apply_actions(invocation, denial, attributes));
             }
-            let (policy, binding) = (&turn.policy.name, &turn.binding.name);
-            refusals.extend(verdict.note_failures.iter().map(|why| Refusal::new(policy, binding, why, "")));
+            let (policy, binding) = (&invocation.policy.name, &invocation.binding.name);
+            rejections.extend(verdict.note_failures.iter().map(|why| Rejection::new(policy, binding, why, "")));
             for (key, value) in verdict.notes {
                 let known = notes.entry(format!("{policy}/{key}")).or_default();
                 if !known.contains(&value) {
@@ -61,7 +61,7 @@ impl Engine {
             }
         }
         attributes.annotations.extend(notes.into_iter().map(|(key, values)| (key, values.join(", "))));
-        let Some(Refusal(message, reason)) = refusals.into_iter().next() else { return Ok(()) };
+        let Some(Rejection(message, reason)) = rejections.into_iter().next() else { return Ok(()) };
         let mut status = attributes.forbidden(&message).cause("", "", &message);
         status.code = match reason.as_str() {
             "Unauthorized" => 401,
@@ -75,13 +75,13 @@ impl Engine {
 }
 
 /// Applies the binding's `validationActions` to a failed validation. Returns a rejection for `Deny`.
-fn carry_out(turn: &Turn, denial: &Denial, attributes: &mut Attributes) -> Option<Refusal> {
-    let (policy, binding) = (&turn.policy.name, &turn.binding);
+fn apply_actions(invocation: &Invocation, denial: &Denial, attributes: &mut Attributes) -> Option<Rejection> {
+    let (policy, binding) = (&invocation.policy.name, &invocation.binding);
     let Denial { index, message, reason } = denial;
-    let mut refusal = None;
+    let mut rejection = None;
     for action in &binding.actions {
         match action.as_str() {
-            "Deny" => refusal = Some(Refusal::new(policy, &binding.name, message, reason)),
+            "Deny" => rejection = Some(Rejection::new(policy, &binding.name, message, reason)),
             "Warn" => attributes.warnings.push(format!(
                 "Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{}': {message}",
                 binding.name
@@ -98,5 +98,5 @@ fn carry_out(turn: &Turn, denial: &Denial, attributes: &mut Attributes) -> Optio
             }
         }
     }
-    refusal
+    rejection
 }

@@ -38,16 +38,17 @@ impl Limited {
         if charge.old.as_ref().is_some_and(|old| used.clone().all(|(name, new)| old.amounts.get(name) >= Some(new))) {
             return Ok(());
         }
-        let is_about = |rule: &&Rule| rule.api_group == attributes.group && rule.resource == attributes.resource;
-        let rules = self.limited_resources.iter().filter(is_about);
+        let matches_resource =
+            |rule: &&Rule| rule.api_group == attributes.group && rule.resource == attributes.resource;
+        let rules = self.limited_resources.iter().filter(matches_resource);
         let own = || quotas.iter().filter(|quota| charge.new.is_of(quota));
         let is_limited =
             |name: &&str| rules.clone().flat_map(|rule| &rule.match_contains).any(|part| name.contains(part));
         let limited = used.map(|(name, _)| name.as_str()).filter(is_limited);
-        let lacking: Vec<&str> =
+        let uncovered: Vec<&str> =
             limited.filter(|name| own().all(|quota| quota["status"]["hard"][name].is_null())).collect();
-        if !lacking.is_empty() {
-            return Err(attributes.forbidden(&format!("insufficient quota to consume: {}", lacking.join(","))));
+        if !uncovered.is_empty() {
+            return Err(attributes.forbidden(&format!("insufficient quota to consume: {}", uncovered.join(","))));
         }
         let is_in =
             |scope: &&Value| charge.new.is_of(&json!({"spec": {"scopeSelector": {"matchExpressions": [scope]}}}));
@@ -58,15 +59,16 @@ impl Limited {
             })
         };
         let scopes = rules.flat_map(|rule| &rule.match_scopes).filter(is_in);
-        let lacking: Vec<String> = scopes.filter(|scope| !is_covered(&scope["scopeName"])).map(shown).collect();
-        if lacking.is_empty() {
+        let uncovered: Vec<String> =
+            scopes.filter(|scope| !is_covered(&scope["scopeName"])).map(format_scope).collect();
+        if uncovered.is_empty() {
             return Ok(());
         }
-        Err(Status::new(500, "", format!("insufficient quota to match these scopes: [{}]", lacking.join(" "))))
+        Err(Status::new(500, "", format!("insufficient quota to match these scopes: [{}]", uncovered.join(" "))))
     }
 }
 
-fn shown(scope: &Value) -> String {
+fn format_scope(scope: &Value) -> String {
     let values: Vec<&str> = scope.items("/values").iter().filter_map(Value::as_str).collect();
     format!("{{{} {} [{}]}}", scope.text("/scopeName"), scope.text("/operator"), values.join(" "))
 }

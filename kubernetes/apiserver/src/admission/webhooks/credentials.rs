@@ -22,7 +22,7 @@ impl Credentials {
         User::all(&settings.kube_config_file).map(Credentials).map_err(|error| error.to_string())
     }
 
-    pub fn shown_to(&self, peer: &Peer) -> Result<Peer, String> {
+    pub fn apply_to(&self, peer: &Peer) -> Result<Peer, String> {
         let url: http::Uri = peer.url.parse().map_err(|error| format!("{}: {error}", peer.url))?;
         let found = names(&url).into_iter().find_map(|name| self.0.iter().find(|(known, _)| *known == name));
         let Some((_, user)) = found else { return Ok(peer.clone()) };

@@ -24,10 +24,10 @@ pub struct Hook {
     pub matching: Matching,
     /// The `matchConditions`, if there are any.
     pub conditions: Option<Conditions>,
-    pub is_optional: bool,
+    pub fails_open: bool,
     /// Whether `sideEffects` allows calling the webhook for a dry run.
-    pub is_harmless: bool,
-    pub is_repeated: bool,
+    pub supports_dry_run: bool,
+    pub reinvoke_if_needed: bool,
     pub timeout: Duration,
     /// The first supported entry of `admissionReviewVersions`.
     pub version: Option<&'static str>,
@@ -56,9 +56,9 @@ impl Hook {
             configuration: configuration.to_owned(),
             matching: Matching::of_webhook(hook),
             conditions: (!hook.items("/matchConditions").is_empty()).then(|| Conditions::new(hook)),
-            is_optional: hook["failurePolicy"] == "Ignore",
-            is_harmless: ["None", "NoneOnDryRun"].contains(&hook.text("/sideEffects")),
-            is_repeated: hook["reinvocationPolicy"] == "IfNeeded",
+            fails_open: hook["failurePolicy"] == "Ignore",
+            supports_dry_run: ["None", "NoneOnDryRun"].contains(&hook.text("/sideEffects")),
+            reinvoke_if_needed: hook["reinvocationPolicy"] == "IfNeeded",
             timeout: Duration::from_secs(hook.int("/timeoutSeconds").and_then(|it| it.try_into().ok()).unwrap_or(10)),
             version: versions.iter().find_map(|version| ["v1", "v1beta1"].into_iter().find(|known| known == version)),
             peer: Peer::of_webhook(&hook["clientConfig"]),
@@ -67,7 +67,7 @@ impl Hook {
     }
 
     pub fn remote(&self, view: &Arc<dyn View>, credentials: &super::Credentials) -> Result<&Remote, String> {
-        let remote = self.remote.get_or_init(|| Remote::new(&credentials.shown_to(&self.peer)?, view));
+        let remote = self.remote.get_or_init(|| Remote::new(&credentials.apply_to(&self.peer)?, view));
         remote.as_ref().map_err(Clone::clone)
     }
 }

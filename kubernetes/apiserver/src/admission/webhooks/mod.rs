@@ -12,15 +12,15 @@ use serde_json::json;
 pub use self::{credentials::Credentials, review::request as admission_review};
 use self::{
     hook::{Hook, Hooks},
-    review::Answer,
+    review::Response,
 };
 use super::{
     Attributes,
     cluster::Cluster,
-    matching::Form,
+    matching::MatchedVersion,
     policies::{
-        Answers,
-        input::{self, Seen},
+        DecisionCache,
+        input::{self, Activation},
     },
 };
 use crate::{
@@ -39,13 +39,13 @@ pub struct Webhooks {
 
 /// The reinvocation state for one request. An `IfNeeded` webhook is called again if the object changed after its call.
 #[derive(Default)]
-pub struct Rounds {
+pub struct WebhookReinvocation {
     /// Whether this is the second and last pass.
-    pub is_second: bool,
+    pub is_reinvocation: bool,
     /// Whether a webhook changed the object, so that the chain must run again.
     pub is_changed: bool,
-    asked: HashSet<String>,
-    again: HashSet<String>,
+    invoked: HashSet<String>,
+    to_reinvoke: HashSet<String>,
     last: Object,
 }
 
@@ -79,7 +79,7 @@ impl Webhooks {
     pub async fn mutate(
         &self,
         cluster: &Cluster,
-        rounds: &mut Rounds,
+        state: &mut WebhookReinvocation,
         attributes: &mut Attributes,
     ) -> Result<(), Status> {
         if is_exempt(attributes) {
@@ -89,39 +89,49 @@ impl Webhooks {
         if hooks.is_empty() {
             return Ok(());
         }
-        if rounds.is_second && rounds.last != attributes.object {
-            rounds.again.extend(rounds.asked.drain());
+        if state.is_reinvocation && state.last != attributes.object {
+            state.to_reinvoke.extend(state.invoked.drain());
         }
         for (at, hook) in hooks.iter().enumerate() {
-            let form = wants(hook, cluster, attributes).await?;
-            let Some(form) = form.filter(|_| !rounds.is_second || rounds.again.contains(&hook.id)) else { continue };
-            let place = format!("round_{}_index_{at}", u8::from(rounds.is_second));
-            let answer = ask(hook, &form, cluster, attributes, true).await;
-            let changed = match take(hook, attributes, answer) {
+            let matched = match_hook(hook, cluster, attributes).await?;
+            let Some(matched) = matched.filter(|_| !state.is_reinvocation || state.to_reinvoke.contains(&hook.id))
+            else {
+                continue;
+            };
+            let place = format!("round_{}_index_{at}", u8::from(state.is_reinvocation));
+            let response = call_with_metrics(hook, &matched, cluster, attributes, true).await;
+            let changed = match record_response(hook, attributes, response) {
                 Ok(Some(patch)) => {
-                    let changed = change(hook, &form, cluster, attributes, &patch).await?;
-                    let told = note(hook, &format!(r#""patch":{patch},"patchType":"JSONPatch""#));
-                    attributes.annotations.insert(format!("{PATCH_ANNOTATION}{place}"), told);
+                    let changed = apply_patch(hook, &matched, cluster, attributes, &patch).await?;
+                    let annotation = audit_annotation(hook, &format!(r#""patch":{patch},"patchType":"JSONPatch""#));
+                    attributes.annotations.insert(format!("{PATCH_ANNOTATION}{place}"), annotation);
                     changed
                 }
                 Ok(None) => false,
                 Err(Failure::Status(status)) => return Err(status),
                 Err(Failure::Call(error)) => {
-                    fail(hook, attributes, &error, "mutation.webhook.admission.k8s.io", rounds.is_second, at)?;
+                    apply_failure_policy(
+                        hook,
+                        attributes,
+                        &error,
+                        "mutation.webhook.admission.k8s.io",
+                        state.is_reinvocation,
+                        at,
+                    )?;
                     false
                 }
             };
-            let told = note(hook, &format!(r#""mutated":{changed}"#));
-            attributes.annotations.insert(format!("mutation.webhook.admission.k8s.io/{place}"), told);
+            let annotation = audit_annotation(hook, &format!(r#""mutated":{changed}"#));
+            attributes.annotations.insert(format!("mutation.webhook.admission.k8s.io/{place}"), annotation);
             if changed {
-                rounds.again.extend(rounds.asked.drain());
-                rounds.is_changed = true;
+                state.to_reinvoke.extend(state.invoked.drain());
+                state.is_changed = true;
             }
-            if hook.is_repeated {
-                rounds.asked.insert(hook.id.clone());
+            if hook.reinvoke_if_needed {
+                state.invoked.insert(hook.id.clone());
             }
         }
-        rounds.last = attributes.object.clone();
+        state.last = attributes.object.clone();
         Ok(())
     }
 
@@ -130,76 +140,85 @@ impl Webhooks {
         if is_exempt(attributes) {
             return Ok(());
         }
-        let mut wanting: Vec<(Arc<Hook>, Form)> = Vec::new();
+        let mut matching_hooks: Vec<(Arc<Hook>, MatchedVersion)> = Vec::new();
         for hook in hooks(&self.validating).await {
-            if let Some(form) = wants(&hook, cluster, attributes).await? {
-                wanting.push((hook, form));
+            if let Some(matched) = match_hook(&hook, cluster, attributes).await? {
+                matching_hooks.push((hook, matched));
             }
         }
         let seen: &Attributes = attributes;
-        let answers = wanting.iter().map(|(hook, form)| ask(hook, form, cluster, seen, false));
-        let answers = futures::future::join_all(answers).await;
+        let responses =
+            matching_hooks.iter().map(|(hook, matched)| call_with_metrics(hook, matched, cluster, seen, false));
+        let responses = futures::future::join_all(responses).await;
         let mut result = Ok(());
-        for (at, ((hook, _), answer)) in wanting.iter().zip(answers).enumerate() {
-            let judged = match take(hook, attributes, answer) {
+        for (at, ((hook, _), response)) in matching_hooks.iter().zip(responses).enumerate() {
+            let outcome = match record_response(hook, attributes, response) {
                 Ok(_) => Ok(()),
                 Err(Failure::Status(status)) => Err(status),
                 Err(Failure::Call(error)) => {
-                    fail(hook, attributes, &error, "validating.webhook.admission.k8s.io", false, at)
+                    apply_failure_policy(hook, attributes, &error, "validating.webhook.admission.k8s.io", false, at)
                 }
             };
-            result = result.and(judged);
+            result = result.and(outcome);
         }
         result
     }
 }
 
 /// Formats an audit annotation. `more` holds further JSON members, as text because their order is fixed.
-fn note(hook: &Hook, more: &str) -> String {
+fn audit_annotation(hook: &Hook, more: &str) -> String {
     format!(r#"{{"configuration":{},"webhook":{},{more}}}"#, json!(hook.configuration), json!(hook.name))
 }
 
 /// The version in which the webhook receives the request, or `None` if its rules or match conditions exclude it.
-async fn wants(hook: &Hook, cluster: &Cluster, attributes: &Attributes) -> Result<Option<Form>, Status> {
-    let Some(form) = hook.matching.form(cluster, attributes).await? else { return Ok(None) };
-    let Some(conditions) = &hook.conditions else { return Ok(Some(form)) };
-    let (nothing, answers) = (Object::Null, Answers::default());
-    let shown = form.of(cluster, attributes).await?;
-    let request = input::request(&shown, attributes);
-    let seen = Seen { attributes: &shown, request: &request, params: &nothing, namespace: &nothing, answers: &answers };
-    match answers.settle(&cluster.authorizer, || conditions.hold(&seen.input())).await {
-        Ok(hold) => Ok(hold.then_some(form)),
-        Err(_) if hook.is_optional => Ok(None),
+async fn match_hook(hook: &Hook, cluster: &Cluster, attributes: &Attributes) -> Result<Option<MatchedVersion>, Status> {
+    let Some(matched) = hook.matching.matched_version(cluster, attributes).await? else { return Ok(None) };
+    let Some(conditions) = &hook.conditions else { return Ok(Some(matched)) };
+    let (nothing, decisions) = (Object::Null, DecisionCache::default());
+    let versioned = matched.of(cluster, attributes).await?;
+    let request = input::request(&versioned, attributes);
+    let seen = Activation {
+        attributes: &versioned,
+        request: &request,
+        params: &nothing,
+        namespace: &nothing,
+        decisions: &decisions,
+    };
+    match decisions.resolve(&cluster.authorizer, || conditions.hold(&seen.input())).await {
+        Ok(hold) => Ok(hold.then_some(matched)),
+        Err(_) if hook.fails_open => Ok(None),
         Err(error) => Err(attributes.forbidden(&error)),
     }
 }
 
-async fn ask(
+async fn call_with_metrics(
     hook: &Hook,
-    form: &Form,
+    matched: &MatchedVersion,
     cluster: &Cluster,
     attributes: &Attributes,
     is_mutating: bool,
-) -> Result<Answer, Failure> {
+) -> Result<Response, Failure> {
     let began = Instant::now();
-    let answer = call(hook, form, cluster, attributes, is_mutating).await;
-    let rejection = match &answer {
-        Ok(answer) => (!answer.allowed).then(|| ("no_error", review::refusal(hook, &answer.status).code)),
-        Err(Failure::Call(_)) => (!hook.is_optional).then_some(("calling_webhook_error", 500)),
+    let response = call(hook, matched, cluster, attributes, is_mutating).await;
+    let rejection = match &response {
+        Ok(response) => {
+            (!response.allowed).then(|| ("no_error", review::rejection_status(hook, &response.status).code))
+        }
+        Err(Failure::Call(_)) => (!hook.fails_open).then_some(("calling_webhook_error", 500)),
         Err(Failure::Status(status)) => Some(("apiserver_internal_error", status.code)),
     };
     steps::webhook(&hook.name, is_mutating, attributes, began, rejection);
-    answer
+    response
 }
 
 async fn call(
     hook: &Hook,
-    form: &Form,
+    matched: &MatchedVersion,
     cluster: &Cluster,
     attributes: &Attributes,
     is_mutating: bool,
-) -> Result<Answer, Failure> {
-    if attributes.dry_run && !hook.is_harmless {
+) -> Result<Response, Failure> {
+    if attributes.dry_run && !hook.supports_dry_run {
         let why = format!("admission webhook {:?} does not support dry run", hook.name);
         return Err(Failure::Status(Status::bad_request(why)));
     }
@@ -214,45 +233,53 @@ async fn call(
     let remote = hook
         .remote(&cluster.view, credentials)
         .map_err(|error| Failure::Call(format!("could not get REST client: {error}")))?;
-    let shown = form.of(cluster, attributes).await.map_err(Failure::Status)?;
+    let versioned = matched.of(cluster, attributes).await.map_err(Failure::Status)?;
     let left = attributes.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-    let review = remote.post_within(&review::request(&shown, attributes, &uid, version), hook.timeout, left).await;
+    let review = remote.post_within(&review::request(&versioned, attributes, &uid, version), hook.timeout, left).await;
     let review = review.map_err(|error| Failure::Call(format!("failed to call webhook: {error}")))?;
-    let answer = review::answer(&review, &uid, version, is_mutating);
-    answer.map_err(|error| Failure::Call(format!("received invalid webhook response: {error}")))
+    let response = review::parse_response(&review, &uid, version, is_mutating);
+    response.map_err(|error| Failure::Call(format!("received invalid webhook response: {error}")))
 }
 
 /// Records the response's warnings and audit annotations, and returns its patch.
-fn take(hook: &Hook, attributes: &mut Attributes, answer: Result<Answer, Failure>) -> Result<Option<Object>, Failure> {
-    let answer = answer?;
-    let annotations = answer.annotations.into_iter().map(|(key, value)| (format!("{}/{key}", hook.name), value));
+fn record_response(
+    hook: &Hook,
+    attributes: &mut Attributes,
+    response: Result<Response, Failure>,
+) -> Result<Option<Object>, Failure> {
+    let response = response?;
+    let annotations = response.annotations.into_iter().map(|(key, value)| (format!("{}/{key}", hook.name), value));
     attributes.annotations.extend(annotations);
-    attributes.warnings.extend(answer.warnings);
-    if answer.allowed { Ok(answer.patch) } else { Err(Failure::Status(review::refusal(hook, &answer.status))) }
+    attributes.warnings.extend(response.warnings);
+    if response.allowed {
+        Ok(response.patch)
+    } else {
+        Err(Failure::Status(review::rejection_status(hook, &response.status)))
+    }
 }
 
 /// Applies `failurePolicy` to a failed call. Failing open is recorded in an audit annotation.
-fn fail(
+fn apply_failure_policy(
     hook: &Hook,
     attributes: &mut Attributes,
     error: &str,
     prefix: &str,
-    is_second: bool,
+    is_reinvocation: bool,
     at: usize,
 ) -> Result<(), Status> {
-    tracing::warn!(webhook = hook.name, error, ignored = hook.is_optional, "a webhook could not be called");
-    if !hook.is_optional {
+    tracing::warn!(webhook = hook.name, error, ignored = hook.fails_open, "failed to call admission webhook");
+    if !hook.fails_open {
         return Err(Status::internal(&format!("failed calling webhook {:?}: {error}", hook.name)));
     }
-    let key = format!("failed-open.{prefix}/round_{}_index_{at}", u8::from(is_second));
+    let key = format!("failed-open.{prefix}/round_{}_index_{at}", u8::from(is_reinvocation));
     attributes.annotations.insert(key, hook.name.clone());
     Ok(())
 }
 
 /// Applies a webhook's patch, and returns whether the object changed.
-async fn change(
+async fn apply_patch(
     hook: &Hook,
-    form: &Form,
+    matched: &MatchedVersion,
     cluster: &Cluster,
     attributes: &mut Attributes,
     patch: &Object,
@@ -263,7 +290,7 @@ async fn change(
             hook.name
         )));
     }
-    let mut object = form.of(cluster, attributes).await?.into_owned().object;
+    let mut object = matched.of(cluster, attributes).await?.into_owned().object;
     apply_json_patch(&mut object, patch).map_err(|error| Status::internal(&error.to_string()))?;
     match cluster.type_of(&object).await? {
         Some(of) if of.openapi.is_empty() => schema::custom::default(&mut object, &of),
@@ -275,7 +302,7 @@ async fn change(
         }
         None => {}
     }
-    let object = form.back(cluster, attributes, object).await?;
+    let object = matched.convert_back(cluster, attributes, object).await?;
     let changed = object != attributes.object;
     attributes.object = object;
     Ok(changed)

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{super::Attributes, hook::Hook};
 use crate::{Status, authentication::user_info};
 
-pub struct Answer {
+pub struct Response {
     pub allowed: bool,
     /// JSON Patch operations.
     pub patch: Option<Value>,
@@ -25,7 +25,7 @@ fn kind(object: &Object) -> Value {
 }
 
 /// The GroupVersionKind and GroupVersionResource of a request.
-fn place(attributes: &Attributes) -> (Value, Value) {
+fn kind_and_resource(attributes: &Attributes) -> (Value, Value) {
     let Attributes { group, version, resource, object, .. } = attributes;
     let kind = kind(if object.is_null() { attributes.old() } else { object });
     (kind, json!({"group": group, "version": version, "resource": resource}))
@@ -35,7 +35,7 @@ fn place(attributes: &Attributes) -> (Value, Value) {
 pub fn request(attributes: &Attributes, sent: &Attributes, uid: &str, version: &str) -> Value {
     let Attributes { subresource, namespace, name, .. } = attributes;
     let (object, old) = (&attributes.object, attributes.old());
-    let ((kind, resource), (sent_kind, sent_resource)) = (place(attributes), place(sent));
+    let ((kind, resource), (sent_kind, sent_resource)) = (kind_and_resource(attributes), kind_and_resource(sent));
     let mut request = json!({
         "uid": uid, "kind": kind, "resource": resource, "requestKind": sent_kind, "requestResource": sent_resource,
         "operation": attributes.operation.as_str(), "userInfo": user_info(&attributes.user),
@@ -52,7 +52,7 @@ pub fn request(attributes: &Attributes, sent: &Attributes, uid: &str, version: &
 }
 
 /// Parses and validates the response to the request with this `uid`.
-pub fn answer(review: &Value, uid: &str, version: &str, is_mutating: bool) -> Result<Answer, String> {
+pub fn parse_response(review: &Value, uid: &str, version: &str, is_mutating: bool) -> Result<Response, String> {
     let response =
         review.get("response").filter(|response| response.is_object()).ok_or("webhook response was absent")?;
     let (patch, kind) = (response.text("/patch"), response["patchType"].as_str());
@@ -91,7 +91,7 @@ pub fn answer(review: &Value, uid: &str, version: &str, is_mutating: bool) -> Re
     };
     let texts = |value: &Value| value.as_str().map(str::to_owned);
     let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
-    Ok(Answer {
+    Ok(Response {
         allowed: response["allowed"] == true,
         patch: patch.filter(|patch| patch.as_array().is_none_or(|operations| !operations.is_empty())),
         warnings: response.items("/warnings").iter().filter_map(texts).collect(),
@@ -101,7 +101,7 @@ pub fn answer(review: &Value, uid: &str, version: &str, is_mutating: bool) -> Re
 }
 
 /// The Status that the client receives when a webhook denies the request.
-pub fn refusal(hook: &Hook, status: &Value) -> Status {
+pub fn rejection_status(hook: &Hook, status: &Value) -> Status {
     let by = format!("admission webhook {:?} denied the request", hook.name);
     let (message, reason) = (status.text("/message"), status.text("/reason"));
     let message = match (message, reason) {
@@ -110,7 +110,7 @@ pub fn refusal(hook: &Hook, status: &Value) -> Status {
         (message, _) => format!("{by}: {message}"),
     };
     let code = status.int("/code").and_then(|code| u16::try_from(code).ok()).filter(|code| (400..600).contains(code));
-    let mut refusal = Status::new(code.unwrap_or(400), reason, message);
-    refusal.details = status["details"].clone();
-    refusal
+    let mut rejection = Status::new(code.unwrap_or(400), reason, message);
+    rejection.details = status["details"].clone();
+    rejection
 }

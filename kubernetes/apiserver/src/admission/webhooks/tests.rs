@@ -9,14 +9,14 @@ use super::*;
 use crate::{Authorizer, answering::Answering, memory::Memory};
 
 /// Starts a webhook that returns these responses and then allows everything.
-async fn server(answers: Vec<Value>) -> Answering {
-    let answers = Mutex::new(VecDeque::from(answers));
-    let answer = move |_: &str, review: &Value| {
-        let mut answer = answers.lock().pop_front().unwrap_or(json!({"allowed": true}));
-        answer["uid"] = review["request"]["uid"].clone();
-        json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": answer})
+async fn server(responses: Vec<Value>) -> Answering {
+    let responses = Mutex::new(VecDeque::from(responses));
+    let response = move |_: &str, review: &Value| {
+        let mut response = responses.lock().pop_front().unwrap_or(json!({"allowed": true}));
+        response["uid"] = review["request"]["uid"].clone();
+        json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response})
     };
-    Answering::start(answer).await
+    Answering::start(response).await
 }
 
 fn configuration(name: &str, address: SocketAddr, changes: Value) -> Object {
@@ -36,7 +36,11 @@ fn attributes() -> Attributes {
     Attributes::creating("configmaps", object)
 }
 
-async fn run(kind: &str, configurations: &[Object], attributes: &mut Attributes) -> Result<Rounds, Status> {
+async fn run(
+    kind: &str,
+    configurations: &[Object],
+    attributes: &mut Attributes,
+) -> Result<WebhookReinvocation, Status> {
     let memory = Memory::new();
     memory.put("namespaces", json!({"metadata": {"name": "a", "labels": {"team": "x"}}}));
     for configuration in configurations {
@@ -46,20 +50,20 @@ async fn run(kind: &str, configurations: &[Object], attributes: &mut Attributes)
         Cluster::new(memory.clone(), Arc::new(Authorizer::new(memory.clone())), Default::default()),
         Webhooks::new(&*memory),
     );
-    let mut rounds = Rounds::default();
+    let mut state = WebhookReinvocation::default();
     match kind {
-        "mutating" => webhooks.mutate(&cluster, &mut rounds, attributes).await?,
+        "mutating" => webhooks.mutate(&cluster, &mut state, attributes).await?,
         _ => webhooks.validate(&cluster, attributes).await?,
     }
-    if rounds.is_changed {
-        rounds.is_second = true;
-        webhooks.mutate(&cluster, &mut rounds, attributes).await?;
+    if state.is_changed {
+        state.is_reinvocation = true;
+        webhooks.mutate(&cluster, &mut state, attributes).await?;
     }
-    Ok(rounds)
+    Ok(state)
 }
 
 #[tokio::test]
-async fn a_webhook_changes_what_is_stored_and_sees_what_others_change() {
+async fn a_mutating_webhook_is_reinvoked_after_a_later_mutation() {
     use base64::{Engine, prelude::BASE64_STANDARD};
     let patch = |value: &str| {
         let patch = json!([{"op": "add", "path": "/data", "value": {"by": value}}]);
@@ -84,24 +88,25 @@ async fn a_webhook_changes_what_is_stored_and_sees_what_others_change() {
 }
 
 #[tokio::test]
-async fn a_webhook_refuses() {
-    let answers = vec![json!({"allowed": false, "status": {"message": "no", "code": 403}}), json!({"allowed": false})];
-    let server = server(answers).await;
+async fn a_denial_returns_the_status_of_the_webhook() {
+    let responses =
+        vec![json!({"allowed": false, "status": {"message": "no", "code": 403}}), json!({"allowed": false})];
+    let server = server(responses).await;
     let configurations = [configuration("a", server.address, json!({}))];
-    let refused = run("validating", &configurations, &mut attributes()).await.err().unwrap();
+    let rejected = run("validating", &configurations, &mut attributes()).await.err().unwrap();
     assert_eq!(
-        (refused.code, refused.message.as_str()),
+        (rejected.code, rejected.message.as_str()),
         (403, r#"admission webhook "a.example.org" denied the request: no"#)
     );
-    let refused = run("validating", &configurations, &mut attributes()).await.err().unwrap();
+    let rejected = run("validating", &configurations, &mut attributes()).await.err().unwrap();
     assert_eq!(
-        (refused.code, refused.message.as_str()),
+        (rejected.code, rejected.message.as_str()),
         (400, r#"admission webhook "a.example.org" denied the request without explanation"#)
     );
 }
 
 #[tokio::test]
-async fn only_those_are_asked_that_want_to_be() {
+async fn only_matching_webhooks_are_called() {
     let server = server(Vec::new()).await;
     let other = json!({"matchLabels": {"team": "y"}});
     let rules = json!([{"operations": ["*"], "apiGroups": ["apps"], "apiVersions": ["*"], "resources": ["*/*"]}]);
@@ -112,19 +117,19 @@ async fn only_those_are_asked_that_want_to_be() {
     let mut dry = attributes();
     dry.dry_run = true;
     let configurations = [configuration("a", server.address, json!({"sideEffects": "Some"}))];
-    let refused = run("validating", &configurations, &mut dry).await.err().unwrap();
-    assert_eq!(refused.message, r#"admission webhook "a.example.org" does not support dry run"#);
+    let rejected = run("validating", &configurations, &mut dry).await.err().unwrap();
+    assert_eq!(rejected.message, r#"admission webhook "a.example.org" does not support dry run"#);
 }
 
 #[tokio::test]
-async fn a_webhook_that_is_not_there_stops_the_write_unless_it_may_fail() {
+async fn an_unreachable_webhook_fails_the_request_unless_it_fails_open() {
     // The listener is dropped at once, so connections to its port are refused.
     let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let refused = run("validating", &[configuration("a", address, json!({}))], &mut attributes()).await.err().unwrap();
-    assert_eq!(refused.code, 500);
+    let rejected = run("validating", &[configuration("a", address, json!({}))], &mut attributes()).await.err().unwrap();
+    assert_eq!(rejected.code, 500);
     let start =
         r#"Internal error occurred: failed calling webhook "a.example.org": failed to call webhook: Post "http://"#;
-    assert!(refused.message.starts_with(start), "{refused}");
+    assert!(rejected.message.starts_with(start), "{rejected}");
     let mut attributes = attributes();
     run("validating", &[configuration("a", address, json!({"failurePolicy": "Ignore"}))], &mut attributes)
         .await

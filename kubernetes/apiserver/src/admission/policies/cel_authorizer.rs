@@ -15,13 +15,13 @@ use crate::{
     authorization::Decision,
 };
 
-type Answer<'a> = Result<Val<'a>, Failure>;
+type CelResult<'a> = Result<Val<'a>, Failure>;
 
 /// Upstream's CEL cost of one authorization check.
-const QUESTION_COST: u64 = 350_000;
+const CHECK_COST: u64 = 350_000;
 
 #[derive(Clone, PartialEq)]
-struct Question {
+struct Check {
     user: User,
     verb: String,
     target: Target,
@@ -29,27 +29,27 @@ struct Question {
 
 /// The authorization decisions made for one request.
 #[derive(Default)]
-pub struct Answers {
-    known: Mutex<Vec<(Question, Decision)>>,
-    open: Mutex<Option<Question>>,
+pub struct DecisionCache {
+    known: Mutex<Vec<(Check, Decision)>>,
+    pending: Mutex<Option<Check>>,
 }
 
-impl Answers {
+impl DecisionCache {
     /// Evaluates until no check is pending. Each check is authorized once, and the cost budget bounds their number.
-    pub async fn settle<T>(&self, authorizer: &Authorizer, evaluate: impl Fn() -> T) -> T {
+    pub async fn resolve<T>(&self, authorizer: &Authorizer, evaluate: impl Fn() -> T) -> T {
         loop {
             let value = evaluate();
-            let Some(question) = self.open.lock().take() else { return value };
-            let decision = authorizer.authorize(&question.user, &question.target.action(&question.verb)).await;
-            self.known.lock().push((question, decision));
+            let Some(check) = self.pending.lock().take() else { return value };
+            let decision = authorizer.authorize(&check.user, &check.target.action(&check.verb)).await;
+            self.known.lock().push((check, decision));
         }
     }
 
-    fn answer(&self, question: Question) -> Result<Decision, Failure> {
-        if let Some((_, decision)) = self.known.lock().iter().find(|(known, _)| *known == question) {
+    fn decision(&self, check: Check) -> Result<Decision, Failure> {
+        if let Some((_, decision)) = self.known.lock().iter().find(|(known, _)| *known == check) {
             return Ok(decision.clone());
         }
-        self.open.lock().get_or_insert(question);
+        self.pending.lock().get_or_insert(check);
         Err(Failure::new("the authorizer has not answered yet"))
     }
 }
@@ -61,7 +61,7 @@ enum Step {
     Path,
     Group,
     Resource,
-    Answered(Decision),
+    Decided(Decision),
 }
 
 #[derive(Clone, Default, PartialEq)]
@@ -94,56 +94,56 @@ impl Target {
 }
 
 #[derive(Clone)]
-pub struct Asking<'a> {
-    answers: &'a Answers,
+pub struct AuthorizerValue<'a> {
+    decisions: &'a DecisionCache,
     attributes: &'a Attributes,
     user: Cow<'a, User>,
     step: Step,
     target: Target,
 }
 
-impl<'a> Asking<'a> {
-    pub fn new(answers: &'a Answers, attributes: &'a Attributes) -> Self {
+impl<'a> AuthorizerValue<'a> {
+    pub fn new(decisions: &'a DecisionCache, attributes: &'a Attributes) -> Self {
         let user = Cow::Borrowed(&*attributes.user);
-        Self { answers, attributes, user, step: Step::Start, target: Target::default() }
+        Self { decisions, attributes, user, step: Step::Start, target: Target::default() }
     }
 
     /// Returns the next value in the builder chain.
-    fn then(&self, step: Step, change: impl FnOnce(&mut Target)) -> Answer<'a> {
+    fn then(&self, step: Step, change: impl FnOnce(&mut Target)) -> CelResult<'a> {
         let mut next = self.clone();
         next.step = step;
         change(&mut next.target);
         Ok(Val::Host(Rc::new(next)))
     }
 
-    fn check(&self, verb: String) -> Answer<'a> {
-        let question = Question { user: self.user.clone().into_owned(), verb, target: self.target.clone() };
-        self.then(Step::Answered(self.answers.answer(question)?), |_| {})
+    fn check(&self, verb: String) -> CelResult<'a> {
+        let check = Check { user: self.user.clone().into_owned(), verb, target: self.target.clone() };
+        self.then(Step::Decided(self.decisions.decision(check)?), |_| {})
     }
 }
 
-impl fmt::Debug for Asking<'_> {
+impl fmt::Debug for AuthorizerValue<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(self.type_name())
     }
 }
 
-impl<'a> Host<'a> for Asking<'a> {
+impl<'a> Host<'a> for AuthorizerValue<'a> {
     fn type_name(&self) -> &'static str {
         match self.step {
             Step::Start => "kubernetes.authorization.Authorizer",
             Step::Path => "kubernetes.authorization.PathCheck",
             Step::Group => "kubernetes.authorization.GroupCheck",
             Step::Resource => "kubernetes.authorization.ResourceCheck",
-            Step::Answered(_) => "kubernetes.authorization.Decision",
+            Step::Decided(_) => "kubernetes.authorization.Decision",
         }
     }
 
     fn cost(&self, name: &str) -> u64 {
-        if name == "check" { QUESTION_COST } else { 1 }
+        if name == "check" { CHECK_COST } else { 1 }
     }
 
-    fn field(&self, name: &str) -> Option<Answer<'a>> {
+    fn field(&self, name: &str) -> Option<CelResult<'a>> {
         let of = self.attributes;
         (name == "requestResource" && self.step == Step::Start).then(|| {
             self.then(Step::Resource, |target| {
@@ -159,9 +159,9 @@ impl<'a> Host<'a> for Asking<'a> {
         })
     }
 
-    fn call(&self, name: &str, arguments: &[Val<'a>]) -> Option<Answer<'a>> {
+    fn call(&self, name: &str, arguments: &[Val<'a>]) -> Option<CelResult<'a>> {
         let text = |at: usize| arguments.get(at).and_then(Val::as_text).map(str::to_owned);
-        if let Step::Answered(decision) = &self.step {
+        if let Step::Decided(decision) = &self.step {
             return Some(Ok(match name {
                 "allowed" => Val::Bool(decision.allowed),
                 "reason" => Val::text(decision.reason.clone()),

@@ -42,7 +42,7 @@ pub async fn label(cluster: &Cluster, attributes: &mut Attributes) -> Result<(),
 }
 
 /// The pod's node, if the request resizes a scheduled pod.
-async fn resized_on(cluster: &Cluster, attributes: &Attributes) -> Result<Option<Arc<Object>>, Status> {
+async fn node_of_resized_pod(cluster: &Cluster, attributes: &Attributes) -> Result<Option<Arc<Object>>, Status> {
     let is_resize = attributes.group.is_empty() && attributes.resource == "pods" && attributes.subresource == "resize";
     let name = attributes.object.text("/spec/nodeName");
     if !is_resize || name.is_empty() || attributes.object["spec"] == attributes.old()["spec"] {
@@ -54,7 +54,7 @@ async fn resized_on(cluster: &Cluster, attributes: &Attributes) -> Result<Option
 
 /// Rejects a resize that needs a feature missing from the node's `status.declaredFeatures`.
 pub async fn check_features(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
-    let Some(node) = resized_on(cluster, attributes).await? else { return Ok(()) };
+    let Some(node) = node_of_resized_pod(cluster, attributes).await? else { return Ok(()) };
     let (new, old) = (&attributes.object["spec"], &attributes.old()["spec"]);
     let mut inits = new.items("/initContainers").iter().zip(old.items("/initContainers"));
     let of_init = inits.any(|(new, old)| old["restartPolicy"] != "Always" && new["resources"] != old["resources"]);
@@ -64,18 +64,18 @@ pub async fn check_features(cluster: &Cluster, attributes: &Attributes) -> Resul
     ];
     let needed = features.into_iter().filter_map(|(name, is_needed)| is_needed.then_some(name));
     let declared = node.items("/status/declaredFeatures");
-    let lacking = needed.filter(|name| declared.iter().all(|one| one != name)).collect::<Vec<&str>>().join(", ");
-    if lacking.is_empty() {
+    let missing = needed.filter(|name| declared.iter().all(|one| one != name)).collect::<Vec<&str>>().join(", ");
+    if missing.is_empty() {
         return Ok(());
     }
     let name = node.name();
     Err(attributes
-        .forbidden(&format!("pod update requires features {lacking} which are not available on node {name:?}")))
+        .forbidden(&format!("pod update requires features {missing} which are not available on node {name:?}")))
 }
 
 /// Rejects a resize beyond the node's allocatable resources, or on a node that does not run Linux.
 pub async fn check_resize(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
-    let Some(node) = resized_on(cluster, attributes).await? else { return Ok(()) };
+    let Some(node) = node_of_resized_pod(cluster, attributes).await? else { return Ok(()) };
     let (pod, name) = (&attributes.object, node.name());
     let system = node.label("kubernetes.io/os").unwrap_or("linux");
     if system != "linux" {
@@ -83,19 +83,19 @@ pub async fn check_resize(cluster: &Cluster, attributes: &Attributes) -> Result<
         return Err(attributes.forbidden(&why).cause("UnsupportedPlatform", "", ""));
     }
     let requests = of_pod(pod, Side::Requests, false);
-    let mut lacking: Vec<String> = Vec::new();
+    let mut missing: Vec<String> = Vec::new();
     for (resource, is_milli) in [("cpu", true), ("memory", false)] {
         let requested =
             requests.get(resource).copied().unwrap_or_default() + quantity(&pod["spec"]["overhead"][resource]);
-        let most = quantity(&node["status"]["allocatable"][resource]);
-        if requested > most {
+        let allocatable = quantity(&node["status"]["allocatable"][resource]);
+        if requested > allocatable {
             let number = |amount: schema::Quantity| if is_milli { amount.milli_value() } else { amount.value() };
-            lacking.push(format!("{resource}, requested: {}, allocatable: {}", number(requested), number(most)));
+            missing.push(format!("{resource}, requested: {}, allocatable: {}", number(requested), number(allocatable)));
         }
     }
-    if lacking.is_empty() {
+    if missing.is_empty() {
         return Ok(());
     }
-    let why = format!("node didn't have enough allocatable resources: {}", lacking.join("; "));
+    let why = format!("node didn't have enough allocatable resources: {}", missing.join("; "));
     Err(attributes.forbidden(&why).cause("NodeCapacity", "", ""))
 }
