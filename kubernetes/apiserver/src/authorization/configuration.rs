@@ -61,8 +61,8 @@ const VERSIONS: [&str; 3] =
 const MODES: [&str; 6] = ["ABAC", "AlwaysAllow", "AlwaysDeny", "Node", "RBAC", "Webhook"];
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// The defaults of `authorizedTTL` and `unauthorizedTTL`.
-const ALLOWED: Duration = Duration::from_secs(300);
-const REFUSED: Duration = Duration::from_secs(30);
+const DEFAULT_AUTHORIZED_TTL: Duration = Duration::from_secs(300);
+const DEFAULT_UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
 const CONDITIONS_MAX: usize = 64;
 
 /// Parses and validates the file's content.
@@ -95,9 +95,9 @@ fn mode(entry: Entry) -> Result<AuthorizationMode, String> {
         ("Node", _) => AuthorizationMode::Node,
         ("RBAC", _) => AuthorizationMode::Rbac,
         ("Webhook", Some(webhook)) => {
-            let kept = |is_kept: Option<bool>, lifetime: Option<Duration>, usual: Duration| {
-                if is_kept.unwrap_or(true) {
-                    lifetime.filter(|it| !it.is_zero()).unwrap_or(usual)
+            let ttl = |is_cached: Option<bool>, lifetime: Option<Duration>, default: Duration| {
+                if is_cached.unwrap_or(true) {
+                    lifetime.filter(|it| !it.is_zero()).unwrap_or(default)
                 } else {
                     Duration::ZERO
                 }
@@ -110,8 +110,12 @@ fn mode(entry: Entry) -> Result<AuthorizationMode, String> {
             AuthorizationMode::Webhook(AuthorizationWebhook {
                 peer: peer(Path::new(path))?,
                 timeout: webhook.timeout.unwrap_or(TIMEOUT_MAX),
-                allowed_for: kept(webhook.cache_authorized_requests, webhook.authorized_ttl, ALLOWED),
-                refused_for: kept(webhook.cache_unauthorized_requests, webhook.unauthorized_ttl, REFUSED),
+                allowed_for: ttl(webhook.cache_authorized_requests, webhook.authorized_ttl, DEFAULT_AUTHORIZED_TTL),
+                refused_for: ttl(
+                    webhook.cache_unauthorized_requests,
+                    webhook.unauthorized_ttl,
+                    DEFAULT_UNAUTHORIZED_TTL,
+                ),
                 is_required: webhook.failure_policy == "Deny",
                 conditions: webhook.match_conditions.into_iter().map(|condition| condition.expression).collect(),
                 version: webhook.subject_access_review_version,
@@ -122,40 +126,40 @@ fn mode(entry: Entry) -> Result<AuthorizationMode, String> {
 }
 
 fn check(read: &Configuration) -> Result<(), String> {
-    let mut faults = Faults::default();
+    let mut errors = Faults::default();
     if read.authorizers.is_empty() {
-        faults.required("authorizers", "at least one authorization mode must be defined");
+        errors.required("authorizers", "at least one authorization mode must be defined");
     }
     let (mut types, mut names) = (HashSet::new(), HashSet::new());
     for (at, entry) in read.authorizers.iter().enumerate() {
         let (place, kind) = (format!("authorizers[{at}]"), entry.r#type.as_str());
         if kind.is_empty() {
-            faults.required(&format!("{place}.type"), "");
+            errors.required(&format!("{place}.type"), "");
             continue;
         }
         if !MODES.contains(&kind) {
-            faults.unsupported(&format!("{place}.type"), kind, &MODES);
+            errors.unsupported(&format!("{place}.type"), kind, &MODES);
             continue;
         }
         if !types.insert(kind) && kind != "Webhook" {
-            faults.duplicate(&format!("{place}.type"), kind);
+            errors.duplicate(&format!("{place}.type"), kind);
             continue;
         }
         if entry.name.is_empty() {
-            faults.required(&format!("{place}.name"), "");
+            errors.required(&format!("{place}.name"), "");
         } else if !names.insert(&entry.name) {
-            faults.duplicate(&format!("{place}.name"), &entry.name);
+            errors.duplicate(&format!("{place}.name"), &entry.name);
         }
         match (&entry.webhook, kind) {
-            (None, "Webhook") => faults.required(&format!("{place}.webhook"), "required when type=Webhook"),
-            (Some(webhook), "Webhook") => webhook.check(&mut faults, &place),
+            (None, "Webhook") => errors.required(&format!("{place}.webhook"), "required when type=Webhook"),
+            (Some(webhook), "Webhook") => webhook.check(&mut errors, &place),
             (Some(_), _) => {
-                faults.invalid(&format!("{place}.webhook"), "non-null", "may only be specified when type=Webhook");
+                errors.invalid(&format!("{place}.webhook"), "non-null", "may only be specified when type=Webhook");
             }
             (None, _) => {}
         }
     }
-    faults.finish()?;
+    errors.finish()?;
     // Authorizers other than webhooks have no configuration, so their names are fixed.
     let others = read.authorizers.iter().filter(|entry| entry.r#type != "Webhook");
     let misnamed = others.filter(|entry| entry.name != entry.r#type.to_lowercase()).map(|entry| {
@@ -168,67 +172,67 @@ fn check(read: &Configuration) -> Result<(), String> {
 
 impl Webhook {
     /// In error paths, a webhook's fields appear directly under the authorizer, without `.webhook`.
-    fn check(&self, faults: &mut Faults, place: &str) {
+    fn check(&self, errors: &mut Faults, place: &str) {
         let at = |field: &str| format!("{place}.{field}");
         match self.timeout {
-            None => faults.required(&at("timeout"), ""),
+            None => errors.required(&at("timeout"), ""),
             Some(timeout) if timeout > TIMEOUT_MAX || timeout.is_zero() => {
                 let shown = schema::time::format_duration(i64::try_from(timeout.as_nanos()).unwrap_or(i64::MAX));
-                faults.invalid(&at("timeout"), &shown, "must be > 0s and <= 30s");
+                errors.invalid(&at("timeout"), &shown, "must be > 0s and <= 30s");
             }
             Some(_) => {}
         }
-        let choice = |faults: &mut Faults, field: &str, value: &str, known: &[&str]| {
+        let choice = |errors: &mut Faults, field: &str, value: &str, known: &[&str]| {
             if value.is_empty() {
-                faults.required(&at(field), "");
+                errors.required(&at(field), "");
             } else if !known.contains(&value) {
-                faults.unsupported(&at(field), value, known);
+                errors.unsupported(&at(field), value, known);
             }
         };
-        choice(faults, "subjectAccessReviewVersion", &self.subject_access_review_version, &["v1", "v1beta1"]);
-        choice(faults, "failurePolicy", &self.failure_policy, &["NoOpinion", "Deny"]);
+        choice(errors, "subjectAccessReviewVersion", &self.subject_access_review_version, &["v1", "v1beta1"]);
+        choice(errors, "failurePolicy", &self.failure_policy, &["NoOpinion", "Deny"]);
         let version = self.match_condition_subject_access_review_version.as_str();
         if version.is_empty() && !self.match_conditions.is_empty() {
             let why = "required if match conditions are specified";
-            faults.required(&at("matchConditionSubjectAccessReviewVersion"), why);
+            errors.required(&at("matchConditionSubjectAccessReviewVersion"), why);
         } else if !["", "v1"].contains(&version) {
-            faults.unsupported(&at("matchConditionSubjectAccessReviewVersion"), version, &["v1"]);
+            errors.unsupported(&at("matchConditionSubjectAccessReviewVersion"), version, &["v1"]);
         }
-        self.connection_info.check(faults, &at("connectionInfo"));
+        self.connection_info.check(errors, &at("connectionInfo"));
         if self.match_conditions.len() > CONDITIONS_MAX {
             let found = self.match_conditions.len();
-            faults.invalid_value(&at("matchConditions"), found, format!("must have at most {CONDITIONS_MAX} items"));
+            errors.invalid_value(&at("matchConditions"), found, format!("must have at most {CONDITIONS_MAX} items"));
         }
         for (index, condition) in self.match_conditions.iter().enumerate() {
             let (place, text) = (at(&format!("matchConditions[{index}].expression")), &condition.expression);
             if text.trim().is_empty() {
-                faults.required(&place, "");
+                errors.required(&place, "");
             } else if self.match_conditions[..index].iter().any(|known| known.expression == *text) {
-                faults.duplicate(&place, text);
+                errors.duplicate(&place, text);
             } else if let Err(why) = read_condition(text) {
-                faults.invalid(&place, text, why);
+                errors.invalid(&place, text, why);
             }
         }
     }
 }
 
 impl Connection {
-    fn check(&self, faults: &mut Faults, place: &str) {
+    fn check(&self, errors: &mut Faults, place: &str) {
         let (file, at) = (self.kube_config_file.as_deref().unwrap_or(""), format!("{place}.kubeConfigFile"));
         match self.r#type.as_str() {
-            "" => faults.required(&format!("{place}.type"), ""),
+            "" => errors.required(&format!("{place}.type"), ""),
             "InClusterConfig" if self.kube_config_file.is_some() => {
-                faults.invalid(&at, file, "can only be set when type=KubeConfigFile");
+                errors.invalid(&at, file, "can only be set when type=KubeConfigFile");
             }
             "InClusterConfig" => {}
-            "KubeConfigFile" if file.is_empty() => faults.required(&at, ""),
-            "KubeConfigFile" if !file.starts_with('/') => faults.invalid(&at, file, "must be an absolute path"),
+            "KubeConfigFile" if file.is_empty() => errors.required(&at, ""),
+            "KubeConfigFile" if !file.starts_with('/') => errors.invalid(&at, file, "must be an absolute path"),
             "KubeConfigFile" => match std::fs::metadata(file) {
-                Err(error) => faults.invalid(&at, file, format!("error loading file: {error}")),
-                Ok(found) if !found.is_file() => faults.invalid(&at, file, "must be a regular file"),
+                Err(error) => errors.invalid(&at, file, format!("error loading file: {error}")),
+                Ok(found) if !found.is_file() => errors.invalid(&at, file, "must be a regular file"),
                 Ok(_) => {}
             },
-            other => faults.unsupported(&format!("{place}.type"), other, &["InClusterConfig", "KubeConfigFile"]),
+            other => errors.unsupported(&format!("{place}.type"), other, &["InClusterConfig", "KubeConfigFile"]),
         }
     }
 }

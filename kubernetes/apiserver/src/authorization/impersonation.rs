@@ -15,7 +15,7 @@ use crate::{
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
 /// With this many groups or extra values, a wildcard permission is checked first.
-const MANY: usize = 4;
+const WILDCARD_THRESHOLD: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
@@ -74,7 +74,7 @@ impl Authorizer {
         info: &RequestInfo,
         headers: &HeaderMap,
     ) -> Result<Option<Impersonated>, Status> {
-        let Some(wanted) = wanted(headers)? else { return Ok(None) };
+        let Some(wanted) = requested_user(headers)? else { return Ok(None) };
         let mut first: Option<Status> = None;
         for mode in Mode::ALL.into_iter().filter(|mode| mode.applies(user, &wanted)) {
             match self.impersonate_by(mode, user, &wanted, info).await {
@@ -94,24 +94,24 @@ impl Authorizer {
     }
 
     async fn impersonate_by(&self, mode: Mode, user: &User, wanted: &User, info: &RequestInfo) -> Result<User, Status> {
-        let is_narrow = mode != Mode::Legacy;
-        let verb = if is_narrow { format!("impersonate:{}", mode.name()) } else { "impersonate".to_owned() };
-        if is_narrow {
+        let is_constrained = mode != Mode::Legacy;
+        let verb = if is_constrained { format!("impersonate:{}", mode.name()) } else { "impersonate".to_owned() };
+        if is_constrained {
             let verb = format!("impersonate-on:{}:{}", mode.name(), info.verb);
             self.check(user, &Action { verb: &verb, ..Action::from(info) }).await?;
         }
         let action = Action { verb: &verb, group: AUTHENTICATION, version: "v1", ..Action::default() };
         // The legacy verb treats users and groups as resources of the core group.
-        let named = Action { group: if is_narrow { AUTHENTICATION } else { "" }, ..action };
-        let refuse = |action: Action<'_>, why: &str| Err(action.forbidden(user, why));
+        let named = Action { group: if is_constrained { AUTHENTICATION } else { "" }, ..action };
+        let forbid = |action: Action<'_>, why: &str| Err(action.forbidden(user, why));
         let mut actual = wanted.clone();
 
         let mut by_name = Action { resource: "users", name: &wanted.name, ..named };
         let none = |what: &str| format!("when impersonating a {what}, cannot impersonate groups {:?}", wanted.groups);
-        if let Some(node) = node(&wanted.name).filter(|_| is_narrow) {
+        if let Some(node) = node(&wanted.name).filter(|_| is_constrained) {
             by_name = Action { resource: "nodes", name: node, ..named };
             if !wanted.groups.is_empty() {
-                return refuse(by_name, &none("node"));
+                return forbid(by_name, &none("node"));
             }
             actual.groups = vec!["system:nodes".to_owned()];
             if mode == Mode::AssociatedNode {
@@ -121,16 +121,16 @@ impl Authorizer {
             by_name = Action { resource: "serviceaccounts", namespace, name, ..named };
             if wanted.groups.is_empty() {
                 actual.groups = groups_of_account(namespace);
-            } else if is_narrow {
-                return refuse(by_name, &none("service account"));
+            } else if is_constrained {
+                return forbid(by_name, &none("service account"));
             }
         }
         self.check(user, &by_name).await?;
         if !wanted.uid.is_empty() {
             self.check(user, &Action { resource: "uids", name: &wanted.uid, ..action }).await?;
         }
-        self.check_groups(is_narrow, user, &wanted.groups, Action { resource: "groups", ..named }).await?;
-        self.check_extra(is_narrow, user, &wanted.extra, Action { resource: "userextras", ..action }).await?;
+        self.check_groups(is_constrained, user, &wanted.groups, Action { resource: "groups", ..named }).await?;
+        self.check_extra(is_constrained, user, &wanted.extra, Action { resource: "userextras", ..action }).await?;
 
         let group = if actual.name == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED };
         if ![group, UNAUTHENTICATED].iter().any(|group| actual.groups.iter().any(|own| own == group)) {
@@ -141,12 +141,12 @@ impl Authorizer {
 
     async fn check_groups(
         &self,
-        is_narrow: bool,
+        is_constrained: bool,
         user: &User,
         groups: &[String],
         action: Action<'_>,
     ) -> Result<(), Status> {
-        if is_narrow {
+        if is_constrained {
             if groups.iter().any(String::is_empty) {
                 return Err(action.forbidden(user, "impersonating the empty string group is not allowed"));
             }
@@ -154,7 +154,8 @@ impl Authorizer {
                 let why = "impersonating the system:masters group is not allowed";
                 return Err(Action { name, ..action }.forbidden(user, why));
             }
-            if groups.len() >= MANY && self.authorize(user, &Action { name: "*", ..action }).await.allowed {
+            if groups.len() >= WILDCARD_THRESHOLD && self.authorize(user, &Action { name: "*", ..action }).await.allowed
+            {
                 return Ok(());
             }
         }
@@ -166,18 +167,20 @@ impl Authorizer {
 
     async fn check_extra(
         &self,
-        is_narrow: bool,
+        is_constrained: bool,
         user: &User,
         extra: &BTreeMap<String, Vec<String>>,
         action: Action<'_>,
     ) -> Result<(), Status> {
-        if is_narrow {
-            if let Some(why) = extra.iter().find_map(|(key, values)| wrong_extra(key, values)) {
+        if is_constrained {
+            if let Some(why) = extra.iter().find_map(|(key, values)| validate_extra(key, values)) {
                 return Err(action.forbidden(user, why));
             }
             let count: usize = extra.values().map(Vec::len).sum();
             let all = Action { subresource: "*", name: "*", ..action };
-            if (extra.len() >= MANY || count >= MANY) && self.authorize(user, &all).await.allowed {
+            if (extra.len() >= WILDCARD_THRESHOLD || count >= WILDCARD_THRESHOLD)
+                && self.authorize(user, &all).await.allowed
+            {
                 return Ok(());
             }
         }
@@ -190,7 +193,7 @@ impl Authorizer {
     }
 }
 
-fn wrong_extra(key: &str, values: &[String]) -> Option<&'static str> {
+fn validate_extra(key: &str, values: &[String]) -> Option<&'static str> {
     if key.is_empty() {
         return Some("impersonating the empty string key in extra is not allowed");
     }
@@ -204,7 +207,7 @@ fn wrong_extra(key: &str, values: &[String]) -> Option<&'static str> {
 }
 
 /// The user that the headers request.
-fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
+fn requested_user(headers: &HeaderMap) -> Result<Option<User>, Status> {
     let text = |name: &str| headers.get(name).map_or(Ok(String::new()), header_text).map_err(Status::bad_request);
     let groups = headers.get_all("impersonate-group").iter().map(header_text);
     let user = User {
@@ -224,19 +227,19 @@ fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
 }
 
 /// Whether the text consists of lower-case letters, digits and inner dashes.
-fn is_word(text: &str) -> bool {
+fn is_dns_label(text: &str) -> bool {
     let is_inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     !text.is_empty() && text.bytes().all(is_inner) && !text.starts_with('-') && !text.ends_with('-')
 }
 
 fn is_subdomain(text: &str) -> bool {
-    text.len() <= 253 && text.split('.').all(is_word)
+    text.len() <= 253 && text.split('.').all(is_dns_label)
 }
 
 /// Splits a service account's user name into namespace and name.
 pub(super) fn service_account(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
-    (is_word(namespace) && namespace.len() <= 63 && is_subdomain(name)).then_some((namespace, name))
+    (is_dns_label(namespace) && namespace.len() <= 63 && is_subdomain(name)).then_some((namespace, name))
 }
 
 /// The node name in a `system:node:` user name.

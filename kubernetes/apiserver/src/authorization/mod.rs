@@ -1,10 +1,10 @@
 //! Authorization: authorizers run in order, and the first one that allows or denies a request decides.
 
+mod abac;
 mod action;
 mod configuration;
 mod impersonation;
 pub(crate) mod node;
-mod policy;
 pub mod rbac;
 mod review;
 mod webhook;
@@ -13,11 +13,11 @@ use std::{path::Path, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 
+use self::{abac::Policies, node::Nodes, rbac::Rbac, webhook::Webhook};
 pub use self::{
     action::{Action, Decision},
     configuration::peer,
 };
-use self::{node::Nodes, policy::Policies, rbac::Rbac, webhook::Webhook};
 use crate::{
     AuthorizationMode, User, View,
     config::file::{Followed, read},

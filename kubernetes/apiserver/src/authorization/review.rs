@@ -30,7 +30,7 @@ impl Authorizer {
             "subjectaccessreviews" | "localsubjectaccessreviews" => Some(subject(&review["spec"])),
             _ => return Err(Status::not_found(GROUP, resource, review.name())),
         };
-        let causes = faults(&review, resource);
+        let causes = validate_review(&review, resource);
         if !causes.is_empty() {
             return Err(Status::invalid(GROUP, "", "", &causes));
         }
@@ -84,7 +84,7 @@ impl Authorizer {
         let modes = self.modes.read().clone();
         for mode in modes.iter() {
             // Some authorizers cannot list their rules.
-            let silent = match mode {
+            let unsupported = match mode {
                 Mode::Node if is_node => "node",
                 Mode::Webhook(_) => "webhook",
                 Mode::Abac(_) => "abac",
@@ -94,15 +94,15 @@ impl Authorizer {
                     continue;
                 }
                 Mode::Rbac => {
-                    let (own, faults) = self.rbac.rules_for(user, namespace).await;
+                    let (own, resolution_errors) = self.rbac.rules_for(user, namespace).await;
                     rules.extend(own);
-                    errors.extend(faults);
+                    errors.extend(resolution_errors);
                     continue;
                 }
                 Mode::Node | Mode::AlwaysDeny => continue,
             };
             is_incomplete = true;
-            errors.push(format!("{silent} authorizer does not support user rule resolution"));
+            errors.push(format!("{unsupported} authorizer does not support user rule resolution"));
         }
         for rule in rules {
             let rule = rule.to_object();
@@ -166,7 +166,7 @@ fn selector(selector: &Value) -> String {
 }
 
 /// Validates an access review.
-fn faults(review: &Object, resource: &str) -> Vec<Cause> {
+fn validate_review(review: &Object, resource: &str) -> Vec<Cause> {
     let mut causes: Vec<Cause> = Vec::new();
     let mut invalid = |field: &str, value: &Value, detail: &str| {
         causes.push(Cause {

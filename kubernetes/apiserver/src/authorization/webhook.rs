@@ -10,7 +10,7 @@ use super::{Action, Decision};
 use crate::{AuthorizationWebhook, User, View, authentication::user_info, reviewer::Reviewer};
 
 /// Decisions for attributes of this many bytes or more are not cached, because the client controls their size.
-const REMEMBERED_MAX: usize = 10_000;
+const MAX_CACHED_ATTRIBUTE_BYTES: usize = 10_000;
 
 pub struct Webhook {
     reviewer: Reviewer<String, Decision>,
@@ -88,7 +88,7 @@ fn labels(text: &str) -> Vec<Value> {
 }
 
 /// The SubjectAccessReview spec, including empty attributes, which match conditions may read.
-fn question(user: &User, action: &Action<'_>) -> Value {
+fn review_spec(user: &User, action: &Action<'_>) -> Value {
     let mut spec = user_info(user);
     if let Some(name) = spec.as_object_mut().and_then(|spec| spec.remove("username")) {
         spec["user"] = name;
@@ -124,36 +124,36 @@ impl Webhook {
     }
 
     /// Evaluates the match conditions.
-    fn matches(&self, question: &Value) -> Result<bool, String> {
+    fn matches(&self, spec: &Value) -> Result<bool, String> {
         if self.conditions.is_empty() {
             return Ok(true);
         }
-        let mut request = question.clone();
+        let mut request = spec.clone();
         for (field, empty) in [("uid", json!("")), ("groups", json!([])), ("extra", json!({}))] {
             if request[field].is_null() {
                 request[field] = empty;
             }
         }
-        let mut fault = None;
+        let mut error = None;
         for condition in &self.conditions {
             match condition.eval(&[("request", Val::of(&request, None))], &Budget::default()) {
                 Ok(Val::Bool(true)) => {}
                 Ok(Val::Bool(false)) => return Ok(false),
-                Ok(other) => fault = Some(format!("eval result type should be bool but got {}", other.type_name())),
-                Err(failure) => fault = Some(failure.to_string()),
+                Ok(other) => error = Some(format!("eval result type should be bool but got {}", other.type_name())),
+                Err(failure) => error = Some(failure.to_string()),
             }
         }
-        fault.map_or(Ok(true), Err)
+        error.map_or(Ok(true), Err)
     }
 
     pub async fn authorize(&self, user: &User, action: &Action<'_>) -> Decision {
         let if_failed = || if self.is_required { Decision::deny("") } else { Decision::no_opinion("") };
-        let mut spec = question(user, action);
+        let mut spec = review_spec(user, action);
         match self.matches(&spec) {
             Ok(true) => {}
             Ok(false) => return Decision::no_opinion(""),
             Err(error) => {
-                tracing::warn!(error, "a condition of an authorization webhook has failed");
+                tracing::warn!(error, "failed to evaluate a match condition of an authorization webhook");
                 return if_failed();
             }
         }
@@ -172,14 +172,14 @@ impl Webhook {
             // v1beta1 calls this field `group`.
             spec["group"] = groups;
         }
-        let answer = match self.reviewer.ask(spec, json!({"allowed": false}), self.timeout).await {
-            Ok(answer) => answer,
+        let response = match self.reviewer.ask(spec, json!({"allowed": false}), self.timeout).await {
+            Ok(response) => response,
             Err(error) => {
-                tracing::warn!(error, "an authorization webhook could not be asked");
+                tracing::warn!(error, "failed to call authorization webhook");
                 return if_failed();
             }
         };
-        let (status, reason) = (&answer["status"], answer.text("/status/reason"));
+        let (status, reason) = (&response["status"], response.text("/status/reason"));
         let decision = match (status["denied"] == true, status["allowed"] == true) {
             (true, _) => Decision::deny(reason),
             (false, true) => Decision::allow(reason),
@@ -189,13 +189,13 @@ impl Webhook {
         decision
     }
 
-    fn remember(&self, question: String, decision: &Decision, action: &Action<'_>) {
+    fn remember(&self, cache_key: String, decision: &Decision, action: &Action<'_>) {
         let Action { verb, group, version, resource, subresource, namespace, name, path, .. } = action;
         let length: usize =
             [verb, group, version, resource, subresource, namespace, name, path].map(|it| it.len()).iter().sum();
         let lifetime = if decision.allowed { self.allowed_for } else { self.refused_for };
-        if length < REMEMBERED_MAX {
-            self.reviewer.remember(question, decision.clone(), lifetime);
+        if length < MAX_CACHED_ATTRIBUTE_BYTES {
+            self.reviewer.remember(cache_key, decision.clone(), lifetime);
         }
     }
 }

@@ -17,8 +17,8 @@ use super::{Action, Decision, rbac::Rule};
 use crate::{Status, User, View, mirror::Mirror};
 
 /// How long to wait for the informer cache to see a pod that was just bound to the node.
-const PATIENCE: Duration = Duration::from_millis(250);
-const LEASES: &str = "kube-node-lease";
+const CACHE_WAIT: Duration = Duration::from_millis(250);
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The node name, possibly empty, if the user is a node.
 pub fn node_of(user: &User) -> Option<&str> {
@@ -65,26 +65,26 @@ struct Request<'a> {
     action: &'a Action<'a>,
 }
 
-type Answer = Result<(), String>;
+type CheckResult = Result<(), String>;
 
-fn refuse(why: &str) -> Answer {
+fn no_opinion_because(why: &str) -> CheckResult {
     Err(why.to_owned())
 }
 
 impl Request<'_> {
-    async fn decide(&self) -> Answer {
+    async fn decide(&self) -> CheckResult {
         let (verb, subresource) = (self.action.verb, self.action.subresource);
         match (self.action.group, self.action.resource) {
             ("", "secrets") => self.read(Kind::Secret).await,
             ("", "configmaps") => self.read(Kind::ConfigMap).await,
             ("", "persistentvolumeclaims") if subresource == "status" => match verb {
                 "update" | "patch" => self.related(Kind::Claim).await,
-                _ => refuse("can only get/update/patch this type"),
+                _ => no_opinion_because("can only get/update/patch this type"),
             },
             ("", "persistentvolumeclaims") => self.get_only(self.related(Kind::Claim)).await,
             ("", "persistentvolumes") => self.get_only(self.volume()).await,
             ("resource.k8s.io", "resourceclaims") => self.get_only(self.related(Kind::ResourceClaim)).await,
-            ("storage.k8s.io", "volumeattachments") => self.get_only(self.own("volumeattachments")).await,
+            ("storage.k8s.io", "volumeattachments") => self.get_only(self.require_node_name("volumeattachments")).await,
             ("", "serviceaccounts") => self.service_account().await,
             ("coordination.k8s.io", "leases") => self.lease(),
             ("storage.k8s.io", "csinodes") => self.csi_node(),
@@ -93,52 +93,52 @@ impl Request<'_> {
             ("", "pods") => self.pod().await,
             ("certificates.k8s.io", "podcertificaterequests") => self.pod_certificate().await,
             _ if self.nodes.rules.iter().any(|rule| rule.allows(self.action)) => Ok(()),
-            _ => refuse(""),
+            _ => no_opinion_because(""),
         }
     }
 
-    async fn get_only(&self, then: impl Future<Output = Answer>) -> Answer {
+    async fn get_only(&self, then: impl Future<Output = CheckResult>) -> CheckResult {
         match (self.action.verb, self.action.subresource) {
             ("get", "") => then.await,
-            ("get", _) => refuse("cannot get subresource"),
-            _ => refuse("can only get individual resources of this type"),
+            ("get", _) => no_opinion_because("cannot get subresource"),
+            _ => no_opinion_because("can only get individual resources of this type"),
         }
     }
 
-    async fn read(&self, kind: Kind) -> Answer {
+    async fn read(&self, kind: Kind) -> CheckResult {
         if !["get", "list", "watch"].contains(&self.action.verb) {
-            return refuse("can only read resources of this type");
+            return no_opinion_because("can only read resources of this type");
         }
         if !self.action.subresource.is_empty() {
-            return refuse("cannot read subresource");
+            return no_opinion_because("cannot read subresource");
         }
         if self.action.namespace.is_empty() {
-            return refuse("can only read namespaced object of this type");
+            return no_opinion_because("can only read namespaced object of this type");
         }
         self.related(kind).await
     }
 
-    fn unrelated(&self) -> Answer {
+    fn unrelated(&self) -> CheckResult {
         Err(format!("no relationship found between node '{}' and this object", self.node))
     }
 
     /// Whether a pod on the node references the object. The kubelet may see a new pod before this server's informer
     /// cache does, so a miss waits briefly.
-    async fn related(&self, kind: Kind) -> Answer {
+    async fn related(&self, kind: Kind) -> CheckResult {
         let (namespace, name) = (self.action.namespace, self.action.name);
         if name.is_empty() {
-            return refuse("No Object name found");
+            return no_opinion_because("No Object name found");
         }
         let references = &self.nodes.references;
         references.synced().await;
         self.nodes.volumes.synced().await;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + CACHE_WAIT;
         loop {
             let change = select(Box::pin(references.changed()), Box::pin(self.nodes.volumes.changed()));
             if references.read().has(self.node, kind, namespace, name) {
                 return Ok(());
             }
-            if kind == Kind::Secret && self.is_of_volume(name) {
+            if kind == Kind::Secret && self.is_volume_secret(name) {
                 return Ok(());
             }
             if timeout_at(until, change).await.is_err() {
@@ -153,14 +153,14 @@ impl Request<'_> {
     }
 
     /// Whether a PersistentVolume that the node's pods use references the Secret, which may be in any namespace.
-    fn is_of_volume(&self, secret: &str) -> bool {
+    fn is_volume_secret(&self, secret: &str) -> bool {
         let (volumes, references) = (self.nodes.volumes.read(), self.nodes.references.read());
         let mut claims = volumes.claims_needing(self.action.namespace, secret);
         claims.any(|(namespace, name)| references.has(self.node, Kind::Claim, namespace, name))
     }
 
     /// A node may read a PersistentVolume if one of its pods uses the bound claim.
-    async fn volume(&self) -> Answer {
+    async fn volume(&self) -> CheckResult {
         let Some(volume) = self.get("", "persistentvolumes", "", self.action.name).await else {
             return self.unrelated();
         };
@@ -169,12 +169,12 @@ impl Request<'_> {
         Request { action: &action, ..*self }.related_claim().await
     }
 
-    async fn related_claim(&self) -> Answer {
+    async fn related_claim(&self) -> CheckResult {
         self.related(Kind::Claim).await
     }
 
     /// Allows access to an object whose `spec.nodeName` is this node.
-    async fn own(&self, resource: &str) -> Answer {
+    async fn require_node_name(&self, resource: &str) -> CheckResult {
         let (namespace, name) = (self.action.namespace, self.action.name);
         match self.get(self.action.group, resource, namespace, name).await {
             Some(object) if object.text("/spec/nodeName") == self.node => Ok(()),
@@ -182,82 +182,84 @@ impl Request<'_> {
         }
     }
 
-    async fn service_account(&self) -> Answer {
+    async fn service_account(&self) -> CheckResult {
         match (self.action.verb, self.action.subresource) {
             ("get", "") => self.read(Kind::ServiceAccount).await,
             ("create", "token") if !self.action.name.is_empty() => self.related(Kind::ServiceAccount).await,
             ("create", other) if !self.action.name.is_empty() && other != "token" => {
-                refuse("can only create token subresource of serviceaccount")
+                no_opinion_because("can only create token subresource of serviceaccount")
             }
-            _ => refuse("can only create tokens for individual service accounts"),
+            _ => no_opinion_because("can only create tokens for individual service accounts"),
         }
     }
 
-    fn lease(&self) -> Answer {
+    fn lease(&self) -> CheckResult {
         let verb = self.action.verb;
         if !["get", "create", "update", "patch", "delete"].contains(&verb) {
-            return refuse("can only get, create, update, patch, or delete a node lease");
+            return no_opinion_because("can only get, create, update, patch, or delete a node lease");
         }
-        if self.action.namespace != LEASES {
-            return Err(format!("can only access leases in the {LEASES:?} system namespace"));
+        if self.action.namespace != LEASE_NAMESPACE {
+            return Err(format!("can only access leases in the {LEASE_NAMESPACE:?} system namespace"));
         }
         if verb != "create" && self.action.name != self.node {
-            return refuse("can only access node lease with the same name as the requesting node");
+            return no_opinion_because("can only access node lease with the same name as the requesting node");
         }
         Ok(())
     }
 
-    fn csi_node(&self) -> Answer {
+    fn csi_node(&self) -> CheckResult {
         let verb = self.action.verb;
         if !["get", "create", "update", "patch", "delete"].contains(&verb) {
-            return refuse("can only get, create, update, patch, or delete a CSINode");
+            return no_opinion_because("can only get, create, update, patch, or delete a CSINode");
         }
         if !self.action.subresource.is_empty() {
-            return refuse("cannot authorize CSINode subresources");
+            return no_opinion_because("cannot authorize CSINode subresources");
         }
         if verb != "create" && self.action.name != self.node {
-            return refuse("can only access CSINode with the same name as the requesting node");
+            return no_opinion_because("can only access CSINode with the same name as the requesting node");
         }
         Ok(())
     }
 
     /// Whether the field selector requires `field` to equal the node's name.
-    fn selects_own(&self, field: &str) -> bool {
+    fn selects_node(&self, field: &str) -> bool {
         self.action.field_terms().any(|term| term == (field, true, self.node))
     }
 
-    async fn resource_slice(&self) -> Answer {
+    async fn resource_slice(&self) -> CheckResult {
         if !self.action.subresource.is_empty() {
-            return refuse("cannot authorize ResourceSlice subresources");
+            return no_opinion_because("cannot authorize ResourceSlice subresources");
         }
         match self.action.verb {
             "create" => Ok(()),
-            "get" | "update" | "patch" | "delete" => self.own("resourceslices").await,
-            "watch" | "list" | "deletecollection" if self.selects_own("spec.nodeName") => Ok(()),
+            "get" | "update" | "patch" | "delete" => self.require_node_name("resourceslices").await,
+            "watch" | "list" | "deletecollection" if self.selects_node("spec.nodeName") => Ok(()),
             "watch" | "list" | "deletecollection" => {
-                refuse("can only list/watch/deletecollection resourceslices with nodeName field selector")
+                no_opinion_because("can only list/watch/deletecollection resourceslices with nodeName field selector")
             }
-            _ => refuse(
+            _ => no_opinion_because(
                 "only the following verbs are allowed for a ResourceSlice: get, watch, list, create, update, patch, \
                  delete, deletecollection",
             ),
         }
     }
 
-    async fn pod_certificate(&self) -> Answer {
+    async fn pod_certificate(&self) -> CheckResult {
         if !self.action.subresource.is_empty() {
-            return refuse("nodes may not access the status subresource of PodCertificateRequests");
+            return no_opinion_because("nodes may not access the status subresource of PodCertificateRequests");
         }
         match self.action.verb {
             "create" => Ok(()),
-            "get" => self.own("podcertificaterequests").await,
-            "list" | "watch" if self.selects_own("spec.nodeName") => Ok(()),
-            "list" | "watch" => refuse("can only list/watch podcertificaterequests with nodeName field selector"),
+            "get" => self.require_node_name("podcertificaterequests").await,
+            "list" | "watch" if self.selects_node("spec.nodeName") => Ok(()),
+            "list" | "watch" => {
+                no_opinion_because("can only list/watch podcertificaterequests with nodeName field selector")
+            }
             verb => Err(format!("nodes may not {verb} podcertificaterequests")),
         }
     }
 
-    fn node(&self) -> Answer {
+    fn node(&self) -> CheckResult {
         let (node, name) = (self.node, self.action.name);
         match (self.action.subresource, self.action.verb) {
             ("", "create" | "update" | "patch") | ("status", "update" | "patch") => Ok(()),
@@ -266,24 +268,24 @@ impl Request<'_> {
                 "" => Err(format!("node '{node}' cannot read all nodes, only its own Node object")),
                 _ => Err(format!("node '{node}' cannot read '{name}', only its own Node object")),
             },
-            _ => refuse(""),
+            _ => no_opinion_because(""),
         }
     }
 
-    async fn pod(&self) -> Answer {
+    async fn pod(&self) -> CheckResult {
         match (self.action.subresource, self.action.verb) {
             ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => Ok(()),
-            ("", "list" | "watch") if self.selects_own("spec.nodeName") => Ok(()),
+            ("", "list" | "watch") if self.selects_node("spec.nodeName") => Ok(()),
             ("", "list" | "watch") if self.action.name.is_empty() => {
-                refuse("can only list/watch pods with spec.nodeName field selector")
+                no_opinion_because("can only list/watch pods with spec.nodeName field selector")
             }
             ("", "get" | "list" | "watch") => {
                 self.nodes.references.synced().await;
                 let (namespace, name) = (self.action.namespace, self.action.name);
                 let is_known = self.nodes.references.read().has_pod(self.node, namespace, name);
-                if is_known { Ok(()) } else { self.own("pods").await }
+                if is_known { Ok(()) } else { self.require_node_name("pods").await }
             }
-            _ => refuse(""),
+            _ => no_opinion_because(""),
         }
     }
 }

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_is_needed_while_a_pod_of_the_node_names_it() {
+    fn an_object_stays_referenced_until_the_last_pod_is_removed() {
         let pod = |name: &str, node: &str| {
             Arc::new(json!({"metadata": {"namespace": "a", "name": name}, "spec": {"nodeName": node,
                 "serviceAccountName": "default", "volumes": [{"name": "s", "secret": {"secretName": "key"}},

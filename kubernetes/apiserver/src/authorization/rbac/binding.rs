@@ -23,7 +23,7 @@ struct Subject {
     name: String,
     namespace: String,
     /// The user or group name that the subject matches.
-    who: String,
+    principal: String,
 }
 
 /// A binding and the index of its matching subject.
@@ -53,7 +53,7 @@ impl Keep for Bindings {
         let subjects = self.by_subject.entry(binding.namespace.clone()).or_default();
         for (at, subject) in binding.subjects.iter().enumerate() {
             let bound = Bound { binding: binding.clone(), subject: at };
-            subjects.of(&subject.kind).entry(subject.who.clone()).or_default().push(bound);
+            subjects.of(&subject.kind).entry(subject.principal.clone()).or_default().push(bound);
         }
         self.by_name.entry(binding.namespace.clone()).or_default().insert(binding.name.clone(), binding);
     }
@@ -63,10 +63,10 @@ impl Keep for Bindings {
         let Some(subjects) = self.by_subject.get_mut(namespace) else { return };
         for subject in &binding.subjects {
             let of_kind = subjects.of(&subject.kind);
-            if let Some(bound) = of_kind.get_mut(&subject.who) {
+            if let Some(bound) = of_kind.get_mut(&subject.principal) {
                 bound.retain(|bound| !Arc::ptr_eq(&bound.binding, &binding));
                 if bound.is_empty() {
-                    of_kind.remove(&subject.who);
+                    of_kind.remove(&subject.principal);
                 }
             }
         }
@@ -97,14 +97,14 @@ impl Binding {
     fn parse(binding: &Object) -> Self {
         let subjects = binding.items("/subjects").iter().filter_map(|subject| {
             let (kind, name, namespace) = (subject.text("/kind"), subject.text("/name"), subject.text("/namespace"));
-            let who = match (kind, namespace) {
+            let principal = match (kind, namespace) {
                 ("User" | "Group", _) => name.to_owned(),
                 ("ServiceAccount", "") if binding.namespace().is_empty() => return None,
                 ("ServiceAccount", "") => username(binding.namespace(), name),
                 ("ServiceAccount", _) => username(namespace, name),
                 _ => return None,
             };
-            Some(Subject { kind: kind.to_owned(), name: name.to_owned(), namespace: namespace.to_owned(), who })
+            Some(Subject { kind: kind.to_owned(), name: name.to_owned(), namespace: namespace.to_owned(), principal })
         });
         Self {
             name: binding.name().to_owned(),
@@ -118,7 +118,7 @@ impl Binding {
 
 impl Subject {
     fn is(&self, user: &User) -> bool {
-        if self.kind == "Group" { user.groups.contains(&self.who) } else { user.name == self.who }
+        if self.kind == "Group" { user.groups.contains(&self.principal) } else { user.name == self.principal }
     }
 }
 
@@ -130,11 +130,11 @@ impl Bound {
             "" => ("ClusterRoleBinding", binding.name.clone()),
             namespace => ("RoleBinding", format!("{}/{namespace}", binding.name)),
         };
-        let who = match (subject.kind.as_str(), subject.namespace.as_str()) {
+        let principal = match (subject.kind.as_str(), subject.namespace.as_str()) {
             ("ServiceAccount", "") => format!("{}/{}", subject.name, binding.namespace),
             ("ServiceAccount", namespace) => format!("{}/{namespace}", subject.name),
             _ => subject.name.clone(),
         };
-        format!("{kind} {name:?} of {} {:?} to {} {who:?}", binding.role_kind, binding.role, subject.kind)
+        format!("{kind} {name:?} of {} {:?} to {} {principal:?}", binding.role_kind, binding.role, subject.kind)
     }
 }

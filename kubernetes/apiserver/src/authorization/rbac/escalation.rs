@@ -20,13 +20,13 @@ pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, u
     if attributes.group != GROUP || !is_write || user.groups.iter().any(|group| group == "system:masters") {
         return Ok(());
     }
-    if attributes.old_object.as_deref().is_some_and(|old| only_ownership_changes(object, old)) {
+    if attributes.old_object.as_deref().is_some_and(|old| changes_only_gc_fields(object, old)) {
         return Ok(());
     }
     let rbac = authorizer.rbac();
     let resource = attributes.resource.as_str();
     let action = Action { group: GROUP, version: "*", namespace: &attributes.namespace, ..Action::default() };
-    let refuse = |why: String| Status::forbidden(GROUP, resource, object.name(), &why);
+    let forbid = |why: String| Status::forbidden(GROUP, resource, object.name(), &why);
     match resource {
         "roles" | "clusterroles" => {
             let action = Action { verb: "escalate", resource, name: url_name, ..action };
@@ -34,7 +34,7 @@ pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, u
                 return Ok(());
             }
             let rules: Vec<Rule> = object.items("/rules").iter().map(Rule::parse).collect();
-            rbac.confirm(user, &attributes.namespace, &rules).await.map_err(refuse)?;
+            rbac.confirm_no_escalation(user, &attributes.namespace, &rules).await.map_err(forbid)?;
             let is_aggregated = |role: &Object| !role.items("/aggregationRule/clusterRoleSelectors").is_empty();
             if is_aggregated(object) || attributes.old_object.as_deref().is_some_and(is_aggregated) {
                 let any = || vec!["*".to_owned()];
@@ -42,9 +42,9 @@ pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, u
                     Rule { verbs: any(), groups: any(), resources: any(), ..Rule::default() },
                     Rule { verbs: any(), paths: any(), ..Rule::default() },
                 ];
-                let confirmed = rbac.confirm(user, &attributes.namespace, &all).await;
+                let confirmed = rbac.confirm_no_escalation(user, &attributes.namespace, &all).await;
                 confirmed
-                    .map_err(|_| refuse("must have cluster-admin privileges to use the aggregationRule".to_owned()))?;
+                    .map_err(|_| forbid("must have cluster-admin privileges to use the aggregationRule".to_owned()))?;
             }
             Ok(())
         }
@@ -65,14 +65,14 @@ pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, u
                 // Upstream's message uses the kind in place of the resource here.
                 _ => Status::not_found(GROUP, &kind.to_lowercase(), name),
             })?;
-            rbac.confirm(user, &attributes.namespace, &rules).await.map_err(refuse)
+            rbac.confirm_no_escalation(user, &attributes.namespace, &rules).await.map_err(forbid)
         }
         _ => Ok(()),
     }
 }
 
 /// Whether an update changes only the fields that the garbage collector maintains.
-fn only_ownership_changes(object: &Object, old: &Object) -> bool {
+fn changes_only_gc_fields(object: &Object, old: &Object) -> bool {
     let without = |object: &Object| {
         let mut object = object.clone();
         if let Some(metadata) = object["metadata"].as_object_mut() {
@@ -87,7 +87,7 @@ fn only_ownership_changes(object: &Object, old: &Object) -> bool {
 
 impl Rbac {
     /// Fails with a list of the rules that the user does not hold.
-    async fn confirm(&self, user: &User, namespace: &str, rules: &[Rule]) -> Result<(), String> {
+    async fn confirm_no_escalation(&self, user: &User, namespace: &str, rules: &[Rule]) -> Result<(), String> {
         let (held, errors) = self.rules_for(user, namespace).await;
         let missing = missing(&held, rules);
         if missing.is_empty() {

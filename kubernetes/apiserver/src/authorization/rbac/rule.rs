@@ -71,7 +71,7 @@ impl Rule {
     }
 
     /// Splits the rule into rules with a single verb, group, resource and name, or a single verb and path.
-    fn single(&self) -> Vec<Rule> {
+    fn breakdown(&self) -> Vec<Rule> {
         let mut rules: Vec<Rule> = Vec::new();
         let one = |text: &String| vec![text.clone()];
         let names: Vec<Vec<String>> =
@@ -124,7 +124,7 @@ pub fn quoted(texts: &[String]) -> String {
 
 /// The parts of `wanted` that no rule in `held` covers, broken down into single-item rules.
 pub fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
-    wanted.iter().flat_map(Rule::single).filter(|rule| !held.iter().any(|own| own.covers(rule))).collect()
+    wanted.iter().flat_map(Rule::breakdown).filter(|rule| !held.iter().any(|own| own.covers(rule))).collect()
 }
 
 /// Merges rules that have a single group and resource and differ only in their verbs.
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_held_is_named_in_compact_form() {
+    fn missing_rules_are_reported_in_compact_form() {
         let held = [rule("get list", "core", "pods", ""), rule("get", "core", "secrets", "a")];
         let wanted = [rule("get update delete", "core", "pods", "x"), rule("get", "core", "secrets", "a b")];
         let missing: Vec<String> = compact(missing(&held, &wanted)).iter().map(Rule::describe).collect();

@@ -37,7 +37,7 @@ async fn eventually(authorizer: &Authorizer, user: &User, action: &Action<'_>, a
 }
 
 #[tokio::test]
-async fn rights_follow_roles_and_bindings() {
+async fn permissions_follow_roles_and_bindings() {
     let memory = Memory::new();
     memory.put("clusterroles.rbac.authorization.k8s.io", role("reader", &["get", "list"], "pods"));
     memory.put("rolebindings.rbac.authorization.k8s.io", binding("a", "read", "reader", "ServiceAccount", "default"));
@@ -65,7 +65,7 @@ async fn rights_follow_roles_and_bindings() {
 }
 
 #[tokio::test]
-async fn nobody_grants_what_they_do_not_have() {
+async fn privilege_escalation_is_rejected() {
     let memory = Memory::new();
     memory.put("clusterroles.rbac.authorization.k8s.io", role("reader", &["get"], "pods"));
     memory.put("clusterroles.rbac.authorization.k8s.io", role("writer", &["get", "update"], "pods"));
@@ -97,13 +97,13 @@ async fn nobody_grants_what_they_do_not_have() {
         ),
     ];
     for (attributes, message) in cases {
-        let refused = check_escalation(&authorizer, &attributes).await.err();
-        assert_eq!(refused.map(|status| status.message).unwrap_or_default(), message);
+        let rejected = check_escalation(&authorizer, &attributes).await.err();
+        assert_eq!(rejected.map(|status| status.message).unwrap_or_default(), message);
     }
 }
 
 #[tokio::test]
-async fn one_acts_as_another_with_the_old_right_or_a_narrow_one() {
+async fn impersonation_needs_a_legacy_or_constrained_permission() {
     let memory = Memory::new();
     memory.put("clusterroles.rbac.authorization.k8s.io", role("as", &["impersonate"], "users"));
     let narrow = json!({"metadata": {"name": "narrow"}, "rules": [
@@ -133,9 +133,9 @@ async fn one_acts_as_another_with_the_old_right_or_a_narrow_one() {
         assert_eq!((acting.name.as_str(), acting.groups.join(" ")), ("carol", "system:authenticated".to_owned()));
     }
     info.verb = Verb::Create;
-    let refused = authorizer.impersonate(&user("bob", &[]), &info, &headers).await.unwrap_err();
+    let rejected = authorizer.impersonate(&user("bob", &[]), &info, &headers).await.unwrap_err();
     assert_eq!(
-        refused.message,
+        rejected.message,
         "pods is forbidden: User \"bob\" cannot impersonate-on:user-info:create resource \"pods\" in API group \"\" at the \
          cluster scope"
     );
@@ -146,7 +146,7 @@ async fn one_acts_as_another_with_the_old_right_or_a_narrow_one() {
 }
 
 #[tokio::test]
-async fn reviews_tell_what_one_may_do() {
+async fn access_reviews_report_permissions() {
     let memory = Memory::new();
     memory.put("clusterroles.rbac.authorization.k8s.io", role("reader", &["get"], "pods"));
     memory.put("clusterrolebindings.rbac.authorization.k8s.io", binding("", "a", "reader", "User", "alice"));
@@ -155,21 +155,22 @@ async fn reviews_tell_what_one_may_do() {
     let ask =
         |spec: Object| json!({"kind": "SubjectAccessReview", "metadata": {"creationTimestamp": null}, "spec": spec});
     let get = json!({"verb": "get", "resource": "pods"});
-    let answer = authorizer.review(&alice, "selfsubjectaccessreviews", "", ask(json!({"resourceAttributes": get})));
-    assert_eq!(answer.await.unwrap()["status"]["allowed"], true);
+    let response = authorizer.review(&alice, "selfsubjectaccessreviews", "", ask(json!({"resourceAttributes": get})));
+    assert_eq!(response.await.unwrap()["status"]["allowed"], true);
     let other = ask(json!({"user": "bob", "resourceAttributes": get}));
-    let answer = authorizer.review(&alice, "subjectaccessreviews", "", other).await.unwrap();
-    assert_eq!(answer["status"], json!({"allowed": false}));
-    let refused = authorizer.review(&alice, "subjectaccessreviews", "", ask(json!({"user": "bob"}))).await.unwrap_err();
+    let response = authorizer.review(&alice, "subjectaccessreviews", "", other).await.unwrap();
+    assert_eq!(response["status"], json!({"allowed": false}));
+    let rejected =
+        authorizer.review(&alice, "subjectaccessreviews", "", ask(json!({"user": "bob"}))).await.unwrap_err();
     assert_eq!(
-        refused.message,
+        rejected.message,
         ".authorization.k8s.io \"\" is invalid: spec.resourceAttributes: Invalid value: null: exactly one of \
          nonResourceAttributes or resourceAttributes must be specified"
     );
-    let answer =
+    let response =
         authorizer.review(&alice, "selfsubjectrulesreviews", "", ask(json!({"namespace": "a"}))).await.unwrap();
     assert_eq!(
-        answer["status"],
+        response["status"],
         json!({"resourceRules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}],
             "nonResourceRules": [], "incomplete": false})
     );
@@ -210,8 +211,8 @@ async fn a_node_reads_what_its_pods_need() {
     let (first, second) = (user("system:node:n1", &["system:nodes"]), user("system:node:n2", &["system:nodes"]));
     let get = Action { verb: "get", resource: "secrets", namespace: "a", name: "key", ..Action::default() };
     assert!(authorizer.authorize(&first, &get).await.allowed);
-    let refused = authorizer.authorize(&second, &get).await;
-    assert_eq!(refused.reason, "no relationship found between node 'n2' and this object");
+    let rejected = authorizer.authorize(&second, &get).await;
+    assert_eq!(rejected.reason, "no relationship found between node 'n2' and this object");
     let watch = Action { verb: "watch", name: "", fields: "metadata.name=key", ..get };
     assert!(authorizer.authorize(&first, &watch).await.allowed);
     let token = Action { verb: "create", resource: "serviceaccounts", subresource: "token", name: "default", ..get };
@@ -227,7 +228,7 @@ async fn a_node_reads_what_its_pods_need() {
 }
 
 #[tokio::test]
-async fn another_server_decides_what_no_rule_allows() {
+async fn a_webhook_decides_when_rbac_has_no_opinion() {
     let server = Answering::start(|_, review| match review.text("/spec/resourceAttributes/verb") {
         "get" => json!({"status": {"allowed": true, "reason": "fine"}}),
         _ => json!({"status": {"allowed": false, "denied": true, "reason": "never"}}),

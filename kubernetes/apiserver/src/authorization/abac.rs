@@ -35,13 +35,16 @@ impl Policies {
     }
 
     pub fn authorize(&self, user: &User, action: &Action<'_>) -> Decision {
-        let allows =
-            |policy: &Value| is_about(policy, user) && (may_write(policy) || reads(action)) && has(policy, action);
+        let allows = |policy: &Value| {
+            subject_matches(policy, user)
+                && (may_write(policy) || is_read_only(action))
+                && resource_matches(policy, action)
+        };
         if self.0.iter().any(allows) { Decision::allow("") } else { Decision::no_opinion("No policy matched.") }
     }
 }
 
-fn is_about(policy: &Value, user: &User) -> bool {
+fn subject_matches(policy: &Value, user: &User) -> bool {
     let (name, group) = (policy.text("/user"), policy.text("/group"));
     let is_user = name.is_empty() || name == "*" || name == user.name;
     let is_member = group.is_empty() || group == "*" || user.groups.iter().any(|own| own == group);
@@ -54,11 +57,11 @@ fn may_write(policy: &Value) -> bool {
     policy["readonly"] != true
 }
 
-fn reads(action: &Action<'_>) -> bool {
+fn is_read_only(action: &Action<'_>) -> bool {
     ["get", "list", "watch"].contains(&action.verb)
 }
 
-fn has(policy: &Value, action: &Action<'_>) -> bool {
+fn resource_matches(policy: &Value, action: &Action<'_>) -> bool {
     if action.resource.is_empty() {
         let path = policy.text("/nonResourcePath");
         return path == action.path || path.strip_suffix('*').is_some_and(|start| action.path.starts_with(start));
@@ -72,19 +75,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_is_about_a_user_or_a_group() {
+    fn a_policy_matches_a_user_or_a_group() {
         let line = |spec: &str| format!("{{\"apiVersion\":\"{VERSION}\",\"kind\":\"Policy\",\"spec\":{spec}}}\n");
         let text = line(r#"{"user":"alice","namespace":"*","resource":"pods","apiGroup":"*","readonly":true}"#)
             + "# a remark\n"
             + &line(r#"{"group":"*","nonResourcePath":"/version*","readonly":true}"#);
         let policies = Policies::parse(&text).unwrap();
-        let ask = |name: &str, verb: &'static str, resource: &'static str, path: &'static str| {
+        let is_allowed = |name: &str, verb: &'static str, resource: &'static str, path: &'static str| {
             let user = User { name: name.to_owned(), groups: vec![AUTHENTICATED.to_owned()], ..User::default() };
             policies.authorize(&user, &Action { verb, resource, path, ..Action::default() }).allowed
         };
-        assert!(ask("alice", "get", "pods", "") && ask("bob", "get", "", "/version/"));
+        assert!(is_allowed("alice", "get", "pods", "") && is_allowed("bob", "get", "", "/version/"));
         assert!(
-            !ask("alice", "create", "pods", "") && !ask("bob", "get", "pods", "") && !ask("bob", "get", "", "/api")
+            !is_allowed("alice", "create", "pods", "")
+                && !is_allowed("bob", "get", "pods", "")
+                && !is_allowed("bob", "get", "", "/api")
         );
         let version = Action { verb: "get", path: "/version", ..Action::default() };
         let anonymous = User { name: "system:anonymous".to_owned(), ..User::default() };
