@@ -49,16 +49,16 @@ async fn open(path: &Path) -> io::Result<(File, u64)> {
 
 /// Replaces a file with its gzipped form, which gets its final name only when it is complete.
 fn compress(path: &Path) -> io::Result<()> {
-    let [begun, whole] = [".part", GZIP].map(|end| {
+    let [partial, complete] = [".part", GZIP].map(|end| {
         let mut name = path.as_os_str().to_owned();
         name.push(end);
         name
     });
-    let file = std::fs::OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&begun)?;
-    let mut packed = GzEncoder::new(file, Compression::default());
-    io::copy(&mut std::fs::File::open(path)?, &mut packed)?;
-    packed.finish()?.sync_all()?;
-    std::fs::rename(begun, whole)?;
+    let file = std::fs::OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&partial)?;
+    let mut encoder = GzEncoder::new(file, Compression::default());
+    io::copy(&mut std::fs::File::open(path)?, &mut encoder)?;
+    encoder.finish()?.sync_all()?;
+    std::fs::rename(partial, complete)?;
     std::fs::remove_file(path)
 }
 
@@ -71,7 +71,7 @@ impl Log {
     pub async fn write(&mut self, lines: &[u8]) -> io::Result<()> {
         let limit = self.rotation.megabytes << 20;
         if limit > 0 && self.size > 0 && self.size + lines.len() as u64 > limit {
-            self.turn().await?;
+            self.rotate().await?;
         }
         self.file.write_all(lines).await?;
         self.file.flush().await?;
@@ -80,56 +80,57 @@ impl Log {
     }
 
     /// The parts of a backup's file name before and after the timestamp.
-    fn name(&self) -> (String, String) {
+    fn backup_affixes(&self) -> (String, String) {
         let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
         let (stem, extension) = (text(self.path.file_stem()), text(self.path.extension()));
         (format!("{stem}-"), if extension.is_empty() { extension } else { format!(".{extension}") })
     }
 
-    async fn turn(&mut self) -> io::Result<()> {
-        let (start, end) = self.name();
+    async fn rotate(&mut self) -> io::Result<()> {
+        let (start, end) = self.backup_affixes();
         let now = time::format_micro(time::now()).replace(':', "-");
         let now = now.get(..23).unwrap_or(&now);
-        let aside = self.path.with_file_name(format!("{start}{now}{end}"));
-        tokio::fs::rename(&self.path, &aside).await?;
+        let backup = self.path.with_file_name(format!("{start}{now}{end}"));
+        tokio::fs::rename(&self.path, &backup).await?;
         (self.file, self.size) = open(&self.path).await?;
-        self.compressed().await;
-        self.clean(&start, &end).await?;
-        self.compressing = self.rotation.is_compressed.then(|| spawn_blocking(move || compress(&aside)));
+        self.wait_for_compression().await;
+        self.remove_old_backups(&start, &end).await?;
+        self.compressing = self.rotation.is_compressed.then(|| spawn_blocking(move || compress(&backup)));
         Ok(())
     }
 
     /// Waits until the latest backup is compressed.
-    async fn compressed(&mut self) {
+    async fn wait_for_compression(&mut self) {
         if let Some(compressing) = self.compressing.take()
             && let Ok(Err(error)) = compressing.await
         {
-            warn!(%error, "an audit log stays uncompressed");
+            warn!(%error, "failed to compress a rotated audit log");
         }
     }
 
-    async fn clean(&self, start: &str, end: &str) -> io::Result<()> {
-        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let mut entries = tokio::fs::read_dir(folder).await?;
-        let mut older: Vec<(String, SystemTime)> = Vec::new();
+    async fn remove_old_backups(&self, start: &str, end: &str) -> io::Result<()> {
+        let directory =
+            self.path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let mut entries = tokio::fs::read_dir(directory).await?;
+        let mut backups: Vec<(String, SystemTime)> = Vec::new();
         while let Some(entry) = entries.next_entry().await? {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let is_older =
+            let is_backup =
                 name.trim_end_matches(GZIP).strip_prefix(start).and_then(|rest| rest.strip_suffix(end)).is_some_and(
                     |time| time.len() == 23 && time.bytes().all(|byte| byte.is_ascii_digit() || b"-T.".contains(&byte)),
                 );
-            if is_older {
-                older.push((name, entry.metadata().await?.modified()?));
+            if is_backup {
+                backups.push((name, entry.metadata().await?.modified()?));
             }
         }
         // The names contain timestamps, so this sorts the newest first.
-        older.sort_by(|(a, _), (b, _)| b.cmp(a));
+        backups.sort_by(|(a, _), (b, _)| b.cmp(a));
         let age = Duration::from_secs(self.rotation.days * 86_400);
-        for (at, (name, written)) in older.iter().enumerate() {
+        for (at, (name, written)) in backups.iter().enumerate() {
             let is_too_many = self.rotation.files > 0 && at >= self.rotation.files;
             let is_too_old = self.rotation.days > 0 && written.elapsed().is_ok_and(|elapsed| elapsed > age);
             if is_too_many || is_too_old {
-                tokio::fs::remove_file(folder.join(name)).await?;
+                tokio::fs::remove_file(directory.join(name)).await?;
             }
         }
         Ok(())
@@ -141,32 +142,34 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_put_aside_is_compressed() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, line) = (folder.path().join("audit.log"), vec![b'a'; 700 << 10]);
+    async fn a_rotated_log_is_compressed() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, line) = (directory.path().join("audit.log"), vec![b'a'; 700 << 10]);
         let rotation = Rotation { megabytes: 1, is_compressed: true, ..Rotation::default() };
         let mut log = Log::open(&path, rotation).await.unwrap();
         log.write(&line).await.unwrap();
         log.write(&line).await.unwrap();
-        log.compressed().await;
-        let files = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().path());
-        let [aside] = &files.filter(|file| *file != path).collect::<Vec<PathBuf>>()[..] else { panic!("one is aside") };
-        assert!(aside.to_str().unwrap().ends_with(".log.gz"));
-        let unpacked = io::read_to_string(flate2::read::GzDecoder::new(std::fs::File::open(aside).unwrap()));
+        log.wait_for_compression().await;
+        let files = std::fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path());
+        let [backup] = &files.filter(|file| *file != path).collect::<Vec<PathBuf>>()[..] else {
+            panic!("expected one backup")
+        };
+        assert!(backup.to_str().unwrap().ends_with(".log.gz"));
+        let unpacked = io::read_to_string(flate2::read::GzDecoder::new(std::fs::File::open(backup).unwrap()));
         assert_eq!(unpacked.unwrap().as_bytes(), line);
     }
 
     #[tokio::test]
-    async fn a_full_log_is_put_aside_and_the_oldest_goes() {
-        let folder = tempfile::tempdir().unwrap();
+    async fn a_full_log_is_rotated_and_the_oldest_backup_is_deleted() {
+        let directory = tempfile::tempdir().unwrap();
         let rotation = Rotation { megabytes: 1, files: 2, ..Rotation::default() };
-        let mut log = Log::open(&folder.path().join("audit.log"), rotation).await.unwrap();
+        let mut log = Log::open(&directory.path().join("audit.log"), rotation).await.unwrap();
         for _ in 0..5 {
             log.write(&vec![b'a'; 700 << 10]).await.unwrap();
             // Backup names have millisecond resolution and must differ.
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        let mut names: Vec<String> = std::fs::read_dir(folder.path())
+        let mut names: Vec<String> = std::fs::read_dir(directory.path())
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();

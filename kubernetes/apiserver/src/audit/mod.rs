@@ -43,11 +43,11 @@ pub struct Audit {
 }
 
 /// The timeout of one webhook call.
-const ANSWER: Duration = Duration::from_secs(30);
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The delay before the first retry of a failed webhook call. It grows with each attempt.
-const AGAIN: Duration = Duration::from_secs(10);
-const TRIES: u32 = 5;
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_ATTEMPTS: u32 = 5;
 
 pub(crate) struct Auditor {
     policy: Object,
@@ -96,16 +96,16 @@ impl Auditor {
     }
 
     /// Records the `ResponseComplete` event before the response is sent.
-    pub async fn conclude(&self, decision: &Decision, event: Value) {
+    pub async fn record_completion(&self, decision: &Decision, event: Value) {
         if let Some(event) = staged(decision, event, "ResponseComplete") {
-            futures::future::join_all(self.sinks.iter().map(|sink| sink.conclude(event.clone()))).await;
+            futures::future::join_all(self.sinks.iter().map(|sink| sink.record_completion(event.clone()))).await;
         }
     }
 
     /// Records a later event without waiting.
-    pub fn tell(&self, decision: &Decision, event: Value, stage: &str) {
+    pub fn record(&self, decision: &Decision, event: Value, stage: &str) {
         if let Some(event) = staged(decision, event, stage) {
-            self.sinks.iter().for_each(|sink| sink.tell(event.clone()));
+            self.sinks.iter().for_each(|sink| sink.record(event.clone()));
         }
     }
 }
@@ -163,7 +163,7 @@ fn user_info(user: &User) -> Value {
 }
 
 /// Decodes a JSON, YAML or protobuf body for an event. Null if it cannot be decoded.
-fn shown(headers: &HeaderMap, body: &[u8], omits_managed_fields: bool) -> Value {
+fn decode_body(headers: &HeaderMap, body: &[u8], omits_managed_fields: bool) -> Value {
     let is_yaml = headers.get(header::CONTENT_TYPE).is_some_and(|name| name.as_bytes().ends_with(b"yaml"));
     let read = if let Some(kind) = codec::protobuf_kind(body) {
         type_of(&kind).and_then(|of| codec::decode(body, &of, Encoding::Protobuf, Strictness::Ignore).ok())
@@ -188,7 +188,7 @@ async fn write(mut queue: Queue, mut log: Option<Log>) {
         };
         match written {
             Ok(()) => batch.confirm(),
-            Err(error) => warn!(%error, events = batch.events.len(), "audit events are lost"),
+            Err(error) => warn!(%error, events = batch.events.len(), "failed to write audit events"),
         }
     }
 }
@@ -200,20 +200,20 @@ async fn send(mut queue: Queue, webhook: Remote) {
             format!(r#"{{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{{}},"items":[{items}]}}"#);
         match deliver(&webhook, list.into(), &queue.stopping).await {
             Ok(()) => batch.confirm(),
-            Err(error) => warn!(error, events = batch.events.len(), "the audit webhook did not take events"),
+            Err(error) => warn!(error, events = batch.events.len(), "failed to send audit events to the webhook"),
         }
     }
 }
 
 async fn deliver(webhook: &Remote, list: Bytes, stopping: &CancellationToken) -> Result<(), String> {
-    let mut pause = AGAIN;
-    for _ in 1..TRIES {
-        match webhook.tell(list.clone(), ANSWER).await {
+    let mut backoff = INITIAL_BACKOFF;
+    for _ in 1..MAX_ATTEMPTS {
+        match webhook.tell(list.clone(), WEBHOOK_TIMEOUT).await {
             // Nothing signals that the webhook has recovered, so back off and retry.
-            Err(_) if !stopping.is_cancelled() => drop(tokio::time::timeout(pause, stopping.cancelled()).await),
+            Err(_) if !stopping.is_cancelled() => drop(tokio::time::timeout(backoff, stopping.cancelled()).await),
             last => return last,
         }
-        pause = pause.mul_f64(1.5);
+        backoff = backoff.mul_f64(1.5);
     }
-    webhook.tell(list, ANSWER).await
+    webhook.tell(list, WEBHOOK_TIMEOUT).await
 }

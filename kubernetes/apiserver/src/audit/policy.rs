@@ -53,7 +53,7 @@ fn allows(rule: &Value, field: &str, wanted: &str) -> bool {
 /// Evaluates an `audit.k8s.io/v1` Policy. A request that matches no rule is not audited.
 pub fn decide(policy: &Object, user: &User, info: &RequestInfo) -> Decision {
     let mut decision = Decision { level: Level::None, omitted_stages: Vec::new(), omits_managed_fields: false };
-    if let Some(rule) = policy.items("/rules").iter().find(|rule| is_about(rule, user, info)) {
+    if let Some(rule) = policy.items("/rules").iter().find(|rule| rule_matches(rule, user, info)) {
         decision.level = Level::read(rule.text("/level"));
         decision.omitted_stages =
             texts(policy, "omitStages").chain(texts(rule, "omitStages")).map(str::to_owned).collect();
@@ -63,7 +63,7 @@ pub fn decide(policy: &Object, user: &User, info: &RequestInfo) -> Decision {
     decision
 }
 
-fn is_about(rule: &Value, user: &User, info: &RequestInfo) -> bool {
+fn rule_matches(rule: &Value, user: &User, info: &RequestInfo) -> bool {
     let is_their_group = || user.groups.iter().any(|group| texts(rule, "userGroups").any(|wanted| wanted == group));
     if !allows(rule, "users", &user.name)
         || rule.get("userGroups").is_some() && !is_their_group()
@@ -111,7 +111,7 @@ mod tests {
     use crate::Verb;
 
     #[test]
-    fn the_first_rule_that_is_about_a_request_decides() {
+    fn the_first_matching_rule_decides() {
         let policy = json!({"omitStages": ["RequestReceived"], "rules": [
             {"level": "None", "users": ["system:kube-proxy"]},
             {"level": "Metadata", "resources": [{"group": "", "resources": ["secrets", "pods/log"]}]},

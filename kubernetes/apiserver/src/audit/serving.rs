@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{Decision, Level, event, shown};
+use super::{Decision, Level, decode_body, event};
 use crate::{
     PeerAddress, PeerCertificates, Status, User,
     admission::PATCH_ANNOTATION,
@@ -38,9 +38,9 @@ impl Remarks {
     }
 
     pub fn decided(&self, decision: &Access) {
-        let word = if decision.allowed { "allow" } else { "forbid" };
+        let outcome = if decision.allowed { "allow" } else { "forbid" };
         let mut annotations = self.annotations.lock();
-        annotations.insert("authorization.k8s.io/decision".to_owned(), word.to_owned());
+        annotations.insert("authorization.k8s.io/decision".to_owned(), outcome.to_owned());
         annotations.insert("authorization.k8s.io/reason".to_owned(), decision.reason.clone());
     }
 
@@ -48,7 +48,7 @@ impl Remarks {
         self.annotations.lock().extend(annotations.iter().map(|(key, value)| (key.clone(), value.clone())));
     }
 
-    fn put_into(&self, event: &mut Value, level: Level) {
+    fn add_to_event(&self, event: &mut Value, level: Level) {
         if let Some(Impersonated { user, constraint }) = &*self.impersonated.lock() {
             event["impersonatedUser"] = super::user_info(user);
             if let Some(mode) = constraint {
@@ -65,7 +65,7 @@ impl Remarks {
 }
 
 /// The `sourceIPs`: addresses from proxy headers, then the peer address.
-fn sources(parts: &Parts) -> Vec<String> {
+fn source_ips(parts: &Parts) -> Vec<String> {
     let text = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
     let forwarded = text("x-forwarded-for").split(',').chain([text("x-real-ip")]).map(str::trim);
     let is_address = |text: &&str| text.parse::<std::net::IpAddr>().is_ok();
@@ -90,28 +90,28 @@ fn agent(headers: &HeaderMap) -> &str {
 }
 
 /// Records `ResponseComplete` when it is dropped. This covers watches and requests whose client disconnects.
-struct Ending {
+struct CompletionGuard {
     server: Arc<Server>,
     decision: Decision,
     event: Value,
     remarks: Remarks,
 }
 
-impl Drop for Ending {
+impl Drop for CompletionGuard {
     fn drop(&mut self) {
         if let Some(audit) = self.server.audit.as_ref().filter(|_| !self.event.is_null()) {
-            self.remarks.put_into(&mut self.event, self.decision.level);
-            audit.tell(&self.decision, std::mem::take(&mut self.event), "ResponseComplete");
+            self.remarks.add_to_event(&mut self.event, self.decision.level);
+            audit.record(&self.decision, std::mem::take(&mut self.event), "ResponseComplete");
         }
     }
 }
 
 /// The event's `responseStatus`. If the body is a Status, its fields are copied.
-fn status(code: u16, told: &Value) -> Value {
+fn status(code: u16, content: &Value) -> Value {
     let mut status = json!({"metadata": {}, "code": code});
-    if told["kind"] == "Status" {
+    if content["kind"] == "Status" {
         for field in ["status", "message", "reason", "details"] {
-            if let Some(value) = told.get(field) {
+            if let Some(value) = content.get(field) {
                 status[field] = value.clone();
             }
         }
@@ -119,7 +119,7 @@ fn status(code: u16, told: &Value) -> Value {
     status
 }
 
-async fn taken(response: Response<Body>, accepted: &Accepted) -> (Response<Body>, Bytes) {
+async fn buffer_response(response: Response<Body>, accepted: &Accepted) -> (Response<Body>, Bytes) {
     let (head, body) = response.into_parts();
     match body.collect().await.map(http_body_util::Collected::to_bytes) {
         Ok(bytes) => (Response::from_parts(head, body::full(bytes.clone())), bytes),
@@ -143,25 +143,25 @@ pub async fn audited(
     };
     let (id, uri) = (id.to_str().unwrap_or(""), path_and_query(parts));
     let mut event = event(&decision, id, uri, agent(&parts.headers), user, &target.info);
-    event["sourceIPs"] = sources(parts).into();
+    event["sourceIPs"] = source_ips(parts).into();
     if !audit.admit(&decision, event.clone(), "RequestReceived").await {
         return refusal(&Status::internal("failed to store audit event"), accepted);
     }
     event["responseStatus"] = status(504, &Value::Null);
-    let mut ending = Ending { server: server.clone(), decision, event, remarks };
-    let Ending { decision, event, remarks, .. } = &mut ending;
-    let is_endless = is_long_running(target);
-    if decision.level >= Level::Request && !is_endless {
+    let mut guard = CompletionGuard { server: server.clone(), decision, event, remarks };
+    let CompletionGuard { decision, event, remarks, .. } = &mut guard;
+    let long_running = is_long_running(target);
+    if decision.level >= Level::Request && !long_running {
         match body::read(body).await {
             Ok(bytes) => {
                 if !bytes.is_empty() {
-                    event["requestObject"] = shown(&parts.headers, &bytes, decision.omits_managed_fields);
+                    event["requestObject"] = decode_body(&parts.headers, &bytes, decision.omits_managed_fields);
                 }
                 body = body::full(bytes);
             }
-            Err(refused) => {
-                event["responseStatus"] = status(refused.code, &refused.to_object());
-                return refusal(&refused, accepted);
+            Err(rejection) => {
+                event["responseStatus"] = status(rejection.code, &rejection.to_object());
+                return refusal(&rejection, accepted);
             }
         }
     }
@@ -172,40 +172,40 @@ pub async fn audited(
     let served = Box::pin(serve(server, known, body, remarks));
     let mut response = served.await.unwrap_or_else(|status| refusal(&status, accepted));
     let code = response.status().as_u16();
-    if is_endless && code < 400 {
+    if long_running && code < 400 {
         event["responseStatus"] = status(code, &Value::Null);
-        remarks.put_into(event, decision.level);
-        audit.tell(decision, event.clone(), "ResponseStarted");
+        remarks.add_to_event(event, decision.level);
+        audit.record(decision, event.clone(), "ResponseStarted");
         return response.map(|body| {
-            let told = body.map_frame(move |frame| {
+            let content = body.map_frame(move |frame| {
                 // Capture the guard, so that it is dropped with the body.
-                let _ = &ending;
+                let _ = &guard;
                 frame
             });
-            told.boxed_unsync()
+            content.boxed_unsync()
         });
     }
     if code >= 400 || decision.level == Level::RequestResponse {
-        let (whole, bytes) = taken(response, accepted).await;
+        let (whole, bytes) = buffer_response(response, accepted).await;
         response = whole;
-        let told = shown(response.headers(), &bytes, decision.omits_managed_fields);
-        event["responseStatus"] = status(code, &told);
+        let content = decode_body(response.headers(), &bytes, decision.omits_managed_fields);
+        event["responseStatus"] = status(code, &content);
         if decision.level == Level::RequestResponse {
-            event["responseObject"] = told;
+            event["responseObject"] = content;
         }
     } else {
         event["responseStatus"] = status(code, &Value::Null);
     }
-    remarks.put_into(event, decision.level);
-    audit.conclude(decision, event.take()).await;
+    remarks.add_to_event(event, decision.level);
+    audit.record_completion(decision, event.take()).await;
     response
 }
 
 /// Records a request that failed authentication.
-pub async fn unauthorized(server: &Server, id: &HeaderValue, parts: &Parts, target: &Target, refused: &Status) {
+pub async fn unauthorized(server: &Server, id: &HeaderValue, parts: &Parts, target: &Target, rejection: &Status) {
     let Some(audit) = &server.audit else { return };
-    let nobody = User::default();
-    let decision = audit.decide(&nobody, &target.info);
+    let unauthenticated = User::default();
+    let decision = audit.decide(&unauthenticated, &target.info);
     if decision.level == Level::None {
         return;
     }
@@ -221,8 +221,8 @@ pub async fn unauthorized(server: &Server, id: &HeaderValue, parts: &Parts, targ
         methods => format!("Authentication failed, attempted: {}", methods.join(", ")),
     };
     let (id, uri) = (id.to_str().unwrap_or(""), path_and_query(parts));
-    let mut event = event(&decision, id, uri, agent(&parts.headers), &nobody, &target.info);
-    event["sourceIPs"] = sources(parts).into();
-    event["responseStatus"] = json!({"metadata": {}, "code": refused.code, "message": message});
+    let mut event = event(&decision, id, uri, agent(&parts.headers), &unauthenticated, &target.info);
+    event["sourceIPs"] = source_ips(parts).into();
+    event["responseStatus"] = json!({"metadata": {}, "code": rejection.code, "message": message});
     audit.admit(&decision, event, "ResponseStarted").await;
 }

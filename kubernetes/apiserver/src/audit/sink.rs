@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 /// The capacity of the queue, in events.
-const QUEUE: usize = 10_000;
+const QUEUE_CAPACITY: usize = 10_000;
 /// The maximum number of events in a batch.
-const BATCH: usize = 400;
+const MAX_BATCH_SIZE: usize = 400;
 
 /// `--audit-log-mode` and `--audit-webhook-mode`: what happens when events arrive faster than they are written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub struct Queue {
     entries: mpsc::Receiver<Entry>,
     truncation: Option<Truncation>,
     /// The event that did not fit into the previous batch.
-    left: Option<(String, Option<oneshot::Sender<()>>)>,
+    carried_over: Option<(String, Option<oneshot::Sender<()>>)>,
     pub stopping: CancellationToken,
 }
 
@@ -69,50 +69,53 @@ pub struct Batch {
 }
 
 pub fn new(Delivery { mode, truncation }: Delivery, stopping: CancellationToken) -> (Sink, Queue) {
-    let (sender, entries) = mpsc::channel(QUEUE);
-    (Sink { entries: sender, mode, runtime: Handle::current() }, Queue { entries, truncation, left: None, stopping })
+    let (sender, entries) = mpsc::channel(QUEUE_CAPACITY);
+    (
+        Sink { entries: sender, mode, runtime: Handle::current() },
+        Queue { entries, truncation, carried_over: None, stopping },
+    )
 }
 
 impl Sink {
     /// Called before a request is served, with its first event unless that is omitted. False rejects the request.
     pub async fn admit(&self, arrival: Option<&Arc<Value>>) -> bool {
         if self.mode == Mode::Batch {
-            arrival.into_iter().for_each(|event| self.tell(event.clone()));
+            arrival.into_iter().for_each(|event| self.record(event.clone()));
             return true;
         }
         let is_strict = self.mode == Mode::BlockingStrict;
-        let Ok(room) = self.entries.reserve().await else { return !is_strict };
+        let Ok(permit) = self.entries.reserve().await else { return !is_strict };
         let Some(event) = arrival else { return true };
-        let (written, hears) = oneshot::channel();
-        room.send((event.clone(), is_strict.then_some(written)));
-        !is_strict || hears.await.is_ok()
+        let (written, confirmation) = oneshot::channel();
+        permit.send((event.clone(), is_strict.then_some(written)));
+        !is_strict || confirmation.await.is_ok()
     }
 
     /// Called before the response is sent. In the blocking modes, a client with a response finds its event in the log.
-    pub async fn conclude(&self, event: Arc<Value>) {
+    pub async fn record_completion(&self, event: Arc<Value>) {
         if self.mode == Mode::Batch {
-            return self.tell(event);
+            return self.record(event);
         }
-        let (written, hears) = oneshot::channel();
+        let (written, confirmation) = oneshot::channel();
         self.push((event, Some(written)));
         // The request has already taken effect, so a failed write cannot fail it.
-        drop(hears.await);
+        drop(confirmation.await);
     }
 
     /// Queues an event of an admitted request without waiting. The number of admitted requests bounds these events.
-    pub fn tell(&self, event: Arc<Value>) {
+    pub fn record(&self, event: Arc<Value>) {
         self.push((event, None));
     }
 
     fn push(&self, entry: Entry) {
         let Err(TrySendError::Full(entry)) = self.entries.try_send(entry) else { return };
         if self.mode == Mode::Batch {
-            return warn!("the audit log does not keep up: an event is lost");
+            return warn!("the audit queue is full; dropping an event");
         }
         let entries = self.entries.clone();
         self.runtime.spawn(async move {
             if entries.send(entry).await.is_err() {
-                warn!("the server stops: an audit event is lost");
+                warn!("the server is shutting down; dropping an audit event");
             }
         });
     }
@@ -122,9 +125,9 @@ impl Queue {
     /// The next batch, or `None` once the server has stopped and the queue is drained.
     pub async fn next(&mut self) -> Option<Batch> {
         let (mut batch, mut bytes) = (Batch::default(), 0);
-        while batch.events.len() < BATCH {
-            let (text, written) = match self.left.take() {
-                Some(left) => left,
+        while batch.events.len() < MAX_BATCH_SIZE {
+            let (text, written) = match self.carried_over.take() {
+                Some(carried_over) => carried_over,
                 None => {
                     let entry = if batch.events.is_empty() { self.wait().await } else { self.entries.try_recv().ok() };
                     let Some((event, written)) = entry else { break };
@@ -133,8 +136,8 @@ impl Queue {
                 }
             };
             bytes += text.len();
-            if !batch.events.is_empty() && self.truncation.is_some_and(|most| bytes > most.batch) {
-                self.left = Some((text, written));
+            if !batch.events.is_empty() && self.truncation.is_some_and(|limits| bytes > limits.batch) {
+                self.carried_over = Some((text, written));
                 break;
             }
             batch.events.push(text);
@@ -153,7 +156,7 @@ impl Queue {
     }
 
     fn text(&self, event: Arc<Value>) -> Option<String> {
-        let fits = |text: &String| self.truncation.is_none_or(|most| text.len() < most.event);
+        let fits = |text: &String| self.truncation.is_none_or(|limits| text.len() < limits.event);
         let whole = event.to_string();
         if fits(&whole) {
             return Some(whole);
@@ -163,7 +166,7 @@ impl Queue {
         event["annotations"]["audit.k8s.io/truncated"] = "true".into();
         let truncated = Some(event.to_string()).filter(fits);
         if truncated.is_none() {
-            warn!("an audit event is too large even without its objects, and is lost");
+            warn!("dropping an audit event that is too large even after truncation");
         }
         truncated
     }
@@ -189,7 +192,7 @@ mod tests {
     /// Overfills the queue by one event. Returns how many events arrive, and whether a new request had to wait.
     async fn overflow(mode: Mode) -> (usize, bool) {
         let (sink, mut queue) = new(Delivery { mode, truncation: None }, CancellationToken::new());
-        (0..=QUEUE).for_each(|number| sink.tell(Arc::new(json!(number))));
+        (0..=QUEUE_CAPACITY).for_each(|number| sink.record(Arc::new(json!(number))));
         let waits = poll!(Box::pin(sink.admit(None))).is_pending();
         drop(sink);
         let mut count = 0;
@@ -200,9 +203,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_queue_holds_requests_up_or_loses_events() {
-        assert_eq!(overflow(Mode::Blocking).await, (QUEUE + 1, true));
-        assert_eq!(overflow(Mode::Batch).await, (QUEUE, false));
+    async fn a_full_queue_blocks_requests_or_drops_events() {
+        assert_eq!(overflow(Mode::Blocking).await, (QUEUE_CAPACITY + 1, true));
+        assert_eq!(overflow(Mode::Batch).await, (QUEUE_CAPACITY, false));
     }
 
     #[tokio::test]
@@ -210,7 +213,7 @@ mod tests {
         let truncation = Some(Truncation { event: 12, batch: 25 });
         let (sink, mut queue) = new(Delivery { mode: Mode::Batch, truncation }, CancellationToken::new());
         for text in ["aa", "too large", "bb", "cc"] {
-            sink.tell(Arc::new(json!({"a": text})));
+            sink.record(Arc::new(json!({"a": text})));
         }
         assert_eq!(queue.next().await.unwrap().events, [r#"{"a":"aa"}"#, r#"{"a":"bb"}"#]);
         assert_eq!(queue.next().await.unwrap().events, [r#"{"a":"cc"}"#]);

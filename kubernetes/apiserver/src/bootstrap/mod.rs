@@ -69,7 +69,7 @@ mod tests {
     use crate::memory::Memory;
 
     #[tokio::test]
-    async fn a_second_start_finds_everything_there() {
+    async fn bootstrap_is_idempotent() {
         let memory = Memory::new();
         run(&Config::default(), &*memory).await.unwrap();
         let schemas = memory.list("flowcontrol.apiserver.k8s.io", "flowschemas", "").await.unwrap();

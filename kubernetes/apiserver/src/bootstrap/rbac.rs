@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_the_stock_roles_and_bindings() {
+    fn the_table_has_the_default_roles_and_bindings() {
         let objects = objects();
         let count = |kind: &str| objects.iter().filter(|object| object["kind"] == kind).count();
         assert_eq!(
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_is_completed_and_keeps_what_others_added() {
+    fn reconciliation_adds_missing_rules_and_keeps_user_additions() {
         let expected = named("system:basic-user");
         assert_eq!(reconciled(&expected, &expected), None);
 
