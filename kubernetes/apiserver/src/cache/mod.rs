@@ -1,11 +1,10 @@
-//! Objects that are listed again and again, kept in memory for as long as that goes on.
+//! The list cache: objects that are listed often stay in memory until the lists stop.
 //!
-//! ```text
-//!  a list ── the second of its prefix within a minute ──> a replica is made, and follows the store
-//!         └─ there is one ──> the store's revision ──> the replica has reached it ──> the answer
-//! ```
+//! The second list of a prefix within a minute starts a replica, which lists and watches the store. Later lists get the
+//! store's current revision, wait until the replica has reached it, and read from the replica.
 //!
-//! So an answer from memory is the one that the store would have given. Where a replica lags or ends, the list goes to the store.
+//! A cached response is therefore identical to the store's. If the replica lags or has stopped, the list falls back to
+//! the store.
 
 mod replica;
 
@@ -28,31 +27,31 @@ use crate::{
     storage::{At, Cursor},
 };
 
-/// Lists of one prefix that follow each other within this time are worth a replica.
-const OFTEN: Duration = Duration::from_secs(60);
-/// Each replica is woken by every change of its resource.
+/// Two lists of a prefix within this time start a replica.
+const REPEAT_WINDOW: Duration = Duration::from_secs(60);
+/// The number is limited because every change of a resource wakes each of its replicas.
 const REPLICAS_MAX: usize = 32;
-const REMEMBERED_MAX: usize = 4096;
-/// A longer one is in no namespace that can exist.
+const TRACKED_PREFIXES_MAX: usize = 4096;
+/// A longer prefix cannot belong to a valid namespace.
 const PREFIX_BYTES_MAX: usize = 1024;
 
 #[derive(Default)]
 pub struct Cache {
     prefixes: Mutex<Prefixes>,
-    /// Of all replicas.
+    /// The total size of all replicas.
     bytes: Arc<AtomicUsize>,
 }
 
 #[derive(Default)]
 struct Prefixes {
     replicas: HashMap<String, Replica>,
-    /// From when to when a further list leads to a replica.
+    /// For each prefix, the time window in which another list starts a replica.
     listed: HashMap<String, (Instant, Instant)>,
 }
 
 impl Prefixes {
-    /// Notes a list that has no replica.
-    fn is_worth_a_replica(&mut self, prefix: &str, now: Instant) -> bool {
+    /// Records a list that had no replica, and returns whether to start one.
+    fn should_start_replica(&mut self, prefix: &str, now: Instant) -> bool {
         match self.listed.get(prefix) {
             Some((from, until)) if now <= *until => now >= *from && self.replicas.len() < REPLICAS_MAX,
             _ => {
@@ -63,14 +62,14 @@ impl Prefixes {
     }
 
     fn remember(&mut self, prefix: &str, from: Instant) {
-        if self.listed.len() >= REMEMBERED_MAX {
+        if self.listed.len() >= TRACKED_PREFIXES_MAX {
             self.listed.clear();
         }
-        self.listed.insert(prefix.to_owned(), (from, from + OFTEN));
+        self.listed.insert(prefix.to_owned(), (from, from + REPEAT_WINDOW));
     }
 }
 
-/// What stands below `prefix` now, if it is in memory. With a `node`: the pods that are on it.
+/// A cursor over the current objects under `prefix`, if they are cached. `node` selects the pods of one node.
 pub async fn cursor(
     registry: &Arc<Registry>,
     resource: &Arc<Resource>,
@@ -94,22 +93,22 @@ pub async fn cursor(
     Ok(Some(Cursor::packed(storage, packer, items, revision)))
 }
 
-/// A complete replica that has the prefix. Where there is none, one may be begun.
+/// Finds a synced replica that covers the prefix. If there is none, this may start one for later lists.
 fn find(registry: &Arc<Registry>, resource: &Arc<Resource>, prefix: &str) -> Option<Replica> {
     let mut prefixes = registry.cache.prefixes.lock();
     if let Some(replica) = prefixes.replicas.get(&resource.prefix("")).or_else(|| prefixes.replicas.get(prefix)) {
         return replica.is_complete().then(|| replica.clone());
     }
-    if prefixes.is_worth_a_replica(prefix, Instant::now()) {
-        let (replica, keeping) = Replica::start(registry.clone(), resource.clone(), prefix.to_owned());
+    if prefixes.should_start_replica(prefix, Instant::now()) {
+        let (replica, running) = Replica::start(registry.clone(), resource.clone(), prefix.to_owned());
         prefixes.replicas.insert(prefix.to_owned(), replica);
         let (registry, prefix) = (registry.clone(), prefix.to_owned());
         tokio::spawn(registry.stopping.clone().run_until_cancelled_owned(async move {
-            let end = keeping.await;
-            debug!(%end, prefix, "no replica is kept");
+            let end = running.await;
+            debug!(%end, prefix, "the list cache replica stopped");
             let mut prefixes = registry.cache.prefixes.lock();
             prefixes.replicas.remove(&prefix);
-            prefixes.remember(&prefix, Instant::now() + end.pause());
+            prefixes.remember(&prefix, Instant::now() + end.retry_delay());
         }));
     }
     None
@@ -120,14 +119,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lists_that_follow_each_other_are_worth_a_replica() {
+    fn only_repeated_lists_start_a_replica() {
         let (mut prefixes, now, second) = (Prefixes::default(), Instant::now(), Duration::from_secs(1));
-        assert!(!prefixes.is_worth_a_replica("a", now));
-        assert!(!prefixes.is_worth_a_replica("b", now + second));
-        assert!(!prefixes.is_worth_a_replica("a", now + OFTEN + second));
-        assert!(prefixes.is_worth_a_replica("a", now + 2 * OFTEN));
-        prefixes.remember("c", now + 3 * OFTEN);
-        assert!(!prefixes.is_worth_a_replica("c", now) && !prefixes.is_worth_a_replica("c", now + second));
-        assert!(prefixes.is_worth_a_replica("c", now + 3 * OFTEN + second));
+        assert!(!prefixes.should_start_replica("a", now));
+        assert!(!prefixes.should_start_replica("b", now + second));
+        assert!(!prefixes.should_start_replica("a", now + REPEAT_WINDOW + second));
+        assert!(prefixes.should_start_replica("a", now + 2 * REPEAT_WINDOW));
+        prefixes.remember("c", now + 3 * REPEAT_WINDOW);
+        assert!(!prefixes.should_start_replica("c", now) && !prefixes.should_start_replica("c", now + second));
+        assert!(prefixes.should_start_replica("c", now + 3 * REPEAT_WINDOW + second));
     }
 }

@@ -1,4 +1,4 @@
-//! All objects below one prefix, current by a watch.
+//! An in-memory copy of all objects under one prefix, kept current by a watch.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -27,40 +27,40 @@ use crate::{
     watch::reached,
 };
 
-/// So few the store gives in one answer.
+/// Fewer objects fit into one response from the store and are not worth caching.
 const OBJECTS_MIN: i64 = 500;
-/// A replica that nobody has read for so long, or up to twice as long, is dropped.
-const UNUSED: Duration = Duration::from_secs(150);
-/// What an object takes in the maps, beside what is packed.
+/// A replica is dropped after one to two of these intervals without a read.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
+/// The memory overhead of an object in the maps, in addition to its compressed value.
 const ENTRY_BYTES: usize = 256;
 
-/// Cheap to clone.
+/// A handle to a replica. It is cheap to clone.
 #[derive(Clone)]
 pub struct Replica {
     state: watch::Receiver<Option<State>>,
     is_used: Arc<AtomicBool>,
 }
 
-/// Why a replica is not kept.
+/// The reason why a replica stopped.
 #[derive(Debug, thiserror::Error)]
-pub enum End {
-    #[error("the objects are few")]
+pub enum StopReason {
+    #[error("too few objects")]
     TooFew,
-    #[error("the objects do not fit")]
+    #[error("the memory limit is exceeded")]
     TooLarge,
-    #[error("nobody lists them")]
+    #[error("no recent lists")]
     Unused,
     #[error(transparent)]
     Failed(#[from] Status),
 }
 
-impl End {
-    /// For how long no other is begun: to count costs little, to read all in vain much.
-    pub fn pause(&self) -> Duration {
+impl StopReason {
+    /// The delay before the next attempt. Counting keys is cheap, but reading objects that do not fit is expensive.
+    pub fn retry_delay(&self) -> Duration {
         Duration::from_secs(match self {
-            End::Unused => 0,
-            End::TooFew | End::Failed(_) => 10,
-            End::TooLarge => 600,
+            StopReason::Unused => 0,
+            StopReason::TooFew | StopReason::Failed(_) => 10,
+            StopReason::TooLarge => 600,
         })
     }
 }
@@ -69,32 +69,32 @@ struct State {
     revision: i64,
     packer: Packer,
     objects: BTreeMap<Bytes, Entry>,
-    /// Pods by their node.
+    /// An index of pods by node.
     nodes: HashMap<Box<str>, BTreeMap<Bytes, Arc<Packed>>>,
     bytes: usize,
-    /// Of all replicas.
+    /// The total size of all replicas.
     all_bytes: Arc<AtomicUsize>,
 }
 
 struct Entry {
     packed: Arc<Packed>,
-    /// Empty unless it is a pod that is bound.
+    /// The node of a bound pod; otherwise empty.
     node: Box<str>,
 }
 
 impl Replica {
-    /// It is made and kept by the future, which tells why that has ended.
+    /// Returns the handle and the future that fills and updates the replica. Its output is the reason for stopping.
     pub fn start(
         registry: Arc<Registry>,
         resource: Arc<Resource>,
         prefix: String,
-    ) -> (Replica, impl Future<Output = End>) {
+    ) -> (Replica, impl Future<Output = StopReason>) {
         let (sender, state) = watch::channel(None);
         let is_used = Arc::<AtomicBool>::default();
         let node = resource.is("", "pods").then(|| Projection::of([NODE]));
-        let keeper = Keeper { registry, resource, prefix, node, state: sender, is_used: is_used.clone() };
+        let reflector = Reflector { registry, resource, prefix, node, state: sender, is_used: is_used.clone() };
         (Replica { state, is_used }, async move {
-            let Err(end) = keeper.keep().await;
+            let Err(end) = reflector.list_and_watch().await;
             end
         })
     }
@@ -103,7 +103,7 @@ impl Replica {
         self.state.borrow().is_some()
     }
 
-    /// Objects in order, and the revision that they are of: `least` or later. None if the replica does not get there.
+    /// The objects in key order and their revision, which is at least `least`. `None` if the replica lags.
     pub async fn below(
         mut self,
         prefix: &str,
@@ -120,29 +120,29 @@ impl Replica {
     }
 }
 
-struct Keeper {
+struct Reflector {
     registry: Arc<Registry>,
     resource: Arc<Resource>,
     prefix: String,
-    /// For pods.
+    /// Reads `spec.nodeName`. Set only for pods.
     node: Option<Projection>,
     state: watch::Sender<Option<State>>,
     is_used: Arc<AtomicBool>,
 }
 
-impl Keeper {
-    async fn keep(&self) -> Result<Infallible, End> {
-        let first = self.read_all().await?;
+impl Reflector {
+    async fn list_and_watch(&self) -> Result<Infallible, StopReason> {
+        let first = self.list().await?;
         let packer = first.packer.clone();
         let mut follower = self.registry.follow(&self.resource, self.prefix.clone(), first.revision);
         self.state.send_replace(Some(first));
-        let mut looks = interval_at(Instant::now() + UNUSED, UNUSED);
+        let mut idle_checks = interval_at(Instant::now() + IDLE_TIMEOUT, IDLE_TIMEOUT);
         loop {
             let events = tokio::select! {
                 events = follower.next() => events?,
-                _ = looks.tick() => match self.is_used.swap(false, Relaxed) {
+                _ = idle_checks.tick() => match self.is_used.swap(false, Relaxed) {
                     true => continue,
-                    false => return Err(End::Unused),
+                    false => return Err(StopReason::Unused),
                 },
             };
             let events = events.iter().filter(|event| event.key.starts_with(self.prefix.as_bytes()));
@@ -159,18 +159,18 @@ impl Keeper {
                 }
                 state.revision = follower.revision();
             });
-            self.check_room()?;
+            self.check_memory_limit()?;
         }
     }
 
-    async fn read_all(&self) -> Result<State, End> {
+    async fn list(&self) -> Result<State, StopReason> {
         let storage = self.registry.storage.of(&self.resource);
         if storage.count(&self.prefix).await? < OBJECTS_MIN {
-            return Err(End::TooFew);
+            return Err(StopReason::TooFew);
         }
         let mut cursor = Cursor::below(storage, self.prefix.clone(), At::Newest);
         let mut page = cursor.next().await?;
-        let packer = Packer::like(&self.with_protobuf(page.first().ok_or(End::TooFew)?.clone()));
+        let packer = Packer::like(&self.with_protobuf(page.first().ok_or(StopReason::TooFew)?.clone()));
         let all_bytes = self.registry.cache.bytes.clone();
         let (objects, nodes) = Default::default();
         let mut state = State { revision: cursor.revision(), packer, objects, nodes, bytes: 0, all_bytes };
@@ -179,7 +179,7 @@ impl Keeper {
                 state.insert(self.entry(&state.packer, stored));
                 tokio::task::consume_budget().await;
             }
-            self.check_room()?;
+            self.check_memory_limit()?;
             if cursor.is_over() {
                 return Ok(state);
             }
@@ -187,9 +187,9 @@ impl Keeper {
         }
     }
 
-    fn check_room(&self) -> Result<(), End> {
+    fn check_memory_limit(&self) -> Result<(), StopReason> {
         let fits = self.registry.cache.bytes.load(Relaxed) <= self.registry.config.limits.cache_bytes;
-        if fits { Ok(()) } else { Err(End::TooLarge) }
+        if fits { Ok(()) } else { Err(StopReason::TooLarge) }
     }
 
     fn entry(&self, packer: &Packer, stored: Stored) -> Entry {
@@ -216,7 +216,7 @@ impl State {
         }
     }
 
-    /// Its key is not there.
+    /// The key must not be present.
     fn insert(&mut self, entry: Entry) {
         self.bytes += entry.bytes();
         self.all_bytes.fetch_add(entry.bytes(), Relaxed);
