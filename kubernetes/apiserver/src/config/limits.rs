@@ -1,27 +1,28 @@
-//! How much a server takes on, and for how long. The defaults are those of a stock one.
+//! Concurrency limits and timeouts. The defaults are upstream's.
 
 use std::time::Duration;
 
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Requests that are answered at the same time, all priority levels together.
+    /// The number of concurrent requests across all priority levels.
     pub seats: usize,
-    /// After this time a request that has an end is given up.
+    /// `--request-timeout`. It does not apply to long-running requests.
     pub request: Duration,
-    /// A watch that does not say when it ends gets this long, or up to twice as long.
+    /// `--min-request-timeout`: a watch without `timeoutSeconds` lasts between one and two times this long.
     pub watch: Duration,
-    /// Of one HTTP/2 connection, which a client's watches share.
+    /// The maximum number of streams of an HTTP/2 connection. Each watch takes one.
     pub streams: u32,
-    /// The share of requests after which an HTTP/2 client is asked to connect anew, perhaps to another server.
+    /// The fraction of HTTP/2 requests that trigger a GOAWAY, so that the client reconnects, possibly to another
+    /// server.
     pub goaway_chance: f64,
-    /// How long a stopping server goes on serving while `/readyz` tells load balancers to turn away.
+    /// How long the server keeps serving at shutdown while `/readyz` fails.
     pub shutdown_delay: Duration,
-    /// How long the store may take for the checks `etcd` and `etcd-readiness`.
+    /// The timeouts of the `etcd` and `etcd-readiness` checks.
     pub health_check: Duration,
     pub ready_check: Duration,
-    /// Between compactions of the store's history; zero: there are none.
+    /// The interval between compactions of the store. Zero disables them.
     pub compaction: Duration,
-    /// Memory for objects that are listed again and again; 0: every list reads the store.
+    /// The memory limit of the list cache. Zero disables it.
     pub cache_bytes: usize,
 }
 
