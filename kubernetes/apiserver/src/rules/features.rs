@@ -1,24 +1,24 @@
-//! Fields of features that are off are dropped, unless the object has them already.
+//! Drops the fields of disabled features, unless the old object already uses them.
 
 use schema::Object;
 use serde_json::Value;
 
 use crate::{admission::template, write::Call};
 
-/// A feature gate, and a place of its fields. A path goes through all items of a list; `a|b` is either, `*` any.
-type Gated = (&'static str, &'static str);
+/// A feature gate and a field path. A path applies to all items of a list; `a|b` matches either name and `*` any.
+type GatedField = (&'static str, &'static str);
 
-/// For fields that no gate brings back.
+/// The gate of fields that were removed for good.
 const REMOVED: &str = "";
 
-const OF_POD_SPECS: [Gated; 4] = [
+const POD_SPEC_FIELDS: [GatedField; 4] = [
     ("ClusterTrustBundleProjection", "volumes.projected.sources.clusterTrustBundle"),
     ("ContainerStopSignals", "containers|initContainers|ephemeralContainers.lifecycle.stopSignal"),
     ("GenericWorkload", "schedulingGroup"),
     ("PodCertificateRequest", "volumes.projected.sources.podCertificate"),
 ];
 
-fn of_resource(plural: &str) -> &'static [Gated] {
+fn gated_fields(plural: &str) -> &'static [GatedField] {
     match plural {
         "csidrivers" => &[("VolumeLimitScaling", "spec.preventPodSchedulingIfMissing")],
         "endpointslices" => &[(REMOVED, "endpoints.deprecatedTopology")],
@@ -44,19 +44,19 @@ fn of_resource(plural: &str) -> &'static [Gated] {
 /// `old` is null for a new object.
 pub fn drop_disabled(call: &Call<'_>, old: &Object, new: &mut Object) {
     let Some(info) = call.resource.built_in else { return };
-    let drop_all = |fields: &[Gated], old: &Value, new: &mut Value| {
+    let drop_all = |fields: &[GatedField], old: &Value, new: &mut Value| {
         for (gate, path) in fields {
             if has(new, path) && !call.registry.config.feature(gate).unwrap_or(false) && !has(old, path) {
                 remove(new, path);
             }
         }
     };
-    drop_all(of_resource(info.plural), old, new);
-    let place = if info.plural == "pods" { Some("") } else { template(info.group, info.plural) };
-    if let Some(place) = place
-        && let Some(spec) = new.pointer_mut(place).and_then(|pod| pod.get_mut("spec"))
+    drop_all(gated_fields(info.plural), old, new);
+    let pointer = if info.plural == "pods" { Some("") } else { template(info.group, info.plural) };
+    if let Some(pointer) = pointer
+        && let Some(spec) = new.pointer_mut(pointer).and_then(|pod| pod.get_mut("spec"))
     {
-        drop_all(&OF_POD_SPECS, &old.pointer(place).unwrap_or(&Value::Null)["spec"], spec);
+        drop_all(&POD_SPEC_FIELDS, &old.pointer(pointer).unwrap_or(&Value::Null)["spec"], spec);
     }
 }
 
@@ -82,7 +82,7 @@ fn remove(value: &mut Value, path: &str) {
                 return false;
             }
             remove(value, rest);
-            // A lifecycle that had nothing but the signal goes with it.
+            // Remove a `lifecycle` that held only `stopSignal`.
             name != "lifecycle" || value.as_object().is_some_and(|hooks| !hooks.is_empty())
         }),
         _ => {}

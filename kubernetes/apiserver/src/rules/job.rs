@@ -1,4 +1,4 @@
-//! A job finds its pods by a label that no other job has.
+//! The Job strategy: generates a unique selector and the matching pod labels.
 
 use schema::{Object, ObjectExt, validate::formats};
 use serde_json::json;
@@ -29,7 +29,7 @@ pub fn create(job: &mut Object) {
     if selector["matchLabels"]["batch.kubernetes.io/controller-uid"].is_null() {
         selector["matchLabels"]["batch.kubernetes.io/controller-uid"] = uid.into();
     }
-    // A bad name is told once, in the template.
+    // An invalid name is not copied, so that validation reports it only once, for the template.
     if job["metadata"]["labels"].is_null() && formats::label_value(&name).is_empty() {
         job["metadata"]["labels"] = job["spec"]["template"]["metadata"]["labels"].clone();
     }

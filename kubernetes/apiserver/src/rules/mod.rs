@@ -1,14 +1,14 @@
-//! What single resources do on their own, besides what their row of the table says.
+//! Resource strategies (upstream's `PrepareForCreate` and `PrepareForUpdate`), beyond what the resource table declares.
 
-mod claim;
+mod certificate_signing_request;
+mod device_selectors;
 mod features;
 mod job;
-mod key_pair;
-mod params;
 pub mod pod;
-mod request;
-mod selectors;
+mod policy_params;
+mod resource_claim;
 pub mod service;
+mod tls_secret;
 mod validation;
 mod volume;
 
@@ -24,13 +24,13 @@ use crate::{
     write::{Call, metadata},
 };
 
-/// What a write allocates and frees besides its object: a Service's addresses and ports.
+/// What a write allocates and releases in addition to its object: a Service's cluster IPs and node ports.
 #[derive(Default)]
 #[must_use]
 pub struct Taken(Option<service::Allocation>);
 
 impl Taken {
-    /// `Lost(None)` means that something allocated was lost.
+    /// Creates the object. `Lost(None)` means that another write took an allocated IP or port.
     pub async fn create(&self, storage: &Storage, key: &str, value: Bytes, ttl: i64) -> Result<Outcome, Status> {
         match &self.0 {
             Some(allocation) => Box::pin(allocation.write(None, Some(value))).await,
@@ -38,7 +38,7 @@ impl Taken {
         }
     }
 
-    /// `Lost` with `current` itself means that something allocated was lost.
+    /// Updates the object. `Lost` with an unchanged `current` means that another write took an allocated IP or port.
     pub async fn replace(
         &self,
         storage: &Storage,
@@ -52,7 +52,7 @@ impl Taken {
         }
     }
 
-    /// Frees what the object does not have, whatever became of the write.
+    /// Releases what the stored object does not use, whether or not the write succeeded.
     pub async fn finish(self) {
         if let Some(allocation) = self.0 {
             allocation.finish().await;
@@ -60,11 +60,11 @@ impl Taken {
     }
 }
 
-/// Completes a new object, after mutating admission.
+/// `PrepareForCreate`: runs after mutating admission.
 pub async fn create(call: &Call<'_>, object: &mut Object) -> Result<Taken, Status> {
     match (call.resource.group.as_ref(), call.resource.plural.as_ref()) {
         ("", "namespaces") => {
-            name_label(object);
+            set_name_label(object);
             metadata::put(object, "status.phase", "Active".into());
             let mut finalizers = object.items("/spec/finalizers").to_vec();
             if !finalizers.contains(&json!("kubernetes")) {
@@ -73,31 +73,33 @@ pub async fn create(call: &Call<'_>, object: &mut Object) -> Result<Taken, Statu
             }
         }
         ("", "pods") => pod::create(object, call.notes),
-        ("", "services") => return service::create(call, object).await.map(|taken| Taken(Some(taken))),
+        ("", "services") => return service::create(call, object).await.map(|allocation| Taken(Some(allocation))),
         ("", "persistentvolumes") => volume::create(object),
         ("", "persistentvolumeclaims") => volume::claim(&call.registry.config, object, None),
         ("apiextensions.k8s.io", "customresourcedefinitions") => custom::note_stored_version(object),
-        ("apps", "daemonsets") => {
-            metadata::put(object, TEMPLATE, templates(object).unwrap_or(1).max(1).to_string().into())
-        }
+        ("apps", "daemonsets") => metadata::put(
+            object,
+            TEMPLATE_GENERATION,
+            template_generation(object).unwrap_or(1).max(1).to_string().into(),
+        ),
         ("batch", "jobs") => job::create(object),
-        ("certificates.k8s.io", "certificatesigningrequests") => request::create(object, call.user),
+        ("certificates.k8s.io", "certificatesigningrequests") => certificate_signing_request::create(object, call.user),
         _ => {}
     }
     Ok(Taken::default())
 }
 
-/// How often a daemon set's template has changed, for clients of the version that had a field for it.
-const TEMPLATE: &str = "metadata.annotations.deprecated!daemonset!template!generation";
+/// The annotation that holds a DaemonSet's `templateGeneration`, a field of an older API version.
+const TEMPLATE_GENERATION: &str = "metadata.annotations.deprecated!daemonset!template!generation";
 
-fn templates(set: &Object) -> Option<i64> {
-    metadata::at(set, TEMPLATE).and_then(Value::as_str)?.parse().ok()
+fn template_generation(set: &Object) -> Option<i64> {
+    metadata::at(set, TEMPLATE_GENERATION).and_then(Value::as_str)?.parse().ok()
 }
 
-/// Completes a changed object, after mutating admission.
+/// `PrepareForUpdate`: runs after mutating admission.
 pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<Taken, Status> {
     if call.resource.custom.is_some() && call.subresource == "status" {
-        // Nothing else may change here, whatever fields the kind has.
+        // Only the status may change, whatever other top-level fields the custom resource has.
         let (status, managers) = (new["status"].take(), new["metadata"]["managedFields"].take());
         new.clone_from(old);
         for (path, value) in [("status", status), ("metadata.managedFields", managers)] {
@@ -114,27 +116,29 @@ pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<T
             } else {
                 metadata::copy(old, new, "spec.finalizers");
             }
-            name_label(new);
+            set_name_label(new);
         }
         ("", "pods", subresource) => pod::update(subresource, old, new),
-        ("", "services", "") => return service::update(call, old, new).await.map(|taken| Taken(Some(taken))),
+        ("", "services", "") => return service::update(call, old, new).await.map(|allocation| Taken(Some(allocation))),
         ("", "persistentvolumes", "status") => volume::status(old, new),
         ("", "persistentvolumeclaims", "") => volume::claim(&call.registry.config, new, Some(old)),
         ("apiextensions.k8s.io", "customresourcedefinitions", "") => custom::note_stored_version(new),
         ("apps", "daemonsets", _) => {
             let changed = old["spec"]["template"] != new["spec"]["template"];
-            if let Some(count) = templates(old) {
-                metadata::put(new, TEMPLATE, count.saturating_add(changed.into()).to_string().into());
+            if let Some(count) = template_generation(old) {
+                metadata::put(new, TEMPLATE_GENERATION, count.saturating_add(changed.into()).to_string().into());
             }
         }
-        ("certificates.k8s.io", "certificatesigningrequests", subresource) => request::update(subresource, old, new),
-        ("resource.k8s.io", "resourceclaims", "status") => claim::status(old, new),
+        ("certificates.k8s.io", "certificatesigningrequests", subresource) => {
+            certificate_signing_request::update(subresource, old, new)
+        }
+        ("resource.k8s.io", "resourceclaims", "status") => resource_claim::status(old, new),
         _ => {}
     }
     Ok(Taken::default())
 }
 
-fn name_label(namespace: &mut Object) {
+fn set_name_label(namespace: &mut Object) {
     let name = namespace.name().to_owned();
     let mut labels = namespace["metadata"]["labels"].take();
     if !labels.is_object() {
@@ -144,12 +148,12 @@ fn name_label(namespace: &mut Object) {
     namespace["metadata"]["labels"] = labels;
 }
 
-/// Whether an object without finalizers that is to be deleted can go.
+/// Whether a terminating object without metadata finalizers may be removed. Namespaces also have spec finalizers.
 pub fn may_end(call: &Call<'_>, object: &Object) -> bool {
     !call.resource.is("", "namespaces") || object.items("/spec/finalizers").is_empty()
 }
 
-/// Deletes `object`, which is `stored`, and frees what it had.
+/// Deletes `stored` and releases its allocations. `object` is its decoded form.
 pub async fn remove(call: &Call<'_>, storage: &Storage, stored: &Stored, object: &Object) -> Result<Outcome, Status> {
     if call.resource.is("", "services") {
         let freed = service::delete(call, object);

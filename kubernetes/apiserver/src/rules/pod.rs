@@ -1,4 +1,4 @@
-//! Pods: their class of service, and what their subresources may change.
+//! The Pod strategy: initial status, QoS class, and what each subresource may change.
 
 use std::collections::HashMap;
 
@@ -19,8 +19,8 @@ pub fn create(pod: &mut Object, notes: &Notes) {
         });
         set_condition(pod, condition);
     }
-    follow_labels(pod);
-    follow_apparmor(pod, notes);
+    merge_label_keys(pod);
+    copy_apparmor_annotations(pod, notes);
 }
 
 pub fn update(subresource: &str, old: &Object, new: &mut Object) {
@@ -28,7 +28,7 @@ pub fn update(subresource: &str, old: &Object, new: &mut Object) {
         "status" => return status(old, new),
         "ephemeralcontainers" => {
             let added = new["spec"]["ephemeralContainers"].take();
-            only_spec(old, new);
+            reset_to_old(old, new);
             if added.is_null() {
                 remove(new, "spec.ephemeralContainers");
             } else {
@@ -43,8 +43,8 @@ pub fn update(subresource: &str, old: &Object, new: &mut Object) {
     }
 }
 
-/// Takes everything back but the object's identity.
-fn only_spec(old: &Object, new: &mut Object) {
+/// Resets the spec, the status and the mutable metadata to the old values.
+fn reset_to_old(old: &Object, new: &mut Object) {
     for path in
         ["spec", "status", "metadata.labels", "metadata.annotations", "metadata.finalizers", "metadata.ownerReferences"]
     {
@@ -52,7 +52,7 @@ fn only_spec(old: &Object, new: &mut Object) {
     }
 }
 
-/// Keeps the resources that were sent, and nothing else. Containers that were renamed stay wrong, for validation to say so.
+/// Keeps only the new resources and resize policies. Changed container names are left for validation to reject.
 fn resize(old: &Object, new: &mut Object) {
     let names = |pod: &Object, list: &str| -> Vec<String> {
         pod.items(list).iter().map(|container| container.text("/name").to_owned()).collect()
@@ -62,7 +62,7 @@ fn resize(old: &Object, new: &mut Object) {
         return;
     }
     let sent = new["spec"].clone();
-    only_spec(old, new);
+    reset_to_old(old, new);
     for list in ["containers", "initContainers"] {
         let sent = sent[list].as_array().into_iter().flatten();
         let Some(kept) = new["spec"].get_mut(list).and_then(Value::as_array_mut) else { continue };
@@ -75,7 +75,7 @@ fn resize(old: &Object, new: &mut Object) {
     copy(&sent, &mut new["spec"], "resources");
 }
 
-/// A writer that does not know `observedGeneration` does not take it away.
+/// Preserves `qosClass` and `observedGeneration` if an older client omits them.
 fn status(old: &Object, new: &mut Object) {
     for path in ["status.qosClass", "status.observedGeneration"] {
         if at(new, path).is_none() {
@@ -91,8 +91,8 @@ fn status(old: &Object, new: &mut Object) {
     }
 }
 
-/// Annotations for AppArmor become fields, which are what kubelets go by.
-fn follow_apparmor(pod: &mut Object, notes: &Notes) {
+/// Copies the deprecated AppArmor annotations to the fields, which are what kubelets read.
+fn copy_apparmor_annotations(pod: &mut Object, notes: &Notes) {
     const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
     const FIELD: &str = "securityContext.appArmorProfile";
     let annotations = pod.map("/metadata/annotations").into_iter().flatten();
@@ -128,8 +128,8 @@ fn profile(annotation: &str) -> Option<Value> {
     }
 }
 
-/// Terms that are about pods with the same labels get these labels' values.
-fn follow_labels(pod: &mut Object) {
+/// Merges `matchLabelKeys` and `mismatchLabelKeys` into the label selectors, with the pod's label values.
+fn merge_label_keys(pod: &mut Object) {
     let labels = pod["metadata"]["labels"].clone();
     let add = |term: &mut Value, keys: &str, operator: &str| {
         let keys: Vec<String> =
@@ -167,7 +167,7 @@ fn follow_labels(pod: &mut Object) {
     }
 }
 
-/// Sets a condition; its time changes only with its status.
+/// Sets a condition. `lastTransitionTime` changes only if the status does.
 pub fn set_condition(object: &mut Object, mut condition: Value) {
     let mut conditions = object.items("/status/conditions").to_vec();
     let kind = condition["type"].clone();
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_class_follows_from_the_resources() {
+    fn qos_class_depends_on_resources() {
         let of = |resources: Value| qos::of_pod(&json!({"spec": {"containers": [{"resources": resources}]}}));
         let all = json!({"cpu": "1", "memory": "1Gi"});
         assert_eq!(of(Value::Null), "BestEffort");
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_writer_keeps_observed_generations() {
+    fn status_update_preserves_omitted_observed_generations() {
         let old = json!({"status": {"observedGeneration": 2, "conditions": [{"type": "A", "observedGeneration": 1}]}});
         let mut new = json!({"status": {"conditions": [{"type": "A"}]}});
         update("status", &old, &mut new);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resize_changes_resources_alone() {
+    fn resize_changes_only_resources() {
         let old = json!({"metadata": {"generation": 1}, "spec": {"containers": [{"name": "a", "image": "x"}]}});
         let mut new = old.clone();
         new["spec"]["containers"][0] = json!({"name": "a", "image": "y", "resources": {"limits": {"cpu": "1"}}});

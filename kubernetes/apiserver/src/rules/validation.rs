@@ -1,4 +1,4 @@
-//! Whether an object may be stored as it is, by the rules of its kind.
+//! The validation step of the strategies, for built-in and custom resources.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,7 @@ use schema::{
     validate::{Change, Rules, blocks_expressions, finalizer_warnings, schema_place},
 };
 
-use super::{claim, key_pair, params, request, selectors};
+use super::{certificate_signing_request, device_selectors, policy_params, resource_claim, tls_secret};
 use crate::{
     Cause, Status,
     admission::template,
@@ -16,61 +16,67 @@ use crate::{
     write::{Call, sent},
 };
 
-/// Objects of these groups are judged in one version, whichever they come in.
-const JUDGED_IN: [(&str, &str); 2] = [("autoscaling", "v2"), ("resource.k8s.io", "v1")];
+/// These groups are validated in one version, whatever the version of the request.
+const VALIDATION_VERSIONS: [(&str, &str); 2] = [("autoscaling", "v2"), ("resource.k8s.io", "v1")];
 
-/// Judges an object as it would be stored. `old` is what is there now.
+/// Validates an object before it is stored. `old` is `None` for a create.
 pub async fn validate(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<(), Status> {
     check(call, new, old)?;
     let denied = match (call.resource.group.as_ref(), call.resource.plural.as_ref()) {
-        ("admissionregistration.k8s.io", _) => Vec::from_iter(Box::pin(params::denied(call, new, old)).await),
+        ("admissionregistration.k8s.io", _) => {
+            Vec::from_iter(Box::pin(policy_params::authorization_error(call, new, old)).await)
+        }
         ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates") => {
-            Box::pin(claim::denied(call, new, old)).await?
+            Box::pin(resource_claim::authorization_errors(call, new, old)).await?
         }
         _ => Vec::new(),
     };
-    refuse(call, denied)
+    reject(call, denied)
 }
 
-/// What does not depend on who writes.
+/// The validation that does not depend on the user.
 fn check(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<(), Status> {
-    let Some(subresource) = judged_as(call) else { return Ok(()) };
+    let Some(subresource) = validated_subresource(call) else { return Ok(()) };
     let resource = call.resource;
     if let Some(custom) = &resource.custom {
         return judge(call, custom, subresource, new, old);
     }
     let Some(info) = resource.built_in else { return Ok(()) };
-    let (info, [new, old]) = in_judged_version(info, [Some(new), old]);
+    let (info, [new, old]) = in_validation_version(info, [Some(new), old]);
     let Some(new) = new else { return Ok(()) };
     let change = Change { resource: info, subresource, new: &new, old: old.as_deref() };
     let mut faults = as_sent(call, &change, change.faults());
     if faults.is_empty() && resource.is("apiextensions.k8s.io", "customresourcedefinitions") && subresource.is_empty() {
-        faults = unreadable(change.new, change.old);
+        faults = rule_compile_errors(change.new, change.old);
     }
     match (info.group, subresource) {
-        ("apiextensions.k8s.io", "") => faults.extend(change.old.and_then(|old| lost_authority(change.new, old))),
+        ("apiextensions.k8s.io", "") => {
+            faults.extend(change.old.and_then(|old| invalidated_ca_bundle(change.new, old)))
+        }
         ("admissionregistration.k8s.io", "") => faults.extend(cel_rules::unreadable(change.new, change.old)),
-        ("certificates.k8s.io", _) if faults.is_empty() => faults.extend(request::unreadable(change.new, change.old)),
+        ("certificates.k8s.io", _) if faults.is_empty() => {
+            faults.extend(certificate_signing_request::validate_pem(change.new, change.old))
+        }
         ("flowcontrol.apiserver.k8s.io", "") => faults.extend(flow_control::changed_mandatory(change.new)),
-        ("resource.k8s.io", "") => faults.extend(selectors::unreadable(info, change.new, change.old)),
+        ("resource.k8s.io", "") => faults.extend(device_selectors::compile_errors(info, change.new, change.old)),
         _ => {}
     }
     if !call.registry.config.allow_privileged && subresource != "status" {
         faults.splice(0..0, privileged(info, change.new));
     }
-    refuse(call, faults)?;
+    reject(call, faults)?;
     change.warnings().into_iter().for_each(|warning| call.notes.warn(warning));
     if resource.is("", "secrets") {
-        key_pair::fault(change.new).into_iter().for_each(|warning| call.notes.warn(warning));
+        tls_secret::warning(change.new).into_iter().for_each(|warning| call.notes.warn(warning));
     }
     Ok(())
 }
 
-/// Containers that ask for all rights on their node.
+/// Returns errors for privileged and HostProcess containers.
 fn privileged(info: &ResourceInfo, object: &Object) -> Vec<schema::Cause> {
-    let place = if (info.group, info.plural) == ("", "pods") { Some("") } else { template(info.group, info.plural) };
-    let Some(place) = place else { return Vec::new() };
-    let (mut faults, spec) = (Vec::new(), format!("{place}/spec"));
+    let path = if (info.group, info.plural) == ("", "pods") { Some("") } else { template(info.group, info.plural) };
+    let Some(path) = path else { return Vec::new() };
+    let (mut faults, spec) = (Vec::new(), format!("{path}/spec"));
     let is_on_host = |part: &Object| part.flag("/securityContext/windowsOptions/hostProcess");
     let mut has_host_process = object.pointer(&spec).is_some_and(is_on_host);
     for list in ["containers", "initContainers", "ephemeralContainers"] {
@@ -93,7 +99,7 @@ fn privileged(info: &ResourceInfo, object: &Object) -> Vec<schema::Cause> {
     faults
 }
 
-/// The same faults with lists and maps that the client has sent as empty shown so, and not as absent.
+/// Rewrites the errors so that they quote empty lists and maps as the client sent them, instead of as null.
 fn as_sent(call: &Call<'_>, change: &Change<'_>, faults: Vec<schema::Cause>) -> Vec<schema::Cause> {
     if faults.is_empty() {
         return faults;
@@ -106,11 +112,11 @@ fn as_sent(call: &Call<'_>, change: &Change<'_>, faults: Vec<schema::Cause>) -> 
     if shown.len() == faults.len() && shown.iter().zip(&faults).all(is_same) { shown } else { faults }
 }
 
-fn refuse(call: &Call<'_>, faults: Vec<impl Into<Cause>>) -> Result<(), Status> {
-    refuse_as(call, &call.resource.kind, faults)
+fn reject(call: &Call<'_>, faults: Vec<impl Into<Cause>>) -> Result<(), Status> {
+    reject_as(call, &call.resource.kind, faults)
 }
 
-fn refuse_as(call: &Call<'_>, kind: &str, faults: Vec<impl Into<Cause>>) -> Result<(), Status> {
+fn reject_as(call: &Call<'_>, kind: &str, faults: Vec<impl Into<Cause>>) -> Result<(), Status> {
     if faults.is_empty() {
         return Ok(());
     }
@@ -118,7 +124,7 @@ fn refuse_as(call: &Call<'_>, kind: &str, faults: Vec<impl Into<Cause>>) -> Resu
     Err(Status::invalid(&call.resource.group, kind, call.name, &faults))
 }
 
-/// Judges a custom resource by its definition: its schema, and then the schema's expressions.
+/// Validates a custom resource against its CRD: first the schema, then the CEL rules.
 fn judge(
     call: &Call<'_>,
     custom: &Custom,
@@ -138,13 +144,13 @@ fn judge(
             }
         }
     }
-    refuse_as(call, new.text("/kind"), faults)?;
+    reject_as(call, new.text("/kind"), faults)?;
     warnings.into_iter().for_each(|warning| call.notes.warn(warning));
     Ok(())
 }
 
-/// A definition that is served must not lose the way to its conversion webhook.
-fn lost_authority(new: &Object, old: &Object) -> Option<schema::Cause> {
+/// Rejects an update that replaces the valid conversion `caBundle` of an established CRD with an invalid one.
+fn invalidated_ca_bundle(new: &Object, old: &Object) -> Option<schema::Cause> {
     let is_used = old.is_condition_true("Established") && new.text("/spec/conversion/strategy") == "Webhook";
     let is_lost = is_used && has_readable_authority(old) && !has_readable_authority(new);
     let bundle = new.text("/spec/conversion/webhook/clientConfig/caBundle");
@@ -157,23 +163,23 @@ fn lost_authority(new: &Object, old: &Object) -> Option<schema::Cause> {
     })
 }
 
-/// Expressions of a definition that cannot be read. Those that were there before stay.
-fn unreadable(new: &Object, old: Option<&Object>) -> Vec<schema::Cause> {
+/// Returns the errors of a CRD's CEL rules that do not compile. Unchanged schemas are exempt.
+fn rule_compile_errors(new: &Object, old: Option<&Object>) -> Vec<schema::Cause> {
     let mut faults = Vec::new();
     for (at, version) in new.items("/spec/versions").iter().enumerate() {
         let before = old.and_then(|old| old.items("/spec/versions").iter().find(|row| row["name"] == version["name"]));
         if before.is_some_and(|before| before["schema"] == version["schema"]) {
             continue;
         }
-        let Some(place) = schema_place(new, at) else { continue };
-        faults.extend(cel_rules::rule_faults(&Rules::new(&version["schema"]["openAPIV3Schema"]), &place));
+        let Some(path) = schema_place(new, at) else { continue };
+        faults.extend(cel_rules::rule_faults(&Rules::new(&version["schema"]["openAPIV3Schema"]), &path));
     }
     faults
 }
 
-/// The subresource whose rules count. `None` if what it stands for was judged before it became a change of the object: a
-/// binding, an eviction.
-fn judged_as<'a>(call: &Call<'a>) -> Option<&'a str> {
+/// The subresource whose validation applies. `None` for a binding or an eviction, which was validated as its own kind
+/// before it became an update.
+fn validated_subresource<'a>(call: &Call<'a>) -> Option<&'a str> {
     let is_own = |part: &crate::catalog::Subresource| part.kind == call.resource.kind;
     match call.subresource {
         "" | "scale" => Some(""),
@@ -181,22 +187,22 @@ fn judged_as<'a>(call: &Call<'a>) -> Option<&'a str> {
     }
 }
 
-type Judged<'a> = Option<Cow<'a, Object>>;
+type Converted<'a> = Option<Cow<'a, Object>>;
 
-fn in_judged_version<'a>(
+fn in_validation_version<'a>(
     info: &'static ResourceInfo,
     objects: [Option<&'a Object>; 2],
-) -> (&'static ResourceInfo, [Judged<'a>; 2]) {
-    let version = JUDGED_IN.iter().find(|(group, version)| info.group == *group && info.version != *version);
+) -> (&'static ResourceInfo, [Converted<'a>; 2]) {
+    let version = VALIDATION_VERSIONS.iter().find(|(group, version)| info.group == *group && info.version != *version);
     match version.and_then(|(group, version)| schema::resource(group, version, info.plural)) {
         None => (info, objects.map(|object| object.map(Cow::Borrowed))),
-        Some(judged) => {
+        Some(target) => {
             let converted = |object: &Object| {
                 let mut object = object.clone();
-                schema::convert(&mut object, &judged.api_version());
+                schema::convert(&mut object, &target.api_version());
                 Cow::Owned(object)
             };
-            (judged, objects.map(|object| object.map(converted)))
+            (target, objects.map(|object| object.map(converted)))
         }
     }
 }

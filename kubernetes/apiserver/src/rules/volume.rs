@@ -1,4 +1,4 @@
-//! Volumes, and claims to them.
+//! The PersistentVolume and PersistentVolumeClaim strategies.
 
 use schema::{Object, ObjectExt, time};
 use serde_json::json;
@@ -12,7 +12,7 @@ pub fn create(volume: &mut Object) {
     volume["status"] = json!({"phase": "Pending", "lastPhaseTransitionTime": time::format(time::now())});
 }
 
-/// Notes when the phase changes, unless the writer does.
+/// Sets `lastPhaseTransitionTime` when the phase changes, unless the client has set it.
 pub fn status(old: &Object, new: &mut Object) {
     const SINCE: &str = "status.lastPhaseTransitionTime";
     let is_same_phase = old.text("/status/phase") == new.text("/status/phase");
@@ -24,7 +24,7 @@ pub fn status(old: &Object, new: &mut Object) {
     }
 }
 
-/// Both ways of naming a claim's source say the same.
+/// Prepares a claim: sets the initial phase and keeps `dataSource` and `dataSourceRef` in sync.
 pub fn claim(config: &Config, claim: &mut Object, old: Option<&Object>) {
     if old.is_none() {
         claim["status"] = json!({"phase": "Pending"});
@@ -36,7 +36,7 @@ pub fn claim(config: &Config, claim: &mut Object, old: Option<&Object>) {
         {
             remove(spec, "dataSourceRef");
         }
-        // The older field knows two kinds, and has always forgotten others.
+        // `dataSource` supports two kinds. Others are silently dropped, for backward compatibility.
         let known = [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
         let kind = (spec.text("/dataSource/apiGroup"), spec.text("/dataSource/kind"));
         if spec["dataSourceRef"].is_null() && !known.contains(&kind) {

@@ -1,5 +1,5 @@
-//! Who has which service address: an `IPAddress` object for each, named after it, so that the store itself lets nobody
-//! have it twice.
+//! The cluster IP allocator. Each allocated IP has an `IPAddress` object of that name, so the store guarantees
+//! uniqueness.
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
@@ -21,12 +21,12 @@ use crate::{
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 const ALLOCATOR: &str = "ipallocator.k8s.io";
 
-/// Addresses that are tried at random before all are tried in order.
-const GUESSES: usize = 64;
+/// The number of random attempts before a sequential scan.
+const RANDOM_ATTEMPTS: usize = 64;
 
-/// Why an address cannot be had.
+/// The reason why an IP cannot be allocated.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
+pub enum AllocationError {
     #[error("provided IP is already allocated")]
     Allocated,
     #[error("range is full")]
@@ -35,7 +35,7 @@ pub enum Refused {
     Store(#[from] Status),
 }
 
-/// The Service that an address is for.
+/// The Service that owns an IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parent {
     pub namespace: String,
@@ -43,7 +43,7 @@ pub struct Parent {
 }
 
 impl Parent {
-    /// Of an IPAddress, if that refers to a Service.
+    /// The `parentRef` of an IPAddress, if it refers to a Service.
     pub fn of(address: &Object) -> Option<Parent> {
         let parent = &address["spec"]["parentRef"];
         (parent.text("/group").is_empty() && parent["resource"] == "services")
@@ -112,23 +112,23 @@ fn encode(resource: &Resource, address: IpAddr, Parent { namespace, name }: &Par
 }
 
 /// Reserves this address for the Service. The result is the condition that it is still reserved.
-pub async fn take(registry: &Registry, address: IpAddr, parent: &Parent) -> Result<Companion, Refused> {
+pub async fn allocate(registry: &Registry, address: IpAddr, parent: &Parent) -> Result<Companion, AllocationError> {
     let resource = resource(registry)?;
     let key = resource.key("", &address.to_string());
     match registry.storage.create(&key, encode(&resource, address, parent), 0).await? {
         Outcome::Done(revision) => Ok(Companion::unchanged(key, revision)),
-        // A server may have died while it created this Service, or another request is creating it now.
+        // A server may have crashed while creating this Service, or another request is creating it now.
         Outcome::Lost(Some(found))
             if Parent::of(&resource.decode(&found.value, found.revision)?).as_ref() == Some(parent)
                 && !parent.has(registry, address).await?.0 =>
         {
             Ok(Companion::unchanged(key, found.revision))
         }
-        Outcome::Lost(_) => Err(Refused::Allocated),
+        Outcome::Lost(_) => Err(AllocationError::Allocated),
     }
 }
 
-/// The ranges of the family that addresses are taken from: the server's `own` first, unless administrators have retired it.
+/// The ready ServiceCIDRs of `own`'s family. `own` comes first, unless an administrator has removed it.
 pub async fn usable_ranges(registry: &Registry, own: &Range) -> Result<Vec<Range>, Status> {
     let catalog = registry.catalog();
     let Some(resource) = catalog.preferred("networking.k8s.io", "servicecidrs") else { return Ok(vec![*own]) };
@@ -149,20 +149,24 @@ pub async fn usable_ranges(registry: &Registry, own: &Range) -> Result<Vec<Range
     Ok(found)
 }
 
-/// Finds an address for the service.
-pub async fn take_any(registry: &Registry, range: &Range, parent: &Parent) -> Result<(IpAddr, Companion), Refused> {
-    let (size, free) = (range.size(), range.left_free());
+/// Reserves any free IP of the range for the Service.
+pub async fn allocate_next(
+    registry: &Registry,
+    range: &Range,
+    parent: &Parent,
+) -> Result<(IpAddr, Companion), AllocationError> {
+    let (size, free) = (range.size(), range.static_band_size());
     if size == 0 {
-        return Err(Refused::Full);
+        return Err(AllocationError::Full);
     }
-    for _ in 0..GUESSES {
+    for _ in 0..RANDOM_ATTEMPTS {
         let address = range.at(rand::rng().random_range(free..size));
-        match take(registry, address, parent).await {
-            Err(Refused::Allocated) => {}
-            taken => return Ok((address, taken?)),
+        match allocate(registry, address, parent).await {
+            Err(AllocationError::Allocated) => {}
+            result => return Ok((address, result?)),
         }
     }
-    // It is nearly full: what is left is found by what is there.
+    // The range is nearly full: list the allocated IPs and try the rest.
     let resource = resource(registry)?;
     let all = registry.storage.list(&resource.prefix(""), &[], 0, At::Newest).await?;
     let prefix = resource.prefix("");
@@ -171,17 +175,17 @@ pub async fn take_any(registry: &Registry, range: &Range, parent: &Parent) -> Re
         .iter()
         .filter_map(|item| std::str::from_utf8(&item.key).ok()?.strip_prefix(&prefix)?.parse().ok())
         .collect();
-    let places = (free..size).chain(0..free);
-    for address in places.map(|place| range.at(place)).filter(|address| !known.contains(address)) {
-        match take(registry, address, parent).await {
-            Err(Refused::Allocated) => {}
-            taken => return Ok((address, taken?)),
+    let offsets = (free..size).chain(0..free);
+    for address in offsets.map(|offset| range.at(offset)).filter(|address| !known.contains(address)) {
+        match allocate(registry, address, parent).await {
+            Err(AllocationError::Allocated) => {}
+            result => return Ok((address, result?)),
         }
     }
-    Err(Refused::Full)
+    Err(AllocationError::Full)
 }
 
-/// Deletes the IPAddress if an API server has made it for this Service, and the Service does not have the address.
+/// Deletes the IPAddress if an API server created it for this Service and the Service does not use the IP.
 pub async fn release(registry: &Registry, address: IpAddr, parent: &Parent) -> Result<(), Status> {
     let resource = resource(registry)?;
     let mut current = registry.storage.get(&resource.key("", &address.to_string()), At::Newest).await?.0;

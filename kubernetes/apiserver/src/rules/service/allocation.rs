@@ -1,4 +1,4 @@
-//! The transaction that writes a Service, which is where its addresses and ports become its own.
+//! The transaction that writes a Service and commits its IPs and node ports.
 //!
 //! ```text
 //!  if   the Service is as it was read, its reserved IPAddresses are unchanged, and so is the port bitmap
@@ -31,13 +31,13 @@ use crate::{
     write::Call,
 };
 
-/// The addresses and ports that one write of a Service adds and removes. When it is dropped, as by a timeout or a
-/// client that leaves, addresses that the Service does not have are released in the background.
+/// The IPs and ports that one write of a Service adds and removes. If it is dropped, for example on a timeout or a
+/// client disconnect, the IPs that the Service does not use are released in the background.
 pub struct Allocation {
     registry: Arc<Registry>,
     parent: Parent,
     is_dry_run: bool,
-    /// With the condition that each is still reserved.
+    /// Each IP comes with the transaction condition that it is still reserved.
     pub(super) new_addresses: Vec<(IpAddr, Companion)>,
     pub(super) new_ports: Vec<u16>,
     pub(super) old_addresses: Vec<IpAddr>,
@@ -63,8 +63,8 @@ impl Allocation {
         &self.parent
     }
 
-    /// Writes the Service, or deletes it if there is no `value`. If another Service has got one of the addresses or
-    /// ports meanwhile, the outcome is `Lost` although the Service is unchanged, and the caller starts again.
+    /// Writes the Service, or deletes it if `value` is `None`. If another Service has taken one of the IPs or ports,
+    /// the outcome is `Lost` although the Service is unchanged, and the caller retries.
     pub async fn write(&self, current: Option<&Stored>, value: Option<Bytes>) -> Result<Outcome, Status> {
         let (storage, path) = (&self.registry.storage, self.parent.key(&self.registry));
         let key = Bytes::from(path.clone());
@@ -100,7 +100,7 @@ impl Allocation {
         }
     }
 
-    /// In a task of its own, which outlives a request that is cancelled.
+    /// Releases the unused IPs in a separate task, which outlives a cancelled request.
     fn release_unused(&mut self) -> Option<JoinHandle<()>> {
         let mut addresses = std::mem::take(&mut self.old_addresses);
         let reserved = std::mem::take(&mut self.new_addresses);

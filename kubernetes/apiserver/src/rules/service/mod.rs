@@ -1,4 +1,4 @@
-//! Services: their addresses and node ports, which no two of them share.
+//! The Service strategy, with the allocation of cluster IPs and node ports.
 //!
 //! Both are chosen before validating admission, which must see them, and are confirmed by the transaction that writes
 //! the Service ([`allocation`]). [`repair`] corrects what crashes and users leave behind.
@@ -35,11 +35,11 @@ fn invalid(service: &Object, cause: Cause) -> Status {
     Status::invalid("", "Service", service.name(), &[cause])
 }
 
-fn needs_address(service: &Object) -> bool {
+fn needs_cluster_ip(service: &Object) -> bool {
     service.text("/spec/type") != "ExternalName"
 }
 
-fn has_ports(service: &Object) -> bool {
+fn allocates_node_ports(service: &Object) -> bool {
     match service.text("/spec/type") {
         "NodePort" => true,
         "LoadBalancer" => service["spec"]["allocateLoadBalancerNodePorts"] != false,
@@ -47,17 +47,17 @@ fn has_ports(service: &Object) -> bool {
     }
 }
 
-fn has_health_port(service: &Object) -> bool {
+fn needs_health_check_node_port(service: &Object) -> bool {
     service.text("/spec/type") == "LoadBalancer" && service.text("/spec/externalTrafficPolicy") == "Local"
 }
 
-fn is_open(service: &Object) -> bool {
+fn supports_node_ports(service: &Object) -> bool {
     matches!(service.text("/spec/type"), "NodePort" | "LoadBalancer")
 }
 
 /// The addresses that a Service owns. An ExternalName Service can store a `clusterIP` that was never allocated.
 fn addresses_of(service: &Object) -> Vec<IpAddr> {
-    if !needs_address(service) {
+    if !needs_cluster_ip(service) {
         return Vec::new();
     }
     // Services that were stored before Kubernetes 1.20 have only the single field.
@@ -74,10 +74,10 @@ fn port(number: &Value) -> Option<u16> {
 
 /// The node ports that a Service owns. An ExternalName Service can store a `nodePort` that was never allocated.
 pub fn ports_of(service: &Object) -> HashSet<u16> {
-    if is_open(service) { ports_in_spec(service) } else { HashSet::new() }
+    if supports_node_ports(service) { ports_in_spec(service) } else { HashSet::new() }
 }
 
-/// All node ports that a Service names, that of health checks included.
+/// All node ports in a Service's spec, including the health check node port.
 fn ports_in_spec(service: &Object) -> HashSet<u16> {
     let ports = service.items("/spec/ports").iter().filter_map(|item| port(&item["nodePort"]));
     ports.chain(port(&service["spec"]["healthCheckNodePort"])).collect()
@@ -89,25 +89,25 @@ pub async fn create(call: &Call<'_>, service: &mut Object) -> Result<Allocation,
     {
         service["spec"]["clusterIPs"] = json!([address]);
     }
-    take(call, None, service).await
+    allocate(call, None, service).await
 }
 
 pub async fn update(call: &Call<'_>, old: &Object, new: &mut Object) -> Result<Allocation, Status> {
-    // From a client that knows the single address only.
+    // The client may know only `clusterIP`, not `clusterIPs`.
     if old["spec"]["clusterIP"] == new["spec"]["clusterIP"] && new.items("/spec/clusterIPs").is_empty() {
         copy(old, new, "spec.clusterIPs");
     }
-    drop_what_the_type_has_not(old, new);
-    keep_allocated(old, new);
-    let mut taken = take(call, Some(old), new).await?;
+    drop_type_dependent_fields(old, new);
+    patch_allocated_values(old, new);
+    let mut allocation = allocate(call, Some(old), new).await?;
     let (before, after) = (addresses_of(old), addresses_of(new));
-    taken.old_addresses = before.into_iter().filter(|address| !after.contains(address)).collect();
+    allocation.old_addresses = before.into_iter().filter(|address| !after.contains(address)).collect();
     let after = ports_of(new);
-    taken.old_ports = ports_of(old).into_iter().filter(|port| !after.contains(port)).collect();
-    Ok(taken)
+    allocation.old_ports = ports_of(old).into_iter().filter(|port| !after.contains(port)).collect();
+    Ok(allocation)
 }
 
-/// What deleting a Service gives back.
+/// The allocation that releases a deleted Service's IPs and ports.
 pub fn delete(call: &Call<'_>, service: &Object) -> Allocation {
     let mut freed = Allocation::new(call);
     freed.old_addresses = addresses_of(service);
@@ -115,44 +115,45 @@ pub fn delete(call: &Call<'_>, service: &Object) -> Allocation {
     freed
 }
 
-/// Fields that only the old type had go, unless the client has changed them too.
-fn drop_what_the_type_has_not(old: &Object, new: &mut Object) {
+/// Drops the fields that only the old Service type uses, unless the client has also changed them.
+fn drop_type_dependent_fields(old: &Object, new: &mut Object) {
     let is_same = |new: &Object, field: &str| old["spec"][field] == new["spec"][field];
-    let mut gone: Vec<&str> = Vec::new();
-    if needs_address(old) && !needs_address(new) {
+    let mut dropped: Vec<&str> = Vec::new();
+    if needs_cluster_ip(old) && !needs_cluster_ip(new) {
         if is_same(new, "clusterIP") && is_same(new, "clusterIPs") {
-            gone.extend(["clusterIP", "clusterIPs"]);
+            dropped.extend(["clusterIP", "clusterIPs"]);
         }
-        gone.extend(["ipFamilies", "ipFamilyPolicy"].into_iter().filter(|field| is_same(new, field)));
+        dropped.extend(["ipFamilies", "ipFamilyPolicy"].into_iter().filter(|field| is_same(new, field)));
     }
-    let is_balanced = |service: &Object| service.text("/spec/type") == "LoadBalancer";
-    if has_health_port(old) && !has_health_port(new) && is_same(new, "healthCheckNodePort") {
-        gone.push("healthCheckNodePort");
+    let is_load_balancer = |service: &Object| service.text("/spec/type") == "LoadBalancer";
+    if needs_health_check_node_port(old) && !needs_health_check_node_port(new) && is_same(new, "healthCheckNodePort") {
+        dropped.push("healthCheckNodePort");
     }
-    if is_balanced(old) && !is_balanced(new) {
+    if is_load_balancer(old) && !is_load_balancer(new) {
         let fields = ["allocateLoadBalancerNodePorts", "loadBalancerClass"];
-        gone.extend(fields.into_iter().filter(|field| is_same(new, field)));
+        dropped.extend(fields.into_iter().filter(|field| is_same(new, field)));
     }
-    let is_reachable = |service: &Object| {
-        is_open(service) || service.text("/spec/type") == "ClusterIP" && !service.items("/spec/externalIPs").is_empty()
+    let is_externally_accessible = |service: &Object| {
+        supports_node_ports(service)
+            || service.text("/spec/type") == "ClusterIP" && !service.items("/spec/externalIPs").is_empty()
     };
-    if is_reachable(old) && !is_reachable(new) && is_same(new, "externalTrafficPolicy") {
-        gone.push("externalTrafficPolicy");
+    if is_externally_accessible(old) && !is_externally_accessible(new) && is_same(new, "externalTrafficPolicy") {
+        dropped.push("externalTrafficPolicy");
     }
-    gone.iter().for_each(|field| remove(new, &format!("spec.{field}")));
-    if is_open(old) && !is_open(new) && ports_in_spec(new).is_subset(&ports_in_spec(old)) {
+    dropped.iter().for_each(|field| remove(new, &format!("spec.{field}")));
+    if supports_node_ports(old) && !supports_node_ports(new) && ports_in_spec(new).is_subset(&ports_in_spec(old)) {
         for item in new["spec"]["ports"].as_array_mut().into_iter().flatten() {
             remove(item, "nodePort");
         }
     }
-    if !is_balanced(new) {
+    if !is_load_balancer(new) {
         put(new, "status.loadBalancer", json!({}));
     }
 }
 
-/// A client that leaves out what it was given does not want something else.
-fn keep_allocated(old: &Object, new: &mut Object) {
-    if needs_address(old) && needs_address(new) {
+/// Keeps allocated values that an update omits (upstream's `patchAllocatedValues`).
+fn patch_allocated_values(old: &Object, new: &mut Object) {
+    if needs_cluster_ip(old) && needs_cluster_ip(new) {
         if new.text("/spec/clusterIP").is_empty() {
             copy(old, new, "spec.clusterIP");
         }
@@ -160,7 +161,7 @@ fn keep_allocated(old: &Object, new: &mut Object) {
             copy(old, new, "spec.clusterIPs");
         }
     }
-    // Clients that know the single address only mean the list, too.
+    // If a client changes only `clusterIP`, apply the change to `clusterIPs` too.
     let (was, is) = (old.text("/spec/clusterIP"), new.text("/spec/clusterIP").to_owned());
     if was != is && old["spec"]["clusterIPs"] == new["spec"]["clusterIPs"] {
         if is.is_empty() {
@@ -169,7 +170,7 @@ fn keep_allocated(old: &Object, new: &mut Object) {
             put(new, "spec.clusterIPs", json!([is]));
         }
     }
-    if has_ports(old) && has_ports(new) {
+    if allocates_node_ports(old) && allocates_node_ports(new) {
         let used: HashSet<u64> = new
             .items("/spec/ports")
             .iter()
@@ -187,47 +188,49 @@ fn keep_allocated(old: &Object, new: &mut Object) {
             }
         }
     }
-    if has_health_port(old) && has_health_port(new) && port(&new["spec"]["healthCheckNodePort"]).is_none() {
+    if needs_health_check_node_port(old)
+        && needs_health_check_node_port(new)
+        && port(&new["spec"]["healthCheckNodePort"]).is_none()
+    {
         copy(old, new, "spec.healthCheckNodePort");
     }
 }
 
-async fn take(call: &Call<'_>, old: Option<&Object>, service: &mut Object) -> Result<Allocation, Status> {
+async fn allocate(call: &Call<'_>, old: Option<&Object>, service: &mut Object) -> Result<Allocation, Status> {
     if service.text("/spec/type") == "ExternalName" {
         remove(service, "spec.internalTrafficPolicy");
     }
-    let mut taken = Allocation::new(call);
+    let mut allocation = Allocation::new(call);
     let done = async {
-        take_addresses(call, old, service, &mut taken).await?;
-        take_ports(call, old, service, &mut taken).await
+        allocate_cluster_ips(call, old, service, &mut allocation).await?;
+        allocate_node_ports(call, old, service, &mut allocation).await
     };
     match done.await {
-        Ok(()) => Ok(taken),
+        Ok(()) => Ok(allocation),
         Err(status) => {
-            taken.finish().await;
+            allocation.finish().await;
             Err(status)
         }
     }
 }
 
-/// Which of its addresses a service is still to get, by their place. Others stay as they are: that they may not change is
-/// said later.
-fn lacking(old: Option<&Object>, service: &Object) -> std::ops::Range<usize> {
+/// The indexes of `clusterIPs` that need allocation. Validation rejects changes to the others later.
+fn unallocated_indexes(old: Option<&Object>, service: &Object) -> std::ops::Range<usize> {
     let count = |service: &Object| service.items("/spec/ipFamilies").len();
-    match old.filter(|old| needs_address(old)) {
+    match old.filter(|old| needs_cluster_ip(old)) {
         None => 0..count(service),
         Some(old) if old.text("/spec/clusterIP") != "None" && (count(old), count(service)) == (1, 2) => 1..2,
         Some(_) => 0..0,
     }
 }
 
-async fn take_addresses(
+async fn allocate_cluster_ips(
     call: &Call<'_>,
     old: Option<&Object>,
     service: &mut Object,
-    taken: &mut Allocation,
+    allocation: &mut Allocation,
 ) -> Result<(), Status> {
-    if !needs_address(service) {
+    if !needs_cluster_ip(service) {
         return Ok(());
     }
     let ranges = ranges(call.registry);
@@ -237,11 +240,11 @@ async fn take_addresses(
     if given.first().is_some_and(|first| first == "None") {
         return Ok(());
     }
-    for index in lacking(old, service) {
+    for index in unallocated_indexes(old, service) {
         let family = service["spec"]["ipFamilies"][index].as_str().unwrap_or("");
         let Some(range) = ranges.iter().find(|range| range.family() == family) else { continue };
         let wanted = given.get(index).and_then(Value::as_str).unwrap_or("");
-        let address = address(call, service, range, wanted, taken).await?;
+        let address = address(call, service, range, wanted, allocation).await?;
         let text = Value::from(address.to_string());
         if index < given.len() {
             given[index] = text;
@@ -254,36 +257,36 @@ async fn take_addresses(
     Ok(())
 }
 
-/// One address for a service: the one that it wants, or any. `range` is the cluster's own one of the family.
+/// Allocates the `wanted` IP, or any IP if it is empty. `range` is the configured Service CIDR of the family.
 async fn address(
     call: &Call<'_>,
     service: &Object,
     range: &Range,
     wanted: &str,
-    taken: &mut Allocation,
+    allocation: &mut Allocation,
 ) -> Result<IpAddr, Status> {
     let (registry, name) = (call.registry, service.name());
     let refused =
         |why: String| invalid(service, Cause::invalid("spec.clusterIPs", service["spec"]["clusterIPs"].clone(), &why));
     if wanted.is_empty() {
         if call.options.dry_run {
-            // Nobody will use it.
+            // A dry run returns a placeholder.
             return Ok(range.network());
         }
-        let mut found = Err(addresses::Refused::Full);
+        let mut found = Err(addresses::AllocationError::Full);
         for range in addresses::usable_ranges(registry, range).await? {
-            found = addresses::take_any(registry, &range, taken.parent()).await;
-            if !matches!(found, Err(addresses::Refused::Full)) {
+            found = addresses::allocate_next(registry, &range, allocation.parent()).await;
+            if !matches!(found, Err(addresses::AllocationError::Full)) {
                 break;
             }
         }
         let (address, reserved) = found.map_err(|error| match error {
-            addresses::Refused::Full => {
+            addresses::AllocationError::Full => {
                 Status::internal(&format!("failed to allocate a serviceIP for Service {name:?}: {error}"))
             }
             _ => refused(format!("failed to allocate IP: {error}")),
         })?;
-        taken.new_addresses.push((address, reserved));
+        allocation.new_addresses.push((address, reserved));
         return Ok(address);
     }
     let Ok(address) = wanted.parse::<IpAddr>() else {
@@ -303,22 +306,23 @@ async fn address(
         return Err(refused(why));
     }
     if !call.options.dry_run {
-        let reserved = addresses::take(registry, address, taken.parent()).await;
-        taken.new_addresses.push((address, reserved.map_err(|error| refused(error.to_string()))?));
+        let reserved = addresses::allocate(registry, address, allocation.parent()).await;
+        allocation.new_addresses.push((address, reserved.map_err(|error| refused(error.to_string()))?));
     }
     Ok(address)
 }
 
-/// A node port that is to be taken.
-struct Wanted {
-    /// Of the service's port, none for that of health checks.
+/// A node port to allocate.
+struct PortRequest {
+    /// The index in `spec.ports`; `None` for the health check node port.
     index: Option<usize>,
-    asked: Option<u16>,
+    requested: Option<u16>,
 }
 
-/// The node ports that a new service is to get. Ports of one number, for several protocols, share theirs: `(port, like)`.
-fn first_ports(items: &mut [Value], allocates: bool) -> (Vec<Wanted>, Vec<(usize, usize)>) {
-    let (mut wanted, mut shares): (Vec<Wanted>, Vec<(usize, usize)>) = (Vec::new(), Vec::new());
+/// The node ports to allocate for a new Service. Entries with the same `port` and different protocols share a node
+/// port: the second result has pairs of an index and the index that it copies from.
+fn node_ports_for_create(items: &mut [Value], allocates: bool) -> (Vec<PortRequest>, Vec<(usize, usize)>) {
+    let (mut wanted, mut shares): (Vec<PortRequest>, Vec<(usize, usize)>) = (Vec::new(), Vec::new());
     for index in 0..items.len() {
         let own = port(&items[index]["nodePort"]);
         if own.is_none() && !allocates {
@@ -329,94 +333,96 @@ fn first_ports(items: &mut [Value], allocates: bool) -> (Vec<Wanted>, Vec<(usize
         match (like, own) {
             (None, _) => {
                 let same = items.iter().filter(|item| item["port"] == *number);
-                let asked = same.filter_map(|item| port(&item["nodePort"])).next();
-                if let Some(asked) = asked {
-                    items[index]["nodePort"] = asked.into();
+                let requested = same.filter_map(|item| port(&item["nodePort"])).next();
+                if let Some(requested) = requested {
+                    items[index]["nodePort"] = requested.into();
                 }
-                wanted.push(Wanted { index: Some(index), asked });
+                wanted.push(PortRequest { index: Some(index), requested });
             }
-            (Some(Wanted { index: Some(first), .. }), None) => shares.push((index, *first)),
-            (Some(like), Some(_)) if like.asked != own => wanted.push(Wanted { index: Some(index), asked: own }),
+            (Some(PortRequest { index: Some(first), .. }), None) => shares.push((index, *first)),
+            (Some(like), Some(_)) if like.requested != own => {
+                wanted.push(PortRequest { index: Some(index), requested: own })
+            }
             _ => {}
         }
     }
     (wanted, shares)
 }
 
-/// The node ports that a service did not have before.
-fn further_ports(items: &[Value], allocates: bool, had: &HashSet<u16>) -> Vec<Wanted> {
-    let mut wanted: Vec<Wanted> = Vec::new();
+/// The node ports to allocate in an update.
+fn node_ports_for_update(items: &[Value], allocates: bool, had: &HashSet<u16>) -> Vec<PortRequest> {
+    let mut wanted: Vec<PortRequest> = Vec::new();
     for (index, item) in items.iter().enumerate() {
-        let asked = port(&item["nodePort"]);
-        let is_new = match asked {
-            Some(number) => !had.contains(&number) && wanted.iter().all(|known| known.asked != asked),
+        let requested = port(&item["nodePort"]);
+        let is_new = match requested {
+            Some(number) => !had.contains(&number) && wanted.iter().all(|known| known.requested != requested),
             None => allocates,
         };
         if is_new {
-            wanted.push(Wanted { index: Some(index), asked });
+            wanted.push(PortRequest { index: Some(index), requested });
         }
     }
     wanted
 }
 
-/// A node port that stands there twice with the same protocol.
-fn port_twice(items: &[Value]) -> Option<String> {
+/// Finds a node port that occurs twice with the same protocol.
+fn duplicate_node_port(items: &[Value]) -> Option<String> {
     let mut seen = HashSet::new();
     let ports = items.iter().filter_map(|item| Some((item.text("/protocol"), port(&item["nodePort"])?)));
     let mut ports = ports.skip_while(|port| seen.insert(*port));
     ports.next().map(|(protocol, number)| format!("{{{protocol} {number}}}"))
 }
 
-async fn take_ports(
+async fn allocate_node_ports(
     call: &Call<'_>,
     old: Option<&Object>,
     service: &mut Object,
-    taken: &mut Allocation,
+    allocation: &mut Allocation,
 ) -> Result<(), Status> {
-    let is_no_port = |number: &Value| number.as_i64().is_some_and(|number| u16::try_from(number).is_err());
+    let is_out_of_range = |number: &Value| number.as_i64().is_some_and(|number| u16::try_from(number).is_err());
     let numbers = service.items("/spec/ports").iter().map(|item| &item["nodePort"]);
-    if numbers.chain([&service["spec"]["healthCheckNodePort"]]).any(is_no_port) {
-        // Validation names it.
+    if numbers.chain([&service["spec"]["healthCheckNodePort"]]).any(is_out_of_range) {
+        // Validation reports the invalid port.
         return Ok(());
     }
     let (mut wanted, mut shares) = (Vec::new(), Vec::new());
-    let allocates = has_ports(service);
-    if is_open(service)
+    let allocates = allocates_node_ports(service);
+    if supports_node_ports(service)
         && let Some(items) = service["spec"]["ports"].as_array_mut()
     {
         match old {
             Some(old) => {
-                if let Some(twice) = port_twice(items) {
-                    return Err(Status::new(500, "", format!("duplicate nodePort: {twice}")));
+                if let Some(duplicate) = duplicate_node_port(items) {
+                    return Err(Status::new(500, "", format!("duplicate nodePort: {duplicate}")));
                 }
-                wanted = further_ports(items, allocates, &ports_of(old));
+                wanted = node_ports_for_update(items, allocates, &ports_of(old));
             }
-            None => (wanted, shares) = first_ports(items, allocates),
+            None => (wanted, shares) = node_ports_for_create(items, allocates),
         }
     }
-    if has_health_port(service) && !old.is_some_and(has_health_port) {
-        wanted.push(Wanted { index: None, asked: port(&service["spec"]["healthCheckNodePort"]) });
+    if needs_health_check_node_port(service) && !old.is_some_and(needs_health_check_node_port) {
+        wanted.push(PortRequest { index: None, requested: port(&service["spec"]["healthCheckNodePort"]) });
     }
     if wanted.is_empty() {
         return Ok(());
     }
-    let asked: Vec<Option<u16>> = wanted.iter().map(|wanted| wanted.asked).collect();
+    let requested: Vec<Option<u16>> = wanted.iter().map(|wanted| wanted.requested).collect();
     let bitmap = ports::Bitmap::read(call.registry, At::Newest).await?;
-    let found = if call.options.dry_run { bitmap.try_out(&asked) } else { bitmap.choose(&asked) };
+    let found = if call.options.dry_run { bitmap.choose_dry_run(&requested) } else { bitmap.choose(&requested) };
     let found = found.map_err(|(at, refused)| match wanted[at] {
-        Wanted { index: Some(index), asked: Some(number) } => {
+        PortRequest { index: Some(index), requested: Some(number) } => {
             let field = format!("spec.ports[{index}].nodePort");
             invalid(service, Cause::invalid(&field, number, &refused.to_string()))
         }
-        Wanted { index: Some(_), asked: None } => {
+        PortRequest { index: Some(_), requested: None } => {
             Status::internal(&format!("failed to allocate a nodePort: {refused}"))
         }
-        Wanted { index: None, asked } => {
-            let (what, number) = asked.map_or(("a", 0), |number| ("requested", number));
+        PortRequest { index: None, requested } => {
+            let (what, number) = requested.map_or(("a", 0), |number| ("requested", number));
             Status::internal(&format!("failed to allocate {what} HealthCheck NodePort {number}: {refused}"))
         }
     })?;
-    taken.new_ports.clone_from(&found);
+    allocation.new_ports.clone_from(&found);
     for (wanted, number) in wanted.iter().zip(found) {
         set_port(service, wanted.index, number);
     }

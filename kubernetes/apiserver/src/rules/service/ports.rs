@@ -1,6 +1,6 @@
-//! Which node ports are allocated: a bitmap under the key and in the format of a stock kube-apiserver.
+//! The node port allocator: a bitmap with upstream's key and format.
 //!
-//! A Service's bits change in the transaction that writes the Service, so no failure can separate the two.
+//! The bitmap is written in the same transaction as the Service, so no failure can make them diverge.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +16,9 @@ use crate::{
     storage::{At, Companion, value},
 };
 
-/// Why a port cannot be had.
+/// The reason why a port cannot be allocated.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
+pub enum AllocationError {
     #[error("provided port is already allocated")]
     Allocated,
     #[error("provided port is not in the valid range. The range of valid ports is {0}-{1}")]
@@ -29,7 +29,7 @@ pub enum Refused {
 
 pub struct Bitmap {
     key: Bytes,
-    /// When it was last written; 0 if it never was.
+    /// The revision of the last write; 0 if the key does not exist.
     pub revision: i64,
     /// This server's range, which may differ from the stored one.
     range: (u16, u16),
@@ -49,36 +49,36 @@ impl Bitmap {
         (self.range.0..=self.range.1).contains(&port)
     }
 
-    /// The write of these ports, which succeeds only if nobody has written since they were read.
+    /// The write of this bitmap, conditional on no change since it was read.
     pub fn to_write(&self) -> Companion {
         Companion { key: self.key.clone(), revision: self.revision, value: Some(encode(self.range, &self.ports)) }
     }
 
-    /// These ports if they are free, and a free one for each `None`. An error has the index of its port.
-    pub fn choose(mut self, wanted: &[Option<u16>]) -> Result<Vec<u16>, (usize, Refused)> {
+    /// Allocates the requested ports, and a free port for each `None`. An error includes the index in `wanted`.
+    pub fn choose(mut self, wanted: &[Option<u16>]) -> Result<Vec<u16>, (usize, AllocationError)> {
         let mut chosen = Vec::new();
         for (index, port) in wanted.iter().enumerate() {
             let port = match *port {
                 Some(port) if self.covers(port) => port,
-                Some(_) => return Err((index, Refused::Outside(self.range.0, self.range.1))),
-                None => self.free(wanted).ok_or((index, Refused::Full))?,
+                Some(_) => return Err((index, AllocationError::Outside(self.range.0, self.range.1))),
+                None => self.free(wanted).ok_or((index, AllocationError::Full))?,
             };
             if !self.ports.insert(port) {
-                return Err((index, Refused::Allocated));
+                return Err((index, AllocationError::Allocated));
             }
             chosen.push(port);
         }
         Ok(chosen)
     }
 
-    /// The same for a dry run.
-    pub fn try_out(&self, wanted: &[Option<u16>]) -> Result<Vec<u16>, (usize, Refused)> {
+    /// Like [`choose`](Self::choose), for a dry run.
+    pub fn choose_dry_run(&self, wanted: &[Option<u16>]) -> Result<Vec<u16>, (usize, AllocationError)> {
         let mut tried: Vec<u16> = Vec::new();
         for (index, port) in wanted.iter().enumerate() {
             tried.push(match port {
-                None => tried.iter().max().map_or(TRIED_FIRST, |last| last.saturating_add(1)),
+                None => tried.iter().max().map_or(DRY_RUN_FIRST_PORT, |last| last.saturating_add(1)),
                 Some(port) if tried.contains(port) || self.ports.contains(port) => {
-                    return Err((index, Refused::Allocated));
+                    return Err((index, AllocationError::Allocated));
                 }
                 Some(port) => *port,
             });
@@ -86,7 +86,7 @@ impl Bitmap {
         Ok(tried)
     }
 
-    /// A port that nobody has or asks for, at random from the upper part: the lower is for those who choose.
+    /// Picks a random port that is neither allocated nor requested. The static band at the bottom is used last.
     fn free(&self, wanted: &[Option<u16>]) -> Option<u16> {
         let (first, last) = self.range;
         let size = last.checked_sub(first)?.saturating_add(1);
@@ -97,8 +97,8 @@ impl Bitmap {
     }
 }
 
-/// What a stock server says for a write that is only tried: numbers for nobody, above the usual range.
-const TRIED_FIRST: u16 = 32769;
+/// The first of the placeholder ports that upstream returns in a dry run. It is above the default range.
+const DRY_RUN_FIRST_PORT: u16 = 32769;
 
 /// The data is one big-endian number whose lowest bit stands for the first port of the stored range.
 fn decode(stored: &[u8]) -> Option<BTreeSet<u16>> {
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bits_are_those_of_a_big_number() {
+    fn bitmap_is_a_big_endian_integer() {
         let stored = encode((30000, 32767), &[30000, 30009].into());
         let object: Object = serde_json::from_slice(&stored).unwrap();
         assert_eq!(STANDARD.decode(object.text("/data")).unwrap(), [2, 1]);
@@ -166,7 +166,7 @@ mod tests {
             let chosen: BTreeSet<u16> = bitmap().choose(&wanted).unwrap().into_iter().collect();
             assert_eq!(chosen, (1..=size).collect());
             wanted.push(None);
-            assert!(matches!(bitmap().choose(&wanted), Err((_, Refused::Full))));
+            assert!(matches!(bitmap().choose(&wanted), Err((_, AllocationError::Full))));
         }
     }
 }

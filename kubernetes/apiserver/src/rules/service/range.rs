@@ -1,4 +1,4 @@
-//! A range of addresses that services get theirs from.
+//! A Service CIDR.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -27,19 +27,19 @@ impl Range {
         if self.is_v6 { "IPv6" } else { "IPv4" }
     }
 
-    /// How many addresses can be given away. Large ranges are used up to a point that nobody reaches.
+    /// The number of allocatable addresses, capped at about 2^64.
     pub fn size(&self) -> u128 {
-        // The first names the network; the last of an IPv4 network means all hosts.
-        let useless: u128 = if self.is_v6 { 1 } else { 2 };
-        (1u128 << self.bits.min(64)).saturating_sub(useless)
+        // The network address and the IPv4 broadcast address are reserved.
+        let reserved: u128 = if self.is_v6 { 1 } else { 2 };
+        (1u128 << self.bits.min(64)).saturating_sub(reserved)
     }
 
-    /// The address at a place, counted from 0: the first one is that of the API server.
-    pub fn at(&self, place: u128) -> IpAddr {
-        self.address(self.network + 1 + place)
+    /// The allocatable address at an offset. Offset 0 is the IP of the `kubernetes` Service.
+    pub fn at(&self, offset: u128) -> IpAddr {
+        self.address(self.network + 1 + offset)
     }
 
-    /// The address that names the range, and that nobody gets.
+    /// The network address, which is never allocated.
     pub fn network(&self) -> IpAddr {
         self.address(self.network)
     }
@@ -52,7 +52,7 @@ impl Range {
         }
     }
 
-    /// Whether it is an address of the range that somebody may get.
+    /// Whether the address is allocatable in this range.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.covers(address) && (1..=self.size()).contains(&(number(address).0 - self.network))
     }
@@ -62,8 +62,8 @@ impl Range {
         (width == 128) == self.is_v6 && number >> self.bits == self.network >> self.bits
     }
 
-    /// So many at the beginning are left for those who choose an address themselves.
-    pub fn left_free(&self) -> u128 {
+    /// The size of the static band at the start of the range, which dynamic allocation uses last.
+    pub fn static_band_size(&self) -> u128 {
         let size = self.size();
         if size < 16 { 0 } else { (size / 16).clamp(16, 256) }
     }
@@ -89,7 +89,10 @@ mod tests {
     #[test]
     fn a_range_has_its_addresses() {
         let range = Range::parse("10.96.0.0/12").unwrap();
-        assert_eq!((range.at(0).to_string().as_str(), range.size(), range.left_free()), ("10.96.0.1", 1_048_574, 256));
+        assert_eq!(
+            (range.at(0).to_string().as_str(), range.size(), range.static_band_size()),
+            ("10.96.0.1", 1_048_574, 256)
+        );
         assert_eq!((range.to_string().as_str(), range.network().to_string().as_str()), ("10.96.0.0/12", "10.96.0.0"));
         assert!(range.contains("10.111.255.254".parse().unwrap()));
         for outside in ["10.96.0.0", "10.111.255.255", "10.112.0.1", "fd00::1"] {

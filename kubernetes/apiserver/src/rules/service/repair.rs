@@ -1,8 +1,8 @@
-//! Makes the IPAddress objects and the port bitmap agree with the Services.
+//! The repair loop: reconciles the IPAddress objects and the node port bitmap with the Services.
 //!
-//! They differ after a server has died during a write, after someone has deleted an IPAddress, and after a restore or
-//! a migration. A stock kube-apiserver on the same store allocates before it writes a Service and does not check again,
-//! so what looks leaked is freed only after longer than a request can take.
+//! They diverge after a crash during a write, the deletion of an IPAddress, a restore or a migration. An upstream
+//! kube-apiserver on the same store allocates before it writes a Service and does not check again, so an apparent leak
+//! is released only after the request timeout has passed.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -29,14 +29,14 @@ use crate::{
     storage::{At, Cursor, Outcome},
 };
 
-/// What one repair passes on to the next.
+/// The state kept between repairs.
 #[derive(Default)]
 pub struct Repair {
-    /// Since when each allocated port has had no Service, in every repair.
+    /// When each allocated port was first seen without a Service, in an unbroken run of repairs.
     unused_ports: HashMap<u16, Instant>,
 }
 
-/// What the Services have at one revision.
+/// The IPs and ports that Services use at one revision.
 #[derive(Default)]
 struct Used {
     addresses: HashMap<IpAddr, Parent>,
@@ -74,7 +74,7 @@ impl Repair {
                 self.unused_ports.retain(|port, _| !leaked.contains(port));
                 break;
             }
-            // Another server may have freed a leaked port and given it away. Setting a bit is always safe.
+            // Another server may have released and reallocated a leaked port. Setting a bit is always safe.
             leaked.clear();
             bitmap = Bitmap::read(registry, At::Newest).await?;
         }
@@ -102,7 +102,7 @@ async fn used(registry: &Registry) -> Result<Used, Status> {
     Ok(Used { revision: cursor.revision(), ..used })
 }
 
-/// `used` only says where to look: each change checks the Service again in its transaction.
+/// `used` is only a hint: each change checks the Service again in its transaction.
 async fn repair_addresses(registry: &Arc<Registry>, mut used: HashMap<IpAddr, Parent>) -> Result<(), Status> {
     let resource = addresses::resource(registry)?;
     let mut cursor = Cursor::below(registry.storage.clone(), resource.prefix(""), At::Newest);
@@ -111,11 +111,11 @@ async fn repair_addresses(registry: &Arc<Registry>, mut used: HashMap<IpAddr, Pa
             tokio::task::consume_budget().await;
             let object = resource.decode(&stored.value, stored.revision)?;
             let (Ok(address), Some(parent)) = (object.name().parse(), Parent::of(&object)) else { continue };
-            let made = time::parse(object.text("/metadata/creationTimestamp"));
-            let is_young = made.is_some_and(|made| time::now() - made < registry.config.limits.request);
+            let created = time::parse(object.text("/metadata/creationTimestamp"));
+            let is_recent = created.is_some_and(|created| time::now() - created < registry.config.limits.request);
             match used.get(&address) {
                 Some(user) if *user == parent => drop(used.remove(&address)),
-                None if is_young => {}
+                None if is_recent => {}
                 _ => addresses::release(registry, address, &parent).await?,
             }
         }
@@ -135,7 +135,7 @@ pub async fn address_deleted(registry: &Registry, object: &Object) {
     }
 }
 
-/// The same for deletions that no request to this server has made or seen to its end. Returns when the server stops.
+/// Calls [`address_deleted`] for deletions by other servers or by cancelled requests, until the server stops.
 pub async fn follow_deleted_addresses(inside: Inside) {
     let mut changes = inside.watch_fields("networking.k8s.io", "ipaddresses", &["/metadata/name", "/spec/parentRef"]);
     while let Some(change) = changes.next().await {

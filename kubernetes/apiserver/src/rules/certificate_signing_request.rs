@@ -1,4 +1,4 @@
-//! Requests for certificates: who asks is told by the server, who approves by whoever may.
+//! The CertificateSigningRequest strategy. The server records the requester, and only `/approval` can approve.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use schema::{Cause, Object, ObjectExt, time};
@@ -26,9 +26,9 @@ pub fn create(request: &mut Object, user: &User) {
     }
 }
 
-const DECIDED: [&str; 2] = ["Approved", "Denied"];
+const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];
 
-/// `/approval` changes conditions alone, `/status` all but what approves or denies.
+/// `/approval` changes only conditions. `/status` changes all but the Approved and Denied conditions.
 pub fn update(subresource: &str, old: &Object, new: &mut Object) {
     if subresource.is_empty() {
         return;
@@ -37,8 +37,10 @@ pub fn update(subresource: &str, old: &Object, new: &mut Object) {
     if subresource == "approval" {
         copy(old, new, "status");
     } else {
-        // One that is added or removed is refused later.
-        for condition in conditions.iter_mut().filter(|condition| DECIDED.contains(&condition.text("/type"))) {
+        // Validation rejects an added or removed Approved or Denied condition.
+        for condition in
+            conditions.iter_mut().filter(|condition| APPROVAL_CONDITIONS.contains(&condition.text("/type")))
+        {
             if let Some(before) = old.condition(condition.text("/type")) {
                 *condition = before.clone();
             }
@@ -61,8 +63,8 @@ pub fn update(subresource: &str, old: &Object, new: &mut Object) {
     }
 }
 
-/// A new request that its own key has not signed, or a new certificate that is none.
-pub fn unreadable(new: &Object, old: Option<&Object>) -> Option<Cause> {
+/// Returns an error if a new `spec.request` has a bad signature or a new `status.certificate` does not parse.
+pub fn validate_pem(new: &Object, old: Option<&Object>) -> Option<Cause> {
     let given = |pointer: &str| {
         let text = Some(new.text(pointer)).filter(|text| *text != old.map_or("", |old| old.text(pointer)))?;
         BASE64_STANDARD.decode(text).ok()
@@ -78,7 +80,7 @@ pub fn unreadable(new: &Object, old: Option<&Object>) -> Option<Cause> {
     })
 }
 
-/// Signatures of kinds that cannot be verified here are left to the signer.
+/// Verifies the self-signature. Unsupported algorithms are left to the signer.
 fn check_request(pem: &[u8]) -> Result<(), String> {
     match pki::Request::from_pem(pem).and_then(|request| request.verified_key().map(drop)) {
         Ok(()) | Err(pki::Error::UnsupportedAlgorithm) => Ok(()),

@@ -1,12 +1,12 @@
-//! Secrets with a certificate and its key: whether servers could use them. They are stored either way.
+//! Checks the key pair of a TLS Secret. A bad pair causes only a warning.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rustls::{crypto::ring::sign::any_supported_type, pki_types::PrivateKeyDer};
 use schema::{Object, ObjectExt};
 use x509_parser::{parse_x509_certificate, pem::Pem, prelude::FromDer, x509::SubjectPublicKeyInfo};
 
-/// A warning for the client.
-pub fn fault(secret: &Object) -> Option<String> {
+/// Returns the warning for an unusable key pair.
+pub fn warning(secret: &Object) -> Option<String> {
     if secret.text("/type") != "kubernetes.io/tls" {
         return None;
     }
@@ -18,7 +18,7 @@ fn is_key(label: &str) -> bool {
     label == "PRIVATE KEY" || label.ends_with(" PRIVATE KEY")
 }
 
-/// The first block of a kind, or the kinds of all that are there.
+/// Returns the first PEM block with a wanted label, or else the labels of all blocks.
 fn find(text: &[u8], wanted: fn(&str) -> bool) -> Result<Vec<u8>, Vec<String>> {
     let mut others = Vec::new();
     for block in Pem::iter_from_buffer(text).flatten() {
@@ -43,7 +43,7 @@ fn check(certificate: &[u8], key: &[u8]) -> Result<(), String> {
     })?;
     let (_, certificate) = parse_x509_certificate(&certificate).map_err(|_| "x509: malformed certificate")?;
     let key = PrivateKeyDer::try_from(key).map_err(|_| "tls: failed to parse private key")?;
-    // Kinds of keys that this server does not know may still be right.
+    // A key type that this server does not support may still be valid.
     let Ok(key) = any_supported_type(&key) else { return Ok(()) };
     let Some(public) = key.public_key() else { return Ok(()) };
     let certified = certificate.public_key();
@@ -69,25 +69,25 @@ mod tests {
         let pair = KeyPair::generate().unwrap();
         let certificate = CertificateParams::default().self_signed(&pair).unwrap().pem();
         let key = pair.serialize_pem();
-        let told =
+        let message =
             |certificate: &str, key: &str| check(certificate.as_bytes(), key.as_bytes()).err().unwrap_or_default();
-        assert_eq!(told(&certificate, &key), "");
+        assert_eq!(message(&certificate, &key), "");
         assert_eq!(
-            told(&certificate, &KeyPair::generate().unwrap().serialize_pem()),
+            message(&certificate, &KeyPair::generate().unwrap().serialize_pem()),
             "tls: private key does not match public key"
         );
         assert_eq!(
-            told(&certificate, &KeyPair::generate_for(&PKCS_ED25519).unwrap().serialize_pem()),
+            message(&certificate, &KeyPair::generate_for(&PKCS_ED25519).unwrap().serialize_pem()),
             "tls: private key type does not match public key type"
         );
-        assert!(told(&key, &certificate).ends_with("PEM inputs may have been switched"));
-        assert_eq!(told("a", "b"), "tls: failed to find any PEM data in certificate input");
+        assert!(message(&key, &certificate).ends_with("PEM inputs may have been switched"));
+        assert_eq!(message("a", "b"), "tls: failed to find any PEM data in certificate input");
         assert_eq!(
-            told(&certificate, &certificate),
+            message(&certificate, &certificate),
             "tls: found a certificate rather than a key in the PEM for the private key"
         );
         assert_eq!(
-            told(&certificate, "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"),
+            message(&certificate, "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"),
             "tls: failed to parse private key"
         );
     }

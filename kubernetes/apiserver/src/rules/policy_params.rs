@@ -1,19 +1,22 @@
-//! A policy can show its parameters in a message. So whoever names them must be allowed to read them.
+//! Authorizes `paramKind` and `paramRef`. A policy can leak parameters in messages, so its author must have read
+//! access.
 
 use schema::{Object, ObjectExt};
 use serde_json::Value;
 
 use crate::{Action, Cause, catalog::Catalog, storage::At, write::Call};
 
-/// For admission policies and their bindings.
-pub async fn denied(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Option<Cause> {
+/// Returns the authorization error of an admission policy or binding.
+pub async fn authorization_error(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Option<Cause> {
     let (spec, user, catalog) = (&new["spec"], &call.user.name, call.registry.catalog());
     if old.is_some_and(|old| ["paramKind", "paramRef", "policyName"].iter().all(|name| old["spec"][name] == spec[name]))
     {
         return None;
     }
     if let Some(kind) = spec.get("paramKind") {
-        call.authorize(&Action { verb: "get", namespace: "*", name: "*", ..on_kind(&catalog, kind) }).await.err()?;
+        call.authorize(&Action { verb: "get", namespace: "*", name: "*", ..action_for_kind(&catalog, kind) })
+            .await
+            .err()?;
         let kind = format!("kind={}, apiVersion={}", kind.text("/kind"), kind.text("/apiVersion"));
         let why =
             format!("user {user} must have \"get\" permission on all objects of the referenced paramKind ({kind})");
@@ -23,7 +26,7 @@ pub async fn denied(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Opti
     let (namespace, name) = (reference.text("/namespace"), reference.text("/name"));
     let verb = if name.is_empty() { "list" } else { "get" };
     let policy = policy(call, &catalog, spec.text("/policyName")).await.unwrap_or_default();
-    let action = Action { verb, namespace, name, ..on_kind(&catalog, &policy["spec"]["paramKind"]) };
+    let action = Action { verb, namespace, name, ..action_for_kind(&catalog, &policy["spec"]["paramKind"]) };
     call.authorize(&action).await.err()?;
     let what = if action.resource == "*" {
         "for all groups, versions and resources"
@@ -40,8 +43,8 @@ async fn policy(call: &Call<'_>, catalog: &Catalog, name: &str) -> Option<Object
     policies.decode(&item.value, item.revision).ok()
 }
 
-/// What is not known yet may become anything.
-fn on_kind<'a>(catalog: &'a Catalog, kind: &'a Value) -> Action<'a> {
+/// The authorization attributes for a `paramKind`. An unknown kind needs permission on all resources.
+fn action_for_kind<'a>(catalog: &'a Catalog, kind: &'a Value) -> Action<'a> {
     let api_version = kind["apiVersion"].as_str().unwrap_or("*/*");
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let found = catalog

@@ -1,4 +1,4 @@
-//! Claims on devices: who may ask for all rights on a device, allocate one, or speak for a driver.
+//! The ResourceClaim strategy: authorizes admin access, allocation changes and drivers' status updates.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::{
 const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
 const RESULTS: &str = "/status/allocation/devices/results";
 
-/// What a driver has said of a device goes when the device is given back.
+/// Drops the status of devices that were deallocated.
 pub fn status(old: &Object, new: &mut Object) {
     let has = |claim: &Object, device: &Value| {
         let is_same =
@@ -30,11 +30,11 @@ pub fn status(old: &Object, new: &mut Object) {
     }
 }
 
-/// For claims and their templates.
-pub async fn denied(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<Vec<Cause>, Status> {
+/// Returns the authorization errors of a ResourceClaim or ResourceClaimTemplate.
+pub async fn authorization_errors(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Result<Vec<Cause>, Status> {
     let mut causes = Vec::new();
     if let Some(field) = admin_access(new, old)
-        && !is_for_admins(call).await?
+        && !namespace_allows_admin_access(call).await?
     {
         let why =
             format!("admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace");
@@ -45,13 +45,13 @@ pub async fn denied(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Resu
         let (verb, version) = (if call.options.is_patch { "patch" } else { "update" }, &call.resource.version);
         let action =
             Action { verb, group: "resource.k8s.io", version, resource: "resourceclaims", ..Action::default() };
-        causes.extend(binding(call, action, &new["status"], &old["status"]).await);
-        causes.extend(drivers(call, action, &new["status"], &old["status"]).await);
+        causes.extend(authorize_binding(call, action, &new["status"], &old["status"]).await);
+        causes.extend(authorize_drivers(call, action, &new["status"], &old["status"]).await);
     }
     Ok(causes)
 }
 
-/// The field that asks for it, if none did before.
+/// The path of the field that newly requests or grants admin access.
 fn admin_access(new: &Object, old: Option<&Object>) -> Option<String> {
     let Some(old) = old else {
         let requests = new["spec"].get("spec").unwrap_or(&new["spec"]).items("/devices/requests");
@@ -64,50 +64,50 @@ fn admin_access(new: &Object, old: Option<&Object>) -> Option<String> {
     Some(format!("status.allocation.devices.results[{at}].adminAccess"))
 }
 
-async fn is_for_admins(call: &Call<'_>) -> Result<bool, Status> {
+async fn namespace_allows_admin_access(call: &Call<'_>) -> Result<bool, Status> {
     let catalog = call.registry.catalog();
     let Some(namespaces) = catalog.preferred("", "namespaces") else { return Ok(false) };
     let item = call.registry.get(namespaces, "", call.namespace, At::Newest).await?;
     Ok(namespaces.decode(&item.value, item.revision)?.label(ADMIN_LABEL) == Some("true"))
 }
 
-async fn binding(call: &Call<'_>, action: Action<'_>, new: &Value, old: &Value) -> Option<Cause> {
+async fn authorize_binding(call: &Call<'_>, action: Action<'_>, new: &Value, old: &Value) -> Option<Cause> {
     if ["allocation", "reservedFor"].iter().all(|field| new[field] == old[field]) {
         return None;
     }
-    let refusal = call.authorize(&Action { subresource: "binding", ..action }).await.err()?.message;
+    let denial = call.authorize(&Action { subresource: "binding", ..action }).await.err()?.message;
     let needed = format!("resource=\"resourceclaims/binding\", verb=\"{}\"", action.verb);
-    let why = format!("changing status.allocation or status.reservedFor requires {needed} permission: {refusal}");
+    let why = format!("changing status.allocation or status.reservedFor requires {needed} permission: {denial}");
     Some(Cause::forbidden("status.allocation", &why))
 }
 
-async fn drivers(call: &Call<'_>, action: Action<'_>, new: &Value, old: &Value) -> Vec<Cause> {
+async fn authorize_drivers(call: &Call<'_>, action: Action<'_>, new: &Value, old: &Value) -> Vec<Cause> {
     let Some(allocation) = new.get("allocation") else { return Vec::new() };
     let (new, old) = (new.items("/devices"), old.items("/devices"));
     let changed = new.iter().filter(|one| !old.contains(one)).chain(old.iter().filter(|one| !new.contains(one)));
     let names: BTreeSet<&str> = changed.map(|device| device.text("/driver")).collect();
     let mut verbs = vec![format!("arbitrary-node:{}", action.verb)];
-    if is_on_its_node(call, allocation) {
+    if is_on_allocated_node(call, allocation) {
         verbs.insert(0, format!("associated-node:{}", action.verb));
     }
     let mut causes = Vec::new();
     for name in names {
-        let mut refusals = Vec::new();
+        let mut denials = Vec::new();
         for verb in &verbs {
             let action = Action { verb, subresource: "driver", namespace: call.namespace, name, ..action };
-            refusals.extend(call.authorize(&action).await.err());
+            denials.extend(call.authorize(&action).await.err());
         }
-        if refusals.len() == verbs.len() {
+        if denials.len() == verbs.len() {
             let needed = format!("resource=\"resourceclaims/driver\", verb=\"[{}]\"", verbs.join(" "));
-            let why = format!("changing status.devices requires {needed} permission: {}", refusals[0].message);
+            let why = format!("changing status.devices requires {needed} permission: {}", denials[0].message);
             causes.push(Cause::forbidden("status.devices", &why));
         }
     }
     causes
 }
 
-/// Whether the writer is a pod on the one node that has the devices.
-fn is_on_its_node(call: &Call<'_>, allocation: &Value) -> bool {
+/// Whether the user is a pod's service account on the single node that the claim is allocated to.
+fn is_on_allocated_node(call: &Call<'_>, allocation: &Value) -> bool {
     let nodes = call.user.extra.get("authentication.kubernetes.io/node-name");
     let Some([node]) = nodes.map(Vec::as_slice) else { return false };
     let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});

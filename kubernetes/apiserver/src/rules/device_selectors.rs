@@ -1,12 +1,12 @@
-//! Expressions that choose devices: whether they can be read.
+//! Validates the CEL expressions of DRA device selectors.
 
 use std::collections::HashSet;
 
 use schema::{Cause, Object, ObjectExt, ResourceInfo};
 use serde_json::Value;
 
-/// Where expressions of a kind are: a step is a field, `*` all items of a list.
-fn places(plural: &str) -> &'static [&'static str] {
+/// The paths of a resource's expressions. `*` stands for all items of a list.
+fn expression_paths(plural: &str) -> &'static [&'static str] {
     match plural {
         "deviceclasses" => &["spec.selectors.*.cel.expression"],
         "resourceclaims" => &[
@@ -21,10 +21,10 @@ fn places(plural: &str) -> &'static [&'static str] {
     }
 }
 
-/// Expressions that cannot be read. Those that the object had before stay.
-pub fn unreadable(resource: &ResourceInfo, new: &Object, old: Option<&Object>) -> Vec<Cause> {
-    let mut faults = Vec::new();
-    for steps in places(resource.plural) {
+/// Returns the errors of expressions that do not compile. Expressions in the old object are exempt.
+pub fn compile_errors(resource: &ResourceInfo, new: &Object, old: Option<&Object>) -> Vec<Cause> {
+    let mut errors = Vec::new();
+    for steps in expression_paths(resource.plural) {
         let mut before = HashSet::new();
         if let Some(old) = old {
             find(old, steps, String::new(), &mut |_, text| {
@@ -33,14 +33,14 @@ pub fn unreadable(resource: &ResourceInfo, new: &Object, old: Option<&Object>) -
         }
         find(new, steps, String::new(), &mut |path, text| {
             if !before.contains(text) {
-                faults.extend(cel_rules::selector_fault(text, path));
+                errors.extend(cel_rules::selector_fault(text, path));
             }
         });
     }
-    faults
+    errors
 }
 
-/// Calls `found` with the path of each text that the steps lead to.
+/// Calls `found` with the field path and value of each string that `steps` matches.
 fn find(value: &Value, steps: &str, path: String, found: &mut dyn FnMut(String, &str)) {
     let (step, rest) = steps.split_once('.').unwrap_or((steps, ""));
     match step {
@@ -65,18 +65,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_expressions_must_be_readable() {
+    fn new_expressions_must_compile() {
         let resource = schema::resource("resource.k8s.io", "v1", "deviceclasses").unwrap();
         let class = |expression: &str| json!({"spec": {"selectors": [{"cel": {"expression": "device.driver == 'a'"}}, {"cel": {"expression": expression}}]}});
-        assert_eq!(unreadable(resource, &class("has(device.attributes)"), None), []);
+        assert_eq!(compile_errors(resource, &class("has(device.attributes)"), None), []);
         let bad = class("a/b");
-        let texts: Vec<String> = unreadable(resource, &bad, None).iter().map(ToString::to_string).collect();
+        let texts: Vec<String> = compile_errors(resource, &bad, None).iter().map(ToString::to_string).collect();
         assert_eq!(
             texts,
             ["spec.selectors[1].cel.expression: Invalid value: \"a/b\": compilation failed: \
               ERROR: <input>:1:1: undeclared reference to 'a' (in container '')\n | a/b\n | ^\n\
               ERROR: <input>:1:3: undeclared reference to 'b' (in container '')\n | a/b\n | ..^"]
         );
-        assert_eq!(unreadable(resource, &bad, Some(&bad)), []);
+        assert_eq!(compile_errors(resource, &bad, Some(&bad)), []);
     }
 }
