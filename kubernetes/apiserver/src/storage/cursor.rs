@@ -1,4 +1,4 @@
-//! All that stands below a prefix at one revision, a page at a time.
+//! A cursor that reads a prefix page by page at one revision.
 
 use std::sync::Arc;
 
@@ -7,19 +7,19 @@ use bytes::Bytes;
 use super::{At, PAGE, Packed, Packer, Page, Storage, Stored, next_key};
 use crate::Status;
 
-/// The store counts keys, not bytes: after the first page their number follows the size of the values.
+/// The store limits pages by key count, so after the first page the count adapts to the size of the values.
 const FIRST_KEYS: usize = 500;
 const PAGE_BYTES: usize = 2 << 20;
 /// Half of etcd's default `--max-txn-ops`.
-const CHOSEN_AT_ONCE: usize = 64;
-/// What is unpacked is still in the processor's caches when it is sent.
+const KEYS_PER_TXN: usize = 64;
+/// A page this small is still in the CPU cache when it is sent.
 const UNPACKED_BYTES: usize = 256 << 10;
 
 #[derive(Clone)]
 enum Source {
-    Below(String),
+    Prefix(String),
     Single(String),
-    Chosen(std::vec::IntoIter<Bytes>),
+    Keys(std::vec::IntoIter<Bytes>),
     Packed { packer: Packer, all: Arc<[Arc<Packed>]>, next: usize },
 }
 
@@ -30,7 +30,7 @@ pub struct Cursor {
     start: Bytes,
     at: At,
     keys: usize,
-    /// How many follow in the store; not known before the first page.
+    /// The number of keys not yet read; `None` before the first page.
     remaining: Option<i64>,
 }
 
@@ -40,29 +40,29 @@ impl Cursor {
     }
 
     pub fn below(storage: Storage, prefix: String, at: At) -> Cursor {
-        Cursor::new(storage, Source::Below(prefix), at)
+        Cursor::new(storage, Source::Prefix(prefix), at)
     }
 
     pub fn single(storage: Storage, key: String, at: At) -> Cursor {
         Cursor::new(storage, Source::Single(key), at)
     }
 
-    /// `keys` are in order.
+    /// Reads the given keys, which must be sorted.
     pub fn chosen(storage: Storage, keys: Vec<Bytes>, revision: i64) -> Cursor {
-        Cursor::new(storage, Source::Chosen(keys.into_iter()), At::Exactly(revision))
+        Cursor::new(storage, Source::Keys(keys.into_iter()), At::Exactly(revision))
     }
 
-    /// `all` are in order. The store is not asked.
+    /// Reads cached objects, which must be sorted by key. It does not access the store.
     pub fn packed(storage: Storage, packer: Packer, all: Vec<Arc<Packed>>, revision: i64) -> Cursor {
         Cursor::new(storage, Source::Packed { packer, all: all.into(), next: 0 }, At::Exactly(revision))
     }
 
-    /// `remaining`: how many there are from `start` on, if an earlier page has told it.
+    /// Resumes at `start`. `remaining` is the number of keys from there on, if an earlier page reported it.
     pub fn starting_at(self, start: Bytes, remaining: Option<i64>) -> Cursor {
         Cursor { start, remaining: remaining.filter(|remaining| *remaining > 0), ..self }
     }
 
-    /// Of all pages, once the first is read.
+    /// The revision of all pages. It may be 0 before the first page.
     pub fn revision(&self) -> i64 {
         if let At::Exactly(revision) = self.at { revision } else { 0 }
     }
@@ -86,12 +86,12 @@ impl Cursor {
                 let (found, revision) = self.storage.get(key, self.at).await?;
                 Page { items: Vec::from_iter(found), revision, remaining: 0 }
             }
-            Source::Chosen(chosen) => {
-                let items = self.storage.get_all(chosen.take(keys.min(CHOSEN_AT_ONCE)), revision).await?;
+            Source::Keys(chosen) => {
+                let items = self.storage.get_all(chosen.take(keys.min(KEYS_PER_TXN)), revision).await?;
                 Page { items, revision, remaining: chosen.len() as i64 }
             }
             Source::Packed { packer, all, next } => {
-                // Nothing else here waits, and a selector may pass over all of them.
+                // Nothing else in this branch awaits, and a selector may scan every object.
                 tokio::task::yield_now().await;
                 let (mut items, mut bytes) = (Vec::new(), 0);
                 while let Some(packed) = all.get(*next).filter(|_| items.len() < keys && bytes < UNPACKED_BYTES) {
@@ -101,7 +101,7 @@ impl Cursor {
                 }
                 Page { items, revision, remaining: (all.len() - *next) as i64 }
             }
-            Source::Below(prefix) => {
+            Source::Prefix(prefix) => {
                 let prefix = prefix.clone();
                 self.page(&prefix, self.keys.min(keys)).await?
             }
@@ -117,10 +117,10 @@ impl Cursor {
         Ok(items)
     }
 
-    /// It may be empty and not the last.
+    /// Reads a page from the store. An empty page is not necessarily the last.
     async fn page(&mut self, prefix: &str, keys: usize) -> Result<Page, Status> {
         let (storage, start) = (&self.storage, self.start.clone());
-        // The last pages ask up to the end, so that the store says when the list is over.
+        // The last pages extend to the end of the prefix, so that the store determines where the list ends.
         let known = self.remaining.filter(|remaining| *remaining > keys as i64);
         let end = known.and_then(|_| storage.landmarks.lock().ahead(prefix, &start));
         let mut page = match &end {

@@ -1,25 +1,25 @@
-//! Keys at which pages of earlier lists ended.
+//! The keys at which pages of earlier lists ended, used as range ends for later lists.
 //!
-//! etcd walks the whole range of a request to count it, whatever the limit. So a list whose pages all ask up to the end
-//! of their prefix takes quadratic time. Any key is a correct place to stop; these are about a page apart.
+//! etcd scans the whole range of a request to count it, whatever the limit. A list whose pages all extend to the end of
+//! the prefix therefore takes quadratic time. Any key is a correct range end; these are about a page apart.
 
 use std::{collections::BTreeSet, ops::Bound};
 
 use bytes::Bytes;
 
-/// For ten million objects.
+/// This is enough for ten million objects.
 const LANDMARKS_MAX: usize = 20_000;
 
 #[derive(Debug, Default)]
 pub struct Landmarks(BTreeSet<Bytes>);
 
 impl Landmarks {
-    /// A key below `prefix` that is two or three pages after `start`.
+    /// A key under `prefix` that is two or three pages after `start`.
     pub fn ahead(&self, prefix: &str, start: &[u8]) -> Option<Bytes> {
         self.after(start).nth(2).filter(|key| key.starts_with(prefix.as_bytes())).cloned()
     }
 
-    /// There is one page, at most, from `start` to `end`.
+    /// Records that the range from `start` to `end` holds at most one page.
     pub fn note(&mut self, start: &[u8], end: &Bytes) {
         let within: Vec<Bytes> = self.after(start).take_while(|key| *key < end).cloned().collect();
         for key in &within {

@@ -1,9 +1,9 @@
-//! Leases that many objects share: a lease for each event would cost the store more than the events do.
+//! Shared leases for objects with a TTL. One lease per event would cost the store more than the events themselves.
 
 use client::{Client, LeaseId, Result};
 use tokio::{sync::Mutex, time::Instant};
 
-/// How long a lease is given to new objects, and to how many. Both as in a stock kube-apiserver.
+/// How long, and for how many objects, a lease is reused. Both are upstream's defaults.
 const REUSE_SECONDS: i64 = 60;
 const OBJECTS_MAX: u32 = 1000;
 
@@ -19,7 +19,7 @@ struct Current {
 }
 
 impl Shared {
-    /// A lease that lives for `ttl_seconds` at least, and little longer.
+    /// Returns a lease that expires shortly after `ttl_seconds`.
     pub async fn of(&self, client: &Client, ttl_seconds: i64) -> Result<LeaseId> {
         let mut current = self.0.lock().await;
         if let Some(lease) = current.as_mut()

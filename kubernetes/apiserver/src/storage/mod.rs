@@ -1,26 +1,26 @@
-//! Objects in the store: keys, transactions, pages of a list, watches.
+//! The storage layer: keys, transactions, paginated lists and watches.
 //!
-//! Keys are those of a stock kube-apiserver: `/registry/pods/<namespace>/<name>`. A value is the object without its
-//! `resourceVersion`, which is the revision of its key's last change ([`value`]).
+//! Keys are upstream's: `/registry/pods/<namespace>/<name>`. A value is the object without its `resourceVersion`, which
+//! is the key's modification revision ([`value`]).
 //!
 //! ```text
 //!  create   if the key is not there:       put, else get it
-//!  replace  if it is still at revision N:  put, else get it   -> the caller goes on with what came back
+//!  replace  if it is still at revision N:  put, else get it   -> the caller retries with the current value
 //!  remove   if it is still at revision N:  delete, else get it
 //! ```
 //!
-//! Values are encrypted on the way there ([`encryption`]), and come back as JSON in the version that is asked for.
+//! Writes encrypt values ([`encryption`]). Reads decrypt them and return JSON in the requested version.
 
 mod cursor;
 pub mod encryption;
+mod keys;
 mod landmarks;
+mod last_written;
 mod lease;
 mod packed;
-mod place;
 mod projection;
 pub mod value;
 mod watcher;
-mod written;
 
 use std::{sync::Arc, time::Instant};
 
@@ -35,22 +35,22 @@ pub use self::{
     projection::Projection,
     watcher::Watcher,
 };
-use self::{encryption::Encryption, landmarks::Landmarks, written::LastWritten};
+use self::{encryption::Encryption, landmarks::Landmarks, last_written::LastWritten};
 use crate::{Status, catalog::Resource, custom::Conversion, metrics::steps};
 
-/// How many values are asked for at once. A list of more is put together from several answers at one revision.
+/// The maximum number of keys per range request. Longer lists take several requests at one revision.
 const PAGE: i64 = 1000;
 
-/// What the store has under a key.
+/// A key with its decrypted value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
     pub key: Bytes,
     pub value: Bytes,
-    /// When it was last changed: the object's `resourceVersion`.
+    /// The modification revision, which is the object's `resourceVersion`.
     pub revision: i64,
-    /// It stands there in another way than it would be written now.
+    /// Whether a write would now use another encryption key or storage version.
     pub is_stale: bool,
-    /// The value as an item of a list in protobuf; empty unless it is at hand.
+    /// The value encoded as a protobuf list item, if that is cached; otherwise empty.
     pub protobuf: Bytes,
 }
 
@@ -59,7 +59,7 @@ impl Stored {
         Stored { key, value, revision, is_stale: false, protobuf: Bytes::new() }
     }
 
-    /// A copy that does not keep the whole answer of the store in memory.
+    /// A copy that does not keep the buffer of the whole store response alive.
     pub fn detached(&self) -> Stored {
         let [key, value, protobuf] =
             [&self.key, &self.value, &self.protobuf].map(|bytes| Bytes::copy_from_slice(bytes));
@@ -67,21 +67,21 @@ impl Stored {
     }
 }
 
-/// What became of a write that only holds for a certain state.
+/// The result of a conditional write.
 #[derive(Debug)]
 pub enum Outcome {
-    /// It happened, at this revision.
+    /// The write was committed at this revision.
     Done(i64),
-    /// Somebody was faster: this is there now.
+    /// The condition failed. This is the key's current state.
     Lost(Option<Stored>),
 }
 
-/// A further key of a transaction, which fails unless that key is at `revision` (0: absent).
+/// An additional key in a transaction, which fails unless the key is at `revision` (0: absent).
 #[derive(Debug, Clone)]
 pub(crate) struct Companion {
     pub key: Bytes,
     pub revision: i64,
-    /// What the transaction writes there, if anything.
+    /// The value to write, if any.
     pub value: Option<Bytes>,
 }
 
@@ -91,27 +91,27 @@ impl Companion {
     }
 }
 
-/// Some of what is there below a prefix.
+/// One page of a list.
 #[derive(Debug)]
 pub struct Page {
     pub items: Vec<Stored>,
-    /// The revision that all of it was read at.
+    /// The revision of the read.
     pub revision: i64,
-    /// How many follow in the store.
+    /// The number of keys after this page.
     pub remaining: i64,
 }
 
-/// Which state a read wants.
+/// The consistency of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum At {
-    /// The newest there is.
+    /// A linearizable read.
     Newest,
-    /// Whatever the member that is asked has: no leader is needed.
+    /// A serializable read, which may be stale and needs no leader.
     Any,
     Exactly(i64),
 }
 
-/// The store's door. Cheap to clone.
+/// A handle to the storage layer. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Storage {
     client: Client,
@@ -122,20 +122,20 @@ pub struct Storage {
     encryption: Arc<Encryption>,
     /// Resources that have a store of their own.
     overrides: Arc<Vec<Override>>,
-    /// For resources whose versions differ by more than their name.
+    /// The conversion webhook of a custom resource.
     conversion: Option<Arc<Conversion>>,
 }
 
 #[derive(Debug, Clone)]
 struct Override {
-    /// What its keys begin with, below the store's prefix.
+    /// The resource's key prefix, relative to the store's prefix.
     path: &'static str,
     client: Client,
     leases: Arc<lease::Shared>,
 }
 
 impl Storage {
-    /// `prefix` is what stock keys begin with, `/registry`.
+    /// `prefix` is the prefix of all keys, usually `/registry`.
     pub fn new(client: Client, prefix: &str) -> Storage {
         let prefix = format!("/{}", prefix.trim_matches('/')).into();
         Storage {
@@ -154,7 +154,8 @@ impl Storage {
         Storage { encryption, ..self }
     }
 
-    /// `resource`: `group/plural`, a built-in one. None if it is unknown, or is kept with the addresses of services.
+    /// Gives a built-in resource (`group/plural`) its own store. `None` if the resource is unknown, or is one of those
+    /// for Service allocation, which must share a store.
     pub fn with_override(mut self, resource: &str, client: Client) -> Option<Storage> {
         let wanted = resource
             .split_once('/')
@@ -168,7 +169,7 @@ impl Storage {
         Some(self)
     }
 
-    /// The door for the objects of a resource: they go in and come out in its version.
+    /// The storage for one resource. Values are written and returned in that resource's version.
     pub fn of(&self, resource: &Resource) -> Storage {
         let conversion = resource.custom.as_ref().and_then(|custom| custom.conversion.clone());
         let path = resource.stored.as_ref().map_or("", |stored| self.path(stored.prefix.as_bytes()));
@@ -182,12 +183,12 @@ impl Storage {
         &self.encryption
     }
 
-    /// The client, for what no object stands for: compaction, health.
+    /// The store client, for compaction and health checks.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Of this store and of the overrides.
+    /// The clients of the main store and of all overrides.
     pub fn clients(&self) -> impl Iterator<Item = &Client> {
         std::iter::once(&self.client).chain(self.overrides.iter().map(|other| &other.client))
     }
@@ -197,19 +198,19 @@ impl Storage {
         format!("{}/{path}", self.prefix)
     }
 
-    /// What is there, and the revision it was read at.
+    /// Gets a key. Also returns the store's revision.
     pub async fn get(&self, key: &str, at: At) -> Result<(Option<Stored>, i64), Status> {
-        let answer = self.range("get", key, Get::key(key.to_owned()), at).await?;
-        let revision = revision(answer.header);
-        Ok((self.opened_one(answer.kvs.into_iter().next()).await?, revision))
+        let response = self.range("get", key, Get::key(key.to_owned()), at).await?;
+        let revision = revision(response.header);
+        Ok((self.decode_one(response.kvs.into_iter().next()).await?, revision))
     }
 
-    /// What stands below `prefix`, by key, from `start` on (empty: all of it); at most `limit`, unless that is 0.
+    /// Lists the keys under `prefix` in order, from `start` (empty: the first). A `limit` of 0 means no limit.
     pub async fn list(&self, prefix: &str, start: &[u8], limit: usize, at: At) -> Result<Page, Status> {
         self.list_before(after(prefix).into(), prefix, start, limit, at).await
     }
 
-    /// The same as if the prefix ended at `end`.
+    /// Like [`list`](Self::list), but stops before `end`.
     async fn list_before(&self, end: Bytes, prefix: &str, start: &[u8], limit: usize, at: At) -> Result<Page, Status> {
         let mut start = if start.is_empty() { Bytes::from(prefix.to_owned()) } else { Bytes::copy_from_slice(start) };
         let mut page = Page { items: Vec::new(), revision: 0, remaining: 0 };
@@ -217,79 +218,79 @@ impl Storage {
             let left = if limit == 0 { i64::MAX } else { (limit - page.items.len()) as i64 };
             let at = if page.revision == 0 { at } else { At::Exactly(page.revision) };
             let get = Get::new(Keys::range(start, end.clone())).limit(left.min(PAGE));
-            let answer = self.range("list", prefix, get, at).await?;
+            let response = self.range("list", prefix, get, at).await?;
             if page.revision == 0 {
                 page.revision = match at {
                     At::Exactly(exact) => exact,
-                    At::Newest | At::Any => revision(answer.header),
+                    At::Newest | At::Any => revision(response.header),
                 };
             }
-            page.remaining = answer.count - answer.kvs.len() as i64;
-            page.items.extend(self.opened(answer.kvs).await?);
+            page.remaining = response.count - response.kvs.len() as i64;
+            page.items.extend(self.decode_all(response.kvs).await?);
             match page.items.last() {
-                Some(last) if answer.more && (limit == 0 || page.items.len() < limit) => start = next_key(&last.key),
+                Some(last) if response.more && (limit == 0 || page.items.len() < limit) => start = next_key(&last.key),
                 _ => return Ok(page),
             }
         }
     }
 
-    /// What stands under these keys at a revision.
+    /// Gets several keys at one revision.
     async fn get_all(&self, keys: impl Iterator<Item = Bytes>, revision: i64) -> Result<Vec<Stored>, Status> {
         let txn = keys.map(|key| Op::get(Get::key(key).revision(revision))).fold(Txn::new(), Txn::then);
-        self.opened(ranged(self.client.txn(txn).await.map_err(failure)?).collect()).await
+        self.decode_all(range_results(self.client.txn(txn).await.map_err(failure)?).collect()).await
     }
 
     async fn range(&self, operation: &str, key: &str, get: Get, at: At) -> Result<pb::RangeResponse, Status> {
         let began = Instant::now();
-        let answer = self.client.get(read(get, at)).await;
-        steps::store(operation, place::resource(self.path(key.as_bytes())), began, answer.is_err());
-        match (answer, at) {
-            (Err(client::Error::Etcd(EtcdError::FutureRev)), At::Exactly(asked)) => {
-                Err(too_new(asked, self.revision().await?))
+        let response = self.client.get(read(get, at)).await;
+        steps::store(operation, keys::resource(self.path(key.as_bytes())), began, response.is_err());
+        match (response, at) {
+            (Err(client::Error::Etcd(EtcdError::FutureRev)), At::Exactly(requested)) => {
+                Err(too_new(requested, self.revision().await?))
             }
-            (answer, _) => answer.map_err(failure),
+            (response, _) => response.map_err(failure),
         }
     }
 
-    /// How many keys stand below `prefix`.
+    /// Counts the keys under `prefix`.
     pub async fn count(&self, prefix: &str) -> Result<i64, Status> {
         let get = Get::prefix(prefix.to_owned()).count_only().serializable();
         Ok(self.client.get(get).await.map_err(failure)?.count)
     }
 
-    /// `ttl_seconds`: after that time it is gone; 0 keeps it.
+    /// Creates a key that expires after `ttl_seconds`, or never if that is 0.
     pub async fn create(&self, key: &str, value: Bytes, ttl_seconds: i64) -> Result<Outcome, Status> {
         self.put(&Bytes::from(key.to_owned()), 0, value, ttl_seconds).await
     }
 
-    /// Replaces what was read before, unless it changed since.
+    /// Updates a key, unless it has changed since `current` was read.
     pub async fn replace(&self, current: &Stored, value: Bytes, ttl_seconds: i64) -> Result<Outcome, Status> {
         self.put(&current.key, current.revision, value, ttl_seconds).await
     }
 
-    /// Keeps a value for [`guess`](Self::guess), unless it depends on who reads it.
+    /// Caches a value for [`guess`](Self::guess). Converted values depend on the version and are not cached.
     pub fn remember(&self, stored: &Stored) {
         if self.conversion.is_none() {
             self.last_written.lock().insert(stored.detached());
         }
     }
 
-    /// What is probably under a key. It is told once.
+    /// Removes and returns the cached value of a key, which may be stale.
     pub fn guess(&self, key: &str) -> Option<Stored> {
         self.last_written.lock().take(key.as_bytes()).filter(|_| self.conversion.is_none())
     }
 
     async fn put(&self, key: &Bytes, at: i64, value: Bytes, ttl_seconds: i64) -> Result<Outcome, Status> {
-        self.guarded(key, at, Some(self.sealed(key, value, ttl_seconds).await?), &[]).await
+        self.conditional_write(key, at, Some(self.encrypted_put(key, value, ttl_seconds).await?), &[]).await
     }
 
-    async fn sealed(&self, key: &Bytes, value: Bytes, ttl_seconds: i64) -> Result<Put, Status> {
+    async fn encrypted_put(&self, key: &Bytes, value: Bytes, ttl_seconds: i64) -> Result<Put, Status> {
         let value = match &self.conversion {
             Some(conversion) => conversion.stored(value).await?,
             None => value,
         };
-        let sealed = self.encryption.seal(place::resource(self.path(key)), &value, key);
-        let value = sealed.map_err(|why| Status::new(500, "", why))?;
+        let encrypted = self.encryption.seal(keys::resource(self.path(key)), &value, key);
+        let value = encrypted.map_err(|why| Status::new(500, "", why))?;
         let mut put = Put::new(key.clone(), value);
         if ttl_seconds > 0 {
             put = put.lease(self.leases.of(&self.client, ttl_seconds).await.map_err(failure)?);
@@ -297,13 +298,13 @@ impl Storage {
         Ok(put)
     }
 
-    /// Deletes what was read before, unless it changed since.
+    /// Deletes a key, unless it has changed since `current` was read.
     pub async fn remove(&self, current: &Stored) -> Result<Outcome, Status> {
-        self.guarded(&current.key, current.revision, None, &[]).await
+        self.conditional_write(&current.key, current.revision, None, &[]).await
     }
 
-    /// Writes a key that is at revision `at` (0: absent), or deletes it if there is no `value`, in one transaction with
-    /// `companions`. If only one of those has changed, `Lost` has the key as it was.
+    /// Writes a key that is at revision `at` (0: absent), or deletes it if `value` is `None`, in one transaction with
+    /// `companions`. If only a companion has changed, `Lost` holds the unchanged key.
     pub(crate) async fn write_with(
         &self,
         key: &Bytes,
@@ -312,13 +313,19 @@ impl Storage {
         companions: &[Companion],
     ) -> Result<Outcome, Status> {
         let put = match value {
-            Some(value) => Some(self.sealed(key, value, 0).await?),
+            Some(value) => Some(self.encrypted_put(key, value, 0).await?),
             None => None,
         };
-        self.guarded(key, at, put, companions).await
+        self.conditional_write(key, at, put, companions).await
     }
 
-    async fn guarded(&self, key: &Bytes, at: i64, put: Option<Put>, others: &[Companion]) -> Result<Outcome, Status> {
+    async fn conditional_write(
+        &self,
+        key: &Bytes,
+        at: i64,
+        put: Option<Put>,
+        others: &[Companion],
+    ) -> Result<Outcome, Status> {
         self.last_written.lock().take(key);
         let (operation, write) = match put {
             Some(put) => (if at == 0 { "create" } else { "update" }, Op::put(put)),
@@ -331,18 +338,18 @@ impl Storage {
         for Companion { key, revision, value } in others {
             txn = txn.when(Compare::mod_revision(key.clone()).equals(*revision));
             if let Some(value) = value {
-                txn = txn.then(Op::put(Box::pin(self.sealed(key, value.clone(), 0)).await?));
+                txn = txn.then(Op::put(Box::pin(self.encrypted_put(key, value.clone(), 0)).await?));
             }
         }
         let began = Instant::now();
-        let answer = self.client.txn(txn).await;
-        steps::store(operation, place::resource(self.path(key)), began, answer.is_err());
-        let answer = answer.map_err(failure)?;
-        if answer.succeeded {
-            return Ok(Outcome::Done(revision(answer.header)));
+        let response = self.client.txn(txn).await;
+        steps::store(operation, keys::resource(self.path(key)), began, response.is_err());
+        let response = response.map_err(failure)?;
+        if response.succeeded {
+            return Ok(Outcome::Done(revision(response.header)));
         }
-        let found = ranged(answer).next();
-        Ok(Outcome::Lost(self.opened_one(found).await?))
+        let found = range_results(response).next();
+        Ok(Outcome::Lost(self.decode_one(found).await?))
     }
 
     /// The part of a key below the store's prefix.
@@ -351,17 +358,17 @@ impl Storage {
         std::str::from_utf8(path).unwrap_or_default()
     }
 
-    async fn opened_one(&self, found: Option<mvccpb::KeyValue>) -> Result<Option<Stored>, Status> {
+    async fn decode_one(&self, found: Option<mvccpb::KeyValue>) -> Result<Option<Stored>, Status> {
         let Some(kv) = found else { return Ok(None) };
-        let mut one = vec![self.decrypted(kv).await.map_err(|(_, why)| Status::new(500, "", why))?];
+        let mut one = vec![self.decrypt(kv).await.map_err(|(_, why)| Status::new(500, "", why))?];
         self.convert(&mut one).await?;
         Ok(one.pop())
     }
 
-    async fn opened(&self, found: Vec<mvccpb::KeyValue>) -> Result<Vec<Stored>, Status> {
+    async fn decode_all(&self, found: Vec<mvccpb::KeyValue>) -> Result<Vec<Stored>, Status> {
         let mut all = Vec::with_capacity(found.len());
         for kv in found {
-            all.push(self.decrypted(kv).await.map_err(|(key, why)| {
+            all.push(self.decrypt(kv).await.map_err(|(key, why)| {
                 let key = String::from_utf8_lossy(&key).into_owned();
                 Status::new(500, "", format!("unable to transform key {key:?}: {why}"))
             })?);
@@ -370,13 +377,13 @@ impl Storage {
         Ok(all)
     }
 
-    async fn decrypted(&self, kv: mvccpb::KeyValue) -> Result<Stored, (Bytes, String)> {
+    async fn decrypt(&self, kv: mvccpb::KeyValue) -> Result<Stored, (Bytes, String)> {
         let path = self.path(&kv.key);
-        let (value, is_stale) = match self.encryption.open(place::resource(path), kv.value, &kv.key).await {
-            Ok(opened) => opened,
+        let (value, is_stale) = match self.encryption.open(keys::resource(path), kv.value, &kv.key).await {
+            Ok(decrypted) => decrypted,
             Err(why) => return Err((kv.key, why)),
         };
-        let value = place::as_json(value);
+        let value = keys::as_json(value);
         Ok(Stored { is_stale, ..Stored::new(kv.key, value, kv.mod_revision) })
     }
 
@@ -390,27 +397,27 @@ impl Storage {
         Ok(())
     }
 
-    /// All changes below `prefix` after `revision`, each with what was there before.
+    /// Watches the changes under `prefix` after `revision`, with previous values.
     pub async fn watch(&self, prefix: &str, revision: i64) -> Result<Watcher, Status> {
         let watch = Watch::prefix(prefix.to_owned()).from_revision(revision + 1).prev_kv().progress_notify();
         Ok(Watcher::new(self.clone(), self.client.watch(watch).await.map_err(failure)?))
     }
 
-    /// The newest revision of the store.
+    /// The store's current revision.
     pub async fn revision(&self) -> Result<i64, Status> {
         self.revision_at(At::Newest).await
     }
 
-    /// The revision that the store is at, for a read of this kind.
+    /// The store's revision, read with the given consistency.
     pub async fn revision_at(&self, at: At) -> Result<i64, Status> {
-        let answer = self.client.get(read(Get::key(self.key("")).count_only(), at)).await.map_err(failure)?;
-        Ok(revision(answer.header))
+        let response = self.client.get(read(Get::key(self.key("")).count_only(), at)).await.map_err(failure)?;
+        Ok(revision(response.header))
     }
 }
 
-/// What the reads of a transaction have found.
-fn ranged(answer: pb::TxnResponse) -> impl Iterator<Item = mvccpb::KeyValue> {
-    answer.responses.into_iter().flat_map(|op| match op.response {
+/// The results of a transaction's range operations.
+fn range_results(response: pb::TxnResponse) -> impl Iterator<Item = mvccpb::KeyValue> {
+    response.responses.into_iter().flat_map(|op| match op.response {
         Some(Response::ResponseRange(range)) => range.kvs,
         _ => Vec::new(),
     })
@@ -428,12 +435,12 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// The key right after this one.
+/// The smallest key that is greater than `key`.
 pub fn next_key(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
-/// The first key after all that begin with `prefix`, which ends in `/`.
+/// The range end of `prefix`, which must end in `/`.
 pub fn after(prefix: &str) -> Vec<u8> {
     let mut end = prefix.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
@@ -442,7 +449,7 @@ pub fn after(prefix: &str) -> Vec<u8> {
     end
 }
 
-/// A failure of the store, as a client is told of it.
+/// Converts a store error to an API error.
 pub fn failure(error: client::Error) -> Status {
     match &error {
         client::Error::Etcd(EtcdError::Compacted) | client::Error::WatchCompacted { .. } => expired(),
@@ -450,7 +457,7 @@ pub fn failure(error: client::Error) -> Status {
             Status::timeout("request did not complete within the allotted timeout", 0)
         }
         client::Error::Etcd(EtcdError::RequestTooLarge) | client::Error::TooLarge { .. } => too_large(),
-        // Said by gRPC, before etcd looks at the request.
+        // gRPC rejects the message before etcd sees it.
         client::Error::Rpc { message, .. } if message.contains("message larger than max") => too_large(),
         _ => Status::new(500, "", error.to_string()),
     }
@@ -464,8 +471,8 @@ pub fn expired() -> Status {
     Status::new(410, "Expired", "The resourceVersion for the provided list is too old.")
 }
 
-/// A state that does not exist yet.
-pub fn too_new(asked: i64, newest: i64) -> Status {
-    let why = format!("Too large resource version: {asked}, current: {newest}");
+/// The error for a resource version that the store has not reached.
+pub fn too_new(requested: i64, newest: i64) -> Status {
+    let why = format!("Too large resource version: {requested}, current: {newest}");
     Status::timeout(&why, 1).cause("ResourceVersionTooLarge", "", "Too large resource version")
 }

@@ -1,7 +1,7 @@
-//! Stored values in little memory.
+//! Compressed values for the list cache.
 //!
-//! Objects of one kind share most of their text, so each is compressed with the first one as its dictionary: a pod of a
-//! Deployment takes about a tenth of its size.
+//! Objects of one kind share most of their text, so each is compressed with the first one as the dictionary. A
+//! Deployment's pod shrinks to about a tenth of its size.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::Stored;
 
-/// LZ4 looks no farther back.
+/// The size of LZ4's window.
 const DICTIONARY_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug)]
@@ -22,20 +22,20 @@ pub struct Packed {
 }
 
 impl Packed {
-    /// What it takes in memory.
+    /// The memory used, in bytes.
     pub fn bytes(&self) -> usize {
         size_of::<Packed>() + self.key.len() + self.block.len()
     }
 }
 
-/// Cheap to clone.
+/// A compressor with its dictionary. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Packer {
     dictionary: Arc<[u8]>,
 }
 
 impl Packer {
-    /// For values that are like this one.
+    /// Uses `sample` as the dictionary.
     pub fn like(sample: &Stored) -> Packer {
         let text = sample.value.iter().chain(&sample.protobuf);
         Packer { dictionary: text.take(DICTIONARY_BYTES_MAX).copied().collect() }
@@ -52,7 +52,7 @@ impl Packer {
         }
     }
 
-    /// `packed` is of this packer.
+    /// `packed` must have been compressed with this dictionary.
     pub fn unpack(&self, packed: &Packed) -> Stored {
         let bytes = packed.value_bytes + packed.protobuf_bytes;
         let text = lz4_flex::block::decompress_with_dict(&packed.block, bytes, &self.dictionary);
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn values_of_any_size_come_back_and_like_ones_are_small() {
+    fn values_round_trip_and_similar_ones_compress_well() {
         let noise = |bytes: usize| -> Vec<u8> { (0..bytes).map(|_| rand::random()).collect() };
         for sample in [0, 3, 2000, 100_000].map(|bytes| stored(noise(bytes), "sample")) {
             let packer = Packer::like(&sample);

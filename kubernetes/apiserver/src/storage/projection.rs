@@ -1,16 +1,16 @@
-//! Reading a few fields of a stored value. Skipping the others takes a small part of what building them does.
+//! Decodes selected fields of a stored value. Skipping the others is much cheaper than building them.
 
 use std::{fmt, marker::PhantomData};
 
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-/// Fields with what is wanted below each; nothing below means all of it. Lists stand for their items.
+/// A tree of field names. A leaf selects the whole value, and the selection applies to each item of a list.
 #[derive(Debug, Clone, Default)]
 pub struct Projection(Vec<(String, Projection)>);
 
 impl Projection {
-    /// `/spec/containers/env`
+    /// Builds a projection from pointers such as `/spec/containers/env`.
     pub fn of<'a>(pointers: impl IntoIterator<Item = &'a str>) -> Projection {
         let mut root = Projection::default();
         for pointer in pointers {
@@ -28,10 +28,10 @@ impl Projection {
         }
     }
 
-    /// An object with these fields at least. None if the value is no JSON.
+    /// Decodes at least the selected fields. `None` if the value is not JSON.
     pub fn read(&self, value: &[u8]) -> Option<Value> {
         let part = self.deserialize(&mut serde_json::Deserializer::from_slice(value));
-        // A custom resource may have a text or a number where fields are looked for.
+        // A custom resource may have a scalar where the projection expects an object.
         part.or_else(|_| serde_json::from_slice(value)).ok()
     }
 }
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_wanted_is_read() {
+    fn only_selected_fields_are_decoded() {
         let value = br#"{"a":{"b":1,"c":2},"list":[{"x":1,"y":2},{"y":3}],"text":"t"}"#;
         let read = |pointers: &[&str]| Projection::of(pointers.iter().copied()).read(value).unwrap();
         assert_eq!(read(&["/a/b", "/list/x", "/none"]), json!({"a": {"b": 1}, "list": [{"x": 1}, {}]}));

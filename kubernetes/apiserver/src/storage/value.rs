@@ -1,7 +1,7 @@
-//! A stored value: the JSON that clients get, but for `metadata.resourceVersion`, which is put in while it is copied out.
+//! The stored form of an object: the JSON that clients receive, without `metadata.resourceVersion`.
 //!
-//! What is written here begins `{"kind":"Pod","apiVersion":"v1","metadata":{`, as stock JSON does. So the place for the
-//! resourceVersion is found without reading the object, and so is the part that items of a list leave out:
+//! Values start with `{"kind":"Pod","apiVersion":"v1","metadata":{`, like upstream's JSON. So a response can insert the
+//! resource version, and a list can omit `kind` and `apiVersion`, without parsing the object:
 //!
 //! ```text
 //!  {"kind":"Pod","apiVersion":"v1","metadata":{"name":"web"},"spec":{}}      stored at revision 7
@@ -13,12 +13,12 @@ use bytes::Bytes;
 use schema::Object;
 use serde_json::{Map, Value};
 
-/// Other encodings begin otherwise: protobuf with `k8s`, encrypted ones with `k8s:enc:`.
+/// Protobuf values start with `k8s`, and encrypted values with `k8s:enc:`.
 pub fn is_json(value: &[u8]) -> bool {
     value.first() == Some(&b'{')
 }
 
-/// What is stored of an object.
+/// Encodes an object for storage.
 pub fn encode(object: &Object) -> Bytes {
     let empty = Map::new();
     let fields = object.as_object().unwrap_or(&empty);
@@ -58,7 +58,7 @@ fn field(out: &mut Vec<u8>, key: &str, value: &Value) {
     serde_json::to_writer(out, value).expect("a JSON value can be written to memory");
 }
 
-/// The object that a JSON value is, at this revision. None if it is no object in JSON.
+/// Decodes a value and sets its resource version. `None` if it is not a JSON object.
 pub fn decode(value: &[u8], revision: i64) -> Option<Object> {
     let mut object: Object = serde_json::from_slice(value).ok()?;
     object.as_object_mut()?.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
@@ -71,7 +71,7 @@ pub fn api_version(value: &[u8]) -> Value {
     part["apiVersion"].clone()
 }
 
-/// Where `"metadata":{` begins in a value that has nothing but short texts before it.
+/// The offset of `"metadata":{`, if only `kind` and `apiVersion` precede it.
 fn metadata_at(value: &[u8]) -> Option<usize> {
     const METADATA: &[u8] = b"\"metadata\":{";
     let mut at = 1;
@@ -79,7 +79,7 @@ fn metadata_at(value: &[u8]) -> Option<usize> {
         if value[at..].starts_with(METADATA) {
             return Some(at);
         }
-        // `"kind":"Pod",`: neither these keys nor their values have quotes or backslashes in them.
+        // Skip `"kind":"Pod",`. These keys and values contain no quotes or backslashes.
         let field = &value[at..];
         let end = field.iter().position(|byte| *byte == b',')?;
         let is_plain = field.starts_with(b"\"kind\":\"") || field.starts_with(b"\"apiVersion\":\"");
@@ -91,21 +91,21 @@ fn metadata_at(value: &[u8]) -> Option<usize> {
     None
 }
 
-/// Which of an object's fields are copied out.
+/// Which fields [`copy_out`] writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     Whole,
-    /// Without `kind` and `apiVersion`, as items of a list that says them for all.
+    /// Omits `kind` and `apiVersion`, as in list items.
     Item,
 }
 
-/// Appends what clients get of a stored JSON value. False, and nothing appended, if it is not JSON.
+/// Appends a stored value with its resource version. Returns false and appends nothing if it is not JSON.
 pub fn copy_out(out: &mut Vec<u8>, value: &[u8], revision: i64, form: Form) -> bool {
     if !is_json(value) {
         return false;
     }
     let Some(at) = metadata_at(value) else {
-        // Written by others, in another order.
+        // Another writer has stored the fields in a different order.
         return match decode(value, revision) {
             Some(mut object) => {
                 if let (Form::Item, Some(fields)) = (form, object.as_object_mut()) {
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_revision_is_put_into_what_is_stored() {
+    fn resource_version_is_inserted_into_stored_values() {
         let objects = [
             json!({"kind": "A", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"metadata": "{"}}),
             json!({"kind": "A", "apiVersion": "v1", "metadata": {}}),
@@ -157,7 +157,7 @@ mod tests {
             assert!(metadata_at(&value).is_some() && !String::from_utf8_lossy(&value).contains("resourceVersion"));
             assert_eq!(copied(&value, Form::Whole), read);
             assert_eq!(decode(&value, 7).unwrap(), read);
-            // As somebody else may have written it.
+            // Another writer may use a different field order.
             assert_eq!(copied(json!({"data": 1, "metadata": {}}).to_string().as_bytes(), Form::Item)["data"], 1);
             read.as_object_mut().unwrap().retain(|key, _| key != "kind" && key != "apiVersion");
             assert_eq!(copied(&value, Form::Item), read);

@@ -1,4 +1,4 @@
-//! A watch on the store whose values are opened as those of reads are.
+//! A store watch that decrypts and converts values in the same way as reads.
 
 use client::{
     mvccpb::{Event, KeyValue, event::EventType},
@@ -12,7 +12,7 @@ use crate::Status;
 pub struct Watcher {
     storage: Storage,
     inner: client::Watcher,
-    /// Came from the store, and is not opened yet: whoever waits may stop waiting meanwhile.
+    /// A response that is not yet decrypted. It is kept here so that `next` is cancel safe.
     found: Option<WatchResponse>,
 }
 
@@ -25,7 +25,7 @@ impl Watcher {
         self.inner.request_progress();
     }
 
-    /// May be dropped while it waits.
+    /// Receives the next response. This method is cancel safe.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
         if self.found.is_none() {
             self.found = Some(self.inner.next().await.map_err(failure)?);
@@ -40,11 +40,11 @@ impl Watcher {
             .filter(|kv| !kv.value.is_empty())
             .cloned()
             .collect();
-        let mut opened = self.storage.opened(values).await?.into_iter();
+        let mut decoded = self.storage.decode_all(values).await?.into_iter();
         let mut response = self.found.take().unwrap_or_default();
         for event in &mut response.events {
             for kv in [&mut event.kv, &mut event.prev_kv].into_iter().flatten().filter(|kv| !kv.value.is_empty()) {
-                if let Some(stored) = opened.next() {
+                if let Some(stored) = decoded.next() {
                     kv.value = stored.value;
                 }
             }

@@ -1,10 +1,10 @@
-//! What a key makes of a value, byte for byte as stock servers write it.
+//! The ciphers of the static key providers, in upstream's stored formats.
 //!
 //! | provider | what is stored |
 //! |---|---|
-//! | `aescbc` | a first block of 16 random bytes, then AES-CBC, filled up as PKCS #7 says |
-//! | `aesgcm` | a nonce of 12 bytes, then AES-GCM, which holds only at the value's own place |
-//! | `secretbox` | a nonce of 24 bytes, a tag of Poly1305, then XSalsa20 |
+//! | `aescbc` | a random IV of 16 bytes, then AES-CBC with PKCS #7 padding |
+//! | `aesgcm` | a nonce of 12 bytes, then AES-GCM with the store key as associated data |
+//! | `secretbox` | a nonce of 24 bytes, a Poly1305 tag, then XSalsa20 |
 
 use aes::{
     Aes128, Aes192, Aes256,
@@ -27,15 +27,15 @@ const NONCE: usize = 12;
 const LONG_NONCE: usize = 24;
 const TAG: usize = 16;
 
-/// `place`: the value's key in the store.
+/// A symmetric cipher. `store_key` is the value's key in the store, which AES-GCM authenticates.
 pub trait Cipher: Send + Sync {
-    fn seal(&self, plain: &[u8], place: &[u8]) -> Vec<u8>;
-    fn open(&self, sealed: &[u8], place: &[u8]) -> Result<Vec<u8>, &'static str>;
+    fn seal(&self, plain: &[u8], store_key: &[u8]) -> Vec<u8>;
+    fn open(&self, sealed: &[u8], store_key: &[u8]) -> Result<Vec<u8>, &'static str>;
 }
 
 pub type AnyCipher = Box<dyn Cipher>;
 
-/// `None` if no key of AES is as long.
+/// `None` if the length is not an AES key size.
 pub fn cbc(key: &[u8]) -> Option<AnyCipher> {
     match key.len() {
         16 => Some(Box::new(Cbc(Aes128::new_from_slice(key).ok()?))),
@@ -45,7 +45,7 @@ pub fn cbc(key: &[u8]) -> Option<AnyCipher> {
     }
 }
 
-/// `None` if no key of AES is as long.
+/// `None` if the length is not an AES key size.
 pub fn gcm(key: &[u8]) -> Option<AnyCipher> {
     match key.len() {
         16 => Some(Box::new(Gcm(AesGcm::<Aes128, U12>::new_from_slice(key).ok()?))),
@@ -55,7 +55,7 @@ pub fn gcm(key: &[u8]) -> Option<AnyCipher> {
     }
 }
 
-/// `None` if the key is not of 32 bytes.
+/// `None` unless the key has 32 bytes.
 pub fn secretbox(key: &[u8]) -> Option<AnyCipher> {
     Some(Box::new(Secretbox(key.try_into().ok()?)))
 }
@@ -67,17 +67,17 @@ where
     C: BlockCipherEncrypt + BlockCipherDecrypt + BlockSizeUser<BlockSize = U16> + Clone + Send + Sync,
 {
     fn seal(&self, plain: &[u8], _: &[u8]) -> Vec<u8> {
-        let first: [u8; BLOCK] = rand::random();
-        let sealed = cbc::Encryptor::inner_iv_init(self.0.clone(), &first.into()).encrypt_padded_vec::<Pkcs7>(plain);
-        [&first[..], &sealed].concat()
+        let iv: [u8; BLOCK] = rand::random();
+        let sealed = cbc::Encryptor::inner_iv_init(self.0.clone(), &iv.into()).encrypt_padded_vec::<Pkcs7>(plain);
+        [&iv[..], &sealed].concat()
     }
 
     fn open(&self, sealed: &[u8], _: &[u8]) -> Result<Vec<u8>, &'static str> {
-        let (first, sealed) = sealed.split_first_chunk::<BLOCK>().ok_or(SHORT)?;
+        let (iv, sealed) = sealed.split_first_chunk::<BLOCK>().ok_or(SHORT)?;
         if sealed.len() % BLOCK != 0 {
             return Err("the stored data is not a multiple of the block size");
         }
-        let cipher = cbc::Decryptor::inner_iv_init(self.0.clone(), &(*first).into());
+        let cipher = cbc::Decryptor::inner_iv_init(self.0.clone(), &(*iv).into());
         cipher.decrypt_padded_vec::<Pkcs7>(sealed).map_err(|_| "invalid padding on input")
     }
 }
@@ -85,15 +85,15 @@ where
 struct Gcm<C>(C);
 
 impl<C: Aead + AeadCore<NonceSize = U12> + Send + Sync> Cipher for Gcm<C> {
-    fn seal(&self, plain: &[u8], place: &[u8]) -> Vec<u8> {
+    fn seal(&self, plain: &[u8], store_key: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE] = rand::random();
-        let sealed = self.0.encrypt(&nonce.into(), Payload { msg: plain, aad: place });
+        let sealed = self.0.encrypt(&nonce.into(), Payload { msg: plain, aad: store_key });
         [&nonce[..], &sealed.expect("no object is as long as the limit of AES-GCM")].concat()
     }
 
-    fn open(&self, sealed: &[u8], place: &[u8]) -> Result<Vec<u8>, &'static str> {
+    fn open(&self, sealed: &[u8], store_key: &[u8]) -> Result<Vec<u8>, &'static str> {
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE>().ok_or(SHORT)?;
-        let opened = self.0.decrypt(&(*nonce).into(), Payload { msg: sealed, aad: place });
+        let opened = self.0.decrypt(&(*nonce).into(), Payload { msg: sealed, aad: store_key });
         opened.map_err(|_| "cipher: message authentication failed")
     }
 }
@@ -101,7 +101,7 @@ impl<C: Aead + AeadCore<NonceSize = U12> + Send + Sync> Cipher for Gcm<C> {
 struct Secretbox([u8; 32]);
 
 impl Secretbox {
-    /// The stream that a value is mixed with, and the tag of what comes out. The stream's first bytes are the tag's key.
+    /// Returns the key stream and the MAC. The first 32 bytes of the stream are the MAC's key.
     fn start(&self, nonce: [u8; LONG_NONCE]) -> (XSalsa20, Poly1305) {
         let mut stream = XSalsa20::new(&self.0.into(), &nonce.into());
         let mut key = [0; 32];
@@ -125,7 +125,7 @@ impl Cipher for Secretbox {
         let (found, sealed) = rest.split_first_chunk::<TAG>().ok_or(SHORT)?;
         let (mut stream, tag) = self.start(*nonce);
         if !bool::from(tag.compute_unpadded(sealed)[..].ct_eq(found)) {
-            // Stock servers say this whatever the reason is.
+            // Upstream returns this message for every decryption failure.
             return Err("output array was not large enough for encryption");
         }
         let mut plain = sealed.to_vec();
@@ -140,10 +140,10 @@ mod tests {
 
     use super::*;
 
-    /// Made by OpenSSL and by Go's own secretbox.
+    /// The test vectors come from OpenSSL and from Go's secretbox.
     #[test]
-    fn what_others_have_encrypted_is_read() {
-        let (key, place) = (b"01234567890123456789012345678901", b"/registry/secrets/default/a");
+    fn reference_vectors_decrypt() {
+        let (key, store_key) = (b"01234567890123456789012345678901", b"/registry/secrets/default/a");
         let cases = [
             (gcm(key), "AAECAwQFBgcICQoLgTh53PONb25kOJpxzi1oNupYx/Sr65Eg6S5OtG+7qji3"),
             (cbc(key), "AAECAwQFBgcICQoLDA0OD2jmS8z58GIs7TOEC1bPAdQml92BCP8n5u3rIO/xt8h0"),
@@ -151,10 +151,10 @@ mod tests {
         ];
         for (cipher, sealed) in cases {
             let (cipher, mut sealed) = (cipher.unwrap(), BASE64_STANDARD.decode(sealed).unwrap());
-            assert_eq!(cipher.open(&sealed, place).unwrap(), b"{\"kind\":\"Secret\"}");
+            assert_eq!(cipher.open(&sealed, store_key).unwrap(), b"{\"kind\":\"Secret\"}");
             *sealed.last_mut().unwrap() ^= 1;
-            assert!(cipher.open(&sealed, place).is_err());
-            assert!(cipher.open(&sealed[..8], place).is_err());
+            assert!(cipher.open(&sealed, store_key).is_err());
+            assert!(cipher.open(&sealed[..8], store_key).is_err());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The file of `--encryption-provider-config`.
+//! Parses and validates an `EncryptionConfiguration`.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -26,13 +26,13 @@ struct Entry {
     #[serde(default)]
     resources: Vec<String>,
     #[serde(default)]
-    providers: Vec<Choice>,
+    providers: Vec<ProviderConfig>,
 }
 
-/// One of these is given.
+/// A provider entry. Exactly one field must be set.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Choice {
+struct ProviderConfig {
     aesgcm: Option<Keys>,
     aescbc: Option<Keys>,
     secretbox: Option<Keys>,
@@ -81,7 +81,7 @@ const NO_PROVIDER: &str =
 const NOT_ENABLED: &str =
     "KMSv1 is deprecated and will only receive security updates going forward. Use KMSv2 instead.";
 
-/// The rules of a file with this text.
+/// Builds the providers from the file's content.
 pub async fn load(text: &[u8]) -> Result<Rules, String> {
     let parsed = parse::<File>(text, "EncryptionConfiguration", &["apiserver.config.k8s.io/v1"]);
     let checked = parsed.and_then(|file| check(&file).map(|()| file));
@@ -89,61 +89,61 @@ pub async fn load(text: &[u8]) -> Result<Rules, String> {
     build(file).await.map_err(|why| format!("error while building transformers: {why}"))
 }
 
-/// Group and plural of `deployments.apps`.
+/// Splits a name such as `deployments.apps` into group and plural.
 fn split(resource: &str) -> (&str, &str) {
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
     (group, plural)
 }
 
 fn check(file: &File) -> Result<(), String> {
-    let mut faults = Faults::default();
+    let mut errors = Faults::default();
     if file.resources.is_empty() {
-        faults.required("resources", "at least one resources is required");
+        errors.required("resources", "at least one resources is required");
     }
     let mut plugins = HashSet::new();
     for (at, entry) in file.resources.iter().enumerate() {
-        let place = format!("resources[{at}].resources");
+        let path = format!("resources[{at}].resources");
         if entry.resources.is_empty() {
-            faults.required(&place, format!("at least one {place} is required"));
+            errors.required(&path, format!("at least one {path} is required"));
         }
-        check_overlap(&mut faults, &place, &entry.resources);
+        check_overlap(&mut errors, &path, &entry.resources);
         for (at, resource) in entry.resources.iter().enumerate() {
-            if let Some(why) = misnamed(resource) {
-                faults.invalid(&format!("{place}[{at}]"), resource, why);
+            if let Some(why) = resource_name_error(resource) {
+                errors.invalid(&format!("{path}[{at}]"), resource, why);
             }
         }
-        let place = format!("resources[{at}].providers");
+        let path = format!("resources[{at}].providers");
         if entry.providers.is_empty() {
-            faults.required(&place, format!("at least one {place} is required"));
+            errors.required(&path, format!("at least one {path} is required"));
         }
-        for (at, choice) in entry.providers.iter().enumerate() {
-            check_choice(&mut faults, &format!("{place}[{at}]"), choice, &mut plugins);
+        for (at, provider_config) in entry.providers.iter().enumerate() {
+            check_provider(&mut errors, &format!("{path}[{at}]"), provider_config, &mut plugins);
         }
     }
-    faults.finish()
+    errors.finish()
 }
 
-fn check_overlap(faults: &mut Faults, place: &str, resources: &[String]) {
+fn check_overlap(errors: &mut Faults, path: &str, resources: &[String]) {
     let all: Vec<(&str, &str)> = resources.iter().map(|resource| split(resource)).collect();
-    let (mut is_double, mut overlaps) = (false, false);
+    let (mut has_duplicate, mut overlaps) = (false, false);
     for (at, one) in all.iter().enumerate() {
         for other in &all[at + 1..] {
-            is_double |= one == other;
+            has_duplicate |= one == other;
             let is_within =
                 |wide: &(&str, &str), other: &(&str, &str)| *wide == ("*", "*") || wide.0 == other.0 && wide.1 == "*";
             overlaps |= one != other && (is_within(one, other) || is_within(other, one));
         }
     }
     let shown = serde_json::to_string(resources).unwrap_or_default();
-    if is_double {
-        faults.invalid_value(place, &shown, "the same resource cannot be specified multiple times");
+    if has_duplicate {
+        errors.invalid_value(path, &shown, "the same resource cannot be specified multiple times");
     }
     if overlaps {
-        faults.invalid_value(place, &shown, OVERLAP);
+        errors.invalid_value(path, &shown, OVERLAP);
     }
 }
 
-fn misnamed(resource: &str) -> Option<&'static str> {
+fn resource_name_error(resource: &str) -> Option<&'static str> {
     if resource.chars().any(char::is_uppercase) {
         return Some("resource name should not contain capital letters");
     }
@@ -162,83 +162,87 @@ fn misnamed(resource: &str) -> Option<&'static str> {
     }
 }
 
-fn check_choice(faults: &mut Faults, place: &str, choice: &Choice, plugins: &mut HashSet<String>) {
-    let keyed = [(&choice.aesgcm, "aesgcm"), (&choice.aescbc, "aescbc"), (&choice.secretbox, "secretbox")];
+fn check_provider(errors: &mut Faults, path: &str, provider_config: &ProviderConfig, plugins: &mut HashSet<String>) {
+    let keyed = [
+        (&provider_config.aesgcm, "aesgcm"),
+        (&provider_config.aescbc, "aescbc"),
+        (&provider_config.secretbox, "secretbox"),
+    ];
     let given = keyed.iter().filter(|(keys, _)| keys.is_some()).count()
-        + usize::from(choice.identity.is_some())
-        + usize::from(choice.kms.is_some());
+        + usize::from(provider_config.identity.is_some())
+        + usize::from(provider_config.kms.is_some());
     match given {
-        0 => faults.invalid_value(place, "{}", NO_PROVIDER),
+        0 => errors.invalid_value(path, "{}", NO_PROVIDER),
         1 => {}
-        _ => faults.invalid_value(
-            place,
+        _ => errors.invalid_value(
+            path,
             "{}",
             "more than one provider specified in a single element, should split into different list elements",
         ),
     }
-    if let Some(plugin) = &choice.kms {
-        check_plugin(faults, &format!("{place}.kms"), plugin, plugins);
+    if let Some(plugin) = &provider_config.kms {
+        check_plugin(errors, &format!("{path}.kms"), plugin, plugins);
     }
     for (keys, name) in keyed {
         let Some(Keys { keys }) = keys else { continue };
-        let place = format!("{place}.{name}.keys");
+        let path = format!("{path}.{name}.keys");
         if keys.is_empty() {
-            faults.required(&place, "at least one keys is required");
+            errors.required(&path, "at least one keys is required");
         }
         let lengths: &[usize] = if name == "secretbox" { &[32] } else { &[16, 24, 32] };
         for (at, key) in keys.iter().enumerate() {
-            check_key(faults, &format!("{place}[{at}]"), key, lengths);
+            check_key(errors, &format!("{path}[{at}]"), key, lengths);
         }
     }
 }
 
-fn check_key(faults: &mut Faults, place: &str, key: &Key, lengths: &[usize]) {
+fn check_key(errors: &mut Faults, path: &str, key: &Key, lengths: &[usize]) {
     if key.name.is_empty() {
-        faults.required(&format!("{place}.name"), "name is a mandatory field for a key");
+        errors.required(&format!("{path}.name"), "name is a mandatory field for a key");
     }
-    let place = format!("{place}.secret");
+    let path = format!("{path}.secret");
     if key.secret.is_empty() {
-        return faults.required(&place, "secret is a mandatory field for a key");
+        return errors.required(&path, "secret is a mandatory field for a key");
     }
     let Ok(secret) = BASE64_STANDARD.decode(&key.secret) else {
-        return faults.invalid(&place, "REDACTED", "secrets must be base64 encoded");
+        return errors.invalid(&path, "REDACTED", "secrets must be base64 encoded");
     };
     if !lengths.contains(&secret.len()) {
         let lengths: Vec<String> = lengths.iter().map(usize::to_string).collect();
         let (found, lengths) = (secret.len(), lengths.join(" "));
         let why = format!("secret is not of the expected length, got {found}, expected one of [{lengths}]");
-        faults.invalid(&place, "REDACTED", why);
+        errors.invalid(&path, "REDACTED", why);
     }
 }
 
-fn check_plugin(faults: &mut Faults, place: &str, plugin: &Plugin, plugins: &mut HashSet<String>) {
-    let (at, name) = (format!("{place}.name"), &plugin.name);
+fn check_plugin(errors: &mut Faults, path: &str, plugin: &Plugin, plugins: &mut HashSet<String>) {
+    let (at, name) = (format!("{path}.name"), &plugin.name);
     if name.is_empty() {
-        faults.required(&at, "name is a mandatory field for a provider");
+        errors.required(&at, "name is a mandatory field for a provider");
     } else if name.contains(':') {
-        faults.invalid(&at, name, format!("invalid KMS provider name {name}, must not contain ':'"));
+        errors.invalid(&at, name, format!("invalid KMS provider name {name}, must not contain ':'"));
     } else if !plugins.insert(name.clone()) {
-        faults.invalid(&at, name, format!("duplicate KMS provider name {name}, names must be unique"));
+        errors.invalid(&at, name, format!("duplicate KMS provider name {name}, names must be unique"));
     }
     if plugin.timeout.is_some_and(|timeout| timeout.is_zero()) {
-        faults.invalid(&format!("{place}.timeout"), "0s", "timeout should be a positive value");
+        errors.invalid(&format!("{path}.timeout"), "0s", "timeout should be a positive value");
     }
-    let (at, endpoint) = (format!("{place}.endpoint"), &plugin.endpoint);
+    let (at, endpoint) = (format!("{path}.endpoint"), &plugin.endpoint);
     if endpoint.is_empty() {
-        faults.invalid(&at, "", "endpoint is a mandatory field for a kms");
+        errors.invalid(&at, "", "endpoint is a mandatory field for a kms");
     } else if !endpoint.starts_with("unix:") {
         let scheme = endpoint.split_once(':').map_or("", |(scheme, _)| scheme);
         let why = format!("unsupported scheme {scheme:?} for KMS provider, only unix is supported");
-        faults.invalid(&at, endpoint, why);
+        errors.invalid(&at, endpoint, why);
     }
     match (plugin.api_version.as_str(), plugin.cachesize) {
         ("v1", _) | ("v2", None) => {}
         ("v2", Some(size)) => {
-            faults.invalid_value(&format!("{place}.cachesize"), size, "cachesize is not supported in v2");
+            errors.invalid_value(&format!("{path}.cachesize"), size, "cachesize is not supported in v2");
         }
         (other, _) => {
             let why = format!("unsupported apiVersion {other} for KMS provider, only v1 and v2 are supported");
-            faults.invalid(&format!("{place}.apiVersion"), other, why);
+            errors.invalid(&format!("{path}.apiVersion"), other, why);
         }
     }
 }
@@ -247,8 +251,8 @@ async fn build(file: File) -> Result<Rules, String> {
     let mut rules = Rules::default();
     for entry in file.resources {
         let mut providers = Vec::new();
-        for choice in entry.providers {
-            providers.push(Arc::new(provider(choice).await?));
+        for provider_config in entry.providers {
+            providers.push(Arc::new(provider(provider_config).await?));
         }
         for resource in &entry.resources {
             let (group, plural) = split(resource);
@@ -256,7 +260,7 @@ async fn build(file: File) -> Result<Rules, String> {
                 ("", "*") => "*.".to_owned(),
                 _ => crate::qualified(group, plural),
             };
-            // What an earlier and wider rule has would never be looked for here.
+            // An earlier wildcard entry would mask this resource.
             if let Some((group, wide)) = [(group, "*"), ("*", "*")].into_iter().find(|wide| rules.has(*wide)) {
                 let (own, wide) = (shown(split(resource).0, plural), shown(group, wide));
                 return Err(format!("resource {own:?} is masked by earlier rule {wide:?}"));
@@ -267,7 +271,7 @@ async fn build(file: File) -> Result<Rules, String> {
     Ok(rules)
 }
 
-async fn provider(choice: Choice) -> Result<Provider, String> {
+async fn provider(provider_config: ProviderConfig) -> Result<Provider, String> {
     let keyed = |name: &str, keys: Keys, make: fn(&[u8]) -> Option<AnyCipher>| {
         let made = keys.keys.into_iter().filter_map(|key| {
             let secret = BASE64_STANDARD.decode(&key.secret).ok()?;
@@ -275,12 +279,12 @@ async fn provider(choice: Choice) -> Result<Provider, String> {
         });
         Provider::Keys { prefix: format!("k8s:enc:{name}:v1:"), keys: made.collect() }
     };
-    match choice {
-        Choice { aesgcm: Some(keys), .. } => Ok(keyed("aesgcm", keys, cipher::gcm)),
-        Choice { aescbc: Some(keys), .. } => Ok(keyed("aescbc", keys, cipher::cbc)),
-        Choice { secretbox: Some(keys), .. } => Ok(keyed("secretbox", keys, cipher::secretbox)),
-        Choice { kms: Some(plugin), .. } if plugin.api_version == "v1" => Err(NOT_ENABLED.to_owned()),
-        Choice { kms: Some(plugin), .. } => {
+    match provider_config {
+        ProviderConfig { aesgcm: Some(keys), .. } => Ok(keyed("aesgcm", keys, cipher::gcm)),
+        ProviderConfig { aescbc: Some(keys), .. } => Ok(keyed("aescbc", keys, cipher::cbc)),
+        ProviderConfig { secretbox: Some(keys), .. } => Ok(keyed("secretbox", keys, cipher::secretbox)),
+        ProviderConfig { kms: Some(plugin), .. } if plugin.api_version == "v1" => Err(NOT_ENABLED.to_owned()),
+        ProviderConfig { kms: Some(plugin), .. } => {
             let kms = Kms::start(&plugin.name, &plugin.endpoint, plugin.timeout.unwrap_or(TIMEOUT)).await;
             let kms =
                 kms.map_err(|why| format!("could not configure KMSv2-Plugin's probe {:?}, error: {why}", plugin.name));

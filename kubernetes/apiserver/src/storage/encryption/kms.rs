@@ -1,7 +1,7 @@
-//! Keys that a plugin of this machine keeps: the second version of KMS.
+//! The KMS v2 provider: envelope encryption with a local plugin.
 //!
-//! The plugin never sees a value. It encrypts a seed, which is stored with each value; from the seed comes a key for each
-//! value. A new seed is made when the plugin says that its own key is another one.
+//! The plugin never sees a value. It encrypts a seed, which is stored with each value, and each value's data encryption
+//! key (DEK) is derived from the seed. The seed is rotated when the plugin reports a new key ID.
 //!
 //! ```text
 //!  k8s:enc:kms:v2:<plugin>:{ data: <32 random bytes><nonce><AES-GCM>, key_id, source: the encrypted seed, annotations }
@@ -23,21 +23,21 @@ use tracing::warn;
 use super::cipher::{AnyCipher, gcm};
 use crate::plugin::Socket;
 
-/// How often the plugin is asked which key it uses, and how often while it does not answer well.
-const ASKED: Duration = Duration::from_secs(60);
-const ASKED_AGAIN: Duration = Duration::from_secs(10);
-/// How long values may be written after the plugin last answered.
-const WRITES: Duration = Duration::from_secs(180);
-/// How many opened seeds are kept. There are more only where the plugin's key changes all the time.
-const KEPT_MAX: usize = 1000;
+/// The interval between status probes of a healthy plugin, and of an unhealthy one.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+const UNHEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the seed may be used for writes after the last successful probe.
+const SEED_TTL: Duration = Duration::from_secs(180);
+/// The size of the cache of decrypted seeds. Only very frequent key rotation exceeds it.
+const CACHE_ENTRIES_MAX: usize = 1000;
 
 const SEED_BYTES: usize = 32;
 const INFO_BYTES: usize = 32;
-/// `source` is a key of AES itself; or a seed for keys.
+/// The values of `source_type`: `source` is an AES key, or a seed from which keys are derived.
 const IS_KEY: i32 = 0;
 const IS_SEED: i32 = 1;
 
-/// What is stored.
+/// The stored message (upstream's `EncryptedObject`).
 #[derive(Clone, PartialEq, Message)]
 struct Envelope {
     #[prost(bytes = "bytes", tag = "1")]
@@ -101,37 +101,37 @@ struct DecryptResponse {
     plaintext: Vec<u8>,
 }
 
-/// What opens values, once the plugin has opened it.
-enum Opened {
+/// A DEK or seed that the plugin has decrypted.
+enum DekSource {
     Key(AnyCipher),
     Seed(Vec<u8>),
 }
 
-impl Opened {
-    fn new(source_type: i32, secret: Vec<u8>) -> Result<Opened, String> {
+impl DekSource {
+    fn new(source_type: i32, secret: Vec<u8>) -> Result<DekSource, String> {
         let length = secret.len();
         match source_type {
-            IS_KEY => gcm(&secret).map(Opened::Key).ok_or_else(|| format!("crypto/aes: invalid key size {length}")),
+            IS_KEY => gcm(&secret).map(DekSource::Key).ok_or_else(|| format!("crypto/aes: invalid key size {length}")),
             IS_SEED if length < SEED_BYTES => Err(format!("invalid seed length {length} used for key generation")),
-            IS_SEED => Ok(Opened::Seed(secret)),
+            IS_SEED => Ok(DekSource::Seed(secret)),
             other => Err(format!("unknown encryptedDEKSourceType: {other}")),
         }
     }
 
-    fn open(&self, data: &[u8], place: &[u8]) -> Result<Vec<u8>, String> {
+    fn open(&self, data: &[u8], store_key: &[u8]) -> Result<Vec<u8>, String> {
         match self {
-            Opened::Key(key) => key.open(data, place).map_err(str::to_owned),
-            Opened::Seed(seed) => {
+            DekSource::Key(key) => key.open(data, store_key).map_err(str::to_owned),
+            DekSource::Seed(seed) => {
                 let parts = data.split_first_chunk::<INFO_BYTES>();
                 let (info, sealed) = parts.ok_or("the stored data was shorter than the required size")?;
-                derived(seed, info).open(sealed, place).map_err(str::to_owned)
+                derive_dek(seed, info).open(sealed, store_key).map_err(str::to_owned)
             }
         }
     }
 }
 
-/// The key that a seed gives for these random bytes.
-fn derived(seed: &[u8], info: &[u8; INFO_BYTES]) -> AnyCipher {
+/// Derives a DEK from the seed and a value's random `info` with HKDF.
+fn derive_dek(seed: &[u8], info: &[u8; INFO_BYTES]) -> AnyCipher {
     let mut key = [0; 32];
     let info = [&info[..]];
     let made = Prk::new_less_safe(HKDF_SHA256, seed).expand(&info, HKDF_SHA256).and_then(|okm| okm.fill(&mut key));
@@ -139,10 +139,10 @@ fn derived(seed: &[u8], info: &[u8; INFO_BYTES]) -> AnyCipher {
     gcm(&key).expect("32 bytes are a key of AES")
 }
 
-/// What values are written with now.
-struct Writing {
+/// The seed that new values are encrypted with.
+struct WriteState {
     seed: Vec<u8>,
-    /// Without data.
+    /// The envelope for new values, with empty `data`.
     envelope: Envelope,
     until: Instant,
 }
@@ -151,9 +151,9 @@ struct Plugin {
     name: String,
     socket: Socket,
     timeout: Duration,
-    writing: RwLock<Option<Writing>>,
-    /// By the envelope without data.
-    opened: Mutex<HashMap<Vec<u8>, Arc<Opened>>>,
+    write_state: RwLock<Option<WriteState>>,
+    /// The decrypted DEK sources, keyed by the encoded envelope without `data`.
+    dek_source: Mutex<HashMap<Vec<u8>, Arc<DekSource>>>,
     health: Mutex<Result<(), String>>,
 }
 
@@ -169,7 +169,7 @@ impl Drop for Kms {
 }
 
 impl Kms {
-    /// `endpoint`: `unix:///run/kms.sock`. A plugin may start later than this server.
+    /// `endpoint` has the form `unix:///run/kms.sock`. The plugin may start later than this server.
     pub async fn start(name: &str, endpoint: &str, timeout: Duration) -> Result<Kms, String> {
         let path = endpoint.strip_prefix("unix:").unwrap_or(endpoint);
         let path = path.strip_prefix("//").unwrap_or(path);
@@ -178,51 +178,56 @@ impl Kms {
             name: name.to_owned(),
             socket,
             timeout,
-            writing: RwLock::default(),
-            opened: Mutex::default(),
+            write_state: RwLock::default(),
+            dek_source: Mutex::default(),
             health: Mutex::new(Ok(())),
         });
-        plugin.look().await;
-        let looking = plugin.clone();
+        plugin.probe().await;
+        let probed = plugin.clone();
         let task = tokio::spawn(async move {
             loop {
-                // The plugin tells nobody when its key changes.
-                tokio::time::sleep(if looking.health.lock().is_ok() { ASKED } else { ASKED_AGAIN }).await;
-                looking.look().await;
+                // The KMS API has no notification for key rotation, so poll.
+                tokio::time::sleep(if probed.health.lock().is_ok() {
+                    PROBE_INTERVAL
+                } else {
+                    UNHEALTHY_PROBE_INTERVAL
+                })
+                .await;
+                probed.probe().await;
             }
         });
         Ok(Kms { plugin, task: task.abort_handle() })
     }
 
-    /// Whether the plugin answered well when it was last asked.
+    /// The result of the last status probe.
     pub fn health(&self) -> Result<(), String> {
         self.plugin.health.lock().clone()
     }
 
-    pub fn seal(&self, plain: &[u8], place: &[u8]) -> Result<Vec<u8>, String> {
-        let writing = self.plugin.writing.read();
-        let writing = writing.as_ref().ok_or("got unexpected nil transformer")?;
-        if writing.until < Instant::now() {
-            let age = writing.until.elapsed().as_secs();
-            return Err(format!("EDEK with keyID {:?} expired {age}s ago", writing.envelope.key_id));
+    pub fn seal(&self, plain: &[u8], store_key: &[u8]) -> Result<Vec<u8>, String> {
+        let write_state = self.plugin.write_state.read();
+        let write_state = write_state.as_ref().ok_or("got unexpected nil transformer")?;
+        if write_state.until < Instant::now() {
+            let age = write_state.until.elapsed().as_secs();
+            return Err(format!("EDEK with keyID {:?} expired {age}s ago", write_state.envelope.key_id));
         }
         let info: [u8; INFO_BYTES] = rand::random();
-        let sealed = derived(&writing.seed, &info).seal(plain, place);
+        let sealed = derive_dek(&write_state.seed, &info).seal(plain, store_key);
         let data = [&info[..], &sealed].concat().into();
-        Ok(Envelope { data, ..writing.envelope.clone() }.encode_to_vec())
+        Ok(Envelope { data, ..write_state.envelope.clone() }.encode_to_vec())
     }
 
-    /// Whether the value should be written anew comes too.
-    pub async fn open(&self, sealed: &[u8], place: &[u8]) -> Result<(Vec<u8>, bool), String> {
+    /// Decrypts a value, and also returns whether it is stale.
+    pub async fn open(&self, sealed: &[u8], store_key: &[u8]) -> Result<(Vec<u8>, bool), String> {
         let mut envelope = Envelope::decode(sealed).map_err(|error| error.to_string())?;
         let data = std::mem::take(&mut envelope.data);
         if data.is_empty() {
             return Err("encrypted data is empty".to_owned());
         }
-        let plain = self.plugin.opened(&envelope).await?.open(&data, place)?;
-        let writing = self.plugin.writing.read();
-        let is_stale = writing.as_ref().is_some_and(|writing| {
-            let own = &writing.envelope;
+        let plain = self.plugin.dek_source(&envelope).await?.open(&data, store_key)?;
+        let write_state = self.plugin.write_state.read();
+        let is_stale = write_state.as_ref().is_some_and(|write_state| {
+            let own = &write_state.envelope;
             own.key_id != envelope.key_id || own.source_type != envelope.source_type
         });
         Ok((plain, is_stale))
@@ -230,10 +235,10 @@ impl Kms {
 }
 
 impl Plugin {
-    async fn opened(&self, envelope: &Envelope) -> Result<Arc<Opened>, String> {
+    async fn dek_source(&self, envelope: &Envelope) -> Result<Arc<DekSource>, String> {
         let key = envelope.encode_to_vec();
-        if let Some(opened) = self.opened.lock().get(&key) {
-            return Ok(opened.clone());
+        if let Some(dek_source) = self.dek_source.lock().get(&key) {
+            return Ok(dek_source.clone());
         }
         let request = DecryptRequest {
             ciphertext: envelope.source.clone(),
@@ -241,19 +246,19 @@ impl Plugin {
             key_id: envelope.key_id.clone(),
             annotations: envelope.annotations.clone(),
         };
-        let answer: Result<DecryptResponse, String> = self.ask("Decrypt", request).await;
-        let secret = answer.map_err(|why| format!("failed to decrypt DEK, error: {why}"))?.plaintext;
-        let opened = Arc::new(Opened::new(envelope.source_type, secret)?);
-        self.keep(key, opened.clone());
-        Ok(opened)
+        let response: Result<DecryptResponse, String> = self.ask("Decrypt", request).await;
+        let secret = response.map_err(|why| format!("failed to decrypt DEK, error: {why}"))?.plaintext;
+        let dek_source = Arc::new(DekSource::new(envelope.source_type, secret)?);
+        self.cache(key, dek_source.clone());
+        Ok(dek_source)
     }
 
-    fn keep(&self, key: Vec<u8>, opened: Arc<Opened>) {
-        let mut all = self.opened.lock();
-        if all.len() >= KEPT_MAX {
+    fn cache(&self, key: Vec<u8>, dek_source: Arc<DekSource>) {
+        let mut all = self.dek_source.lock();
+        if all.len() >= CACHE_ENTRIES_MAX {
             all.clear();
         }
-        all.insert(key, opened);
+        all.insert(key, dek_source);
     }
 
     async fn ask<Q, A>(&self, method: &str, request: Q) -> Result<A, String>
@@ -264,17 +269,17 @@ impl Plugin {
         self.socket.ask(&format!("/v2.KeyManagementService/{method}"), request, self.timeout).await
     }
 
-    /// Asks which key the plugin uses, and makes a new seed if it is another one.
-    async fn look(&self) {
-        let found = self.renew().await;
+    /// Probes the plugin's status, and rotates the seed if the key ID has changed.
+    async fn probe(&self) {
+        let found = self.rotate_if_needed().await;
         if let Err(why) = &found {
-            warn!(plugin = %self.name, %why, "a plugin for keys does not answer well");
+            warn!(plugin = %self.name, %why, "the KMS plugin is unhealthy");
         }
         *self.health.lock() = found;
     }
 
-    async fn renew(&self) -> Result<(), String> {
-        let until = Instant::now() + WRITES;
+    async fn rotate_if_needed(&self) -> Result<(), String> {
+        let until = Instant::now() + SEED_TTL;
         let unhealthy = |why: String| format!("kmsv2 Provider {} is not healthy, error: {why}", self.name);
         let status: Result<StatusResponse, String> = self.ask("Status", StatusRequest {}).await;
         let status = status.map_err(|why| {
@@ -292,29 +297,29 @@ impl Plugin {
         if status.key_id.is_empty() {
             return Err(unhealthy("got invalid KMSv2 KeyID hash \"\": keyID is empty".to_owned()));
         }
-        if let Some(writing) = self.writing.write().as_mut()
-            && writing.envelope.key_id == status.key_id
+        if let Some(write_state) = self.write_state.write().as_mut()
+            && write_state.envelope.key_id == status.key_id
         {
-            writing.until = until;
+            write_state.until = until;
             return Ok(());
         }
         let seed = rand::random::<[u8; SEED_BYTES]>().to_vec();
         let request = EncryptRequest { plaintext: seed.clone(), uid: uuid::Uuid::new_v4().to_string() };
-        let answer: Result<EncryptResponse, String> = self.ask("Encrypt", request).await;
-        let answer = answer.map_err(|why| unhealthy(format!("failed to encrypt DEK, error: {why}")))?;
-        if answer.key_id != status.key_id {
-            let (told, used) = (&status.key_id, &answer.key_id);
-            return Err(unhealthy(format!("failed to rotate DEK: the key is {told:?}, but {used:?} was used")));
+        let response: Result<EncryptResponse, String> = self.ask("Encrypt", request).await;
+        let response = response.map_err(|why| unhealthy(format!("failed to encrypt DEK, error: {why}")))?;
+        if response.key_id != status.key_id {
+            let (reported, used) = (&status.key_id, &response.key_id);
+            return Err(unhealthy(format!("failed to rotate DEK: the key is {reported:?}, but {used:?} was used")));
         }
         let envelope = Envelope {
             data: Bytes::new(),
-            key_id: answer.key_id,
-            source: answer.ciphertext,
-            annotations: answer.annotations,
+            key_id: response.key_id,
+            source: response.ciphertext,
+            annotations: response.annotations,
             source_type: IS_SEED,
         };
-        self.keep(envelope.encode_to_vec(), Arc::new(Opened::Seed(seed.clone())));
-        *self.writing.write() = Some(Writing { seed, envelope, until });
+        self.cache(envelope.encode_to_vec(), Arc::new(DekSource::Seed(seed.clone())));
+        *self.write_state.write() = Some(WriteState { seed, envelope, until });
         Ok(())
     }
 }
@@ -331,62 +336,62 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_gives_the_key_of_each_value() {
-        let seed = Opened::new(IS_SEED, b"01234567890123456789012345678901".to_vec()).unwrap();
+    fn dek_is_derived_from_the_seed() {
+        let seed = DekSource::new(IS_SEED, b"01234567890123456789012345678901".to_vec()).unwrap();
         let sealed =
             "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8AAQIDBAUGBwgJCgtyiQHjO4JHGTRFx6mI9BBYjYIDOvc4PFzkirB44zUSzU8=";
         let plain = seed.open(&BASE64_STANDARD.decode(sealed).unwrap(), b"/registry/secrets/default/a");
         assert_eq!(plain.unwrap(), b"{\"kind\":\"Secret\"}");
     }
 
-    /// A plugin whose secret is to turn texts around.
+    /// A fake plugin that encrypts by reversing the bytes.
     #[derive(Clone)]
-    struct Turning(Arc<Mutex<String>>);
+    struct ReversingPlugin(Arc<Mutex<String>>);
 
-    struct Answer<F>(F);
+    struct Handler<F>(F);
 
-    impl<Q: Send + 'static, A: Send + 'static, F: Fn(Q) -> A> UnaryService<Q> for Answer<F> {
+    impl<Q: Send + 'static, A: Send + 'static, F: Fn(Q) -> A> UnaryService<Q> for Handler<F> {
         type Response = A;
         type Future = BoxFuture<'static, Result<Response<A>, Status>>;
 
         fn call(&mut self, request: Request<Q>) -> Self::Future {
-            let answer = (self.0)(request.into_inner());
-            Box::pin(async { Ok(Response::new(answer)) })
+            let response = (self.0)(request.into_inner());
+            Box::pin(async { Ok(Response::new(response)) })
         }
     }
 
-    async fn answer<Q, A>(
+    async fn response<Q, A>(
         request: http::Request<tonic::body::Body>,
-        answer: impl Fn(Q) -> A,
+        response: impl Fn(Q) -> A,
     ) -> http::Response<tonic::body::Body>
     where
         Q: Message + Default + Send + 'static,
         A: Message + Default + Send + 'static,
     {
-        tonic::server::Grpc::new(ProstCodec::<A, Q>::default()).unary(Answer(answer), request).await
+        tonic::server::Grpc::new(ProstCodec::<A, Q>::default()).unary(Handler(response), request).await
     }
 
-    impl Turning {
+    impl ReversingPlugin {
         async fn serve(self, request: http::Request<tonic::body::Body>) -> http::Response<tonic::body::Body> {
             let key_id = self.0.lock().clone();
-            let turned = |bytes: &[u8]| bytes.iter().rev().copied().collect::<Vec<u8>>();
+            let reversed = |bytes: &[u8]| bytes.iter().rev().copied().collect::<Vec<u8>>();
             match request.uri().path().rsplit('/').next().unwrap_or("") {
                 "Status" => {
                     let (version, healthz) = ("v2".to_owned(), "ok".to_owned());
                     let status = StatusResponse { version, healthz, key_id };
-                    answer(request, move |_: StatusRequest| status.clone()).await
+                    response(request, move |_: StatusRequest| status.clone()).await
                 }
                 "Encrypt" => {
-                    answer(request, move |asked: EncryptRequest| EncryptResponse {
-                        ciphertext: turned(&asked.plaintext).into(),
+                    response(request, move |message: EncryptRequest| EncryptResponse {
+                        ciphertext: reversed(&message.plaintext).into(),
                         key_id: key_id.clone(),
                         annotations: BTreeMap::new(),
                     })
                     .await
                 }
                 _ => {
-                    answer(request, move |asked: DecryptRequest| DecryptResponse {
-                        plaintext: turned(&asked.ciphertext),
+                    response(request, move |message: DecryptRequest| DecryptResponse {
+                        plaintext: reversed(&message.ciphertext),
                     })
                     .await
                 }
@@ -395,11 +400,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_plugin_keeps_the_key_of_all_keys() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("kms.sock");
+    async fn values_round_trip_through_a_plugin_and_survive_rotation() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("kms.sock");
         let key = Arc::new(Mutex::new("1".to_owned()));
-        let plugin = Turning(key.clone());
+        let plugin = ReversingPlugin(key.clone());
         let listener = tokio::net::UnixListener::bind(&socket).unwrap();
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -414,17 +419,17 @@ mod tests {
         });
         let endpoint = format!("unix://{}", socket.display());
         let start = || Kms::start("turning", &endpoint, Duration::from_secs(3));
-        let (first, place) = (start().await.unwrap(), b"/registry/secrets/default/a");
+        let (first, store_key) = (start().await.unwrap(), b"/registry/secrets/default/a");
         assert_eq!(first.health(), Ok(()));
-        let sealed = first.seal(b"plain", place).unwrap();
-        assert_eq!(first.open(&sealed, place).await.unwrap(), (b"plain".to_vec(), false));
+        let sealed = first.seal(b"plain", store_key).unwrap();
+        assert_eq!(first.open(&sealed, store_key).await.unwrap(), (b"plain".to_vec(), false));
         assert!(first.open(&sealed, b"/registry/secrets/default/b").await.is_err());
-        // Another server, after the plugin's key has changed.
+        // A second server starts after the plugin has rotated its key.
         *key.lock() = "2".to_owned();
         let second = start().await.unwrap();
-        assert_eq!(second.open(&sealed, place).await.unwrap(), (b"plain".to_vec(), true));
+        assert_eq!(second.open(&sealed, store_key).await.unwrap(), (b"plain".to_vec(), true));
         task.abort();
         let lost = Kms::start("lost", "unix:///nowhere/kms.sock", Duration::from_millis(50)).await.unwrap();
-        assert!(lost.health().is_err() && lost.seal(b"plain", place).is_err());
+        assert!(lost.health().is_err() && lost.seal(b"plain", store_key).is_err());
     }
 }

@@ -1,11 +1,11 @@
-//! How values stand in the store: `--encryption-provider-config`.
+//! Encryption at rest (`--encryption-provider-config`).
 //!
-//! An encrypted value begins with the name of what encrypted it. The first provider of a resource writes; all of them read,
-//! and what another one than the first has written is written anew with the next change, even if that changes nothing.
+//! An encrypted value starts with the name of its provider. A resource's first provider encrypts, and all of them
+//! decrypt. A value from any other provider is stale: the next update rewrites it, even if the object is unchanged.
 //!
 //! ```text
-//!  k8s:enc:aescbc:v1:key1:…      a provider that has its keys from the file
-//!  k8s:enc:kms:v2:plugin:…       one that asks a plugin
+//!  k8s:enc:aescbc:v1:key1:…      a static key from the file
+//!  k8s:enc:kms:v2:plugin:…       a KMS plugin
 //!  {"kind":"Secret",…            not encrypted
 //! ```
 
@@ -27,7 +27,7 @@ const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 enum Provider {
     Identity,
-    /// The first key writes. Their names end in a colon.
+    /// Static keys, of which the first encrypts. Each key name ends in a colon.
     Keys {
         prefix: String,
         keys: Vec<(String, AnyCipher)>,
@@ -46,45 +46,45 @@ impl Provider {
         }
     }
 
-    fn seal(&self, plain: &Bytes, place: &[u8]) -> Result<Bytes, String> {
+    fn seal(&self, plain: &Bytes, store_key: &[u8]) -> Result<Bytes, String> {
         match self {
             Provider::Identity => Ok(plain.clone()),
             Provider::Keys { prefix, keys } => {
                 let (name, key) = keys.first().ok_or("the provider has no valid keys")?;
-                Ok([prefix.as_bytes(), name.as_bytes(), &key.seal(plain, place)].concat().into())
+                Ok([prefix.as_bytes(), name.as_bytes(), &key.seal(plain, store_key)].concat().into())
             }
-            Provider::Kms { prefix, kms } => Ok([prefix.as_bytes(), &kms.seal(plain, place)?].concat().into()),
+            Provider::Kms { prefix, kms } => Ok([prefix.as_bytes(), &kms.seal(plain, store_key)?].concat().into()),
         }
     }
 
-    /// `sealed`: without the prefix. Whether it should be written anew comes too.
-    async fn open(&self, sealed: &Bytes, place: &[u8]) -> Result<(Bytes, bool), String> {
+    /// Decrypts a value whose provider prefix has been removed, and also returns whether it is stale.
+    async fn open(&self, sealed: &Bytes, store_key: &[u8]) -> Result<(Bytes, bool), String> {
         match self {
             Provider::Identity if sealed.starts_with(ENCRYPTED) => {
                 Err("identity transformer tried to read encrypted data".to_owned())
             }
             Provider::Identity => Ok((sealed.clone(), false)),
             Provider::Keys { prefix, keys } => {
-                let mut faults = Vec::new();
+                let mut errors = Vec::new();
                 for (at, (name, key)) in keys.iter().enumerate() {
                     let Some(sealed) = sealed.strip_prefix(name.as_bytes()) else { continue };
-                    match key.open(sealed, place) {
+                    match key.open(sealed, store_key) {
                         Ok(plain) => return Ok((plain.into(), at > 0)),
-                        Err(why) => faults.push(why.to_owned()),
+                        Err(why) => errors.push(why.to_owned()),
                     }
                 }
                 let kind = if prefix.contains("secretbox") { "Secretbox" } else { "AES" };
-                Err(all_of(&faults, &format!("no matching key was found for the provided {kind} transformer")))
+                Err(aggregate(&errors, &format!("no matching key was found for the provided {kind} transformer")))
             }
             Provider::Kms { kms, .. } => {
-                kms.open(sealed, place).await.map(|(plain, is_stale)| (plain.into(), is_stale))
+                kms.open(sealed, store_key).await.map(|(plain, is_stale)| (plain.into(), is_stale))
             }
         }
     }
 }
 
-fn all_of(faults: &[String], if_none: &str) -> String {
-    match faults {
+fn aggregate(errors: &[String], if_none: &str) -> String {
+    match errors {
         [] => if_none.to_owned(),
         [one] => one.clone(),
         many => format!("[{}]", many.join(", ")),
@@ -116,7 +116,7 @@ impl Rules {
     }
 }
 
-/// The rules that hold now.
+/// The current encryption configuration.
 #[derive(Default)]
 pub struct Encryption(RwLock<Arc<Rules>>);
 
@@ -127,18 +127,18 @@ impl std::fmt::Debug for Encryption {
 }
 
 impl Encryption {
-    /// Reads the file.
+    /// Loads the configuration file.
     pub async fn load(path: &Path) -> Result<(Arc<Encryption>, Followed), String> {
         let text = read(path)?;
         let rules = config::load(&text).await?;
         Ok((Arc::new(Encryption(RwLock::new(Arc::new(rules)))), Followed::new(path, text)))
     }
 
-    /// Reads the file again whenever it has changed. Plugins must answer before they are used.
+    /// Reloads the file when it changes. A new configuration takes effect only if its KMS plugins are healthy.
     pub async fn follow(self: Arc<Self>, mut file: Followed) {
         loop {
             let text = file.changed().await;
-            match config::load(&text).await.and_then(|rules| rules_work(&rules).map(|()| rules)) {
+            match config::load(&text).await.and_then(|rules| check_health(&rules).map(|()| rules)) {
                 Ok(rules) => {
                     *self.0.write() = Arc::new(rules);
                     file.take(text);
@@ -148,46 +148,46 @@ impl Encryption {
         }
     }
 
-    pub fn seal(&self, (group, plural): (&str, &str), plain: &Bytes, place: &[u8]) -> Result<Bytes, String> {
+    pub fn seal(&self, (group, plural): (&str, &str), plain: &Bytes, store_key: &[u8]) -> Result<Bytes, String> {
         let rules = self.0.read().clone();
-        rules.of(group, plural)[0].seal(plain, place)
+        rules.of(group, plural)[0].seal(plain, store_key)
     }
 
-    /// The value, and whether it should be written anew.
+    /// Decrypts a value, and also returns whether it is stale.
     pub async fn open(
         &self,
         (group, plural): (&str, &str),
         value: Bytes,
-        place: &[u8],
+        store_key: &[u8],
     ) -> Result<(Bytes, bool), String> {
         let rules = self.0.read().clone();
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         for (at, provider) in rules.of(group, plural).iter().enumerate() {
             let prefix = provider.prefix().len();
             if !value.starts_with(provider.prefix().as_bytes()) {
                 continue;
             }
-            match provider.open(&value.slice(prefix..), place).await {
+            match provider.open(&value.slice(prefix..), store_key).await {
                 Ok((plain, is_stale)) => return Ok((plain, is_stale || at > 0)),
-                // Another provider may know it.
-                Err(why) if prefix > 0 || rules.of(group, plural).len() == 1 => faults.push(why),
+                // A later provider may still decrypt the value.
+                Err(why) if prefix > 0 || rules.of(group, plural).len() == 1 => errors.push(why),
                 Err(_) => {}
             }
         }
-        Err(all_of(&faults, "no matching prefix found"))
+        Err(aggregate(&errors, "no matching prefix found"))
     }
 
-    /// Whether all plugins answer.
+    /// Checks that all KMS plugins are healthy.
     pub fn health(&self) -> Result<(), String> {
-        rules_work(&self.0.read())
+        check_health(&self.0.read())
     }
 }
 
-fn rules_work(rules: &Rules) -> Result<(), String> {
-    let faults = rules.0.values().flatten().filter_map(|provider| match &**provider {
+fn check_health(rules: &Rules) -> Result<(), String> {
+    let errors = rules.0.values().flatten().filter_map(|provider| match &**provider {
         Provider::Kms { kms, .. } => kms.health().err(),
         _ => None,
     });
-    let faults: Vec<String> = faults.collect();
-    if faults.is_empty() { Ok(()) } else { Err(all_of(&faults, "")) }
+    let errors: Vec<String> = errors.collect();
+    if errors.is_empty() { Ok(()) } else { Err(aggregate(&errors, "")) }
 }

@@ -1,7 +1,7 @@
 use super::*;
 
 const SECRETS: (&str, &str) = ("", "secrets");
-const PLACE: &[u8] = b"/registry/secrets/default/a";
+const STORE_KEY: &[u8] = b"/registry/secrets/default/a";
 
 fn file(providers: &str) -> String {
     format!(
@@ -16,19 +16,19 @@ async fn encryption(providers: &str) -> Encryption {
 }
 
 async fn open(encryption: &Encryption, value: &Bytes) -> Result<(Bytes, bool), String> {
-    encryption.open(SECRETS, value.clone(), PLACE).await
+    encryption.open(SECRETS, value.clone(), STORE_KEY).await
 }
 
 const KEY: &str = "MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";
 const OTHER: &str = "MTExMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";
 
 #[tokio::test]
-async fn what_is_written_is_read_and_stale_by_another_key() {
+async fn values_round_trip_and_are_stale_after_key_rotation() {
     let plain = Bytes::from_static(b"{\"kind\":\"Secret\"}");
     for name in ["aescbc", "aesgcm", "secretbox"] {
         let one =
             encryption(&format!("  - {name}: {{keys: [{{name: a, secret: {KEY}}}]}}\n  - identity: {{}}\n")).await;
-        let sealed = one.seal(SECRETS, &plain, PLACE).unwrap();
+        let sealed = one.seal(SECRETS, &plain, STORE_KEY).unwrap();
         assert!(sealed.starts_with(format!("k8s:enc:{name}:v1:a:").as_bytes()));
         assert_eq!(open(&one, &sealed).await.unwrap(), (plain.clone(), false));
         assert_eq!(open(&one, &plain).await.unwrap(), (plain.clone(), true), "it is not encrypted yet");
@@ -36,15 +36,14 @@ async fn what_is_written_is_read_and_stale_by_another_key() {
         let two = encryption(&format!("  - {name}: {{keys: {keys}}}\n")).await;
         assert_eq!(open(&two, &sealed).await.unwrap(), (plain.clone(), true));
         assert_eq!(open(&two, &plain).await.unwrap_err(), "no matching prefix found");
-        assert_eq!(one.seal(("", "pods"), &plain, PLACE).unwrap(), plain);
+        assert_eq!(one.seal(("", "pods"), &plain, STORE_KEY).unwrap(), plain);
         let none = Encryption::default();
         assert_eq!(open(&none, &sealed).await.unwrap_err(), "identity transformer tried to read encrypted data");
     }
 }
 
-/// Written by a stock server with [`KEY`].
 #[tokio::test]
-async fn faults_are_told_in_stock_words() {
+async fn configuration_errors_match_upstream() {
     let cases = [
         (
             "  - aescbc: {keys: []}\n",

@@ -1,4 +1,4 @@
-//! What stands under a key.
+//! Maps store keys to resources, and converts upstream's protobuf values to JSON.
 
 use std::{collections::BTreeMap, ops::Bound, sync::LazyLock};
 
@@ -8,44 +8,44 @@ use serde_json::json;
 
 use crate::http::document::type_of;
 
-/// A built-in resource, or one of the few things that are none.
-struct Kept {
-    /// As it is stored: events are those of the group without a name.
+/// A built-in resource, or an internal record such as an allocator's bitmap.
+struct GroupResource {
+    /// The storage group. For example, all events are stored in the core group.
     group: &'static str,
     plural: &'static str,
 }
 
-/// By what their keys begin with, below the store's own prefix.
-static KEPT: LazyLock<BTreeMap<&'static str, Kept>> = LazyLock::new(|| {
-    let kept = |plural| Kept { group: "", plural };
+/// The resources by key prefix, relative to the store's prefix.
+static BY_PREFIX: LazyLock<BTreeMap<&'static str, GroupResource>> = LazyLock::new(|| {
+    let entry = |plural| GroupResource { group: "", plural };
     let mut all = BTreeMap::from([
-        ("masterleases/", kept("apiserveripinfo")),
-        ("ranges/serviceips", kept("serviceipallocations")),
-        ("ranges/servicenodeports", kept("servicenodeportallocations")),
+        ("masterleases/", entry("apiserveripinfo")),
+        ("ranges/serviceips", entry("serviceipallocations")),
+        ("ranges/servicenodeports", entry("servicenodeportallocations")),
     ]);
     for info in schema::resources() {
         let Some(stored) = &info.stored else { continue };
-        all.insert(stored.prefix, Kept { group: stored.group, plural: info.plural });
+        all.insert(stored.prefix, GroupResource { group: stored.group, plural: info.plural });
     }
     all
 });
 
-fn built_in(path: &str) -> Option<&'static Kept> {
-    let (prefix, kept) = KEPT.range::<str, _>((Bound::Unbounded, Bound::Included(path))).next_back()?;
-    path.starts_with(*prefix).then_some(kept)
+fn built_in(path: &str) -> Option<&'static GroupResource> {
+    let (prefix, entry) = BY_PREFIX.range::<str, _>((Bound::Unbounded, Bound::Included(path))).next_back()?;
+    path.starts_with(*prefix).then_some(entry)
 }
 
-/// Group and plural of what is stored at a path below the store's prefix: `secrets/default/a`, `example.com/widgets/a`.
+/// The group and plural for a path under the store's prefix: `secrets/default/a`, `example.com/widgets/a`.
 pub fn resource(path: &str) -> (&str, &str) {
-    if let Some(kept) = built_in(path) {
-        return (kept.group, kept.plural);
+    if let Some(entry) = built_in(path) {
+        return (entry.group, entry.plural);
     }
     let mut parts = path.split('/');
     (parts.next().unwrap_or(""), parts.next().unwrap_or(""))
 }
 
-/// A value as it is written here. Stock servers write most of them in protobuf; one that nobody has changed since an
-/// older release is in that release's version, and lacks the defaults that came later.
+/// Converts a stored value to JSON. Upstream stores most resources as protobuf. A value last written by an older
+/// release has that release's version and lacks later defaults, so they are applied here.
 pub fn as_json(value: Bytes) -> Bytes {
     let read = || {
         let of = type_of(&codec::protobuf_kind(&value)?)?;
@@ -61,7 +61,7 @@ pub fn as_json(value: Bytes) -> Bytes {
     if super::value::is_json(&value) { value } else { read().unwrap_or(value) }
 }
 
-/// Before Kubernetes 1.20 a service had one address, and no list of them.
+/// Services stored before Kubernetes 1.20 have `clusterIP` but no `clusterIPs` or IP families.
 fn add_families(service: &mut Object) {
     let address = service.text("/spec/clusterIP").to_owned();
     if address.is_empty() || !service.items("/spec/clusterIPs").is_empty() {
@@ -74,7 +74,7 @@ fn add_families(service: &mut Object) {
     }
 }
 
-/// Before Kubernetes 1.24 a claim had its source in one field. Without the other, no update would be taken.
+/// Claims stored before Kubernetes 1.24 lack `dataSourceRef`. Without it, validation would reject every update.
 fn add_source_reference(claim: &mut Object) {
     if let Some(source) = claim.pointer("/spec/dataSource").filter(|_| claim["spec"]["dataSourceRef"].is_null()) {
         claim["spec"]["dataSourceRef"] = source.clone();
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_object_has_the_fields_that_repeat_older_ones() {
+    fn old_objects_get_fields_derived_from_legacy_ones() {
         let read = |kind: &str, spec: Object| {
             let old = json!({"kind": kind, "apiVersion": "v1", "metadata": {}, "spec": spec});
             let value = as_json(codec::encode_protobuf(&old, &type_of(&old).unwrap()).into());
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_tell_the_resource() {
+    fn keys_map_to_resources() {
         assert_eq!(resource("secrets/default/a"), ("", "secrets"));
         assert_eq!(resource("services/specs/default/a"), ("", "services"));
         assert_eq!(resource("services/endpoints/default/a"), ("", "endpoints"));

@@ -1,6 +1,6 @@
-//! What this server has updated last. An object that was updated is likely to be updated again, which then needs no read.
+//! A cache of this server's latest updates. An updated object is often updated again, which then needs no read.
 //!
-//! It is a guess: another server may have written since. The transaction's comparison decides.
+//! An entry may be stale because another server has written since. The transaction's revision check detects that.
 
 use std::collections::HashMap;
 
@@ -8,14 +8,14 @@ use bytes::Bytes;
 
 use super::Stored;
 
-/// Of each of the two generations.
+/// The size limit of each of the two generations.
 const BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug, Default)]
 pub struct LastWritten {
     newer: HashMap<Bytes, Stored>,
     older: HashMap<Bytes, Stored>,
-    /// Put into `newer`, whether it is still there or not.
+    /// The bytes inserted into `newer`, including entries removed since.
     bytes: usize,
 }
 
