@@ -1,4 +1,4 @@
-//! A resource as parts of the server follow it: all that is there, then what changes. One object is parsed at a time.
+//! List and watch for in-process informers. Objects are decoded one at a time to limit memory use.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -18,16 +18,16 @@ use crate::{
     storage::{At, Cursor, Projection},
 };
 
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Ends when the server stops. `fields`: only these are read, as they are stored.
+/// Lists and watches a resource until the server stops. `fields` selects fields of the storage version.
 pub fn changes(
     registry: Arc<Registry>,
     resource: Arc<Resource>,
     fields: Option<Projection>,
 ) -> BoxStream<'static, Change> {
     let stopping = registry.stopping.child_token().cancelled_owned();
-    let state = Changes { registry, resource, fields, source: Source::Open, ready: VecDeque::new() };
+    let state = Changes { registry, resource, fields, source: Source::Unstarted, ready: VecDeque::new() };
     unfold(state, |mut state| async move { Some((state.next().await, state)) }).take_until(stopping).boxed()
 }
 
@@ -36,16 +36,16 @@ struct Changes {
     resource: Arc<Resource>,
     fields: Option<Projection>,
     source: Source,
-    ready: VecDeque<Unread>,
+    ready: VecDeque<Undecoded>,
 }
 
 enum Source {
-    Open,
-    State(Cursor),
-    History(Follower),
+    Unstarted,
+    List(Cursor),
+    Watch(Follower),
 }
 
-struct Unread {
+struct Undecoded {
     change: fn(Arc<Object>) -> Change,
     value: Bytes,
     revision: i64,
@@ -54,7 +54,7 @@ struct Unread {
 impl Changes {
     async fn next(&mut self) -> Change {
         loop {
-            while let Some(Unread { change, value, revision }) = self.ready.pop_front() {
+            while let Some(Undecoded { change, value, revision }) = self.ready.pop_front() {
                 tokio::task::consume_budget().await;
                 let object = match &self.fields {
                     Some(fields) => fields.read(&value),
@@ -68,44 +68,44 @@ impl Changes {
                 Ok(Some(change)) => return change,
                 Ok(None) => {}
                 Err(status) => {
-                    debug!(%status, resource = %self.resource.plural, "reads the whole state again");
-                    self.source = Source::Open;
+                    debug!(%status, resource = %self.resource.plural, "the watch failed; relisting");
+                    self.source = Source::Unstarted;
                     if status.code != 410 {
-                        // The store tells nobody when it answers again.
-                        tokio::time::sleep(PAUSE).await;
+                        // There is no event for the store's recovery, so retry after a delay.
+                        tokio::time::sleep(RETRY_DELAY).await;
                     }
                 }
             }
         }
     }
 
-    /// Makes more values ready. What comes back is to be told before them.
+    /// Queues more values. A returned `Reset` or `Synced` must be emitted before them.
     async fn read(&mut self) -> Result<Option<Change>, Status> {
         let (registry, resource) = (&self.registry, &self.resource);
-        let (page, told) = match &mut self.source {
-            Source::Open => {
+        let (page, marker) = match &mut self.source {
+            Source::Unstarted => {
                 let mut cursor = Cursor::below(registry.storage.of(resource), resource.prefix(""), At::Newest);
                 let page = cursor.next().await?;
-                self.source = Source::State(cursor);
+                self.source = Source::List(cursor);
                 (page, Some(Change::Reset))
             }
-            Source::State(cursor) if cursor.is_over() => {
-                self.source = Source::History(registry.follow(resource, resource.prefix(""), cursor.revision()));
+            Source::List(cursor) if cursor.is_over() => {
+                self.source = Source::Watch(registry.follow(resource, resource.prefix(""), cursor.revision()));
                 return Ok(Some(Change::Synced));
             }
-            Source::State(cursor) => (cursor.next().await?, None),
-            Source::History(follower) => {
+            Source::List(cursor) => (cursor.next().await?, None),
+            Source::Watch(follower) => {
                 for event in follower.next().await? {
                     let change = if event.new.is_some() { Change::Applied } else { Change::Deleted };
                     let value = event.new.clone().or_else(|| event.old.clone());
-                    self.ready.extend(value.map(|value| Unread { change, value, revision: event.revision }));
+                    self.ready.extend(value.map(|value| Undecoded { change, value, revision: event.revision }));
                 }
                 return Ok(None);
             }
         };
         for item in page {
-            self.ready.push_back(Unread { change: Change::Applied, value: item.value, revision: item.revision });
+            self.ready.push_back(Undecoded { change: Change::Applied, value: item.value, revision: item.revision });
         }
-        Ok(told)
+        Ok(marker)
     }
 }

@@ -1,4 +1,4 @@
-//! One change in the store, as all who watch share it.
+//! A store event, shared by all watchers.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,7 +9,7 @@ use schema::Object;
 
 use crate::storage::value;
 
-/// What a watcher is told of a change. It depends on the watcher: what enters its selection is added.
+/// The type of a watch event. It depends on the watcher: an object that starts to match its selector is `Added`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
     Added,
@@ -32,13 +32,13 @@ impl Kind {
 pub struct Event {
     pub key: Bytes,
     pub revision: i64,
-    /// What is stored now.
+    /// The new value; `None` for a delete.
     pub new: Option<Bytes>,
-    /// What was stored before.
+    /// The previous value; `None` for a create.
     pub old: Option<Bytes>,
-    /// Parsed only where a selector must look inside.
+    /// The new and the old object, parsed only if a selector needs them.
     parsed: [OnceLock<Option<Arc<Object>>>; 2],
-    /// What was sent to somebody, for all others who want the same.
+    /// The encoded frames by format and event type, shared among watchers.
     encoded: Mutex<Vec<(u64, Kind, Bytes)>>,
 }
 
@@ -62,34 +62,34 @@ impl Event {
         self.new.as_ref().map_or(0, Bytes::len) + self.old.as_ref().map_or(0, Bytes::len)
     }
 
-    /// The object as it is now.
+    /// The new object.
     pub fn object(&self) -> Option<&Arc<Object>> {
         self.parsed[0].get_or_init(|| parse(self.new.as_ref()?, self.revision)).as_ref()
     }
 
-    /// The object as it was, with the revision of its change.
+    /// The previous object, with this event's revision as its resource version.
     pub fn previous(&self) -> Option<&Arc<Object>> {
         self.parsed[1].get_or_init(|| parse(self.old.as_ref()?, self.revision)).as_ref()
     }
 
-    /// What this event is for somebody who sees only what `selects`.
-    pub fn seen_by(&self, selects: impl Fn(&Object) -> bool) -> Option<Kind> {
+    /// The event type for a watcher with the filter `selects`; `None` if neither object matches.
+    pub fn kind_for_filter(&self, selects: impl Fn(&Object) -> bool) -> Option<Kind> {
         let is_in = self.new.is_some() && self.object().is_some_and(|object| selects(object));
         let was_in = self.old.is_some() && self.previous().is_some_and(|object| selects(object));
         kind(is_in, was_in)
     }
 
-    /// What this event is for somebody who sees everything.
-    pub fn seen_by_all(&self) -> Option<Kind> {
+    /// The event type for a watcher without a filter.
+    pub fn kind_unfiltered(&self) -> Option<Kind> {
         kind(self.new.is_some(), self.old.is_some())
     }
 
-    /// The value that an event of this kind shows.
+    /// The value that is sent for an event of this type.
     pub fn value(&self, kind: Kind) -> Option<&Bytes> {
         if kind == Kind::Deleted { self.old.as_ref() } else { self.new.as_ref() }
     }
 
-    /// What `encode` makes of this event, made once for all who ask in the form with this number.
+    /// Returns the frame for the format ID `form`. `encode` runs only if it is not cached yet.
     pub fn encoded(&self, form: u64, kind: Kind, encode: impl FnOnce() -> Option<Bytes>) -> Option<Bytes> {
         let found = |all: &[(u64, Kind, Bytes)]| {
             all.iter().find(|(known, of, _)| *known == form && *of == kind).map(|(_, _, bytes)| bytes.clone())

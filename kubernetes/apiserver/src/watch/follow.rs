@@ -1,4 +1,4 @@
-//! All changes from a revision on, wherever they come from.
+//! Reads the changes after a revision, from the shared hub or, if it no longer has them, from the store.
 
 use std::sync::Arc;
 
@@ -13,40 +13,40 @@ use crate::{
     storage::{Storage, Watcher},
 };
 
-/// Somebody's place in the history of one kind of object.
+/// One watcher's position in the history of a resource.
 pub struct Follower {
     hub: Arc<Hub>,
     reached: watch::Receiver<i64>,
     storage: Storage,
-    /// What is watched when the hub is ahead: less than all of the hub's, if only that matters.
+    /// The prefix for a direct store watch. It may be narrower than the hub's.
     prefix: String,
     source: Source,
-    /// Everything up to here was handed over.
+    /// All events up to this revision have been returned.
     revision: i64,
 }
 
 enum Source {
     Hub(u64),
     Store(Box<Watcher>),
-    /// Not known yet.
-    Open,
+    /// The source has not been chosen yet.
+    Undecided,
 }
 
 impl Follower {
     pub fn new(hub: Arc<Hub>, storage: Storage, prefix: String, revision: i64) -> Follower {
-        Follower { reached: hub.reached(), hub, storage, prefix, source: Source::Open, revision }
+        Follower { reached: hub.reached(), hub, storage, prefix, source: Source::Undecided, revision }
     }
 
-    /// Everything up to here was handed over.
+    /// All events up to this revision have been returned.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// The next changes; none at all if only the revision has moved on. May be dropped while it waits.
+    /// The next events. The result is empty if only the revision has advanced. This method is cancel safe.
     pub async fn next(&mut self) -> Result<Vec<Arc<Event>>, Status> {
         loop {
             match &mut self.source {
-                Source::Open => {
+                Source::Undecided => {
                     self.source = match self.hub.position(self.revision) {
                         Some(position) => Source::Hub(position),
                         None => {
@@ -57,12 +57,12 @@ impl Follower {
                     };
                 }
                 Source::Hub(position) => {
-                    // Read before the events are: what is told here was there then.
+                    // Read the revision first: all events up to it are then already in the hub.
                     let reached = *self.reached.borrow_and_update();
                     match self.hub.since(*position) {
                         Since::Events(mut events, next) => {
                             *position = next;
-                            // A hub that is behind this follower still receives what was handed over already.
+                            // A hub that lags behind this follower still receives events that were already returned.
                             events.retain(|event| event.revision > self.revision);
                             let Some(last) = events.last() else { continue };
                             self.revision = last.revision;
@@ -77,7 +77,7 @@ impl Follower {
                                 return Err(Status::new(500, "", "the server is stopping"));
                             }
                         }
-                        Since::Gone => self.source = Source::Open,
+                        Since::Gone => self.source = Source::Undecided,
                     }
                 }
                 Source::Store(watcher) => {

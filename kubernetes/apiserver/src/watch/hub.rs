@@ -1,12 +1,12 @@
-//! One store watch for each kind of object, for all who watch it.
+//! One store watch per resource, shared by all watchers, with a buffer of recent events.
 //!
 //! ```text
 //!  store ──> hub: … 17 18 [19 21 22 25] ──> watcher at 21, watcher at 25
-//!                         ^ floor: from here on all is here
+//!                         ^ floor: all later events are buffered
 //!  store ──> watcher at 7, which reads history on its own until it is at the floor
 //! ```
 //!
-//! The hub waits for nobody. Who is too slow for it goes on from the store.
+//! The hub never waits for a watcher. One that falls behind the buffer continues with its own store watch.
 
 use std::{
     collections::VecDeque,
@@ -28,27 +28,27 @@ use tracing::debug;
 use super::event::Event;
 use crate::storage::{Storage, Watcher};
 
-/// What is kept for those who come back after a moment.
+/// The limits of the event buffer, which lets clients resume after a short disconnect.
 const EVENTS_MAX: usize = 4096;
 const BYTES_MAX: usize = 8 * 1024 * 1024;
-const KEPT: Duration = Duration::from_secs(60);
-/// How often the store is asked how far it is, for bookmarks.
-const PROGRESS: Duration = Duration::from_secs(20);
+const RETENTION: Duration = Duration::from_secs(60);
+/// The interval between progress requests, which advance bookmarks.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 pub struct Hub {
-    recent: Arc<RwLock<Recent>>,
-    /// The revision up to which all is there.
+    buffer: Arc<RwLock<EventBuffer>>,
+    /// All events up to this revision have been received.
     reached: watch::Receiver<i64>,
     progress_wanted: Arc<Notify>,
     pub(super) progress: Progress,
     task: AbortHandle,
 }
 
-/// Asks the store how far a watch has come, if the store's answer can be trusted.
+/// Requests progress notifications, if the store's are reliable.
 ///
-/// Old etcd answers ahead of events that it has yet to send, and the answer goes to every watch of the connection, whose
-/// followers then skip these events. So nobody may ask at all.
+/// Old etcd versions send the notification ahead of pending events, and to every watch on the connection, whose
+/// followers would then skip those events. With such a store, no watch may request progress.
 #[derive(Debug, Clone)]
 pub(super) struct Progress(Arc<AtomicBool>);
 
@@ -61,16 +61,16 @@ impl Progress {
 }
 
 #[derive(Debug, Default)]
-struct Recent {
+struct EventBuffer {
     events: VecDeque<(Instant, Arc<Event>)>,
     bytes: usize,
-    /// The number of the first event; they are counted from the hub's start.
+    /// The position of the first buffered event, counted from the hub's start.
     first: u64,
-    /// All changes after this revision are in `events`, or later.
+    /// No event after this revision has been evicted.
     floor: i64,
 }
 
-impl Recent {
+impl EventBuffer {
     fn drop_first(&mut self) {
         if let Some((_, event)) = self.events.pop_front() {
             self.first += 1;
@@ -82,7 +82,7 @@ impl Recent {
     fn trim(&mut self, now: Instant) {
         while self.events.len() > EVENTS_MAX
             || self.bytes > BYTES_MAX
-            || self.events.front().is_some_and(|(at, _)| now.duration_since(*at) > KEPT)
+            || self.events.front().is_some_and(|(at, _)| now.duration_since(*at) > RETENTION)
         {
             self.drop_first();
         }
@@ -92,20 +92,20 @@ impl Recent {
     }
 }
 
-/// What a hub has for somebody at a certain place.
+/// The result of reading the buffer from a position.
 pub enum Since {
     Events(Vec<Arc<Event>>, u64),
-    /// Nothing new.
+    /// There are no new events.
     Nothing,
-    /// It is no longer here.
+    /// The position has been evicted from the buffer.
     Gone,
 }
 
-/// How much is taken at once.
+/// The number of events per read. A batch is extended to the end of a revision.
 const BATCH: usize = 128;
 
 impl Hub {
-    /// Follows everything below `prefix` after `revision`.
+    /// Watches everything under `prefix` after `revision`.
     pub fn start(storage: Storage, prefix: String, revision: i64, is_progress_reliable: Arc<AtomicBool>) -> Hub {
         Hub::start_after(std::future::ready(()), storage, prefix, revision, is_progress_reliable)
     }
@@ -118,40 +118,40 @@ impl Hub {
         revision: i64,
         is_progress_reliable: Arc<AtomicBool>,
     ) -> Hub {
-        let recent = Arc::new(RwLock::new(Recent { floor: revision, ..Recent::default() }));
+        let buffer = Arc::new(RwLock::new(EventBuffer { floor: revision, ..EventBuffer::default() }));
         let (sender, reached) = watch::channel(0);
         let (progress_wanted, progress) = (Arc::<Notify>::default(), Progress(is_progress_reliable));
         let following =
-            follow(storage, prefix, revision, recent.clone(), sender, progress_wanted.clone(), progress.clone());
+            follow(storage, prefix, revision, buffer.clone(), sender, progress_wanted.clone(), progress.clone());
         let task = tokio::spawn(async move {
             delay.await;
             following.await;
         });
-        Hub { recent, reached, progress_wanted, progress, task: task.abort_handle() }
+        Hub { buffer, reached, progress_wanted, progress, task: task.abort_handle() }
     }
 
     pub fn request_progress(&self) {
         self.progress_wanted.notify_one();
     }
 
-    /// Changes whenever there is something new.
+    /// The hub's revision, which notifies on new events and on progress.
     pub fn reached(&self) -> watch::Receiver<i64> {
         self.reached.clone()
     }
 
-    /// The number of the first event after `revision`, if all of them are here.
+    /// The position of the first event after `revision`; `None` if such an event has been evicted.
     pub fn position(&self, revision: i64) -> Option<u64> {
-        let recent = self.recent.read();
-        (revision >= recent.floor)
-            .then(|| recent.first + recent.events.partition_point(|(_, event)| event.revision <= revision) as u64)
+        let buffer = self.buffer.read();
+        (revision >= buffer.floor)
+            .then(|| buffer.first + buffer.events.partition_point(|(_, event)| event.revision <= revision) as u64)
     }
 
     pub fn since(&self, position: u64) -> Since {
-        let recent = self.recent.read();
-        let Some(skip) = position.checked_sub(recent.first) else { return Since::Gone };
+        let buffer = self.buffer.read();
+        let Some(skip) = position.checked_sub(buffer.first) else { return Since::Gone };
         let mut events: Vec<Arc<Event>> = Vec::new();
-        for (_, event) in recent.events.range((skip as usize).min(recent.events.len())..) {
-            // Changes of one revision stay together, so that a revision is a place to go on from.
+        for (_, event) in buffer.events.range((skip as usize).min(buffer.events.len())..) {
+            // Keep the events of one revision together, so that a watcher can resume at any revision it has seen.
             if events.len() >= BATCH && events.last().is_some_and(|last| last.revision != event.revision) {
                 break;
             }
@@ -174,50 +174,50 @@ async fn follow(
     storage: Storage,
     prefix: String,
     mut revision: i64,
-    recent: Arc<RwLock<Recent>>,
+    buffer: Arc<RwLock<EventBuffer>>,
     reached: watch::Sender<i64>,
     progress_wanted: Arc<Notify>,
     progress: Progress,
 ) {
-    // The first watcher may have named a revision of the future, which must not be the floor for all others.
+    // The first watcher may have requested a future revision, which must not become the floor for all others.
     revision = storage.revision().await.map_or(revision, |newest| newest.min(revision));
-    recent.write().floor = revision;
-    let mut ticks = tokio::time::interval(PROGRESS);
-    let mut pause = Duration::from_millis(20);
+    buffer.write().floor = revision;
+    let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+    let mut backoff = Duration::from_millis(20);
     loop {
         let mut watcher = match storage.watch(&prefix, revision).await {
             Ok(watcher) => watcher,
             Err(status) => {
-                debug!(%status, prefix, "cannot watch the store, trying on");
-                // The store tells nobody when it answers again.
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(Duration::from_secs(2));
+                debug!(%status, prefix, "failed to watch the store; retrying");
+                // There is no event for the store's recovery, so retry with backoff.
+                tokio::time::sleep(backoff).await;
+                backoff = (backoff * 2).min(Duration::from_secs(2));
                 continue;
             }
         };
-        pause = Duration::from_millis(20);
+        backoff = Duration::from_millis(20);
         let ended = loop {
             tokio::select! {
                 _ = ticks.tick() => {
                     progress.request(&mut watcher);
-                    recent.write().trim(Instant::now());
+                    buffer.write().trim(Instant::now());
                 }
                 () = progress_wanted.notified() => progress.request(&mut watcher),
                 response = watcher.next() => match response {
                     Ok(response) => {
                         let header = response.header.map_or(0, |header| header.revision);
                         let now = Instant::now();
-                        let mut recent = recent.write();
-                        // A response with events says nothing about what comes after them.
+                        let mut buffer = buffer.write();
+                        // The header revision proves progress only in a response without events.
                         let mut upto = if response.events.is_empty() { header } else { 0 };
                         for event in response.events {
                             let event = Arc::new(Event::from(event));
                             upto = upto.max(event.revision);
-                            recent.bytes += event.bytes();
-                            recent.events.push_back((now, event));
+                            buffer.bytes += event.bytes();
+                            buffer.events.push_back((now, event));
                         }
-                        recent.trim(now);
-                        drop(recent);
+                        buffer.trim(now);
+                        drop(buffer);
                         revision = revision.max(upto);
                         reached.send_replace(revision);
                     }
@@ -226,22 +226,22 @@ async fn follow(
             }
         };
         debug!(status = %ended, prefix, "the watch on the store has ended");
-        // What was missed cannot be had any more: whoever follows must look for himself.
+        // Events may have been missed. Invalidate all positions, so that followers watch the store directly.
         match storage.revision().await {
             Ok(newest) => {
-                let mut recent = recent.write();
-                recent.first += recent.events.len() as u64 + 1;
-                recent.events.clear();
-                recent.bytes = 0;
-                recent.floor = newest;
+                let mut buffer = buffer.write();
+                buffer.first += buffer.events.len() as u64 + 1;
+                buffer.events.clear();
+                buffer.bytes = 0;
+                buffer.floor = newest;
                 revision = newest;
-                drop(recent);
+                drop(buffer);
                 reached.send_replace(revision);
             }
             Err(status) => {
-                debug!(%status, "the store does not answer");
-                // The store tells nobody when it answers again.
-                tokio::time::sleep(pause).await;
+                debug!(%status, "failed to get the store revision");
+                // There is no event for the store's recovery, so retry after a delay.
+                tokio::time::sleep(backoff).await;
             }
         }
     }

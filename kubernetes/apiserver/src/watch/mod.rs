@@ -1,4 +1,4 @@
-//! How changes get from the store to those who watch.
+//! Watches: delivers store events to clients and to in-process informers.
 
 mod changes;
 pub mod event;

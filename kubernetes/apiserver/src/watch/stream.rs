@@ -1,6 +1,6 @@
-//! The body of a watch's answer.
+//! The body of a watch response.
 //!
-//! It is made while the client reads it. Who reads slowly gets events later, and costs no memory meanwhile.
+//! The body is produced as the client reads it. A slow client gets its events later and does not accumulate memory.
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
@@ -24,41 +24,41 @@ use crate::{
     storage::Cursor,
 };
 
-/// How often bookmarks come.
-const BOOKMARKS: Duration = Duration::from_secs(60);
-/// The last bookmark comes this long before the end.
-const LAST: Duration = Duration::from_secs(2);
-/// How long a watch goes on when its resource is gone.
-const LAST_EVENTS: Duration = Duration::from_secs(1);
-/// Events are copied together up to this size; what waits beyond it is shared with other watchers.
-const PIECE_BYTES: usize = 64 << 10;
+/// The interval between bookmarks.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// The last bookmark is sent this long before the watch times out.
+const LAST_BOOKMARK_MARGIN: Duration = Duration::from_secs(2);
+/// How long a watch continues after its resource is removed.
+const DRAIN_DELAY: Duration = Duration::from_secs(1);
+/// Events are coalesced into chunks of up to this size. Events queued beyond it stay shared with other watchers.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// What a watch begins with.
+/// Where a watch starts.
 pub enum Start {
-    /// All that exists at the cursor's revision.
+    /// With an `Added` event for each object at the cursor's revision.
     Everything(Box<Cursor>),
-    /// What changes after this revision.
+    /// With the first change after this revision.
     After(i64),
 }
 
 struct Stream {
-    /// Its time is over, or [`end_of`].
+    /// Completes on timeout or with [`end_of`].
     end: BoxFuture<'static, ()>,
     encoder: Encoder,
     selection: Selection,
     prefix: String,
     follower: Follower,
     bookmarks: bool,
-    /// Where the first state goes on.
+    /// The initial objects that remain to be sent.
     initial: Option<Cursor>,
     ready: VecDeque<Bytes>,
-    ends: Instant,
+    deadline: Instant,
     bookmark: Pin<Box<Sleep>>,
-    told: i64,
+    sent_revision: i64,
     is_over: bool,
 }
 
-/// `within`: after that time the answer ends.
+/// Builds the body of a watch that ends after `within`.
 pub fn stream(
     registry: Arc<Registry>,
     encoder: Encoder,
@@ -82,12 +82,12 @@ pub fn stream(
         bookmarks,
         initial,
         ready: VecDeque::new(),
-        ends: now + within,
+        deadline: now + within,
         bookmark: Box::pin(sleep_until(now)),
-        told: revision,
+        sent_revision: revision,
         is_over: false,
     };
-    state.plan_bookmark();
+    state.schedule_bookmark();
     let frames = futures::stream::unfold(state, |mut state| async move {
         let bytes = state.next().await?;
         Some((Ok::<_, BoxError>(Frame::data(bytes)), state))
@@ -95,7 +95,7 @@ pub fn stream(
     StreamBody::new(frames).boxed_unsync()
 }
 
-/// When the server stops, or the resource's definition changes: its objects would be shown by the old schema.
+/// Completes when the server stops or the CRD changes. The watch would otherwise keep using the old schema.
 fn end_of(registry: &Arc<Registry>, resource: &Resource) -> BoxFuture<'static, ()> {
     let stopping = registry.stopping.child_token();
     let Some(custom) = &resource.custom else { return stopping.cancelled_owned().boxed() };
@@ -104,8 +104,9 @@ fn end_of(registry: &Arc<Registry>, resource: &Resource) -> BoxFuture<'static, (
     let retired = async move {
         retired.cancelled().await;
         if registry.catalog().find(&group, &version, &plural).is_none() {
-            // A delay: the client cannot come back for the last events, which come on another watch than the definition.
-            sleep(LAST_EVENTS).await;
+            // The client cannot reconnect for the last events, and they arrive on a different watch than the CRD's
+            // deletion, so wait for them.
+            sleep(DRAIN_DELAY).await;
         }
     };
     stopping.run_until_cancelled_owned(retired).map(drop).boxed()
@@ -130,14 +131,14 @@ impl Stream {
                 biased;
                 () = &mut self.end => return None,
                 events = self.follower.next() => match events {
-                    Ok(events) => self.tell(&events),
+                    Ok(events) => self.enqueue(&events),
                     Err(status) => self.fail(&status),
                 },
                 () = &mut self.bookmark, if self.bookmarks => {
-                    self.plan_bookmark();
+                    self.schedule_bookmark();
                     let revision = self.follower.revision();
-                    if revision > self.told {
-                        self.told = revision;
+                    if revision > self.sent_revision {
+                        self.sent_revision = revision;
                         self.ready.extend(self.encoder.bookmark(revision, false));
                     }
                 }
@@ -145,18 +146,18 @@ impl Stream {
         }
     }
 
-    /// The first of what is ready, as one piece.
+    /// Takes queued frames as one chunk.
     fn take(&mut self) -> Option<Bytes> {
         let (mut count, mut bytes) = (0, 0);
-        while let Some(next) = self.ready.get(count).filter(|next| bytes + next.len() <= PIECE_BYTES) {
+        while let Some(next) = self.ready.get(count).filter(|next| bytes + next.len() <= CHUNK_BYTES) {
             (count, bytes) = (count + 1, bytes + next.len());
         }
         if count < 2 {
             return self.ready.pop_front();
         }
-        let mut piece = BytesMut::with_capacity(bytes);
-        self.ready.drain(..count).for_each(|bytes| piece.extend_from_slice(&bytes));
-        Some(piece.freeze())
+        let mut chunk = BytesMut::with_capacity(bytes);
+        self.ready.drain(..count).for_each(|bytes| chunk.extend_from_slice(&bytes));
+        Some(chunk.freeze())
     }
 
     async fn read_initial(&mut self) -> Result<(), Status> {
@@ -174,15 +175,15 @@ impl Stream {
         Ok(())
     }
 
-    fn tell(&mut self, events: &[Arc<Event>]) {
+    fn enqueue(&mut self, events: &[Arc<Event>]) {
         for event in events.iter().filter(|event| event.key.starts_with(self.prefix.as_bytes())) {
             let seen = if self.selection.is_everything() {
-                event.seen_by_all()
+                event.kind_unfiltered()
             } else {
-                event.seen_by(|object| self.selection.selects(object))
+                event.kind_for_filter(|object| self.selection.selects(object))
             };
             if let Some(bytes) = seen.and_then(|kind| self.encoder.event(event, kind)) {
-                self.told = event.revision;
+                self.sent_revision = event.revision;
                 self.ready.push_back(bytes);
             }
         }
@@ -191,17 +192,19 @@ impl Stream {
     fn fail(&mut self, status: &Status) {
         let text = "too old resource version";
         let status = match status.code {
-            410 => Status::new(410, "Expired", format!("{text}: {} ({})", self.told, self.follower.revision())),
+            410 => {
+                Status::new(410, "Expired", format!("{text}: {} ({})", self.sent_revision, self.follower.revision()))
+            }
             _ => status.clone(),
         };
         self.ready.push_back(self.encoder.status("ERROR", &status.to_object()));
         self.is_over = true;
     }
 
-    fn plan_bookmark(&mut self) {
+    fn schedule_bookmark(&mut self) {
         let now = Instant::now();
-        let next = now + BOOKMARKS.mul_f64(rand::rng().random_range(0.9..1.0));
-        let last = self.ends.checked_sub(LAST).filter(|last| *last > now);
+        let next = now + BOOKMARK_INTERVAL.mul_f64(rand::rng().random_range(0.9..1.0));
+        let last = self.deadline.checked_sub(LAST_BOOKMARK_MARGIN).filter(|last| *last > now);
         self.bookmark.as_mut().reset(last.map_or(next, |last| next.min(last)));
     }
 }
