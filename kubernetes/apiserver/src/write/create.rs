@@ -1,4 +1,4 @@
-//! A new object.
+//! Creates objects.
 
 use schema::{Object, ObjectExt};
 
@@ -12,10 +12,10 @@ use crate::{
     storage::{At, Outcome, Stored},
 };
 
-/// How many names are tried where the server is to find one.
-const NAMES_MAX: usize = 8;
+/// The number of attempts to find a free name for `generateName`.
+const NAME_ATTEMPTS_MAX: usize = 8;
 
-/// Creates `object`, which is in the resource's version and has its defaults.
+/// Creates `object`, which must be defaulted and in the resource's version.
 pub async fn create(call: &Call<'_>, mut object: Object) -> Result<Written, Status> {
     metadata::wipe(&mut object);
     call.resource.complete(&mut object);
@@ -27,11 +27,11 @@ pub async fn create(call: &Call<'_>, mut object: Object) -> Result<Written, Stat
     if !is_generated {
         return put(call, object).await;
     }
-    let mut names = 0;
+    let mut attempts = 0;
     loop {
-        names += 1;
+        attempts += 1;
         match put(call, object.clone()).await {
-            Err(status) if status.is_already_exists() && names < NAMES_MAX => {}
+            Err(status) if status.is_already_exists() && attempts < NAME_ATTEMPTS_MAX => {}
             done => return done,
         }
     }
@@ -46,22 +46,22 @@ pub(super) async fn put(call: &Call<'_>, mut object: Object) -> Result<Written, 
         let name = metadata::generate_name(base);
         metadata::put(&mut object, "metadata.name", name.into());
     }
-    // A limit is good for something without a name, too.
+    // A LimitRange without a name gets a UUID.
     if object.name().is_empty() && resource.is("", "limitranges") {
         metadata::put(&mut object, "metadata.name", metadata::new_uid().into());
     }
-    let clears = resource.resets.iter().filter(|path| !is_kept_at_first(resource, path));
+    let clears = resource.resets.iter().filter(|path| !is_kept_on_create(resource, path));
     clears.for_each(|path| metadata::remove(&mut object, path));
     rules::drop_disabled(call, &Object::Null, &mut object);
     metadata::first_generation(resource, &mut object);
     let name = object.name().to_owned();
     let call = &Call { name: &name, ..*call };
     loop {
-        // Another Service may get the chosen address or port first; then they are chosen again.
+        // Another Service may take the chosen IP or port first. Keep a copy to allocate again.
         let again = resource.is("", "services").then(|| object.clone());
-        let taken = rules::create(call, &mut object).await?;
-        let stored = store(call, object, &taken).await;
-        taken.finish().await;
+        let allocation = rules::create(call, &mut object).await?;
+        let stored = store(call, object, &allocation).await;
+        allocation.finish().await;
         match stored? {
             Some(written) => return Ok(written),
             None => object = again.ok_or_else(|| call.modified())?,
@@ -69,13 +69,13 @@ pub(super) async fn put(call: &Call<'_>, mut object: Object) -> Result<Written, 
     }
 }
 
-/// Nodes say themselves how they are when they join; a request for a certificate is nothing without its spec.
-fn is_kept_at_first(resource: &Resource, path: &str) -> bool {
+/// Exceptions to the reset fields: a Node registers with its status, and a CertificateSigningRequest needs its spec.
+fn is_kept_on_create(resource: &Resource, path: &str) -> bool {
     resource.is("", "nodes") || path == "spec"
 }
 
-/// `None` if the name is free but something that was allocated for the object is lost.
-async fn store(call: &Call<'_>, object: Object, taken: &rules::Taken) -> Result<Option<Written>, Status> {
+/// Validates and stores the object. `None` if the name is free but another write took an allocated IP or port.
+async fn store(call: &Call<'_>, object: Object, allocation: &rules::Taken) -> Result<Option<Written>, Status> {
     let resource = call.resource;
     rules::validate(call, &object, None).await?;
     let mut object = call.validate(Operation::Create, object, None).await?;
@@ -84,7 +84,7 @@ async fn store(call: &Call<'_>, object: Object, taken: &rules::Taken) -> Result<
     }
     let key = resource.key(object.namespace(), call.name);
     let value = resource.encode(&mut object);
-    // While the processor's caches still have it, and for the next request to use.
+    // Free the object while it is in the CPU cache, so that the next request can reuse the memory.
     drop(object);
     let storage = call.registry.storage.of(resource);
     let found = if call.options.dry_run {
@@ -93,7 +93,10 @@ async fn store(call: &Call<'_>, object: Object, taken: &rules::Taken) -> Result<
             found => found,
         }
     } else {
-        match call.fitted(value, |value| taken.create(&storage, &key, value, call.ttl_seconds())).await? {
+        match call
+            .store_within_size_limit(value, |value| allocation.create(&storage, &key, value, call.ttl_seconds()))
+            .await?
+        {
             (Outcome::Done(revision), value) => {
                 return Ok(Some(Written { item: Item { value, revision }, created: true }));
             }
@@ -102,9 +105,9 @@ async fn store(call: &Call<'_>, object: Object, taken: &rules::Taken) -> Result<
         }
     };
     let mut status = Status::already_exists(&resource.group, &resource.plural, call.name);
-    let is_dying =
+    let is_terminating =
         |found: &Stored| resource.decode(&found.value, found.revision).is_ok_and(|object| object.is_deleted());
-    if found.as_ref().is_some_and(is_dying) {
+    if found.as_ref().is_some_and(is_terminating) {
         status.message = format!("object is being deleted: {}", status.message);
     }
     Err(status)

@@ -1,7 +1,8 @@
-//! The end of an object, at once or in steps.
+//! Deletes objects, immediately or gracefully.
 //!
-//! Finalizers keep it until others have cleaned up; a pod stays until its node has stopped it. Until then it only has a
-//! `deletionTimestamp`, and the last one who is waited for lets it go (`update`, or a delete without grace).
+//! Finalizers keep an object until controllers have cleaned up, and a pod stays until its kubelet has stopped it. Until
+//! then the object only has a `deletionTimestamp`. The update that removes the last finalizer, or a delete with a grace
+//! period of zero, removes it.
 
 use std::sync::Arc;
 
@@ -22,14 +23,14 @@ pub struct DeleteOptions {
     pub grace_seconds: Option<i64>,
     /// `Orphan`, `Background`, `Foreground`, or empty.
     pub propagation: String,
-    /// An old way to say `Orphan` or not.
+    /// The deprecated `orphanDependents`.
     pub orphan: Option<bool>,
     pub uid: Option<String>,
     pub resource_version: Option<String>,
 }
 
 impl DeleteOptions {
-    /// Reads a `DeleteOptions` object.
+    /// Parses and validates a `DeleteOptions` object.
     pub fn read(object: &Object) -> Result<DeleteOptions, Status> {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).map(str::to_owned);
         let options = DeleteOptions {
@@ -60,23 +61,23 @@ impl DeleteOptions {
     }
 }
 
-/// What a delete answers.
+/// The response to a delete.
 #[derive(Debug)]
 pub enum Deleted {
-    /// The object: it is still there, or its kind shows the last state.
+    /// The object, if it still exists or its resource returns the deleted object.
     Object(Item),
-    /// Only what is gone.
+    /// Only the identity of the deleted object.
     Gone { name: String, uid: String },
 }
 
-/// What is to be done with an object that somebody wants to be gone.
+/// What a delete request does to an object.
 #[derive(Debug, PartialEq)]
 enum Plan {
-    /// It ends already, and not sooner for this request.
+    /// The object is already terminating, and this request does not shorten its grace period.
     Nothing,
-    /// It gets this state, and waits for others.
+    /// Stores this terminating state. Finalizers or the grace period delay the removal.
     Mark(Object),
-    /// It goes, last seen like this.
+    /// Removes the object. This is its final state.
     Remove(Object),
 }
 
@@ -92,7 +93,7 @@ pub async fn delete(call: &Call<'_>, options: &DeleteOptions) -> Result<Deleted,
         return Err(Status::forbidden(&resource.group, &resource.plural, call.name, why));
     }
     if resource.is("batch", "jobs") && options.orphan.is_none() && options.propagation.is_empty() {
-        call.notes.warn(PODS_STAY);
+        call.notes.warn(ORPHANED_PODS_WARNING);
     }
     let storage = call.registry.storage.of(resource);
     let key = resource.key(call.namespace, call.name);
@@ -100,7 +101,7 @@ pub async fn delete(call: &Call<'_>, options: &DeleteOptions) -> Result<Deleted,
     loop {
         let stored = current.ok_or_else(|| call.not_found())?;
         let old = Arc::new(resource.decode(&stored.value, stored.revision)?);
-        check(resource, &old, options)?;
+        check_preconditions(resource, &old, options)?;
         let planned = plan(resource, &old, options, time::now());
         if planned != Plan::Nothing {
             let unchanged = call.mutate(Operation::Delete, Value::Null, Some(&old)).await?;
@@ -142,7 +143,7 @@ pub async fn delete(call: &Call<'_>, options: &DeleteOptions) -> Result<Deleted,
     }
 }
 
-fn check(resource: &Resource, object: &Object, options: &DeleteOptions) -> Result<(), Status> {
+fn check_preconditions(resource: &Resource, object: &Object, options: &DeleteOptions) -> Result<(), Status> {
     let conflict = |what: &str, given: &str, found: &str, hint: &str| {
         let why =
             format!("the {what} in the precondition ({given}) does not match the {what} in record ({found}). {hint}");
@@ -157,7 +158,7 @@ fn check(resource: &Resource, object: &Object, options: &DeleteOptions) -> Resul
     Ok(())
 }
 
-const PODS_STAY: &str = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to \
+const ORPHANED_PODS_WARNING: &str = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to \
                          remove them or set propagationPolicy=Orphan to suppress this warning";
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
@@ -184,32 +185,32 @@ fn plan(resource: &Resource, old: &Object, options: &DeleteOptions, now: time::T
     let mut grace = 0;
     if resource.deletion == Deletion::Graceful {
         match graceful(old, options, now) {
-            Some(Grace { seconds, ends }) => {
+            Some(Grace { seconds, deadline }) => {
                 grace = seconds;
-                metadata::put(&mut object, "metadata.deletionTimestamp", time::format(ends).into());
+                metadata::put(&mut object, "metadata.deletionTimestamp", time::format(deadline).into());
                 metadata::put(&mut object, "metadata.deletionGracePeriodSeconds", seconds.into());
                 if is_first {
-                    grow(&mut object);
+                    bump_generation(&mut object);
                 }
             }
             None => return Plan::Nothing,
         }
     }
     let remaining = finalizers(resource, old, options);
-    let is_held = !remaining.is_empty();
+    let has_finalizers = !remaining.is_empty();
     set_finalizers(&mut object, remaining);
     if grace > 0 {
         return Plan::Mark(object);
     }
-    if !is_held {
+    if !has_finalizers {
         return Plan::Remove(object);
     }
     if resource.deletion != Deletion::Graceful {
         if is_first {
-            grow(&mut object);
+            bump_generation(&mut object);
         }
-        let ends = time::parse(old.text("/metadata/deletionTimestamp"));
-        if ends.is_none_or(|ends| ends > now) {
+        let deadline = time::parse(old.text("/metadata/deletionTimestamp"));
+        if deadline.is_none_or(|deadline| deadline > now) {
             metadata::put(&mut object, "metadata.deletionTimestamp", time::format(now).into());
         }
         metadata::put(&mut object, "metadata.deletionGracePeriodSeconds", 0.into());
@@ -217,49 +218,49 @@ fn plan(resource: &Resource, old: &Object, options: &DeleteOptions, now: time::T
     Plan::Mark(object)
 }
 
-/// No longer than a time can hold, whatever a client asks for.
-fn span(seconds: i64) -> std::time::Duration {
+/// Converts seconds to a duration, capped so that a client's value cannot overflow a timestamp.
+fn capped_duration(seconds: i64) -> std::time::Duration {
     std::time::Duration::from_secs(seconds.unsigned_abs().min(u32::MAX.into()))
 }
 
 struct Grace {
     seconds: i64,
-    ends: time::Time,
+    deadline: time::Time,
 }
 
-/// How long a pod has to stop; `None` if it has that already.
+/// A pod's grace period; `None` if it is already terminating and the request does not shorten the period.
 fn graceful(pod: &Object, options: &DeleteOptions, now: time::Time) -> Option<Grace> {
-    let asked = options.grace_seconds.map(|seconds| if seconds < 0 { 1 } else { seconds });
-    if let Some(ends) = time::parse(pod.text("/metadata/deletionTimestamp")) {
-        let had = pod.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0);
-        if had == 0 {
-            return Some(Grace { seconds: 0, ends });
+    let requested = options.grace_seconds.map(|seconds| if seconds < 0 { 1 } else { seconds });
+    if let Some(deadline) = time::parse(pod.text("/metadata/deletionTimestamp")) {
+        let previous = pod.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0);
+        if previous == 0 {
+            return Some(Grace { seconds: 0, deadline });
         }
-        let asked = asked.filter(|asked| *asked < had)?;
-        let ends = ends - span(had) + span(asked);
-        // Too late for that: whoever stops it still gets a moment.
-        let is_past = ends < now;
-        let seconds = if is_past { asked.min(1) } else { asked };
-        return Some(Grace { seconds, ends: ends.max(now) });
+        let requested = requested.filter(|requested| *requested < previous)?;
+        let deadline = deadline - capped_duration(previous) + capped_duration(requested);
+        // The new deadline has already passed. Leave the kubelet one second, unless the request asks for zero.
+        let is_past = deadline < now;
+        let seconds = if is_past { requested.min(1) } else { requested };
+        return Some(Grace { seconds, deadline: deadline.max(now) });
     }
     let is_running =
         !pod.text("/spec/nodeName").is_empty() && !matches!(pod.text("/status/phase"), "Failed" | "Succeeded");
-    let seconds = asked.or_else(|| pod.int("/spec/terminationGracePeriodSeconds")).unwrap_or(0);
+    let seconds = requested.or_else(|| pod.int("/spec/terminationGracePeriodSeconds")).unwrap_or(0);
     let seconds = match (is_running, seconds) {
         (false, _) => 0,
         (true, ..0) => 1,
         (true, seconds) => seconds,
     };
-    Some(Grace { seconds, ends: now + span(seconds) })
+    Some(Grace { seconds, deadline: now + capped_duration(seconds) })
 }
 
-fn grow(object: &mut Object) {
+fn bump_generation(object: &mut Object) {
     if let Some(generation) = object.int("/metadata/generation").filter(|generation| *generation > 0) {
         metadata::put(object, "metadata.generation", (generation + 1).into());
     }
 }
 
-/// The object's finalizers, with those that say what becomes of its dependents.
+/// The object's finalizers, with the garbage collector's finalizer for the propagation policy.
 fn finalizers(resource: &Resource, object: &Object, options: &DeleteOptions) -> Vec<Value> {
     let all = object.items("/metadata/finalizers");
     if resource.propagation.is_empty() || resource.propagation == "none" {
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_running_pod_gets_time_to_stop_and_only_less_later() {
+    fn a_pod_grace_period_can_only_be_shortened() {
         let pod =
             json!({"metadata": {"generation": 1}, "spec": {"nodeName": "n", "terminationGracePeriodSeconds": 30}});
         let Plan::Mark(first) = planned("", "pods", pod.clone(), &DeleteOptions::default()) else { panic!() };
@@ -306,16 +307,16 @@ mod tests {
             first["metadata"],
             json!({"generation": 2, "deletionTimestamp": "2026-01-01T00:00:40Z", "deletionGracePeriodSeconds": 30})
         );
-        let asking = |seconds| DeleteOptions { grace_seconds: Some(seconds), ..DeleteOptions::default() };
-        assert_eq!(planned("", "pods", first.clone(), &asking(60)), Plan::Nothing);
-        let Plan::Mark(second) = planned("", "pods", first.clone(), &asking(5)) else { panic!() };
+        let with_grace = |seconds| DeleteOptions { grace_seconds: Some(seconds), ..DeleteOptions::default() };
+        assert_eq!(planned("", "pods", first.clone(), &with_grace(60)), Plan::Nothing);
+        let Plan::Mark(second) = planned("", "pods", first.clone(), &with_grace(5)) else { panic!() };
         assert_eq!(second.text("/metadata/deletionTimestamp"), "2026-01-01T00:00:15Z");
-        assert!(matches!(planned("", "pods", first, &asking(0)), Plan::Remove(_)));
+        assert!(matches!(planned("", "pods", first, &with_grace(0)), Plan::Remove(_)));
         assert!(matches!(planned("", "pods", json!({"metadata": {}}), &DeleteOptions::default()), Plan::Remove(_)));
     }
 
     #[test]
-    fn dependents_are_let_go_before_a_job() {
+    fn a_job_orphans_its_dependents_by_default() {
         let Plan::Mark(job) = planned("batch", "jobs", json!({"metadata": {}}), &DeleteOptions::default()) else {
             panic!()
         };

@@ -1,4 +1,4 @@
-//! What the server itself keeps in an object's `metadata`, and other places that tables name by their path.
+//! The server-managed fields of `metadata`, and access to fields by the dotted paths of the resource table.
 
 use std::collections::HashSet;
 
@@ -9,12 +9,12 @@ use serde_json::{Map, Value};
 use super::Notes;
 use crate::{Status, catalog::Resource};
 
-/// Letters that make no words.
+/// The alphabet has no vowels, so that generated suffixes cannot spell words.
 const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const GENERATED_LETTERS: usize = 5;
 const BASE_BYTES_MAX: usize = 63 - GENERATED_LETTERS;
 
-/// A name that begins with `base`.
+/// Generates a name from a `generateName` prefix.
 pub fn generate_name(base: &str) -> String {
     let mut end = base.len().min(BASE_BYTES_MAX);
     while !base.is_char_boundary(end) {
@@ -30,7 +30,7 @@ pub fn new_uid() -> String {
     uuid::Builder::from_random_bytes(rand::rng().random()).into_uuid().to_string()
 }
 
-/// The object's `metadata`, made if there is none.
+/// The object's `metadata`, which is created if it is missing.
 pub fn of(object: &mut Object) -> &mut Map<String, Value> {
     if !object["metadata"].is_object() {
         object["metadata"] = Value::Object(Map::new());
@@ -38,7 +38,7 @@ pub fn of(object: &mut Object) -> &mut Map<String, Value> {
     object["metadata"].as_object_mut().expect("it was just made")
 }
 
-/// Forgets what only the server may say of a new object.
+/// Clears the system fields, which a client cannot set on a new object.
 pub fn wipe(object: &mut Object) {
     let metadata = of(object);
     for field in ["creationTimestamp", "uid", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
@@ -46,7 +46,7 @@ pub fn wipe(object: &mut Object) {
     }
 }
 
-/// Keeps each owner once, and says so. `when` goes into the warning.
+/// Removes duplicate owner references and warns about them. `when` is part of the warning.
 pub fn dedup_owners(object: &mut Object, notes: &Notes, when: &str) {
     if object.items("/metadata/ownerReferences").len() < 2 {
         return;
@@ -64,8 +64,8 @@ pub fn dedup_owners(object: &mut Object, notes: &Notes, when: &str) {
     }
 }
 
-/// Puts `managedFields` back as they were `before` admission, if they can no longer be read.
-pub fn restore_spoiled_owners(object: &mut Object, before: Value, notes: &Notes) {
+/// Restores `managedFields` to `before` if admission has made them invalid.
+pub fn restore_invalid_managed_fields(object: &mut Object, before: Value, notes: &Notes) {
     let Some(why) = object.pointer("/metadata/managedFields").and_then(schema::apply::fault) else { return };
     if before.is_null() {
         remove(object, "metadata.managedFields")
@@ -78,14 +78,14 @@ pub fn restore_spoiled_owners(object: &mut Object, before: Value, notes: &Notes)
     ));
 }
 
-/// Gives the object its identity.
+/// Sets `uid` and `creationTimestamp`.
 pub fn fill(object: &mut Object) {
     let metadata = of(object);
     metadata.insert("uid".to_owned(), new_uid().into());
     metadata.insert("creationTimestamp".to_owned(), time::format(time::now()).into());
 }
 
-/// Puts the object into the request's namespace (empty for cluster-scoped resources), or refuses one of another.
+/// Sets the request's namespace (empty for cluster-scoped resources). A different namespace is an error.
 pub fn place(object: &mut Object, namespace: &str) -> Result<(), Status> {
     let given = object.namespace();
     if given == namespace {
@@ -103,7 +103,7 @@ pub fn place(object: &mut Object, namespace: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// What stands at a path of the tables: `metadata.labels`. A `!` is a dot within a name.
+/// The value at a dotted path such as `metadata.labels`. A `!` stands for a dot within a name.
 pub fn at<'a>(object: &'a Object, path: &str) -> Option<&'a Value> {
     path.split('.').try_fold(object, |value, field| value.get(&*name(field)))
 }
@@ -112,7 +112,7 @@ fn name(field: &str) -> std::borrow::Cow<'_, str> {
     if field.contains('!') { field.replace('!', ".").into() } else { field.into() }
 }
 
-/// Makes the place at `path` what it is in `from`.
+/// Copies the value at `path`, or removes it from `to` if `from` has none.
 pub fn copy(from: &Object, to: &mut Object, path: &str) {
     match at(from, path) {
         Some(value) => put(to, path, value.clone()),
@@ -140,7 +140,7 @@ pub fn remove(object: &mut Object, path: &str) {
     }
 }
 
-/// The generation of a new object.
+/// Sets the generation of a new object.
 pub fn first_generation(resource: &Resource, object: &mut Object) {
     match resource.generation {
         Generation::Kept { first, .. } if first > 0 => put(object, "metadata.generation", first.into()),
@@ -148,7 +148,7 @@ pub fn first_generation(resource: &Resource, object: &mut Object) {
     }
 }
 
-/// Counts a change of what the object is meant to be.
+/// Increments the generation if the desired state has changed.
 pub fn next_generation(resource: &Resource, old: &Object, new: &mut Object) {
     copy(old, new, "metadata.generation");
     let Generation::Kept { fields, .. } = &resource.generation else { return };

@@ -1,18 +1,20 @@
-//! How an object changes. The same seven steps for every resource and verb:
+//! The write path. Every resource and verb takes the same steps:
 //!
-//! ```text
-//!  current object ─> the change ─> defaults ─> mutating admission ─> the resource's rules ─> validating admission ─> transaction
-//!        ^                                                                                                              │
-//!        └────────────────────────── somebody was faster: with what is there now ───────────────────────────────────────┘
-//! ```
+//! 1. Read the current object.
+//! 2. Apply the change.
+//! 3. Apply defaults.
+//! 4. Run mutating admission.
+//! 5. Run the resource's strategy and validation.
+//! 6. Run validating admission.
+//! 7. Commit the transaction. If a concurrent write won, start again with the object that it stored.
 
+mod conversions;
 mod create;
 mod delete;
 pub mod metadata;
 pub mod patch;
 pub mod sent;
 mod update;
-mod versions;
 
 use std::{
     collections::BTreeMap,
@@ -38,26 +40,26 @@ use crate::{
     storage::{At, Outcome, too_large},
 };
 
-/// Who stands before the store. What the server itself writes passes nobody.
+/// The authorizer and the admission chain. The loopback client's writes skip both.
 pub struct Guard {
     pub authorizer: Arc<Authorizer>,
     pub admission: Admission,
 }
 
-/// What the client and the audit log learn besides the answer.
+/// Per-request state, such as warnings for the client and annotations for the audit log.
 #[derive(Debug, Default)]
 pub struct Notes {
     pub warnings: Mutex<Vec<String>>,
     pub annotations: Mutex<BTreeMap<String, String>>,
-    /// The object that the client has sent, or that its patch has made.
+    /// The request body, or the object after a patch.
     pub body: Mutex<Bytes>,
-    /// How long admission has taken.
+    /// The time spent in admission.
     pub admission: Mutex<Duration>,
-    /// When the client gets a timeout in place of an answer.
+    /// When the request times out.
     deadline: Option<Instant>,
-    /// Fields that a patch has twice.
-    doubled: Mutex<Vec<String>>,
-    conversions: Mutex<versions::Conversions>,
+    /// Strict decoding errors for a patch's duplicate fields.
+    duplicate_fields: Mutex<Vec<String>>,
+    conversions: Mutex<conversions::Conversions>,
 }
 
 impl Notes {
@@ -73,7 +75,7 @@ impl Notes {
     }
 }
 
-/// A write: who, what, where, how.
+/// The context of a write request: user, target and options.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {
     pub registry: &'a Arc<Registry>,
@@ -89,7 +91,7 @@ pub struct Call<'a> {
     pub notes: &'a Notes,
 }
 
-/// What a write has left.
+/// The result of a create or update.
 #[derive(Debug, Clone)]
 pub struct Written {
     pub item: Item,
@@ -109,7 +111,7 @@ impl Call<'_> {
         self.conflict("the object has been modified; please apply your changes to the latest version and try again")
     }
 
-    /// For what a write needs besides the right to make the request.
+    /// Checks a permission that a write needs in addition to that of the request itself.
     pub async fn authorize(&self, action: &Action<'_>) -> Result<(), Status> {
         let Some(guard) = self.guard else { return Ok(()) };
         let decision = guard.authorizer.authorize(self.user, action).await;
@@ -149,45 +151,45 @@ impl Call<'_> {
         }
     }
 
-    /// Asks admission whether somebody may do what stores nothing: a stream into a container, a proxied request.
+    /// Runs admission for a CONNECT request, such as exec or proxy, which stores nothing.
     pub async fn connect(&self, object: Object) -> Result<(), Status> {
         let object = self.mutate(Operation::Connect, object, None).await?;
         self.validate(Operation::Connect, object, None).await.map(drop)
     }
 
-    /// The same for what is created only to be carried out: an eviction, a binding.
+    /// Runs admission for the creation of an object that is not stored, such as an Eviction or a Binding.
     pub async fn admit_create(&self, object: Object) -> Result<Object, Status> {
         let object = self.mutate(Operation::Create, object, None).await?;
         self.validate(Operation::Create, object, None).await
     }
 
-    /// The same for what only stands for a part of an object: a scale.
+    /// Runs admission for the update of a subresource with its own kind, such as Scale.
     pub async fn admit_update(&self, object: Object, old: &Arc<Object>) -> Result<Object, Status> {
         let object = self.mutate(Operation::Update, object, Some(old)).await?;
         self.validate(Operation::Update, object, Some(old)).await
     }
 
-    /// Lets admission complete the object.
+    /// Runs mutating admission.
     async fn mutate(&self, operation: Operation, object: Object, old: Option<&Arc<Object>>) -> Result<Object, Status> {
         let Some(guard) = self.guard else { return Ok(object) };
         let mut attributes = self.attributes(operation, object, old.cloned());
         if !self.options.is_patch {
             metadata::dedup_owners(&mut attributes.object, self.notes, "");
         }
-        // Only what comes from elsewhere can spoil them.
-        let owners =
+        // Only webhooks can corrupt `managedFields`, so keep a copy only if there are any.
+        let managed_fields =
             guard.admission.has_mutating_webhooks().then(|| attributes.object["metadata"]["managedFields"].clone());
         let began = Instant::now();
-        let judged = guard.admission.mutate_request(&mut attributes, self.options.is_post).await;
-        steps::admission(true, &attributes, began, judged.is_err());
+        let result = guard.admission.mutate_request(&mut attributes, self.options.is_post).await;
+        steps::admission(true, &attributes, began, result.is_err());
         self.keep_notes(&mut attributes, began);
-        judged?;
-        if let Some(before) = owners {
-            metadata::restore_spoiled_owners(&mut attributes.object, before, self.notes);
+        result?;
+        if let Some(before) = managed_fields {
+            metadata::restore_invalid_managed_fields(&mut attributes.object, before, self.notes);
         }
         metadata::dedup_owners(&mut attributes.object, self.notes, " after mutating admission happens");
         if self.resource.custom.is_some() && attributes.object["kind"] == *self.resource.kind {
-            // A webhook may have added what the definition does not have.
+            // A webhook may have added fields that the CRD's schema does not have.
             schema::custom::prune(&mut attributes.object, &self.resource.schema);
             schema::custom::coerce_embedded(&mut attributes.object, &self.resource.schema)
                 .map_err(|why| Status::internal(&why))?;
@@ -195,7 +197,7 @@ impl Call<'_> {
         Ok(attributes.object)
     }
 
-    /// Lets admission judge the object.
+    /// Runs validating admission.
     async fn validate(
         &self,
         operation: Operation,
@@ -208,10 +210,10 @@ impl Call<'_> {
             attributes.name = schema::ObjectExt::name(&attributes.object).to_owned();
         }
         let began = Instant::now();
-        let judged = guard.admission.validate(&mut attributes).await;
-        steps::admission(false, &attributes, began, judged.is_err());
+        let result = guard.admission.validate(&mut attributes).await;
+        steps::admission(false, &attributes, began, result.is_err());
         self.keep_notes(&mut attributes, began);
-        judged.map(|()| attributes.object)
+        result.map(|()| attributes.object)
     }
 
     fn keep_notes(&self, attributes: &mut Attributes, began: Instant) {
@@ -220,23 +222,27 @@ impl Call<'_> {
         self.notes.annotations.lock().append(&mut attributes.annotations);
     }
 
-    /// Stores a value. One that is too large with the owners of its fields goes without them, unless it was applied.
-    async fn fitted<F>(&self, value: Bytes, store: impl Fn(Bytes) -> F) -> Result<(Outcome, Bytes), Status>
+    /// Stores a value. If it is too large, retries without `managedFields`, unless the request is an apply.
+    async fn store_within_size_limit<F>(
+        &self,
+        value: Bytes,
+        store: impl Fn(Bytes) -> F,
+    ) -> Result<(Outcome, Bytes), Status>
     where
         F: Future<Output = Result<Outcome, Status>>,
     {
         let status = match store(value.clone()).await {
             Err(status) if !self.options.is_apply && status.message == too_large().message => status,
-            outcome => return self.as_read(outcome?, value).await,
+            outcome => return self.read_back(outcome?, value).await,
         };
         let mut object = self.resource.decode(&value, 0)?;
         metadata::of(&mut object).remove("managedFields").ok_or(status)?;
         let value = self.resource.encode(&mut object);
-        self.as_read(store(value.clone()).await?, value).await
+        self.read_back(store(value.clone()).await?, value).await
     }
 
-    /// A write is answered with what a read would show: a webhook need not convert back to the same.
-    async fn as_read(&self, outcome: Outcome, value: Bytes) -> Result<(Outcome, Bytes), Status> {
+    /// Reads a converted object back for the response, because a conversion webhook need not round-trip.
+    async fn read_back(&self, outcome: Outcome, value: Bytes) -> Result<(Outcome, Bytes), Status> {
         let conversion = self.resource.custom.as_ref().and_then(|custom| custom.conversion.as_ref());
         let (Outcome::Done(revision), Some(_)) = (&outcome, conversion) else { return Ok((outcome, value)) };
         let namespace = if self.resource.namespaced { self.namespace } else { "" };

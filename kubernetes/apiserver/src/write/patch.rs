@@ -1,4 +1,4 @@
-//! Changes that a client describes by a patch.
+//! PATCH requests, including server-side apply, and the tracking of managed fields.
 
 use bytes::Bytes;
 use schema::{
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{Call, metadata, sent};
 use crate::{Cause, Status, catalog::Resource, custom};
 
-/// A patch as it was sent.
+/// A decoded patch.
 #[derive(Debug, Clone)]
 pub enum Patch {
     Json(Value),
@@ -28,36 +28,40 @@ const MERGE: &str = "application/merge-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
 pub const APPLY: &str = "application/apply-patch+yaml";
 
-/// The kinds of patch that a resource takes.
+/// The patch media types that a resource accepts.
 pub fn accepted(resource: &Resource) -> &'static [&'static str] {
     if resource.built_in.is_some() { &[JSON, MERGE, STRATEGIC, APPLY] } else { &[JSON, MERGE, APPLY] }
 }
 
 impl Patch {
     pub fn read(call: &Call<'_>, kind: &str, body: &[u8]) -> Result<Patch, Status> {
-        let refused = |error: &dyn std::fmt::Display| Status::bad_request(format!("error decoding patch: {error}"));
+        let bad_request = |error: &dyn std::fmt::Display| Status::bad_request(format!("error decoding patch: {error}"));
         let encoding = if kind == APPLY { Encoding::Yaml } else { Encoding::Json };
         if kind == JSON {
-            let patch: Value = serde_json::from_slice(body).map_err(|error| refused(&error))?;
+            let patch: Value = serde_json::from_slice(body).map_err(|error| bad_request(&error))?;
             return Ok(Patch::Json(patch));
         }
-        // Doubled fields are told together with unknown ones.
-        let checks = call.options.field_validation;
-        let decoded = decode_untyped(body, encoding, checks.collecting()).map_err(|error| {
-            if kind == APPLY { Status::bad_request(format!("error decoding YAML: {error}")) } else { refused(&error) }
+        // Duplicate fields are reported later, together with unknown fields.
+        let validation = call.options.field_validation;
+        let decoded = decode_untyped(body, encoding, validation.collecting()).map_err(|error| {
+            if kind == APPLY {
+                Status::bad_request(format!("error decoding YAML: {error}"))
+            } else {
+                bad_request(&error)
+            }
         })?;
-        match checks {
+        match validation {
             Strictness::Strict if kind == APPLY && !decoded.warnings.is_empty() => {
                 let why = joined(&decoded.warnings);
                 return Err(Status::bad_request(format!(
                     "error strict decoding YAML: error converting YAML to JSON: {why}"
                 )));
             }
-            // A scale has no later step that would tell of them.
+            // The scale subresource has no later step that would report them.
             Strictness::Strict if call.subresource == "scale" && !decoded.warnings.is_empty() => {
-                return Err(refused(&format!("strict decoding error: {}", joined(&decoded.warnings))));
+                return Err(bad_request(&format!("strict decoding error: {}", joined(&decoded.warnings))));
             }
-            Strictness::Strict => *call.notes.doubled.lock() = decoded.warnings,
+            Strictness::Strict => *call.notes.duplicate_fields.lock() = decoded.warnings,
             _ => decoded.warnings.into_iter().for_each(|warning| call.notes.warn(warning)),
         }
         Ok(match kind {
@@ -67,7 +71,7 @@ impl Patch {
         })
     }
 
-    /// What the patch makes of an object in the resource's version.
+    /// Applies the patch to an object in the resource's version.
     pub fn apply(&self, object: &mut Object, of: &schema::Type) -> Result<(), Status> {
         let done = match self {
             Patch::Json(patch) => apply_json_patch(object, patch),
@@ -86,17 +90,18 @@ impl Patch {
 }
 
 impl Call<'_> {
-    /// The object after the patch, with its owners recorded. `old` is `None` where nothing is there.
+    /// Returns the patched object with updated `managedFields`. `old` is `None` if the object does not exist.
     pub fn patched(&self, patch: &Patch, old: Option<&Object>) -> Result<Object, Status> {
         let of = &self.resource.schema;
         if let Patch::Apply(wanted) = patch {
-            let mut object = self.owning(|write| {
-                apply::apply(write, old, wanted, self.options.force == Some(true)).map_err(|error| refusal(&error))
+            let mut object = self.with_field_manager(|write| {
+                apply::apply(write, old, wanted, self.options.force == Some(true))
+                    .map_err(|error| apply_error_status(&error))
             })?;
             if self.resource.built_in.is_some() {
-                object = self.typed(&object)?;
+                object = self.decode_applied(&object)?;
             } else {
-                // What is unknown was refused already.
+                // Apply has already rejected unknown fields.
                 custom::fit(&mut object, self.resource).map_err(Status::bad_request)?;
             }
             self.resource.complete(&mut object);
@@ -105,14 +110,14 @@ impl Call<'_> {
         let old = old.ok_or_else(|| self.not_found())?;
         let mut object = old.clone();
         patch.apply(&mut object, of)?;
-        let mut object = self.checked(patch, object)?;
+        let mut object = self.decode_patched(patch, object)?;
         self.resource.complete(&mut object);
         self.record(Some(old), &mut object);
         Ok(object)
     }
 
-    /// What was merged has values as the client wrote them: amounts, times and bytes are still to be read.
-    fn typed(&self, merged: &Object) -> Result<Object, Status> {
+    /// Decodes an applied object by its schema, to normalize the quantities, times and bytes that the client sent.
+    fn decode_applied(&self, merged: &Object) -> Result<Object, Status> {
         let read =
             codec::decode(merged.to_string().as_bytes(), &self.resource.schema, Encoding::Json, Strictness::Ignore);
         read.map(|read| read.object).map_err(|error| {
@@ -124,12 +129,12 @@ impl Call<'_> {
         })
     }
 
-    /// Reads what a patch has made like any body: it may hold anything.
-    fn checked(&self, patch: &Patch, object: Object) -> Result<Object, Status> {
-        let checks = self.options.field_validation;
-        let mut complaints = match patch {
-            Patch::Json(patch) if checks != Strictness::Ignore => unknown_patch_fields(patch),
-            _ => self.notes.doubled.lock().clone(),
+    /// Decodes a patched object like a request body, because a patch can produce arbitrary JSON.
+    fn decode_patched(&self, patch: &Patch, object: Object) -> Result<Object, Status> {
+        let validation = self.options.field_validation;
+        let mut strict_errors = match patch {
+            Patch::Json(patch) if validation != Strictness::Ignore => unknown_patch_fields(patch),
+            _ => self.notes.duplicate_fields.lock().clone(),
         };
         let text = Bytes::from(object.to_string());
         *self.notes.body.lock() = text.clone();
@@ -137,38 +142,38 @@ impl Call<'_> {
             |why: &str| Status::invalid("", "", "", &[Cause::invalid("patch", &*String::from_utf8_lossy(&text), why)]);
         let mut object = object;
         if self.resource.built_in.is_some() {
-            let decoded = codec::decode(&text, &self.resource.schema, Encoding::Json, checks.collecting())
+            let decoded = codec::decode(&text, &self.resource.schema, Encoding::Json, validation.collecting())
                 .map_err(|error| invalid(&error.to_string()))?;
-            complaints.extend(decoded.warnings);
+            strict_errors.extend(decoded.warnings);
             object = decoded.object;
         } else {
             let unknown = custom::fit(&mut object, self.resource).map_err(|why| invalid(&why))?;
-            complaints.extend(unknown.into_iter().filter(|_| checks != Strictness::Ignore));
+            strict_errors.extend(unknown.into_iter().filter(|_| validation != Strictness::Ignore));
         }
-        if checks == Strictness::Strict && !complaints.is_empty() {
-            return Err(invalid(&format!("strict decoding error: {}", complaints.join(", "))));
+        if validation == Strictness::Strict && !strict_errors.is_empty() {
+            return Err(invalid(&format!("strict decoding error: {}", strict_errors.join(", "))));
         }
-        complaints.into_iter().for_each(|complaint| self.notes.warn(complaint));
+        strict_errors.into_iter().for_each(|error| self.notes.warn(error));
         Ok(object)
     }
 
-    /// Records who has changed what.
+    /// Records the update in `managedFields`.
     pub fn record(&self, old: Option<&Object>, new: &mut Object) {
         let body = self.notes.body.lock().clone();
         let has_empty_list = body.windows(2).any(|pair| pair == b"[]");
         let Some(body) = has_empty_list.then(|| serde_json::from_slice::<Value>(&body).ok()).flatten() else {
-            return self.owning(|write| apply::record(write, old, new));
+            return self.with_field_manager(|write| apply::record(write, old, new));
         };
         let mut as_sent = new.clone();
         sent::restore(&body, &mut as_sent, &self.resource.schema, |field| field.is_shown);
         if body["metadata"]["managedFields"] == json!([]) {
             metadata::copy(&body, &mut as_sent, "metadata.managedFields");
         }
-        self.owning(|write| apply::record(write, old, &mut as_sent));
+        self.with_field_manager(|write| apply::record(write, old, &mut as_sent));
         metadata::copy(&as_sent, new, "metadata.managedFields");
     }
 
-    fn owning<T>(&self, done: impl FnOnce(&apply::Write<'_>) -> T) -> T {
+    fn with_field_manager<T>(&self, done: impl FnOnce(&apply::Write<'_>) -> T) -> T {
         let resource = self.resource;
         let api_version = resource.api_version();
         let kept = match resource.subresource(self.subresource) {
@@ -206,7 +211,7 @@ impl Call<'_> {
     }
 }
 
-fn refusal(error: &ApplyError) -> Status {
+fn apply_error_status(error: &ApplyError) -> Status {
     match error {
         ApplyError::NotUnderstood(why) => Status::bad_request(why.as_str()),
         ApplyError::Conflicts(conflicts) => {

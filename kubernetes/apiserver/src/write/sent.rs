@@ -1,12 +1,12 @@
-//! Lists and maps that a client has sent as empty. Objects are read as if they were absent, which is how they are shown again;
-//! but messages quote them, and who sends an empty list owns it if such a list is always shown.
+//! Restores the empty lists and maps of a request body, which decoding drops. Validation messages quote them, and a
+//! field manager owns an empty list that it sent if the field is always serialized.
 
 use schema::{Field, Shape, Type};
 use serde_json::Value;
 
-/// Puts those back into the object whose field is `wanted`.
+/// Copies the empty lists and maps from `sent` into `object`, for the fields that `wanted` accepts.
 pub fn restore(sent: &Value, object: &mut Value, of: &Type, wanted: fn(&Field) -> bool) {
-    // Selectors are quoted as they are shown.
+    // Messages quote label selectors in their serialized form, so those are skipped.
     let (Value::Object(sent), Value::Object(object)) = (sent, object) else { return };
     if of.name == "meta/v1.LabelSelector" {
         return;
@@ -14,8 +14,8 @@ pub fn restore(sent: &Value, object: &mut Value, of: &Type, wanted: fn(&Field) -
     for (name, sent) in sent {
         let Some(field) = of.field(name) else { continue };
         match object.get_mut(name) {
-            Some(value) if !value.is_null() => within(sent, value, &field.shape, wanted),
-            _ if is_nothing(sent) && wanted(field) => {
+            Some(value) if !value.is_null() => restore_nested(sent, value, &field.shape, wanted),
+            _ if is_empty_collection(sent) && wanted(field) => {
                 object.insert(name.clone(), sent.clone());
             }
             _ => {}
@@ -23,19 +23,19 @@ pub fn restore(sent: &Value, object: &mut Value, of: &Type, wanted: fn(&Field) -
     }
 }
 
-fn is_nothing(value: &Value) -> bool {
+fn is_empty_collection(value: &Value) -> bool {
     value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(serde_json::Map::is_empty)
 }
 
-fn within(sent: &Value, value: &mut Value, shape: &Shape, wanted: fn(&Field) -> bool) {
+fn restore_nested(sent: &Value, value: &mut Value, shape: &Shape, wanted: fn(&Field) -> bool) {
     match (shape, sent, value) {
         (Shape::Struct(of), sent, value) => restore(sent, value, of, wanted),
         (Shape::List(list), Value::Array(sent), Value::Array(items)) if sent.len() == items.len() => {
-            sent.iter().zip(items).for_each(|(sent, item)| within(sent, item, &list.items, wanted));
+            sent.iter().zip(items).for_each(|(sent, item)| restore_nested(sent, item, &list.items, wanted));
         }
         (Shape::Map(map), Value::Object(sent), Value::Object(values)) => {
             for (name, value) in values {
-                sent.get(name).into_iter().for_each(|sent| within(sent, value, &map.values, wanted));
+                sent.get(name).into_iter().for_each(|sent| restore_nested(sent, value, &map.values, wanted));
             }
         }
         _ => {}
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_sent_as_empty_comes_back() {
+    fn empty_collections_are_restored() {
         let of = schema::builtin("apps/v1.Deployment").unwrap();
         let sent = json!({"spec": {"selector": {"matchLabels": {}}, "template": {
             "metadata": {"labels": {}}, "spec": {"volumes": [], "containers": [{"name": "a", "command": []}]}}}});

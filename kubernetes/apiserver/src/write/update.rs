@@ -1,4 +1,4 @@
-//! An object that is there already, or that a write may make.
+//! Updates and patches, including those that create a missing object.
 
 use std::sync::Arc;
 
@@ -15,16 +15,16 @@ use crate::{
     storage::{At, Outcome, Stored, value},
 };
 
-/// What is to become of the current object.
+/// How to compute the new object from the current one.
 pub enum Change<'a> {
-    /// It is this, in the resource's version and with its defaults.
+    /// Replaces it with this object, which is defaulted and in the resource's version.
     Replace(Object),
     Patch(Patch),
-    /// It is what this makes of it.
+    /// Applies this function to it.
     Edit(&'a (dyn Fn(&Object) -> Result<Object, Status> + Send + Sync)),
 }
 
-/// Changes the object that `call` names.
+/// Updates the object that `call` names, retrying if a concurrent write wins.
 pub async fn update(call: &Call<'_>, change: &Change<'_>, may_create: bool) -> Result<Written, Status> {
     if let Change::Replace(object) = change {
         check_name(call, object)?;
@@ -33,15 +33,15 @@ pub async fn update(call: &Call<'_>, change: &Change<'_>, may_create: bool) -> R
     let namespace = if call.resource.namespaced { call.namespace } else { "" };
     let key = call.resource.key(namespace, call.name);
     let guess = storage.guess(&key);
-    let mut is_guess = guess.is_some();
-    let mut current = if is_guess { guess } else { storage.get(&key, At::Newest).await?.0 };
+    let mut is_cached = guess.is_some();
+    let mut current = if is_cached { guess } else { storage.get(&key, At::Newest).await?.0 };
     loop {
         let Some(stored) = current else {
             if !may_create && !call.resource.creates_on_update || !call.subresource.is_empty() {
                 return Err(call.not_found());
             }
-            match make(call, change, namespace).await {
-                // Somebody else has made it meanwhile.
+            match create_on_update(call, change, namespace).await {
+                // A concurrent request has created the object.
                 Err(status) if status.is_already_exists() && !call.options.dry_run => {
                     current = storage.get(&key, At::Newest).await?.0;
                     if current.is_none() {
@@ -49,12 +49,12 @@ pub async fn update(call: &Call<'_>, change: &Change<'_>, may_create: bool) -> R
                     }
                     continue;
                 }
-                made => return made,
+                result => return result,
             }
         };
         let step = replace(call, change, namespace, &stored).await;
-        if std::mem::take(&mut is_guess) && has_written_nothing(&step, &stored) {
-            // No transaction has confirmed the guess.
+        if std::mem::take(&mut is_cached) && has_written_nothing(&step, &stored) {
+            // The cached value may be stale, and no transaction has checked it.
             current = storage.get(&key, At::Newest).await?.0;
             if current.as_ref().is_none_or(|current| current.revision != stored.revision || current.is_stale) {
                 continue;
@@ -62,21 +62,21 @@ pub async fn update(call: &Call<'_>, change: &Change<'_>, may_create: bool) -> R
         }
         match step? {
             Step::Done(item) => return Ok(Written { item, created: false }),
-            Step::Again(found) => current = found,
+            Step::Retry(found) => current = found,
         }
     }
 }
 
-/// Where the store has failed, the write may have happened.
+/// Whether the attempt certainly wrote nothing. After a server error, the write may have been committed.
 fn has_written_nothing(step: &Result<Step, Status>, stored: &Stored) -> bool {
     match step {
         Ok(Step::Done(item)) => item.revision == stored.revision,
-        Ok(Step::Again(_)) => false,
+        Ok(Step::Retry(_)) => false,
         Err(status) => status.code < 500,
     }
 }
 
-async fn make(call: &Call<'_>, change: &Change<'_>, namespace: &str) -> Result<Written, Status> {
+async fn create_on_update(call: &Call<'_>, change: &Change<'_>, namespace: &str) -> Result<Written, Status> {
     let mut object = match change {
         Change::Replace(object) => completed(call, object.clone()),
         Change::Patch(patch) => completed(call, call.patched(patch, None)?),
@@ -118,8 +118,8 @@ async fn make(call: &Call<'_>, change: &Change<'_>, namespace: &str) -> Result<W
 
 enum Step {
     Done(Item),
-    /// Somebody was faster: this is there now.
-    Again(Option<Stored>),
+    /// A concurrent write won. This is the key's current state.
+    Retry(Option<Stored>),
 }
 
 async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: &Stored) -> Result<Step, Status> {
@@ -143,7 +143,7 @@ async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: 
         Change::Patch(patch) => call.patched(patch, Some(&old)),
         Change::Edit(edit) => edit(&old),
     };
-    let mut new = call.converting(changed).await?;
+    let mut new = call.with_conversions(changed).await?;
     metadata::place(&mut new, namespace)?;
     check_name(call, &new)?;
     let mut new = call.mutate(Operation::Update, new, Some(&old)).await?;
@@ -159,20 +159,20 @@ async fn replace(call: &Call<'_>, change: &Change<'_>, namespace: &str, stored: 
         return Err(call.modified());
     }
     rules::drop_disabled(call, &old, &mut new);
-    keep(call, &old, &mut new);
-    let taken = rules::update(call, &old, &mut new).await?;
-    let step = store(call, stored, old, new, &taken).await;
-    taken.finish().await;
+    restore_protected_fields(call, &old, &mut new);
+    let allocation = rules::update(call, &old, &mut new).await?;
+    let step = store(call, stored, old, new, &allocation).await;
+    allocation.finish().await;
     step
 }
 
-/// The steps after the resource's own rules.
+/// The steps after `PrepareForUpdate`: validation, validating admission and the transaction.
 async fn store(
     call: &Call<'_>,
     stored: &Stored,
     owned: Arc<Object>,
     mut new: Object,
-    taken: &rules::Taken,
+    allocation: &rules::Taken,
 ) -> Result<Step, Status> {
     let old = &owned;
     let resource = call.resource;
@@ -182,46 +182,48 @@ async fn store(
     let mut new = call.validate(Operation::Update, new, Some(old)).await?;
 
     let value = resource.encode(&mut new);
-    if is_over(old, &new) && rules::may_end(call, &new) {
-        // The last who had something to do before the end is done.
+    if should_delete_during_update(old, &new) && rules::may_end(call, &new) {
+        // The last finalizer is gone, so this update deletes the object.
         if !call.options.dry_run
             && let Outcome::Lost(Some(found)) = rules::remove(call, &storage, stored, old).await?
         {
-            return Ok(Step::Again(Some(found)));
+            return Ok(Step::Retry(Some(found)));
         }
         return Ok(Step::Done(Item { value, revision: stored.revision }));
     }
-    // Writing an object back unchanged is how it is brought into a new stored version. With a webhook it is stale then.
-    let is_stored_alike = || match &resource.custom {
+    // A no-op update migrates an object to a new storage version. With a conversion webhook, `is_stale` covers that.
+    let is_same_stored_form = || match &resource.custom {
         Some(custom) if custom.conversion.is_some() => true,
-        // It is also how defaults are stored that were only shown so far.
+        // It also persists defaults that were so far applied only on reads.
         Some(_) => value::decode(&value, 0) == value::decode(&stored.value, 0),
         None => value::api_version(&value) == value::api_version(&stored.value),
     };
-    let is_same = !stored.is_stale && (value == stored.value || new == **old && is_stored_alike());
+    let is_same = !stored.is_stale && (value == stored.value || new == **old && is_same_stored_form());
     if is_same || call.options.dry_run {
         let value = if new == **old { stored.value.clone() } else { value };
         return Ok(Step::Done(Item { value, revision: stored.revision }));
     }
-    let is_dying = new.is_deleted();
-    // While the processor's caches still have them, and for the next request to use.
+    let is_terminating = new.is_deleted();
+    // Free the objects while they are in the CPU cache, so that the next request can reuse the memory.
     drop((owned, new));
-    let (outcome, value) =
-        call.fitted(value, |value| taken.replace(&storage, stored, value, call.ttl_seconds())).await?;
+    let (outcome, value) = call
+        .store_within_size_limit(value, |value| allocation.replace(&storage, stored, value, call.ttl_seconds()))
+        .await?;
     match outcome {
         Outcome::Done(revision) => {
-            // The next update of a dying object may remove it, which has no revision of its own to tell it by.
-            if !is_dying {
+            // The next update of a terminating object may delete it. That returns no new revision, so it would look
+            // like a no-op.
+            if !is_terminating {
                 storage.remember(&Stored::new(stored.key.clone(), value.clone(), revision));
             }
             Ok(Step::Done(Item { value, revision }))
         }
         Outcome::Lost(None) => Err(call.not_found()),
-        Outcome::Lost(found) => Ok(Step::Again(found)),
+        Outcome::Lost(found) => Ok(Step::Retry(found)),
     }
 }
 
-/// The new object with what a client may leave out.
+/// Fills in what a client may omit.
 fn completed(call: &Call<'_>, mut object: Object) -> Object {
     call.resource.complete(&mut object);
     object
@@ -239,13 +241,13 @@ pub fn check_name(call: &Call<'_>, object: &Object) -> Result<(), Status> {
     }))
 }
 
-/// Restores what this write may not change.
-fn keep(call: &Call<'_>, old: &Object, new: &mut Object) {
+/// Restores the system fields and reset fields, which this write may not change.
+fn restore_protected_fields(call: &Call<'_>, old: &Object, new: &mut Object) {
     let resource = call.resource;
     for field in ["kind", "apiVersion", "metadata.creationTimestamp", "metadata.resourceVersion"] {
         metadata::copy(old, new, field);
     }
-    // Other values stay, to be refused: a uid in a patch says which object of this name is meant.
+    // A different UID is kept so that validation rejects it: in a patch, the UID acts as a precondition.
     if new.uid().is_empty() {
         metadata::copy(old, new, "metadata.uid");
     }
@@ -261,7 +263,7 @@ fn keep(call: &Call<'_>, old: &Object, new: &mut Object) {
         None => &resource.resets,
     };
     let managers = new["metadata"]["managedFields"].take();
-    // Conditions of certificate requests are nobody's own, and change with the status all the same.
+    // A CertificateSigningRequest's conditions are reset fields only for field management. `/status` may change them.
     let kept = kept.iter().filter(|path| *path != "status.conditions");
     kept.for_each(|path| metadata::copy(old, new, path));
     if managers.is_null() {
@@ -276,8 +278,8 @@ fn keep(call: &Call<'_>, old: &Object, new: &mut Object) {
     }
 }
 
-/// Whether nothing holds an object any longer that is to be deleted.
-fn is_over(old: &Object, new: &Object) -> bool {
+/// Whether this update completes a deletion (upstream's `ShouldDeleteDuringUpdate`).
+fn should_delete_during_update(old: &Object, new: &Object) -> bool {
     let grace = old.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0);
     old.is_deleted() && grace == 0 && new.items("/metadata/finalizers").is_empty()
 }
