@@ -1,4 +1,4 @@
-//! A server on this machine that answers with what a test gives it.
+//! A mock HTTP server on the loopback interface, for tests.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{net::TcpListener, task::AbortHandle};
 
-/// Ends with this value.
+/// The server stops when this value is dropped.
 pub struct Answering {
     pub address: SocketAddr,
-    /// What it was asked: the bodies, null for those that were empty.
+    /// The request bodies received so far; null for an empty body.
     pub asked: Arc<Mutex<Vec<Value>>>,
     task: AbortHandle,
 }
@@ -24,7 +24,7 @@ impl Drop for Answering {
 }
 
 impl Answering {
-    /// `answer` gets the path and the body. What it gives has the code that stands in it, as a `Status` does, or 200.
+    /// `answer` maps a request's path and body to the response body. The HTTP status is that body's `code`, or 200.
     pub async fn start(answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("this machine has a free port");
         let address = listener.local_addr().expect("it listens");

@@ -1,4 +1,4 @@
-//! The resources that are served now: the built-in ones that the configuration turns on, and custom ones.
+//! The resources being served: the enabled built-in resources, and custom resources.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use schema::{
 
 use crate::{Config, aggregation::priorities::rank, custom::Custom};
 
-/// One resource in one version, built in or custom. The group without a name is `""`.
+/// One version of a built-in or custom resource. The core group is `""`.
 #[derive(Debug)]
 pub struct Resource {
     pub group: Text,
@@ -24,50 +24,50 @@ pub struct Resource {
     pub verbs: Vec<Text>,
     pub subresources: Vec<Subresource>,
     pub schema: TypeRef,
-    /// `None` if nothing is stored.
+    /// `None` for virtual resources, which are not stored.
     pub stored: Option<Stored>,
-    /// A PUT makes what is not there.
+    /// Whether a PUT creates a missing object (upstream's `AllowCreateOnUpdate`).
     pub creates_on_update: bool,
-    /// An update may come without `resourceVersion`.
+    /// Whether an update may omit `resourceVersion` (upstream's `AllowUnconditionalUpdate`).
     pub unconditional_update: bool,
     pub generation: Generation,
     pub deletion: Deletion,
     pub delete_returns_object: bool,
-    /// What becomes of dependents if a delete does not say: `Background`, `Orphan`, or `""` where nothing can depend on it.
+    /// The default propagation policy: `Background`, `Orphan`, or `""` if garbage collection is unsupported.
     pub propagation: Text,
     pub field_selectors: Vec<Text>,
-    /// What a create clears, and an update of the resource itself does not change: `status`.
+    /// The reset fields, such as `status`: a create clears them, and an update of the main resource keeps them.
     pub resets: Vec<Text>,
     pub storage_hash: Text,
-    /// What clients are told who still use this version; mostly empty.
+    /// The deprecation warning for this version, or empty.
     pub deprecation: Text,
-    /// Its row of the table; `None` for custom resources.
+    /// The entry in `schema`'s resource table; `None` for custom resources.
     pub built_in: Option<&'static ResourceInfo>,
-    /// Only for custom resources.
+    /// `None` for built-in resources.
     pub custom: Option<Custom>,
-    /// What a stored value begins with that can go out as it is.
+    /// The leading bytes of a stored value that is already in this version and needs no conversion.
     pub head: Box<[u8]>,
 }
 
-/// Where and as what objects are stored.
+/// The storage version and key prefix of a resource.
 #[derive(Debug, Clone)]
 pub struct Stored {
-    /// What is written as `apiVersion`, and its type.
+    /// The stored `apiVersion`. `schema` is its type.
     pub api_version: Text,
     pub schema: TypeRef,
-    /// What all keys begin with: `/registry/pods/`.
+    /// The key prefix, such as `/registry/pods/`.
     pub prefix: Arc<str>,
 }
 
 #[derive(Debug, Clone)]
 pub struct Subresource {
     pub name: Text,
-    /// Of what is sent and answered.
+    /// The group, version and kind are those of the request and response bodies.
     pub group: Text,
     pub version: Text,
     pub kind: Text,
     pub verbs: Vec<Text>,
-    /// What a write there may not change, as paths: `spec`, `metadata.labels`.
+    /// The reset fields, which a write to this subresource cannot change: `spec`, `metadata.labels`.
     pub keeps: Vec<Text>,
 }
 
@@ -77,7 +77,7 @@ impl Resource {
         let or = |text: &'static str, other: &'static str| Text::Borrowed(if text.is_empty() { other } else { text });
         let subresource = |sub: &'static schema::Subresource| Subresource {
             name: sub.name.into(),
-            // Only those with a version of their own name a group, which may be the one without a name.
+            // The table's group is meaningful only together with a version, because "" is also the core group.
             group: if sub.version.is_empty() { info.group.into() } else { sub.group.into() },
             version: or(sub.version, info.version),
             kind: sub.kind.into(),
@@ -141,7 +141,7 @@ impl Resource {
         self.subresources.iter().find(|subresource| subresource.name == name)
     }
 
-    /// What the keys of all objects begin with, or of those in one namespace. Empty where nothing is stored.
+    /// The key prefix of all objects, or of one namespace. Empty for virtual resources.
     pub fn prefix(&self, namespace: &str) -> String {
         let prefix = self.stored.as_ref().map_or("", |stored| &stored.prefix);
         if self.namespaced && !namespace.is_empty() { format!("{prefix}{namespace}/") } else { prefix.to_owned() }
@@ -152,7 +152,7 @@ impl Resource {
     }
 }
 
-/// The type that objects are written as.
+/// The type of the storage version.
 fn stored_type(info: &ResourceInfo, stored: &schema::Stored) -> TypeRef {
     let group = if stored.group.is_empty() { "core" } else { stored.group };
     let name = format!("{group}/{}.{}", stored.version, info.kind);
@@ -167,16 +167,16 @@ pub fn api_version(group: &str, version: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
-/// All that is served, at one moment.
+/// A snapshot of the served resources.
 #[derive(Debug, Default)]
 pub struct Catalog {
-    /// By group, version, plural; in the order in which discovery shows them.
+    /// The resources in discovery order.
     resources: Vec<Arc<Resource>>,
     by_path: HashMap<(Text, Text, Text), Arc<Resource>>,
 }
 
 impl Catalog {
-    /// The built-in resources.
+    /// Builds the catalog of the enabled built-in resources.
     pub fn new(config: &Config) -> Catalog {
         let prefix = format!("/{}", config.store_prefix.trim_matches('/'));
         let served = schema::resources().iter().filter(|info| is_served(info, config));
@@ -188,7 +188,7 @@ impl Catalog {
         self.by_path.get(&key)
     }
 
-    /// The version that the group prefers.
+    /// Finds a resource in its group's preferred version.
     pub fn preferred(&self, group: &str, plural: &str) -> Option<&Arc<Resource>> {
         let versions = self.resources.iter().filter(|resource| resource.is(group, plural));
         versions.min_by_key(|resource| std::cmp::Reverse(priority(&resource.version)))
@@ -251,7 +251,7 @@ pub fn priority(version: &str) -> (u8, u32, u32) {
 
 fn is_served(info: &ResourceInfo, config: &Config) -> bool {
     let has_feature = info.feature_gate.is_empty() || config.feature(info.feature_gate).unwrap_or(false);
-    // The more exact setting wins: `api/all=false,apps/v1=true`.
+    // The most specific setting wins: `api/all=false,apps/v1=true`.
     let class = match priority(info.version).0 {
         3 => "api/ga",
         2 => "api/beta",
@@ -259,9 +259,9 @@ fn is_served(info: &ResourceInfo, config: &Config) -> bool {
     };
     let version = info.api_version();
     let setting = |name: &str| config.versions.iter().rev().find(|(known, _)| known == name).map(|(_, on)| *on);
-    let is_on = setting(&format!("{version}/{}", info.plural)).or_else(|| setting(&version));
-    let is_on = is_on.or_else(|| setting(class)).or_else(|| setting("api/all"));
-    has_feature && is_on.unwrap_or(!info.is_optional)
+    let is_enabled = setting(&format!("{version}/{}", info.plural)).or_else(|| setting(&version));
+    let is_enabled = is_enabled.or_else(|| setting(class)).or_else(|| setting("api/all"));
+    has_feature && is_enabled.unwrap_or(!info.is_optional)
 }
 
 #[cfg(test)]
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_stock() {
+    fn keys_match_upstream() {
         let catalog = Catalog::new(&Config::default());
         let key = |group, plural| catalog.preferred(group, plural).unwrap().key("a", "b");
         assert_eq!(key("", "services"), "/registry/services/specs/a/b");

@@ -1,4 +1,4 @@
-//! What an API server is told at its start.
+//! The API server's configuration.
 
 pub(crate) mod file;
 mod limits;
@@ -12,110 +12,109 @@ use std::{
 pub use self::limits::Limits;
 use crate::{Egress, Origins, Peer, Route};
 
-/// All certificates and keys are PEM texts, not files: who starts the server reads them from wherever they are.
+/// The server's settings. Certificates and keys are PEM data, not paths: the caller loads them.
 #[derive(Clone)]
 pub struct Config {
-    /// The store's endpoints, as etcd's clients take them: `http://host:port`, `https://host:port`, `unix:///path`.
+    /// `--etcd-servers`: `http://host:port`, `https://host:port` or `unix:///path`.
     pub store: Vec<String>,
-    /// Resources with a store of their own, as `group/plural`, and its endpoints.
+    /// `--etcd-servers-overrides`: resources (`group/plural`) that have their own store, with its endpoints.
     pub store_overrides: Vec<(String, Vec<String>)>,
-    /// Whom to trust at the store, and who to be there.
+    /// The CA and client certificate for connections to the store.
     pub store_tls: Option<client::Tls>,
-    /// What all keys begin with. Stock: `/registry`.
+    /// `--etcd-prefix`; `/registry` by default.
     pub store_prefix: String,
-    /// How values are encrypted there: the file of `--encryption-provider-config`, and whether it is followed.
+    /// The path of `--encryption-provider-config`, and whether it is reloaded when it changes.
     pub encryption: Option<(PathBuf, bool)>,
 
-    /// Where to listen with TLS. None: only for parts of the same process, through [`Handle::service`](crate::Handle).
+    /// The TLS listen address. With `None`, the server is only reachable through [`Handle::service`](crate::Handle).
     pub listen: Option<SocketAddr>,
-    /// Whether other processes may listen there, too.
+    /// `--permit-port-sharing`: whether other processes may bind the same port.
     pub shares_port: bool,
-    /// The certificate that is shown there. Needed when `listen` is given.
+    /// The serving certificate. Required if `listen` is set.
     pub serving: Option<Identity>,
-    /// Shown instead to clients that ask for one of these names; without names, for those in the certificate.
+    /// SNI certificates with their host names. An empty list of names means the names in the certificate.
     pub serving_by_name: Vec<(Identity, Vec<String>)>,
-    /// Whether TLS 1.2 is refused there.
+    /// Whether the minimum TLS version is 1.3.
     pub needs_tls13: bool,
-    /// Whether HTTP/2 is offered there.
+    /// Whether HTTP/2 is offered through ALPN.
     pub offers_http2: bool,
-    /// The header of this name in every answer.
+    /// The `Strict-Transport-Security` header of every response.
     pub strict_transport_security: Option<http::HeaderValue>,
-    /// Whose pages browsers may let use this server.
+    /// The origins that CORS allows.
     pub origins: Origins,
-    /// The cipher suites of TLS 1.2 that are allowed, by their names at IANA. Empty: all that rustls has.
+    /// The allowed TLS 1.2 cipher suites, by IANA name. Empty allows all that rustls supports.
     pub cipher_suites: Vec<String>,
-    /// The key exchanges that are allowed, by their numbers at IANA. Empty: all that rustls has.
+    /// The allowed key exchange groups, by IANA number. Empty allows all that rustls supports.
     pub curves: Vec<u16>,
     pub limits: Limits,
-    /// The address that the other members of the cluster and pods reach this server at: the endpoint of the service
-    /// `kubernetes`. None: no such endpoint is written.
+    /// `--advertise-address`: this server's endpoint in the `kubernetes` Service. With `None`, no endpoint is written.
     pub advertise: Option<IpAddr>,
-    /// Makes that service one of type NodePort.
+    /// Makes the `kubernetes` Service a NodePort Service with this port.
     pub own_node_port: Option<u16>,
 
-    /// Clients with a certificate of these authorities are whom it names (CN: the user, O: its groups).
+    /// The CAs for client certificates. The common name is the user, and the organizations are the groups.
     pub client_ca: Option<Vec<u8>>,
-    /// Requests of an aggregating proxy, which says in headers for whom it asks.
+    /// Request header authentication, for an aggregating proxy that passes the user in headers.
     pub front_proxy: Option<FrontProxy>,
-    /// Tokens of service accounts.
+    /// Signing and verification of service account tokens.
     pub service_accounts: Option<ServiceAccounts>,
-    /// Whether requests without any credentials are those of `system:anonymous`, rather than refused. `None`: they are,
-    /// unless a file says otherwise.
+    /// Whether requests without credentials run as `system:anonymous` instead of being rejected. `None` means yes,
+    /// unless the authentication file says otherwise.
     pub anonymous: Option<bool>,
-    /// Whether joining nodes may use tokens kept as secrets in `kube-system`.
+    /// Whether joining nodes may authenticate with bootstrap tokens, which are Secrets in `kube-system`.
     pub bootstrap_tokens: bool,
-    /// Tokens with their users, as `--token-auth-file` has them: `token,name,uid,"group,group"`.
+    /// The contents of `--token-auth-file`: lines of `token,name,uid,"group,group"`.
     pub token_file: Option<String>,
-    /// Issuers whose tokens are accepted: the entries `jwt` of an `AuthenticationConfiguration`.
+    /// The JWT authenticators: the `jwt` entries of an `AuthenticationConfiguration`.
     pub jwt_issuers: Vec<schema::Object>,
-    /// How their tokens may be signed: `RS256`. Empty: in any known way.
+    /// The accepted JWT signing algorithms, such as `RS256`. Empty accepts all supported algorithms.
     pub jwt_algorithms: Vec<String>,
-    /// An `AuthenticationConfiguration`, in place of `jwt_issuers`. It is followed.
+    /// An `AuthenticationConfiguration` file that replaces `jwt_issuers`. It is reloaded when it changes.
     pub authentication_file: Option<PathBuf>,
-    /// A server that knows other tokens, as `--authentication-token-webhook-config-file`.
+    /// The token webhook (`--authentication-token-webhook-config-file`).
     pub token_webhook: Option<TokenWebhook>,
 
-    /// Who decides what a user may do, in order: the first that has an opinion.
+    /// The authorizer chain. The first authorizer with an opinion decides.
     pub authorization: Vec<AuthorizationMode>,
-    /// An `AuthorizationConfiguration`, in place of `authorization`. It is followed.
+    /// An `AuthorizationConfiguration` file that replaces `authorization`. It is reloaded when it changes.
     pub authorization_file: Option<PathBuf>,
-    /// Whether kubelets may write only to their own node and its pods.
+    /// Enables NodeRestriction admission: a kubelet may write only to its own node and its pods.
     pub node_restriction: bool,
     /// `--enable-admission-plugins`, `--disable-admission-plugins`: `("AlwaysPullImages", true)`.
     pub plugins: Vec<(String, bool)>,
     /// An `AdmissionConfiguration`.
     pub admission_file: Option<PathBuf>,
-    /// How long pods stay on a node that is not ready, and on one that is unreachable, unless they say it.
+    /// The default `tolerationSeconds` for the not-ready and the unreachable taint.
     pub toleration_seconds: [i64; 2],
     /// Whether containers may be privileged.
     pub allow_privileged: bool,
 
-    /// Where services get their addresses: one range for each family, the first is preferred. `10.96.0.0/12`
+    /// The Service CIDRs, such as `10.96.0.0/12`: one per IP family, the primary first.
     pub service_ranges: Vec<String>,
-    /// Where services of type NodePort and LoadBalancer get their ports, first and last.
+    /// The inclusive node port range for NodePort and LoadBalancer Services.
     pub node_ports: (u16, u16),
 
-    /// Shown to kubelets for logs, exec, port-forward.
+    /// The client certificate for requests to kubelets (logs, exec, port-forward).
     pub kubelet_client: Option<Identity>,
-    /// Whom to trust there. None: any certificate, as a stock server without `--kubelet-certificate-authority`.
+    /// `--kubelet-certificate-authority`. With `None`, kubelet certificates are not verified, as upstream.
     pub kubelet_ca: Option<Vec<u8>>,
-    /// The types of a node's addresses, in the order in which they are tried.
+    /// The node address types, in order of preference.
     pub kubelet_addresses: Vec<String>,
-    /// Shown to aggregated API servers.
+    /// The client certificate for aggregated API servers.
     pub proxy_client: Option<Identity>,
-    /// Whether their redirects are passed on.
+    /// Whether redirects from aggregated API servers are forwarded to the client.
     pub passes_redirects: bool,
     pub webhook_route: Route,
-    /// The proxies that lead to the cluster and to webhooks.
+    /// The egress selector: proxies for connections to the cluster and to webhooks.
     pub egress: Egress,
 
-    /// `--runtime-config`: what is served besides the default, or not: `("resource.k8s.io/v1beta1", true)`.
+    /// `--runtime-config`: API versions to enable or disable, such as `("resource.k8s.io/v1beta1", true)`.
     pub versions: Vec<(String, bool)>,
     /// `--feature-gates`.
     pub features: Vec<(String, bool)>,
     /// How long events are kept, in seconds.
     pub event_seconds: i64,
-    /// What is written down of requests, and where.
+    /// The audit policy and backends.
     pub audit: Option<crate::audit::Audit>,
 }
 
@@ -129,7 +128,7 @@ pub struct Identity {
 #[derive(Clone, PartialEq, Eq)]
 pub struct FrontProxy {
     pub ca: Vec<u8>,
-    /// The common names that may do so; empty: all of the authority.
+    /// The allowed common names of the proxy's certificate. Empty allows any certificate from the CA.
     pub allowed_names: Vec<String>,
     pub user_headers: Vec<String>,
     pub uid_headers: Vec<String>,
@@ -138,7 +137,7 @@ pub struct FrontProxy {
 }
 
 impl FrontProxy {
-    /// With the headers that kubeadm names.
+    /// Uses the header names that kubeadm configures.
     pub fn usual(ca: Vec<u8>, allowed_name: &str) -> FrontProxy {
         FrontProxy {
             ca,
@@ -153,21 +152,21 @@ impl FrontProxy {
 
 #[derive(Clone)]
 pub struct ServiceAccounts {
-    /// The first one is put into tokens, all are accepted: `https://kubernetes.default.svc.cluster.local`.
+    /// The accepted issuers, such as `https://kubernetes.default.svc.cluster.local`. New tokens name the first.
     pub issuers: Vec<String>,
     /// The private key that signs tokens.
     pub signing_key: Vec<u8>,
-    /// Public or private keys that check tokens, besides the signing key.
+    /// Public or private keys that verify tokens, in addition to the signing key.
     pub keys: Vec<Vec<u8>>,
-    /// Where a program listens that signs tokens, in place of both.
+    /// The socket of an external JWT signer, which replaces `signing_key` and `keys`.
     pub signer_socket: Option<String>,
-    /// Whom tokens are for if they do not say; empty: the issuers.
+    /// The default token audiences. Empty means the issuers.
     pub audiences: Vec<String>,
-    /// Where others find the keys, if not at this server.
+    /// The JWKS URI to advertise, if it is not this server's.
     pub keys_url: Option<String>,
-    /// No token is valid for longer, but for those that are extended.
+    /// The maximum token lifetime. It does not apply to extended tokens.
     pub longest: Option<Duration>,
-    /// Whether tokens of pods are really valid for a year: their programs may not read them again.
+    /// Whether pod tokens are extended to one year, for programs that never reload them.
     pub extends: bool,
 }
 
@@ -186,53 +185,53 @@ impl Default for ServiceAccounts {
     }
 }
 
-/// A server that knows whose a token is.
+/// A webhook that authenticates bearer tokens.
 #[derive(Clone)]
 pub struct TokenWebhook {
     pub peer: Peer,
-    /// Of the reviews that it gets: `v1` or `v1beta1`.
+    /// The TokenReview version: `v1` or `v1beta1`.
     pub version: String,
-    /// How long its answers are kept.
+    /// How long responses are cached.
     pub kept_for: Duration,
 }
 
-/// As in `--authorization-mode`.
+/// One entry of `--authorization-mode`.
 #[derive(Clone)]
 pub enum AuthorizationMode {
     AlwaysAllow,
     AlwaysDeny,
     Node,
     Rbac,
-    /// By the lines of a policy file.
+    /// ABAC, with the contents of the policy file.
     Abac(String),
     Webhook(AuthorizationWebhook),
 }
 
-/// A server that decides who may do what.
+/// A webhook that authorizes requests.
 #[derive(Clone)]
 pub struct AuthorizationWebhook {
     pub peer: Peer,
-    /// Of the reviews that it gets: `v1` or `v1beta1`.
+    /// The SubjectAccessReview version: `v1` or `v1beta1`.
     pub version: String,
-    /// Expressions that must all be true of a review, or the server is not asked.
+    /// CEL match conditions. The webhook is called only if all of them are true.
     pub conditions: Vec<String>,
     pub timeout: Duration,
-    /// How long its answers are kept.
+    /// How long allowed decisions are cached. `refused_for` is the same for all others.
     pub allowed_for: Duration,
     pub refused_for: Duration,
-    /// Whether a request is refused if the server cannot be asked, rather than left to the next one.
+    /// The failure policy: whether a webhook error denies the request instead of deferring to the next authorizer.
     pub is_required: bool,
 }
 
 impl Config {
-    /// What `--feature-gates` says of a feature.
+    /// The value of a gate in `--feature-gates`, if it is set there.
     pub(crate) fn feature(&self, gate: &str) -> Option<bool> {
         self.features.iter().rev().find(|(name, _)| name == gate).map(|(_, is_on)| *is_on)
     }
 }
 
 impl Default for Config {
-    /// A server that listens nowhere, with stock values for everything else.
+    /// Upstream's defaults, without a listener.
     fn default() -> Config {
         Config {
             store: vec!["http://127.0.0.1:2379".to_owned()],

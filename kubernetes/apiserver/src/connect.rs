@@ -1,4 +1,4 @@
-//! Connections that this server makes: to kubelets, pods, services, other API servers.
+//! Outbound connections to kubelets, pods, Services and aggregated API servers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +19,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::{Egress, Identity, Status};
 
-/// What a request can be sent over.
+/// A byte stream that can carry HTTP.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -34,13 +34,13 @@ impl pool::Connection for Connection {
 
 pub const CONNECT: Duration = Duration::from_secs(30);
 
-/// An address of IPv6 comes without its brackets.
+/// The host and port of a URL. IPv6 addresses are returned without brackets.
 pub fn host_and_port(url: &Uri) -> (&str, u16) {
-    let usual = if url.scheme_str() == Some("http") { 80 } else { 443 };
-    (url.host().unwrap_or("").trim_matches(['[', ']']), url.port_u16().unwrap_or(usual))
+    let default_port = if url.scheme_str() == Some("http") { 80 } else { 443 };
+    (url.host().unwrap_or("").trim_matches(['[', ']']), url.port_u16().unwrap_or(default_port))
 }
 
-/// Connects to a host of the cluster; with TLS if it says how. `name` is what the certificate must be for, if that matters.
+/// Connects to a host in the cluster, with TLS if `tls` is given. `name` is the TLS server name.
 pub async fn connect(
     egress: &Egress,
     (host, port): (&str, u16),
@@ -60,17 +60,17 @@ pub async fn connect(
     tokio::time::timeout(CONNECT, connecting).await.unwrap_or_else(|_| Err(failed(&"i/o timeout")))
 }
 
-/// Whose certificate is taken.
+/// Which server certificates are trusted.
 #[derive(Clone, Copy)]
 pub enum Trust<'a> {
-    /// As Kubernetes does for pods, and for kubelets where no authority is given.
+    /// No verification. Upstream does this for pods, and for kubelets if no CA is configured.
     Anyone,
     System,
-    /// PEM.
+    /// A PEM bundle of CA certificates.
     Authorities(&'a [u8]),
 }
 
-/// How to speak TLS: whom to be, and whom to trust (`None`: anybody).
+/// Builds a TLS client configuration. Without `ca`, the server certificate is not verified.
 pub fn tls(identity: Option<&Identity>, ca: Option<&[u8]>) -> Result<Arc<ClientConfig>, String> {
     trusting(ca.map_or(Trust::Anyone, Trust::Authorities), identity).map(Arc::new)
 }
@@ -108,7 +108,7 @@ pub fn trusting(trust: Trust<'_>, identity: Option<&Identity>) -> Result<ClientC
     builder.with_client_auth_cert(chain, key).map_err(|error| text(&error))
 }
 
-/// By Go's rules: many a webhook shows what `openssl req -x509` has made, which is marked as an authority's.
+/// Verifies by Go's rules, which accept a CA certificate as the leaf. Many webhooks serve one from `openssl req -x509`.
 #[derive(Debug)]
 struct Verifier {
     trusted: Option<(RootCertStore, trust::Authorities)>,
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_server_may_show_its_own_authority_for_its_own_name() {
+    async fn a_self_signed_ca_is_accepted_as_leaf_for_its_own_name() {
         let [(own, key), (other, _)] = [(); 2].map(|()| {
             let (mut params, key) =
                 (CertificateParams::new(["hook".to_owned()]).unwrap(), KeyPair::generate().unwrap());
@@ -174,11 +174,13 @@ mod tests {
         let server = rustls::ServerConfig::builder().with_no_client_auth();
         let server = server.with_single_cert(vec![own.der().clone()], key.serialize_der().try_into().unwrap());
         let server = tokio_rustls::TlsAcceptor::from(Arc::new(server.unwrap()));
-        for (trusted, name, is_taken) in [(&own, "hook", true), (&own, "elsewhere", false), (&other, "hook", false)] {
-            let (here, there) = tokio::io::duplex(1 << 16);
+        for (trusted, name, is_accepted) in [(&own, "hook", true), (&own, "elsewhere", false), (&other, "hook", false)]
+        {
+            let (client_io, server_io) = tokio::io::duplex(1 << 16);
             let client = TlsConnector::from(tls(None, Some(trusted.pem().as_bytes())).unwrap());
-            let (connected, _) = tokio::join!(client.connect(name.try_into().unwrap(), here), server.accept(there));
-            assert_eq!(connected.is_ok(), is_taken, "{name}");
+            let (connected, _) =
+                tokio::join!(client.connect(name.try_into().unwrap(), client_io), server.accept(server_io));
+            assert_eq!(connected.is_ok(), is_accepted, "{name}");
         }
     }
 }

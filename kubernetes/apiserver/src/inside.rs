@@ -1,4 +1,4 @@
-//! The registry as those see it who guard it, and the server itself: without guards.
+//! The loopback client: in-process access to the registry that skips authorization and admission.
 
 use std::sync::{Arc, LazyLock};
 
@@ -17,8 +17,8 @@ use crate::{
     write::{self, Call, Notes},
 };
 
-/// Whom the server's own writes are by.
-static SERVER: LazyLock<Arc<User>> = LazyLock::new(|| {
+/// The user of the server's own writes.
+static LOOPBACK_USER: LazyLock<Arc<User>> = LazyLock::new(|| {
     let groups = vec!["system:masters".to_owned()];
     Arc::new(User { name: "system:apiserver".to_owned(), groups, ..User::default() })
 });
@@ -29,7 +29,7 @@ fn options(manager: &str) -> WriteOptions {
     WriteOptions { field_manager: manager.to_owned(), ..WriteOptions::default() }
 }
 
-/// A handle on the registry that guards may keep.
+/// The loopback client. Authorizers and admission plugins may hold it, because it does not refer back to them.
 #[derive(Clone)]
 pub struct Inside(pub Arc<Registry>);
 
@@ -54,7 +54,7 @@ impl Inside {
         options: &'a WriteOptions,
         notes: &'a Notes,
     ) -> Call<'a> {
-        let (registry, user) = (&self.0, &*SERVER);
+        let (registry, user) = (&self.0, &*LOOPBACK_USER);
         Call { registry, guard: None, user, resource, subresource, namespace, name, options, notes }
     }
 
@@ -67,8 +67,8 @@ impl Inside {
         let resource = self.resource(group, plural)?;
         let (namespace, name) = (object.namespace().to_owned(), object.name().to_owned());
         let options = options(if group == flow::GROUP { flow::PRODUCER } else { MANAGER });
-        let (place, notes) = ((namespace.as_str(), if is_new { "" } else { name.as_str() }), Notes::default());
-        let call = self.call(&resource, subresource, place, &options, &notes);
+        let (target, notes) = ((namespace.as_str(), if is_new { "" } else { name.as_str() }), Notes::default());
+        let call = self.call(&resource, subresource, target, &options, &notes);
         let written = if is_new {
             write::create(&call, object).await?
         } else {
@@ -79,7 +79,7 @@ impl Inside {
 }
 
 impl Inside {
-    /// Applies what a part of the server says of an object, as `manager`. Nothing is done if it is not there.
+    /// Server-side applies `object` as the field manager `manager`, with force. A missing object is ignored.
     pub async fn apply(
         &self,
         (group, plural, subresource): (&str, &str, &str),
@@ -96,7 +96,7 @@ impl Inside {
         }
     }
 
-    /// Deletes an object as the server itself.
+    /// Deletes an object. A missing object is ignored.
     pub async fn delete(&self, resource: &Arc<Resource>, namespace: &str, name: &str) -> Result<(), Status> {
         let (options, notes) = (options(MANAGER), Notes::default());
         let call = self.call(resource, "", (namespace, name), &options, &notes);
@@ -175,10 +175,12 @@ impl View for Inside {
 
     fn equivalents(&self, group: &str, version: &str, resource: &str) -> Vec<Served> {
         let catalog = self.0.catalog();
-        let kept = |resource: &Resource| resource.stored.as_ref().map(|stored| stored.prefix.clone());
-        let Some(prefix) = catalog.find(group, version, resource).and_then(|own| kept(own)) else { return Vec::new() };
+        let key_prefix = |resource: &Resource| resource.stored.as_ref().map(|stored| stored.prefix.clone());
+        let Some(prefix) = catalog.find(group, version, resource).and_then(|own| key_prefix(own)) else {
+            return Vec::new();
+        };
         let is_other = |other: &&Arc<Resource>| {
-            kept(other).as_ref() == Some(&prefix) && (&*other.group, &*other.version) != (group, version)
+            key_prefix(other).as_ref() == Some(&prefix) && (&*other.group, &*other.version) != (group, version)
         };
         let others = catalog.resources().iter().filter(is_other).map(|other| Served {
             group: other.group.to_string(),
@@ -193,8 +195,9 @@ impl View for Inside {
             let catalog = self.0.catalog();
             let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
             let kind = object.text("/kind");
-            let is_it = |known: &&Arc<Resource>| known.group == group && known.version == version && known.kind == kind;
-            let resource = catalog.resources().iter().find(is_it);
+            let matches_kind =
+                |known: &&Arc<Resource>| known.group == group && known.version == version && known.kind == kind;
+            let resource = catalog.resources().iter().find(matches_kind);
             match resource.and_then(|resource| resource.custom.as_ref()) {
                 None => schema::convert(&mut object, api_version),
                 Some(Custom { conversion: Some(conversion), .. }) if object["apiVersion"] != api_version => {

@@ -1,7 +1,7 @@
-//! The one door to the store: HTTP in, transactions and watches out.
+//! The Kubernetes API server: it turns HTTP requests into transactions and watches on the store.
 //!
-//! Invariants: only this crate touches the store, and it uses nothing of it but etcd's API. What it stores, a stock
-//! kube-apiserver can read.
+//! Invariants: only this crate accesses the store, and only through etcd's API. An upstream kube-apiserver can read
+//! everything that it stores.
 
 pub mod admission;
 mod aggregation;

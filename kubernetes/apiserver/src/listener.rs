@@ -1,4 +1,4 @@
-//! Connections from outside: TLS, then HTTP/1.1 or HTTP/2.
+//! Accepts client connections: TLS, then HTTP/1.1 or HTTP/2.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -25,17 +25,17 @@ use crate::{
     server::{Error, Server},
 };
 
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How long a client may take for its first request, and over HTTP/1 for the head of each.
-const REQUEST_HEAD: Duration = Duration::from_secs(32);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for a connection's first request, and for the headers of each HTTP/1 request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
 /// How long a connection stays open after its last response.
-const IDLE: Duration = Duration::from_secs(90);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long an idle client gets to acknowledge the shutdown.
-const GOODBYE: Duration = Duration::from_secs(5);
-/// Connections that wait to be accepted: after a restart all kubelets come at once.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+/// The listen backlog. It is large because all kubelets reconnect at once after a restart.
 const BACKLOG: u32 = 4096;
 
-/// Listens, and serves in the background until the server stops. Returns the address, whose port may have been 0.
+/// Binds `address` and serves in the background until the server stops. Returns the bound address.
 pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTracker) -> Result<SocketAddr, Error> {
     let listener =
         bind(address, server.registry.config.shares_port).map_err(|source| Error::Listen { address, source })?;
@@ -50,8 +50,8 @@ pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTrack
             match accepted {
                 Ok((stream, _)) => drop(all.spawn(serve(stream, server.clone()))),
                 Err(error) => {
-                    // No file is left for a connection, mostly: some end soon.
-                    debug!(%error, "a connection was not accepted");
+                    // The usual cause is running out of file descriptors, so wait for some connections to close.
+                    debug!(%error, "failed to accept a connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
@@ -71,14 +71,15 @@ fn bind(address: SocketAddr, is_shared: bool) -> io::Result<TcpListener> {
 async fn serve(stream: TcpStream, server: Arc<Server>) {
     let Some(acceptor) = server.serving.read().clone().map(TlsAcceptor::from) else { return };
     let _ = stream.set_nodelay(true);
-    let stream = match tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await {
+    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return debug!(%error, "TLS handshake failed"),
-        Err(_late) => return debug!("TLS handshake took too long"),
+        Err(_late) => return debug!("TLS handshake timed out"),
     };
     let address = stream.get_ref().0.peer_addr().ok().map(|address| PeerAddress(address.ip()));
-    let shown = stream.get_ref().1.peer_certificates();
-    let shown = shown.map(|chain| PeerCertificates(chain.iter().map(|one| one.clone().into_owned()).collect()));
+    let certificates = stream.get_ref().1.peer_certificates();
+    let certificates =
+        certificates.map(|chain| PeerCertificates(chain.iter().map(|one| one.clone().into_owned()).collect()));
     let closing = server.registry.stopping.child_token();
     let (limits, close) = (server.registry.config.limits.clone(), closing.clone());
     let streams = limits.streams;
@@ -87,8 +88,8 @@ async fn serve(stream: TcpStream, server: Arc<Server>) {
         if request.version() == http::Version::HTTP_2 && rand::random::<f64>() < limits.goaway_chance {
             close.cancel();
         }
-        if let Some(shown) = &shown {
-            request.extensions_mut().insert(shown.clone());
+        if let Some(certificates) = &certificates {
+            request.extensions_mut().insert(certificates.clone());
         }
         if let Some(address) = address {
             request.extensions_mut().insert(address);
@@ -101,7 +102,7 @@ async fn serve(stream: TcpStream, server: Arc<Server>) {
 /// The requests in progress on a connection, and when it becomes idle if there are none.
 struct Activity(Mutex<(usize, Instant)>);
 
-/// A request, up to the end of its response's body.
+/// Counts a request as in progress until its response body is dropped.
 struct InProgress(Arc<Activity>);
 
 impl Activity {
@@ -116,7 +117,7 @@ impl Activity {
             if requests == 0 && deadline <= Instant::now() {
                 return;
             }
-            tokio::time::sleep_until(if requests == 0 { deadline } else { Instant::now() + IDLE }).await;
+            tokio::time::sleep_until(if requests == 0 { deadline } else { Instant::now() + IDLE_TIMEOUT }).await;
         }
     }
 }
@@ -135,25 +136,25 @@ impl InProgress {
 impl Drop for InProgress {
     fn drop(&mut self) {
         let mut state = self.0.0.lock();
-        *state = (state.0 - 1, Instant::now() + IDLE);
+        *state = (state.0 - 1, Instant::now() + IDLE_TIMEOUT);
     }
 }
 
-/// Serves until the client leaves or the connection is idle. hyper has no limit for the wait for the first byte, nor
-/// for an HTTP/2 connection without requests, so anybody could use up the file descriptors without credentials.
+/// Serves until the client disconnects or the connection is idle. hyper has no timeout for the first byte, or for an
+/// HTTP/2 connection without requests, so unauthenticated clients could otherwise exhaust the file descriptors.
 async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
     stream: impl Stream + 'static,
     streams: u32,
     closing: CancellationToken,
     handle: impl Fn(Request<Incoming>) -> F,
 ) {
-    let activity = Arc::new(Activity(Mutex::new((0, Instant::now() + REQUEST_HEAD))));
+    let activity = Arc::new(Activity(Mutex::new((0, Instant::now() + HEADER_TIMEOUT))));
     let service = service_fn(|request| {
         let (in_progress, response) = (activity.begin(), handle(request));
         async move { Ok::<_, std::convert::Infallible>(response.await.map(|body| in_progress.until_end_of(body))) }
     });
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(REQUEST_HEAD);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -168,8 +169,8 @@ async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
         _ = closing.run_until_cancelled(activity.idle()) => {
             connection.as_mut().graceful_shutdown();
             let abandoned = async {
-                // A request may still be on its way.
-                tokio::time::sleep(GOODBYE).await;
+                // A request may still be in flight.
+                tokio::time::sleep(SHUTDOWN_GRACE).await;
                 activity.idle().await;
             };
             tokio::select! {
@@ -179,7 +180,7 @@ async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
         }
     };
     if let Err(error) = ended {
-        debug!(error, "a connection broke");
+        debug!(error, "the connection failed");
     }
 }
 
@@ -190,7 +191,7 @@ mod tests {
 
     use super::*;
 
-    /// Serves responses that never end, as watches.
+    /// Serves responses that never end, like watches.
     fn served() -> (DuplexStream, tokio::task::JoinHandle<()>) {
         let (client, server) = tokio::io::duplex(1 << 16);
         let endless = |_| async { Response::new(StreamBody::new(futures::stream::pending()).boxed_unsync()) };
@@ -202,7 +203,7 @@ mod tests {
         for sent in ["", "PRI * HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "GET / HTTP/1.1\r\n"] {
             let (mut client, serving) = served();
             client.write_all(sent.as_bytes()).await.unwrap();
-            tokio::time::timeout(REQUEST_HEAD + 2 * GOODBYE, serving).await.expect(sent).unwrap();
+            tokio::time::timeout(HEADER_TIMEOUT + 2 * SHUTDOWN_GRACE, serving).await.expect(sent).unwrap();
         }
     }
 
@@ -214,9 +215,9 @@ mod tests {
         tokio::spawn(connection);
         let request = || Request::get("https://localhost/").body(String::new()).unwrap();
         let watch = sender.send_request(request()).await.unwrap();
-        tokio::time::sleep(10 * IDLE).await;
+        tokio::time::sleep(10 * IDLE_TIMEOUT).await;
         drop((watch, sender.send_request(request()).await.expect("the connection takes further requests")));
-        assert!(tokio::time::timeout(IDLE / 2, &mut serving).await.is_err());
-        tokio::time::timeout(IDLE, serving).await.unwrap().unwrap();
+        assert!(tokio::time::timeout(IDLE_TIMEOUT / 2, &mut serving).await.is_err());
+        tokio::time::timeout(IDLE_TIMEOUT, serving).await.unwrap().unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! Where a service of the cluster is reached, for webhooks and aggregated servers.
+//! The service resolver: finds the address of a Service for webhooks and aggregated API servers.
 
 use std::net::IpAddr;
 
@@ -11,11 +11,11 @@ use crate::{Status, View};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
     ClusterIp,
-    /// Works on a machine without a service proxy, too.
+    /// Connects to an endpoint directly, which also works on a machine without a service proxy.
     Endpoint,
 }
 
-/// Host and port, or a condition's reason and message.
+/// Resolves a Service port to a host and port. The error is the reason and message for an APIService condition.
 pub async fn locate(
     view: &dyn View,
     namespace: &str,
@@ -38,47 +38,47 @@ pub async fn locate(
     let port_name = found.items("/spec/ports").iter().find(|item| item["port"] == port).map(|item| item.text("/name"));
     let no_port = || ("ServicePortError", format!("service/{name} in {namespace:?} is not listening on port {port}"));
     let port_name = port_name.ok_or_else(no_port)?;
-    let mut places = in_endpoints(view, (namespace, name), port_name).await;
-    if places.is_empty() {
-        places = in_slices(view, (namespace, name), port_name).await?;
+    let mut addresses = from_endpoints(view, (namespace, name), port_name).await;
+    if addresses.is_empty() {
+        addresses = from_endpoint_slices(view, (namespace, name), port_name).await?;
     }
     let why =
         || format!("endpointslices for service/{name} in {namespace:?} have no addresses with port name {port_name:?}");
-    places.choose(&mut rand::rng()).cloned().ok_or_else(|| ("MissingEndpoints", why()))
+    addresses.choose(&mut rand::rng()).cloned().ok_or_else(|| ("MissingEndpoints", why()))
 }
 
 fn port_named(holder: &Value, name: &str) -> Option<u16> {
     holder.items("/ports").iter().find(|item| item.text("/name") == name)?.int("/port")?.try_into().ok()
 }
 
-/// Most services have these too, and they are found without a list.
-async fn in_endpoints(view: &dyn View, (namespace, name): (&str, &str), port_name: &str) -> Vec<(String, u16)> {
+/// Reads the Endpoints object. Most Services have one, and it takes a get instead of a list.
+async fn from_endpoints(view: &dyn View, (namespace, name): (&str, &str), port_name: &str) -> Vec<(String, u16)> {
     let endpoints = view.get("", "endpoints", namespace, name).await.unwrap_or_default();
     let subsets =
         endpoints.items("/subsets").iter().filter_map(|subset| Some((subset, port_named(subset, port_name)?)));
-    let places = subsets.flat_map(|(subset, port)| {
+    let addresses = subsets.flat_map(|(subset, port)| {
         subset.items("/addresses").iter().map(move |one| (one.text("/ip").to_owned(), port))
     });
-    places.collect()
+    addresses.collect()
 }
 
-async fn in_slices(
+async fn from_endpoint_slices(
     view: &dyn View,
     (namespace, name): (&str, &str),
     port_name: &str,
 ) -> Result<Vec<(String, u16)>, (&'static str, String)> {
-    let unread = |status| {
+    let access_error = |status| {
         ("EndpointsAccessError", format!("service/{name} in {namespace:?} cannot be checked due to: {status}"))
     };
-    let mut slices = view.list("discovery.k8s.io", "endpointslices", namespace).await.map_err(unread)?;
+    let mut slices = view.list("discovery.k8s.io", "endpointslices", namespace).await.map_err(access_error)?;
     slices.retain(|slice| slice.label("kubernetes.io/service-name") == Some(name));
     if slices.is_empty() {
         return Err(("EndpointsNotFound", format!("cannot find endpointslices for service/{name} in {namespace:?}")));
     }
-    let mut places = Vec::new();
+    let mut addresses = Vec::new();
     for (slice, port) in slices.iter().filter_map(|slice| Some((slice, port_named(slice, port_name)?))) {
         let ready = slice.items("/endpoints").iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);
-        places.extend(ready.map(|endpoint| (endpoint.text("/addresses/0").to_owned(), port)));
+        addresses.extend(ready.map(|endpoint| (endpoint.text("/addresses/0").to_owned(), port)));
     }
-    Ok(places)
+    Ok(addresses)
 }

@@ -1,4 +1,4 @@
-//! A view of objects in memory, for tests of what stands before the store.
+//! An in-memory [`View`] for tests of authentication, authorization and admission.
 
 use std::{
     collections::BTreeMap,
@@ -23,12 +23,12 @@ struct State {
     watchers: Vec<(Kind, UnboundedSender<Change>)>,
 }
 
-/// Checks versions as the store does, and nothing else.
+/// A fake store. It checks resource versions and does no other validation.
 #[derive(Default)]
 pub struct Memory {
     state: Mutex<State>,
     version: AtomicU64,
-    /// A resource whose objects cannot be read.
+    /// Gets of this resource fail.
     pub broken: Mutex<Option<&'static str>>,
 }
 
@@ -41,13 +41,13 @@ impl Memory {
         Arc::default()
     }
 
-    /// Stores an object as it is. `resource` is as messages name it: `deployments.apps`.
+    /// Stores an object without checks. `resource` is the qualified name, such as `deployments.apps`.
     pub fn put(&self, resource: &str, object: Object) -> Arc<Object> {
         let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
         self.store(group, resource, object)
     }
 
-    /// Gives an object a new version without telling its watchers, as while a watch lags.
+    /// Bumps an object's resource version without notifying watchers, to simulate a lagging watch.
     pub fn touch_silently(&self, resource: &str, namespace: &str, name: &str) {
         let mut state = self.state.lock();
         let object = state.objects.get_mut(&(kind("", resource), namespace.to_owned(), name.to_owned())).unwrap();
@@ -60,7 +60,7 @@ impl Memory {
         let kind = kind(group, resource);
         let mut state = self.state.lock();
         if let Some(object) = state.objects.remove(&(kind.clone(), namespace.to_owned(), name.to_owned())) {
-            tell(&mut state, &kind, &Change::Deleted(object));
+            notify(&mut state, &kind, &Change::Deleted(object));
         }
     }
 
@@ -74,12 +74,12 @@ impl Memory {
         let mut state = self.state.lock();
         let key = (kind.clone(), object.namespace().to_owned(), object.name().to_owned());
         state.objects.insert(key, object.clone());
-        tell(&mut state, &kind, &Change::Applied(object.clone()));
+        notify(&mut state, &kind, &Change::Applied(object.clone()));
         object
     }
 }
 
-fn tell(state: &mut State, kind: &Kind, change: &Change) {
+fn notify(state: &mut State, kind: &Kind, change: &Change) {
     state.watchers.retain(|(of, watcher)| of != kind || watcher.send(change.clone()).is_ok());
 }
 

@@ -1,4 +1,4 @@
-//! A small kind of object kept in memory, for what every request needs: roles, namespaces, limits.
+//! Informer caches for the small resources that most requests need, such as roles, namespaces and limit ranges.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -12,19 +12,19 @@ use tokio::{sync::watch, task::AbortHandle};
 
 use crate::{Change, View};
 
-/// What a mirror keeps of the objects it is told.
+/// The data structure in which an informer cache stores objects.
 pub trait Keep: Default + Send + Sync + 'static {
-    /// Pointers to all that is read of an object; none: anything.
+    /// JSON pointers to the fields that are read. Empty means the whole object.
     const FIELDS: &[&str] = &[];
 
-    /// The object is new or has changed.
+    /// Adds or replaces an object.
     fn insert(&mut self, object: &Arc<Object>);
     fn remove(&mut self, namespace: &str, name: &str);
 }
 
-/// All objects of a resource as `K` keeps them, current by a watch for as long as this value lives.
+/// An informer cache of one resource, stored in a `K`. A watch keeps it current until it is dropped.
 pub struct Mirror<K> {
-    kept: Arc<RwLock<K>>,
+    store: Arc<RwLock<K>>,
     synced: watch::Receiver<bool>,
     changes: watch::Receiver<()>,
     task: AbortHandle,
@@ -33,47 +33,47 @@ pub struct Mirror<K> {
 impl<K: Keep> Mirror<K> {
     /// Must be called in a Tokio runtime.
     pub fn new(view: &dyn View, group: &str, resource: &str) -> Self {
-        let kept: Arc<RwLock<K>> = Arc::default();
+        let store: Arc<RwLock<K>> = Arc::default();
         let (sender, synced) = watch::channel(false);
-        let (told, seen) = watch::channel(());
+        let (notifier, seen) = watch::channel(());
         let mut changes = view.watch_fields(group, resource, K::FIELDS);
-        let current = kept.clone();
+        let current = store.clone();
         let task = tokio::spawn(async move {
-            // After a gap in the history the old state serves until the new one is complete.
-            let mut fresh: Option<K> = None;
+            // During a relist, readers see the old state until the new one is complete.
+            let mut relisted: Option<K> = None;
             while let Some(change) = changes.next().await {
                 match change {
-                    Change::Reset => fresh = Some(K::default()),
+                    Change::Reset => relisted = Some(K::default()),
                     Change::Synced => {
-                        if let Some(fresh) = fresh.take() {
-                            *current.write() = fresh;
+                        if let Some(relisted) = relisted.take() {
+                            *current.write() = relisted;
                         }
                         sender.send_replace(true);
                     }
-                    Change::Applied(object) => match &mut fresh {
-                        Some(fresh) => fresh.insert(&object),
+                    Change::Applied(object) => match &mut relisted {
+                        Some(relisted) => relisted.insert(&object),
                         None => current.write().insert(&object),
                     },
-                    Change::Deleted(object) => match &mut fresh {
-                        Some(fresh) => fresh.remove(object.namespace(), object.name()),
+                    Change::Deleted(object) => match &mut relisted {
+                        Some(relisted) => relisted.remove(object.namespace(), object.name()),
                         None => current.write().remove(object.namespace(), object.name()),
                     },
                 }
-                told.send_replace(());
+                notifier.send_replace(());
             }
         });
-        Self { kept, synced, changes: seen, task: task.abort_handle() }
+        Self { store, synced, changes: seen, task: task.abort_handle() }
     }
 
-    /// Waits until the first state is complete.
+    /// Waits until the initial list is complete.
     pub async fn synced(&self) {
         if !*self.synced.borrow() {
-            // An error means that the watch has ended, which it does only when the server stops.
+            // An error means that the watch has ended, which happens only at shutdown.
             let _ = self.synced.clone().wait_for(|synced| *synced).await;
         }
     }
 
-    /// Waits until something is told after what [`read`](Self::read) has shown at the time of the call.
+    /// Waits for the first watch event after this call.
     pub fn changed(&self) -> impl Future<Output = ()> + Send + use<K> {
         let mut changes = self.changes.clone();
         changes.mark_unchanged();
@@ -82,9 +82,9 @@ impl<K: Keep> Mirror<K> {
         }
     }
 
-    /// What is kept now. Not to be held over an await.
+    /// Locks the cache for reading. Do not hold the guard across an await.
     pub fn read(&self) -> RwLockReadGuard<'_, K> {
-        self.kept.read()
+        self.store.read()
     }
 }
 
@@ -94,12 +94,12 @@ impl<K> Drop for Mirror<K> {
     }
 }
 
-/// What is kept of one object.
+/// The cached form of one object.
 pub trait Parse: Clone + Send + Sync + 'static {
     fn parse(object: &Arc<Object>) -> Self;
 }
 
-/// The object itself.
+/// Caches the whole object.
 impl Parse for Arc<Object> {
     fn parse(object: &Arc<Object>) -> Self {
         object.clone()
@@ -136,13 +136,13 @@ impl<V: Parse> Table<V> {
         self.0.get(namespace)?.get(name)
     }
 
-    /// Those of one namespace by name; for cluster-scoped kinds with an empty namespace: all.
+    /// The objects of one namespace, sorted by name. Pass an empty namespace for cluster-scoped resources.
     pub fn list(&self, namespace: &str) -> impl Iterator<Item = &V> {
         self.0.get(namespace).into_iter().flat_map(BTreeMap::values)
     }
 }
 
-/// A mirror of all objects by name, whole or in part.
+/// An informer cache indexed by namespace and name.
 pub type Objects<V = Arc<Object>> = Mirror<Table<V>>;
 
 impl<V: Parse> Objects<V> {

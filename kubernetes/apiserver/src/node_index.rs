@@ -1,4 +1,4 @@
-//! The keys of the pods of each node. Every kubelet lists its own, and without this each would read all pods.
+//! An index of pod keys by node. Without it, each kubelet's list of its own pods would read all pods.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -21,18 +21,18 @@ use crate::{
 };
 
 pub const NODE: &str = "/spec/nodeName";
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub struct NodeIndex(watch::Receiver<State>);
 
 #[derive(Default)]
 struct State {
-    /// 0 until all pods were read.
+    /// 0 until the initial list is complete.
     revision: i64,
     keys: HashMap<String, BTreeSet<Bytes>>,
 }
 
-/// The pods of a node below `prefix`, as they are now. None if the index does not keep up.
+/// A cursor over a node's current pods under `prefix`. `None` if the index lags behind the store.
 pub async fn cursor(
     registry: &Arc<Registry>,
     pods: &Arc<Resource>,
@@ -50,23 +50,23 @@ pub async fn cursor(
 }
 
 impl NodeIndex {
-    /// It is kept until the server stops.
+    /// Starts the index, which runs until the server stops.
     fn start(registry: &Arc<Registry>, pods: &Arc<Resource>) -> NodeIndex {
         let (state, seen) = watch::channel(State::default());
         let (registry, pods) = (registry.clone(), pods.clone());
         tokio::spawn(registry.stopping.clone().run_until_cancelled_owned(async move {
             loop {
-                let Err(status) = keep(&registry, &pods, &state).await;
-                debug!(%status, "reads all pods again");
+                let Err(status) = list_and_watch(&registry, &pods, &state).await;
+                debug!(%status, "the pod index failed; relisting");
                 state.send_replace(State::default());
-                // The store tells nobody when it answers again.
-                tokio::time::sleep(PAUSE).await;
+                // There is no event for the store's recovery, so retry after a delay.
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }));
         NodeIndex(seen)
     }
 
-    /// The keys in order, and the revision that they are of: `least` or later. None if the index does not get there.
+    /// A node's sorted keys and their revision, which is at least `least`. `None` if the index does not catch up.
     async fn keys(&self, node: &str, least: i64, request_progress: impl Fn()) -> Option<(Vec<Bytes>, i64)> {
         let mut seen = self.0.clone();
         seen.wait_for(|state| state.revision > 0).await.ok()?;
@@ -75,7 +75,11 @@ impl NodeIndex {
     }
 }
 
-async fn keep(registry: &Registry, pods: &Resource, state: &watch::Sender<State>) -> Result<Infallible, Status> {
+async fn list_and_watch(
+    registry: &Registry,
+    pods: &Resource,
+    state: &watch::Sender<State>,
+) -> Result<Infallible, Status> {
     let projection = Projection::of([NODE]);
     let node = |value: &Bytes| projection.read(value).unwrap_or_default().text(NODE).to_owned();
     let mut first = State::default();
@@ -88,7 +92,7 @@ async fn keep(registry: &Registry, pods: &Resource, state: &watch::Sender<State>
     loop {
         let events = follower.next().await?;
         state.send_modify(|state| {
-            // A pod never leaves its node but by being deleted.
+            // A pod's `nodeName` never changes once set, so only deletion removes a key.
             for event in &events {
                 match (&event.new, &event.old) {
                     (Some(new), _) => state.insert(node(new), &event.key),

@@ -1,4 +1,4 @@
-//! Programs on this machine that are asked by gRPC at a Unix socket: keepers of keys, signers of tokens, proxies.
+//! A gRPC client for local plugins on Unix sockets: KMS plugins, external token signers and egress proxies.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -12,10 +12,10 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-/// It connects when it is first asked, and again after the program has been away.
+/// A channel that connects on first use and reconnects after the plugin restarts.
 pub struct Socket(Channel);
 
-/// The address of a socket. `@name` is one without a file.
+/// The path of a socket. `@name` is an abstract socket.
 pub fn address(name: &str) -> PathBuf {
     name.strip_prefix('@').map_or_else(|| name.to_owned(), |name| format!("\0{name}")).into()
 }
@@ -30,26 +30,26 @@ impl Socket {
         Socket(Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector))
     }
 
-    /// Ready for one call.
+    /// Returns a client that is ready for one call.
     pub async fn client(&self) -> Result<Grpc<Channel>, String> {
         let mut client = Grpc::new(self.0.clone());
         client.ready().await.map_err(|error| error.to_string())?;
         Ok(client)
     }
 
-    /// `method`: `/package.Service/Method`.
+    /// Makes a unary call. `method` has the form `/package.Service/Method`.
     pub async fn ask<Q, A>(&self, method: &str, request: Q, timeout: Duration) -> Result<A, String>
     where
         Q: Message + Default + 'static,
         A: Message + Default + 'static,
     {
         let path = PathAndQuery::try_from(method).map_err(|error| error.to_string())?;
-        let answer = async {
+        let response = async {
             let mut client = self.client().await?;
-            let answer = client.unary(tonic::Request::new(request), path, ProstCodec::<Q, A>::default()).await;
-            answer.map(tonic::Response::into_inner).map_err(|status| status.to_string())
+            let response = client.unary(tonic::Request::new(request), path, ProstCodec::<Q, A>::default()).await;
+            response.map(tonic::Response::into_inner).map_err(|status| status.to_string())
         };
-        let answer = tokio::time::timeout(timeout, answer).await;
-        answer.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+        let response = tokio::time::timeout(timeout, response).await;
+        response.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
     }
 }

@@ -1,4 +1,4 @@
-//! Lists: which state they show, and in which pages.
+//! List requests: resource version semantics and pagination.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use crate::{
     storage::{At, Cursor, Stored, next_key, too_new},
 };
 
-/// A list with a limit ends early with so many bytes, and says where it goes on.
+/// A page of a list with a limit ends early at this size and returns a continue token.
 const LIMITED_BYTES_MAX: usize = 64 << 20;
-/// So few keys the store counts in no time.
-const COUNTED_AGAIN_MAX: i64 = 100;
+/// Up to this many remaining keys are cheap to recount, so the continue token omits the count.
+const RECOUNT_MAX: i64 = 100;
 
-/// What a list says of itself.
+/// The `metadata` of a list.
 #[derive(Debug, Default, Clone)]
 pub struct ListMeta {
     pub revision: i64,
@@ -40,7 +40,7 @@ impl ListMeta {
     }
 }
 
-/// The answer to a list. Without a limit most of it is still in the store.
+/// The result of a list. Without a limit, all but the first page is read lazily from the store.
 #[derive(Clone)]
 pub struct Listing {
     pub meta: ListMeta,
@@ -53,7 +53,7 @@ impl Listing {
         Listing { meta, read: Some(items), rest: None }
     }
 
-    /// The next objects, perhaps none of a page that had only others.
+    /// The next batch of objects. It is empty if the selector matched nothing in a page.
     pub async fn next(&mut self) -> Result<Option<Vec<Stored>>, Status> {
         if self.read.is_some() {
             return Ok(self.read.take());
@@ -67,7 +67,7 @@ impl Listing {
     }
 }
 
-/// A version that a client has given; 0 for none, and for `0`.
+/// Parses a client's `resourceVersion`. An empty string is 0.
 pub fn revision(text: &str) -> Result<i64, Status> {
     if text.is_empty() {
         return Ok(0);
@@ -79,7 +79,7 @@ pub fn revision(text: &str) -> Result<i64, Status> {
     })
 }
 
-/// The objects below `prefix` that are asked for.
+/// Lists the objects under `prefix` that match `selection`.
 pub async fn list(
     registry: &Arc<Registry>,
     resource: &Arc<Resource>,
@@ -87,44 +87,44 @@ pub async fn list(
     mut selection: Selection,
     options: &ListOptions,
 ) -> Result<Listing, Status> {
-    let place = (!options.continue_token.is_empty()).then(|| token(options)).transpose()?;
-    if place.is_some() && !["", "0"].contains(&options.resource_version.as_str()) {
+    let position = (!options.continue_token.is_empty()).then(|| token(options)).transpose()?;
+    if position.is_some() && !["", "0"].contains(&options.resource_version.as_str()) {
         return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
     }
-    let asked = revision(&options.resource_version)
+    let requested = revision(&options.resource_version)
         .map_err(|why| Status::bad_request(format!("invalid resource version: {why}")))?;
     let is_any = options.resource_version == "0";
     let mut limit = options.limit;
     let (mut start, mut remaining) = (Vec::new(), None);
     let mut at = At::Newest;
-    if let Some(place) = place {
-        start = [prefix.as_bytes(), place.start.as_bytes()].concat();
-        remaining = place.remaining;
-        if place.revision > 0 {
-            at = At::Exactly(place.revision);
+    if let Some(position) = position {
+        start = [prefix.as_bytes(), position.start.as_bytes()].concat();
+        remaining = position.remaining;
+        if position.revision > 0 {
+            at = At::Exactly(position.revision);
         }
     } else if is_any {
-        // As from the original's cache, which knows no pages.
+        // Upstream serves `resourceVersion=0` from its watch cache, which ignores the limit.
         (at, limit) = (At::Any, if registry.config.limits.cache_bytes > 0 { 0 } else { limit });
-    } else if options.version_match == EXACT || asked > 0 && limit > 0 && options.version_match.is_empty() {
-        at = At::Exactly(asked);
+    } else if options.version_match == EXACT || requested > 0 && limit > 0 && options.version_match.is_empty() {
+        at = At::Exactly(requested);
     }
 
-    // A first page of everything costs the store little, and the further ones are read there anyway.
+    // An unfiltered first page is cheap for the store, and later pages are read from the store anyway.
     let is_page = !start.is_empty() || limit > 0 && selection.is_everything();
-    let short = if is_page { None } else { selection.shortcut(registry, resource, prefix, at).await? };
-    let cursor = short.unwrap_or_else(|| {
+    let shortcut = if is_page { None } else { selection.shortcut(registry, resource, prefix, at).await? };
+    let cursor = shortcut.unwrap_or_else(|| {
         selection.cursor(&registry.storage, resource, prefix, at).starting_at(start.into(), remaining)
     });
     let listing = match limit {
-        0 => whole(cursor, selection).await,
-        _ => limited(cursor, &selection, prefix, limit).await,
+        0 => unpaginated(cursor, selection).await,
+        _ => paginated(cursor, &selection, prefix, limit).await,
     };
     match listing {
         Err(status) if status.code == 410 && !options.continue_token.is_empty() => {
             Err(too_old(&Token { revision: -1, ..token(options)? }))
         }
-        Ok(listing) if asked > listing.meta.revision => Err(too_new(asked, listing.meta.revision)),
+        Ok(listing) if requested > listing.meta.revision => Err(too_new(requested, listing.meta.revision)),
         listing => listing,
     }
 }
@@ -134,14 +134,14 @@ fn token(options: &ListOptions) -> Result<Token, Status> {
         .ok_or_else(|| Status::bad_request("invalid continue token: continue key is not valid"))
 }
 
-async fn whole(mut cursor: Cursor, selection: Selection) -> Result<Listing, Status> {
+async fn unpaginated(mut cursor: Cursor, selection: Selection) -> Result<Listing, Status> {
     let mut first = cursor.next().await?;
     first.retain(|item| selection.selects_stored(item));
     let meta = ListMeta { revision: cursor.revision(), ..ListMeta::default() };
     Ok(Listing { meta, read: Some(first), rest: Some((cursor, selection)) })
 }
 
-async fn limited(mut cursor: Cursor, selection: &Selection, prefix: &str, limit: usize) -> Result<Listing, Status> {
+async fn paginated(mut cursor: Cursor, selection: &Selection, prefix: &str, limit: usize) -> Result<Listing, Status> {
     let (mut items, mut bytes) = (Vec::new(), 0);
     let mut meta = ListMeta::default();
     while !cursor.is_over() {
@@ -154,7 +154,7 @@ async fn limited(mut cursor: Cursor, selection: &Selection, prefix: &str, limit:
             if remaining > 0 && (items.len() + 1 == limit || bytes >= LIMITED_BYTES_MAX) {
                 let start = String::from_utf8_lossy(&next_key(&item.key[prefix.len()..])).into_owned();
                 meta.remaining = selection.is_everything().then_some(remaining);
-                let remaining = meta.remaining.filter(|remaining| *remaining > COUNTED_AGAIN_MAX);
+                let remaining = meta.remaining.filter(|remaining| *remaining > RECOUNT_MAX);
                 meta.continue_token = Token { revision: meta.revision, start, remaining }.encode();
                 items.push(item);
                 return Ok(Listing::of(items, meta));
@@ -165,8 +165,8 @@ async fn limited(mut cursor: Cursor, selection: &Selection, prefix: &str, limit:
     Ok(Listing::of(items, meta))
 }
 
-fn too_old(place: &Token) -> Status {
+fn too_old(position: &Token) -> Status {
     let why = "The provided continue parameter is too old to display a consistent list result. Start a new list, or use \
                the continue token of this answer to go on with what is there now.";
-    Status::new(410, "Expired", why).with_continue(&place.encode())
+    Status::new(410, "Expired", why).with_continue(&position.encode())
 }

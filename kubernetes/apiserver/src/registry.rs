@@ -1,4 +1,4 @@
-//! The objects of the cluster: where each kind is kept, and who follows its changes.
+//! The registry: the served resources, their storage, and the shared watches on them.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -25,31 +25,31 @@ pub struct Registry {
     pub config: Config,
     pub storage: Storage,
     catalog: RwLock<Arc<Catalog>>,
-    /// Told whenever the catalog has changed.
+    /// Notified whenever the catalog changes.
     changed: watch::Sender<()>,
-    /// Servers that have what is not in the catalog.
+    /// The aggregated API servers.
     remotes: RwLock<Arc<[Arc<Remote>]>>,
-    /// Who this server is to them.
+    /// The client certificate for aggregated API servers.
     pub proxy_client: RwLock<Option<Identity>>,
-    /// By what the keys begin with.
+    /// The shared store watches, by key prefix.
     hubs: Mutex<HashMap<Arc<str>, Arc<Hub>>>,
     pub cache: Cache,
-    /// Whether a watch that is told a revision has had all events up to it. Without that, the store is not asked for
-    /// progress, and no list comes from memory.
+    /// Whether the store sends a progress notification only after all events up to its revision. If not, progress is
+    /// never requested and no list is served from memory.
     pub is_progress_reliable: Arc<AtomicBool>,
-    /// Made when it is first needed.
+    /// Built on first use.
     pub node_index: OnceLock<NodeIndex>,
-    /// Set when the server is about to stop: clients are to go elsewhere.
+    /// Cancelled when shutdown begins: the server reports that it is not ready, so that clients move elsewhere.
     pub leaving: CancellationToken,
-    /// Set when the server stops: what would go on for ever ends then.
+    /// Cancelled when the server stops. It ends watches and background tasks.
     pub stopping: CancellationToken,
 }
 
-/// An object as it is stored.
+/// An encoded object with its revision.
 #[derive(Debug, Clone)]
 pub struct Item {
     pub value: Bytes,
-    /// 0 if it was not stored: a dry run.
+    /// 0 if a dry run did not store the object.
     pub revision: i64,
 }
 
@@ -78,12 +78,12 @@ impl Registry {
         }
     }
 
-    /// Serves these besides the built-in ones.
+    /// Replaces the custom resources in the catalog.
     pub fn serve_custom(&self, resources: Vec<Arc<Resource>>) {
         let mut catalog = self.catalog.write();
         let built_in: Vec<Arc<Resource>> =
             catalog.resources().iter().filter(|it| it.built_in.is_some()).cloned().collect();
-        // No definition adds to a version that is built in.
+        // A CRD cannot add resources to a built-in group version.
         let versions: HashSet<(&str, &str)> = built_in.iter().map(|it| (&*it.group, &*it.version)).collect();
         let custom = resources.into_iter().filter(|it| !versions.contains(&(&*it.group, &*it.version)));
         let all = built_in.iter().cloned().chain(custom).collect();
@@ -100,17 +100,17 @@ impl Registry {
         *self.remotes.write() = remotes.into();
     }
 
-    /// Other servers, and what they have.
+    /// The aggregated API servers.
     pub fn remotes(&self) -> Arc<[Arc<Remote>]> {
         self.remotes.read().clone()
     }
 
-    /// The server that has this version of a group, if it is not this one.
+    /// The aggregated API server for a group version; `None` if this server handles it.
     pub fn remote(&self, group: &str, version: &str) -> Option<Arc<Remote>> {
         self.remotes().iter().find(|remote| remote.group == group && remote.version == version).cloned()
     }
 
-    /// What is served now.
+    /// The current catalog.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.catalog.read().clone()
     }
@@ -120,21 +120,21 @@ impl Registry {
         found.map(Item::from).ok_or_else(|| Status::not_found(&resource.group, &resource.plural, name))
     }
 
-    /// Those who follow a resource without conversion soon learn how far the store is.
+    /// Requests a progress notification for the resource's shared watch. Does nothing with a conversion webhook.
     pub fn request_progress(&self, resource: &Resource) {
         if let Some(hub) = self.hubs.lock().get(resource.prefix("").as_str()) {
             hub.request_progress();
         }
     }
 
-    /// All changes below `prefix`, one of this resource, after `revision`.
+    /// Watches the changes after `revision` under `prefix`, which must belong to `resource`.
     pub fn follow(&self, resource: &Resource, prefix: String, revision: i64) -> Follower {
         let all = resource.stored.as_ref().map(|stored| stored.prefix.clone()).unwrap_or_default();
         let storage = self.storage.of(resource);
         let mut hubs = self.hubs.lock();
         let name = match resource.custom.as_ref().filter(|custom| custom.conversion.is_some()) {
             None => all.clone(),
-            // Each version sees other values, and a changed definition may convert them otherwise.
+            // Converted values depend on the version and on the CRD, so each combination needs its own hub.
             Some(custom) => {
                 let version = format!("{all} {} ", resource.version);
                 let name: Arc<str> = format!("{version}{}", custom.definition.resource_version()).into();
@@ -152,13 +152,13 @@ impl Registry {
 }
 
 impl Resource {
-    /// The object that a stored value is, in this resource's version.
+    /// Decodes a stored value and converts it to this resource's version.
     pub fn decode(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
         let unreadable = || Status::internal(&format!("a stored {} cannot be read", self.kind));
         let mut object = value::decode(value, revision).ok_or_else(unreadable)?;
         match &self.custom {
             None if !value.starts_with(&self.head) => schema::convert(&mut object, &self.api_version()),
-            // What a webhook converts has its form from the store's door.
+            // With a conversion webhook, the storage layer has already done this.
             Some(custom) if !custom.is_settled && custom.conversion.is_none() => {
                 custom.schemas.read(&mut object);
                 custom.schemas.rename(&mut object, &self.api_version());
@@ -169,7 +169,7 @@ impl Resource {
         Ok(object)
     }
 
-    /// Appends a stored value as an item of a list in protobuf. False where it has to be decoded for that.
+    /// Appends a stored value as a protobuf list item. Returns false if the value must be decoded first.
     pub fn transcode_item(&self, stored: &Stored, out: &mut Vec<u8>) -> bool {
         if self.built_in.is_none() || !stored.value.starts_with(&self.head) {
             return false;
@@ -183,7 +183,7 @@ impl Resource {
             && schema::codec::transcode_item(&json, &self.schema, out)
     }
 
-    /// What is stored of an object that is in this resource's version.
+    /// Converts an object from this resource's version to the storage version and encodes it.
     pub fn encode(&self, object: &mut Object) -> Bytes {
         if let (Some(custom), Some(stored)) = (&self.custom, &self.stored) {
             if object["apiVersion"] == *stored.api_version {

@@ -1,4 +1,4 @@
-//! Servers elsewhere that are asked before a request is served: webhooks, and issuers of tokens.
+//! An HTTP client for webhooks and token issuers.
 
 use std::{
     io,
@@ -27,32 +27,32 @@ use crate::{
     locate::locate,
 };
 
-/// The largest answer that is read, in bytes.
-const ANSWER_MAX: usize = 16 << 20;
+/// The maximum size of a response body, in bytes.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// How often somebody is asked who cannot answer now, and the pause after the first time.
-const TIMES_MAX: u32 = 5;
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
+/// The number of attempts after transient failures, and the initial backoff.
+const ATTEMPTS_MAX: u32 = 5;
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Whom to ask, and how both sides prove who they are.
+/// A webhook's URL and the credentials of both sides.
 #[derive(Clone, Default)]
 pub struct Peer {
     /// `https://10.0.0.1:8443/authorize`
     pub url: String,
-    /// PEM. None: the authorities that the system knows.
+    /// A PEM bundle of CA certificates. `None` uses the system roots.
     pub ca: Option<Vec<u8>>,
-    /// Any certificate will do, unless there is a `ca`.
+    /// Skips verification of the server certificate, unless `ca` is set.
     pub trusts_anyone: bool,
     pub identity: Option<Identity>,
     pub token: Option<String>,
-    /// Where it is, unless it is a service of the cluster.
+    /// The egress network. It is ignored if the URL names a Service.
     pub network: Network,
 }
 
 impl Peer {
-    /// By the field `clientConfig` of a webhook: its address, or a service of the cluster.
+    /// Reads a webhook's `clientConfig`, which has a URL or a Service reference.
     pub fn of_webhook(client: &Value) -> Peer {
         let url = match client.get("service").filter(|service| service.is_object()) {
             None => client.text("/url").to_owned(),
@@ -68,18 +68,18 @@ impl Peer {
     }
 }
 
-/// A server that is asked again and again, over the same connections.
+/// A client for one server, with a connection pool.
 pub struct Remote {
     client: Client<HttpsConnector<Connector>, Full<Bytes>>,
     url: String,
     authorization: Option<HeaderValue>,
-    first_pause: Duration,
+    initial_backoff: Duration,
 }
 
-/// Connects to hosts; to services of the cluster, `web.default.svc`, by what the cluster says.
+/// Opens connections. Names like `web.default.svc` go through the service resolver.
 #[derive(Clone)]
 struct Connector {
-    /// What is asked may be a part of the view itself, so this does not keep it.
+    /// Weak, to avoid a reference cycle: the view may own this client.
     view: Weak<dyn View>,
     egress: Egress,
     network: Network,
@@ -120,7 +120,7 @@ impl tower::Service<Uri> for Connector {
 }
 
 impl Remote {
-    /// `view` must live elsewhere for as long as this one is used.
+    /// The client holds `view` weakly, so the caller must keep it alive.
     pub fn new(peer: &Peer, view: &Arc<dyn View>) -> Result<Self, String> {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
@@ -144,44 +144,44 @@ impl Remote {
             .timer(TokioTimer::new())
             .build(connector);
         let authorization = peer.token.as_deref().map(bearer).transpose()?;
-        Ok(Self { client, url: with_clean_path(&peer.url), authorization, first_pause: FIRST_PAUSE })
+        Ok(Self { client, url: with_clean_path(&peer.url), authorization, initial_backoff: INITIAL_BACKOFF })
     }
 
-    pub fn with_first_pause(self, first_pause: Duration) -> Self {
-        Self { first_pause, ..self }
+    pub fn with_first_pause(self, initial_backoff: Duration) -> Self {
+        Self { initial_backoff, ..self }
     }
 
-    /// Sends JSON to a server that has nothing to answer.
+    /// Posts JSON and ignores the response body.
     pub async fn tell(&self, json: Bytes, timeout: Duration) -> Result<(), String> {
-        let answer = self.send(Method::POST, &self.url, self.authorization.as_ref(), json, timeout).await;
-        answer.map(drop).map_err(|failure| failure.why)
+        let result = self.send(Method::POST, &self.url, self.authorization.as_ref(), json, timeout).await;
+        result.map(drop).map_err(|failure| failure.why)
     }
 
-    /// Sends an object, and reads the one that comes back. Errors are worded as Go's clients word them.
+    /// Posts an object and decodes the response. Error messages match those of Go's clients.
     pub async fn post(&self, object: &Value, timeout: Duration) -> Result<Value, String> {
-        let answer = self.ask(Method::POST, &self.url, Bytes::from(object.to_string()), timeout).await;
-        answer.map_err(|failure| failure.why)
+        let result = self.request_json(Method::POST, &self.url, Bytes::from(object.to_string()), timeout).await;
+        result.map_err(|failure| failure.why)
     }
 
-    /// The same, several times if the other side says that it cannot answer now. `timeout` is for each time.
+    /// Like [`post`](Self::post), but retries transient failures with backoff. `timeout` applies to each attempt.
     pub async fn post_patiently(&self, object: &Value, timeout: Duration) -> Result<Value, String> {
         let body = Bytes::from(object.to_string());
-        let mut pause = self.first_pause;
-        for _ in 1..TIMES_MAX {
-            match self.ask(Method::POST, &self.url, body.clone(), timeout).await {
-                Err(failure) if failure.is_passing => {
-                    tracing::warn!(error = failure.why, url = self.url, "asked again in a moment");
+        let mut backoff = self.initial_backoff;
+        for _ in 1..ATTEMPTS_MAX {
+            match self.request_json(Method::POST, &self.url, body.clone(), timeout).await {
+                Err(failure) if failure.is_transient => {
+                    tracing::warn!(error = failure.why, url = self.url, "the webhook request failed; retrying");
                 }
-                answer => return answer.map_err(|failure| failure.why),
+                result => return result.map_err(|failure| failure.why),
             }
-            // A delay: the other side does not tell when it can answer again.
-            tokio::time::sleep(pause.mul_f64(rand::random_range(1.0..1.2))).await;
-            pause = pause.mul_f64(1.5);
+            // There is no event for the server's recovery, so back off with jitter.
+            tokio::time::sleep(backoff.mul_f64(rand::random_range(1.0..1.2))).await;
+            backoff = backoff.mul_f64(1.5);
         }
-        self.ask(Method::POST, &self.url, body, timeout).await.map_err(|failure| failure.why)
+        self.request_json(Method::POST, &self.url, body, timeout).await.map_err(|failure| failure.why)
     }
 
-    /// Sends an object once, and the server is told how long it may take. `left`: until the client is no longer answered.
+    /// Posts an object once, with a `timeout` query parameter. `left` is the time until the request's deadline.
     pub async fn post_within(
         &self,
         object: &Value,
@@ -190,25 +190,25 @@ impl Remote {
     ) -> Result<Value, String> {
         let seconds = left.unwrap_or(timeout).min(timeout).as_secs_f64().ceil();
         let url = format!("{}?timeout={seconds}s", self.url);
-        let answer = self.ask(Method::POST, &url, Bytes::from(object.to_string()), timeout).await;
-        answer.map_err(|failure| failure.why)
+        let result = self.request_json(Method::POST, &url, Bytes::from(object.to_string()), timeout).await;
+        result.map_err(|failure| failure.why)
     }
 
-    /// Reads the object at a place of the same server, or at another one.
+    /// Gets a JSON object from `url`, which may be on another server.
     pub async fn get(&self, url: &str, timeout: Duration) -> Result<Value, String> {
-        self.ask(Method::GET, url, Bytes::new(), timeout).await.map_err(|failure| failure.why)
+        self.request_json(Method::GET, url, Bytes::new(), timeout).await.map_err(|failure| failure.why)
     }
 
-    /// Reads a text there. `token`: what is shown for it, unless it is empty.
+    /// Gets a text from `url`, with `token` as the bearer token unless it is empty.
     pub async fn get_text(&self, url: &str, token: &str, timeout: Duration) -> Result<String, String> {
         let authorization = (!token.is_empty()).then(|| bearer(token)).transpose()?;
-        let answer = self.send(Method::GET, url, authorization.as_ref(), Bytes::new(), timeout).await;
-        Ok(String::from_utf8_lossy(&answer.map_err(|failure| failure.why)?).into_owned())
+        let result = self.send(Method::GET, url, authorization.as_ref(), Bytes::new(), timeout).await;
+        Ok(String::from_utf8_lossy(&result.map_err(|failure| failure.why)?).into_owned())
     }
 
-    async fn ask(&self, method: Method, url: &str, body: Bytes, timeout: Duration) -> Result<Value, Failure> {
-        let answer = self.send(method, url, self.authorization.as_ref(), body, timeout).await?;
-        serde_json::from_slice(&answer).map_err(|error| format!("the answer is no JSON object: {error}").into())
+    async fn request_json(&self, method: Method, url: &str, body: Bytes, timeout: Duration) -> Result<Value, Failure> {
+        let result = self.send(method, url, self.authorization.as_ref(), body, timeout).await?;
+        serde_json::from_slice(&result).map_err(|error| format!("the answer is no JSON object: {error}").into())
     }
 
     async fn send(
@@ -229,18 +229,18 @@ impl Remote {
             request = request.header(header::AUTHORIZATION, value);
         }
         let request = request.body(Full::new(body)).map_err(|error| failed(&error))?;
-        let answer = async {
+        let result = async {
             let response = self.client.request(request).await.map_err(|error| {
-                let is_passing = has_kind(&error, io::ErrorKind::ConnectionReset);
-                Failure { is_passing, ..failed(&reason(&error, url)) }
+                let is_transient = has_kind(&error, io::ErrorKind::ConnectionReset);
+                Failure { is_transient, ..failed(&root_cause(&error, url)) }
             })?;
             let status = response.status();
-            let says_when = response.headers().contains_key(header::RETRY_AFTER);
-            let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
-            Ok::<_, Failure>((status, says_when, body.map_err(|error| failed(&error))?.to_bytes()))
+            let has_retry_after = response.headers().contains_key(header::RETRY_AFTER);
+            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
+            Ok::<_, Failure>((status, has_retry_after, body.map_err(|error| failed(&error))?.to_bytes()))
         };
-        let (status, says_when, body) =
-            tokio::time::timeout(timeout, answer).await.map_err(|_| failed(&"context deadline exceeded"))??;
+        let (status, has_retry_after, body) =
+            tokio::time::timeout(timeout, result).await.map_err(|_| failed(&"context deadline exceeded"))??;
         if !status.is_success() {
             let why = match status.as_u16() {
                 400 => "the server rejected our request for an unknown reason".to_owned(),
@@ -252,17 +252,17 @@ impl Remote {
                     format!("an error on the server ({:?}) has prevented the request from succeeding", text.trim())
                 }
             };
-            let is_passing = says_when || matches!(status.as_u16(), 429 | 500..=502 | 504..);
-            return Err(Failure { why, is_passing });
+            let is_transient = has_retry_after || matches!(status.as_u16(), 429 | 500..=502 | 504..);
+            return Err(Failure { why, is_transient });
         }
         Ok(body)
     }
 }
 
-/// As Go's clients ask for it: one slash before each part of the path, and one where there is none.
+/// Normalizes the path as Go's clients do: it starts with a slash and has no empty segments.
 fn with_clean_path(url: &str) -> String {
-    let (place, query) = url.split_at(url.find('?').unwrap_or(url.len()));
-    let Some((scheme, rest)) = place.split_once("://") else { return url.to_owned() };
+    let (base, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let Some((scheme, rest)) = base.split_once("://") else { return url.to_owned() };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     format!("{scheme}://{host}/{}{query}", parts.join("/"))
@@ -275,16 +275,16 @@ fn bearer(token: &str) -> Result<HeaderValue, String> {
     Ok(value)
 }
 
-/// Why there is no answer.
+/// A failed request.
 struct Failure {
     why: String,
-    /// It may be another time.
-    is_passing: bool,
+    /// Whether a retry may succeed.
+    is_transient: bool,
 }
 
 impl From<String> for Failure {
     fn from(why: String) -> Self {
-        Self { why, is_passing: false }
+        Self { why, is_transient: false }
     }
 }
 
@@ -293,10 +293,10 @@ fn has_kind(error: &(dyn std::error::Error + 'static), kind: io::ErrorKind) -> b
         || error.source().is_some_and(|cause| has_kind(cause, kind))
 }
 
-/// The reason behind the reasons: `connect: connection refused` rather than `client error`.
-fn reason(error: &(dyn std::error::Error + 'static), url: &str) -> String {
+/// The root cause of an error: `connect: connection refused` rather than `client error`.
+fn root_cause(error: &(dyn std::error::Error + 'static), url: &str) -> String {
     if let Some(cause) = error.source() {
-        return reason(cause, url);
+        return root_cause(cause, url);
     }
     if !has_kind(error, io::ErrorKind::ConnectionRefused) {
         return error.to_string();
@@ -315,7 +315,7 @@ mod tests {
     use crate::{answering::Answering, memory::Memory};
 
     #[tokio::test]
-    async fn who_cannot_answer_now_is_asked_again() {
+    async fn transient_failures_are_retried() {
         let (codes, times) = ([500, 200, 400], AtomicUsize::new(0));
         let server = Answering::start(move |_, _| json!({"code": codes[times.fetch_add(1, Relaxed)]}));
         let server = server.await;
@@ -323,7 +323,7 @@ mod tests {
         let remote = Remote::new(&Peer { url: server.url(), ..Peer::default() }, &view).unwrap();
         let within = Duration::from_secs(9);
         assert_eq!(remote.post_patiently(&json!({}), within).await, Ok(json!({"code": 200})));
-        // What is wrong stays wrong.
+        // A 400 is not retried.
         remote.post_patiently(&json!({}), within).await.unwrap_err();
         assert_eq!(server.asked.lock().len(), 3);
     }

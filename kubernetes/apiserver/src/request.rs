@@ -1,19 +1,19 @@
-//! What a request asks for, and who asks: what authentication, authorization, admission and the resources share.
+//! The user and the request info, which authentication, authorization, admission and the handlers share.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use rustls::pki_types::CertificateDer;
 
-/// The certificates that the other end of a connection has shown, its own first. The TLS listener puts them into a
-/// request's extensions; a part of the same process brings its own along, so that the same checks apply to it.
+/// The client's certificate chain, leaf first. The TLS listener puts it into a request's extensions. In-process clients
+/// add their own, so that they are authenticated in the same way.
 #[derive(Debug, Clone)]
 pub struct PeerCertificates(pub Arc<[CertificateDer<'static>]>);
 
-/// Where a connection comes from.
+/// The client's IP address.
 #[derive(Debug, Clone, Copy)]
 pub struct PeerAddress(pub std::net::IpAddr);
 
-/// Who makes a request.
+/// An authenticated user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct User {
     pub name: String,
@@ -22,7 +22,7 @@ pub struct User {
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
-/// What authorization knows an action by.
+/// The verb that a request is authorized with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Verb {
     Get,
@@ -33,7 +33,7 @@ pub enum Verb {
     Patch,
     Delete,
     DeleteCollection,
-    /// These four only for paths that are no resources.
+    /// This verb and the following ones occur only in non-resource requests.
     Post,
     Put,
     Head,
@@ -65,12 +65,12 @@ impl fmt::Display for Verb {
     }
 }
 
-/// What a path and a method say: `GET /apis/apps/v1/namespaces/default/deployments/web/status` is `get` of the
+/// The meaning of a method and path: `GET /apis/apps/v1/namespaces/default/deployments/web/status` is `get` of the
 /// subresource `status` of `deployments` in `apps`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestInfo {
     pub verb: Verb,
-    /// False for `/healthz`, `/version`, discovery and the like; then only `verb` and `path` mean something.
+    /// False for `/healthz`, `/version`, discovery and other non-resource paths. Only `verb` and `path` are set then.
     pub is_resource: bool,
     pub path: String,
     /// Empty for the core group.
@@ -80,7 +80,7 @@ pub struct RequestInfo {
     pub resource: String,
     /// Empty for the resource itself.
     pub subresource: String,
-    /// Empty for cluster-scoped resources, and for those of all namespaces.
+    /// Empty for cluster-scoped resources and for requests across all namespaces.
     pub namespace: String,
     /// Empty for collections and creates.
     pub name: String,

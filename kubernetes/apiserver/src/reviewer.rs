@@ -1,4 +1,4 @@
-//! Servers that are asked by reviews: whose a token is, who may do what. What they have said is kept for a while.
+//! A client for TokenReview and SubjectAccessReview webhooks, with a response cache.
 
 use std::{
     collections::HashMap,
@@ -15,19 +15,19 @@ use crate::{
     remote::{Peer, Remote},
 };
 
-const KNOWN_MAX: usize = 8192;
+const CACHE_ENTRIES_MAX: usize = 8192;
 
-/// `Question` is what answers are found by.
-pub struct Reviewer<Question, Answer> {
+/// A review webhook. Responses are cached by the first type parameter.
+pub struct Reviewer<Key, Response> {
     remote: Remote,
     /// `authentication.k8s.io/v1`
     api_version: String,
     kind: &'static str,
-    known: Mutex<HashMap<Question, (Answer, Instant)>>,
+    known: Mutex<HashMap<Key, (Response, Instant)>>,
 }
 
-impl<Question: Eq + Hash, Answer: Clone> Reviewer<Question, Answer> {
-    /// `what` is the kind of webhook in messages. `view` must live elsewhere for as long as this one is used.
+impl<Key: Eq + Hash, Response: Clone> Reviewer<Key, Response> {
+    /// `what` names the webhook type in error messages. The caller must keep `view` alive.
     pub fn new(
         peer: &Peer,
         view: &Arc<dyn View>,
@@ -58,23 +58,23 @@ impl<Question: Eq + Hash, Answer: Clone> Reviewer<Question, Answer> {
         self.remote.post_patiently(&review, timeout).await
     }
 
-    pub fn known(&self, question: &Question) -> Option<Answer> {
+    pub fn known(&self, key: &Key) -> Option<Response> {
         let known = self.known.lock();
-        known.get(question).filter(|(_, until)| Instant::now() < *until).map(|(answer, _)| answer.clone())
+        known.get(key).filter(|(_, until)| Instant::now() < *until).map(|(response, _)| response.clone())
     }
 
-    pub fn remember(&self, question: Question, answer: Answer, lifetime: Duration) {
+    pub fn remember(&self, key: Key, response: Response, lifetime: Duration) {
         if lifetime.is_zero() {
             return;
         }
         let now = Instant::now();
         let mut known = self.known.lock();
-        if known.len() >= KNOWN_MAX {
+        if known.len() >= CACHE_ENTRIES_MAX {
             known.retain(|_, (_, until)| now < *until);
-            if known.len() >= KNOWN_MAX {
+            if known.len() >= CACHE_ENTRIES_MAX {
                 known.clear();
             }
         }
-        known.insert(question, (answer, now + lifetime));
+        known.insert(key, (response, now + lifetime));
     }
 }

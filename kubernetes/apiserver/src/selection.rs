@@ -1,4 +1,4 @@
-//! Which objects a list or watch is about.
+//! The label and field selectors of a list or watch (upstream's `SelectionPredicate`).
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -17,17 +17,17 @@ use crate::{
 pub struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
-    /// What the two look at.
-    looked_at: Projection,
-    /// A shortcut has been taken that brings nothing but what is selected.
-    is_chosen: bool,
+    /// The fields that the selectors read.
+    projection: Projection,
+    /// Set if the cursor comes from an index and returns only matching objects.
+    is_prefiltered: bool,
 }
 
 impl Selection {
-    /// Reads the texts of a query. `name` is that of the path, for a watch of one object.
+    /// Parses the selectors of a query. `name` is the name in the path, for a watch of one object.
     pub fn read(labels: &str, fields: &str, name: &str, resource: &Resource) -> Result<Selection, Status> {
-        let refused = |error: schema::SelectorError| Status::bad_request(error.to_string());
-        let labels = LabelSelector::parse(labels).map_err(refused)?;
+        let bad_request = |error: schema::SelectorError| Status::bad_request(error.to_string());
+        let labels = LabelSelector::parse(labels).map_err(bad_request)?;
         let fields = match resource.built_in {
             Some(info) if resource.is("events.k8s.io", "events") => {
                 FieldSelector::parse(fields, info).and_then(|fields| of_core_events(&fields))
@@ -38,7 +38,7 @@ impl Selection {
                 FieldSelector::parse_custom(fields, resource.namespaced, &paths)
             }
         };
-        let mut fields = fields.map_err(refused)?;
+        let mut fields = fields.map_err(bad_request)?;
         if !name.is_empty() {
             if fields.is_everything() {
                 fields = FieldSelector::by_name(name);
@@ -47,8 +47,8 @@ impl Selection {
             }
         }
         let of_labels = (!labels.is_everything()).then_some("/metadata/labels");
-        let looked_at = Projection::of(fields.pointers().chain(of_labels));
-        Ok(Selection { labels, fields, looked_at, is_chosen: false })
+        let projection = Projection::of(fields.pointers().chain(of_labels));
+        Ok(Selection { labels, fields, projection, is_prefiltered: false })
     }
 
     pub fn is_everything(&self) -> bool {
@@ -59,14 +59,14 @@ impl Selection {
         self.labels.matches(object) && self.fields.matches(object)
     }
 
-    /// For what its cursor brings.
+    /// Whether an item from this selection's cursor matches.
     pub fn selects_stored(&self, stored: &Stored) -> bool {
         self.is_everything()
-            || self.is_chosen
-            || self.looked_at.read(&stored.value).is_some_and(|part| self.selects(&part))
+            || self.is_prefiltered
+            || self.projection.read(&stored.value).is_some_and(|part| self.selects(&part))
     }
 
-    /// Where what is selected may stand: below `prefix`, or under one key.
+    /// A cursor over the candidates: one key if the selector fixes the name, otherwise all of `prefix`.
     pub fn cursor(&self, storage: &Storage, resource: &Resource, prefix: &str, at: At) -> Cursor {
         match self.only_name(resource, prefix) {
             Some(name) => Cursor::single(storage.of(resource), format!("{prefix}{name}"), at),
@@ -75,11 +75,11 @@ impl Selection {
     }
 
     fn only_name(&self, resource: &Resource, prefix: &str) -> Option<&str> {
-        let is_one_place = !resource.namespaced || prefix != resource.prefix("");
-        self.exact("metadata.name").filter(|name| is_one_place && !name.contains('/'))
+        let is_single_scope = !resource.namespaced || prefix != resource.prefix("");
+        self.exact("metadata.name").filter(|name| is_single_scope && !name.contains('/'))
     }
 
-    /// A shorter way to the same as it is now: where it is in memory, or an index knows the keys of a node's pods.
+    /// A faster cursor over the current state, from the list cache or the index of pods by node, if one applies.
     pub async fn shortcut(
         &mut self,
         registry: &Arc<Registry>,
@@ -97,11 +97,11 @@ impl Selection {
             (cursor, _) => cursor,
         };
         let is_only_node = node.is_some() && self.labels.is_everything() && self.fields.pointers().count() == 1;
-        self.is_chosen = is_only_node && cursor.is_some();
+        self.is_prefiltered = is_only_node && cursor.is_some();
         Ok(cursor)
     }
 
-    /// The only name that is selected, and the only namespace.
+    /// The value that the field selector requires for `field`, if any.
     pub fn exact(&self, field: &str) -> Option<&str> {
         self.fields.exact(field)
     }

@@ -1,4 +1,4 @@
-//! From a configuration to a running server, and to its end.
+//! Server startup and shutdown.
 
 use futures::future::BoxFuture;
 use std::{
@@ -40,10 +40,10 @@ use crate::{
     write::Guard,
 };
 
-/// What a part of the same process sends its requests to.
+/// The service that in-process clients send requests to.
 pub type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
 
-/// Why a server does not start.
+/// An error during startup or certificate renewal.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the store: {0}")]
@@ -68,15 +68,15 @@ pub enum Error {
     Bootstrap(#[from] crate::Status),
 }
 
-/// All that answers requests.
+/// The state that all request handlers share.
 pub struct Server {
     pub registry: Arc<Registry>,
     pub authenticator: Authenticator,
     pub guard: Guard,
-    /// For new connections of clients.
+    /// The TLS configuration for new client connections.
     pub serving: RwLock<Option<Arc<ServerConfig>>>,
     pub kubelet_tls: RwLock<ToKubelets>,
-    /// To pods and services, which may show any certificate.
+    /// The TLS configuration for proxying to pods and Services. It does not verify certificates.
     pub any_tls: Arc<ClientConfig>,
     pub audit: Option<Auditor>,
     pub flow: Arc<Flow>,
@@ -86,7 +86,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Whether everything is there that a cluster begins with.
+    /// Whether the bootstrap objects have been created.
     pub fn is_bootstrapped(&self) -> bool {
         self.bootstrapped.load(Ordering::Relaxed)
     }
@@ -97,19 +97,19 @@ pub struct Handle {
     server: Arc<Server>,
     address: Option<SocketAddr>,
     tasks: TaskTracker,
-    /// They end after the last request.
+    /// The audit backends' tasks, which stop after the last request.
     audit_writers: (TaskTracker, CancellationToken),
 }
 
-/// How long requests may take to end when the server stops.
-const LAST_REQUESTS: Duration = Duration::from_secs(10);
-/// How long the store may take for a request. A client is told of a timeout before.
-const STORE: Duration = Duration::from_secs(34);
+/// How long shutdown waits for requests in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of store requests.
+const STORE_TIMEOUT: Duration = Duration::from_secs(34);
 
-/// Starts a server. It answers when this returns, and everything is there that a cluster begins with.
+/// Starts a server. When this returns, the server is serving and the bootstrap objects exist.
 pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
     Box::pin(async move {
-        let options = Options { tls: config.store_tls.clone(), request_timeout: STORE, ..Options::default() };
+        let options = Options { tls: config.store_tls.clone(), request_timeout: STORE_TIMEOUT, ..Options::default() };
         let client = Client::with_options(config.store.clone(), options.clone())?;
         let mut storage = Storage::new(client, &config.store_prefix);
         for (resource, urls) in &config.store_overrides {
@@ -117,9 +117,9 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
             storage = storage.with_override(resource, client).ok_or_else(|| Error::Override(resource.clone()))?;
         }
         let mut encryption = None;
-        if let Some((path, is_followed)) = &config.encryption {
+        if let Some((path, reloads)) = &config.encryption {
             let (rules, file) = Encryption::load(path).await.map_err(Error::Encryption)?;
-            encryption = is_followed.then(|| rules.clone().follow(file));
+            encryption = reloads.then(|| rules.clone().follow(file));
             storage = storage.with_encryption(rules);
         }
         let registry = Arc::new(Registry::new(config, storage));
@@ -161,7 +161,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
             Some(address) => Some(listener::listen(address, &server, &tasks).await?),
             None => None,
         };
-        follow_files(&server, encryption, &tasks);
+        reload_files(&server, encryption, &tasks);
         crate::bootstrap::run(config, &*view).await?;
         custom::start(&registry, &tasks).await;
         aggregation::start(&registry, &tasks).await;
@@ -175,10 +175,10 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
     })
 }
 
-/// Who this server is to kubelets, and whom it believes.
+/// The TLS client configurations for kubelets.
 pub struct ToKubelets {
     checked: Arc<ClientConfig>,
-    /// For who wants a log from a kubelet whose certificate has expired.
+    /// Skips verification, for `insecureSkipTLSVerifyBackend`: logs from a kubelet whose certificate has expired.
     unchecked: Arc<ClientConfig>,
     /// The leaves of this server's serving certificates.
     own: Vec<CertificateDer<'static>>,
@@ -201,8 +201,8 @@ impl ToKubelets {
     }
 }
 
-/// What is configured by files may change while the server runs.
-fn follow_files(
+/// Reloads the encryption, authentication and authorization files when they change.
+fn reload_files(
     server: &Arc<Server>,
     encryption: Option<impl Future<Output = ()> + Send + 'static>,
     tasks: &TaskTracker,
@@ -221,7 +221,7 @@ fn follow_files(
 }
 
 impl Handle {
-    /// For parts of the same process. Who brings no credentials is anonymous here too: a client certificate goes into the
+    /// The service for in-process clients. They are authenticated like any other: a client certificate goes into the
     /// request's extensions as [`PeerCertificates`](crate::PeerCertificates).
     pub fn service(&self) -> Service {
         let server = self.server.clone();
@@ -232,7 +232,7 @@ impl Handle {
         BoxCloneSyncService::new(service)
     }
 
-    /// Takes the server's certificates and the authorities that it trusts from `config`. If one cannot be used, all stay.
+    /// Reloads the server's certificates and CAs from `config`. If one is invalid, none is replaced.
     pub async fn renew(&self, config: &Config) -> Result<(), Error> {
         let (serving, kubelet_tls) = (tls::serving(config)?, ToKubelets::new(config)?);
         connect::tls(config.proxy_client.as_ref(), None).map_err(Error::Tls)?;
@@ -243,26 +243,26 @@ impl Handle {
         Ok(crate::bootstrap::trust::ensure(config, &Inside(self.server.registry.clone())).await?)
     }
 
-    /// Where the server listens, if it does.
+    /// The listen address, if there is a listener.
     pub fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 
-    /// Is no longer ready; then ends watches, waits for requests that have begun, and closes.
+    /// Shuts down gracefully: fails readiness, ends watches, waits for requests in flight, and flushes audit events.
     pub async fn stop(self) {
         self.server.registry.leaving.cancel();
-        // A delay: load balancers do not tell when they have seen it.
+        // There is no event for load balancers noticing the failed readiness, so wait a fixed time.
         tokio::time::sleep(self.server.registry.config.limits.shutdown_delay).await;
         self.server.registry.stopping.cancel();
         self.tasks.close();
-        if tokio::time::timeout(LAST_REQUESTS, self.tasks.wait()).await.is_err() {
-            warn!("some requests did not end in time");
+        if tokio::time::timeout(DRAIN_TIMEOUT, self.tasks.wait()).await.is_err() {
+            warn!("timed out waiting for requests in flight");
         }
         let (writers, end) = self.audit_writers;
         end.cancel();
         writers.close();
-        if tokio::time::timeout(LAST_REQUESTS, writers.wait()).await.is_err() {
-            warn!("the last audit events were not written in time");
+        if tokio::time::timeout(DRAIN_TIMEOUT, writers.wait()).await.is_err() {
+            warn!("timed out flushing audit events");
         }
     }
 }

@@ -1,20 +1,20 @@
-//! The error of every call: what a client gets as a `Status` object.
+//! The API error type, which clients receive as a `Status` object.
 
 use std::fmt;
 
 use schema::Object;
 use serde_json::{Value, json};
 
-/// Why a request failed, in the words of Kubernetes' API.
+/// A failed request (upstream's `StatusError`).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Status {
     pub code: u16,
-    /// What programs match on: `NotFound`, `Conflict`…
+    /// The machine-readable reason, such as `NotFound` or `Conflict`.
     pub reason: String,
     pub message: String,
     /// `{name, group, kind, uid, causes, retryAfterSeconds}`, or null.
     pub details: Value,
-    /// Where a list that has become too old can go on; mostly empty.
+    /// The token with which an expired list can continue, or empty.
     pub continue_token: String,
 }
 
@@ -23,13 +23,13 @@ pub fn qualified(group: &str, resource: &str) -> String {
     if group.is_empty() { resource.to_owned() } else { format!("{resource}.{group}") }
 }
 
-/// What is wrong at one place of an object.
+/// An error in one field of an object (upstream's `StatusCause`).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Cause {
     /// `FieldValueInvalid` and the like.
     pub reason: String,
     pub field: String,
-    /// Without the field's path.
+    /// The message, without the field path.
     pub message: String,
 }
 
@@ -45,15 +45,15 @@ impl Cause {
     }
 
     pub fn required(field: &str, why: &str) -> Cause {
-        Cause::new("FieldValueRequired", field, with("Required value", why))
+        Cause::new("FieldValueRequired", field, with_detail("Required value", why))
     }
 
     pub fn forbidden(field: &str, why: &str) -> Cause {
-        Cause::new("FieldValueForbidden", field, with("Forbidden", why))
+        Cause::new("FieldValueForbidden", field, with_detail("Forbidden", why))
     }
 
     pub fn invalid(field: &str, value: impl Into<Value>, why: &str) -> Cause {
-        Cause::new("FieldValueInvalid", field, with(&format!("Invalid value: {}", value.into()), why))
+        Cause::new("FieldValueInvalid", field, with_detail(&format!("Invalid value: {}", value.into()), why))
     }
 
     pub fn unsupported(field: &str, value: &str, supported: &[&str]) -> Cause {
@@ -63,7 +63,7 @@ impl Cause {
     }
 }
 
-fn with(what: &str, why: &str) -> String {
+fn with_detail(what: &str, why: &str) -> String {
     if why.is_empty() { what.to_owned() } else { format!("{what}: {why}") }
 }
 
@@ -78,7 +78,7 @@ impl Status {
         }
     }
 
-    fn about(mut self, group: &str, kind: &str, name: &str) -> Self {
+    fn with_details(mut self, group: &str, kind: &str, name: &str) -> Self {
         let mut details = serde_json::Map::new();
         for (key, value) in [("name", name), ("group", group), ("kind", kind)] {
             if !value.is_empty() {
@@ -98,7 +98,7 @@ impl Status {
         self
     }
 
-    /// Adds one reason more for programs to act on.
+    /// Appends a cause to `details`.
     pub fn cause(mut self, reason: &str, field: &str, message: &str) -> Self {
         if self.details.is_null() {
             self.details = json!({});
@@ -118,31 +118,31 @@ impl Status {
 
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} {name:?} not found", qualified(group, resource));
-        Self::new(404, "NotFound", message).about(group, resource, name)
+        Self::new(404, "NotFound", message).with_details(group, resource, name)
     }
 
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} {name:?} already exists", qualified(group, resource));
-        Self::new(409, "AlreadyExists", message).about(group, resource, name)
+        Self::new(409, "AlreadyExists", message).with_details(group, resource, name)
     }
 
     pub fn conflict(group: &str, resource: &str, name: &str, why: &str) -> Self {
         let message = format!("Operation cannot be fulfilled on {} {name:?}: {why}", qualified(group, resource));
-        Self::new(409, "Conflict", message).about(group, resource, name)
+        Self::new(409, "Conflict", message).with_details(group, resource, name)
     }
 
     pub fn unauthorized() -> Self {
         Self::new(401, "Unauthorized", "Unauthorized")
     }
 
-    /// `resource` is empty for paths that are no resources, `name` for collections.
+    /// `resource` is empty for non-resource paths, and `name` is empty for collections.
     pub fn forbidden(group: &str, resource: &str, name: &str, why: &str) -> Self {
         let message = match (resource, name) {
             ("", _) => format!("forbidden: {why}"),
             (_, "") => format!("{} is forbidden: {why}", qualified(group, resource)),
             _ => format!("{} {name:?} is forbidden: {why}", qualified(group, resource)),
         };
-        Self::new(403, "Forbidden", message).about(group, resource, name)
+        Self::new(403, "Forbidden", message).with_details(group, resource, name)
     }
 
     pub fn invalid(group: &str, kind: &str, name: &str, causes: &[Cause]) -> Self {
@@ -159,7 +159,7 @@ impl Status {
             [text] => message.push_str(&format!(": {text}")),
             _ => message.push_str(&format!(": [{}]", texts.join(", "))),
         }
-        let status = Self::new(422, "Invalid", message).about(group, kind, name);
+        let status = Self::new(422, "Invalid", message).with_details(group, kind, name);
         causes.iter().fold(status, |status, cause| status.cause(&cause.reason, &cause.field, &cause.message))
     }
 
@@ -192,7 +192,7 @@ impl Status {
         self.reason == "AlreadyExists"
     }
 
-    /// The answer's body.
+    /// The `Status` object for the response body.
     pub fn to_object(&self) -> Object {
         let mut object = json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_those_of_kubernetes() {
+    fn messages_match_upstream() {
         let cases = [
             (Status::not_found("apps", "deployments", "x"), r#"deployments.apps "x" not found"#),
             (Status::forbidden("", "pods", "", "no"), "pods is forbidden: no"),

@@ -1,4 +1,4 @@
-//! What authentication, authorization and admission see of the cluster, and may write to it.
+//! The loopback client interface that authentication, authorization and admission use to read and write objects.
 
 use std::sync::Arc;
 
@@ -7,16 +7,16 @@ use schema::Object;
 
 use crate::{Egress, Route, Status};
 
-/// One step of what [`View::watch`] tells.
+/// An event from [`View::watch`].
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// Forget everything: what exists follows anew. Comes first, and again after a gap in the history.
+    /// A relist begins: discard the cached objects. It is the first event, and recurs after a gap in the history.
     Reset,
-    /// Created or changed.
+    /// An object was created or updated.
     Applied(Arc<Object>),
-    /// As it last was.
+    /// An object was deleted. This is its last state.
     Deleted(Arc<Object>),
-    /// All that existed at the start has been told.
+    /// The list that began with `Reset` is complete.
     Synced,
 }
 
@@ -29,10 +29,10 @@ pub struct Served {
     pub resource: String,
 }
 
-/// The store, as the parts that guard it see it: no authentication, authorization or admission stands before it.
-/// Objects come in the version that their group prefers.
+/// A loopback client. Its requests skip authentication, authorization and admission. Objects are in their group's
+/// preferred version.
 pub trait View: Send + Sync + 'static {
-    /// The newest state; a 404 [`Status`] if there is none. `namespace` is empty for cluster-scoped resources.
+    /// Gets the latest state, or fails with a 404 [`Status`]. `namespace` is empty for cluster-scoped resources.
     fn get<'a>(
         &'a self,
         group: &'a str,
@@ -41,7 +41,7 @@ pub trait View: Send + Sync + 'static {
         name: &'a str,
     ) -> BoxFuture<'a, Result<Arc<Object>, Status>>;
 
-    /// The newest state of all, or of one namespace.
+    /// Lists the latest state of one namespace, or of all if `namespace` is empty.
     fn list<'a>(
         &'a self,
         group: &'a str,
@@ -49,15 +49,15 @@ pub trait View: Send + Sync + 'static {
         namespace: &'a str,
     ) -> BoxFuture<'a, Result<Vec<Arc<Object>>, Status>>;
 
-    /// Everything of a resource that is there, then its changes, for as long as the stream is read.
+    /// Lists and then watches a resource until the stream is dropped.
     fn watch(&self, group: &str, resource: &str) -> BoxStream<'static, Change>;
 
-    /// The same for who reads only the fields at these pointers: objects may lack all others.
+    /// Like [`watch`](Self::watch), but objects may contain only the fields at these JSON pointers.
     fn watch_fields(&self, group: &str, resource: &str, _pointers: &[&str]) -> BoxStream<'static, Change> {
         self.watch(group, resource)
     }
 
-    /// Creates an object as a client's request would: defaults, uid, checks.
+    /// Creates an object with the usual defaulting, UID and validation.
     fn create<'a>(
         &'a self,
         group: &'a str,
@@ -65,7 +65,7 @@ pub trait View: Send + Sync + 'static {
         object: Object,
     ) -> BoxFuture<'a, Result<Arc<Object>, Status>>;
 
-    /// Replaces an object, or only its `subresource` (`status`); a conflict if its resourceVersion is no longer the newest.
+    /// Updates an object or its `subresource`. A stale `resourceVersion` is a conflict.
     fn update<'a>(
         &'a self,
         group: &'a str,
@@ -79,17 +79,17 @@ pub trait View: Send + Sync + 'static {
         Route::ClusterIp
     }
 
-    /// The ways out of this server.
+    /// The egress selector for outbound connections.
     fn egress(&self) -> Egress {
         Egress::default()
     }
 
-    /// Where else the objects of a version of a resource are served.
+    /// The other group versions that serve the same stored objects, for `matchPolicy: Equivalent`.
     fn equivalents(&self, _group: &str, _version: &str, _resource: &str) -> Vec<Served> {
         Vec::new()
     }
 
-    /// An object in another version of its kind.
+    /// Converts an object to another version of its kind.
     fn convert<'a>(&'a self, mut object: Object, api_version: &'a str) -> BoxFuture<'a, Result<Object, Status>> {
         schema::convert(&mut object, api_version);
         Box::pin(std::future::ready(Ok(object)))
