@@ -166,7 +166,7 @@ async fn paginated(mut cursor: Cursor, selection: &Selection, prefix: &str, limi
 }
 
 fn too_old(position: &Token) -> Status {
-    let why = "The provided continue parameter is too old to display a consistent list result. Start a new list, or use \
-               the continue token of this answer to go on with what is there now.";
+    let why = "The provided continue parameter is too old to display a consistent list result. Start a new list, or \
+               use the continue token of this answer to go on with what is there now.";
     Status::new(410, "Expired", why).with_continue(&position.encode())
 }

@@ -109,7 +109,10 @@ fn copy_apparmor_annotations(pod: &mut Object, notes: &Notes) {
             if at(container, FIELD).is_some() || profile.is_some() && *profile == shared {
                 continue;
             }
-            notes.warn(format!("metadata.annotations[{PREFIX}{name}]: deprecated since v1.30; use the \"appArmorProfile\" field instead"));
+            notes.warn(format!(
+                "metadata.annotations[{PREFIX}{name}]: deprecated since v1.30; \
+                use the \"appArmorProfile\" field instead"
+            ));
             if let Some(profile) = profile {
                 put(container, FIELD, profile.clone());
             }

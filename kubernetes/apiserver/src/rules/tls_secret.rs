@@ -33,13 +33,25 @@ fn find(text: &[u8], wanted: fn(&str) -> bool) -> Result<Vec<u8>, Vec<String>> {
 fn check(certificate: &[u8], key: &[u8]) -> Result<(), String> {
     let certificate = find(certificate, |label| label == "CERTIFICATE").map_err(|others| match others.as_slice() {
         [] => "tls: failed to find any PEM data in certificate input".to_owned(),
-        [one] if one.ends_with("PRIVATE KEY") => "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched".to_owned(),
-        _ => format!("tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of the following types: [{}]", others.join(" ")),
+        [one] if one.ends_with("PRIVATE KEY") => "tls: failed to find certificate PEM data in certificate input, \
+            but did find a private key; PEM inputs may have been switched"
+            .to_owned(),
+        _ => format!(
+            "tls: failed to find \"CERTIFICATE\" PEM block in certificate input \
+            after skipping PEM blocks of the following types: [{}]",
+            others.join(" ")
+        ),
     })?;
     let key = find(key, is_key).map_err(|others| match others.as_slice() {
         [] => "tls: failed to find any PEM data in key input".to_owned(),
-        [one] if one == "CERTIFICATE" => "tls: found a certificate rather than a key in the PEM for the private key".to_owned(),
-        _ => format!("tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping PEM blocks of the following types: [{}]", others.join(" ")),
+        [one] if one == "CERTIFICATE" => "tls: found a certificate rather than a key \
+            in the PEM for the private key"
+            .to_owned(),
+        _ => format!(
+            "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input \
+            after skipping PEM blocks of the following types: [{}]",
+            others.join(" ")
+        ),
     })?;
     let (_, certificate) = parse_x509_certificate(&certificate).map_err(|_| "x509: malformed certificate")?;
     let key = PrivateKeyDer::try_from(key).map_err(|_| "tls: failed to parse private key")?;

@@ -158,7 +158,8 @@ fn check_preconditions(resource: &Resource, object: &Object, options: &DeleteOpt
     Ok(())
 }
 
-const ORPHANED_PODS_WARNING: &str = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to \
+const ORPHANED_PODS_WARNING: &str = "child pods are preserved by default when jobs are deleted; \
+    set propagationPolicy=Background to \
                          remove them or set propagationPolicy=Orphan to suppress this warning";
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";

@@ -57,7 +57,8 @@ pub fn dedup_owners(object: &mut Object, notes: &Notes, when: &str) {
     let uids: Vec<String> = repeated.map(|owner| owner.text("/uid").to_owned()).collect();
     if !uids.is_empty() {
         notes.warn(format!(
-            ".metadata.ownerReferences contains duplicate entries{when}; API server dedups owner references in 1.20+, and may \
+            ".metadata.ownerReferences contains duplicate entries{when}; \
+             API server dedups owner references in 1.20+, and may \
              reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
             uids.join(", ")
         ));

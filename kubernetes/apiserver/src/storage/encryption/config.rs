@@ -75,7 +75,8 @@ fn first_version() -> String {
 }
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-const OVERLAP: &str = "using overlapping resources such as 'secrets' and '*.' in the same resource list is not allowed as they will be masked";
+const OVERLAP: &str = "using overlapping resources such as 'secrets' and '*.' in the same \
+    resource list is not allowed as they will be masked";
 const NO_PROVIDER: &str =
     "provider does not contain any of the expected providers: KMS, AESGCM, AESCBC, Secretbox, Identity";
 const NOT_ENABLED: &str =

@@ -4,7 +4,7 @@
 //! key (DEK) is derived from the seed. The seed is rotated when the plugin reports a new key ID.
 //!
 //! ```text
-//!  k8s:enc:kms:v2:<plugin>:{ data: <32 random bytes><nonce><AES-GCM>, key_id, source: the encrypted seed, annotations }
+//!  k8s:enc:kms:v2:<plugin>:{ data: <32 random bytes><nonce><AES-GCM>, key_id, source: encrypted seed, annotations }
 //! ```
 
 use std::{

@@ -51,8 +51,8 @@ async fn configuration_errors_match_upstream() {
         ),
         (
             "  - aescbc: {keys: [{name: a, secret: YQ==}]}\n",
-            "resources[0].providers[0].aescbc.keys[0].secret: Invalid value: \"REDACTED\": secret is not of the expected \
-             length, got 1, expected one of [16 24 32]",
+            "resources[0].providers[0].aescbc.keys[0].secret: Invalid value: \"REDACTED\": secret is not of the \
+             expected length, got 1, expected one of [16 24 32]",
         ),
     ];
     for (providers, fault) in cases {
