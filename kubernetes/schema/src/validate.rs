@@ -48,6 +48,7 @@ pub use cause::Cause;
 pub use crd::{approval_of, schema_place, violations_of_structure};
 pub use custom::{CustomType, Rule, Rules, TextFormat, blocks_expressions, finalizer_warnings, loose_duration};
 pub use go_format::{go_json, go_text, quote};
+pub use ip::{parse as parse_ip, parse_cidr};
 
 use crate::{Object, ResourceInfo};
 

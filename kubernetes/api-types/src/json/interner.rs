@@ -1,0 +1,87 @@
+//! Finds strings and subtrees that were decoded before, so that equal ones exist once in memory.
+
+use std::{
+    any::Any,
+    collections::{HashMap, HashSet},
+    hash::BuildHasher,
+    sync::{Arc, Weak},
+};
+
+use arcstr::ArcStr;
+use foldhash::fast::RandomState;
+
+pub type Subtree = Arc<dyn Any + Send + Sync>;
+
+/// Longer strings are rarely repeated outside a subtree that is shared anyway.
+const STRING_BYTES_MAX: usize = 256;
+/// Unused entries are swept whenever the tables have grown by half, and by at least this many entries.
+const SWEEP_STEP_MIN: usize = 64;
+
+#[derive(Default)]
+pub struct Interner {
+    strings: HashSet<ArcStr, RandomState>,
+    /// Keyed by the hash of the JSON text. The caller compares the values, so a collision only costs a copy.
+    subtrees: HashMap<u64, Weak<dyn Any + Send + Sync>, RandomState>,
+    sweep_at: usize,
+}
+
+impl Interner {
+    pub fn string(&mut self, text: &str) -> ArcStr {
+        if text.is_empty() || text.len() > STRING_BYTES_MAX {
+            return text.into();
+        }
+        if let Some(known) = self.strings.get(text) {
+            return known.clone();
+        }
+        let new = ArcStr::from(text);
+        self.strings.insert(new.clone());
+        new
+    }
+
+    /// `salt` tells apart values of different types with the same text.
+    pub fn hash(&self, salt: std::any::TypeId, json: &[u8]) -> u64 {
+        self.subtrees.hasher().hash_one((salt, json))
+    }
+
+    pub fn subtree(&self, hash: u64) -> Option<Subtree> {
+        self.subtrees.get(&hash)?.upgrade()
+    }
+
+    pub fn insert(&mut self, hash: u64, subtree: Weak<dyn Any + Send + Sync>) {
+        self.subtrees.insert(hash, subtree);
+    }
+
+    pub fn len(&self) -> usize {
+        self.strings.len() + self.subtrees.len()
+    }
+
+    /// Drops the entries that no object uses any more. The cost is amortized over the insertions.
+    pub fn sweep_if_due(&mut self) {
+        if self.len() < self.sweep_at {
+            return;
+        }
+        self.subtrees.retain(|_, subtree| subtree.strong_count() > 0);
+        self.strings.retain(|string| ArcStr::strong_count(string) != Some(1));
+        self.subtrees.shrink_to(2 * self.subtrees.len());
+        self.strings.shrink_to(2 * self.strings.len());
+        self.sweep_at = self.len() + (self.len() / 2).max(SWEEP_STEP_MIN);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_of_dropped_objects_do_not_accumulate() {
+        let mut interner = Interner::default();
+        let kept = interner.string("kept");
+        for number in 0..10_000_u64 {
+            let subtree: Subtree = Arc::new(interner.string(&number.to_string()));
+            interner.insert(number, Arc::downgrade(&subtree));
+            interner.sweep_if_due();
+        }
+        assert!(interner.len() < 2 * SWEEP_STEP_MIN);
+        assert!(ArcStr::ptr_eq(&kept, &interner.string("kept")));
+    }
+}
