@@ -1,42 +1,19 @@
-//! What a watch has seen of one resource, ready to be read without asking.
+//! A cache of JSON objects, for custom resources. Built-in kinds have the much smaller [`crate::Informer`].
 
 use std::{
-    collections::{BTreeMap, HashMap, btree_map::Entry},
-    fmt,
+    collections::{BTreeMap, HashMap},
     sync::Arc,
 };
 
 use parking_lot::Mutex;
 use schema::{Object, ObjectExt};
-use tokio::{
-    sync::{mpsc, watch},
-    task::AbortHandle,
+use tokio::sync::mpsc;
+
+use crate::{
+    Client, Error, Key, Resource, Selection,
+    client::{parse, with_type_meta},
+    reflector::{ReflectorHandle, Store},
 };
-
-use crate::{Client, Resource, Selection, follow::follow};
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Key {
-    /// Empty for what has no namespace.
-    pub namespace: String,
-    pub name: String,
-}
-
-impl Key {
-    pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
-        Self { namespace: namespace.into(), name: name.into() }
-    }
-
-    pub fn of(object: &Object) -> Self {
-        Self::new(object.namespace(), object.name())
-    }
-}
-
-impl fmt::Display for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.namespace.is_empty() { f.write_str(&self.name) } else { write!(f, "{}/{}", self.namespace, self.name) }
-    }
-}
 
 /// An object before and after. Both are there for an update.
 #[derive(Clone, Debug)]
@@ -82,38 +59,31 @@ impl Caches {
 /// Follows the API server until it is dropped. The objects lack `metadata.managedFields`: an update without them
 /// keeps the stored ones.
 pub struct Cache {
-    seen: Arc<Seen>,
-    follower: AbortHandle,
+    state: Arc<Mutex<State>>,
+    reflector: ReflectorHandle,
 }
 
 impl Cache {
     pub fn start(client: Client, resource: Resource, selection: Selection) -> Self {
-        let seen = Arc::new(Seen::default());
-        let follower = tokio::spawn(follow(client, resource, selection, seen.clone())).abort_handle();
-        Self { seen, follower }
+        let state = Arc::<Mutex<State>>::default();
+        let store = JsonStore { resource: resource.clone(), state: state.clone() };
+        Self { state, reflector: ReflectorHandle::start(client, resource, selection, store) }
     }
 
     /// Waits for the first whole list.
     pub async fn synced(&self) {
-        self.wait(0).await;
+        self.reflector.wait(0).await;
     }
 
     /// Waits until the cache shows what was written at this revision, or until it has loaded a list that began after
     /// this call: a restored store may not reach the revision for a long time.
     pub async fn reached(&self, resource_version: &str) {
-        self.wait(resource_version.parse().unwrap_or(0)).await;
-    }
-
-    async fn wait(&self, revision: u64) {
-        let mut progress = self.seen.progress.subscribe();
-        let begun = progress.borrow().lists_begun;
-        // The sender lives as long as `self`.
-        let _ = progress.wait_for(|now| now.revision >= Some(revision) || now.list_loaded > begun).await;
+        self.reflector.wait(resource_version.parse().unwrap_or(0)).await;
     }
 
     /// The revision that the cache shows, 0 before the first list. It goes down when the store was restored.
     pub fn revision(&self) -> u64 {
-        self.seen.progress.borrow().revision.unwrap_or(0)
+        self.reflector.revision().unwrap_or(0)
     }
 
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<Object>> {
@@ -121,12 +91,12 @@ impl Cache {
     }
 
     pub fn by_key(&self, key: &Key) -> Option<Arc<Object>> {
-        self.seen.state.lock().objects.get(key).cloned()
+        self.state.lock().objects.get(key).cloned()
     }
 
     /// In order of namespace and name; of all namespaces if `namespace` is empty.
     pub fn list(&self, namespace: &str) -> Vec<Arc<Object>> {
-        let state = self.seen.state.lock();
+        let state = self.state.lock();
         if namespace.is_empty() {
             return state.objects.values().cloned().collect();
         }
@@ -137,7 +107,7 @@ impl Cache {
     /// All changes from now on; what is there already comes first, as new.
     pub fn subscribe(&self) -> mpsc::UnboundedReceiver<Change> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let mut state = self.seen.state.lock();
+        let mut state = self.state.lock();
         for object in state.objects.values() {
             let _ = sender.send(Change { old: None, new: Some(object.clone()) });
         }
@@ -148,18 +118,12 @@ impl Cache {
     /// Finds objects by what `keys` says of each, as the pods of a node.
     pub fn index(&self, keys: fn(&Object) -> Vec<String>) -> Index {
         let index = Index { keys, found: Arc::default() };
-        let mut state = self.seen.state.lock();
+        let mut state = self.state.lock();
         for object in state.objects.values() {
             index.apply(&Change { old: None, new: Some(object.clone()) });
         }
         state.indexes.push(index.clone());
         index
-    }
-}
-
-impl Drop for Cache {
-    fn drop(&mut self) {
-        self.follower.abort();
     }
 }
 
@@ -194,20 +158,9 @@ impl Index {
     }
 }
 
-/// What the follower writes and the cache reads.
-#[derive(Default)]
-pub(crate) struct Seen {
-    state: Mutex<State>,
-    progress: watch::Sender<Progress>,
-}
-
-#[derive(Default)]
-struct Progress {
-    /// `None` before the first list.
-    revision: Option<u64>,
-    lists_begun: u64,
-    /// The value of `lists_begun` for the list that the cache is based on.
-    list_loaded: u64,
+struct JsonStore {
+    resource: Resource,
+    state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
@@ -217,18 +170,27 @@ struct State {
     subscribers: Vec<mpsc::UnboundedSender<Change>>,
 }
 
-impl Seen {
-    pub fn begin_list(&self) {
-        self.progress.send_modify(|progress| progress.lists_begun += 1);
+impl Store for JsonStore {
+    type Item = Object;
+
+    fn decode(&mut self, json: &[u8]) -> Result<Object, Error> {
+        let mut object = with_type_meta(parse(json)?, &self.resource);
+        if let Some(metadata) = object.get_mut("metadata").and_then(Object::as_object_mut) {
+            metadata.remove("managedFields");
+        }
+        Ok(object)
     }
 
-    /// A whole list: what it lacks is gone.
-    pub fn replace(&self, items: Vec<Object>, revision: &str) {
+    fn resource_version(item: &Object) -> &str {
+        item.resource_version()
+    }
+
+    fn replace(&mut self, items: Vec<Object>) {
         let mut state = self.state.lock();
         let mut gone = std::mem::take(&mut state.objects);
         let mut changes = Vec::new();
         for item in items {
-            let (key, item) = (Key::of(&item), Arc::new(trimmed(item)));
+            let (key, item) = (Key::of(&item), Arc::new(item));
             let old = match gone.remove(&key) {
                 // Compared by content, because a restored store gives the same revisions to other writes. The old
                 // allocation is kept, since indexes and subscribers share it.
@@ -247,43 +209,26 @@ impl Seen {
             changes.push(Change { old, new: Some(item) });
         }
         changes.extend(gone.into_values().map(|old| Change { old: Some(old), new: None }));
-        changes.into_iter().for_each(|change| state.tell(change));
-        drop(state);
-        self.progress.send_modify(|progress| {
-            progress.revision = Some(revision.parse().unwrap_or(0));
-            progress.list_loaded = progress.lists_begun;
-        });
+        changes.into_iter().for_each(|change| state.notify(change));
     }
 
-    pub fn put(&self, object: Object) {
-        let object = Arc::new(trimmed(object));
-        let revision = object.resource_version().to_owned();
+    fn upsert(&mut self, object: Object) {
+        let object = Arc::new(object);
         let mut state = self.state.lock();
         let old = state.objects.insert(Key::of(&object), object.clone());
-        state.tell(Change { old, new: Some(object) });
-        drop(state);
-        self.saw(&revision);
+        state.notify(Change { old, new: Some(object) });
     }
 
-    pub fn remove(&self, last: Object) {
-        let revision = last.resource_version().to_owned();
+    fn delete(&mut self, last: Object) {
         let mut state = self.state.lock();
-        if let Entry::Occupied(old) = state.objects.entry(Key::of(&last)) {
-            old.remove();
-            state.tell(Change { old: Some(Arc::new(trimmed(last))), new: None });
+        if state.objects.remove(&Key::of(&last)).is_some() {
+            state.notify(Change { old: Some(Arc::new(last)), new: None });
         }
-        drop(state);
-        self.saw(&revision);
-    }
-
-    pub fn saw(&self, revision: &str) {
-        let revision = revision.parse().unwrap_or(0);
-        self.progress.send_modify(|progress| progress.revision = progress.revision.max(Some(revision)));
     }
 }
 
 impl State {
-    fn tell(&mut self, change: Change) {
+    fn notify(&mut self, change: Change) {
         for index in &self.indexes {
             index.apply(&change);
         }
@@ -291,18 +236,12 @@ impl State {
     }
 }
 
-fn trimmed(mut object: Object) -> Object {
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.remove("managedFields");
-    }
-    object
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::resource::PODS;
 
     fn pod(name: &str, node: &str, revision: u64) -> Object {
         json!({
@@ -313,18 +252,18 @@ mod tests {
 
     #[tokio::test]
     async fn lists_changes_and_indexes() {
-        let seen = Arc::new(Seen::default());
-        let cache = Cache { seen: seen.clone(), follower: tokio::spawn(async {}).abort_handle() };
-        seen.replace(vec![pod("x", "n1", 1), pod("y", "n1", 2)], "5");
-        cache.synced().await;
+        let silent = tower::service_fn(|_| std::future::pending());
+        let cache = Cache::start(Client::over(crate::Service::new(silent)), PODS, Selection::all());
+        let mut store = JsonStore { resource: PODS, state: cache.state.clone() };
+        let x = store.decode(pod("x", "n1", 1).to_string().as_bytes()).unwrap();
+        store.replace(vec![x, pod("y", "n1", 2)]);
         let by_node = cache.index(|pod| vec![pod.text("/spec/nodeName").to_owned()]);
         let mut changes = cache.subscribe();
         assert_eq!(by_node.get("n1").len(), 2);
         assert!(cache.get("a", "x").unwrap()["metadata"].get("managedFields").is_none());
 
-        seen.put(pod("x", "n2", 6));
-        seen.replace(vec![pod("x", "n2", 6), pod("z", "n2", 8)], "9");
-        cache.reached("9").await;
+        store.upsert(pod("x", "n2", 6));
+        store.replace(vec![pod("x", "n2", 6), pod("z", "n2", 8)]);
         assert!(by_node.get("n1").is_empty());
         assert_eq!(by_node.get("n2").len(), 2);
         assert_eq!(cache.list("a").len(), 2);

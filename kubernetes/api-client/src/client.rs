@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use tower::{ServiceExt, util::BoxCloneSyncService};
 
-use crate::{BoxError, ClientConfig, Error, Resource, Token, Watcher};
+use crate::{BoxError, ClientConfig, Error, Resource, Token, Watcher, envelope, informer::Registry};
 
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 pub type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
@@ -118,7 +118,7 @@ pub struct DeleteOptions {
 }
 
 impl DeleteOptions {
-    fn document(&self) -> Value {
+    pub(crate) fn document(&self) -> Value {
         let mut options = json!({"kind": "DeleteOptions", "apiVersion": "v1"});
         if let Some(seconds) = self.grace_period_seconds {
             options["gracePeriodSeconds"] = seconds.into();
@@ -145,6 +145,7 @@ pub struct Client {
     token: Option<Token>,
     user_agent: HeaderValue,
     accept: HeaderValue,
+    pub(crate) informers: Registry,
 }
 
 impl Client {
@@ -172,11 +173,14 @@ impl Client {
             token: None,
             user_agent: HeaderValue::from_static(concat!("rudder/", env!("CARGO_PKG_VERSION"))),
             accept: JSON,
+            informers: Registry::default(),
         }
     }
 
+    /// The new identity gets informers of its own, since it may be allowed to read less.
     pub fn with_token(mut self, token: Token) -> Self {
         self.token = Some(token);
+        self.informers = Registry::default();
         self
     }
 
@@ -194,12 +198,29 @@ impl Client {
         self
     }
 
+    pub(crate) fn whole_objects(mut self) -> Self {
+        self.accept = JSON;
+        self
+    }
+
     pub async fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Object, Error> {
         self.ask(Method::GET, &resource.path(namespace, name), None).await
     }
 
     /// All pages of a list, as of one revision.
     pub async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Error> {
+        let mut decode = |item: &[u8]| Ok(with_type_meta(parse(item)?, resource));
+        let (items, resource_version) = self.list_with(resource, selection, &mut decode).await?;
+        Ok(List { items, resource_version })
+    }
+
+    /// Decodes each page before it requests the next. Returns the items and the list's resource version.
+    pub(crate) async fn list_with<T>(
+        &self,
+        resource: &Resource,
+        selection: &Selection,
+        decode: &mut (dyn FnMut(&[u8]) -> Result<T, Error> + Send),
+    ) -> Result<(Vec<T>, String), Error> {
         let mut items = Vec::new();
         let mut next = String::new();
         let mut is_paged = true;
@@ -207,20 +228,21 @@ impl Client {
             let mut query = Vec::new();
             query.extend(is_paged.then_some(("limit", PAGE)));
             query.extend((!next.is_empty()).then_some(("continue", next.as_str())));
-            let mut page = match self.ask(Method::GET, &selection.path(resource, &query), None).await {
+            let response = match self.request_bytes(Method::GET, &selection.path(resource, &query), None).await {
                 // The revision was compacted between two pages. Paging again could fail the same way for ever.
                 Err(error) if error.is_gone() && is_paged && !next.is_empty() => {
                     (items, next, is_paged) = (Vec::new(), String::new(), false);
                     continue;
                 }
-                page => page?,
+                response => response?,
             };
-            if let Some(Value::Array(found)) = page.get_mut("items").map(Value::take) {
-                items.extend(found.into_iter().map(|item| typed(item, resource)));
+            let page = envelope::page(&response)?;
+            for item in page.items {
+                items.push(decode(item)?);
             }
-            next = page.text("/metadata/continue").to_owned();
+            next = page.metadata.continue_.into();
             if next.is_empty() {
-                return Ok(List { items, resource_version: page.resource_version().to_owned() });
+                return Ok((items, page.metadata.resource_version.into()));
             }
         }
     }
@@ -257,7 +279,7 @@ impl Client {
     }
 
     pub async fn patch(&self, resource: &Resource, ns: &str, name: &str, patch: &Patch) -> Result<Object, Error> {
-        self.patch_path(resource.path(ns, name), patch).await
+        parse(&self.patch_bytes(resource.path(ns, name), patch).await?)
     }
 
     pub async fn patch_status(
@@ -267,10 +289,11 @@ impl Client {
         name: &str,
         patch: &Patch,
     ) -> Result<Object, Error> {
-        self.patch_path(format!("{}/status", resource.path(ns, name)), patch).await
+        parse(&self.patch_bytes(format!("{}/status", resource.path(ns, name)), patch).await?)
     }
 
-    async fn patch_path(&self, mut path: String, patch: &Patch) -> Result<Object, Error> {
+    /// Patches the object or subresource at `path`, and returns the response undecoded.
+    pub async fn patch_bytes(&self, mut path: String, patch: &Patch) -> Result<Bytes, Error> {
         let (kind, document) = match patch {
             Patch::Json(operations) => ("application/json-patch+json", operations),
             Patch::Merge(patch) => ("application/merge-patch+json", patch),
@@ -283,7 +306,7 @@ impl Client {
             }
         };
         let request = Request::patch(path).header(header::CONTENT_TYPE, kind).body(body(document.to_string()));
-        self.answer(request).await
+        self.exchange(request).await
     }
 
     /// What the server answers: the object while it still ends, or a `Status`.
@@ -334,29 +357,29 @@ impl Client {
         tokio::time::timeout(ANSWER, opened).await.map_err(transport)?
     }
 
-    /// Any request with a JSON body or none, and its JSON answer.
+    /// Sends any request with an optional JSON body, and parses the response.
     pub async fn ask(&self, method: Method, path: &str, document: Option<&Value>) -> Result<Value, Error> {
-        let mut request = Request::builder().method(method).uri(path);
-        if document.is_some() {
-            request = request.header(header::CONTENT_TYPE, "application/json");
-        }
-        let document = document.map_or_else(Bytes::new, |document| document.to_string().into());
-        self.answer(request.body(body(document))).await
+        parse(&self.request_bytes(method, path, document.map(|document| document.to_string().into_bytes())).await?)
     }
 
-    async fn answer(&self, request: http::Result<Request<Body>>) -> Result<Value, Error> {
+    /// Sends any request with an optional JSON body, and returns the response undecoded.
+    pub async fn request_bytes(&self, method: Method, path: &str, json: Option<Vec<u8>>) -> Result<Bytes, Error> {
+        let mut request = Request::builder().method(method).uri(path);
+        if json.is_some() {
+            request = request.header(header::CONTENT_TYPE, JSON);
+        }
+        self.exchange(request.body(body(json.unwrap_or_default()))).await
+    }
+
+    async fn exchange(&self, request: http::Result<Request<Body>>) -> Result<Bytes, Error> {
         let whole = async {
             let response = self.send(request.map_err(transport)?).await?;
             if !response.status().is_success() {
                 return Err(refusal(response).await);
             }
-            let bytes = response.into_body().collect().await.map_err(Error::Transport)?.to_bytes();
-            serde_json::from_slice(&bytes).map_err(transport)
+            Ok(response.into_body().collect().await.map_err(Error::Transport)?.to_bytes())
         };
-        match tokio::time::timeout(ANSWER, whole).await {
-            Ok(answer) => answer,
-            Err(late) => Err(transport(late)),
-        }
+        tokio::time::timeout(ANSWER, whole).await.map_err(transport)?
     }
 
     /// A request as it is, its address a path. Adds who asks.
@@ -401,7 +424,11 @@ fn phrase(code: StatusCode) -> &'static str {
     code.canonical_reason().unwrap_or("unknown")
 }
 
-fn typed(mut item: Object, resource: &Resource) -> Object {
+pub(crate) fn parse(json: &[u8]) -> Result<Value, Error> {
+    serde_json::from_slice(json).map_err(transport)
+}
+
+pub(crate) fn with_type_meta(mut item: Object, resource: &Resource) -> Object {
     if let Value::Object(fields) = &mut item {
         fields.entry("kind").or_insert_with(|| resource.kind.as_ref().into());
         fields.entry("apiVersion").or_insert_with(|| resource.api_version().as_ref().into());

@@ -21,6 +21,13 @@ fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
     chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
+/// A response that does not fit its type counts as no response: the write may have happened.
+impl From<api_types::DecodeError> for Error {
+    fn from(error: api_types::DecodeError) -> Self {
+        Self::Transport(error.into())
+    }
+}
+
 impl Error {
     /// From a `Status` object, as answers and watches bring it. `code` counts where the object has none.
     pub fn from_status(code: u16, status: Object) -> Self {

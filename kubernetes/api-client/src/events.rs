@@ -6,9 +6,15 @@ use std::{
     time::Duration,
 };
 
+use api_types::{
+    ApiObject, Json, Time,
+    core::{self, EventSource, ObjectReference},
+    meta::ObjectMeta,
+};
+use http::Method;
 use schema::{Object, ObjectExt};
-use serde_json::{Value, json};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use serde_json::json;
+use time::OffsetDateTime;
 use tokio::{sync::mpsc, time::Instant};
 use tracing::{debug, warn};
 
@@ -41,7 +47,7 @@ pub struct EventRecorder {
 
 struct Event {
     /// `involvedObject`
-    about: Value,
+    about: ObjectReference,
     kind: Kind,
     reason: String,
     message: String,
@@ -71,21 +77,28 @@ impl EventRecorder {
 
     /// About a part of the object, as `spec.containers{web}`.
     pub fn event_at(&self, object: &Object, part: &str, kind: Kind, reason: &str, message: impl Into<String>) {
-        let mut about = json!({
-            "apiVersion": object["apiVersion"],
-            "kind": object["kind"],
-            "name": object.name(),
-            "resourceVersion": object.resource_version(),
-            "uid": object.uid(),
-        });
-        if !object.namespace().is_empty() {
-            about["namespace"] = object.namespace().into();
-        }
-        if !part.is_empty() {
-            about["fieldPath"] = part.into();
-        }
+        let about = ObjectReference {
+            api_version: object.text("/apiVersion").into(),
+            kind: object.text("/kind").into(),
+            namespace: object.namespace().into(),
+            name: object.name().into(),
+            uid: object.uid().into(),
+            resource_version: object.resource_version().into(),
+            field_path: part.into(),
+            ..ObjectReference::default()
+        };
+        self.record_for(about, kind, reason, message);
+    }
+
+    /// Records an event about a typed object.
+    pub fn record(&self, object: &dyn ApiObject, kind: Kind, reason: &str, message: impl Into<String>) {
+        self.record_for(object.object_reference(), kind, reason, message);
+    }
+
+    /// Records an event about whatever `about` refers to, such as one container of a pod.
+    pub fn record_for(&self, about: ObjectReference, kind: Kind, reason: &str, message: impl Into<String>) {
         let message = message.into();
-        debug!(component = %self.component, host = %self.host, object = object.name(), reason, message, "event");
+        debug!(component = %self.component, host = %self.host, object = %about.name, reason, message, "event");
         let event = Event { about, kind, reason: reason.to_owned(), message, at: OffsetDateTime::now_utc() };
         if self.sender.try_send(event).is_err() {
             warn!(reason, "event dropped: too many wait for the API server");
@@ -115,51 +128,45 @@ impl Writer {
     }
 
     async fn write(&mut self, event: Event) -> Result<(), Error> {
-        let about = format!("{}\0{}", event.about["uid"], event.about["name"]);
+        let about = format!("{}\0{}", event.about.uid, event.about.name);
         if !self.may_speak(&about) {
             return Ok(());
         }
         let alike = format!("{about}\0{:?}\0{}", event.kind, event.reason);
         let (key, message) = self.combine(alike, &event);
-        let at = event.at.replace_nanosecond(0).unwrap_or(event.at).format(&Rfc3339).unwrap_or_default();
-        let namespace = match event.about.text("/namespace") {
-            "" => "default",
-            namespace => namespace,
-        };
+        let at = Time::from(event.at);
+        let namespace = event.about.namespace.non_empty().unwrap_or("default");
 
         let equal = self.written.get_mut(&key).map(|(name, count)| {
             *count += 1;
             (name.clone(), *count)
         });
         if let Some((name, count)) = equal {
-            let patch = Patch::Strategic(json!({"count": count, "lastTimestamp": at, "message": message}));
-            match self.client.patch(&EVENTS, namespace, &name, &patch).await {
+            let patch = Patch::Strategic(json!({"count": count, "lastTimestamp": at.to_string(), "message": message}));
+            match self.client.patch_bytes(EVENTS.path(namespace, &name), &patch).await {
                 // It has expired: written anew.
                 Err(error) if error.is_not_found() => {}
                 other => return other.map(drop),
             }
         }
-        let name = format!("{}.{:x}", event.about.text("/name"), event.at.unix_timestamp_nanos());
-        let object = json!({
-            "kind": "Event",
-            "apiVersion": "v1",
-            "metadata": {"name": name, "namespace": namespace},
-            "involvedObject": event.about,
-            "type": format!("{:?}", event.kind),
-            "reason": event.reason,
-            "message": message,
-            "source": if self.host.is_empty() {
-                json!({"component": self.component})
-            } else {
-                json!({"component": self.component, "host": self.host})
-            },
-            "reportingComponent": self.component,
-            "reportingInstance": self.host,
-            "firstTimestamp": at,
-            "lastTimestamp": at,
-            "count": 1,
-        });
-        let written = self.client.create(&EVENTS, &object).await;
+        let name = format!("{}.{:x}", event.about.name, event.at.unix_timestamp_nanos());
+        let (component, host) = (&self.component, &self.host);
+        let object = core::Event {
+            metadata: ObjectMeta::named(namespace, &name),
+            involved_object: event.about.clone(),
+            type_: format!("{:?}", event.kind).into(),
+            reason: event.reason.into(),
+            message: message.into(),
+            source: EventSource { component: component.into(), host: host.into(), ..EventSource::default() },
+            reporting_component: component.into(),
+            reporting_instance: host.into(),
+            first_timestamp: Some(at),
+            last_timestamp: Some(at),
+            count: 1,
+            ..core::Event::default()
+        };
+        let path = EVENTS.path(namespace, "");
+        let written = self.client.request_bytes(Method::POST, &path, Some(object.to_json_bytes())).await;
         if self.written.len() >= MEMORY {
             self.written.clear();
         }
@@ -201,7 +208,7 @@ impl Writer {
             messages.insert(event.message.clone());
         }
         if messages.len() < SIMILAR {
-            (format!("{alike}\0{}\0{}", event.about["fieldPath"], event.message), event.message.clone())
+            (format!("{alike}\0{}\0{}", event.about.field_path, event.message), event.message.clone())
         } else {
             (alike, format!("(combined from similar events): {}", event.message))
         }

@@ -1,25 +1,40 @@
-//! A client of the Kubernetes API for the parts of the cluster: requests, caches fed by watches, work queues, events
-//! and leader leases. Objects are documents ([`schema::Object`]); a [`Resource`] says where they stand.
+//! A client of the Kubernetes API for controllers, scheduler, kubelet and network.
+//!
+//! | need | built-in kinds, typed by `api-types` | any resource, as JSON |
+//! |---|---|---|
+//! | requests | [`Client::api`] | the methods of [`Client`], with a [`Resource`] |
+//! | a cache that follows the server | [`Client::informer`] | [`Cache`] |
+//! | events | [`EventRecorder::record`] | [`EventRecorder::event`] |
+//!
+//! Both caches are filled by `reflector.rs`. [`Queue`] is the work queue with backoff, [`LeaderLease`] the leader
+//! election, and [`Kubeconfig`] and [`ClientConfig`] make connections.
 
+mod api;
 mod cache;
 mod client;
 mod connect;
+mod envelope;
 mod error;
 mod events;
-mod follow;
+mod informer;
+mod key;
 mod kubeconfig;
 mod leader;
 mod queue;
+mod reflector;
 pub mod resource;
 mod tls;
 mod token;
 mod watcher;
 
-pub use cache::{Cache, Caches, Change, Index, Key};
+pub use api::Api;
+pub use cache::{Cache, Caches, Change, Index};
 pub use client::{Body, Client, DeleteOptions, List, Patch, Selection, Service, Trust, body};
 pub use connect::ClientConfig;
 pub use error::{BoxError, Error};
 pub use events::{EventRecorder, Kind};
+pub use informer::{Cached, Delta, Informer, Subscription};
+pub use key::Key;
 pub use kubeconfig::{Kubeconfig, User};
 pub use leader::{LeaderLease, LeaseTimings, unique_identity};
 pub use queue::Queue;

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use api_types::BuiltIn;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use schema::Object;
 
@@ -35,6 +36,11 @@ impl Resource {
             kind: Cow::Borrowed(kind),
             namespaced,
         }
+    }
+
+    /// The resource of a typed kind.
+    pub const fn of<K: BuiltIn>() -> Self {
+        Self::built_in(K::GROUP, K::VERSION, K::PLURAL, K::KIND, K::NAMESPACED)
     }
 
     /// As `apiVersion` says it.

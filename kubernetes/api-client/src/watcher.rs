@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use schema::{Object, ObjectExt};
-use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::{Body, Error, client::transport};
+use crate::{
+    Body, Error,
+    client::{parse, transport},
+    envelope::{self, EventType},
+};
 
 /// How far from the requested timeout a server may end a watch.
 const TOLERANCE: Duration = Duration::from_secs(15);
@@ -43,11 +46,15 @@ impl Watcher {
 
     /// The next change, `None` when the server has ended the watch.
     pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
+        Some(self.next_line().await?.and_then(|line| event(&line)))
+    }
+
+    pub(crate) async fn next_line(&mut self) -> Option<Result<Bytes, Error>> {
         loop {
-            if let Some(end) = self.read[self.searched..].iter().position(|byte| *byte == b'\n') {
+            if let Some(end) = memchr::memchr(b'\n', &self.read[self.searched..]) {
                 let line = self.read.split_to(self.searched + end + 1);
                 self.searched = 0;
-                return Some(event(&line));
+                return Some(Ok(line.freeze()));
             }
             self.searched = self.read.len();
             // A proxy can keep a connection alive although the server behind it is gone.
@@ -63,15 +70,12 @@ impl Watcher {
 }
 
 fn event(line: &[u8]) -> Result<WatchEvent, Error> {
-    let mut event: Value = serde_json::from_slice(line).map_err(transport)?;
-    let object = event.get_mut("object").map(Value::take).filter(Value::is_object);
-    let object = object.ok_or_else(|| transport("a watch event without an object"))?;
-    match event.text("/type") {
-        "ADDED" => Ok(WatchEvent::Added(object)),
-        "MODIFIED" => Ok(WatchEvent::Modified(object)),
-        "DELETED" => Ok(WatchEvent::Deleted(object)),
-        "BOOKMARK" => Ok(WatchEvent::Bookmark(object.resource_version().to_owned())),
-        "ERROR" => Err(Error::from_status(500, object)),
-        other => Err(transport(format!("a watch event of type {other:?}"))),
-    }
+    let (event_type, object) = envelope::event(line)?;
+    let object = parse(object)?;
+    Ok(match event_type {
+        EventType::Added => WatchEvent::Added(object),
+        EventType::Modified => WatchEvent::Modified(object),
+        EventType::Deleted => WatchEvent::Deleted(object),
+        EventType::Bookmark => WatchEvent::Bookmark(object.resource_version().to_owned()),
+    })
 }

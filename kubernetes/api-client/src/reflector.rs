@@ -1,0 +1,162 @@
+//! Keeps a cache equal to the API server: a list, then watches that continue each other.
+//!
+//! Only a watch that ran until its timeout is continued. After any other end the server may have been restarted on a
+//! restored store, where the old revision means something else, so the cache lists again.
+
+use std::{sync::Arc, time::Duration};
+
+use api_types::{ApiObject, Json, meta::PartialObjectMetadata};
+use rand::Rng;
+use tokio::{sync::watch, time::Instant};
+use tracing::{info, warn};
+
+use crate::{
+    Client, Error, Resource, Selection,
+    envelope::{self, EventType},
+    resource::{POD_NETWORKS, PODS},
+};
+
+const FIRST_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// A watch that lasts this long resets the backoff. A successful list does not: its watch may fail at once each time.
+const STABLE: Duration = Duration::from_secs(10);
+
+/// The cache that a reflector fills.
+pub(crate) trait Store: Send + 'static {
+    type Item: Send;
+
+    fn decode(&mut self, json: &[u8]) -> Result<Self::Item, Error>;
+    fn resource_version(item: &Self::Item) -> &str;
+    /// Loads a whole list: objects that it lacks are deleted.
+    fn replace(&mut self, items: Vec<Self::Item>);
+    fn upsert(&mut self, item: Self::Item);
+    fn delete(&mut self, last: Self::Item);
+}
+
+/// How far a reflector has come. Dropping it stops the reflector.
+pub(crate) struct ReflectorHandle {
+    progress: Arc<watch::Sender<Progress>>,
+    task: tokio::task::AbortHandle,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// `None` before the first list.
+    revision: Option<u64>,
+    lists_begun: u64,
+    /// The value of `lists_begun` for the list that the cache is based on.
+    list_loaded: u64,
+}
+
+impl ReflectorHandle {
+    pub fn start(client: Client, resource: Resource, selection: Selection, store: impl Store) -> Self {
+        let progress = Arc::<watch::Sender<Progress>>::default();
+        let mut reflector =
+            Reflector { client, resource, selection, store, progress: progress.clone(), failures: 0, warned: false };
+        let task = tokio::spawn(async move {
+            loop {
+                let Err(error) = reflector.list_and_watch().await;
+                reflector.back_off(&error).await;
+            }
+        });
+        Self { progress, task: task.abort_handle() }
+    }
+
+    /// Waits for this revision, or for a list that began after this call.
+    pub async fn wait(&self, revision: u64) {
+        let mut progress = self.progress.subscribe();
+        let begun = progress.borrow().lists_begun;
+        // The sender lives as long as `self`.
+        let _ = progress.wait_for(|now| now.revision >= Some(revision) || now.list_loaded > begun).await;
+    }
+
+    /// `None` before the first list.
+    pub fn revision(&self) -> Option<u64> {
+        self.progress.borrow().revision
+    }
+}
+
+impl Drop for ReflectorHandle {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Reflector<S> {
+    client: Client,
+    resource: Resource,
+    selection: Selection,
+    store: S,
+    progress: Arc<watch::Sender<Progress>>,
+    failures: u32,
+    /// An outage is logged once, and so is its end.
+    warned: bool,
+}
+
+impl<S: Store> Reflector<S> {
+    async fn list_and_watch(&mut self) -> Result<std::convert::Infallible, Error> {
+        self.progress.send_modify(|progress| progress.lists_begun += 1);
+        let mut resource = self.resource.clone();
+        let mut decode = |json: &[u8]| self.store.decode(json);
+        let (items, mut revision) = match self.client.list_with(&resource, &self.selection, &mut decode).await {
+            // An older API server lacks the reduced form, and older roles lack its permission. Each list tries it again.
+            Err(error) if resource == POD_NETWORKS && matches!(error.code(), Some(403 | 404)) => {
+                resource = PODS;
+                self.client.list_with(&resource, &self.selection, &mut decode).await?
+            }
+            list => list?,
+        };
+        self.store.replace(items);
+        self.progress.send_modify(|progress| {
+            progress.revision = Some(revision.parse().unwrap_or(0));
+            progress.list_loaded = progress.lists_begun;
+        });
+        loop {
+            let began = Instant::now();
+            let ended = self.watch(&resource, &mut revision).await;
+            if began.elapsed() >= STABLE {
+                self.failures = 0;
+            }
+            match ended {
+                Ok(()) => {}
+                // A list would add to the load of a server that asks for less.
+                Err(error) if error.code() == Some(429) => self.back_off(&error).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// `Ok` if the watch ran until its timeout.
+    async fn watch(&mut self, resource: &Resource, revision: &mut String) -> Result<(), Error> {
+        let mut watcher = self.client.watch(resource, &self.selection, revision).await?;
+        while let Some(line) = watcher.next_line().await {
+            let line = line?;
+            let (event_type, json) = envelope::event(&line)?;
+            if event_type == EventType::Bookmark {
+                PartialObjectMetadata::from_slice(json)?.resource_version().clone_into(revision);
+            } else {
+                let item = self.store.decode(json)?;
+                S::resource_version(&item).clone_into(revision);
+                if event_type == EventType::Deleted { self.store.delete(item) } else { self.store.upsert(item) }
+            }
+            let reached = Some(revision.parse().unwrap_or(0));
+            self.progress.send_modify(|progress| progress.revision = progress.revision.max(reached));
+            if std::mem::take(&mut self.warned) {
+                info!(resource = %self.resource.plural, "watching the API server again");
+            }
+        }
+        if watcher.reached_timeout() { Ok(()) } else { Err(Error::Transport("the watch was closed early".into())) }
+    }
+
+    async fn back_off(&mut self, error: &Error) {
+        if self.failures >= 3 && !std::mem::replace(&mut self.warned, true) {
+            warn!(resource = %self.resource.plural, %error, "cannot list and watch, retrying");
+        }
+        let backoff = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(10));
+        let backoff = backoff.max(error.retry_after().unwrap_or_default()).min(MAX_BACKOFF);
+        self.failures = self.failures.saturating_add(1);
+        // Jitter, so that the clients of a restarted server do not all list at once.
+        let jitter = rand::rng().random_range(1.0..1.5);
+        tokio::time::sleep(backoff.mul_f64(jitter)).await;
+    }
+}
