@@ -6,6 +6,7 @@
 //! | strings, lists, maps, quantities, times, addresses | `value/` |
 //! | the JSON codec, and the [`Decoder`] that shares equal strings and subtrees | `json/` |
 //! | metadata and conditions of any object | `object.rs` |
+//! | pod resources, QoS, taints, node affinity, selectors | [`rules`] |
 //!
 //! ```
 //! use api_types::{ApiObject, Json, core::{Pod, RestartPolicy}};
@@ -28,6 +29,7 @@
 mod generated;
 mod json;
 mod object;
+pub mod rules;
 mod value;
 
 pub use generated::types::*;
