@@ -13,6 +13,7 @@ mod api;
 mod cache;
 mod client;
 mod connect;
+mod diff;
 mod envelope;
 mod error;
 mod events;
