@@ -1,6 +1,6 @@
-//! Several errors as one text.
+//! Formats several errors as one message, like upstream's aggregate errors.
 
-/// Each text once; in brackets if there are several.
+/// Deduplicates the messages, and brackets them if more than one remains.
 pub fn texts(errors: &[String]) -> String {
     let mut texts: Vec<&str> = Vec::new();
     for error in errors {

@@ -1,4 +1,4 @@
-//! Tokens of joining nodes, `0a1b2c.0123456789abcdef`: secrets in `kube-system` that are made for this.
+//! Bootstrap tokens for joining nodes (`0a1b2c.0123456789abcdef`), backed by Secrets in `kube-system`.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use schema::{Object, ObjectExt, time::Time};
@@ -9,7 +9,7 @@ use crate::{User, View};
 
 const GROUP: &str = "system:bootstrappers";
 
-/// None if it is no such token, or one that is not valid (any more).
+/// Returns `None` if `token` is not a bootstrap token, or is invalid or expired.
 pub async fn authenticate(view: &dyn View, token: &str, now: Time) -> Result<Option<User>, Failure> {
     let Some((id, key)) = parse(token) else { return Ok(None) };
     let secret = lookup::get(view, "secrets", "kube-system", &format!("bootstrap-token-{id}")).await?;
@@ -35,7 +35,7 @@ fn user(secret: &Object, id: &str, key: &str, now: Time) -> Option<User> {
         && (expiration.is_empty() || schema::time::parse(&expiration).is_some_and(|end| end > now))
         && data("usage-bootstrap-authentication") == "true";
     if !is_valid {
-        tracing::debug!(secret = secret.name(), "a bootstrap token is not valid");
+        tracing::debug!(secret = secret.name(), "invalid bootstrap token");
         return None;
     }
     let mut groups = vec![GROUP.to_owned()];
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_valid_secret_lets_in() {
+    fn only_a_valid_secret_authenticates() {
         let now = schema::time::parse("2026-01-01T00:00:00Z").unwrap();
         let encode = |text: &str| BASE64_STANDARD.encode(text);
         let secret = json!({"type": "bootstrap.kubernetes.io/token", "data": {

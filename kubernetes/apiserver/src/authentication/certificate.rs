@@ -1,4 +1,4 @@
-//! Users with a certificate: its common name is the user, its organizations are the groups.
+//! X.509 client certificate authentication: the common name is the username, the organizations are the groups.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,18 +17,18 @@ use x509_parser::{pem::Pem, prelude::*};
 use super::authenticated;
 use crate::{PeerCertificates, User, metrics::alerts};
 
-/// How many connections are remembered. Those that are over go first.
-const KNOWN_MAX: usize = 10_000;
-/// For how long a certificate is not checked again, in seconds. Authorities may expire, too.
-const KNOWN_SECONDS: u64 = 60;
-/// The attribute of a subject that holds the user's uid.
-const UID: &str = "1.3.6.1.4.1.57683.2";
+/// The maximum number of cached connections. Closed connections are evicted first.
+const CACHE_SIZE_MAX: usize = 10_000;
+/// How long a verification is cached, in seconds. It is short because CA certificates expire too.
+const CACHE_TTL_SECONDS: u64 = 60;
+/// The OID of the subject attribute that holds the user's UID.
+const UID_OID: &str = "1.3.6.1.4.1.57683.2";
 
-/// Whether certificates are of known authorities.
+/// Verifies client certificates against a CA bundle.
 pub struct Authorities(Arc<dyn ClientCertVerifier>, trust::Authorities);
 
 impl Authorities {
-    /// `pem` holds the authorities' certificates.
+    /// `pem` is the CA bundle.
     pub fn new(pem: &[u8]) -> Result<Self, String> {
         let (mut roots, mut all) = (RootCertStore::empty(), Vec::new());
         for block in Pem::iter_from_buffer(pem) {
@@ -45,14 +45,14 @@ impl Authorities {
         Ok(Self(verifier, all.into_iter().collect()))
     }
 
-    /// Whether one of the authorities vouches for the first certificate now, perhaps through the others.
+    /// Verifies the leaf certificate at time `now`. The rest of `chain` are intermediates.
     pub fn verify(&self, chain: &[CertificateDer<'static>], now: UnixTime) -> Result<(), String> {
         let (first, others) = chain.split_first().ok_or("there is no certificate")?;
-        let verified = self.0.verify_client_cert(first, others, now).map(drop).or_else(|refused| {
-            let shown = trust::Shown { certificate: first, intermediates: others, wanted: trust::Use::Client, now };
+        let verified = self.0.verify_client_cert(first, others, now).map(drop).or_else(|error| {
+            let presented = trust::Shown { certificate: first, intermediates: others, wanted: trust::Use::Client, now };
             self.1.reconsider(
-                refused,
-                shown,
+                error,
+                presented,
                 &rustls::crypto::ring::default_provider().signature_verification_algorithms,
             )
         });
@@ -62,11 +62,11 @@ impl Authorities {
 
 pub struct Certificates {
     authorities: Authorities,
-    known: RwLock<HashMap<usize, Known>>,
+    known: RwLock<HashMap<usize, CacheEntry>>,
 }
 
-/// The user of a connection, found by the address of its certificates. The weak reference keeps the address taken.
-struct Known {
+/// A connection's user, keyed by the memory address of its chain. The weak reference prevents reuse of the address.
+struct CacheEntry {
     chain: Weak<[CertificateDer<'static>]>,
     user: Arc<User>,
     until: u64,
@@ -78,7 +78,7 @@ impl Certificates {
         Ok(Self { authorities: Authorities::new(pem)?, known: RwLock::default() })
     }
 
-    /// None if the certificate names nobody.
+    /// Returns `None` if the certificate has no common name.
     pub fn authenticate(&self, peer: &PeerCertificates) -> Result<Option<Arc<User>>, String> {
         let now = UnixTime::now();
         let address = peer.0.as_ptr().addr();
@@ -89,7 +89,7 @@ impl Certificates {
             return Ok(Some(known.user.clone()));
         }
         let verified = self.authorities.verify(&peer.0, now);
-        // One that has expired counts, too.
+        // The expiration metric also counts expired certificates.
         let named = peer.0.first().map(user);
         if let Some(Ok((_, expires))) = &named {
             alerts::client_certificate(*expires, now.as_secs());
@@ -101,25 +101,25 @@ impl Certificates {
         }
         let user = Arc::new(authenticated(user));
         let mut known = self.known.write();
-        if known.len() >= KNOWN_MAX {
+        if known.len() >= CACHE_SIZE_MAX {
             known.retain(|_, known| known.chain.strong_count() > 0);
-            if known.len() >= KNOWN_MAX {
+            if known.len() >= CACHE_SIZE_MAX {
                 known.clear();
             }
         }
-        let until = expires.min(now.as_secs() + KNOWN_SECONDS);
-        known.insert(address, Known { chain: Arc::downgrade(&peer.0), user: user.clone(), until, expires });
+        let until = expires.min(now.as_secs() + CACHE_TTL_SECONDS);
+        known.insert(address, CacheEntry { chain: Arc::downgrade(&peer.0), user: user.clone(), until, expires });
         Ok(Some(user))
     }
 }
 
-/// Whom a certificate names, and when it expires.
+/// Returns the certificate's user and its expiry as a Unix time.
 fn user(certificate: &CertificateDer<'_>) -> Result<(User, u64), String> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|error| error.to_string())?;
     let text = |attribute: &AttributeTypeAndValue<'_>| attribute.as_str().unwrap_or("").to_owned();
     let subject = parsed.subject();
     let mut uids: Vec<String> =
-        subject.iter_attributes().filter(|name| name.attr_type().to_id_string() == UID).map(text).collect();
+        subject.iter_attributes().filter(|name| name.attr_type().to_id_string() == UID_OID).map(text).collect();
     if uids.len() > 1 {
         return Err(format!("expected 1 UID, but found multiple: {uids:?}"));
     }
@@ -138,7 +138,7 @@ fn user(certificate: &CertificateDer<'_>) -> Result<(User, u64), String> {
     Ok((user, u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0)))
 }
 
-/// The common name of a certificate; of several, the last.
+/// Returns the certificate's common name, or the last one if it has several.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     pki::Subject::from_der(parsed.subject().as_raw()).ok().map(|subject| subject.common_name)

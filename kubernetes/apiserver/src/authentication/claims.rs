@@ -1,19 +1,19 @@
-//! Who somebody is by the claims of their token.
+//! Maps the claims of a JWT to a user, and applies the claim and user validation rules.
 
 use cel_rules::{Budget, Program, Type, Val};
 use schema::ObjectExt;
 use serde_json::{Value, json};
 
-use super::configuration::{Entry, Mapping, Rule};
+use super::configuration::{JwtAuthenticator, Mapping, Rule};
 use crate::User;
 
-/// The variable of an expression.
+/// The CEL variable of claim expressions.
 pub const CLAIMS: &str = "claims";
 pub const USER: &str = "user";
-const CREDENTIAL: &str = "authentication.kubernetes.io/credential-id";
+const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
-/// `types`: what the expression may give; anything if there are none.
-pub fn read(expression: &str, variable: &str, types: &[&str]) -> Result<Program, String> {
+/// Compiles a CEL expression. `types` lists the allowed result types; if it is empty, any type is allowed.
+pub fn compile(expression: &str, variable: &str, types: &[&str]) -> Result<Program, String> {
     let user =
         [("username", "string"), ("uid", "string"), ("groups", "list<string>"), ("extra", "map<string,list<string>>")];
     let kind = if variable == USER { Type::plain("kubernetes.UserInfo", &user) } else { Type::read("map<string,dyn>") };
@@ -22,42 +22,44 @@ pub fn read(expression: &str, variable: &str, types: &[&str]) -> Result<Program,
     if types.is_empty() { Ok(program) } else { program.gives(types) }
 }
 
-/// A claim with what is put before its value, or an expression.
-enum From {
+/// The source of a user attribute: a claim with a prefix, or a CEL expression.
+enum ClaimSource {
     Claim { name: String, prefix: String },
     Expression(Program),
 }
 
-struct Check {
+struct CompiledRule {
     program: Program,
     rule: Rule,
 }
 
-/// How an issuer's tokens name users.
+/// The compiled claim mappings and validation rules of one issuer.
 pub struct Claims {
-    username: From,
-    groups: Option<From>,
-    uid: Option<From>,
+    username: ClaimSource,
+    groups: Option<ClaimSource>,
+    uid: Option<ClaimSource>,
     extra: Vec<(String, Program)>,
     required: Vec<(String, String)>,
-    checks: Vec<Check>,
-    user_checks: Vec<Check>,
+    claim_rules: Vec<CompiledRule>,
+    user_rules: Vec<CompiledRule>,
 }
 
-fn source(mapping: &Mapping) -> Result<Option<From>, String> {
+fn source(mapping: &Mapping) -> Result<Option<ClaimSource>, String> {
     match (mapping.claim.as_str(), mapping.expression.as_str()) {
         ("", "") => Ok(None),
-        ("", expression) => read(expression, CLAIMS, &[]).map(|program| Some(From::Expression(program))),
+        ("", expression) => compile(expression, CLAIMS, &[]).map(|program| Some(ClaimSource::Expression(program))),
         (claim, _) => {
             let prefix = mapping.prefix.clone().unwrap_or_default();
-            Ok(Some(From::Claim { name: claim.to_owned(), prefix }))
+            Ok(Some(ClaimSource::Claim { name: claim.to_owned(), prefix }))
         }
     }
 }
 
-fn checks(rules: &[Rule], variable: &str) -> Result<Vec<Check>, String> {
+fn compile_rules(rules: &[Rule], variable: &str) -> Result<Vec<CompiledRule>, String> {
     let rules = rules.iter().filter(|rule| !rule.expression.is_empty());
-    rules.map(|rule| Ok(Check { program: read(&rule.expression, variable, &["bool"])?, rule: rule.clone() })).collect()
+    rules
+        .map(|rule| Ok(CompiledRule { program: compile(&rule.expression, variable, &["bool"])?, rule: rule.clone() }))
+        .collect()
 }
 
 fn eval(program: &Program, variable: &str, value: &Value) -> Result<Value, String> {
@@ -65,8 +67,8 @@ fn eval(program: &Program, variable: &str, value: &Value) -> Result<Value, Strin
     value.map(|value| value.to_json()).map_err(|failure| failure.to_string())
 }
 
-fn pass(checks: &[Check], variable: &str, value: &Value) -> Result<(), String> {
-    for Check { program, rule } in checks {
+fn validate(rules: &[CompiledRule], variable: &str, value: &Value) -> Result<(), String> {
+    for CompiledRule { program, rule } in rules {
         match eval(program, variable, value)? {
             Value::Bool(true) => {}
             Value::Bool(false) => {
@@ -78,21 +80,21 @@ fn pass(checks: &[Check], variable: &str, value: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// A text, or a list of texts; what is empty is not there.
-fn texts(value: Value) -> Result<Vec<String>, String> {
+/// Converts a string or a list of strings to a list, dropping empty strings.
+fn strings(value: Value) -> Result<Vec<String>, String> {
     let all = match value {
         Value::Null => Vec::new(),
         Value::Array(all) => all,
         one => vec![one],
     };
-    let texts = all.into_iter().map(|one| match one {
+    let strings = all.into_iter().map(|one| match one {
         Value::String(text) => Ok(text),
         _ => Err("expression must return a string or a list of strings".to_owned()),
     });
-    Ok(texts.collect::<Result<Vec<String>, String>>()?.into_iter().filter(|text| !text.is_empty()).collect())
+    Ok(strings.collect::<Result<Vec<String>, String>>()?.into_iter().filter(|text| !text.is_empty()).collect())
 }
 
-fn text_of(claims: &Value, name: &str) -> Result<String, String> {
+fn string_claim(claims: &Value, name: &str) -> Result<String, String> {
     match claims.get(name) {
         None => Err("claim not present".to_owned()),
         Some(Value::String(text)) => Ok(text.clone()),
@@ -102,10 +104,10 @@ fn text_of(claims: &Value, name: &str) -> Result<String, String> {
 }
 
 impl Claims {
-    pub fn new(entry: &Entry) -> Result<Claims, String> {
+    pub fn new(entry: &JwtAuthenticator) -> Result<Claims, String> {
         let mappings = &entry.claim_mappings;
         let extra = mappings.extra.iter();
-        let extra = extra.map(|extra| Ok((extra.key.clone(), read(&extra.value_expression, CLAIMS, &[])?)));
+        let extra = extra.map(|extra| Ok((extra.key.clone(), compile(&extra.value_expression, CLAIMS, &[])?)));
         let required = entry.claim_validation_rules.iter().filter(|rule| !rule.claim.is_empty());
         Ok(Claims {
             username: source(&mappings.username)?.ok_or("claimMappings.username: claim or expression is required")?,
@@ -113,8 +115,8 @@ impl Claims {
             uid: source(&mappings.uid)?,
             extra: extra.collect::<Result<_, String>>()?,
             required: required.map(|rule| (rule.claim.clone(), rule.required_value.clone())).collect(),
-            checks: checks(&entry.claim_validation_rules, CLAIMS)?,
-            user_checks: checks(&entry.user_validation_rules, USER)?,
+            claim_rules: compile_rules(&entry.claim_validation_rules, CLAIMS)?,
+            user_rules: compile_rules(&entry.user_validation_rules, USER)?,
         })
     }
 
@@ -122,11 +124,11 @@ impl Claims {
         let mut user =
             User { name: self.name(claims)?, groups: self.groups(claims)?, uid: self.uid(claims)?, ..User::default() };
         if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
-            user.extra.insert(CREDENTIAL.to_owned(), vec![format!("JTI={id}")]);
+            user.extra.insert(CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]);
         }
         for (key, program) in &self.extra {
             let failed = |why: String| format!("oidc: error evaluating extra claim expression: {why}");
-            let values = eval(program, CLAIMS, claims).and_then(texts).map_err(failed)?;
+            let values = eval(program, CLAIMS, claims).and_then(strings).map_err(failed)?;
             if !values.is_empty() {
                 user.extra.insert(key.clone(), values);
             }
@@ -135,25 +137,25 @@ impl Claims {
             if claims.get(claim).is_none() {
                 return Err(format!("oidc: required claim {claim} not present in ID token"));
             }
-            let found = text_of(claims, claim).map_err(|why| format!("oidc: parse claim {claim}: {why}"))?;
+            let found = string_claim(claims, claim).map_err(|why| format!("oidc: parse claim {claim}: {why}"))?;
             if found != *wanted {
                 let why = format!("value does not match. Got = {found}, want = {wanted}");
                 return Err(format!("oidc: required claim {claim} {why}"));
             }
         }
         let failed = |what: &str, why: String| format!("oidc: error evaluating {what}: {why}");
-        pass(&self.checks, CLAIMS, claims).map_err(|why| failed("claim validation expression", why))?;
-        if !self.user_checks.is_empty() {
-            let shown = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
-            pass(&self.user_checks, USER, &shown).map_err(|why| failed("user info validation rule", why))?;
+        validate(&self.claim_rules, CLAIMS, claims).map_err(|why| failed("claim validation expression", why))?;
+        if !self.user_rules.is_empty() {
+            let user_info = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+            validate(&self.user_rules, USER, &user_info).map_err(|why| failed("user info validation rule", why))?;
         }
         Ok(user)
     }
 
     fn name(&self, claims: &Value) -> Result<String, String> {
         let (name, prefix) = match &self.username {
-            From::Claim { name, prefix } => (name, prefix),
-            From::Expression(program) => {
+            ClaimSource::Claim { name, prefix } => (name, prefix),
+            ClaimSource::Expression(program) => {
                 let failed = |why: String| format!("oidc: error evaluating username claim expression: {why}");
                 return match eval(program, CLAIMS, claims).map_err(failed)? {
                     Value::String(name) if name.is_empty() => {
@@ -164,8 +166,8 @@ impl Claims {
                 };
             }
         };
-        let found = text_of(claims, name).map_err(|why| format!("oidc: parse username claims {name:?}: {why}"))?;
-        // Who may choose any address must not become someone else by it.
+        let found = string_claim(claims, name).map_err(|why| format!("oidc: parse username claims {name:?}: {why}"))?;
+        // With an unverified email address, a user could claim another user's identity.
         if name == "email" && claims.get("email_verified").is_some_and(|verified| *verified != true) {
             return Err("oidc: email not verified".to_owned());
         }
@@ -175,10 +177,10 @@ impl Claims {
     fn groups(&self, claims: &Value) -> Result<Vec<String>, String> {
         match &self.groups {
             None => Ok(Vec::new()),
-            Some(From::Expression(program)) => eval(program, CLAIMS, claims)
-                .and_then(texts)
+            Some(ClaimSource::Expression(program)) => eval(program, CLAIMS, claims)
+                .and_then(strings)
                 .map_err(|why| format!("oidc: error evaluating group claim expression: {why}")),
-            Some(From::Claim { name, prefix }) => {
+            Some(ClaimSource::Claim { name, prefix }) => {
                 let claim = &claims[name];
                 let all = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
                 if !claim.is_null() && !all.iter().all(Value::is_string) {
@@ -193,10 +195,10 @@ impl Claims {
     fn uid(&self, claims: &Value) -> Result<String, String> {
         match &self.uid {
             None => Ok(String::new()),
-            Some(From::Claim { name, .. }) => {
-                text_of(claims, name).map_err(|why| format!("oidc: parse uid claim {name:?}: {why}"))
+            Some(ClaimSource::Claim { name, .. }) => {
+                string_claim(claims, name).map_err(|why| format!("oidc: parse uid claim {name:?}: {why}"))
             }
-            Some(From::Expression(program)) => {
+            Some(ClaimSource::Expression(program)) => {
                 let failed = |why: String| format!("oidc: error evaluating uid claim expression: {why}");
                 match eval(program, CLAIMS, claims).map_err(failed)? {
                     Value::String(uid) => Ok(uid),
@@ -207,7 +209,7 @@ impl Claims {
     }
 }
 
-/// The issuer that a token names. One of them has an old name too.
+/// Returns the `iss` claim, with Google's scheme-less issuer normalized to its URL.
 pub fn issuer(claims: &Value) -> &str {
     match claims.text("/iss") {
         "accounts.google.com" => "https://accounts.google.com",

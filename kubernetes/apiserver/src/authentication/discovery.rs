@@ -1,4 +1,4 @@
-//! What others need to check tokens of service accounts: the issuer's description, and its keys.
+//! Service account issuer discovery: the OIDC configuration document and the JWKS.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{keys::Keys, service_account::ServiceAccounts};
 use crate::Config;
 
-const KEYS: &str = "/openid/v1/jwks";
+const JWKS_PATH: &str = "/openid/v1/jwks";
 
 pub struct Documents {
     issuer: String,
@@ -21,7 +21,7 @@ pub struct Document {
 }
 
 impl Documents {
-    /// None if the issuer's name is no place to ask at.
+    /// Returns `None` if the issuer is not an HTTPS URL without query and fragment.
     pub fn new(config: &Config, accounts: &ServiceAccounts) -> Option<Self> {
         let issuer = accounts.issuers.first().filter(|issuer| issuer.starts_with("https://"))?;
         if issuer.contains(['?', '#']) {
@@ -32,7 +32,7 @@ impl Documents {
             (Some(address), Some(listen)) => std::net::SocketAddr::new(address, listen.port()).to_string(),
             _ => "kubernetes.default.svc".to_owned(),
         };
-        let keys_url = accounts.keys_url.clone().unwrap_or_else(|| format!("https://{host}{KEYS}"));
+        let keys_url = accounts.keys_url.clone().unwrap_or_else(|| format!("https://{host}{JWKS_PATH}"));
         Some(Self { issuer: issuer.clone(), keys_url })
     }
 
@@ -51,7 +51,9 @@ impl Documents {
                 });
                 ("application/json", issuer)
             }
-            KEYS => ("application/jwk-set+json", json!({"keys": keys.map(|key| key.to_jwk()).collect::<Vec<Value>>()})),
+            JWKS_PATH => {
+                ("application/jwk-set+json", json!({"keys": keys.map(|key| key.to_jwk()).collect::<Vec<Value>>()}))
+            }
             _ => return None,
         };
         Some(Document { media_type, text: document.to_string(), kept_for })

@@ -1,4 +1,4 @@
-//! Requests of a proxy that says in headers for whom it asks. Its certificate must be of an authority of its own.
+//! Request header authentication: a front proxy names the user in headers. Its client certificate has a separate CA.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,9 +24,9 @@ impl FrontProxy {
         Ok(Self { authorities: Authorities::new(&config.ca)?, config })
     }
 
-    /// None if the headers name nobody.
+    /// Returns `None` if the request has no username header.
     pub fn authenticate(&self, peer: &PeerCertificates, headers: &HeaderMap) -> Result<Option<Arc<User>>, String> {
-        // Nearly all requests are not of a proxy: they do not pay for a look at their certificate.
+        // Few requests come from a proxy, so check the header before the costly certificate verification.
         let Some(name) = values(headers, &self.config.user_headers).next() else { return Ok(None) };
         self.check(peer)?;
         let mut user = User {
@@ -43,7 +43,7 @@ impl FrontProxy {
         Ok(Some(Arc::new(authenticated(user))))
     }
 
-    /// Whether the request names a user. If it comes from the proxy, it must never run as the proxy itself.
+    /// Whether the front proxy sent this request for a user. Such a request must never run as the proxy itself.
     pub fn is_proxied(&self, peer: &PeerCertificates, headers: &HeaderMap) -> bool {
         values(headers, &self.config.user_headers).next().is_some() && self.check(peer).is_ok()
     }
@@ -59,7 +59,7 @@ impl FrontProxy {
         Ok(())
     }
 
-    /// Aggregated servers believe these headers when they come from this server.
+    /// Removes the identity headers, which aggregated API servers trust when they come from this server.
     pub fn remove(&self, headers: &mut HeaderMap) {
         let crate::FrontProxy { user_headers, uid_headers, group_headers, extra_prefixes, .. } = &self.config;
         let names = headers.keys().map(http::HeaderName::as_str);
@@ -77,13 +77,12 @@ fn values(headers: &HeaderMap, names: &[String]) -> impl Iterator<Item = Result<
     names.iter().flat_map(|name| headers.get_all(name)).filter(|value| !value.is_empty()).map(text)
 }
 
-/// A header that is part of an identity. One that cannot be read is an error: without it the user would be another.
+/// Decodes an identity header. Invalid UTF-8 is an error, because skipping the header would change the identity.
 pub fn text(value: &HeaderValue) -> Result<String, String> {
     String::from_utf8(value.as_bytes().to_vec()).map_err(|_| format!("the header value {value:?} is not valid UTF-8"))
 }
 
-/// The headers that begin with `prefix`, by the rest of their names, in which `%2f` and the like stand for characters
-/// that headers cannot have.
+/// Collects the headers that start with `prefix`, keyed by the percent-decoded rest of their names.
 pub fn extra(headers: &HeaderMap, prefix: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in headers {

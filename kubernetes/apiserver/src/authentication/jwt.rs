@@ -1,4 +1,4 @@
-//! Signed tokens (RFC 7519): the keys that sign and check them, and how they look as a key set.
+//! JSON Web Tokens (RFC 7519): parsing, signing, verification, and conversion of keys to and from JWKs.
 
 use std::sync::Arc;
 
@@ -17,27 +17,27 @@ use x509_parser::{
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum KeyType {
     Rsa,
     P256,
     P384,
-    /// Only checks: `ring` does not have it.
+    /// For verification only: `ring` does not support P-521.
     P521,
 }
 
-/// A key that checks signatures.
+/// A key that verifies JWT signatures.
 #[derive(Debug, Clone)]
 pub struct PublicKey {
-    /// What tokens name it by.
+    /// The key ID (`kid`).
     pub id: String,
-    /// Whether it is shown to others who check tokens.
+    /// Whether the key appears in the OIDC discovery JWKS.
     pub is_published: bool,
-    kind: Kind,
-    /// As `ring` takes it: an `RSAPublicKey`, or a point.
+    kind: KeyType,
+    /// The key in `ring`'s format: a DER `RSAPublicKey` or an uncompressed EC point.
     key: Vec<u8>,
 }
 
-/// A token whose signature is not checked yet.
+/// A parsed JWT whose signature has not been verified.
 pub struct Token<'a> {
     pub algorithm: String,
     pub key_id: String,
@@ -46,22 +46,22 @@ pub struct Token<'a> {
     signature: Vec<u8>,
 }
 
-fn part(text: &str) -> Option<Value> {
+fn decode_segment(text: &str) -> Option<Value> {
     serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(text).ok()?).ok()
 }
 
 impl<'a> Token<'a> {
-    /// None if the text is no such token.
+    /// Returns `None` if `text` is not a JWT in compact serialization.
     pub fn parse(text: &'a str) -> Option<Self> {
         let (signed, signature) = text.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         // No extension is understood, so none may be marked as critical (RFC 7515, 4.1.11).
-        let header = part(header).filter(|header| header.get("crit").is_none())?;
+        let header = decode_segment(header).filter(|header| header.get("crit").is_none())?;
         let header_text = |name: &str| header[name].as_str().unwrap_or("").to_owned();
         Some(Self {
             algorithm: header_text("alg"),
             key_id: header_text("kid"),
-            claims: part(claims)?,
+            claims: decode_segment(claims)?,
             signed,
             signature: BASE64_URL_SAFE_NO_PAD.decode(signature).ok()?,
         })
@@ -69,23 +69,23 @@ impl<'a> Token<'a> {
 }
 
 impl PublicKey {
-    /// Of a `SubjectPublicKeyInfo`.
+    /// Parses a DER `SubjectPublicKeyInfo`.
     pub fn new(info: &[u8]) -> Result<Self, String> {
         let (_, parsed) = SubjectPublicKeyInfo::from_der(info).map_err(|error| error.to_string())?;
         let key = parsed.subject_public_key.data.to_vec();
         let kind = match parsed.parsed().map_err(|error| error.to_string())? {
-            Parsed::RSA(_) => Kind::Rsa,
-            // The parser counts the bytes of both coordinates and the mark before them.
-            Parsed::EC(_) if key.len() == 65 => Kind::P256,
-            Parsed::EC(_) if key.len() == 97 => Kind::P384,
-            Parsed::EC(_) if key.len() == 133 => Kind::P521,
+            Parsed::RSA(_) => KeyType::Rsa,
+            // An uncompressed point is a one-byte prefix followed by both coordinates.
+            Parsed::EC(_) if key.len() == 65 => KeyType::P256,
+            Parsed::EC(_) if key.len() == 97 => KeyType::P384,
+            Parsed::EC(_) if key.len() == 133 => KeyType::P521,
             _ => return Err("unknown public key type, must be RSA or ECDSA with P-256, P-384 or P-521".to_owned()),
         };
         Ok(Self { id: BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, info)), is_published: true, kind, key })
     }
 
-    /// All keys of a PEM text: public ones, and those that belong to private ones and certificates.
-    pub fn all_of(pem: &[u8]) -> Result<Vec<Self>, String> {
+    /// Returns all public keys in a PEM file, including those of private keys and certificates.
+    pub fn all_from_pem(pem: &[u8]) -> Result<Vec<Self>, String> {
         let mut keys: Vec<Self> = Vec::new();
         for block in Pem::iter_from_buffer(pem) {
             let block = block.map_err(|error| format!("a key cannot be read: {error}"))?;
@@ -96,7 +96,7 @@ impl PublicKey {
                     keys.push(Self::new(parsed.public_key().raw)?);
                 }
                 _ => {
-                    if let Some(key) = private(&block) {
+                    if let Some(key) = private_key(&block) {
                         keys.push(Signer::new(key)?.public);
                     }
                 }
@@ -105,7 +105,7 @@ impl PublicKey {
         if keys.is_empty() { Err("data does not contain any valid RSA or ECDSA keys".to_owned()) } else { Ok(keys) }
     }
 
-    /// A key of a key set; None if it is for something else, or of a kind that is not known.
+    /// Parses a JWK. Returns `None` if the key is not for signatures or its type is unsupported.
     pub fn from_jwk(jwk: &Value) -> Option<Self> {
         let bytes = |name: &str| BASE64_URL_SAFE_NO_PAD.decode(jwk[name].as_str()?).ok();
         if jwk["use"].as_str().is_some_and(|purpose| purpose != "sig") {
@@ -117,36 +117,36 @@ impl PublicKey {
             (x.len() == size && y.len() == size).then(|| [&[4], x.as_slice(), y.as_slice()].concat())
         };
         let (kind, key) = match (jwk["kty"].as_str()?, jwk["crv"].as_str().unwrap_or("")) {
-            ("RSA", _) => (Kind::Rsa, sequence(&[integer(&bytes("n")?), integer(&bytes("e")?)].concat())),
-            ("EC", "P-256") => (Kind::P256, point(32)?),
-            ("EC", "P-384") => (Kind::P384, point(48)?),
-            ("EC", "P-521") => (Kind::P521, point(66)?),
+            ("RSA", _) => (KeyType::Rsa, sequence(&[integer(&bytes("n")?), integer(&bytes("e")?)].concat())),
+            ("EC", "P-256") => (KeyType::P256, point(32)?),
+            ("EC", "P-384") => (KeyType::P384, point(48)?),
+            ("EC", "P-521") => (KeyType::P521, point(66)?),
             _ => return None,
         };
         Some(Self { id, is_published: true, kind, key })
     }
 
-    /// The algorithm that this server signs with, with such a key.
+    /// The JWS algorithm that the server uses with this key type.
     pub fn algorithm(&self) -> &'static str {
         match self.kind {
-            Kind::Rsa => "RS256",
-            Kind::P256 => "ES256",
-            Kind::P384 => "ES384",
-            Kind::P521 => "ES512",
+            KeyType::Rsa => "RS256",
+            KeyType::P256 => "ES256",
+            KeyType::P384 => "ES384",
+            KeyType::P521 => "ES512",
         }
     }
 
     pub fn verifies(&self, token: &Token<'_>) -> bool {
         let algorithm: &dyn VerificationAlgorithm = match (self.kind, token.algorithm.as_str()) {
-            (Kind::Rsa, "RS256") => &signature::RSA_PKCS1_2048_8192_SHA256,
-            (Kind::Rsa, "RS384") => &signature::RSA_PKCS1_2048_8192_SHA384,
-            (Kind::Rsa, "RS512") => &signature::RSA_PKCS1_2048_8192_SHA512,
-            (Kind::Rsa, "PS256") => &signature::RSA_PSS_2048_8192_SHA256,
-            (Kind::Rsa, "PS384") => &signature::RSA_PSS_2048_8192_SHA384,
-            (Kind::Rsa, "PS512") => &signature::RSA_PSS_2048_8192_SHA512,
-            (Kind::P256, "ES256") => &signature::ECDSA_P256_SHA256_FIXED,
-            (Kind::P384, "ES384") => &signature::ECDSA_P384_SHA384_FIXED,
-            (Kind::P521, "ES512") => {
+            (KeyType::Rsa, "RS256") => &signature::RSA_PKCS1_2048_8192_SHA256,
+            (KeyType::Rsa, "RS384") => &signature::RSA_PKCS1_2048_8192_SHA384,
+            (KeyType::Rsa, "RS512") => &signature::RSA_PKCS1_2048_8192_SHA512,
+            (KeyType::Rsa, "PS256") => &signature::RSA_PSS_2048_8192_SHA256,
+            (KeyType::Rsa, "PS384") => &signature::RSA_PSS_2048_8192_SHA384,
+            (KeyType::Rsa, "PS512") => &signature::RSA_PSS_2048_8192_SHA512,
+            (KeyType::P256, "ES256") => &signature::ECDSA_P256_SHA256_FIXED,
+            (KeyType::P384, "ES384") => &signature::ECDSA_P384_SHA384_FIXED,
+            (KeyType::P521, "ES512") => {
                 let both =
                     VerifyingKey::from_sec1_bytes(&self.key).ok().zip(Signature::from_slice(&token.signature).ok());
                 return both.is_some_and(|(key, signature)| key.verify(token.signed.as_bytes(), &signature).is_ok());
@@ -156,20 +156,20 @@ impl PublicKey {
         UnparsedPublicKey::new(algorithm, &self.key).verify(token.signed.as_bytes(), &token.signature).is_ok()
     }
 
-    /// As an entry of a key set.
+    /// Serializes the key as a JWK.
     pub fn to_jwk(&self) -> Value {
         let text = |bytes: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(bytes);
         let mut jwk = json!({"use": "sig", "kid": self.id, "alg": self.algorithm()});
         let (kind, fields) = match self.kind {
-            Kind::Rsa => {
-                let (modulus, exponent) = rsa_numbers(&self.key).expect("the key was read as one of RSA");
+            KeyType::Rsa => {
+                let (modulus, exponent) = rsa_components(&self.key).expect("the key was parsed as RSA");
                 ("RSA", vec![("n", text(modulus)), ("e", text(exponent))])
             }
-            Kind::P256 | Kind::P384 | Kind::P521 => {
+            KeyType::P256 | KeyType::P384 | KeyType::P521 => {
                 let (x, y) = self.key[1..].split_at(self.key.len() / 2);
                 let curve = match self.kind {
-                    Kind::P256 => "P-256",
-                    Kind::P384 => "P-384",
+                    KeyType::P256 => "P-256",
+                    KeyType::P384 => "P-384",
                     _ => "P-521",
                 };
                 ("EC", vec![("crv", curve.to_owned()), ("x", text(x)), ("y", text(y))])
@@ -189,7 +189,7 @@ pub struct Signer {
     pub public: PublicKey,
 }
 
-fn private(block: &Pem) -> Option<PrivateKeyDer<'static>> {
+fn private_key(block: &Pem) -> Option<PrivateKeyDer<'static>> {
     let contents = block.contents.clone();
     Some(match block.label.as_str() {
         "RSA PRIVATE KEY" => PrivateKeyDer::Pkcs1(contents.into()),
@@ -206,27 +206,27 @@ impl Signer {
         Ok(Self { key, public })
     }
 
-    /// The first private key of a PEM text.
+    /// Uses the first private key in a PEM file.
     pub fn from_pem(pem: &[u8]) -> Result<Self, String> {
         let blocks = Pem::iter_from_buffer(pem).filter_map(Result::ok);
-        let key = blocks.filter_map(|block| private(&block)).next();
+        let key = blocks.filter_map(|block| private_key(&block)).next();
         Self::new(key.ok_or("data does not contain a valid RSA or ECDSA private key")?)
     }
 
     pub fn sign(&self, claims: &Value) -> Result<String, String> {
         let (scheme, size) = match self.public.kind {
-            Kind::Rsa => (SignatureScheme::RSA_PKCS1_SHA256, None),
-            Kind::P521 => return Err("tokens cannot be signed with P-521".to_owned()),
-            Kind::P256 => (SignatureScheme::ECDSA_NISTP256_SHA256, Some(32)),
-            Kind::P384 => (SignatureScheme::ECDSA_NISTP384_SHA384, Some(48)),
+            KeyType::Rsa => (SignatureScheme::RSA_PKCS1_SHA256, None),
+            KeyType::P521 => return Err("tokens cannot be signed with P-521".to_owned()),
+            KeyType::P256 => (SignatureScheme::ECDSA_NISTP256_SHA256, Some(32)),
+            KeyType::P384 => (SignatureScheme::ECDSA_NISTP384_SHA384, Some(48)),
         };
         let header = json!({"alg": self.public.algorithm(), "kid": self.public.id});
-        let encode = |part: &Value| BASE64_URL_SAFE_NO_PAD.encode(part.to_string());
+        let encode = |decode_segment: &Value| BASE64_URL_SAFE_NO_PAD.encode(decode_segment.to_string());
         let mut token = format!("{}.{}", encode(&header), encode(claims));
         let signer = self.key.choose_scheme(&[scheme]).ok_or("the key cannot sign tokens")?;
         let mut signature = signer.sign(token.as_bytes()).map_err(|error| error.to_string())?;
         if let Some(size) = size {
-            signature = fixed(&signature, size).ok_or("the signature has an unknown form")?;
+            signature = to_fixed_width(&signature, size).ok_or("the signature has an unknown form")?;
         }
         token.push('.');
         BASE64_URL_SAFE_NO_PAD.encode_string(signature, &mut token);
@@ -234,8 +234,8 @@ impl Signer {
     }
 }
 
-/// The content of the first value of this type (`0x30` a sequence, `0x02` an integer), and what follows it.
-fn value(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
+/// Splits off the leading DER value if it has `tag` (`0x30` SEQUENCE, `0x02` INTEGER): its content and the rest.
+fn der_value(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
     let (&found, rest) = der.split_first()?;
     let (&first, rest) = rest.split_first()?;
     let (length, rest) = if first < 0x80 {
@@ -247,22 +247,22 @@ fn value(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
     if found == tag { rest.split_at_checked(length) } else { None }
 }
 
-/// The bytes of a number without those in front that are zero.
-fn significant(number: &[u8]) -> &[u8] {
+/// Strips the leading zeros of a big-endian integer.
+fn strip_leading_zeros(number: &[u8]) -> &[u8] {
     &number[number.iter().take_while(|byte| **byte == 0).count()..]
 }
 
-/// Modulus and exponent.
-fn rsa_numbers(key: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (numbers, _) = value(0x30, key)?;
-    let (modulus, rest) = value(0x02, numbers)?;
-    let (exponent, _) = value(0x02, rest)?;
-    Some((significant(modulus), significant(exponent)))
+/// Returns the modulus and exponent of a DER `RSAPublicKey`.
+fn rsa_components(key: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (numbers, _) = der_value(0x30, key)?;
+    let (modulus, rest) = der_value(0x02, numbers)?;
+    let (exponent, _) = der_value(0x02, rest)?;
+    Some((strip_leading_zeros(modulus), strip_leading_zeros(exponent)))
 }
 
-fn tagged(tag: u8, content: &[u8]) -> Vec<u8> {
+fn der_encode(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len().to_be_bytes();
-    let length = significant(&length);
+    let length = strip_leading_zeros(&length);
     let mut der = vec![tag];
     if content.len() >= 0x80 {
         der.push(0x80 | u8::try_from(length.len()).expect("a length has at most 8 bytes"));
@@ -273,27 +273,27 @@ fn tagged(tag: u8, content: &[u8]) -> Vec<u8> {
 }
 
 fn integer(number: &[u8]) -> Vec<u8> {
-    let number = significant(number);
-    // A first bit would mean a negative number.
+    let number = strip_leading_zeros(number);
+    // DER integers are signed: a set high bit needs a leading zero.
     let sign: &[u8] = if number.first().is_none_or(|first| *first >= 0x80) { &[0] } else { &[] };
-    tagged(0x02, &[sign, number].concat())
+    der_encode(0x02, &[sign, number].concat())
 }
 
 fn sequence(content: &[u8]) -> Vec<u8> {
-    tagged(0x30, content)
+    der_encode(0x30, content)
 }
 
-/// An ECDSA signature as two numbers of `size` bytes, as tokens have it, from two of any length, as certificates have it.
-fn fixed(der: &[u8], size: usize) -> Option<Vec<u8>> {
-    let (numbers, _) = value(0x30, der)?;
-    let (r, rest) = value(0x02, numbers)?;
-    let (s, _) = value(0x02, rest)?;
-    let mut fixed: Vec<u8> = Vec::with_capacity(2 * size);
-    for number in [significant(r), significant(s)] {
-        fixed.resize(fixed.len() + size.checked_sub(number.len())?, 0);
-        fixed.extend(number);
+/// Converts a DER ECDSA signature to the JWS format: `r` and `s`, each padded to `size` bytes.
+fn to_fixed_width(der: &[u8], size: usize) -> Option<Vec<u8>> {
+    let (numbers, _) = der_value(0x30, der)?;
+    let (r, rest) = der_value(0x02, numbers)?;
+    let (s, _) = der_value(0x02, rest)?;
+    let mut to_fixed_width: Vec<u8> = Vec::with_capacity(2 * size);
+    for number in [strip_leading_zeros(r), strip_leading_zeros(s)] {
+        to_fixed_width.resize(to_fixed_width.len() + size.checked_sub(number.len())?, 0);
+        to_fixed_width.extend(number);
     }
-    Some(fixed)
+    Some(to_fixed_width)
 }
 
 #[cfg(test)]
@@ -301,15 +301,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_key_signs_it_verifies_also_as_an_entry_of_a_key_set() {
+    fn signatures_verify_with_the_key_and_with_its_jwk() {
         for algorithm in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384] {
             let pem = rcgen::KeyPair::generate_for(algorithm).unwrap().serialize_pem();
             let signer = Signer::from_pem(pem.as_bytes()).unwrap();
-            // The length of the numbers in a signature varies.
-            for turn in 0..50 {
-                let text = signer.sign(&json!({ "turn": turn })).unwrap();
+            // The DER lengths of `r` and `s` vary between signatures.
+            for round in 0..50 {
+                let text = signer.sign(&json!({ "turn": round })).unwrap();
                 let token = Token::parse(&text).unwrap();
-                assert_eq!((token.claims["turn"].as_i64(), &token.key_id), (Some(turn), &signer.public.id));
+                assert_eq!((token.claims["turn"].as_i64(), &token.key_id), (Some(round), &signer.public.id));
                 assert!(signer.public.verifies(&token));
                 assert!(PublicKey::from_jwk(&signer.public.to_jwk()).unwrap().verifies(&token));
                 let changed = text.replacen(text.split('.').nth(1).unwrap(), "eyJ0dXJuIjo5OX0", 1);
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn rsa_keys_survive_the_way_through_a_key_set() {
+    fn rsa_keys_round_trip_through_a_jwk() {
         let pem = include_bytes!("testdata/rsa.pem");
         let signer = Signer::from_pem(pem).unwrap();
         let text = signer.sign(&json!({"a": 1})).unwrap();
@@ -327,6 +327,6 @@ mod tests {
         let again = PublicKey::from_jwk(&signer.public.to_jwk()).unwrap();
         assert_eq!(again.key, signer.public.key);
         assert!(again.verifies(&token));
-        assert_eq!(PublicKey::all_of(pem).unwrap()[0].id, signer.public.id);
+        assert_eq!(PublicKey::all_from_pem(pem).unwrap()[0].id, signer.public.id);
     }
 }

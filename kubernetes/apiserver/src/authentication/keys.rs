@@ -1,4 +1,4 @@
-//! What signs and checks the tokens of service accounts: keys from files, or a program that keeps its own.
+//! The keys that sign and verify service account tokens: from files, or from an external JWT signer.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,11 +9,11 @@ use super::{
     signer::ExternalSigner,
 };
 
-/// How long others may keep keys that only change with a restart.
-const KEPT_FOR: Duration = Duration::from_secs(3600);
+/// The cache lifetime of keys from files, which change only on restart.
+const STATIC_KEYS_MAX_AGE: Duration = Duration::from_secs(3600);
 
 pub enum Keys {
-    Own(Signer, Arc<[PublicKey]>),
+    Static(Signer, Arc<[PublicKey]>),
     External(ExternalSigner),
 }
 
@@ -25,40 +25,40 @@ impl Keys {
         let signer = Signer::from_pem(&config.signing_key)?;
         let mut keys: Vec<PublicKey> = Vec::new();
         for pem in &config.keys {
-            keys.extend(PublicKey::all_of(pem)?);
+            keys.extend(PublicKey::all_from_pem(pem)?);
         }
         if !keys.iter().any(|key| key.id == signer.public.id) {
             keys.push(signer.public.clone());
         }
-        Ok(Keys::Own(signer, keys.into()))
+        Ok(Keys::Static(signer, keys.into()))
     }
 
     pub fn external(&self) -> Option<&ExternalSigner> {
         match self {
-            Keys::Own(..) => None,
+            Keys::Static(..) => None,
             Keys::External(signer) => Some(signer),
         }
     }
 
-    /// All, and for how long they may be kept.
+    /// Returns all public keys and how long clients may cache them.
     pub fn all(&self) -> (Arc<[PublicKey]>, Duration) {
         match self {
-            Keys::Own(_, keys) => (keys.clone(), KEPT_FOR),
+            Keys::Static(_, keys) => (keys.clone(), STATIC_KEYS_MAX_AGE),
             Keys::External(signer) => signer.keys(),
         }
     }
 
-    /// All, with the one of this name if it can be had.
-    pub async fn with(&self, id: &str) -> Arc<[PublicKey]> {
+    /// Returns all public keys. An external signer's keys are refreshed first if `id` is unknown.
+    pub async fn including(&self, id: &str) -> Arc<[PublicKey]> {
         match self {
-            Keys::Own(_, keys) => keys.clone(),
-            Keys::External(signer) => Box::pin(signer.keys_with(id)).await,
+            Keys::Static(_, keys) => keys.clone(),
+            Keys::External(signer) => Box::pin(signer.keys_including(id)).await,
         }
     }
 
     pub async fn sign(&self, claims: &Value) -> Result<String, String> {
         match self {
-            Keys::Own(signer, _) => signer.sign(claims),
+            Keys::Static(signer, _) => signer.sign(claims),
             Keys::External(signer) => signer.sign(claims).await,
         }
     }

@@ -1,4 +1,4 @@
-//! Looks up the objects that tokens depend on, and tells a missing object from a store that does not answer.
+//! Looks up the objects that tokens depend on, and distinguishes a missing object from a storage failure.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -12,10 +12,10 @@ use crate::{
     mirror::{Keep, Mirror, Table},
 };
 
-/// Authentication comes before the request's own deadline is set.
+/// Authentication runs before the request deadline is set, so it needs its own timeout.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a token is not accepted.
+/// Why token authentication failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Failure {
     Invalid(String),
@@ -33,31 +33,37 @@ pub fn unavailable(cause: &str) -> Status {
     Status::new(503, "ServiceUnavailable", format!("the token cannot be checked now: {cause}")).retry_after(1)
 }
 
-/// An object of the core group from the store; `None` if it does not exist.
+/// Reads a core group object from the store; `None` if it does not exist.
 pub async fn get(view: &dyn View, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Object>>, Failure> {
     match tokio::time::timeout(STORE_TIMEOUT, view.get("", resource, namespace, name)).await {
         Ok(Ok(object)) => Ok(Some(object)),
         Ok(Err(status)) if status.is_not_found() => Ok(None),
         Ok(Err(status)) => {
             // The client is not authenticated, so the store's message goes to the log only.
-            tracing::warn!(resource, namespace, name, error = status.message, "a token could not be checked");
+            tracing::warn!(
+                resource,
+                namespace,
+                name,
+                error = status.message,
+                "failed to look up an object for token authentication"
+            );
             Err(Failure::Unavailable("the store failed".to_owned()))
         }
-        Err(_late) => Err(Failure::Unavailable("the store does not answer".to_owned())),
+        Err(_elapsed) => Err(Failure::Unavailable("the store does not answer".to_owned())),
     }
 }
 
-/// The uids of the service accounts and pods that are not being deleted. With them the tokens of pods cost no store
-/// read, and stay valid while the store is away.
+/// An informer cache of the UIDs of service accounts and pods that are not being deleted. With it, pod-bound tokens
+/// need no store read and stay valid while the store is unavailable.
 #[derive(Default)]
-pub struct Living(OnceLock<[(&'static str, Mirror<Uids>); 2]>);
+pub struct LiveUids(OnceLock<[(&'static str, Mirror<Uids>); 2]>);
 
-impl Living {
+impl LiveUids {
     pub fn start(&self, view: &dyn View) {
         self.0.get_or_init(|| ["serviceaccounts", "pods"].map(|resource| (resource, Mirror::new(view, "", resource))));
     }
 
-    /// False also for what is not known here yet: the store decides then.
+    /// Also returns false if the cache is stale: the caller must then read the store.
     pub fn has(&self, resource: &str, namespace: &str, name: &str, uid: &str) -> bool {
         let mirror = self.0.get().into_iter().flatten().find(|(known, _)| *known == resource);
         mirror.is_some_and(|(_, mirror)| mirror.read().0.get(namespace, name).is_some_and(|known| *known.0 == *uid))

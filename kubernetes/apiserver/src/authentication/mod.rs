@@ -1,8 +1,7 @@
-//! Who makes a request: the first method that knows a credential decides; without any the user is anonymous.
+//! Authentication. The first authenticator that accepts a credential decides; without one the user is anonymous.
 //!
-//! In order: headers of the front proxy, client certificate, bearer token (of the token file, a service account, a joining
-//! node, an OpenID Connect issuer, a webhook). A
-//! credential that is not valid is refused, never taken as none.
+//! The order is: front proxy headers, client certificate, bearer token (token file, service account, bootstrap token,
+//! OIDC, webhook). An invalid credential is rejected and never treated as anonymous.
 
 mod aggregate;
 mod bootstrap_token;
@@ -11,10 +10,10 @@ mod claims;
 mod configuration;
 mod discovery;
 mod front_proxy;
-mod issuer;
 mod jwt;
 mod keys;
 mod lookup;
+mod oidc;
 mod review;
 mod service_account;
 mod signer;
@@ -60,24 +59,25 @@ pub struct Authenticator {
     tokens: Tokens,
     documents: Option<discovery::Documents>,
     anonymous: Arc<User>,
-    /// Who is let in without any credential.
-    admitted: Anonymous,
+    /// Whether, and for which paths, anonymous requests are allowed.
+    anonymous_config: Anonymous,
     configuration: Mutex<Option<Followed>>,
-    /// Whose tokens are those of service accounts.
-    own_issuers: Vec<String>,
+    /// The service account issuers.
+    service_account_issuers: Vec<String>,
 }
 
 impl Authenticator {
     pub fn new(config: &Config, view: Arc<dyn View>) -> Result<Self, String> {
-        let own_issuers = config.service_accounts.as_ref().map(|own| own.issuers.clone()).unwrap_or_default();
+        let service_account_issuers =
+            config.service_accounts.as_ref().map(|own| own.issuers.clone()).unwrap_or_default();
         let (mut configured, mut followed) = (Configuration::default(), None);
         if let Some(path) = &config.authentication_file {
             let text = read(path)?;
             let failed = |why| format!("failed to load authentication configuration from file {path:?}: {why}");
-            configured = Configuration::read(&text, &own_issuers).map_err(failed)?;
+            configured = Configuration::read(&text, &service_account_issuers).map_err(failed)?;
             followed = Some(Followed::new(path, text));
         }
-        let admitted = match (&configured.anonymous, config.anonymous) {
+        let anonymous_config = match (&configured.anonymous, config.anonymous) {
             (Some(_), Some(_)) => {
                 let why = "--anonymous-auth flag cannot be set when anonymous field is configured in authentication \
                            configuration file";
@@ -94,15 +94,15 @@ impl Authenticator {
             documents: tokens.service_accounts().and_then(|accounts| discovery::Documents::new(config, accounts)),
             tokens,
             anonymous: Arc::new(User { name, groups, ..User::default() }),
-            admitted,
+            anonymous_config,
             configuration: Mutex::new(followed),
-            own_issuers,
+            service_account_issuers,
         };
         authenticator.renew(config)?;
         Ok(authenticator)
     }
 
-    /// Believes the authorities of `config` from now on, also on connections that are open.
+    /// Reloads the client and front proxy CAs from `config`. The change also applies to open connections.
     pub fn renew(&self, config: &Config) -> Result<(), String> {
         let front_proxy = config.front_proxy.as_ref().map(FrontProxy::new).transpose()?;
         *self.certificates.write() = config.client_ca.as_deref().map(Certificates::new).transpose()?;
@@ -110,7 +110,7 @@ impl Authenticator {
         Ok(())
     }
 
-    /// Waits for what is needed to tell who has a token.
+    /// Starts the service account authenticator and waits for the external signer, if any.
     pub async fn start(&self) -> Result<(), String> {
         match self.tokens.service_accounts() {
             Some(accounts) => accounts.start().await,
@@ -118,17 +118,17 @@ impl Authenticator {
         }
     }
 
-    /// Follows what changes while the server runs: the file that tells of issuers, and the keys of an external signer.
+    /// Reloads the authentication configuration file and the external signer's keys while the server runs.
     pub async fn follow(&self) {
         let signer = self.tokens.service_accounts().and_then(|accounts| accounts.keys.external());
-        tokio::join!(self.follow_file(), OptionFuture::from(signer.map(|signer| signer.follow())));
+        tokio::join!(self.watch_file(), OptionFuture::from(signer.map(|signer| signer.follow())));
     }
 
-    async fn follow_file(&self) {
+    async fn watch_file(&self) {
         let Some(mut file) = self.configuration.lock().take() else { return };
         loop {
             let text = file.changed().await;
-            let read = Configuration::read(&text, &self.own_issuers);
+            let read = Configuration::read(&text, &self.service_account_issuers);
             match read.and_then(|configured| self.tokens.replace_issuers(&configured)) {
                 Ok(()) => file.take(text),
                 Err(why) => file.refuse(&why),
@@ -136,7 +136,7 @@ impl Authenticator {
         }
     }
 
-    /// 401 for a credential that is not valid, 503 for a token that cannot be checked now.
+    /// Fails with 401 for an invalid credential, and with 503 for a token that cannot be verified at the moment.
     pub async fn authenticate(&self, parts: &Parts) -> Result<Arc<User>, Status> {
         let mut errors: Vec<String> = Vec::new();
         if let Some(peer) = parts.extensions.get::<PeerCertificates>().filter(|peer| !peer.0.is_empty()) {
@@ -145,7 +145,7 @@ impl Authenticator {
                     Ok(Some(user)) => return Ok(user),
                     Ok(None) => {}
                     Err(error) if proxy.is_proxied(peer, &parts.headers) => {
-                        tracing::debug!(error, "the front proxy's headers are not valid");
+                        tracing::debug!(error, "invalid front proxy headers");
                         return Err(Status::unauthorized());
                     }
                     Err(error) => errors.push(error),
@@ -157,7 +157,7 @@ impl Authenticator {
                 Some(Ok(None)) | None => {}
             }
         }
-        match tokens::of_request(&parts.headers) {
+        match tokens::from_headers(&parts.headers) {
             Ok(Some(token)) => match self.tokens.authenticate(&token).await {
                 Ok(user) => return Ok(user),
                 Err(Failure::Invalid(error)) => errors.push(error),
@@ -167,16 +167,16 @@ impl Authenticator {
             Err(error) => errors.push(error),
         }
         if errors.is_empty() {
-            let Anonymous { enabled, conditions } = &self.admitted;
-            let is_admitted = *enabled
+            let Anonymous { enabled, conditions } = &self.anonymous_config;
+            let is_allowed = *enabled
                 && (conditions.is_empty() || conditions.iter().any(|condition| condition.path == parts.uri.path()));
-            return if is_admitted { Ok(self.anonymous.clone()) } else { Err(Status::unauthorized()) };
+            return if is_allowed { Ok(self.anonymous.clone()) } else { Err(Status::unauthorized()) };
         }
-        tracing::debug!(error = aggregate(&errors), "a credential is not valid");
+        tracing::debug!(error = aggregate(&errors), "authentication failed");
         Err(Status::unauthorized())
     }
 
-    /// So that they reach no pod or server that the request is passed on to.
+    /// Removes credentials from the headers, so that they do not reach a pod or server that the request is proxied to.
     pub fn remove_credentials(&self, headers: &mut http::HeaderMap) {
         tokens::remove(headers);
         if let Some(proxy) = &*self.front_proxy.read() {
@@ -184,16 +184,16 @@ impl Authenticator {
         }
     }
 
-    /// What is served at the paths that tell how to check tokens of service accounts.
+    /// Returns the service account issuer discovery document at `path`.
     pub(crate) fn document(&self, path: &str) -> Option<discovery::Document> {
         self.documents.as_ref()?.get(path, &self.tokens.service_accounts()?.keys)
     }
 }
 
-/// The user as a member of `system:authenticated`, unless their groups say already whether they are known.
+/// Adds `system:authenticated`, unless the user is anonymous or already has it or `system:unauthenticated`.
 fn authenticated(mut user: User) -> User {
-    let is_said = |group: &String| group == AUTHENTICATED || group == UNAUTHENTICATED;
-    if user.name != ANONYMOUS && !user.groups.iter().any(is_said) {
+    let is_marker = |group: &String| group == AUTHENTICATED || group == UNAUTHENTICATED;
+    if user.name != ANONYMOUS && !user.groups.iter().any(is_marker) {
         user.groups.push(AUTHENTICATED.to_owned());
     }
     user

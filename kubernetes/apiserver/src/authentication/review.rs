@@ -1,4 +1,4 @@
-//! Questions about who someone is: `TokenReview`, `SelfSubjectReview`. They are answered, not stored.
+//! `TokenReview` and `SelfSubjectReview`: virtual resources that are evaluated and not stored.
 
 use schema::{Object, ObjectExt, time};
 use serde_json::{Map, Value, json};
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{Status, User};
 
-/// A user as reviews show them.
+/// Converts a user to a `UserInfo`.
 pub fn user_info(user: &User) -> Value {
     let mut info: Map<String, Value> = Map::new();
     for (field, text) in [("username", &user.name), ("uid", &user.uid)] {
@@ -27,7 +27,7 @@ pub fn user_info(user: &User) -> Value {
 }
 
 impl Authenticator {
-    /// Answers an object of `tokenreviews` or `selfsubjectreviews`.
+    /// Handles a create request for `tokenreviews` or `selfsubjectreviews`.
     pub async fn review(&self, user: &User, resource: &str, mut review: Object) -> Result<Object, Status> {
         match resource {
             "tokenreviews" => {

@@ -1,5 +1,5 @@
-//! Tokens of service accounts. A signature alone is not enough: the account, and the pod, secret or node that the token is
-//! bound to, must still be there.
+//! The service account token authenticator. A valid signature is not enough: the service account, and the pod, secret
+//! or node that the token is bound to, must still exist.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,33 +15,33 @@ use super::{
     aggregate,
     jwt::Token,
     keys::Keys,
-    lookup::{self, Failure, Living},
+    lookup::{self, Failure, LiveUids},
     signer::ExternalSigner,
 };
 use crate::{Status, User, View};
 
-/// Who issues the tokens that are kept in secrets and never expire.
+/// The issuer of legacy tokens, which are stored in Secrets and never expire.
 const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
-/// How far clocks may differ, and how long a bound object may be dying, in seconds.
+/// The allowed clock skew in seconds. It also applies to a bound object's deletion timestamp.
 const LEEWAY: f64 = 60.0;
-pub const SHORTEST_SECONDS: i64 = 600;
+pub const MIN_EXPIRATION_SECONDS: i64 = 600;
 const EXTENDED_SECONDS: i64 = 365 * 86_400;
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
 pub struct ServiceAccounts {
     pub(super) view: Arc<dyn View>,
-    living: Living,
+    live_uids: LiveUids,
     pub issuers: Vec<String>,
     pub keys: Keys,
-    /// Whom tokens are for that do not say.
+    /// The API audiences, assumed for tokens without an `aud` claim.
     pub audiences: Vec<String>,
     pub keys_url: Option<String>,
-    longest: Option<i64>,
-    pub(super) extends: bool,
+    max_expiration: Option<i64>,
+    pub(super) extends_expiration: bool,
 }
 
-/// The name of a service account as a user.
+/// Returns the username of a service account.
 pub fn username(namespace: &str, name: &str) -> String {
     format!("system:serviceaccount:{namespace}:{name}")
 }
@@ -55,35 +55,38 @@ impl ServiceAccounts {
         let audiences = if config.audiences.is_empty() { &config.issuers } else { &config.audiences };
         Ok(Self {
             view,
-            living: Living::default(),
+            live_uids: LiveUids::default(),
             issuers: config.issuers.clone(),
             keys: Keys::new(config)?,
             audiences: audiences.clone(),
             keys_url: config.keys_url.clone(),
-            longest: config.longest.map(|longest| longest.as_secs().cast_signed()).filter(|seconds| *seconds > 0),
-            extends: config.extends,
+            max_expiration: config
+                .longest
+                .map(|longest| longest.as_secs().cast_signed())
+                .filter(|seconds| *seconds > 0),
+            extends_expiration: config.extends,
         })
     }
 
-    /// Starts to follow accounts and pods, and waits for the program that signs, if there is one.
+    /// Starts the service account and pod informers, and waits for the external signer, if any.
     pub async fn start(&self) -> Result<(), String> {
-        self.living.start(&*self.view);
+        self.live_uids.start(&*self.view);
         let Some(signer) = self.keys.external() else { return Ok(()) };
         let longest = signer.start().await.map_err(|why| format!("while setting up external-jwt-signer: {why}"))?;
-        let needed = self.longest.unwrap_or(SHORTEST_SECONDS);
+        let needed = self.max_expiration.unwrap_or(MIN_EXPIRATION_SECONDS);
         if longest < needed {
             return Err(format!("the signer of tokens lets them live for {longest} s, and {needed} s are needed"));
         }
         Ok(())
     }
 
-    /// The longest life of a token that is asked for, and of one that is extended, in seconds.
-    pub(super) fn longest(&self) -> (i64, i64) {
-        let signed = self.keys.external().and_then(ExternalSigner::longest_seconds).unwrap_or(i64::MAX);
-        (self.longest.unwrap_or(signed), signed.min(EXTENDED_SECONDS))
+    /// Returns the maximum expiration in seconds of a requested token and of an extended token.
+    pub(super) fn max_expirations(&self) -> (i64, i64) {
+        let signed = self.keys.external().and_then(ExternalSigner::max_expiration_seconds).unwrap_or(i64::MAX);
+        (self.max_expiration.unwrap_or(signed), signed.min(EXTENDED_SECONDS))
     }
 
-    /// The account whose token it is, and for which of the `wanted` audiences; None if others than this cluster issued it.
+    /// Returns the token's user and those of the `wanted` audiences that it has; `None` if it is from another issuer.
     pub async fn authenticate(
         &self,
         text: &str,
@@ -121,7 +124,7 @@ impl ServiceAccounts {
     }
 
     async fn check_signature(&self, token: &Token<'_>) -> Result<(), String> {
-        let keys = self.keys.with(&token.key_id).await;
+        let keys = self.keys.including(&token.key_id).await;
         let mut keys = keys.iter().filter(|key| token.key_id.is_empty() || key.id == token.key_id).peekable();
         if keys.peek().is_none() {
             return Err("invalid signature, no keys found".to_owned());
@@ -142,12 +145,12 @@ impl ServiceAccounts {
         let own = &claims["kubernetes.io"];
         let (namespace, name, uid) =
             (own.text("/namespace"), own.text("/serviceaccount/name"), own.text("/serviceaccount/uid"));
-        if !self.living.has("serviceaccounts", namespace, name, uid) {
+        if !self.live_uids.has("serviceaccounts", namespace, name, uid) {
             let account = self.account(namespace, name).await?;
             if account.uid() != uid {
                 return Err(format!("service account UID ({}) does not match claim ({uid})", account.uid()).into());
             }
-            if is_gone(&account, now) {
+            if is_past_deletion(&account, now) {
                 return Err(format!("service account {namespace}/{name} has been deleted").into());
             }
         }
@@ -155,8 +158,8 @@ impl ServiceAccounts {
             let Some(reference) = own.get(field) else { continue };
             let namespace = if field == "node" { "" } else { namespace };
             let (name, uid) = (reference.text("/name"), reference.text("/uid"));
-            // The node of a token that is bound to a pod is only told.
-            if field == "node" && own.get("pod").is_some() || self.living.has(resource, namespace, name, uid) {
+            // In a pod-bound token the node claim is informational and is not validated.
+            if field == "node" && own.get("pod").is_some() || self.live_uids.has(resource, namespace, name, uid) {
                 continue;
             }
             let invalidated = || "service account token has been invalidated".to_owned();
@@ -166,7 +169,7 @@ impl ServiceAccounts {
                 let why = format!("{field} UID ({found}) does not match service account {field} ref claim ({uid})");
                 return Err(why.into());
             }
-            if is_gone(&object, now) {
+            if is_past_deletion(&object, now) {
                 return Err(invalidated().into());
             }
         }
@@ -189,7 +192,7 @@ impl ServiceAccounts {
         Ok(User { name: username(namespace, name), uid: uid.to_owned(), groups: groups(namespace), extra })
     }
 
-    /// A token that is kept in a secret, and valid as long as it stands there.
+    /// Validates a legacy token, which is valid as long as its Secret contains it.
     async fn check_legacy(&self, text: &str, claims: &Value, now: Time) -> Result<User, Failure> {
         let claim = |name: &str| claims[format!("kubernetes.io/serviceaccount/{name}")].as_str().unwrap_or("");
         let (namespace, secret_name) = (claim("namespace"), claim("secret.name"));
@@ -212,8 +215,8 @@ impl ServiceAccounts {
         let secret = lookup::get(&*self.view, "secrets", namespace, secret_name).await?;
         let secret =
             secret.filter(|secret| !secret.is_deleted()).ok_or_else(|| "Token has been invalidated".to_owned())?;
-        let kept = BASE64_STANDARD.decode(secret.text("/data/token")).unwrap_or_default();
-        if !bool::from(kept.ct_eq(text.as_bytes())) {
+        let stored_token = BASE64_STANDARD.decode(secret.text("/data/token")).unwrap_or_default();
+        if !bool::from(stored_token.ct_eq(text.as_bytes())) {
             return Err("Token does not match server's copy".to_owned().into());
         }
         let account = self.account(namespace, name).await?;
@@ -240,11 +243,11 @@ impl ServiceAccounts {
         })
     }
 
-    /// Notes the day, by which the controller finds secrets that nobody needs.
+    /// Sets the last-used label, by which the legacy token cleaner finds unused Secrets.
     async fn mark_used(&self, secret: &Object, now: Time) {
         let day = |time: Time| time::format(time)[..10].to_owned();
         let today = day(now);
-        // Servers whose clock is ahead may have noted tomorrow.
+        // A server whose clock is ahead may have written tomorrow's date.
         let known = secret.label(LAST_USED).unwrap_or("");
         if known == today || known == day(now + std::time::Duration::from_secs(86_400)) {
             return;
@@ -254,9 +257,9 @@ impl ServiceAccounts {
             secret["metadata"]["labels"] = json!({});
         }
         secret["metadata"]["labels"][LAST_USED] = today.into();
-        // After a conflict the next request with this token tries again.
+        // After a conflict, the next request with this token retries.
         if let Err(status) = self.view.update("", "secrets", "", secret).await {
-            tracing::debug!(error = status.message, "the use of a token was not noted");
+            tracing::debug!(error = status.message, "failed to set the last-used label of a legacy token");
         }
     }
 }
@@ -276,8 +279,8 @@ fn check_times(claims: &Value, now: Time) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the object should have been gone for a while.
-fn is_gone(object: &Object, now: Time) -> bool {
+/// Whether the object's deletion timestamp is more than [`LEEWAY`] in the past.
+fn is_past_deletion(object: &Object, now: Time) -> bool {
     let deleted = time::parse(object.text("/metadata/deletionTimestamp"));
     deleted.is_some_and(|at| (now - at).as_seconds_f64() > LEEWAY)
 }
@@ -287,8 +290,8 @@ fn quoted(texts: &[String]) -> String {
     format!("[{}]", texts.join(" "))
 }
 
-/// The errors of all methods that looked at a token, as reviews show them.
-pub fn refusal(errors: &[String]) -> String {
+/// Aggregates the errors of all token authenticators into the message for a TokenReview.
+pub fn failure_message(errors: &[String]) -> String {
     let all: Vec<String> = [&["invalid bearer token".to_owned()], errors].concat();
     aggregate::texts(&all)
 }

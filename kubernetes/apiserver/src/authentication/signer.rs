@@ -1,5 +1,5 @@
-//! A program that signs the tokens of service accounts, so that this server has no private key for them:
-//! `--service-account-signing-endpoint`.
+//! The client for an external JWT signer (`--service-account-signing-endpoint`), which signs service account tokens so
+//! that the API server does not hold the private key.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -17,11 +17,11 @@ use super::jwt::PublicKey;
 use crate::plugin::Socket;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it may take to come up beside this server, and how often it is asked meanwhile.
-const START: Duration = Duration::from_secs(60);
-const AT_START_AGAIN: Duration = Duration::from_millis(250);
-/// After it has not told its keys.
-const AGAIN: Duration = Duration::from_secs(10);
+/// How long to wait for the signer at startup.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The retry interval after a failed key fetch.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const KEY_ID_MAX: usize = 1024;
 
 #[derive(Message)]
@@ -59,7 +59,7 @@ struct Key {
 #[derive(Message)]
 struct MetadataResponse {
     #[prost(int64, tag = "1")]
-    longest_seconds: i64,
+    max_expiration_seconds: i64,
 }
 
 #[derive(Deserialize)]
@@ -72,11 +72,11 @@ struct Header {
 
 pub struct ExternalSigner {
     socket: Socket,
-    /// With when to ask for them again.
+    /// The public keys and the time of their next refresh.
     keys: RwLock<(Arc<[PublicKey]>, Instant)>,
-    /// When the last question for the keys began. Locked meanwhile.
-    asked: tokio::sync::Mutex<Option<Instant>>,
-    longest_seconds: OnceLock<i64>,
+    /// The start time of the last key fetch. The lock is held during a fetch.
+    last_fetch: tokio::sync::Mutex<Option<Instant>>,
+    max_expiration_seconds: OnceLock<i64>,
 }
 
 impl ExternalSigner {
@@ -84,60 +84,60 @@ impl ExternalSigner {
         ExternalSigner {
             socket: Socket::new(socket),
             keys: RwLock::new((Arc::new([]), Instant::now())),
-            asked: tokio::sync::Mutex::default(),
-            longest_seconds: OnceLock::new(),
+            last_fetch: tokio::sync::Mutex::default(),
+            max_expiration_seconds: OnceLock::new(),
         }
     }
 
-    /// Waits until it has told its keys. Gives the longest life of a token that it signs, in seconds.
+    /// Waits for the signer and fetches its keys. Returns its maximum token expiration in seconds.
     pub async fn start(&self) -> Result<i64, String> {
-        let end = Instant::now() + START;
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         let metadata: MetadataResponse = loop {
-            match self.ask("Metadata", ()).await {
-                // Nothing tells when a socket is listened at.
-                Err(_) if Instant::now() < end => tokio::time::sleep(AT_START_AGAIN).await,
-                answer => break answer?,
+            match self.call("Metadata", ()).await {
+                // There is no event for a socket starting to listen, so poll.
+                Err(_) if Instant::now() < deadline => tokio::time::sleep(STARTUP_POLL_INTERVAL).await,
+                response => break response?,
             }
         };
-        self.renew().await?;
-        Ok(*self.longest_seconds.get_or_init(|| metadata.longest_seconds))
+        self.refresh().await?;
+        Ok(*self.max_expiration_seconds.get_or_init(|| metadata.max_expiration_seconds))
     }
 
-    pub fn longest_seconds(&self) -> Option<i64> {
-        self.longest_seconds.get().copied()
+    pub fn max_expiration_seconds(&self) -> Option<i64> {
+        self.max_expiration_seconds.get().copied()
     }
 
-    /// Asks for the keys as often as it wishes. Never ends.
+    /// Refreshes the keys at the interval that the signer suggests. Never returns.
     pub async fn follow(&self) {
         loop {
             let due = self.keys.read().1;
             tokio::time::sleep_until(due).await;
-            if let Err(why) = self.renew().await {
-                tracing::warn!(why, "the signer of tokens has not told its keys, and those before stay");
-                self.keys.write().1 = Instant::now() + AGAIN;
+            if let Err(why) = self.refresh().await {
+                tracing::warn!(why, "failed to fetch the external signer's keys; keeping the previous ones");
+                self.keys.write().1 = Instant::now() + RETRY_INTERVAL;
             }
         }
     }
 
-    /// The keys, and for how long they may be kept.
+    /// Returns the keys and how long they may be cached.
     pub fn keys(&self) -> (Arc<[PublicKey]>, Duration) {
         let (keys, due) = self.keys.read().clone();
         (keys, due.saturating_duration_since(Instant::now()))
     }
 
-    /// The keys, asked for again if this one is not among them.
-    pub async fn keys_with(&self, id: &str) -> Arc<[PublicKey]> {
+    /// Returns the keys, refreshed first if `id` is unknown.
+    pub async fn keys_including(&self, id: &str) -> Arc<[PublicKey]> {
         let is_known = id.is_empty() || self.keys().0.iter().any(|key| key.id == id);
-        if !is_known && let Err(why) = self.renew().await {
-            tracing::debug!(why, "the signer of tokens has not told its keys");
+        if !is_known && let Err(why) = self.refresh().await {
+            tracing::debug!(why, "failed to fetch the external signer's keys");
         }
         self.keys().0
     }
 
     pub async fn sign(&self, claims: &Value) -> Result<String, String> {
         let claims = BASE64_URL_SAFE_NO_PAD.encode(claims.to_string());
-        let answer = self.ask("Sign", SignRequest { claims: claims.clone() }).await;
-        let SignResponse { header, signature } = answer.map_err(|why| format!("while signing jwt: {why}"))?;
+        let response = self.call("Sign", SignRequest { claims: claims.clone() }).await;
+        let SignResponse { header, signature } = response.map_err(|why| format!("while signing jwt: {why}"))?;
         self.check(&header).await.map_err(|why| format!("while validating header: {why}"))?;
         if signature.is_empty() {
             return Err("empty signature returned".to_owned());
@@ -155,27 +155,27 @@ impl ExternalSigner {
         if !["RS256", "ES256", "ES384", "ES512"].contains(&alg.as_str()) {
             return Err(format!("bad signing algorithm {alg:?}"));
         }
-        if self.keys_with(&kid).await.iter().any(|key| key.id == kid && !key.is_published) {
+        if self.keys_including(&kid).await.iter().any(|key| key.id == kid && !key.is_published) {
             return Err(format!("key used for signing JWT (kid: {kid}) is excluded from OIDC discovery docs"));
         }
         Ok(())
     }
 
-    /// One question serves all who were waiting when it began.
-    async fn renew(&self) -> Result<(), String> {
-        let wanted = Instant::now();
-        let mut asked = self.asked.lock().await;
-        if asked.is_some_and(|asked| asked > wanted) {
+    /// Fetches the keys. One fetch serves all callers that were waiting when it started.
+    async fn refresh(&self) -> Result<(), String> {
+        let requested_at = Instant::now();
+        let mut last_fetch = self.last_fetch.lock().await;
+        if last_fetch.is_some_and(|last_fetch| last_fetch > requested_at) {
             return Ok(());
         }
-        *asked = Some(Instant::now());
-        let answer: KeysResponse = self.ask("FetchKeys", ()).await?;
-        let seconds = u32::try_from(answer.refresh_seconds).ok().filter(|seconds| *seconds > 0);
-        let seconds = seconds.ok_or_else(|| format!("found invalid refresh hint ({}s)", answer.refresh_seconds))?;
-        if answer.keys.is_empty() {
+        *last_fetch = Some(Instant::now());
+        let response: KeysResponse = self.call("FetchKeys", ()).await?;
+        let seconds = u32::try_from(response.refresh_seconds).ok().filter(|seconds| *seconds > 0);
+        let seconds = seconds.ok_or_else(|| format!("found invalid refresh hint ({}s)", response.refresh_seconds))?;
+        if response.keys.is_empty() {
             return Err("found no keys".to_owned());
         }
-        let keys = answer.keys.into_iter().map(|Key { id, der, is_unpublished }| {
+        let keys = response.keys.into_iter().map(|Key { id, der, is_unpublished }| {
             check_id(&id)?;
             let mut key = PublicKey::new(&der)?;
             (key.id, key.is_published) = (id, !is_unpublished);
@@ -186,7 +186,7 @@ impl ExternalSigner {
         Ok(())
     }
 
-    async fn ask<Q, A>(&self, method: &str, request: Q) -> Result<A, String>
+    async fn call<Q, A>(&self, method: &str, request: Q) -> Result<A, String>
     where
         Q: Message + Default + 'static,
         A: Message + Default + 'static,

@@ -27,7 +27,7 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    /// A client's certificate that is valid until `year`.
+    /// Issues a client certificate that is valid until `year`.
     fn issue(&self, name: &str, group: &str, year: i32) -> PeerCertificates {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -62,7 +62,7 @@ async fn code(authenticator: &Authenticator, parts: &Parts) -> u16 {
 }
 
 #[tokio::test]
-async fn a_certificate_names_user_and_groups() {
+async fn a_client_certificate_gives_the_user_and_groups() {
     let (own, other) = (Authority::new("own"), Authority::new("other"));
     let config = Config { client_ca: Some(own.pem.clone()), ..Config::default() };
     let authenticator = Authenticator::new(&config, Memory::new()).unwrap();
@@ -83,7 +83,7 @@ async fn a_certificate_names_user_and_groups() {
 }
 
 #[tokio::test]
-async fn only_the_front_proxy_speaks_for_others() {
+async fn identity_headers_are_trusted_only_from_the_front_proxy() {
     let (clients, proxies) = (Authority::new("clients"), Authority::new("proxies"));
     let config = Config {
         client_ca: Some(clients.pem.clone()),
@@ -106,9 +106,9 @@ async fn only_the_front_proxy_speaks_for_others() {
     assert_eq!(code(&authenticator, &request(Some(&proxies.issue("other", "", 2099)), &headers)).await, 401);
     let own = authenticator.authenticate(&request(Some(&clients.issue("alice", "", 2099)), &headers)).await.unwrap();
     assert_eq!(own.name, "alice");
-    let mut passed_on = request(None, &headers).headers;
-    authenticator.remove_credentials(&mut passed_on);
-    assert_eq!(passed_on.keys().collect::<Vec<_>>(), ["x-remote-group"]);
+    let mut forwarded = request(None, &headers).headers;
+    authenticator.remove_credentials(&mut forwarded);
+    assert_eq!(forwarded.keys().collect::<Vec<_>>(), ["x-remote-group"]);
 }
 
 fn with_accounts() -> (Authenticator, Arc<Memory>, Vec<u8>) {
@@ -126,7 +126,7 @@ fn payload(token: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_token_lives_as_long_as_its_pod() {
+async fn a_bound_token_is_invalidated_with_its_pod() {
     let (authenticator, memory, _) = with_accounts();
     let pod = json!({"metadata": {"namespace": "a", "name": "web", "uid": "2"},
         "spec": {"serviceAccountName": "default", "nodeName": "n1"}});
@@ -134,12 +134,12 @@ async fn a_token_lives_as_long_as_its_pod() {
     memory.put("nodes", json!({"metadata": {"name": "n1", "uid": "3"}}));
     let wanted = json!({"spec": {"expirationSeconds": 3607,
         "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": "2"}}});
-    let answer = authenticator.token("a", "default", wanted.clone()).await.unwrap();
-    let token = answer.text("/status/token");
+    let response = authenticator.token("a", "default", wanted.clone()).await.unwrap();
+    let token = response.text("/status/token");
     let claims = payload(token);
     assert_eq!(claims["exp"].as_i64().unwrap() - claims["iat"].as_i64().unwrap(), 365 * 86_400);
     assert_eq!(claims["kubernetes.io"]["warnafter"].as_i64().unwrap() - claims["iat"].as_i64().unwrap(), 3607);
-    let until = schema::time::parse(answer.text("/status/expirationTimestamp")).unwrap();
+    let until = schema::time::parse(response.text("/status/expirationTimestamp")).unwrap();
     assert!((until - schema::time::now()) < Duration::from_secs(3608));
 
     let header = format!("Bearer {token}");
@@ -150,19 +150,22 @@ async fn a_token_lives_as_long_as_its_pod() {
     assert_eq!(user.extra["authentication.kubernetes.io/node-uid"], ["3"]);
 
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-    let answer = authenticator.review(&user, "tokenreviews", review.clone()).await.unwrap();
-    assert_eq!((&answer["status"]["authenticated"], &answer["status"]["audiences"]), (&json!(true), &json!([ISSUER])));
-    memory.remove("pods", "a", "web");
-    let answer = authenticator.review(&user, "tokenreviews", review).await.unwrap();
+    let response = authenticator.review(&user, "tokenreviews", review.clone()).await.unwrap();
     assert_eq!(
-        answer["status"],
+        (&response["status"]["authenticated"], &response["status"]["audiences"]),
+        (&json!(true), &json!([ISSUER]))
+    );
+    memory.remove("pods", "a", "web");
+    let response = authenticator.review(&user, "tokenreviews", review).await.unwrap();
+    assert_eq!(
+        response["status"],
         json!({"user": {}, "error": "[invalid bearer token, service account token has been invalidated]"})
     );
     assert_eq!(authenticator.token("a", "default", wanted).await.unwrap_err().message, r#"pods "web" not found"#);
 }
 
 #[tokio::test]
-async fn what_a_token_request_asks_for_is_checked() {
+async fn token_requests_are_validated() {
     let (authenticator, memory, _) = with_accounts();
     memory.put("pods", json!({"metadata": {"namespace": "a", "name": "web"}, "spec": {"serviceAccountName": "x"}}));
     let bound = |version: &str, kind: &str| json!({"spec": {"boundObjectRef": {"apiVersion": version, "kind": kind, "name": "web"}}});
@@ -184,7 +187,7 @@ async fn what_a_token_request_asks_for_is_checked() {
 }
 
 #[tokio::test]
-async fn a_token_in_a_secret_is_valid_while_it_stands_there() {
+async fn a_legacy_token_is_valid_while_its_secret_contains_it() {
     let (authenticator, memory, key) = with_accounts();
     let claims = json!({
         "iss": "kubernetes/serviceaccount", "sub": "system:serviceaccount:a:default",
@@ -205,7 +208,7 @@ async fn a_token_in_a_secret_is_valid_while_it_stands_there() {
 }
 
 #[test]
-fn the_issuer_tells_how_to_check_its_tokens() {
+fn issuer_discovery_serves_the_configuration_and_keys() {
     let (authenticator, _, _) = with_accounts();
     let issuer = authenticator.document("/.well-known/openid-configuration").unwrap().text.into_bytes();
     let issuer: Value = serde_json::from_slice(&issuer).unwrap();
@@ -217,7 +220,7 @@ fn the_issuer_tells_how_to_check_its_tokens() {
 }
 
 #[tokio::test]
-async fn an_issuers_token_names_the_user_by_its_claims() {
+async fn oidc_claims_are_mapped_to_a_user() {
     let signer = Arc::new(Signer::from_pem(KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap());
     let (key, url) = (signer.public.to_jwk(), Arc::new(std::sync::OnceLock::<String>::new()));
     let own = url.clone();
@@ -234,7 +237,7 @@ async fn an_issuers_token_names_the_user_by_its_claims() {
     let config = Config { jwt_issuers: vec![issuer], ..Config::default() };
     let authenticator = Authenticator::new(&config, Memory::new()).unwrap();
     let now = schema::time::now().unix_timestamp();
-    let ask = async |changes: Value| {
+    let authenticate = async |changes: Value| {
         let mut claims = json!({"iss": server.url(), "aud": "cluster", "exp": now + 60, "email": "a@example.org",
             "roles": ["dev"]});
         for (name, value) in changes.as_object().unwrap() {
@@ -243,23 +246,23 @@ async fn an_issuers_token_names_the_user_by_its_claims() {
         let header = format!("Bearer {}", signer.sign(&claims).unwrap());
         authenticator.authenticate(&request(None, &[("authorization", &header)])).await
     };
-    let (user, meanwhile) = tokio::try_join!(ask(json!({})), ask(json!({}))).unwrap();
-    assert_eq!(user.name, meanwhile.name);
+    let (user, concurrent) = tokio::try_join!(authenticate(json!({})), authenticate(json!({}))).unwrap();
+    assert_eq!(user.name, concurrent.name);
     assert_eq!(
         (user.name.as_str(), user.groups.join(" ")),
         ("oidc:a@example.org", "dev system:authenticated".to_owned())
     );
-    assert_eq!(ask(json!({"roles": null, "nbf": now + 30})).await.unwrap().groups, ["system:authenticated"]);
+    assert_eq!(authenticate(json!({"roles": null, "nbf": now + 30})).await.unwrap().groups, ["system:authenticated"]);
     for wrong in
         [json!({"aud": "other"}), json!({"nbf": now + 200}), json!({"exp": now - 1}), json!({"email_verified": false})]
     {
-        assert_eq!(ask(wrong).await.unwrap_err().code, 401);
+        assert_eq!(authenticate(wrong).await.unwrap_err().code, 401);
     }
-    assert_eq!(server.asked.lock().len(), 2, "the keys are asked for once");
+    assert_eq!(server.asked.lock().len(), 2, "discovery and keys are fetched once");
 }
 
 #[tokio::test]
-async fn another_server_may_know_a_token() {
+async fn a_webhook_authenticates_tokens() {
     let server = Answering::start(|_, review| match review.text("/spec/token") {
         "good" => json!({"status": {"authenticated": true, "user": {"username": "alice", "groups": ["a"]}}}),
         _ => json!({"status": {"authenticated": false}}),
@@ -275,12 +278,15 @@ async fn another_server_may_know_a_token() {
         ..Config::default()
     };
     let authenticator = Authenticator::new(&config, Memory::new()).unwrap();
-    let ask = async |token: &str| {
+    let authenticate = async |token: &str| {
         let header = format!("Bearer {token}");
-        let answer = authenticator.authenticate(&request(None, &[("authorization", &header)])).await;
-        answer.map_or_else(|status| status.message, |user| user.name.clone())
+        let response = authenticator.authenticate(&request(None, &[("authorization", &header)])).await;
+        response.map_or_else(|status| status.message, |user| user.name.clone())
     };
-    assert_eq!([ask("good").await, ask("bad").await, ask("known").await], ["alice", "Unauthorized", "bob"]);
+    assert_eq!(
+        [authenticate("good").await, authenticate("bad").await, authenticate("known").await],
+        ["alice", "Unauthorized", "bob"]
+    );
     assert!(authenticator.tokens.review("good", &["another-service".to_owned()]).await.is_err());
 }
 
@@ -305,19 +311,19 @@ fn an_issuer_may_sign_with_p521() {
 #[tokio::test]
 async fn a_failing_store_does_not_make_a_token_invalid() {
     let (authenticator, memory, _) = with_accounts();
-    let answer = authenticator.token("a", "default", json!({"spec": {}})).await.unwrap();
-    let token = answer.text("/status/token");
+    let response = authenticator.token("a", "default", json!({"spec": {}})).await.unwrap();
+    let token = response.text("/status/token");
     let bearer = |token: &str| request(None, &[("authorization", &format!("Bearer {token}"))]);
     let review = async || {
-        let answer = authenticator.review(&User::default(), "tokenreviews", json!({"spec": {"token": token}})).await;
-        answer.map(|answer| answer.flag("/status/authenticated")).map_err(|status| status.code)
+        let response = authenticator.review(&User::default(), "tokenreviews", json!({"spec": {"token": token}})).await;
+        response.map(|response| response.flag("/status/authenticated")).map_err(|status| status.code)
     };
     *memory.broken.lock() = Some("secrets");
     assert_eq!(code(&authenticator, &bearer("abcdef.0123456789abcdef")).await, 503);
     *memory.broken.lock() = Some("serviceaccounts");
     assert_eq!((code(&authenticator, &bearer(token)).await, review().await), (503, Err(503)));
 
-    // Once the accounts are mirrored, the store is not needed. A deletion still ends the token.
+    // Once service accounts are in the informer cache, the store is not needed. A deletion still invalidates the token.
     authenticator.start().await.unwrap();
     let until = async |expected| {
         let waiting = async {

@@ -1,11 +1,11 @@
-//! Tokens of a file: `token,name,uid,"group,group"`, one a line.
+//! The static token file (`--token-auth-file`): one `token,name,uid,"group,group"` per line.
 
 use std::{collections::HashMap, sync::Arc};
 
 use super::authenticated;
 use crate::User;
 
-/// Reads the file. The last of equal tokens counts.
+/// Parses the file. If a token appears twice, the last line wins.
 pub fn parse(text: &str) -> Result<HashMap<String, Arc<User>>, String> {
     let mut users: HashMap<String, Arc<User>> = HashMap::new();
     for line in text.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim().is_empty()) {
@@ -26,17 +26,17 @@ pub fn parse(text: &str) -> Result<HashMap<String, Arc<User>>, String> {
     Ok(users)
 }
 
-/// The fields of a line of comma-separated values. In quotes a comma is text, and a quote is written twice.
+/// Splits a CSV line. Inside quotes, a comma is literal and a quote is doubled.
 fn fields(line: &str) -> Vec<String> {
     let (mut fields, mut is_quoted) = (vec![String::new()], false);
-    let mut letters = line.chars().peekable();
-    while let Some(letter) = letters.next() {
-        let field = fields.last_mut().expect("there is one from the start");
-        match letter {
-            '"' if is_quoted && letters.peek() == Some(&'"') => field.extend(letters.next()),
+    let mut chars = line.chars().peekable();
+    while let Some(character) = chars.next() {
+        let field = fields.last_mut().expect("the list starts with one field");
+        match character {
+            '"' if is_quoted && chars.peek() == Some(&'"') => field.extend(chars.next()),
             '"' => is_quoted = !is_quoted,
             ',' if !is_quoted => fields.push(String::new()),
-            _ => field.push(letter),
+            _ => field.push(character),
         }
     }
     fields
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_names_user_and_groups() {
+    fn each_line_gives_a_user_and_groups() {
         let users = parse("\u{feff}secret,alice,7,\"a,b\"\r\nother,bob,8\n\n").unwrap();
         let alice = &users["secret"];
         assert_eq!((alice.name.as_str(), alice.uid.as_str()), ("alice", "7"));

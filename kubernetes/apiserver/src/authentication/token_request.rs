@@ -1,4 +1,4 @@
-//! New tokens for service accounts: what the subresource `serviceaccounts/token` does.
+//! The TokenRequest API: the `serviceaccounts/token` subresource.
 
 use std::sync::Arc;
 
@@ -10,19 +10,19 @@ use serde_json::{Value, json};
 
 use super::{
     Authenticator,
-    service_account::{SHORTEST_SECONDS, ServiceAccounts, username},
+    service_account::{MIN_EXPIRATION_SECONDS, ServiceAccounts, username},
 };
 use crate::{Cause, Status};
 
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";
-/// Kubelets ask for this lifetime. Their pods may be too old to read a token again, so it really holds for a year, and
-/// says after which time its use is worth a warning.
+/// The expiration that kubelets request for projected tokens. Legacy clients may never reload the token, so it is
+/// extended to a year and carries a `warnafter` claim with the requested expiration.
 const WARN_ONLY_SECONDS: i64 = 3607;
 
-/// What a token is bound to, as its claims name it.
+/// The claims that identify the object that a token is bound to.
 #[derive(Default)]
-struct Bound {
+struct BoundObject {
     claims: Vec<(&'static str, Value)>,
     is_pod: bool,
 }
@@ -38,7 +38,7 @@ fn invalid(name: &str, field: &str, value: impl Into<Value>, detail: &str) -> St
 }
 
 impl Authenticator {
-    /// Answers a `TokenRequest` for the service account `name`.
+    /// Handles a `TokenRequest` for the service account `name`.
     pub async fn token(&self, namespace: &str, name: &str, request: Object) -> Result<Object, Status> {
         match self.tokens.service_accounts() {
             Some(accounts) => accounts.issue(namespace, name, request, time::now()).await,
@@ -68,22 +68,22 @@ impl ServiceAccounts {
             request["spec"]["audiences"] = json!(self.audiences);
         }
         let seconds = request.int("/spec/expirationSeconds").unwrap_or(3600);
-        for (is_wrong, detail) in [
-            (seconds < SHORTEST_SECONDS, "may not specify a duration less than 10 minutes"),
+        for (is_invalid, detail) in [
+            (seconds < MIN_EXPIRATION_SECONDS, "may not specify a duration less than 10 minutes"),
             (seconds > 1 << 32, "may not specify a duration larger than 2^32 seconds"),
         ] {
-            if is_wrong {
+            if is_invalid {
                 return Err(invalid("", "spec.expirationSeconds", seconds, detail));
             }
         }
-        let (longest, extended) = self.longest();
-        let seconds = seconds.min(longest);
+        let (max_seconds, extended) = self.max_expirations();
+        let seconds = seconds.min(max_seconds);
         let bound = self.bound(namespace, name, &request["spec"]["boundObjectRef"]).await?;
 
         let audiences = request.items("/spec/audiences");
-        let is_for_cluster =
+        let is_for_api_server =
             audiences.iter().all(|audience| self.audiences.iter().any(|own| audience.as_str() == Some(own)));
-        let is_extended = self.extends && bound.is_pod && seconds == WARN_ONLY_SECONDS && is_for_cluster;
+        let is_extended = self.extends_expiration && bound.is_pod && seconds == WARN_ONLY_SECONDS && is_for_api_server;
         let (issued, lifetime) = (now.unix_timestamp(), if is_extended { extended } else { seconds });
         let mut own = json!({"namespace": namespace, "serviceaccount": {"name": name, "uid": account.uid()}});
         for (field, reference) in bound.claims {
@@ -112,10 +112,10 @@ impl ServiceAccounts {
         Ok(request)
     }
 
-    /// Looks up what the token shall end with.
-    async fn bound(&self, namespace: &str, name: &str, reference: &Value) -> Result<Bound, Status> {
+    /// Resolves `boundObjectRef`, the object whose deletion invalidates the token.
+    async fn bound(&self, namespace: &str, name: &str, reference: &Value) -> Result<BoundObject, Status> {
         if !reference.is_object() {
-            return Ok(Bound::default());
+            return Ok(BoundObject::default());
         }
         let (version, kind, bound_name) =
             (reference.text("/apiVersion"), reference.text("/kind"), reference.text("/name"));
@@ -130,7 +130,7 @@ impl ServiceAccounts {
             }
         };
         let object = self.view.get("", resource, within, bound_name).await?;
-        let mut bound = Bound { claims: vec![(field, claim(&object))], is_pod: field == "pod" };
+        let mut bound = BoundObject { claims: vec![(field, claim(&object))], is_pod: field == "pod" };
         if bound.is_pod {
             if object.text("/spec/serviceAccountName") != name {
                 return Err(Status::bad_request(format!(

@@ -1,4 +1,4 @@
-//! Bearer tokens: where they stand in a request, and whose they are.
+//! Bearer tokens: extraction from a request, the chain of token authenticators, and its cache.
 
 use std::{
     collections::HashMap,
@@ -15,18 +15,18 @@ use schema::time;
 use super::{
     authenticated, bootstrap_token,
     configuration::Configuration,
-    issuer::JwtIssuer,
     lookup::Failure,
-    service_account::{ServiceAccounts, refusal},
+    oidc::JwtIssuer,
+    service_account::{ServiceAccounts, failure_message},
     token_file,
     webhook::Webhook,
 };
 use crate::{Config, User, View};
 
-/// For how long a valid token is not looked at again, as in a stock server.
-const KNOWN_FOR: Duration = Duration::from_secs(10);
-const KNOWN_MAX: usize = 10_000;
-const AS_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+/// How long a successful authentication is cached, as upstream.
+const CACHE_TTL: Duration = Duration::from_secs(10);
+const CACHE_SIZE_MAX: usize = 10_000;
+const WEBSOCKET_PROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
 pub struct Tokens {
     view: Arc<dyn View>,
@@ -35,14 +35,14 @@ pub struct Tokens {
     bootstrap: bool,
     issuers: RwLock<Arc<Vec<JwtIssuer>>>,
     webhook: Option<Webhook>,
-    /// By what this server is known to those who ask for tokens.
+    /// The API audiences (`--api-audiences`).
     audiences: Vec<String>,
-    /// Valid tokens by their hash, until when.
-    known: RwLock<HashMap<[u8; 32], (Arc<User>, Instant)>>,
+    /// Authenticated users and the entries' expiry times, by the token's SHA-256.
+    cache: RwLock<HashMap<[u8; 32], (Arc<User>, Instant)>>,
 }
 
 impl Tokens {
-    /// `configured`: what a file says of issuers.
+    /// `configured` is the parsed `--authentication-config` file.
     pub fn new(config: &Config, configured: &Configuration, view: Arc<dyn View>) -> Result<Self, String> {
         let accounts = config.service_accounts.as_ref().map(|accounts| ServiceAccounts::new(accounts, view.clone()));
         let accounts = accounts.transpose()?;
@@ -60,14 +60,14 @@ impl Tokens {
             bootstrap: config.bootstrap_tokens,
             audiences: accounts.as_ref().map(|accounts| accounts.audiences.clone()).unwrap_or_default(),
             accounts,
-            known: RwLock::default(),
+            cache: RwLock::default(),
         })
     }
 
-    /// Believes these issuers from now on, and no others.
+    /// Replaces the JWT authenticators and clears the cache.
     pub fn replace_issuers(&self, configured: &Configuration) -> Result<(), String> {
         *self.issuers.write() = Arc::new(issuers(configured, &self.view)?);
-        self.known.write().clear();
+        self.cache.write().clear();
         Ok(())
     }
 
@@ -75,40 +75,41 @@ impl Tokens {
         self.accounts.as_ref()
     }
 
-    /// By what this server is known to those who ask for tokens.
+    /// The API audiences (`--api-audiences`).
     pub fn audiences(&self) -> &[String] {
         &self.audiences
     }
 
     pub async fn authenticate(&self, token: &str) -> Result<Arc<User>, Failure> {
         let hash: [u8; 32] = digest(&SHA256, token.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes");
-        if let Some((user, until)) = self.known.read().get(&hash)
-            && Instant::now() < *until
+        if let Some((user, expires)) = self.cache.read().get(&hash)
+            && Instant::now() < *expires
         {
             return Ok(user.clone());
         }
         let (user, _) = self.review(token, &self.audiences).await?;
         let user = Arc::new(user);
         let now = Instant::now();
-        let mut known = self.known.write();
-        if known.len() >= KNOWN_MAX {
-            known.retain(|_, (_, until)| now < *until);
-            if known.len() >= KNOWN_MAX {
-                known.clear();
+        let mut cache = self.cache.write();
+        if cache.len() >= CACHE_SIZE_MAX {
+            cache.retain(|_, (_, expires)| now < *expires);
+            if cache.len() >= CACHE_SIZE_MAX {
+                cache.clear();
             }
         }
-        known.insert(hash, (user.clone(), now + KNOWN_FOR));
+        cache.insert(hash, (user.clone(), now + CACHE_TTL));
         Ok(user)
     }
 
-    /// Whose token it is, and for which of the `wanted` audiences; or all that speaks against it.
+    /// Returns the token's user and those of the `wanted` audiences that it is valid for, or all authenticators'
+    /// errors.
     pub async fn review(&self, token: &str, wanted: &[String]) -> Result<(User, Vec<String>), Failure> {
         let now = time::now();
         let mut errors: Vec<String> = Vec::new();
-        // Most tokens do not say whom they are for: it is this server.
+        // Audience-agnostic tokens are implicitly for the API audiences.
         let common: Vec<String> = self.audiences.iter().filter(|own| wanted.contains(own)).cloned().collect();
-        let is_for_us = !common.is_empty() || wanted.is_empty();
-        if let Some(user) = self.file.get(token).filter(|_| is_for_us) {
+        let is_for_api_server = !common.is_empty() || wanted.is_empty();
+        if let Some(user) = self.file.get(token).filter(|_| is_for_api_server) {
             return Ok(((**user).clone(), common));
         }
         if let Some(accounts) = &self.accounts {
@@ -120,13 +121,13 @@ impl Tokens {
             }
         }
         if self.bootstrap
-            && is_for_us
+            && is_for_api_server
             && let Some(user) = bootstrap_token::authenticate(&*self.view, token, now).await?
         {
             return Ok((authenticated(user), common));
         }
         let issuers = self.issuers.read().clone();
-        for issuer in issuers.iter().filter(|_| is_for_us) {
+        for issuer in issuers.iter().filter(|_| is_for_api_server) {
             match issuer.authenticate(token, now).await {
                 Ok(Some(user)) => return Ok((authenticated(user), common)),
                 Ok(None) => {}
@@ -135,9 +136,9 @@ impl Tokens {
         }
         if let Some(webhook) = &self.webhook {
             match webhook.authenticate(token, wanted).await {
-                Ok(Some((user, named))) => {
-                    // A webhook that names no audiences has not looked at them: then the token is for this server only.
-                    let mut audiences = if named.is_empty() { common } else { named };
+                Ok(Some((user, returned))) => {
+                    // A webhook that returns no audiences has not checked them, so only the API audiences apply.
+                    let mut audiences = if returned.is_empty() { common } else { returned };
                     audiences.retain(|audience| wanted.contains(audience));
                     if !audiences.is_empty() || wanted.is_empty() {
                         return Ok((authenticated(user), audiences));
@@ -147,7 +148,7 @@ impl Tokens {
                 Err(error) => errors.push(error),
             }
         }
-        Err(refusal(&errors).into())
+        Err(failure_message(&errors).into())
     }
 }
 
@@ -155,8 +156,8 @@ fn issuers(configured: &Configuration, view: &Arc<dyn View>) -> Result<Vec<JwtIs
     configured.jwt.iter().map(|entry| JwtIssuer::new(entry, &[], view)).collect()
 }
 
-/// The token of a request, in its header `Authorization` or, for browsers, as a protocol of a WebSocket.
-pub fn of_request(headers: &HeaderMap) -> Result<Option<String>, String> {
+/// Extracts the bearer token from the `Authorization` header or, for browsers, from a WebSocket subprotocol.
+pub fn from_headers(headers: &HeaderMap) -> Result<Option<String>, String> {
     if let Some(value) = headers.get(header::AUTHORIZATION) {
         let value = value.to_str().map_err(|_| "invalid bearer token")?;
         let mut parts = value.trim().splitn(3, ' ');
@@ -169,7 +170,7 @@ pub fn of_request(headers: &HeaderMap) -> Result<Option<String>, String> {
     }
     let (mut token, mut others) = (None, 0);
     for protocol in streams::websocket_protocols(headers) {
-        let Some(encoded) = protocol.strip_prefix(AS_PROTOCOL) else {
+        let Some(encoded) = protocol.strip_prefix(WEBSOCKET_PROTOCOL_PREFIX) else {
             others += 1;
             continue;
         };
@@ -186,13 +187,13 @@ pub fn of_request(headers: &HeaderMap) -> Result<Option<String>, String> {
     }
 }
 
-/// Takes the token out of both places.
+/// Removes the bearer token from the `Authorization` header and the WebSocket subprotocols.
 pub fn remove(headers: &mut HeaderMap) {
     headers.remove(header::AUTHORIZATION);
     if headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL) {
         let others: Vec<&str> =
-            streams::websocket_protocols(headers).filter(|name| !name.starts_with(AS_PROTOCOL)).collect();
-        let others = others.join(", ").parse().expect("they were a header before");
+            streams::websocket_protocols(headers).filter(|name| !name.starts_with(WEBSOCKET_PROTOCOL_PREFIX)).collect();
+        let others = others.join(", ").parse().expect("the values came from a valid header");
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, others);
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a token is of an OpenID Connect issuer, valid now, and meant for this cluster.
+//! Verifies an OIDC ID token: its signature, validity period and audience.
 
 use std::{
     sync::Arc,
@@ -13,61 +13,61 @@ use super::jwt::{PublicKey, Token};
 use crate::remote::Remote;
 
 pub const TIMEOUT: Duration = Duration::from_secs(10);
-/// An unknown key is reason to ask again, but not more often than this.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+/// The minimum interval between JWKS fetches, which a token with an unknown key triggers.
+const REFETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// What is demanded of tokens, and how their issuers are reached.
-pub struct Demands {
+/// The requirements for tokens, and the HTTP client for their issuers.
+pub struct Requirements {
     pub audiences: Vec<String>,
-    /// How tokens may be signed; in any known way if this is empty.
+    /// The allowed signing algorithms. If it is empty, all supported algorithms are allowed.
     pub algorithms: Vec<String>,
     pub remote: Remote,
 }
 
-/// The keys of one issuer.
+/// Verifies tokens against the cached JWKS of one issuer.
 pub struct Verifier {
     pub url: String,
     discovery: String,
     keys: RwLock<Arc<Vec<PublicKey>>>,
-    /// When the issuer was last asked. Locked meanwhile, so that other requests wait for its answer.
-    asked: tokio::sync::Mutex<Option<Instant>>,
+    /// The time of the last fetch. The lock is held during a fetch, so that concurrent requests wait for its result.
+    last_fetch: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Verifier {
-    /// `discovery` is empty for the usual place.
+    /// If `discovery` is empty, the issuer's well-known URL is used.
     pub fn new(url: &str, discovery: &str) -> Verifier {
         let discovery = match discovery {
             "" => format!("{}/.well-known/openid-configuration", url.trim_end_matches('/')),
             given => given.to_owned(),
         };
-        Verifier { url: url.to_owned(), discovery, keys: RwLock::default(), asked: tokio::sync::Mutex::default() }
+        Verifier { url: url.to_owned(), discovery, keys: RwLock::default(), last_fetch: tokio::sync::Mutex::default() }
     }
 
-    pub async fn verify(&self, token: &Token<'_>, demands: &Demands, now: Time) -> Result<(), String> {
-        let (algorithm, known) = (&token.algorithm, &demands.algorithms);
-        if !known.is_empty() && !known.contains(algorithm) {
+    pub async fn verify(&self, token: &Token<'_>, requirements: &Requirements, now: Time) -> Result<(), String> {
+        let (algorithm, allowed) = (&token.algorithm, &requirements.algorithms);
+        if !allowed.is_empty() && !allowed.contains(algorithm) {
             return Err(format!(
-                "oidc: malformed jwt: unexpected signature algorithm {algorithm:?}; expected {known:?}"
+                "oidc: malformed jwt: unexpected signature algorithm {algorithm:?}; expected {allowed:?}"
             ));
         }
         let mut keys = self.keys.read().clone();
         if !is_signed(&keys, token) {
-            keys = self.renew(&demands.remote).await.map_err(|error| format!("fetching keys {error}"))?;
+            keys = self.refresh(&requirements.remote).await.map_err(|error| format!("fetching keys {error}"))?;
             if !is_signed(&keys, token) {
                 return Err("failed to verify signature: failed to verify id token signature".into());
             }
         }
-        check(&token.claims, &demands.audiences, now)
+        check(&token.claims, &requirements.audiences, now)
     }
 
-    /// Asks for the keys, unless that was just done.
-    async fn renew(&self, remote: &Remote) -> Result<Arc<Vec<PublicKey>>, String> {
-        let mut asked = self.asked.lock().await;
-        if asked.is_some_and(|asked| asked.elapsed() < ASK_AGAIN) {
+    /// Fetches the JWKS, unless the last fetch was recent.
+    async fn refresh(&self, remote: &Remote) -> Result<Arc<Vec<PublicKey>>, String> {
+        let mut last_fetch = self.last_fetch.lock().await;
+        if last_fetch.is_some_and(|last_fetch| last_fetch.elapsed() < REFETCH_INTERVAL_MIN) {
             return Ok(self.keys.read().clone());
         }
         let keys = self.fetch(remote).await;
-        *asked = Some(Instant::now());
+        *last_fetch = Some(Instant::now());
         keys
     }
 
@@ -90,18 +90,18 @@ fn is_signed(keys: &[PublicKey], token: &Token<'_>) -> bool {
 
 fn check(claims: &Value, audiences: &[String], now: Time) -> Result<(), String> {
     let now = now.unix_timestamp() as f64;
-    let [until, from, _issued] = [seconds(claims, "exp")?, seconds(claims, "nbf")?, seconds(claims, "iat")?];
-    if !until.is_some_and(|until| now < until) {
+    let [expires, not_before, _issued] = [seconds(claims, "exp")?, seconds(claims, "nbf")?, seconds(claims, "iat")?];
+    if !expires.is_some_and(|expires| now < expires) {
         return Err("oidc: token is expired".to_owned());
     }
-    if from.is_some_and(|from| now + 60.0 < from) {
+    if not_before.is_some_and(|not_before| now + 60.0 < not_before) {
         return Err("oidc: current time is before the nbf (not before) time".to_owned());
     }
     let is_ours = |audience: &Value| audiences.iter().any(|own| audience == own);
     if !is_ours(&claims["aud"]) && !claims.items("/aud").iter().any(is_ours) {
         return Err(format!("oidc: expected audience in {audiences:?} got {}", claims["aud"]));
     }
-    // Distributed claims, each with the name of its source.
+    // Every distributed claim must name an existing source.
     let has_source = |name: &Value| name.as_str().is_some_and(|name| claims["_claim_sources"].get(name).is_some());
     match &claims["_claim_names"] {
         Value::Null => Ok(()),
@@ -110,7 +110,7 @@ fn check(claims: &Value, audiences: &[String], now: Time) -> Result<(), String> 
     }
 }
 
-/// A claim that is a time. Some issuers write the number as a text.
+/// Parses a NumericDate claim. Some issuers encode the number as a string.
 fn seconds(claims: &Value, name: &str) -> Result<Option<f64>, String> {
     let seconds = match &claims[name] {
         Value::Null if name == "nbf" || claims.get(name).is_none() => return Ok(None),

@@ -1,4 +1,4 @@
-//! Another server that knows whose a token is.
+//! The webhook token authenticator: sends TokenReviews to a remote service.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,36 +10,36 @@ use crate::{TokenWebhook, User, View, reviewer::Reviewer};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A user, and for which audiences their token is. `None` if the server does not know it.
-type Answer = Option<(User, Vec<String>)>;
+/// The token's user and audiences; `None` if the webhook did not authenticate it.
+type ReviewResult = Option<(User, Vec<String>)>;
 
 pub struct Webhook {
-    /// Failures to answer are not kept.
-    reviewer: Reviewer<[u8; 32], Answer>,
-    kept_for: Duration,
+    /// Errors are not cached.
+    reviewer: Reviewer<[u8; 32], ReviewResult>,
+    cache_ttl: Duration,
 }
 
 impl Webhook {
     pub fn new(config: &TokenWebhook, view: &Arc<dyn View>) -> Result<Self, String> {
         let name = ("authenticator", "authentication.k8s.io", config.version.as_str());
-        Ok(Self { reviewer: Reviewer::new(&config.peer, view, name, "TokenReview")?, kept_for: config.kept_for })
+        Ok(Self { reviewer: Reviewer::new(&config.peer, view, name, "TokenReview")?, cache_ttl: config.kept_for })
     }
 
-    pub async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<Answer, String> {
-        let question = json!([audiences, token]).to_string();
-        let hash: [u8; 32] = digest(&SHA256, question.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes");
-        if let Some(answer) = self.reviewer.known(&hash) {
-            return Ok(answer);
+    pub async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<ReviewResult, String> {
+        let cache_key = json!([audiences, token]).to_string();
+        let hash: [u8; 32] = digest(&SHA256, cache_key.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes");
+        if let Some(result) = self.reviewer.known(&hash) {
+            return Ok(result);
         }
-        let answer = self.ask(token, audiences).await?;
-        self.reviewer.remember(hash, answer.clone(), self.kept_for);
-        Ok(answer)
+        let result = self.review(token, audiences).await?;
+        self.reviewer.remember(hash, result.clone(), self.cache_ttl);
+        Ok(result)
     }
 
-    async fn ask(&self, token: &str, audiences: &[String]) -> Result<Answer, String> {
+    async fn review(&self, token: &str, audiences: &[String]) -> Result<ReviewResult, String> {
         let spec = json!({"token": token, "audiences": audiences});
-        let answer = self.reviewer.ask(spec, json!({"user": {}}), TIMEOUT).await?;
-        let status = &answer["status"];
+        let result = self.reviewer.ask(spec, json!({"user": {}}), TIMEOUT).await?;
+        let status = &result["status"];
         if status["authenticated"] != true {
             return match status.text("/error") {
                 "" => Ok(None),

@@ -1,4 +1,4 @@
-//! Tokens of OpenID Connect issuers: once they are verified, their claims name the user.
+//! The OpenID Connect (OIDC) authenticator: verifies a JWT and maps its claims to a user.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -8,30 +8,30 @@ use serde_json::Value;
 
 use super::{
     claims::{self, Claims},
-    configuration::Entry,
+    configuration::JwtAuthenticator,
     jwt::Token,
-    verifier::{Demands, TIMEOUT, Verifier},
+    verifier::{Requirements, TIMEOUT, Verifier},
 };
 use crate::{
     Network, User, View,
     remote::{Peer, Remote},
 };
 
-/// Of how many sources of distributed claims the keys are kept.
+/// The maximum number of distributed claim issuers whose keys are cached.
 const SOURCES_MAX: usize = 64;
 
 pub struct JwtIssuer {
     verifier: Verifier,
-    demands: Demands,
+    requirements: Requirements,
     claims: Claims,
-    /// Empty if no claim names the groups.
+    /// Empty if groups are not mapped from a claim.
     groups_claim: String,
-    /// Those who have signed distributed claims, by their address.
+    /// Verifiers for distributed claims, by issuer URL.
     sources: Mutex<HashMap<String, Arc<Verifier>>>,
 }
 
 impl JwtIssuer {
-    pub fn new(entry: &Entry, algorithms: &[String], view: &Arc<dyn View>) -> Result<Self, String> {
+    pub fn new(entry: &JwtAuthenticator, algorithms: &[String], view: &Arc<dyn View>) -> Result<Self, String> {
         let (url, authority) = (&entry.issuer.url, &entry.issuer.certificate_authority);
         let ca = (!authority.is_empty()).then(|| authority.as_bytes().to_vec());
         let network = match entry.issuer.egress_selector_type.as_str() {
@@ -42,20 +42,27 @@ impl JwtIssuer {
         let remote = Remote::new(&Peer { url: url.clone(), ca, network, ..Peer::default() }, view)?;
         Ok(Self {
             verifier: Verifier::new(url, &entry.issuer.discovery_url),
-            demands: Demands { audiences: entry.issuer.audiences.clone(), algorithms: algorithms.to_vec(), remote },
+            requirements: Requirements {
+                audiences: entry.issuer.audiences.clone(),
+                algorithms: algorithms.to_vec(),
+                remote,
+            },
             claims: Claims::new(entry).map_err(|why| format!("issuer {url}: {why}"))?,
             groups_claim: entry.claim_mappings.groups.claim.clone(),
             sources: Mutex::default(),
         })
     }
 
-    /// None if another one issued the token.
+    /// Returns `None` if the token is not from this issuer.
     pub async fn authenticate(&self, text: &str, now: Time) -> Result<Option<User>, String> {
         let Some(token) = Token::parse(text) else { return Ok(None) };
         if claims::issuer(&token.claims) != self.verifier.url {
             return Ok(None);
         }
-        self.verifier.verify(&token, &self.demands, now).await.map_err(|why| format!("oidc: verify token: {why}"))?;
+        self.verifier
+            .verify(&token, &self.requirements, now)
+            .await
+            .map_err(|why| format!("oidc: verify token: {why}"))?;
         let mut claims = token.claims;
         let groups = self.distributed_groups(&claims, now).await;
         if let Some(groups) = groups.map_err(|why| format!("oidc: could not expand distributed claims: {why}"))? {
@@ -64,7 +71,7 @@ impl JwtIssuer {
         self.claims.user(&claims).map(Some)
     }
 
-    /// Groups that are too many for a token stand in another one, and the first says where to get it.
+    /// Resolves a distributed groups claim: the token names an endpoint that returns a second JWT with the groups.
     async fn distributed_groups(&self, claims: &Value, now: Time) -> Result<Option<Value>, String> {
         let name = &self.groups_claim;
         let source = &claims["_claim_sources"][claims["_claim_names"][name].text("")];
@@ -72,15 +79,15 @@ impl JwtIssuer {
         if name.is_empty() || claims.get(name).is_some() || endpoint.is_empty() {
             return Ok(None);
         }
-        let text = self.demands.remote.get_text(endpoint, source.text("/access_token"), TIMEOUT).await;
+        let text = self.requirements.remote.get_text(endpoint, source.text("/access_token"), TIMEOUT).await;
         let text = text.map_err(|why| format!("while getting distributed claim {name:?}: {why}"))?;
         let mut token = Token::parse(text.trim()).ok_or_else(|| format!("{endpoint} has answered with no token"))?;
         let verifier = self.source(claims::issuer(&token.claims));
-        let verified = verifier.verify(&token, &self.demands, now).await;
+        let verified = verifier.verify(&token, &self.requirements, now).await;
         verified.map_err(|why| format!("verify distributed claim token: {why}"))?;
-        let lacking =
+        let missing_claim =
             || format!("jwt returned by distributed claim endpoint {endpoint:?} did not contain claim: {name}");
-        token.claims.get_mut(name).map(|groups| Some(groups.take())).ok_or_else(lacking)
+        token.claims.get_mut(name).map(|groups| Some(groups.take())).ok_or_else(missing_claim)
     }
 
     fn source(&self, url: &str) -> Arc<Verifier> {
