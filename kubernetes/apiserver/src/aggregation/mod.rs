@@ -1,7 +1,7 @@
-//! Further API servers behind this one: `APIService` objects say which groups they serve.
+//! The aggregation layer: `APIService` objects delegate group versions to extension API servers.
 //!
-//! A request for such a group is sent on, with headers that say who asks and a certificate that the other server believes.
-//! What this server has itself is registered too, so that clients see one list.
+//! Requests for those are proxied with the user in `X-Remote-*` headers and the proxy client certificate. Local group
+//! versions get an APIService too, so that clients see a single list.
 
 pub mod priorities;
 pub mod served;
@@ -40,24 +40,24 @@ use crate::{
 
 const GROUP: &str = "apiregistration.k8s.io";
 const PLURAL: &str = "apiservices";
-const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
-/// How often other servers are asked whether they are there, and how long they may take.
-const CHECK: Duration = Duration::from_secs(30);
-const ANSWER: Duration = Duration::from_secs(5);
-/// While one is not there: its pods mostly start together with its `APIService`.
-const CHECK_AGAIN: Duration = Duration::from_secs(2);
-/// The largest of their documents that is read, in bytes.
-const DOCUMENT_MAX: usize = 64 << 20;
+const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
+/// The interval between availability checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The check interval while an APIService is unavailable: its pods usually start when it is created.
+const UNAVAILABLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The size limit for discovery and OpenAPI documents, in bytes.
+const DOCUMENT_BYTES_MAX: usize = 64 << 20;
 
-/// A server that has a version of a group.
+/// An extension API server for one group version.
 pub struct Remote {
     pub group: String,
     pub version: String,
     object: Arc<Object>,
     tls: Result<Arc<ClientConfig>, String>,
-    /// What it says it has: an `APIResourceList`. `None` while it is not available.
+    /// Its `APIResourceList`; `None` while it is unavailable.
     pub resources: Option<Value>,
-    /// Of its document in OpenAPI v3, if it has one.
+    /// The hash of its OpenAPI v3 document, if it has one.
     pub openapi_hash: Option<String>,
 }
 
@@ -80,14 +80,14 @@ impl Remote {
         }
     }
 
-    /// Of its group and of its version.
+    /// Returns the group priority and the version priority.
     fn priorities(&self) -> (i64, i64) {
         let of = |field: &str| self.object["spec"][field].as_i64().unwrap_or(0);
         (of("groupPriorityMinimum"), of("versionPriority"))
     }
 
-    /// A connection to one of the endpoints of the service that it stands behind.
-    async fn reach(&self, inside: &Inside) -> Result<(Connection, String), (&'static str, String)> {
+    /// Connects to an endpoint of the APIService's Service.
+    async fn dial(&self, inside: &Inside) -> Result<(Connection, String), (&'static str, String)> {
         let service = &self.object["spec"]["service"];
         let (namespace, name) = (service.text("/namespace"), service.text("/name"));
         let port = service.int("/port").and_then(|port| port.try_into().ok()).unwrap_or(443);
@@ -100,15 +100,15 @@ impl Remote {
         Ok((connection, host))
     }
 
-    /// Its document in OpenAPI v2, if it has one.
+    /// Fetches the OpenAPI v2 document, if there is one.
     pub async fn openapi_v2(&self, inside: &Inside) -> Option<Value> {
         self.resources.as_ref()?;
         self.read(inside, "/openapi/v2").await.ok()
     }
 
-    /// One of its documents, or why it is not available.
+    /// Fetches a JSON document. The error is the reason and message for the `Available` condition.
     async fn read(&self, inside: &Inside, path: &str) -> Result<Value, (&'static str, String)> {
-        let (connection, host) = self.reach(inside).await?;
+        let (connection, host) = self.dial(inside).await?;
         let failed = |why: &dyn std::fmt::Display| {
             ("FailedDiscoveryCheck", format!("failing or missing response from https://{host}{path}: {why}"))
         };
@@ -118,22 +118,25 @@ impl Remote {
             .body(body::full(""))
             .map_err(|error| failed(&error))?;
         let groups = vec!["system:masters".to_owned()];
-        identify(&mut request, &User { name: "system:kube-aggregator".to_owned(), groups, ..User::default() });
-        let asking = async {
+        set_identity_headers(
+            &mut request,
+            &User { name: "system:kube-aggregator".to_owned(), groups, ..User::default() },
+        );
+        let fetching = async {
             let response = forward(request, connection, None).await.map_err(|error| failed(&error))?;
             if !response.status().is_success() {
                 return Err(failed(&format!("bad status from https://{host}{path}: {}", response.status().as_u16())));
             }
-            let bytes: BoxFuture<'_, _> = Box::pin(Limited::new(response.into_body(), DOCUMENT_MAX).collect());
+            let bytes: BoxFuture<'_, _> = Box::pin(Limited::new(response.into_body(), DOCUMENT_BYTES_MAX).collect());
             let bytes = bytes.await.map_err(|error| failed(&error))?.to_bytes();
             serde_json::from_slice(&bytes).map_err(|error| failed(&error))
         };
-        tokio::time::timeout(ANSWER, asking).await.unwrap_or_else(|late| Err(failed(&late)))
+        tokio::time::timeout(CHECK_TIMEOUT, fetching).await.unwrap_or_else(|elapsed| Err(failed(&elapsed)))
     }
 }
 
-/// Says for whom a request is.
-fn identify(request: &mut Request<Body>, user: &User) {
+/// Adds the `X-Remote-*` headers for `user`.
+fn set_identity_headers(request: &mut Request<Body>, user: &User) {
     let headers = request.headers_mut();
     let mut add = |name: &str, value: &str| {
         if let (Ok(name), Ok(value)) = (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value)) {
@@ -155,55 +158,56 @@ pub fn unavailable() -> Response<Body> {
     body::response(503, "text/plain; charset=utf-8", "service unavailable\n")
 }
 
-/// Sends a request on, if another server has what it asks for.
+/// Proxies a request to an extension API server.
 pub async fn serve(inside: &Inside, asked: &Asked, remote: &Remote, body: Body) -> Response<Body> {
     if remote.resources.is_none() {
         return unavailable();
     }
-    let (connection, host) = match remote.reach(inside).await {
-        Ok(reached) => reached,
+    let (connection, host) = match remote.dial(inside).await {
+        Ok(dialed) => dialed,
         Err((_, why)) => {
-            warn!(why, group = remote.group, "an aggregated API server is not reached");
+            warn!(why, group = remote.group, "failed to connect to an aggregated API server");
             return unavailable();
         }
     };
     let path = asked.parts.uri.path_and_query().map_or("/", |path| path.as_str());
     let Ok(mut request) = without_identity(asked, path, &host, body) else { return unavailable() };
-    identify(&mut request, &asked.user);
+    set_identity_headers(&mut request, &asked.user);
     let text = "text/plain; charset=utf-8";
-    let is_redirect =
-        |answer: &Response<Body>| answer.status().is_redirection() && answer.headers().contains_key(header::LOCATION);
+    let is_redirect = |response: &Response<Body>| {
+        response.status().is_redirection() && response.headers().contains_key(header::LOCATION)
+    };
     match forward(request, connection, None).await {
-        // Clients would follow it with their credentials. (CVE-2022-3172)
-        Ok(answer) if is_redirect(&answer) && !inside.0.config.passes_redirects => {
+        // Clients would follow the redirect with their credentials (CVE-2022-3172).
+        Ok(response) if is_redirect(&response) && !inside.0.config.passes_redirects => {
             body::response(502, text, "the backend attempted to redirect this request, which is not permitted\n")
         }
-        Ok(answer) => answer,
+        Ok(response) => response,
         Err(error) => body::response(503, text, format!("error trying to reach service: {error}\n")),
     }
 }
 
-/// Registers what this server has, and follows which others there are. Returns when those are known: their groups are
-/// unavailable until their first check has passed.
+/// Starts the autoregistration and availability controllers. Returns once all APIServices are listed; their groups are
+/// unavailable until their first check passes.
 pub async fn start(registry: &Arc<Registry>, tasks: &TaskTracker) {
     let (sender, known) = oneshot::channel();
     tasks.spawn(register(Inside(registry.clone())));
-    tasks.spawn(follow(Inside(registry.clone()), sender));
-    // An error means that the server stops already.
+    tasks.spawn(run_availability_controller(Inside(registry.clone()), sender));
+    // An error means that the server is already shutting down.
     let _ = known.await;
 }
 
-/// Keeps an object for each group and version of this server.
+/// The autoregistration controller: keeps an APIService for each local group version.
 async fn register(inside: Inside) {
     let mut changed = inside.0.catalog_changed();
-    // Another server's registration may have had the name of one of ours.
+    // A deleted APIService may have had the name of a local group version.
     let mut deleted =
         inside.watch(GROUP, PLURAL).filter(|change| ready(matches!(change, Change::Deleted(_) | Change::Synced)));
     loop {
         changed.mark_unchanged();
         if let Err(status) = register_all(&inside).await {
-            warn!(%status, "the local groups are not registered yet");
-            // The store tells nobody when it can write again.
+            warn!(%status, "failed to register the local APIServices; retrying");
+            // There is no event for the store becoming writable again, so poll.
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         }
@@ -216,18 +220,20 @@ async fn register(inside: Inside) {
 }
 
 async fn register_all(inside: &Inside) -> Result<(), Status> {
-    let there = inside.list(GROUP, PLURAL, "").await?;
+    let existing = inside.list(GROUP, PLURAL, "").await?;
     let mut local: BTreeMap<String, Object> = BTreeMap::new();
     for (group, versions) in inside.0.catalog().groups() {
         for version in versions.iter().filter(|_| group != GROUP) {
             let built_in = priorities::of(&group, version);
-            let (of_group, of_version) = built_in.unwrap_or(priorities::CUSTOM);
+            let (group_priority, version_priority) = built_in.unwrap_or(priorities::CUSTOM);
             let managed = if built_in.is_some() { "onstart" } else { "true" };
             let name = format!("{version}.{group}");
             let mut object = json!({
                 "kind": "APIService", "apiVersion": "apiregistration.k8s.io/v1",
-                "metadata": {"name": name, "labels": {MANAGED: managed}},
-                "spec": {"version": version, "groupPriorityMinimum": of_group, "versionPriority": of_version},
+                "metadata": {"name": name, "labels": {AUTOMANAGED_LABEL: managed}},
+                "spec": {
+                    "version": version, "groupPriorityMinimum": group_priority, "versionPriority": version_priority,
+                },
             });
             if !group.is_empty() {
                 object["spec"]["group"] = group.as_ref().into();
@@ -235,8 +241,8 @@ async fn register_all(inside: &Inside) -> Result<(), Status> {
             local.insert(name, object);
         }
     }
-    for object in &there {
-        if local.remove(object.name()).is_none() && object.label(MANAGED) == Some("true") {
+    for object in &existing {
+        if local.remove(object.name()).is_none() && object.label(AUTOMANAGED_LABEL) == Some("true") {
             let catalog = inside.0.catalog();
             if let Some(resource) = catalog.preferred(GROUP, PLURAL) {
                 inside.delete(resource, "", object.name()).await?;
@@ -244,22 +250,22 @@ async fn register_all(inside: &Inside) -> Result<(), Status> {
         }
     }
     for (_, object) in local {
-        let mut made = match inside.create(GROUP, PLURAL, object).await {
+        let mut created = match inside.create(GROUP, PLURAL, object).await {
             Err(status) if status.is_already_exists() => continue,
-            made => Object::clone(&*made?),
+            created => Object::clone(&*created?),
         };
         let message = "Local APIServices are always available";
-        set_condition(&mut made["status"], "Available", "True", "Local", message);
-        inside.update(GROUP, PLURAL, "status", made).await?;
+        set_condition(&mut created["status"], "Available", "True", "Local", message);
+        inside.update(GROUP, PLURAL, "status", created).await?;
     }
     Ok(())
 }
 
-async fn follow(inside: Inside, first_state: oneshot::Sender<()>) {
-    let (mut first_state, mut is_synced) = (Some(first_state), false);
+async fn run_availability_controller(inside: Inside, synced: oneshot::Sender<()>) {
+    let (mut synced, mut is_synced) = (Some(synced), false);
     let mut known: BTreeMap<String, Arc<Object>> = BTreeMap::new();
     let mut changes = inside.watch(GROUP, PLURAL);
-    let mut checks = tokio::time::interval(CHECK);
+    let mut checks = tokio::time::interval(CHECK_INTERVAL);
     let is_remote = |object: &Object| object["spec"]["service"].is_object();
     loop {
         let has_changed = tokio::select! {
@@ -281,17 +287,17 @@ async fn follow(inside: Inside, first_state: oneshot::Sender<()>) {
                 Some(Change::Deleted(object)) => known.remove(object.name()).is_some(),
             },
         };
-        // A part of the state would make the other groups answer 404.
+        // Publishing a partial list would make the missing groups return 404.
         if has_changed && is_synced {
-            if let Some(first_state) = first_state.take() {
+            if let Some(synced) = synced.take() {
                 // The first check can take seconds. Until then these groups are unavailable, not missing.
                 let unchecked = known.values().map(|object| Arc::new(Remote::new(&inside.0, object.clone())));
                 inside.0.serve_remote(unchecked.collect());
-                let _ = first_state.send(());
+                let _ = synced.send(());
             }
             check_all(&inside, &known).await;
             if inside.0.remotes().iter().any(|remote| remote.resources.is_none()) {
-                checks.reset_after(CHECK_AGAIN);
+                checks.reset_after(UNAVAILABLE_CHECK_INTERVAL);
             }
         }
     }
@@ -300,12 +306,12 @@ async fn follow(inside: Inside, first_state: oneshot::Sender<()>) {
 async fn check_all(inside: &Inside, known: &BTreeMap<String, Arc<Object>>) {
     let checks = known.values().map(|object| async {
         let mut remote = Remote::new(&inside.0, object.clone());
-        let place = format!("apis/{}/{}", remote.group, remote.version);
-        let found = remote.read(inside, &format!("/{place}")).await;
+        let group_version_path = format!("apis/{}/{}", remote.group, remote.version);
+        let found = remote.read(inside, &format!("/{group_version_path}")).await;
         if found.is_ok() {
-            // Not every server has such documents.
+            // Not every server publishes OpenAPI v3.
             let documents = remote.read(inside, "/openapi/v3").await.unwrap_or_default();
-            let url = documents["paths"][&place]["serverRelativeURL"].as_str();
+            let url = documents["paths"][&group_version_path]["serverRelativeURL"].as_str();
             remote.openapi_hash = url.map(|url| url.split_once("?hash=").map_or("", |(_, hash)| hash).to_owned());
         }
         let (value, reason, message) = match &found {
@@ -323,7 +329,7 @@ async fn check_all(inside: &Inside, known: &BTreeMap<String, Arc<Object>>) {
             && !status.is_conflict()
             && !status.is_not_found()
         {
-            warn!(%status, server = object.name(), "its availability is not written");
+            warn!(%status, server = object.name(), "failed to update the APIService's Available condition");
         }
         remote.resources = found.ok();
         Arc::new(remote)

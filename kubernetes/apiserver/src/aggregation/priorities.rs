@@ -1,7 +1,7 @@
-//! In which order clients see groups and versions. Source: `pkg/controlplane/apiserver/aggregator.go` and
+//! The discovery priorities of built-in groups and versions. Source: `pkg/controlplane/apiserver/aggregator.go` and
 //! `cmd/kube-apiserver/app/aggregator.go`.
 
-/// Group, its priority, and that of each version.
+/// Each entry has a group, its priority, and its versions with their priorities.
 const TABLE: [(&str, i64, &[(&str, i64)]); 22] = [
     ("", 18000, &[("v1", 1)]),
     ("apps", 17800, &[("v1", 15)]),
@@ -27,17 +27,17 @@ const TABLE: [(&str, i64, &[(&str, i64)]); 22] = [
     ("storagemigration.k8s.io", 15800, &[("v1beta1", 9)]),
 ];
 
-/// Those of custom resources.
+/// The group and version priorities of custom resources.
 pub const CUSTOM: (i64, i64) = (1000, 100);
 
-/// The priority of a group and of its version; `None` if it is not built in.
+/// Returns the group and version priorities; `None` if the version is not built in.
 pub fn of(group: &str, version: &str) -> Option<(i64, i64)> {
     let (_, priority, versions) = TABLE.iter().find(|(known, ..)| *known == group)?;
     let (_, of_version) = versions.iter().find(|(known, _)| *known == version)?;
     Some((*priority, *of_version))
 }
 
-/// Orders groups for discovery: higher ones first. The group of the registrations themselves comes before all.
+/// The sort key of a group in discovery: higher priorities first, and `apiregistration.k8s.io` before all others.
 pub fn rank(group: &str) -> (i64, &str) {
     let known = TABLE.iter().find(|(known, ..)| *known == group).map(|(_, priority, _)| *priority);
     let priority = if group == "apiregistration.k8s.io" { 20000 } else { known.unwrap_or(CUSTOM.0) };

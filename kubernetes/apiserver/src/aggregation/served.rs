@@ -1,4 +1,4 @@
-//! All groups and versions, whichever servers have them, in the order in which clients see them.
+//! All local and aggregated API groups and versions, in discovery order.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -7,19 +7,19 @@ use crate::catalog::{Catalog, priority};
 
 pub struct Group<'a> {
     pub name: &'a str,
-    /// The preferred one first.
+    /// The preferred version comes first.
     pub versions: Vec<Version<'a>>,
 }
 
 pub struct Version<'a> {
     pub name: &'a str,
-    /// `None` for this server.
+    /// `None` for a local version.
     pub remote: Option<&'a Remote>,
-    /// Of its group, and its own.
+    /// The group priority and the version priority.
     priorities: (i64, i64),
 }
 
-/// Another server's version takes the place of one of the same name here.
+/// An aggregated version replaces a local version of the same name.
 pub fn groups<'a>(catalog: &'a Catalog, remotes: &'a [Arc<Remote>]) -> Vec<Group<'a>> {
     let mut all: BTreeMap<&str, BTreeMap<&str, Version<'a>>> = BTreeMap::new();
     for resource in catalog.resources() {
