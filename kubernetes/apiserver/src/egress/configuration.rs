@@ -1,4 +1,4 @@
-//! `EgressSelectorConfiguration`: which proxy leads to which network.
+//! `EgressSelectorConfiguration`: the proxy for each egress type.
 
 use std::{
     path::{Path, PathBuf},
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_with_a_selection_is_named() {
+    fn invalid_selections_are_rejected_with_a_reason() {
         let socket = "transport: {uds: {udsName: /run/a}}";
         for (selections, fault) in [
             (format!("{{name: etcd, connection: {{proxyProtocol: GRPC, {socket}}}}}"), "only be reached directly"),
@@ -163,8 +163,8 @@ mod tests {
                 "apiVersion: {}\nkind: EgressSelectorConfiguration\negressSelections: [{selections}]",
                 VERSIONS[0]
             );
-            let told = Egress::parse(text.as_bytes()).err().unwrap();
-            assert!(told.contains(fault), "{told}");
+            let message = Egress::parse(text.as_bytes()).err().unwrap();
+            assert!(message.contains(fault), "{message}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Connections through a konnectivity server, by its gRPC protocol: one call carries one connection, in packets.
+//! The konnectivity gRPC client. Each streaming call tunnels one connection as packets.
 
 use std::time::Duration;
 
@@ -13,42 +13,42 @@ use tonic_prost::ProstCodec;
 use crate::{connect::Connection, plugin::Socket};
 
 const BUFFER_BYTES: usize = 32 << 10;
-/// How long the server may take to confirm the end of a connection.
-const CLOSE: Duration = Duration::from_secs(10);
+/// How long to wait for the server's close response.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const DIAL_REQUEST: i32 = 0;
 const CLOSE_REQUEST: i32 = 2;
 const CLOSE_RESPONSE: i32 = 3;
 const DATA: i32 = 4;
 
-/// It has the one part that its kind names.
+/// `kind` determines which of the other fields is set.
 #[derive(Message)]
 struct Packet {
     #[prost(int32, tag = "1")]
     kind: i32,
     #[prost(message, optional, tag = "2")]
-    dial: Option<Dial>,
+    dial: Option<DialRequest>,
     #[prost(message, optional, tag = "3")]
-    dialed: Option<Dialed>,
+    dial_response: Option<DialResponse>,
     #[prost(message, optional, tag = "4")]
     data: Option<Data>,
     #[prost(message, optional, tag = "5")]
-    close: Option<Close>,
+    close: Option<CloseRequest>,
 }
 
 #[derive(Message)]
-struct Dial {
+struct DialRequest {
     #[prost(string, tag = "1")]
     protocol: String,
     #[prost(string, tag = "2")]
     address: String,
-    /// What the server finds this call by when its agent answers.
+    /// The ID by which the server matches its agent's dial response to this call.
     #[prost(int64, tag = "3")]
     random: i64,
 }
 
 #[derive(Message)]
-struct Dialed {
+struct DialResponse {
     #[prost(string, tag = "1")]
     error: String,
     #[prost(int64, tag = "2")]
@@ -64,60 +64,60 @@ struct Data {
 }
 
 #[derive(Message)]
-struct Close {
+struct CloseRequest {
     #[prost(int64, tag = "1")]
     connection: i64,
 }
 
-/// `address`: `host:port`. Each call has a connection to the server of its own, so a slow reader holds up no other.
+/// Dials `address`, a `host:port`. Each tunnel has its own gRPC connection, so a slow reader blocks no other.
 pub async fn open(socket: &str, address: String) -> Result<Connection, String> {
     let (mut sender, packets) = mpsc::channel(1);
-    let dial = Dial { protocol: "tcp".to_owned(), address, random: rand::random_range(1..i64::MAX) };
+    let dial = DialRequest { protocol: "tcp".to_owned(), address, random: rand::random_range(1..i64::MAX) };
     let first = Packet { kind: DIAL_REQUEST, dial: Some(dial), ..Packet::default() };
     sender.feed(first).await.map_err(|error| error.to_string())?;
     let failed = |status: tonic::Status| format!("its proxy: {}", status.message());
     let (mut client, path) = (Socket::new(socket).client().await?, PathAndQuery::from_static("/ProxyService/Proxy"));
     let call = client.streaming(tonic::Request::new(packets), path, ProstCodec::<Packet, Packet>::default());
-    let mut answers = call.await.map_err(failed)?.into_inner();
-    let dialed = answers.message().await.map_err(failed)?.and_then(|packet| packet.dialed);
-    let dialed = dialed.ok_or("dial closed")?;
-    if !dialed.error.is_empty() {
-        return Err(dialed.error);
+    let mut responses = call.await.map_err(failed)?.into_inner();
+    let dial_response = responses.message().await.map_err(failed)?.and_then(|packet| packet.dial_response);
+    let dial_response = dial_response.ok_or("dial closed")?;
+    if !dial_response.error.is_empty() {
+        return Err(dial_response.error);
     }
-    let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-    tokio::spawn(carry(far, dialed.connection, sender, answers));
-    Ok(Box::new(near))
+    let (local, tunneled) = tokio::io::duplex(BUFFER_BYTES);
+    tokio::spawn(relay(tunneled, dial_response.connection, sender, responses));
+    Ok(Box::new(local))
 }
 
-/// Until either side has closed.
-async fn carry(
+/// Copies data in both directions until either side closes.
+async fn relay(
     stream: DuplexStream,
     connection: i64,
     mut sender: mpsc::Sender<Packet>,
-    mut answers: Streaming<Packet>,
+    mut responses: Streaming<Packet>,
 ) {
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let outward = async {
+    let outbound = async {
         let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
         while reader.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
             let data = Data { connection, bytes: buffer.split().freeze() };
             sender.send(Packet { kind: DATA, data: Some(data), ..Packet::default() }).await?;
             buffer.reserve(BUFFER_BYTES);
         }
-        sender.send(Packet { kind: CLOSE_REQUEST, close: Some(Close { connection }), ..Packet::default() }).await
+        sender.send(Packet { kind: CLOSE_REQUEST, close: Some(CloseRequest { connection }), ..Packet::default() }).await
     };
-    let inward = async {
-        while let Ok(Some(packet)) = answers.message().await {
+    let inbound = async {
+        while let Ok(Some(packet)) = responses.message().await {
             let bytes = packet.data.map(|data| data.bytes).unwrap_or_default();
             if packet.kind == CLOSE_RESPONSE || writer.write_all(&bytes).await.is_err() {
                 break;
             }
         }
     };
-    tokio::pin!(inward);
+    tokio::pin!(inbound);
     tokio::select! {
-        // What was sent last may still be on its way.
-        _ = outward => drop(tokio::time::timeout(CLOSE, inward).await),
-        () = &mut inward => {}
+        // The last data sent may still be in flight.
+        _ = outbound => drop(tokio::time::timeout(CLOSE_TIMEOUT, inbound).await),
+        () = &mut inbound => {}
     }
 }

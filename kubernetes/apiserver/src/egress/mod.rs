@@ -1,5 +1,5 @@
-//! The ways out of this server: straight to a host, or through the proxy that `--egress-selector-config-file` names for
-//! its network.
+//! The egress selector: outbound connections are direct, or use the proxy that `--egress-selector-config-file` sets for
+//! the destination's network.
 
 mod configuration;
 mod konnectivity;
@@ -12,19 +12,19 @@ use tokio::net::TcpStream;
 pub use self::tunnel::Tunnel;
 use crate::connect::Connection;
 
-/// Where a host is.
+/// The egress type of a destination.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Network {
-    /// Webhooks with an address of their own.
+    /// Webhooks that are configured by URL.
     #[default]
     ControlPlane,
     /// Nodes, pods and services.
     Cluster,
-    /// No proxy is configured for it.
+    /// Destinations that no egress selection applies to.
     Outside,
 }
 
-/// Cheap to clone.
+/// The configured proxies. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Egress {
     control_plane: Option<Arc<Proxy>>,
@@ -33,7 +33,7 @@ pub struct Egress {
 
 pub enum Proxy {
     HttpConnect(Tunnel),
-    /// The socket of a konnectivity server.
+    /// The Unix socket of a konnectivity server.
     Grpc(String),
 }
 
@@ -46,7 +46,7 @@ impl Egress {
         }
     }
 
-    /// A connection to a node, a pod or a service.
+    /// Connects to a node, pod or service.
     pub(crate) async fn to_cluster(&self, host: &str, port: u16) -> io::Result<Connection> {
         match &self.cluster {
             Some(proxy) => proxy.connect(host, port).await,

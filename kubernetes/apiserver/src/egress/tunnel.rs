@@ -1,4 +1,4 @@
-//! Connections through a proxy that takes HTTP's `CONNECT`.
+//! Tunnels through an HTTP `CONNECT` proxy.
 
 use std::{
     io,
@@ -20,19 +20,19 @@ pub enum Tunnel {
     Socket(PathBuf),
     Tcp {
         url: Uri,
-        /// With the name that the proxy's certificate must be for.
+        /// The TLS configuration and the server name to verify.
         tls: Option<(Arc<ClientConfig>, String)>,
         authorization: Option<HeaderValue>,
     },
 }
 
 impl Tunnel {
-    /// The proxy that `HTTPS_PROXY` and `NO_PROXY` name for an address. As in Go, there is none for this machine.
+    /// Returns the proxy that `HTTPS_PROXY` and `NO_PROXY` select. As in Go, loopback addresses are never proxied.
     pub fn of_environment(target: &Uri) -> Result<Option<Tunnel>, String> {
         static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
         let (host, _) = host_and_port(target);
-        let is_here = host == "localhost" || host.parse().is_ok_and(|it: std::net::IpAddr| it.is_loopback());
-        if is_here || target.scheme_str() != Some("https") {
+        let is_loopback = host == "localhost" || host.parse().is_ok_and(|it: std::net::IpAddr| it.is_loopback());
+        if is_loopback || target.scheme_str() != Some("https") {
             return Ok(None);
         }
         let Some(found) = PROXIES.intercept(target) else { return Ok(None) };
@@ -45,25 +45,25 @@ impl Tunnel {
         Ok(Some(Tunnel::Tcp { url, tls, authorization: found.basic_auth().cloned() }))
     }
 
-    /// `target`: `host:port`.
+    /// Opens a tunnel to `target`, a `host:port`.
     pub async fn open(&self, target: &str) -> io::Result<Connection> {
         let mut request = Request::builder().method(Method::CONNECT).uri(target).header(header::HOST, target);
         if let Tunnel::Tcp { authorization: Some(value), .. } = self {
             request = request.header(header::PROXY_AUTHORIZATION, value);
         }
         let request = request.body(String::new()).map_err(io::Error::other)?;
-        let stream = self.reach().await.map_err(|error| io::Error::other(format!("its proxy: {error}")))?;
+        let stream = self.dial_proxy().await.map_err(|error| io::Error::other(format!("its proxy: {error}")))?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        // It ends with the upgrade, or when nobody waits for the answer.
+        // The task ends with the upgrade, or when the response future is dropped.
         tokio::spawn(connection.with_upgrades());
-        let answer = sender.send_request(request).await.map_err(io::Error::other)?;
-        if answer.status() != 200 {
-            return Err(io::Error::other(format!("proxy error while dialing {target}: {}", answer.status())));
+        let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        if response.status() != 200 {
+            return Err(io::Error::other(format!("proxy error while dialing {target}: {}", response.status())));
         }
-        Ok(Box::new(TokioIo::new(hyper::upgrade::on(answer).await.map_err(io::Error::other)?)))
+        Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await.map_err(io::Error::other)?)))
     }
 
-    async fn reach(&self) -> io::Result<Connection> {
+    async fn dial_proxy(&self) -> io::Result<Connection> {
         let (url, tls) = match self {
             Tunnel::Socket(path) => return Ok(Box::new(UnixStream::connect(path).await?)),
             Tunnel::Tcp { url, tls, .. } => (url, tls),
