@@ -1,7 +1,7 @@
-//! Priority and fairness: a flood of requests of one kind does not keep all others out.
+//! API Priority and Fairness (flow control): a flood of one kind of request cannot starve the others.
 //!
-//! Each request belongs to a flow schema, by who asks for what. The schema's priority level has seats; who finds none waits
-//! in a queue of limited length, or is sent away.
+//! Each request is classified into a FlowSchema by its user and attributes. If the schema's priority level has no free
+//! seat, the request waits in a bounded queue or is rejected.
 
 mod rules;
 mod seats;
@@ -30,27 +30,27 @@ use crate::{
 };
 
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
-/// Who makes the stock schemas and levels.
+/// The field manager of the bootstrap FlowSchemas and PriorityLevelConfigurations.
 pub const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
-/// Who says what became of a schema.
+/// The field manager of a FlowSchema's status.
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
 
 #[derive(Debug, Default)]
 struct State {
-    /// By precedence.
+    /// Sorted by matching precedence.
     schemas: Vec<Arc<Object>>,
-    /// Their uids by name.
+    /// The UIDs of the priority levels, by name.
     levels: HashMap<String, String>,
 }
 
-/// Decides who is next.
+/// Classifies requests and limits their concurrency.
 #[derive(Debug)]
 pub struct Flow {
     state: RwLock<Arc<State>>,
     seats: Arc<Seats>,
 }
 
-/// A place among those who are answered; it ends when it is dropped.
+/// The seat of an executing request, released on drop.
 pub struct Seat {
     pub schema_uid: String,
     pub level_uid: String,
@@ -62,7 +62,7 @@ impl Flow {
         Flow { state: RwLock::default(), seats: Arc::new(Seats::new(seats)) }
     }
 
-    /// Waits for a seat. `None` where no schema is known yet.
+    /// Waits for a seat. Returns `None` if no known FlowSchema and priority level apply.
     pub async fn enter(&self, user: &User, info: &RequestInfo) -> Result<Option<Seat>, TooMany> {
         let state = self.state.read().clone();
         let Some(schema) = state.schemas.iter().find(|schema| rules::matches(schema, user, info)) else {
@@ -95,7 +95,7 @@ impl Flow {
     }
 }
 
-/// Says of a schema whether its priority level is missing, if it does not say so already.
+/// Returns the status to apply if the schema's `Dangling` condition is out of date.
 fn dangling(schema: &Object, levels: &HashMap<String, Arc<Object>>) -> Option<Object> {
     let level = schema.text("/spec/priorityLevelConfiguration/name");
     let (value, reason, end) = match levels.contains_key(level) {
@@ -103,8 +103,10 @@ fn dangling(schema: &Object, levels: &HashMap<String, Arc<Object>>) -> Option<Ob
         false => ("True", "NotFound", "but there is no such object"),
     };
     let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {end}");
-    let is_told = |told: &Value| told["status"] == value && told["reason"] == reason && told["message"] == message;
-    if schema.condition("Dangling").is_some_and(is_told) {
+    let is_current = |condition: &Value| {
+        condition["status"] == value && condition["reason"] == reason && condition["message"] == message
+    };
+    if schema.condition("Dangling").is_some_and(is_current) {
         return None;
     }
     let now = time::format(time::now());
@@ -116,7 +118,7 @@ fn dangling(schema: &Object, levels: &HashMap<String, Arc<Object>>) -> Option<Ob
     }))
 }
 
-/// Follows which schemas and levels there are.
+/// Starts the controller that watches FlowSchemas and PriorityLevelConfigurations.
 pub fn start(registry: &Arc<Registry>, flow: &Arc<Flow>, tasks: &TaskTracker) {
     let inside = Inside(registry.clone());
     let flow = flow.clone();
@@ -124,20 +126,20 @@ pub fn start(registry: &Arc<Registry>, flow: &Arc<Flow>, tasks: &TaskTracker) {
         let changes = |plural: &'static str| inside.watch(GROUP, plural).map(move |change| (plural, change));
         let mut changes = futures::stream::select(changes("flowschemas"), changes("prioritylevelconfigurations"));
         let (mut schemas, mut levels) = (HashMap::new(), HashMap::new());
-        let mut complete = HashSet::new();
+        let mut synced = HashSet::new();
         while let Some((plural, change)) = changes.next().await {
             let objects = if plural == "flowschemas" { &mut schemas } else { &mut levels };
             match change {
                 Change::Reset => {
                     objects.clear();
-                    complete.remove(plural);
+                    synced.remove(plural);
                 }
                 Change::Applied(object) => drop(objects.insert(object.name().to_owned(), object)),
                 Change::Deleted(object) => drop(objects.remove(object.name())),
-                Change::Synced => drop(complete.insert(plural)),
+                Change::Synced => drop(synced.insert(plural)),
             }
-            // While either is being listed, schemas and levels seem to be missing.
-            if complete.len() < 2 {
+            // During a relist, schemas and levels would appear to be missing.
+            if synced.len() < 2 {
                 continue;
             }
             flow.replace(&schemas, &levels);
@@ -145,7 +147,7 @@ pub fn start(registry: &Arc<Registry>, flow: &Arc<Flow>, tasks: &TaskTracker) {
                 if let Some(status) = dangling(schema, &levels)
                     && let Err(status) = inside.apply((GROUP, "flowschemas", "status"), status, CONSUMER).await
                 {
-                    warn!(%status, schema = schema.name(), "nobody is told whether its priority level is there");
+                    warn!(%status, schema = schema.name(), "failed to update the FlowSchema's Dangling condition");
                 }
             }
         }
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn schemas_tell_whether_their_level_is_there() {
+    fn the_dangling_condition_reports_a_missing_level() {
         let mut schema = json!({"metadata": {"name": "a"}, "spec": {"priorityLevelConfiguration": {"name": "few"}}});
         let missing = dangling(&schema, &HashMap::new()).unwrap();
         assert!(missing.is_condition_true("Dangling"));
@@ -207,30 +209,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_level_without_seats_refuses_and_others_go_on() {
+    async fn a_full_level_rejects_requests_without_affecting_others() {
         let flow = flow();
         let groups = |groups: &[&str]| groups.iter().map(|&group| group.to_owned()).collect();
         let nobody = User { name: "x".to_owned(), ..User::default() };
         assert!(flow.enter(&nobody, &info("/", true)).await.unwrap().is_none());
         let node = User { name: "system:node:n".to_owned(), groups: groups(&["system:nodes"]), ..User::default() };
-        // One of 200 shares of 600 seats.
+        // The level has 1 of 200 shares of 600 seats: 3 seats.
         let mut seats = Vec::new();
         for _ in 0..3 {
             seats.push(flow.enter(&node, &info("/", true)).await.unwrap());
         }
-        let asked = info("/", true);
-        let next = tokio::time::timeout(Duration::from_millis(20), flow.enter(&node, &asked));
+        let request = info("/", true);
+        let next = tokio::time::timeout(Duration::from_millis(20), flow.enter(&node, &request));
         let mut next = Box::pin(next);
         let next_but_one = async {
             tokio::task::yield_now().await;
-            flow.enter(&node, &asked).await
+            flow.enter(&node, &request).await
         };
         let (first, second) = futures::join!(&mut next, next_but_one);
-        assert!(first.is_err(), "it waits");
-        assert!(second.is_err(), "the queue has one place");
+        assert!(first.is_err(), "the request stays queued");
+        assert!(second.is_err(), "the queue is full");
         let admin = User { groups: groups(&["system:masters"]), ..User::default() };
         assert!(flow.enter(&admin, &info("/", true)).await.unwrap().is_some());
-        // Who has given up is out of the queue.
+        // A cancelled request leaves the queue.
         drop(next);
         seats.pop();
         assert!(flow.enter(&node, &info("/", true)).await.unwrap().is_some());

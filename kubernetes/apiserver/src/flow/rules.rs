@@ -1,27 +1,27 @@
-//! Which flow schema a request belongs to.
+//! Matches requests against the rules of a FlowSchema.
 
 use schema::{Object, ObjectExt};
 use serde_json::Value;
 
 use crate::{RequestInfo, User};
 
-fn has(list: &Value, wanted: &str) -> bool {
+fn contains_or_wildcard(list: &Value, wanted: &str) -> bool {
     list.as_array().into_iter().flatten().any(|item| item == "*" || item == wanted)
 }
 
-/// Whether a flow schema is about this request.
+/// Whether any rule of the FlowSchema matches the request.
 pub fn matches(schema: &Object, user: &User, info: &RequestInfo) -> bool {
     schema.items("/spec/rules").iter().any(|rule| {
-        rule.items("/subjects").iter().any(|subject| is(subject, user))
+        rule.items("/subjects").iter().any(|subject| matches_subject(subject, user))
             && if info.is_resource {
-                rule.items("/resourceRules").iter().any(|rule| is_resource(rule, info))
+                rule.items("/resourceRules").iter().any(|rule| matches_resource_rule(rule, info))
             } else {
-                rule.items("/nonResourceRules").iter().any(|rule| is_path(rule, info))
+                rule.items("/nonResourceRules").iter().any(|rule| matches_non_resource_rule(rule, info))
             }
     })
 }
 
-fn is(subject: &Value, user: &User) -> bool {
+fn matches_subject(subject: &Value, user: &User) -> bool {
     match subject.text("/kind") {
         "Group" => {
             let name = subject.text("/group/name");
@@ -39,26 +39,26 @@ fn is(subject: &Value, user: &User) -> bool {
     }
 }
 
-fn is_resource(rule: &Value, info: &RequestInfo) -> bool {
+fn matches_resource_rule(rule: &Value, info: &RequestInfo) -> bool {
     let full = if info.subresource.is_empty() {
         info.resource.clone()
     } else {
         format!("{}/{}", info.resource, info.subresource)
     };
-    let is_there = if info.namespace.is_empty() {
+    let is_in_scope = if info.namespace.is_empty() {
         rule["clusterScope"] == true
     } else {
-        has(&rule["namespaces"], &info.namespace)
+        contains_or_wildcard(&rule["namespaces"], &info.namespace)
     };
-    is_there
-        && has(&rule["verbs"], info.verb.as_str())
-        && has(&rule["apiGroups"], &info.group)
-        && has(&rule["resources"], &full)
+    is_in_scope
+        && contains_or_wildcard(&rule["verbs"], info.verb.as_str())
+        && contains_or_wildcard(&rule["apiGroups"], &info.group)
+        && contains_or_wildcard(&rule["resources"], &full)
 }
 
-fn is_path(rule: &Value, info: &RequestInfo) -> bool {
+fn matches_non_resource_rule(rule: &Value, info: &RequestInfo) -> bool {
     let paths = rule.items("/nonResourceURLs").iter().filter_map(Value::as_str);
     let mut paths = paths.map(|path| (path.strip_suffix('*'), path));
-    has(&rule["verbs"], info.verb.as_str())
+    contains_or_wildcard(&rule["verbs"], info.verb.as_str())
         && paths.any(|(prefix, path)| prefix.map_or(path == info.path, |prefix| info.path.starts_with(prefix)))
 }

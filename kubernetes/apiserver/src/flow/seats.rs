@@ -1,8 +1,8 @@
-//! Seats for those who are answered, and queues for those who wait.
+//! Concurrency limits (seats) and queues of the priority levels.
 //!
-//! A level has seats of its own. Some of them it lends to others while it does not need them; the rest is always kept. Within
-//! a level each flow — a user, or a namespace — may stand in a few of the queues, and takes the shortest. The queues are
-//! served in turn, so that one flow with many requests does not keep the others waiting.
+//! Each level has a nominal number of seats. It lends its lendable share while that is idle and reserves the rest.
+//! Shuffle sharding deals each flow (a user or a namespace) a few of the level's queues, and a request joins the
+//! shortest. Queues are served round-robin, so that one busy flow cannot starve the others.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -16,10 +16,10 @@ use tokio::sync::oneshot;
 
 use crate::metrics::steps;
 
-/// How long somebody waits for a seat: a quarter of what a request may take.
-const WAIT: Duration = Duration::from_secs(15);
+/// The queue wait limit: a quarter of the default request timeout.
+const QUEUE_WAIT_LIMIT: Duration = Duration::from_secs(15);
 
-/// Why somebody gets no seat.
+/// Why a request was rejected.
 #[derive(Debug, PartialEq, Eq)]
 pub enum TooMany {
     QueueFull,
@@ -29,56 +29,57 @@ pub enum TooMany {
 #[derive(Debug)]
 struct Waiter {
     id: u64,
-    seated: oneshot::Sender<()>,
+    granted: oneshot::Sender<()>,
 }
 
 #[derive(Debug, Default)]
-struct Level {
-    /// As many as come.
+struct PriorityLevel {
+    /// An exempt level has no concurrency limit.
     is_exempt: bool,
-    /// Its part of all seats.
+    /// The level's share of the server's seats.
     nominal: usize,
-    /// Seats that are never lent, and how many it may have with those of others.
-    kept: usize,
-    most: usize,
-    taken: usize,
+    /// The seats that are never lent. The next field is the limit including borrowed seats.
+    reserved: usize,
+    upper_limit: usize,
+    in_use: usize,
     queues: Vec<VecDeque<Waiter>>,
-    /// Queues that one flow may stand in, and how many wait in each.
+    /// The number of queues dealt to each flow. The next field is the queue length limit.
     hand: usize,
-    length: usize,
-    /// The queue whose turn it is.
-    turn: usize,
+    queue_length_limit: usize,
+    /// The next queue in round-robin order.
+    next_queue: usize,
 }
 
-impl Level {
+impl PriorityLevel {
     fn configure(&mut self, spec: &Object, shares: f64, seats: usize) {
         let limited = &spec["limited"];
         let own = seats as f64 * limited.int("/nominalConcurrencyShares").unwrap_or(0) as f64 / shares;
         let part = |field: &str| limited[field].as_f64().map(|percent| own * percent / 100.0);
         self.is_exempt = spec["type"] == "Exempt";
         self.nominal = own.ceil() as usize;
-        self.kept = (own - part("lendablePercent").unwrap_or(0.0)).ceil() as usize;
-        self.most = part("borrowingLimitPercent").map_or(usize::MAX, |borrowed| (own + borrowed).ceil() as usize);
+        self.reserved = (own - part("lendablePercent").unwrap_or(0.0)).ceil() as usize;
+        self.upper_limit =
+            part("borrowingLimitPercent").map_or(usize::MAX, |borrowed| (own + borrowed).ceil() as usize);
         let queuing = &limited["limitResponse"]["queuing"];
         let number = |field: &str| queuing[field].as_u64().unwrap_or(0) as usize;
-        (self.hand, self.length) = (number("handSize"), number("queueLengthLimit"));
+        (self.hand, self.queue_length_limit) = (number("handSize"), number("queueLengthLimit"));
         let mut waiting = std::mem::take(&mut self.queues).into_iter();
         self.queues = (0..number("queues")).map(|_| waiting.next().unwrap_or_default()).collect();
-        // Who stood in a queue that is no more stands in another one.
+        // Move the waiters of removed queues to the remaining ones.
         for (at, waiter) in waiting.flatten().enumerate() {
             let count = self.queues.len();
             if count > 0 {
                 self.queues[at % count].push_back(waiter);
             }
         }
-        self.turn = 0;
+        self.next_queue = 0;
     }
 
-    fn waits(&self) -> bool {
+    fn has_waiters(&self) -> bool {
         self.queues.iter().any(|queue| !queue.is_empty())
     }
 
-    /// The shortest of the queues that a flow may stand in.
+    /// Returns the shortest queue in the flow's hand, unless it is full.
     fn queue(&mut self, mut flow: u64) -> Option<&mut VecDeque<Waiter>> {
         let mut all: Vec<usize> = (0..self.queues.len()).collect();
         let mut hand = Vec::with_capacity(self.hand);
@@ -88,16 +89,16 @@ impl Level {
             flow /= count;
         }
         let shortest = hand.into_iter().min_by_key(|&at| self.queues[at].len())?;
-        Some(&mut self.queues[shortest]).filter(|queue| queue.len() < self.length)
+        Some(&mut self.queues[shortest]).filter(|queue| queue.len() < self.queue_length_limit)
     }
 
-    /// Who is next, of those who still wait.
+    /// Dequeues the next waiter in round-robin order.
     fn next(&mut self) -> Option<Waiter> {
         let count = self.queues.len();
         for step in 0..count {
-            let at = (self.turn + step) % count;
+            let at = (self.next_queue + step) % count;
             if let Some(waiter) = self.queues[at].pop_front() {
-                self.turn = (at + 1) % count;
+                self.next_queue = (at + 1) % count;
                 return Some(waiter);
             }
         }
@@ -106,36 +107,36 @@ impl Level {
 }
 
 #[derive(Debug, Default)]
-struct Levels {
-    by_name: HashMap<String, Level>,
-    /// Of all levels together.
+struct PriorityLevels {
+    by_name: HashMap<String, PriorityLevel>,
+    /// The server's total concurrency limit.
     seats: usize,
-    ids: u64,
+    last_id: u64,
 }
 
-impl Levels {
-    /// Whether a level may seat one more: of its own, or of what others do not keep.
-    fn has_room(&self, name: &str) -> bool {
+impl PriorityLevels {
+    /// Whether the level may dispatch another request, on a reserved seat or on one that no other level reserves.
+    fn can_dispatch(&self, name: &str) -> bool {
         let Some(level) = self.by_name.get(name) else { return true };
-        if level.is_exempt || level.taken < level.kept {
+        if level.is_exempt || level.in_use < level.reserved {
             return true;
         }
         let limited = self.by_name.iter().filter(|(other, level)| !level.is_exempt && *other != name);
-        let others: usize = limited.map(|(_, level)| level.taken.max(level.kept)).sum();
-        level.taken < level.most && others + level.taken < self.seats
+        let others: usize = limited.map(|(_, level)| level.in_use.max(level.reserved)).sum();
+        level.in_use < level.upper_limit && others + level.in_use < self.seats
     }
 
-    /// Seats those who wait, as far as there is room.
-    fn fill(&mut self) {
+    /// Dispatches queued requests while seats are free.
+    fn dispatch(&mut self) {
         let names: Vec<String> =
-            self.by_name.iter().filter(|(_, level)| level.waits()).map(|(name, _)| name.clone()).collect();
+            self.by_name.iter().filter(|(_, level)| level.has_waiters()).map(|(name, _)| name.clone()).collect();
         for name in names {
-            while self.has_room(&name) {
+            while self.can_dispatch(&name) {
                 let Some(level) = self.by_name.get_mut(&name) else { break };
                 let Some(waiter) = level.next() else { break };
-                // Who has gone meanwhile needs no seat.
-                if waiter.seated.send(()).is_ok() {
-                    level.taken += 1;
+                // A cancelled request needs no seat.
+                if waiter.granted.send(()).is_ok() {
+                    level.in_use += 1;
                 }
             }
         }
@@ -143,9 +144,9 @@ impl Levels {
 }
 
 #[derive(Debug)]
-pub struct Seats(Mutex<Levels>);
+pub struct Seats(Mutex<PriorityLevels>);
 
-/// A place among those who are answered; it ends when it is dropped.
+/// The seat of an executing request, released on drop.
 #[derive(Debug)]
 pub struct Seat {
     seats: Arc<Seats>,
@@ -156,34 +157,34 @@ impl Drop for Seat {
     fn drop(&mut self) {
         let mut levels = self.seats.0.lock();
         if let Some(level) = levels.by_name.get_mut(&self.level) {
-            level.taken = level.taken.saturating_sub(1);
+            level.in_use = level.in_use.saturating_sub(1);
         }
-        levels.fill();
+        levels.dispatch();
     }
 }
 
-/// A place in a queue. Who leaves it while a seat was just given gives that back.
-struct Place {
+/// A queued request. Dropping it leaves the queue, and releases a seat that was granted concurrently.
+struct QueuedRequest {
     seats: Arc<Seats>,
     level: String,
     id: u64,
-    seated: oneshot::Receiver<()>,
+    granted: oneshot::Receiver<()>,
 }
 
-impl Place {
+impl QueuedRequest {
     fn seat(&self) -> Seat {
         Seat { seats: self.seats.clone(), level: self.level.clone() }
     }
 }
 
-impl Drop for Place {
+impl Drop for QueuedRequest {
     fn drop(&mut self) {
         if let Some(level) = self.seats.0.lock().by_name.get_mut(&self.level) {
             for queue in &mut level.queues {
                 queue.retain(|waiter| waiter.id != self.id);
             }
         }
-        if self.seated.try_recv().is_ok() {
+        if self.granted.try_recv().is_ok() {
             drop(self.seat());
         }
     }
@@ -191,10 +192,10 @@ impl Drop for Place {
 
 impl Seats {
     pub fn new(seats: usize) -> Seats {
-        Seats(Mutex::new(Levels { seats, ..Levels::default() }))
+        Seats(Mutex::new(PriorityLevels { seats, ..PriorityLevels::default() }))
     }
 
-    /// These are the levels from now on. Who sits keeps the seat, and who waits the place.
+    /// Replaces the priority levels. Executing requests keep their seats, and queued requests stay queued.
     pub fn configure(&self, wanted: &HashMap<String, Arc<Object>>) {
         let shares = |level: &Object| level.int("/spec/limited/nominalConcurrencyShares").unwrap_or(0) as f64;
         let all: f64 = wanted.values().map(|level| shares(level)).sum::<f64>().max(1.0);
@@ -205,29 +206,31 @@ impl Seats {
             levels.by_name.entry(name.clone()).or_default().configure(&level["spec"], all, seats);
         }
         let all = levels.by_name.iter();
-        steps::levels(all.map(|(name, level)| (name.as_str(), [level.nominal, level.kept, level.most.min(seats)])));
-        levels.fill();
+        steps::levels(
+            all.map(|(name, level)| (name.as_str(), [level.nominal, level.reserved, level.upper_limit.min(seats)])),
+        );
+        levels.dispatch();
     }
 
-    /// Waits for a seat. `flow`: a number for all requests of the same kind.
+    /// Waits for a seat. `flow` is the hash of the flow schema's name and the flow distinguisher.
     pub async fn take(self: &Arc<Self>, level: &str, flow: u64) -> Result<Seat, TooMany> {
         let seat = || Seat { seats: self.clone(), level: level.to_owned() };
-        let mut place = {
+        let mut queued = {
             let mut levels = self.0.lock();
-            let has_room = levels.has_room(level);
-            levels.ids += 1;
-            let id = levels.ids;
+            let can_dispatch = levels.can_dispatch(level);
+            levels.last_id += 1;
+            let id = levels.last_id;
             let Some(found) = levels.by_name.get_mut(level) else { return Ok(seat()) };
-            if has_room && !found.waits() {
-                found.taken += 1;
+            if can_dispatch && !found.has_waiters() {
+                found.in_use += 1;
                 return Ok(seat());
             }
-            let (sender, seated) = oneshot::channel();
-            found.queue(flow).ok_or(TooMany::QueueFull)?.push_back(Waiter { id, seated: sender });
-            Place { seats: self.clone(), level: level.to_owned(), id, seated }
+            let (sender, granted) = oneshot::channel();
+            found.queue(flow).ok_or(TooMany::QueueFull)?.push_back(Waiter { id, granted: sender });
+            QueuedRequest { seats: self.clone(), level: level.to_owned(), id, granted }
         };
-        match tokio::time::timeout(WAIT, &mut place.seated).await {
-            Ok(Ok(())) => Ok(place.seat()),
+        match tokio::time::timeout(QUEUE_WAIT_LIMIT, &mut queued.granted).await {
+            Ok(Ok(())) => Ok(queued.seat()),
             _ => Err(TooMany::TimeOut),
         }
     }
@@ -246,14 +249,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn idle_seats_are_lent_and_kept_ones_are_not() {
+    async fn idle_seats_are_lent_except_reserved_ones() {
         let seats = Arc::new(Seats::new(600));
         seats.configure(&[("a".to_owned(), level(1, 0, 0)), ("b".to_owned(), level(1, 50, 0))].into());
-        let mut taken = Vec::new();
+        let mut in_use = Vec::new();
         while let Ok(seat) = seats.take("a", 0).await {
-            taken.push(seat);
+            in_use.push(seat);
         }
-        assert_eq!(taken.len(), 450, "its own 300, and half of the other's");
+        assert_eq!(in_use.len(), 450, "its own 300, and half of the other's");
         let others: Vec<Seat> = futures::future::join_all((0..150).map(|_| seats.take("b", 0)))
             .await
             .into_iter()
@@ -261,17 +264,17 @@ mod tests {
             .collect();
         assert_eq!(others.len(), 150);
         assert_eq!(seats.take("b", 0).await.err(), Some(TooMany::QueueFull));
-        taken.pop();
+        in_use.pop();
         assert!(seats.take("b", 0).await.is_ok());
     }
 
     #[tokio::test]
-    async fn queues_are_served_in_turn() {
+    async fn queues_are_served_round_robin() {
         let seats = Arc::new(Seats::new(600));
         seats.configure(&[("a".to_owned(), level(1, 0, 2))].into());
-        let mut taken: Vec<Seat> = Vec::new();
+        let mut in_use: Vec<Seat> = Vec::new();
         for _ in 0..600 {
-            taken.push(seats.take("a", 0).await.unwrap());
+            in_use.push(seats.take("a", 0).await.unwrap());
         }
         let order = Arc::new(Mutex::new(Vec::new()));
         let waiting = [0, 0, 0, 1].map(|flow| {
@@ -284,10 +287,10 @@ mod tests {
         });
         let leave = async {
             tokio::task::yield_now().await;
-            taken.pop();
+            in_use.pop();
         };
         futures::join!(futures::future::join_all(waiting), leave);
-        let place = order.lock().iter().position(|flow| *flow == 1).unwrap();
-        assert!(place < 2, "{:?}", order.lock());
+        let position = order.lock().iter().position(|flow| *flow == 1).unwrap();
+        assert!(position < 2, "{:?}", order.lock());
     }
 }
