@@ -1,4 +1,4 @@
-//! Bodies in and out.
+//! Request and response bodies: size limit, streaming and gzip compression.
 
 use std::io::Write;
 
@@ -15,19 +15,19 @@ use crate::Status;
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
-/// A body that is still being made.
-pub type Pieces = BoxStream<'static, Result<Bytes, Status>>;
+/// A body that is generated in chunks.
+pub type Chunks = BoxStream<'static, Result<Bytes, Status>>;
 
-/// What a request may bring.
+/// The size limit for request bodies.
 pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// Below this, packing costs more than it saves.
+/// Below this size, compression costs more than it saves.
 const GZIP_BYTES_MIN: usize = 128 * 1024;
 
 pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// A request's whole body.
+/// Reads a whole request body.
 pub async fn read(mut body: Body) -> Result<Bytes, Status> {
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
@@ -38,7 +38,7 @@ pub async fn read(mut body: Body) -> Result<Bytes, Status> {
             let why = format!("Request entity too large: limit is {BODY_BYTES_MAX}");
             return Err(Status::new(413, "RequestEntityTooLarge", why));
         }
-        // Most bodies come in one piece, which is used as it is.
+        // Most bodies arrive in one frame, which is used without copying.
         if first.is_empty() && all.is_empty() {
             first = data;
             continue;
@@ -57,25 +57,25 @@ pub fn response(code: u16, content_type: &str, body: impl Into<Bytes>) -> Respon
     response
 }
 
-/// Like [`response`], packed if it is large and the client wants it so.
+/// Like [`response`], but compresses a large body if the client accepts gzip.
 pub fn packed(request: &HeaderMap, code: u16, content_type: &str, body: Bytes) -> Response<Body> {
     if body.len() < GZIP_BYTES_MIN || !wants_gzip(request) {
         return response(code, content_type, body);
     }
-    long(request, code, content_type, stream::iter([Ok(body)]).boxed())
+    chunked(request, code, content_type, stream::iter([Ok(body)]).boxed())
 }
 
-/// Like [`packed`], for a body that is made while it is sent. A failure after its first pieces breaks it off, which
-/// clients tell from its end.
-pub async fn streamed(request: &HeaderMap, content_type: &str, mut pieces: Pieces) -> Result<Response<Body>, Status> {
+/// Like [`packed`], for a body that is generated while it is sent. An error after the first chunks aborts the response,
+/// which clients can distinguish from a normal end.
+pub async fn streamed(request: &HeaderMap, content_type: &str, mut chunks: Chunks) -> Result<Response<Body>, Status> {
     let mut first: Vec<Bytes> = Vec::new();
     while first.iter().map(Bytes::len).sum::<usize>() < GZIP_BYTES_MIN {
-        match pieces.try_next().await? {
-            Some(piece) => first.push(piece),
+        match chunks.try_next().await? {
+            Some(chunk) => first.push(chunk),
             None => return Ok(response(200, content_type, first.concat())),
         }
     }
-    Ok(long(request, 200, content_type, stream::iter(first).map(Ok).chain(pieces).boxed()))
+    Ok(chunked(request, 200, content_type, stream::iter(first).map(Ok).chain(chunks).boxed()))
 }
 
 fn wants_gzip(request: &HeaderMap) -> bool {
@@ -83,25 +83,25 @@ fn wants_gzip(request: &HeaderMap) -> bool {
     accepts.split(',').any(|name| name.split(';').next().is_some_and(|name| name.trim() == "gzip"))
 }
 
-fn long(request: &HeaderMap, code: u16, content_type: &str, mut pieces: Pieces) -> Response<Body> {
+fn chunked(request: &HeaderMap, code: u16, content_type: &str, mut chunks: Chunks) -> Response<Body> {
     let mut response = response(code, content_type, "");
     if wants_gzip(request) {
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
-        pieces = gzip(pieces);
+        chunks = gzip(chunks);
     }
-    response.map(|_| StreamBody::new(pieces.map(|piece| Ok::<_, BoxError>(Frame::data(piece?)))).boxed_unsync())
+    response.map(|_| StreamBody::new(chunks.map(|chunk| Ok::<_, BoxError>(Frame::data(chunk?)))).boxed_unsync())
 }
 
-fn gzip(pieces: Pieces) -> Pieces {
+fn gzip(chunks: Chunks) -> Chunks {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    let packed = pieces.map_ok(Some).chain(stream::iter([Ok(None)])).map_ok(move |piece| {
-        let written = match piece {
-            Some(piece) => gzip.write_all(&piece),
+    let packed = chunks.map_ok(Some).chain(stream::iter([Ok(None)])).map_ok(move |chunk| {
+        let written = match chunk {
+            Some(chunk) => gzip.write_all(&chunk),
             None => gzip.try_finish(),
         };
-        written.expect("memory takes every write");
+        written.expect("writing to a Vec cannot fail");
         Bytes::from(std::mem::take(gzip.get_mut()))
     });
-    packed.try_filter(|piece| std::future::ready(!piece.is_empty())).boxed()
+    packed.try_filter(|chunk| std::future::ready(!chunk.is_empty())).boxed()
 }

@@ -1,7 +1,7 @@
-//! `componentstatuses`, which are not stored: `kubectl get cs`.
+//! The virtual resource `componentstatuses` (`kubectl get cs`).
 //!
-//! The original asks ports of its own machine for the scheduler and the controllers. Here they are well while they renew
-//! their leases, wherever they run; where nobody has ever taken a lease, nothing is said of them.
+//! Upstream probes the scheduler and the controller manager on localhost. Here they are healthy while they renew their
+//! leader election Leases, wherever they run. A component that has no Lease is omitted.
 
 use http::Response;
 use schema::{Object, ObjectExt, time};

@@ -1,4 +1,4 @@
-//! Pages of other origins that browsers may let use this server: `--cors-allowed-origins`.
+//! Cross-origin resource sharing (CORS): `--cors-allowed-origins`.
 
 use http::{HeaderMap, HeaderValue, header};
 use regex::Regex;
@@ -7,10 +7,10 @@ use regex::Regex;
 pub struct Origins(Vec<Regex>);
 
 impl Origins {
-    /// Regular expressions in Go's syntax.
+    /// Compiles `patterns`, which are regular expressions in Go's syntax.
     pub fn new(patterns: &[String]) -> Result<Origins, String> {
         let compiled = patterns.iter().map(|pattern| {
-            // Else `example.com` would let `example.com.other` in. (CVE-2022-1996)
+            // Without anchors, `example.com` would also match `example.com.other` (CVE-2022-1996).
             if !(pattern.contains('^') || pattern.contains("//")) || !pattern.contains(['$', ':']) {
                 return Err(format!("{pattern:?} does not pin to start/end of host in the origin header"));
             }
@@ -19,7 +19,7 @@ impl Origins {
         compiled.collect::<Result<_, _>>().map(Origins)
     }
 
-    /// The origin of a request, if it is one of these.
+    /// Returns the request's `Origin` header if it is allowed.
     pub(super) fn of(&self, request: &HeaderMap) -> Option<HeaderValue> {
         let origin = request.get(header::ORIGIN)?;
         let text = origin.to_str().ok()?;
@@ -27,8 +27,8 @@ impl Origins {
     }
 }
 
-pub fn allow(origin: HeaderValue, answer: &mut HeaderMap) {
-    answer.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+pub fn allow(origin: HeaderValue, response: &mut HeaderMap) {
+    response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     let headers = "Content-Type, Content-Length, Accept-Encoding, X-CSRF-Token, \
                    Authorization, X-Requested-With, If-Modified-Since";
     for (name, value) in [
@@ -37,7 +37,7 @@ pub fn allow(origin: HeaderValue, answer: &mut HeaderMap) {
         (header::ACCESS_CONTROL_EXPOSE_HEADERS, "Date"),
         (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true"),
     ] {
-        answer.insert(name, HeaderValue::from_static(value));
+        response.insert(name, HeaderValue::from_static(value));
     }
 }
 
@@ -46,9 +46,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_must_say_where_the_host_begins_and_ends() {
-        let is_taken = |pattern: &str| Origins::new(&[pattern.to_owned()]).is_ok();
-        assert!(is_taken(r"//example\.com(:|$)") && is_taken("^https://a$"));
-        assert!(!is_taken(r"example\.com$") && !is_taken(r"//example\.com") && !is_taken("") && !is_taken("^($"));
+    fn a_pattern_must_anchor_both_ends_of_the_host() {
+        let is_valid = |pattern: &str| Origins::new(&[pattern.to_owned()]).is_ok();
+        assert!(is_valid(r"//example\.com(:|$)") && is_valid("^https://a$"));
+        assert!(!is_valid(r"example\.com$") && !is_valid(r"//example\.com") && !is_valid("") && !is_valid("^($"));
     }
 }

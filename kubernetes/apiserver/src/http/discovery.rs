@@ -1,4 +1,4 @@
-//! What this server has: groups, versions, resources. Clients read it before anything else.
+//! Legacy and aggregated discovery of API groups, versions and resources.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ pub fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Result<Resp
     Ok(body::packed(&asked.parts.headers, 200, &accepted.content_type(false), document(&accepted, &found)?))
 }
 
-/// Clients that ask in several forms name the newest first.
+/// Whether the client prefers aggregated discovery. Clients list the newest format first.
 fn wants_aggregated(asked: &Asked) -> bool {
     let clauses =
         asked.header(header::ACCEPT).split(',').map(|clause| clause.split(';').map(str::trim).collect::<Vec<_>>());
@@ -86,13 +86,13 @@ fn versions(asked: &Asked) -> Value {
 }
 
 fn describe(group: &Group<'_>) -> Value {
-    let shown =
+    let entry =
         |version: &Version<'_>| json!({"groupVersion": api_version(group.name, version.name), "version": version.name});
-    let versions: Vec<Value> = group.versions.iter().map(shown).collect();
+    let versions: Vec<Value> = group.versions.iter().map(entry).collect();
     json!({"name": group.name, "versions": versions, "preferredVersion": versions[0]})
 }
 
-/// By name.
+/// Returns the resources of a group version, sorted by name.
 fn of_version<'a>(catalog: &'a Catalog, group: &str, version: &str) -> Vec<&'a Arc<Resource>> {
     let mut all: Vec<&Arc<Resource>> =
         catalog.resources().iter().filter(|known| known.group == group && known.version == version).collect();
@@ -103,30 +103,30 @@ fn of_version<'a>(catalog: &'a Catalog, group: &str, version: &str) -> Vec<&'a A
 fn resources(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
     let mut listed = Vec::new();
     for resource in of_version(catalog, group, version) {
-        let mut shown = json!({
+        let mut entry = json!({
             "name": resource.plural, "singularName": resource.singular, "namespaced": resource.namespaced,
             "kind": resource.kind, "verbs": resource.verbs,
         });
         if !resource.short_names.is_empty() {
-            shown["shortNames"] = json!(resource.short_names);
+            entry["shortNames"] = json!(resource.short_names);
         }
         if !resource.categories.is_empty() {
-            shown["categories"] = json!(resource.categories);
+            entry["categories"] = json!(resource.categories);
         }
         if !resource.storage_hash.is_empty() {
-            shown["storageVersionHash"] = resource.storage_hash.as_ref().into();
+            entry["storageVersionHash"] = resource.storage_hash.as_ref().into();
         }
-        listed.push(shown);
-        for subresource in parts(resource) {
-            let mut shown = json!({
+        listed.push(entry);
+        for subresource in subresources(resource) {
+            let mut entry = json!({
                 "name": format!("{}/{}", resource.plural, subresource.name), "singularName": "",
                 "namespaced": resource.namespaced, "kind": subresource.kind, "verbs": subresource.verbs,
             });
             if (&subresource.group, &subresource.version) != (&resource.group, &resource.version) {
-                shown["group"] = subresource.group.as_ref().into();
-                shown["version"] = subresource.version.as_ref().into();
+                entry["group"] = subresource.group.as_ref().into();
+                entry["version"] = subresource.version.as_ref().into();
             }
-            listed.push(shown);
+            listed.push(entry);
         }
     }
     let list = json!({
@@ -135,8 +135,8 @@ fn resources(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
     (!listed.is_empty()).then_some(list)
 }
 
-/// By name, but a custom resource's status comes before its scale.
-fn parts(resource: &Resource) -> Vec<&Subresource> {
+/// Returns the subresources sorted by name, except that a custom resource's `status` precedes `scale`.
+fn subresources(resource: &Resource) -> Vec<&Subresource> {
     let mut parts: Vec<&Subresource> = resource.subresources.iter().collect();
     if resource.custom.is_none() {
         parts.sort_by_key(|part| &part.name);
@@ -146,13 +146,15 @@ fn parts(resource: &Resource) -> Vec<&Subresource> {
 
 fn aggregated(asked: &Asked, catalog: &Catalog, remotes: &[Arc<Remote>], is_core: bool) -> Response<Body> {
     let item = |group: &Group<'_>| {
-        let here = |name: &str| {
+        let local_version = |name: &str| {
             let resources: Vec<Value> =
-                of_version(catalog, group.name, name).into_iter().map(|it| discovered(it)).collect();
+                of_version(catalog, group.name, name).into_iter().map(|it| resource_discovery(it)).collect();
             json!({"version": name, "resources": resources, "freshness": "Current"})
         };
-        let versions =
-            group.versions.iter().map(|version| version.remote.map_or_else(|| here(version.name), elsewhere));
+        let versions = group
+            .versions
+            .iter()
+            .map(|version| version.remote.map_or_else(|| local_version(version.name), remote_version));
         let metadata = if is_core { json!({}) } else { json!({"name": group.name}) };
         json!({"metadata": metadata, "versions": versions.collect::<Vec<Value>>()})
     };
@@ -178,7 +180,7 @@ fn aggregated(asked: &Asked, catalog: &Catalog, remotes: &[Arc<Remote>], is_core
     response
 }
 
-fn discovered(resource: &Resource) -> Value {
+fn resource_discovery(resource: &Resource) -> Value {
     let subresource = |subresource: &Subresource| {
         let (group, version, kind) = (&subresource.group, &subresource.version, &subresource.kind);
         json!({
@@ -186,7 +188,7 @@ fn discovered(resource: &Resource) -> Value {
             "responseKind": {"group": group, "version": version, "kind": kind},
         })
     };
-    let mut shown = json!({
+    let mut entry = json!({
         "resource": resource.plural,
         "responseKind": {"group": resource.group, "version": resource.version, "kind": resource.kind},
         "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
@@ -195,19 +197,19 @@ fn discovered(resource: &Resource) -> Value {
     });
     for (field, texts) in [("shortNames", &resource.short_names), ("categories", &resource.categories)] {
         if !texts.is_empty() {
-            shown[field] = json!(texts);
+            entry[field] = json!(texts);
         }
     }
     if !resource.subresources.is_empty() {
-        shown["subresources"] = parts(resource).into_iter().map(subresource).collect();
+        entry["subresources"] = subresources(resource).into_iter().map(subresource).collect();
     }
-    shown
+    entry
 }
 
-/// A version that another server has, from its older document.
-fn elsewhere(remote: &Remote) -> Value {
+/// Converts an extension API server's legacy discovery document to the aggregated format.
+fn remote_version(remote: &Remote) -> Value {
     let Some(listed) = remote.resources.as_ref().map(|list| list.items("/resources")) else {
-        // By this the namespace controller knows that there may be objects which it cannot see.
+        // `Stale` tells the namespace controller that there may be objects that it cannot see.
         return json!({"version": remote.version, "freshness": "Stale"});
     };
     let kind = |of: &Value| {
@@ -222,19 +224,19 @@ fn elsewhere(remote: &Remote) -> Value {
         let parts: Vec<Value> = parts
             .map(|(part, of)| json!({"subresource": part, "responseKind": kind(of), "verbs": of["verbs"]}))
             .collect();
-        let mut shown = json!({
+        let mut entry = json!({
             "resource": name, "responseKind": kind(of), "singularResource": of["singularName"], "verbs": of["verbs"],
             "scope": if of["namespaced"] == true { "Namespaced" } else { "Cluster" },
         });
         for field in ["shortNames", "categories"] {
             if of[field].is_array() {
-                shown[field] = of[field].clone();
+                entry[field] = of[field].clone();
             }
         }
         if !parts.is_empty() {
-            shown["subresources"] = parts.into();
+            entry["subresources"] = parts.into();
         }
-        resources.push(shown);
+        resources.push(entry);
     }
     json!({"version": remote.version, "resources": resources, "freshness": "Current"})
 }

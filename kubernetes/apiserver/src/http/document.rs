@@ -1,4 +1,4 @@
-//! Documents as bytes, in each encoding.
+//! Serializes whole objects as JSON, YAML or protobuf.
 
 use bytes::Bytes;
 use schema::{Object, ObjectExt, TypeRef, builtin, codec};
@@ -6,7 +6,7 @@ use schema::{Object, ObjectExt, TypeRef, builtin, codec};
 use super::negotiate::{Accepted, Media};
 use crate::Status;
 
-/// The built-in type that an object says it has.
+/// Returns the built-in type for the object's `apiVersion` and `kind`.
 pub fn type_of(object: &Object) -> Option<TypeRef> {
     let (version, kind) = (object.text("/apiVersion"), object.text("/kind"));
     match version {
@@ -18,7 +18,7 @@ pub fn type_of(object: &Object) -> Option<TypeRef> {
     }
 }
 
-/// The bytes of a whole document, as a client wants them.
+/// Serializes an object in the negotiated media type.
 pub fn document(accepted: &Accepted, object: &Object) -> Result<Bytes, Status> {
     let of = type_of(object);
     let json = || match &of {
@@ -39,22 +39,22 @@ pub fn document(accepted: &Accepted, object: &Object) -> Result<Bytes, Status> {
     })
 }
 
-/// A type that keeps whatever it is given.
+/// A type that preserves unknown fields.
 fn untyped() -> schema::Type {
     let mut of = schema::Type::default();
     of.keeps_unknown = true;
     of
 }
 
-/// JSON for people: two spaces a level, as Go's encoder does it.
+/// Pretty-prints JSON with two spaces per level, like Go's encoder.
 pub fn indent(json: &[u8]) -> Vec<u8> {
     indent_from(&mut 0, json)
 }
 
-/// The same for a piece that begins and ends between two values.
+/// Like [`indent`], for a chunk that starts and ends between two values. `depth` carries over between chunks.
 pub fn indent_from(depth: &mut usize, json: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(json.len() * 2);
-    let mut in_text = false;
+    let mut in_string = false;
     let mut at = 0;
     let line = |out: &mut Vec<u8>, depth: usize| {
         out.push(b'\n');
@@ -63,14 +63,14 @@ pub fn indent_from(depth: &mut usize, json: &[u8]) -> Vec<u8> {
     while at < json.len() {
         let byte = json[at];
         at += 1;
-        if in_text {
+        if in_string {
             out.push(byte);
             match byte {
                 b'\\' => {
                     out.extend(json.get(at));
                     at += 1;
                 }
-                b'"' => in_text = false,
+                b'"' => in_string = false,
                 _ => {}
             }
             continue;
@@ -97,7 +97,7 @@ pub fn indent_from(depth: &mut usize, json: &[u8]) -> Vec<u8> {
             }
             b':' => out.extend_from_slice(b": "),
             _ => {
-                in_text = byte == b'"';
+                in_string = byte == b'"';
                 out.push(byte);
             }
         }
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_indented_as_by_go() {
+    fn json_is_indented_like_go() {
         let text = indent(br#"{"a":[1,{"b":"x:\"{,"}],"c":{},"d":[]}"#);
         let expected =
             "{\n  \"a\": [\n    1,\n    {\n      \"b\": \"x:\\\"{,\"\n    }\n  ],\n  \"c\": {},\n  \"d\": []\n}";

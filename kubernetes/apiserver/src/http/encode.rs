@@ -1,4 +1,4 @@
-//! Objects on their way out, in the form that a client wants.
+//! Encodes objects, lists and watch events in the negotiated representation.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -35,20 +35,20 @@ use crate::{
     watch::{Event, Kind},
 };
 
-/// Writes objects of one resource in one form.
+/// Encodes the objects of one resource in one representation.
 #[derive(Debug, Clone)]
 pub struct Encoder {
     resource: Arc<Resource>,
     pub accepted: Accepted,
-    /// What a row of a table shows of its object.
+    /// The `includeObject` policy for table rows.
     include: Include,
-    scales: Option<&'static Table>,
+    scale_table: Option<&'static Table>,
     /// Whether pods are cut down to their network fields.
     is_reduced: bool,
-    /// Whether a watch has told yet which columns there are.
-    told_columns: Arc<AtomicBool>,
-    /// Tells this form from all others.
-    number: u64,
+    /// Whether the watch has already sent the column definitions.
+    sent_columns: Arc<AtomicBool>,
+    /// Identifies this representation in the cache of encoded watch events.
+    cache_key: u64,
 }
 
 impl Encoder {
@@ -68,24 +68,24 @@ impl Encoder {
             resource,
             accepted,
             include,
-            scales: None,
+            scale_table: None,
             is_reduced: false,
-            told_columns: Arc::default(),
-            number: hasher.finish(),
+            sent_columns: Arc::default(),
+            cache_key: hasher.finish(),
         })
     }
 
-    /// For the resource's `Scale`.
+    /// Returns an encoder for the `scale` subresource.
     pub fn of_scales(self, scale: &TypeRef) -> Encoder {
-        Encoder { scales: Some(Table::of(scale)), ..self }
+        Encoder { scale_table: Some(Table::of(scale)), ..self }
     }
 
-    /// For `podnetworks`. Events in this form are shared apart from those of whole pods.
+    /// Returns an encoder for `podnetworks`. Its events are cached separately from those of whole pods.
     pub fn of_pod_networks(self) -> Encoder {
-        Encoder { is_reduced: true, number: !self.number, ..self }
+        Encoder { is_reduced: true, cache_key: !self.cache_key, ..self }
     }
 
-    /// A stored value, as much of it as this form shows.
+    /// Decodes a stored value, or only its network fields for `podnetworks`.
     fn decode(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
         if !self.is_reduced {
             return self.resource.decode(value, revision);
@@ -96,7 +96,7 @@ impl Encoder {
     }
 
     fn table(&self) -> &Table {
-        if let Some(table) = self.scales {
+        if let Some(table) = self.scale_table {
             return table;
         }
         match &self.resource.custom {
@@ -105,7 +105,7 @@ impl Encoder {
         }
     }
 
-    /// A table of these objects.
+    /// Builds a `Table` from `objects`.
     pub fn rows(&self, objects: &[Object], metadata: Value, with_columns: bool) -> Object {
         let (table, now) = (self.table(), time::now());
         let rows: Vec<Value> = objects.iter().map(|object| table.row(object, now, self.include)).collect();
@@ -114,14 +114,14 @@ impl Encoder {
         json!({"kind": "Table", "apiVersion": version, "metadata": metadata, "columnDefinitions": columns, "rows": rows})
     }
 
-    /// Whether a stored value can be copied out as it is.
-    fn copies(&self, value: &[u8]) -> bool {
+    /// Whether a stored value can be copied to the response without decoding.
+    fn can_copy(&self, value: &[u8]) -> bool {
         let is_settled = self.resource.custom.as_ref().is_none_or(|custom| custom.is_settled);
         !self.is_reduced && is_settled && self.accepted == Accepted::json() && value.starts_with(&self.resource.head)
     }
 
-    /// Whether a stored value becomes protobuf without being decoded.
-    fn transcodes(&self, value: &[u8]) -> bool {
+    /// Whether a stored value can be transcoded to protobuf without decoding.
+    fn can_transcode(&self, value: &[u8]) -> bool {
         let Accepted { media, form, .. } = self.accepted;
         !self.is_reduced && (media, form) == (Media::Protobuf, Form::Whole) && value.starts_with(&self.resource.head)
     }
@@ -129,13 +129,13 @@ impl Encoder {
     fn transcoded(&self, value: &[u8], revision: i64) -> Option<Vec<u8>> {
         let mut json = Vec::new();
         let is_copied =
-            revision > 0 && self.transcodes(value) && value::copy_out(&mut json, value, revision, Copied::Item);
+            revision > 0 && self.can_transcode(value) && value::copy_out(&mut json, value, revision, Copied::Item);
         is_copied.then(|| codec::transcode(&json, &self.resource.schema))?
     }
 
-    /// The answer's body for one object.
+    /// Encodes the response body for a stored object.
     pub fn item(&self, item: &Item) -> Result<Bytes, Status> {
-        if self.copies(&item.value) && item.revision > 0 {
+        if self.can_copy(&item.value) && item.revision > 0 {
             let mut out = Vec::with_capacity(item.value.len() + 48);
             value::copy_out(&mut out, &item.value, item.revision, Copied::Whole);
             return Ok(out.into());
@@ -152,7 +152,7 @@ impl Encoder {
         self.object(object)
     }
 
-    /// The same for an object that is not stored like this, or of another kind.
+    /// Encodes the response body for a decoded object, which may be of another kind.
     pub fn object(&self, object: Object) -> Result<Bytes, Status> {
         let object = match self.accepted.form {
             Form::Whole => object,
@@ -172,7 +172,7 @@ impl Encoder {
         shown
     }
 
-    /// A list without items, and the name of the field that has them.
+    /// Returns an empty list and the name of its items field.
     pub fn empty_list(&self, meta: &ListMeta) -> (Object, &'static str) {
         let (kind, version) = match self.accepted.form {
             Form::Table => return (self.rows(&[], meta.to_object(), true), "rows"),
@@ -180,12 +180,12 @@ impl Encoder {
             Form::Whole => (self.resource.list_kind.as_ref(), self.resource.api_version()),
         };
         let mut metadata = meta.to_object();
-        // Lists of custom resources show it when it is empty, too.
+        // Lists of custom resources include `continue` even when it is empty.
         metadata["continue"] = meta.continue_token.as_str().into();
         (json!({"kind": kind, "apiVersion": version, "metadata": metadata, "items": []}), "items")
     }
 
-    /// Items of a list, which have the type `of`: in protobuf, or in JSON with a comma before each.
+    /// Encodes list items of type `of`: as protobuf, or as JSON with a comma before each item.
     pub fn items(&self, mut items: Vec<Stored>, of: Option<&TypeRef>) -> Result<Bytes, Status> {
         let decode = |item: &Stored| self.decode(&item.value, item.revision);
         if self.accepted.form == Form::Table && self.resource.is(flow::GROUP, "flowschemas") {
@@ -198,11 +198,11 @@ impl Encoder {
             if !is_protobuf {
                 out.push(b',');
             }
-            if self.copies(&item.value) {
+            if self.can_copy(&item.value) {
                 value::copy_out(&mut out, &item.value, item.revision, copied);
                 continue;
             }
-            if self.transcodes(&item.value) && self.resource.transcode_item(item, &mut out) {
+            if self.can_transcode(&item.value) && self.resource.transcode_item(item, &mut out) {
                 continue;
             }
             let mut object = decode(item)?;
@@ -224,12 +224,12 @@ impl Encoder {
         Ok(out.into())
     }
 
-    /// An event's frame. It is made once for all who watch in this form.
+    /// Returns the frame of a watch event. It is encoded once for all watchers with this representation.
     pub fn event(&self, event: &Event, kind: Kind) -> Option<Bytes> {
-        if self.accepted.form == Form::Table && !self.told_columns.load(Ordering::Relaxed) {
+        if self.accepted.form == Form::Table && !self.sent_columns.load(Ordering::Relaxed) {
             return self.frame(kind, event.value(kind)?, event.revision);
         }
-        let frame = event.encoded(self.number, kind, || {
+        let frame = event.encoded(self.cache_key, kind, || {
             // Most changes of a pod leave its network fields alone. An empty frame records that for the other watchers.
             let shown = |value: &Option<Bytes>| pod_networks::read(value.as_ref()?);
             if self.is_reduced && kind == Kind::Modified && shown(&event.old) == shown(&event.new) {
@@ -240,9 +240,9 @@ impl Encoder {
         frame.filter(|frame| !frame.is_empty())
     }
 
-    /// The frame for a stored value.
+    /// Encodes a watch frame for a stored value.
     pub fn frame(&self, kind: Kind, value: &[u8], revision: i64) -> Option<Bytes> {
-        if self.copies(value) {
+        if self.can_copy(value) {
             let mut out = Vec::with_capacity(value.len() + 96);
             out.extend_from_slice(format!("{{\"type\":\"{}\",\"object\":", kind.as_str()).as_bytes());
             value::copy_out(&mut out, value, revision, Copied::Whole);
@@ -253,23 +253,23 @@ impl Encoder {
             return Some(protobuf_frame(kind.as_str(), &body));
         }
         let object = self.decode(value, revision).ok()?;
-        self.told(kind.as_str(), object)
+        self.object_frame(kind.as_str(), object)
     }
 
-    /// The frame for an object that is at hand: a bookmark.
-    pub fn told(&self, kind: &str, object: Object) -> Option<Bytes> {
+    /// Encodes a watch frame for a decoded object, such as a bookmark.
+    pub fn object_frame(&self, kind: &str, object: Object) -> Option<Bytes> {
         let object = match self.accepted.form {
             Form::Metadata => self.metadata(object),
             Form::Table => {
                 let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
-                self.rows(&[object], metadata, !self.told_columns.swap(true, Ordering::Relaxed))
+                self.rows(&[object], metadata, !self.sent_columns.swap(true, Ordering::Relaxed))
             }
             Form::Whole => object,
         };
         Some(self.status(kind, &object))
     }
 
-    /// The frame for something that is no object of the resource: an error.
+    /// Encodes a watch frame without converting the object, as needed for an error `Status`.
     pub fn status(&self, kind: &str, object: &Object) -> Bytes {
         let of = type_of(object);
         if self.accepted.media == Media::Protobuf
@@ -286,14 +286,14 @@ impl Encoder {
         out.into()
     }
 
-    /// Says how far a watch has come.
+    /// Encodes a `BOOKMARK` event.
     pub fn bookmark(&self, revision: i64, ends_initial: bool) -> Option<Bytes> {
         let mut metadata = json!({"resourceVersion": revision.to_string()});
         if ends_initial {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         let (kind, version) = (&self.resource.kind, self.resource.api_version());
-        self.told("BOOKMARK", json!({"kind": kind, "apiVersion": version, "metadata": metadata}))
+        self.object_frame("BOOKMARK", json!({"kind": kind, "apiVersion": version, "metadata": metadata}))
     }
 }
 

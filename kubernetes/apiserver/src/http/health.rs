@@ -1,5 +1,5 @@
-//! `/healthz`, `/livez` and `/readyz`. Only the checks that are asked for are made: `/livez?exclude=etcd` answers at once
-//! while the store is away.
+//! `/healthz`, `/livez` and `/readyz`. Only the requested checks run: `/livez?exclude=etcd` responds immediately while
+//! the store is unavailable.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use http::Response;
 use super::{
     Asked,
     body::{self, Body},
-    root::nothing,
+    root::page_not_found,
 };
 use crate::server::Server;
 
-/// The original's names for the steps of its start. Here they all pass when the whole start is done.
-const STARTED: [&str; 27] = [
+/// The names of upstream's post-start hooks. Here they all pass once startup is complete.
+const POST_START_HOOKS: [&str; 27] = [
     "poststarthook/start-apiserver-admission-initializer",
     "poststarthook/generic-apiserver-start-informers",
     "poststarthook/priority-and-fairness-config-consumer",
@@ -46,15 +46,15 @@ const STARTED: [&str; 27] = [
 
 #[derive(Clone, Copy)]
 enum Check {
-    Known(bool),
-    /// The store answers within this time.
+    Fixed(bool),
+    /// Passes if the store responds within this timeout.
     Store(Duration),
 }
 
 impl Check {
     async fn passes(self, server: &Server, name: &str, path: &str) -> bool {
         let has_passed = match self {
-            Check::Known(is_well) => is_well,
+            Check::Fixed(is_healthy) => is_healthy,
             Check::Store(time) => {
                 matches!(tokio::time::timeout(time, server.registry.storage.revision()).await, Ok(Ok(_)))
             }
@@ -65,20 +65,20 @@ impl Check {
 }
 
 fn checks(server: &Server, path: &str) -> Vec<(&'static str, Check)> {
-    let (registry, started) = (&server.registry, Check::Known(server.is_bootstrapped()));
+    let (registry, started) = (&server.registry, Check::Fixed(server.is_bootstrapped()));
     let limits = &registry.config.limits;
     let mut checks =
-        vec![("ping", Check::Known(true)), ("log", Check::Known(true)), ("etcd", Check::Store(limits.health_check))];
+        vec![("ping", Check::Fixed(true)), ("log", Check::Fixed(true)), ("etcd", Check::Store(limits.health_check))];
     if path == "readyz" {
         checks.extend([("etcd-readiness", Check::Store(limits.ready_check)), ("informer-sync", started)]);
     }
-    // Starting the server again does not bring back a key service.
+    // KMS is not a liveness check: restarting the server does not repair a KMS plugin.
     if registry.config.encryption.is_some() && path != "livez" {
-        checks.push(("kms-providers", Check::Known(registry.storage.encryption().health().is_ok())));
+        checks.push(("kms-providers", Check::Fixed(registry.storage.encryption().health().is_ok())));
     }
-    checks.extend(STARTED.map(|name| (name, started)));
+    checks.extend(POST_START_HOOKS.map(|name| (name, started)));
     if path == "readyz" {
-        checks.push(("shutdown", Check::Known(!registry.leaving.is_cancelled())));
+        checks.push(("shutdown", Check::Fixed(!registry.leaving.is_cancelled())));
     }
     checks
 }
@@ -88,7 +88,7 @@ pub async fn serve(server: &Server, asked: &Asked, parts: &[&str]) -> Response<B
     let checks = checks(server, path);
     if parts.len() > 1 {
         let wanted = parts[1..].join("/");
-        let Some((_, check)) = checks.iter().find(|(name, _)| *name == wanted) else { return nothing() };
+        let Some((_, check)) = checks.iter().find(|(name, _)| *name == wanted) else { return page_not_found() };
         return match check.passes(server, &wanted, path).await {
             true => body::response(200, text, "ok"),
             false => body::response(500, text, "internal server error: not ready\n"),

@@ -1,55 +1,55 @@
-//! The body of a list's answer.
+//! Streams the body of a list response.
 //!
-//! JSON is made while the client reads it, so that a list of any length takes the memory of a page. Protobuf begins with
-//! its length: its first pages are kept, the others are read twice, to be measured and to be sent.
+//! JSON is encoded while the client reads it, so a list of any length needs the memory of one page. Protobuf is
+//! length-prefixed: the first pages are buffered, and the rest are read twice, to measure and to send them.
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use schema::{TypeRef, codec};
 
 use super::{
-    body::Pieces,
+    body::Chunks,
     document::{document, indent_from, type_of},
     encode::Encoder,
     negotiate::{Accepted, Media},
 };
 use crate::{Status, read::Listing};
 
-const KEPT_BYTES_MAX: usize = 16 << 20;
+const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
-pub async fn pieces(encoder: Encoder, mut listing: Listing) -> Result<Pieces, Status> {
+pub async fn chunks(encoder: Encoder, mut listing: Listing) -> Result<Chunks, Status> {
     let (list, field) = encoder.empty_list(&listing.meta);
     let (accepted, of) = (encoder.accepted.clone(), type_of(&list));
-    let of_items = of.as_ref().and_then(|of| of.field(field)?.shape.object().cloned());
+    let item_type = of.as_ref().and_then(|of| of.field(field)?.shape.object().cloned());
     if accepted.media == Media::Protobuf {
         let of = of.ok_or_else(|| Status::new(406, "NotAcceptable", "this list has no protobuf form"))?;
-        let (mut kept, mut bytes) = (Vec::new(), 0);
-        while bytes < KEPT_BYTES_MAX
+        let (mut buffered, mut bytes) = (Vec::new(), 0);
+        while bytes < BUFFERED_BYTES_MAX
             && let Some(page) = listing.next().await?
         {
-            let piece = encoder.items(page, of_items.as_ref())?;
-            bytes += piece.len();
-            kept.push(piece);
+            let chunk = encoder.items(page, item_type.as_ref())?;
+            bytes += chunk.len();
+            buffered.push(chunk);
         }
-        let mut rest = items(encoder.clone(), listing.clone(), of_items.clone());
-        while let Some(piece) = rest.try_next().await? {
-            bytes += piece.len();
+        let mut rest = items(encoder.clone(), listing.clone(), item_type.clone());
+        while let Some(chunk) = rest.try_next().await? {
+            bytes += chunk.len();
         }
         let (before, after) = codec::around_protobuf_items(&list, &of, bytes);
-        let first = stream::iter(std::iter::once(before.into()).chain(kept)).map(Ok);
-        return Ok(first.chain(items(encoder, listing, of_items)).chain(stream::iter([Ok(after.into())])).boxed());
+        let first = stream::iter(std::iter::once(before.into()).chain(buffered)).map(Ok);
+        return Ok(first.chain(items(encoder, listing, item_type)).chain(stream::iter([Ok(after.into())])).boxed());
     }
-    let json = around(document(&Accepted::json(), &list)?, field, items(encoder, listing, of_items)).await?;
+    let json = splice_items(document(&Accepted::json(), &list)?, field, items(encoder, listing, item_type)).await?;
     if accepted.media == Media::Yaml {
         let json = json.try_collect::<Vec<Bytes>>().await?.concat();
         let list = serde_json::from_slice(&json).map_err(|error| Status::internal(&error.to_string()))?;
         return Ok(stream::iter([document(&accepted, &list)]).boxed());
     }
     let mut depth = 0;
-    Ok(if accepted.pretty { json.map_ok(move |piece| indent_from(&mut depth, &piece).into()).boxed() } else { json })
+    Ok(if accepted.pretty { json.map_ok(move |chunk| indent_from(&mut depth, &chunk).into()).boxed() } else { json })
 }
 
-fn items(encoder: Encoder, listing: Listing, of: Option<TypeRef>) -> Pieces {
+fn items(encoder: Encoder, listing: Listing, of: Option<TypeRef>) -> Chunks {
     let pages = stream::try_unfold(listing, |mut listing| async move {
         Ok::<_, Status>(listing.next().await?.map(|items| (items, listing)))
     });
@@ -57,8 +57,8 @@ fn items(encoder: Encoder, listing: Listing, of: Option<TypeRef>) -> Pieces {
     pages.map(move |items| encoder.items(items?, of.as_ref())).boxed()
 }
 
-/// Puts items, each with a comma before it, into a `field` of an `empty` list.
-async fn around(empty: Bytes, field: &str, mut items: Pieces) -> Result<Pieces, Status> {
+/// Splices `items`, each preceded by a comma, into `field` of the `empty` list.
+async fn splice_items(empty: Bytes, field: &str, mut items: Chunks) -> Result<Chunks, Status> {
     let Some(first) = items.try_next().await? else { return Ok(stream::iter([Ok(empty)]).boxed()) };
     let opening = format!("\"{field}\":[");
     let at = empty.windows(opening.len()).rposition(|text| text == opening.as_bytes());

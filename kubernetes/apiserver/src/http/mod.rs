@@ -1,4 +1,4 @@
-//! The way of a request: who asks, whether they may, what answers.
+//! The handler chain: CORS, authentication, audit, impersonation, flow control, authorization, timeout and routing.
 
 pub mod body;
 mod components;
@@ -43,7 +43,7 @@ use crate::{
     write::{Notes, metadata::new_uid, patch::APPLY},
 };
 
-/// A request, with what is known of it.
+/// The request context: the parsed request, its user, and what is collected while handling it.
 pub struct Asked {
     pub parts: Parts,
     pub target: Target,
@@ -64,12 +64,12 @@ impl Asked {
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
-/// Answers a request. An error is an answer too.
+/// Handles a request. Errors become `Status` responses.
 pub fn answer(server: Arc<Server>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
-    Box::pin(answer_by(server, request))
+    Box::pin(handle(server, request))
 }
 
-async fn answer_by(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
+async fn handle(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let id = parts
         .headers
@@ -77,7 +77,7 @@ async fn answer_by(server: Arc<Server>, request: Request<Body>) -> Response<Body
         .cloned()
         .unwrap_or_else(|| HeaderValue::from_str(&new_uid()).expect("a UUID is plain text"));
     let origin = server.registry.config.origins.of(&parts.headers);
-    // A browser asks whether it may, without credentials.
+    // A CORS preflight request carries no credentials.
     let mut response = if origin.is_some() && parts.method == http::Method::OPTIONS {
         let mut empty = Response::new(body::full(""));
         *empty.status_mut() = http::StatusCode::NO_CONTENT;
@@ -133,7 +133,7 @@ async fn authenticated(server: &Arc<Server>, id: &HeaderValue, mut parts: Parts,
 
 pub type Known = (Parts, Target, Query, Arc<User>);
 
-/// Answers a request of somebody who is known. What the audit log wants to know of it becomes a remark.
+/// Handles an authenticated request, and records details for the audit log in `remarks`.
 pub async fn serve(
     server: &Arc<Server>,
     known: Known,
@@ -141,14 +141,14 @@ pub async fn serve(
     remarks: &Remarks,
 ) -> Result<Response<Body>, Status> {
     let (parts, target, query, mut user) = known;
-    // Before authorization, whose roles are not all written yet at a first start.
+    // This precedes authorization, because on the first start the bootstrap roles are not all written yet.
     starting::check(server, &target)?;
     if let Some(other) = server.guard.authorizer.impersonate(&user, &target.info, &parts.headers).await? {
         remarks.impersonated(&other);
         user = other.user;
     }
-    let is_endless = is_long_running(&target);
-    let seat = if is_endless {
+    let long_running = is_long_running(&target);
+    let seat = if long_running {
         None
     } else {
         let entering: BoxFuture<'_, _> = Box::pin(server.flow.enter(&user, &target.info));
@@ -158,7 +158,7 @@ pub async fn serve(
                 let labels = labels(server, &parts, &target);
                 server.metrics.terminated(&labels, 429);
                 server.metrics.answered(&labels, 429, Default::default(), query.find("dryRun").is_some());
-                return Ok(too_many());
+                return Ok(too_many_requests());
             }
         }
     };
@@ -170,12 +170,12 @@ pub async fn serve(
     let decision = server.guard.authorizer.authorize(&user, &action).await;
     remarks.decided(&decision);
     if !decision.allowed {
-        debug!(user = user.name, path = target.info.path, reason = decision.reason, "refused");
+        debug!(user = user.name, path = target.info.path, reason = decision.reason, "forbidden");
         return Err(action.forbidden(&user, &decision.reason));
     }
-    let deadline = if is_endless { None } else { Some(Instant::now() + patience(server, &query)?) };
+    let deadline = if long_running { None } else { Some(Instant::now() + request_timeout(server, &query)?) };
     let asked = Asked { parts, target, query, user, notes: Notes::until(deadline.map(Instant::into_std)) };
-    let answering = async {
+    let handling = async {
         let info = &asked.target.info;
         let remote = if info.is_resource { server.registry.remote(&info.group, &info.version) } else { None };
         if let Some(remote) = remote {
@@ -201,7 +201,7 @@ pub async fn serve(
     let is_write = !matches!(asked.parts.method, http::Method::GET | http::Method::HEAD);
     let mut response = if let Some(deadline) = deadline {
         let _running = server.metrics.begin(is_write);
-        match tokio::time::timeout_at(deadline, answering).await {
+        match tokio::time::timeout_at(deadline, handling).await {
             Ok(response) => response,
             Err(_) => {
                 server.metrics.terminated(&labels, 504);
@@ -211,9 +211,9 @@ pub async fn serve(
         }
     } else {
         let watching = server.metrics.watching(&labels);
-        answering.await.map(|body| {
+        handling.await.map(|body| {
             let counted = body.map_frame(move |frame| {
-                // It counts for as long as the body is there.
+                // The gauge counts the request until the body is dropped.
                 let _ = &watching;
                 frame
             });
@@ -240,30 +240,30 @@ fn labels<'a>(server: &Server, parts: &Parts, target: &'a Target) -> Labels<'a> 
     Labels::new(&server.registry.catalog(), target, is_apply)
 }
 
-/// How long an answer may take: a client can ask for less than the server's limit.
-fn patience(server: &Server, query: &Query) -> Result<Duration, Status> {
-    let most = server.registry.config.limits.request;
+/// Returns the request timeout. The `timeout` parameter can only lower the server's limit.
+fn request_timeout(server: &Server, query: &Query) -> Result<Duration, Status> {
+    let limit = server.registry.config.limits.request;
     let text = query.text("timeout");
     match flags::duration(text) {
-        Some(asked) if !asked.is_zero() => Ok(asked.min(most)),
+        Some(asked) if !asked.is_zero() => Ok(asked.min(limit)),
         None if !text.is_empty() => Err(Status::bad_request(format!(
             "invalid timeout specified in the request URL - time: invalid duration {text:?}"
         ))),
-        _ => Ok(most),
+        _ => Ok(limit),
     }
 }
 
 const FLOW_SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const PRIORITY_LEVEL: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
-fn too_many() -> Response<Body> {
+fn too_many_requests() -> Response<Body> {
     let text = "Too many requests, please try again later.\n";
     let mut response = body::response(429, "text/plain; charset=utf-8", text);
     response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     response
 }
 
-/// Whether the answer may take as long as it likes.
+/// Whether the request is exempt from the timeout and from flow control.
 pub fn is_long_running(target: &Target) -> bool {
     let info = &target.info;
     info.is_resource
@@ -271,7 +271,7 @@ pub fn is_long_running(target: &Target) -> bool {
             || matches!(info.subresource.as_str(), "attach" | "exec" | "proxy" | "log" | "portforward"))
 }
 
-/// A `Status` as a response.
+/// Converts a `Status` to a response.
 pub fn refusal(status: &Status, accepted: &Accepted) -> Response<Body> {
     let object = status.to_object();
     let (accepted, bytes) = match document::document(accepted, &object) {
@@ -287,20 +287,20 @@ pub fn refusal(status: &Status, accepted: &Accepted) -> Response<Body> {
     response
 }
 
-/// The body of a hyper server's request, as all parts take it.
+/// Boxes the body of a hyper request into the type that handlers use.
 pub fn incoming(request: Request<hyper::body::Incoming>) -> Request<Body> {
     request.map(|body| body.map_err(BoxError::from).boxed_unsync())
 }
 
-/// The request as another server is to get it: without what says who the client is.
+/// Builds the request to proxy, without the impersonation and `X-Remote-*` headers.
 pub fn without_identity(asked: &Asked, path: &str, host: &str, body: Body) -> Result<Request<Body>, Status> {
     let mut parts = asked.parts.clone();
     parts.uri = path.parse().map_err(|_| Status::bad_request(format!("{path:?} is no path")))?;
     parts.version = http::Version::HTTP_11;
-    let is_ours = |name: &str| name.starts_with("impersonate-") || name.starts_with("x-remote-");
+    let is_identity_header = |name: &str| name.starts_with("impersonate-") || name.starts_with("x-remote-");
     let mut headers = http::HeaderMap::with_capacity(parts.headers.len());
     for (name, value) in &parts.headers {
-        if name != header::HOST && !is_ours(name.as_str()) {
+        if name != header::HOST && !is_identity_header(name.as_str()) {
             headers.append(name, value.clone());
         }
     }

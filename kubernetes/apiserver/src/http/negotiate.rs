@@ -1,11 +1,11 @@
-//! In which form a client wants its answer. Source: apiserver, `pkg/endpoints/handlers/negotiation`.
+//! Content negotiation. Source: apiserver, `pkg/endpoints/handlers/negotiation`.
 
 use http::{HeaderMap, header};
 
 use super::query::Query;
 use crate::Status;
 
-/// An encoding.
+/// A supported media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Media {
     Json,
@@ -13,11 +13,11 @@ pub enum Media {
     Protobuf,
 }
 
-/// What is shown of an object.
+/// The representation of an object, selected by the `as` parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Form {
     Whole,
-    /// What `kubectl get` prints.
+    /// `Table`, which `kubectl get` prints.
     Table,
     /// `PartialObjectMetadata`.
     Metadata,
@@ -27,26 +27,26 @@ pub enum Form {
 pub struct Accepted {
     pub media: Media,
     pub form: Form,
-    /// `v1` or `v1beta1`, of a form that is not the whole object.
+    /// The `meta.k8s.io` version (`v1` or `v1beta1`) of a `Table` or `PartialObjectMetadata`.
     pub form_version: &'static str,
-    /// For people to read.
+    /// Whether JSON is pretty-printed.
     pub pretty: bool,
 }
 
-/// What can be had.
+/// The media types and representations that an endpoint supports.
 #[derive(Debug, Clone, Copy)]
 pub struct Offer {
     pub protobuf: bool,
-    /// Metadata alone.
+    /// Whether `PartialObjectMetadata` is supported.
     pub forms: bool,
     pub tables: bool,
-    /// An endless stream, which YAML has no form for.
+    /// Whether the response is a watch stream, which cannot be YAML.
     pub stream: bool,
 }
 
 impl Offer {
     pub const OBJECT: Offer = Offer { protobuf: true, forms: true, tables: true, stream: false };
-    /// Answers that are no objects of a resource: errors, discovery.
+    /// For responses that are not objects of a resource, such as errors and discovery.
     pub const PLAIN: Offer = Offer { protobuf: true, forms: false, tables: false, stream: false };
 }
 
@@ -61,7 +61,7 @@ impl Media {
 
     const ALL: [Media; 3] = [Media::Json, Media::Yaml, Media::Protobuf];
 
-    /// The encoding of a body. None: JSON.
+    /// Returns the media type of a request body. The default is JSON.
     pub fn of_body(headers: &HeaderMap) -> Result<Media, Status> {
         let text = headers.get(header::CONTENT_TYPE).map_or("", |value| value.to_str().unwrap_or("?"));
         let name = text.split(';').next().unwrap_or("").trim().to_ascii_lowercase();
@@ -87,7 +87,7 @@ impl Accepted {
     }
 
     pub fn read(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Accepted, Status> {
-        let is_pretty = is_for_people(headers, query);
+        let is_pretty = wants_pretty(headers, query);
         let accept: Vec<&str> =
             headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
         let accept = accept.join(",");
@@ -98,7 +98,7 @@ impl Accepted {
         clauses.sort_by(|a, b| b.rank().total_cmp(&a.rank()));
         for clause in &clauses {
             for media in Media::ALL {
-                if clause.fits(media)
+                if clause.matches_media(media)
                     && let Some(mut accepted) = clause.accepted(media, offer)
                 {
                     accepted.pretty |= is_pretty;
@@ -116,7 +116,7 @@ impl Accepted {
         Err(Status::new(406, "NotAcceptable", why))
     }
 
-    /// The answer's `Content-Type`.
+    /// Returns the `Content-Type` of the response.
     pub fn content_type(&self, is_stream: bool) -> String {
         match (is_stream, self.media) {
             (true, Media::Json) | (false, _) => self.media.name().to_owned(),
@@ -125,10 +125,10 @@ impl Accepted {
     }
 }
 
-/// One alternative of an `Accept` header.
+/// One media range of an `Accept` header.
 struct Clause<'a> {
     kind: &'a str,
-    subkind: &'a str,
+    subtype: &'a str,
     parameters: Vec<(&'a str, &'a str)>,
     quality: f32,
 }
@@ -136,11 +136,11 @@ struct Clause<'a> {
 impl<'a> Clause<'a> {
     fn read(text: &'a str) -> Option<Clause<'a>> {
         let mut parts = text.split(';').map(str::trim);
-        let (kind, subkind) = match parts.next()? {
+        let (kind, subtype) = match parts.next()? {
             "*" => ("*", "*"),
             name => name.split_once('/')?,
         };
-        let mut clause = Clause { kind, subkind, parameters: Vec::new(), quality: 1.0 };
+        let mut clause = Clause { kind, subtype, parameters: Vec::new(), quality: 1.0 };
         for (name, value) in parts.filter_map(|part| part.split_once('=')) {
             match name.trim() {
                 "q" => clause.quality = value.trim().parse().unwrap_or(1.0),
@@ -150,20 +150,20 @@ impl<'a> Clause<'a> {
         Some(clause)
     }
 
-    /// Better ones first; of equals the more exact one.
+    /// Ranks clauses by quality, then by specificity.
     fn rank(&self) -> f32 {
-        let exactness = match (self.kind, self.subkind) {
+        let specificity = match (self.kind, self.subtype) {
             ("*", _) => 0.0,
             (_, "*") => 0.0001,
             _ => 0.0002,
         };
-        self.quality + exactness
+        self.quality + specificity
     }
 
-    fn fits(&self, media: Media) -> bool {
-        let (kind, subkind) = media.name().split_once('/').expect("a media type has two parts");
-        matches!((self.kind, self.subkind), ("*", "*"))
-            || self.kind == kind && (self.subkind == "*" || self.subkind == subkind)
+    fn matches_media(&self, media: Media) -> bool {
+        let (kind, subtype) = media.name().split_once('/').expect("a media type has two parts");
+        matches!((self.kind, self.subtype), ("*", "*"))
+            || self.kind == kind && (self.subtype == "*" || self.subtype == subtype)
     }
 
     fn accepted(&self, media: Media, offer: Offer) -> Option<Accepted> {
@@ -203,7 +203,7 @@ impl<'a> Clause<'a> {
     }
 }
 
-fn is_for_people(headers: &HeaderMap, query: &Query) -> bool {
+fn wants_pretty(headers: &HeaderMap, query: &Query) -> bool {
     if let Some(pretty) = query.find("pretty").filter(|pretty| !pretty.is_empty()) {
         return matches!(pretty, "1" | "t" | "T" | "true" | "TRUE" | "True");
     }
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_clauses_are_skipped() {
+    fn unsupported_clauses_are_skipped() {
         let kubectl = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
         let custom = Offer { protobuf: false, ..Offer::OBJECT };
         for (accept, offer, expected) in [

@@ -1,4 +1,4 @@
-//! What a path and a method ask for. Source: apiserver, `pkg/endpoints/request/requestinfo.go`.
+//! Derives the `RequestInfo` from a method and path. Source: apiserver, `pkg/endpoints/request/requestinfo.go`.
 
 use http::Method;
 use percent_encoding::percent_decode_str;
@@ -9,23 +9,23 @@ use super::{
 };
 use crate::{RequestInfo, Status, Verb};
 
-/// A request's address, taken apart.
+/// A parsed request path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub info: RequestInfo,
-    /// What follows a subresource, as it was sent: the path that a proxy asks for.
+    /// The undecoded path after the subresource, which a proxy forwards.
     pub rest: String,
-    /// The resource stands below a namespace, which a namespace itself does not.
+    /// Whether the path is below `namespaces/NAME`. False for a Namespace itself.
     pub is_in_namespace: bool,
 }
 
-/// Subresources of a namespace, which would otherwise be taken for resources in it.
-const OF_NAMESPACES: [&str; 2] = ["status", "finalize"];
+/// The subresources of a Namespace, which would otherwise parse as namespaced resources.
+const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, Status> {
     let path = percent_decode_str(raw_path).decode_utf8_lossy().into_owned();
     let mut info = RequestInfo {
-        verb: plain_verb(method),
+        verb: non_resource_verb(method),
         is_resource: false,
         path,
         group: String::new(),
@@ -35,7 +35,7 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
         namespace: String::new(),
         name: String::new(),
     };
-    // Split before decoding: a name may have an escaped slash in it.
+    // Split before decoding: a name may contain an escaped slash.
     let decode = |part: &str| percent_decode_str(part).decode_utf8_lossy().into_owned();
     let raw: Vec<&str> = raw_path.trim_matches('/').split('/').collect();
     let parts: Vec<String> = raw.iter().copied().map(decode).collect();
@@ -55,7 +55,7 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
     group.clone_into(&mut info.group);
     info.version.clone_from(&parts[0]);
     parts = &parts[1..];
-    // An old way of saying `?watch=1`.
+    // The `/watch/` prefix is the deprecated form of `?watch=1`.
     let is_watch_path = parts[0] == "watch";
     if is_watch_path {
         parts = &parts[1..];
@@ -70,7 +70,7 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
         && namespaces == "namespaces"
     {
         info.namespace.clone_from(namespace);
-        if parts.get(2).is_some_and(|next| !OF_NAMESPACES.contains(&next.as_str())) {
+        if parts.get(2).is_some_and(|next| !NAMESPACE_SUBRESOURCES.contains(&next.as_str())) {
             is_in_namespace = !namespace.is_empty();
             parts = &parts[2..];
         }
@@ -84,12 +84,12 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
     }
     match info.verb {
         Verb::Get if is_watch_path => info.verb = Verb::Watch,
-        // The request would be authorized as a watch and then passed on with its own method.
+        // The request would be authorized as a watch and then proxied with its own method.
         _ if is_watch_path => return Err(if info.subresource.is_empty() { method_not_allowed() } else { not_found() }),
         Verb::Get if info.name.is_empty() => {
             info.verb = if query.flag("watch").unwrap_or(false) { Verb::Watch } else { Verb::List };
-            // Who may see only one object may list it.
-            if let Some(name) = only_name(query.text("fieldSelector")) {
+            // This lets a user whose permission is limited by `resourceNames` list or watch that object.
+            if let Some(name) = selected_name(query.text("fieldSelector")) {
                 info.name = name.to_owned();
             }
         }
@@ -99,8 +99,8 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
     Ok(Target { info, rest, is_in_namespace })
 }
 
-/// The name that a field selector asks for, if it asks for exactly one.
-fn only_name(selector: &str) -> Option<&str> {
+/// Returns the name that a field selector requires, if any.
+fn selected_name(selector: &str) -> Option<&str> {
     let value = selector.split(',').find_map(|term| term.strip_prefix("metadata.name="))?;
     let name = value.strip_prefix('=').unwrap_or(value);
     let is_name = !name.is_empty() && !name.contains(['/', '%', '\\']) && !matches!(name, "." | "..");
@@ -114,13 +114,13 @@ fn resource_verb(method: &Method) -> Option<Verb> {
         Method::PUT => Verb::Update,
         Method::PATCH => Verb::Patch,
         Method::DELETE => Verb::Delete,
-        // Only a proxy takes it.
+        // Only the proxy subresources accept OPTIONS.
         Method::OPTIONS => Verb::Options,
         _ => return None,
     })
 }
 
-fn plain_verb(method: &Method) -> Verb {
+fn non_resource_verb(method: &Method) -> Verb {
     match *method {
         Method::POST => Verb::Post,
         Method::PUT => Verb::Put,
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_taken_apart() {
+    fn paths_are_parsed() {
         for (path, query, expected) in [
             ("/api/v1/pods", "", "list  pods   "),
             ("/api/v1/pods", "watch=true", "watch  pods   "),

@@ -12,8 +12,8 @@ use serde_json::Value;
 use super::{Asked, route};
 use crate::{RequestInfo, Status, Verb, catalog::Resource, storage::Projection};
 
-/// All that is shown. A list stands for its items.
-const SHOWN: [&str; 15] = [
+/// The exposed fields. A pointer through a list applies to each of its items.
+const EXPOSED: [&str; 15] = [
     "/kind",
     "/apiVersion",
     "/metadata/name",
@@ -31,11 +31,11 @@ const SHOWN: [&str; 15] = [
     "/status/podIPs",
 ];
 
-pub fn is_asked(info: &RequestInfo) -> bool {
+pub fn is_requested(info: &RequestInfo) -> bool {
     info.group == "rudder.io" && info.version == "v1" && info.resource == "podnetworks"
 }
 
-/// Refuses all but lists and watches, and field selectors that would reveal a hidden field.
+/// Rejects verbs other than list and watch, and field selectors that would reveal a hidden field.
 pub fn check(asked: &Asked, pods: &Resource) -> Result<(), Status> {
     let info = &asked.target.info;
     if !matches!(info.verb, Verb::List | Verb::Watch) || !info.subresource.is_empty() {
@@ -44,7 +44,7 @@ pub fn check(asked: &Asked, pods: &Resource) -> Result<(), Status> {
     let known = pods.built_in.ok_or_else(|| Status::internal("pods are not built in"))?;
     let selector = FieldSelector::parse(asked.query.text("fieldSelector"), known);
     let selector = selector.map_err(|error| Status::bad_request(error.to_string()))?;
-    match selector.pointers().find(|pointer| !SHOWN.contains(pointer)) {
+    match selector.pointers().find(|pointer| !EXPOSED.contains(pointer)) {
         Some(hidden) => {
             Err(Status::bad_request(format!("field label not supported: {}", hidden[1..].replace('/', "."))))
         }
@@ -52,26 +52,26 @@ pub fn check(asked: &Asked, pods: &Resource) -> Result<(), Status> {
     }
 }
 
-/// The shown fields of a stored pod.
+/// Reads the exposed fields of a stored pod.
 pub fn read(value: &[u8]) -> Option<Object> {
-    static PROJECTION: LazyLock<Projection> = LazyLock::new(|| Projection::of(SHOWN));
+    static PROJECTION: LazyLock<Projection> = LazyLock::new(|| Projection::of(EXPOSED));
     let mut pod = PROJECTION.read(value).filter(|pod| pod["metadata"].is_object())?;
     // A projection only saves work: it may return more than was asked for.
-    retain_shown(&mut pod, "");
+    retain_exposed(&mut pod, "");
     Some(pod)
 }
 
-fn retain_shown(value: &mut Value, pointer: &str) {
+fn retain_exposed(value: &mut Value, pointer: &str) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| retain_shown(item, pointer)),
+        Value::Array(items) => items.iter_mut().for_each(|item| retain_exposed(item, pointer)),
         Value::Object(fields) => fields.retain(|name, field| {
             let pointer = format!("{pointer}/{name}");
-            let is_parent = |shown: &&str| shown.strip_prefix(&pointer).is_some_and(|rest| rest.starts_with('/'));
-            if SHOWN.iter().any(is_parent) {
-                retain_shown(field, &pointer);
+            let is_parent = |exposed: &&str| exposed.strip_prefix(&pointer).is_some_and(|rest| rest.starts_with('/'));
+            if EXPOSED.iter().any(is_parent) {
+                retain_exposed(field, &pointer);
                 return true;
             }
-            SHOWN.contains(&pointer.as_str())
+            EXPOSED.contains(&pointer.as_str())
         }),
         _ => {}
     }

@@ -1,11 +1,11 @@
-//! What stands behind the `?` of a request.
+//! Query parameters, and the list and write options parsed from them.
 
 use schema::Strictness;
 use serde_json::{Map, Value};
 
 use crate::{Cause, Status};
 
-/// A query's parameters, decoded.
+/// The decoded query parameters.
 #[derive(Debug, Default, Clone)]
 pub struct Query(Vec<(String, String)>);
 
@@ -15,7 +15,7 @@ impl Query {
         Query(pairs.map(|(name, value)| (name.into_owned(), value.into_owned())).collect())
     }
 
-    /// The first value, `""` if there is none.
+    /// Returns the first value, or `""` if the parameter is absent.
     pub fn text(&self, name: &str) -> &str {
         self.find(name).unwrap_or("")
     }
@@ -28,7 +28,7 @@ impl Query {
         self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// Everything but `false` and `0` is true, also nothing.
+    /// Every value except `false` and `0` is true, including the empty one.
     pub fn flag(&self, name: &str) -> Option<bool> {
         self.find(name).map(|value| !matches!(value.to_ascii_lowercase().as_str(), "false" | "0"))
     }
@@ -44,7 +44,7 @@ impl Query {
     }
 }
 
-/// Which objects a list or watch wants, from when, and how.
+/// The options of a list or watch request.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct ListOptions {
     pub labels: String,
@@ -136,7 +136,7 @@ impl ListOptions {
 pub const EXACT: &str = "Exact";
 pub const NOT_OLDER: &str = "NotOlderThan";
 
-/// How a write is to be made.
+/// The options of a create, update, patch or delete request.
 #[derive(Debug, Clone, Default)]
 pub struct WriteOptions {
     pub is_post: bool,
@@ -146,14 +146,14 @@ pub struct WriteOptions {
     pub dry_run: bool,
     pub field_manager: String,
     pub field_validation: Strictness,
-    /// Server-side apply takes over what others own.
+    /// Whether server-side apply takes ownership of conflicting fields.
     pub force: Option<bool>,
-    /// What the client has said itself, for admission.
+    /// The options that the client set explicitly, which are passed to admission.
     pub given: Map<String, Value>,
 }
 
 impl WriteOptions {
-    /// `kind`: as errors name the options, `CreateOptions`. `agent`: the client's User-Agent.
+    /// `kind` names the options in errors, such as `CreateOptions`. `agent` is the client's User-Agent.
     pub fn read(query: &Query, kind: &str, agent: &str, is_apply: bool) -> Result<WriteOptions, Status> {
         let mut causes = Vec::new();
         let dry_run: Vec<&str> = query.all("dryRun").collect();
@@ -187,7 +187,7 @@ impl WriteOptions {
         if !causes.is_empty() {
             return Err(Status::invalid("meta.k8s.io", kind, "", &causes));
         }
-        let field_manager = if manager.is_empty() { manager_of(agent) } else { manager.to_owned() };
+        let field_manager = if manager.is_empty() { manager_from_user_agent(agent) } else { manager.to_owned() };
         let given = ["fieldManager", "fieldValidation"]
             .into_iter()
             .filter_map(|name| Some((name.to_owned(), query.find(name)?.into())))
@@ -208,14 +208,14 @@ impl WriteOptions {
 
 const MANAGER_BYTES_MAX: usize = 128;
 
-/// The field manager that a User-Agent stands for: `kubectl/v1.36 (linux)` is `kubectl`.
-fn manager_of(agent: &str) -> String {
+/// Derives the default field manager from a User-Agent: `kubectl/v1.36 (linux)` gives `kubectl`.
+fn manager_from_user_agent(agent: &str) -> String {
     let mut manager = String::new();
-    for letter in agent.split('/').next().unwrap_or("").chars().filter(|letter| !letter.is_control()) {
-        if manager.len() + letter.len_utf8() > MANAGER_BYTES_MAX {
+    for character in agent.split('/').next().unwrap_or("").chars().filter(|character| !character.is_control()) {
+        if manager.len() + character.len_utf8() > MANAGER_BYTES_MAX {
             break;
         }
-        manager.push(letter);
+        manager.push(character);
     }
     manager
 }
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watch_without_a_version_begins_with_what_is_there() {
+    fn a_watch_without_a_resource_version_sends_initial_events() {
         let read = |query: &str| ListOptions::read(&Query::read(Some(query)), false);
         assert_eq!(read("watch=1").unwrap().initial_events, Some(true));
         assert_eq!(read("watch=1&resourceVersion=5").unwrap().initial_events, None);

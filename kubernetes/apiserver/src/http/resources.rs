@@ -1,4 +1,4 @@
-//! Requests for objects.
+//! The REST handlers: get, list, watch, create, update, patch, delete and deletecollection.
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,7 +40,7 @@ use crate::{
 pub async fn serve(server: &Arc<Server>, asked: &Asked, body: Body) -> Result<Response<Body>, Status> {
     let info = &asked.target.info;
     let catalog = server.registry.catalog();
-    let is_pod_networks = pod_networks::is_asked(info);
+    let is_pod_networks = pod_networks::is_requested(info);
     let found = match is_pod_networks {
         true => catalog.find("", "v1", "pods"),
         false => catalog.find(&info.group, &info.version, &info.resource),
@@ -84,19 +84,19 @@ pub struct Request<'a> {
     pub resource: &'a Arc<Resource>,
 }
 
-/// Objects of a collection that are deleted at the same time, and so share the store's syncs.
-const DELETED_AT_ONCE: usize = 16;
+/// The concurrency of deletecollection. Concurrent deletes share the store's fsyncs.
+const DELETE_CONCURRENCY: usize = 16;
 
 impl<'a> Request<'a> {
     pub fn encoder(&self, stream: bool) -> Result<Encoder, Status> {
-        // What is only asked, as whether one may do something, has no columns.
+        // Resources that cannot be listed, such as access reviews, have no table.
         let tables = self.resource.has_verb("list");
         let offer = Offer { protobuf: self.resource.built_in.is_some(), stream, tables, ..Offer::OBJECT };
         let encoder = Encoder::new(self.resource.clone(), self.asked.accepted(offer)?, &self.asked.query)?;
-        Ok(if pod_networks::is_asked(&self.asked.target.info) { encoder.of_pod_networks() } else { encoder })
+        Ok(if pod_networks::is_requested(&self.asked.target.info) { encoder.of_pod_networks() } else { encoder })
     }
 
-    /// The objects' namespace; that of a namespace is none.
+    /// Returns the objects' namespace; empty for cluster-scoped resources, including Namespaces.
     pub fn namespace(&self) -> &'a str {
         if self.resource.namespaced { &self.asked.target.info.namespace } else { "" }
     }
@@ -109,7 +109,7 @@ impl<'a> Request<'a> {
             user: &self.asked.user,
             resource: self.resource,
             subresource: &info.subresource,
-            // Of a namespace too: admission wants to know which one is concerned.
+            // This is also set for a Namespace, because admission needs its name here.
             namespace: &info.namespace,
             name: &info.name,
             options,
@@ -149,7 +149,7 @@ impl<'a> Request<'a> {
 
     fn selection(&self, options: &ListOptions) -> Result<(Selection, String), Status> {
         let info = &self.asked.target.info;
-        // The name of a namespace in the path is where to look.
+        // A name in the path narrows the selection like a field selector.
         let selection = Selection::read(&options.labels, &options.fields, &info.name, self.resource)?;
         let namespace = match self.namespace() {
             "" if self.resource.namespaced => selection.exact("metadata.namespace").unwrap_or(""),
@@ -163,13 +163,16 @@ impl<'a> Request<'a> {
         let encoder = self.encoder(false)?;
         let options = ListOptions::read(&self.asked.query, false)?;
         let (selection, prefix) = self.selection(&options)?;
-        self.listed(encoder, read::list(&self.server.registry, self.resource, &prefix, selection, &options).await?)
-            .await
+        self.list_response(
+            encoder,
+            read::list(&self.server.registry, self.resource, &prefix, selection, &options).await?,
+        )
+        .await
     }
 
-    async fn listed(&self, encoder: Encoder, listing: Listing) -> Result<Response<Body>, Status> {
+    async fn list_response(&self, encoder: Encoder, listing: Listing) -> Result<Response<Body>, Status> {
         let content_type = encoder.accepted.content_type(false);
-        body::streamed(&self.asked.parts.headers, &content_type, list::pieces(encoder, listing).await?).await
+        body::streamed(&self.asked.parts.headers, &content_type, list::chunks(encoder, listing).await?).await
     }
 
     async fn watch(&self) -> Result<Response<Body>, Status> {
@@ -194,11 +197,11 @@ impl<'a> Request<'a> {
             Start::After(asked)
         };
         let seconds = options.timeout_seconds.filter(|seconds| *seconds > 0);
-        let usual = self.server.registry.config.limits.watch.mul_f64(rand::rng().random_range(1.0..2.0));
-        let within = seconds.map_or(usual, |seconds| Duration::from_secs(seconds.min(u32::MAX.into())));
+        let default_timeout = self.server.registry.config.limits.watch.mul_f64(rand::rng().random_range(1.0..2.0));
+        let timeout = seconds.map_or(default_timeout, |seconds| Duration::from_secs(seconds.min(u32::MAX.into())));
         let content_type = encoder.accepted.content_type(true);
         let framing = if encoder.accepted.media == Media::Protobuf { Framing::Lengths } else { Framing::Lines };
-        let terms = (start, options.bookmarks, within);
+        let terms = (start, options.bookmarks, timeout);
         let stream = watch::stream(registry.clone(), encoder, selection, prefix, terms, self.resource);
         let mut response = body::response(200, &content_type, Bytes::new());
         *response.body_mut() = stream;
@@ -241,7 +244,7 @@ impl<'a> Request<'a> {
         self.written(&encoder, &written)
     }
 
-    /// How to patch, and with which kind of patch.
+    /// Returns the patch options and the patch type.
     pub fn patch_options(&self) -> Result<(WriteOptions, &'a str), Status> {
         let kind = self.asked.header(header::CONTENT_TYPE).split(';').next().unwrap_or("").trim();
         let accepted = patch::accepted(self.resource);
@@ -314,9 +317,9 @@ impl<'a> Request<'a> {
                 !write::is_permanent(self.resource, key.rsplit('/').next().unwrap_or(""))
             });
             let deletes = stream::iter(items).map(|item| delete_listed(call, &options, item));
-            deleted.extend(deletes.buffered(DELETED_AT_ONCE).try_collect::<Vec<Stored>>().await?);
+            deleted.extend(deletes.buffered(DELETE_CONCURRENCY).try_collect::<Vec<Stored>>().await?);
         }
-        self.listed(encoder, Listing::of(deleted, listing.meta)).await
+        self.list_response(encoder, Listing::of(deleted, listing.meta)).await
     }
 }
 

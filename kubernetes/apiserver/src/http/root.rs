@@ -1,4 +1,4 @@
-//! Paths that are no resources: discovery, health, version.
+//! Non-resource paths: discovery, OpenAPI, health, metrics and version.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{Status, aggregation::served, server::Server};
 
-const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<Response<Body>, Status> {
     let path = asked.target.info.path.as_str();
@@ -27,8 +27,8 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<R
             let pretty = Accepted { pretty: true, ..Accepted::json() };
             Ok(body::response(200, "application/json", document(&pretty, &json!({"paths": paths(server)}))?))
         }
-        ["metrics"] => Ok(figures(server).await),
-        ["metrics", "slis"] => Ok(body::response(200, METRICS, server.metrics.health.text())),
+        ["metrics"] => Ok(metrics(server).await),
+        ["metrics", "slis"] => Ok(body::response(200, METRICS_CONTENT_TYPE, server.metrics.health.text())),
         ["version"] if !asked.parts.method.is_safe() => Err(super::route::method_not_allowed()),
         ["version"] => {
             let pretty = Accepted { pretty: true, ..Accepted::json() };
@@ -44,12 +44,12 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<R
                 response.headers_mut().insert(http::header::CACHE_CONTROL, cached);
                 Ok(response)
             }
-            None => Ok(nothing()),
+            None => Ok(page_not_found()),
         },
     }
 }
 
-/// Where there is something to find.
+/// The paths listed at `/`.
 fn paths(server: &Server) -> Vec<String> {
     let fixed = [
         "/apis",
@@ -72,8 +72,8 @@ fn paths(server: &Server) -> Vec<String> {
     paths
 }
 
-/// All figures; how many objects there are, and how large the store is, is asked now.
-async fn figures(server: &Server) -> Response<Body> {
+/// Serves `/metrics`. Object counts and the store's size are queried on each scrape.
+async fn metrics(server: &Server) -> Response<Body> {
     let registry = &server.registry;
     let catalog = registry.catalog();
     let mut seen = std::collections::HashSet::new();
@@ -85,17 +85,17 @@ async fn figures(server: &Server) -> Response<Body> {
         }
     });
     let size = async {
-        let asking = registry.config.store.iter().map(|url| Box::pin(registry.storage.client().status(url)));
-        if let Ok((status, _)) = futures::future::select_ok(asking).await {
+        let requests = registry.config.store.iter().map(|url| Box::pin(registry.storage.client().status(url)));
+        if let Ok((status, _)) = futures::future::select_ok(requests).await {
             server.metrics.store_size(status.db_size);
         }
     };
     tokio::join!(futures::future::join_all(counts), size);
-    body::response(200, METRICS, server.metrics.text())
+    body::response(200, METRICS_CONTENT_TYPE, server.metrics.text())
 }
 
-/// What Go's router says of a path that nobody serves.
-pub fn nothing() -> Response<Body> {
+/// The 404 response of Go's HTTP mux.
+pub fn page_not_found() -> Response<Body> {
     body::response(404, "text/plain; charset=utf-8", "404 page not found\n")
 }
 

@@ -1,12 +1,12 @@
-//! Whether a path leads to a resource at all.
+//! Checks that a path and verb are valid for a resource.
 //!
-//! Authorization has judged the path as it was written. So it must mean what it says: with a namespace in the path of a
-//! cluster's own objects, rights in that namespace would count for the whole cluster.
+//! Authorization used the path as written, so it must match the resource's scope. If the path of a cluster-scoped
+//! object could include a namespace, permissions in that namespace would apply to the whole cluster.
 
 use http::Response;
 use serde_json::json;
 
-use super::{body::Body, path::Target, root::nothing};
+use super::{body::Body, path::Target, root::page_not_found};
 use crate::{
     Status, Verb,
     catalog::{Catalog, Resource},
@@ -14,15 +14,15 @@ use crate::{
 
 pub fn check(target: &Target, resource: &Resource) -> Result<(), Status> {
     let info = &target.info;
-    let is_read_of_many = matches!(info.verb, Verb::List | Verb::Watch);
+    let is_list_or_watch = matches!(info.verb, Verb::List | Verb::Watch);
     let is_in_scope = target.is_in_namespace == resource.namespaced;
     let is_of_all_namespaces =
-        resource.namespaced && (is_read_of_many || info.name.is_empty() && resource.custom.is_none());
-    let has_more = !target.rest.trim_matches('/').is_empty() && info.subresource != "proxy";
+        resource.namespaced && (is_list_or_watch || info.name.is_empty() && resource.custom.is_none());
+    let has_extra_path = !target.rest.trim_matches('/').is_empty() && info.subresource != "proxy";
     let has_slash = info.name.contains('/') || info.namespace.contains('/');
-    // No subresource can be listed or watched, and a proxy would take the request for a GET.
-    let is_read_of_parts = is_read_of_many && !info.subresource.is_empty();
-    if !is_in_scope && !is_of_all_namespaces || has_more || has_slash || is_read_of_parts {
+    // No subresource can be listed or watched, and a proxy would treat the request as a GET.
+    let is_subresource_list = is_list_or_watch && !info.subresource.is_empty();
+    if !is_in_scope && !is_of_all_namespaces || has_extra_path || has_slash || is_subresource_list {
         return Err(not_found());
     }
     let unknown = || match resource.custom {
@@ -34,9 +34,9 @@ pub fn check(target: &Target, resource: &Resource) -> Result<(), Status> {
         name => &resource.subresource(name).ok_or_else(unknown)?.verbs,
     };
     let is_for_collections = info.subresource.is_empty() && matches!(info.verb, Verb::Create | Verb::DeleteCollection);
-    let fits = is_read_of_many || is_in_scope && is_for_collections == info.name.is_empty();
-    let is_passed_on = info.subresource == "proxy";
-    if !fits || !is_passed_on && !verbs.iter().any(|verb| verb == info.verb.as_str()) {
+    let fits = is_list_or_watch || is_in_scope && is_for_collections == info.name.is_empty();
+    let is_proxy = info.subresource == "proxy";
+    if !fits || !is_proxy && !verbs.iter().any(|verb| verb == info.verb.as_str()) {
         return Err(method_not_allowed());
     }
     let why = match info.name.as_str() {
@@ -47,10 +47,10 @@ pub fn check(target: &Target, resource: &Resource) -> Result<(), Status> {
     Err(Status::bad_request(format!("Name parameter invalid: {:?}: {why}", info.name)))
 }
 
-/// For what is not served: built-in groups say so by a `Status`.
+/// The response for an unknown path: a `Status` in built-in groups, and a plain-text 404 elsewhere.
 pub fn unknown(catalog: &Catalog, group: &str) -> Result<Response<Body>, Status> {
     let is_built_in = catalog.resources().iter().any(|known| known.group == group && known.built_in.is_some());
-    if is_built_in { Err(not_found()) } else { Ok(nothing()) }
+    if is_built_in { Err(not_found()) } else { Ok(page_not_found()) }
 }
 
 pub fn not_found() -> Status {

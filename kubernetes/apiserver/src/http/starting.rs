@@ -1,4 +1,4 @@
-//! What a server answers before it has loaded the custom resource definitions and the APIServices.
+//! Rejects requests with 503 until the server has loaded the CustomResourceDefinitions and APIServices.
 //!
 //! A 404 would tell a garbage collector that an owner is gone, and a namespace would be finalized by a discovery that
 //! lacks groups. Admission policies would miss their custom parameters. So the whole API waits, not only those groups.

@@ -1,11 +1,11 @@
-//! Warnings as headers. All of them together have an end: from there on they are shortened, and then left out.
+//! `Warning` headers. If their total length exceeds a limit, each is truncated and the excess ones are dropped.
 
 use http::HeaderValue;
 
-const LETTERS_MAX: usize = 4096;
-const SHORT: usize = 256;
+const TOTAL_CHARS_MAX: usize = 4096;
+const TRUNCATED_CHARS: usize = 256;
 
-/// `299 - "text"`; what cannot stand in a header has none.
+/// Formats `299 - "text"`; `None` if the text is not valid in a header.
 fn header(text: &str) -> Option<HeaderValue> {
     if text.chars().any(char::is_control) {
         return None;
@@ -18,7 +18,7 @@ pub fn headers(warnings: &[String]) -> Vec<HeaderValue> {
     let mut all = 0;
     let too_long = warnings.iter().position(|warning| {
         all += warning.chars().count();
-        all > LETTERS_MAX
+        all > TOTAL_CHARS_MAX
     });
     let Some(too_long) = too_long else {
         return warnings.iter().filter_map(|warning| header(warning)).collect();
@@ -26,10 +26,10 @@ pub fn headers(warnings: &[String]) -> Vec<HeaderValue> {
     let mut written = 0;
     let mut headers = Vec::new();
     for (at, warning) in warnings.iter().enumerate() {
-        if at > too_long && written >= LETTERS_MAX {
+        if at > too_long && written >= TOTAL_CHARS_MAX {
             break;
         }
-        let short: String = warning.chars().take(SHORT).collect();
+        let short: String = warning.chars().take(TRUNCATED_CHARS).collect();
         written += short.chars().count();
         headers.extend(header(&short));
     }
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_warnings_are_shortened_when_there_are_too_many() {
+    fn warnings_are_truncated_above_the_total_limit() {
         let texts = |warnings: &[String]| -> Vec<String> {
             headers(warnings).iter().map(|header| String::from_utf8_lossy(header.as_bytes()).into_owned()).collect()
         };
