@@ -1,4 +1,4 @@
-//! What the usual alert rules look at besides requests. Counted for the whole process.
+//! Process-wide metrics that common alerting rules use: client certificate expiry and APIService availability.
 
 use std::sync::LazyLock;
 
@@ -40,12 +40,12 @@ static ALERTS: LazyLock<Alerts> = LazyLock::new(|| {
     }
 });
 
-/// Both in seconds since 1970.
+/// Records a client certificate's remaining lifetime. Both arguments are Unix times in seconds.
 pub fn client_certificate(expires: u64, now: u64) {
     ALERTS.certificate_seconds.observe(expires.saturating_sub(now) as f64);
 }
 
-/// `fault`: the reason why it is not available.
+/// Records an APIService's availability. `fault` is the reason if it is unavailable.
 pub fn aggregated(name: &str, fault: Option<&str>) {
     let is_unavailable = ALERTS.unavailable.with_label_values(&[name]);
     if let (Some(reason), 0) = (fault, is_unavailable.get()) {
@@ -55,6 +55,6 @@ pub fn aggregated(name: &str, fault: Option<&str>) {
 }
 
 pub fn forget_aggregated(name: &str) {
-    // It may never have been checked.
+    // The series does not exist if the APIService was never checked.
     drop(ALERTS.unavailable.remove_label_values(&[name]));
 }

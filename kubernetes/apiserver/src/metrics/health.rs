@@ -1,4 +1,4 @@
-//! Results of health checks: `/metrics/slis`, which is read more often than `/metrics`.
+//! Health check metrics at `/metrics/slis`, which is scraped more often than `/metrics`.
 
 use prometheus::{Encoder, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder};
 
@@ -22,7 +22,7 @@ impl Default for Health {
 }
 
 impl Health {
-    /// `path`: `healthz`, `livez` or `readyz`.
+    /// Records the result of a check. `path` is `healthz`, `livez` or `readyz`.
     pub fn checked(&self, name: &str, path: &str, has_passed: bool) {
         self.last.with_label_values(&[name, path]).set(has_passed.into());
         self.counts.with_label_values(&[name, path, if has_passed { "success" } else { "error" }]).inc();
@@ -30,7 +30,7 @@ impl Health {
 
     pub fn text(&self) -> Vec<u8> {
         let mut text = Vec::new();
-        TextEncoder::new().encode(&self.all.gather(), &mut text).expect("memory takes every write");
+        TextEncoder::new().encode(&self.all.gather(), &mut text).expect("writing to a Vec cannot fail");
         text
     }
 }

@@ -1,4 +1,4 @@
-//! Figures for dashboards, under the names of a stock kube-apiserver.
+//! Prometheus metrics, with the names that upstream's kube-apiserver uses.
 
 pub mod alerts;
 mod health;
@@ -12,8 +12,8 @@ use prometheus::{
 
 use crate::{VERSION, Verb, catalog::Catalog, http::path::Target};
 
-const WHAT: [&str; 7] = ["component", "group", "resource", "scope", "subresource", "verb", "version"];
-const SECONDS: [f64; 20] =
+const REQUEST_LABELS: [&str; 7] = ["component", "group", "resource", "scope", "subresource", "verb", "version"];
+const DURATION_BUCKETS: [f64; 20] =
     [0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 30.0];
 
 pub struct Metrics {
@@ -24,17 +24,17 @@ pub struct Metrics {
     deprecated: IntGaugeVec,
     seconds: HistogramVec,
     sli_seconds: HistogramVec,
-    running: IntGaugeVec,
+    inflight: IntGaugeVec,
     long_running: IntGaugeVec,
     objects: IntGaugeVec,
     stored: IntGaugeVec,
     store_bytes: IntGaugeVec,
 }
 
-/// What a request is counted as.
+/// The metric labels of a request.
 pub struct Labels<'a> {
     target: &'a Target,
-    /// What is not served counts without its name, or clients could make up series without end.
+    /// Unknown resources get empty labels; otherwise clients could create unbounded series.
     is_served: bool,
     is_deprecated: bool,
     verb: &'static str,
@@ -89,14 +89,14 @@ impl Default for Metrics {
             gauge
         };
         let histogram = |name: &str, help: &str| {
-            let options = HistogramOpts::new(name, help).buckets(SECONDS.to_vec());
-            let histogram = HistogramVec::new(options, &WHAT).expect("the name is valid");
+            let options = HistogramOpts::new(name, help).buckets(DURATION_BUCKETS.to_vec());
+            let histogram = HistogramVec::new(options, &REQUEST_LABELS).expect("the name is valid");
             all.register(Box::new(histogram.clone())).expect("the name is new");
             histogram
         };
         let counter = |name: &str, help: &str, more: &[&str]| {
-            let counter =
-                IntCounterVec::new(Opts::new(name, help), &[&WHAT, more].concat()).expect("the name is valid");
+            let counter = IntCounterVec::new(Opts::new(name, help), &[&REQUEST_LABELS, more].concat())
+                .expect("the name is valid");
             all.register(Box::new(counter.clone())).expect("the name is new");
             counter
         };
@@ -120,12 +120,16 @@ impl Default for Metrics {
                 "apiserver_request_sli_duration_seconds",
                 "How long an answer took, without admission and its webhooks.",
             ),
-            running: gauge(
+            inflight: gauge(
                 "apiserver_current_inflight_requests",
                 "Requests that are being answered.",
                 &["request_kind"],
             ),
-            long_running: gauge("apiserver_longrunning_requests", "Watches, logs and streams that go on.", &WHAT),
+            long_running: gauge(
+                "apiserver_longrunning_requests",
+                "Watches, logs and streams that go on.",
+                &REQUEST_LABELS,
+            ),
             objects: gauge("apiserver_storage_objects", "Objects that are stored.", &["resource"]),
             stored: gauge("apiserver_resource_objects", "Objects that are stored.", &["group", "resource"]),
             store_bytes: gauge(
@@ -138,7 +142,7 @@ impl Default for Metrics {
     }
 }
 
-/// Is one of a gauge until it is dropped.
+/// A guard that increments a gauge and decrements it on drop.
 pub struct Counted(IntGauge);
 
 impl Counted {
@@ -156,10 +160,10 @@ impl Drop for Counted {
 
 impl Metrics {
     pub fn begin(&self, is_write: bool) -> Counted {
-        Counted::new(self.running.with_label_values(&[if is_write { "mutating" } else { "readOnly" }]))
+        Counted::new(self.inflight.with_label_values(&[if is_write { "mutating" } else { "readOnly" }]))
     }
 
-    /// `admission`: the part of the time that it took.
+    /// Records a completed request. `admission` is the part of `took` that was spent in admission.
     pub fn answered(&self, labels: &Labels<'_>, code: u16, [took, admission]: [Duration; 2], is_dry_run: bool) {
         let values = labels.values();
         let code = code.to_string();
@@ -178,12 +182,12 @@ impl Metrics {
         }
     }
 
-    /// The server has ended a request to protect itself.
+    /// Records a request that the server terminated to protect itself.
     pub fn terminated(&self, labels: &Labels<'_>, code: u16) {
         self.terminations.with_label_values(&[&labels.values()[..], &[&code.to_string()]].concat()).inc();
     }
 
-    /// Counts a watch until what is returned is dropped.
+    /// Counts a long-running request until the returned guard is dropped.
     pub fn watching(&self, labels: &Labels<'_>) -> Counted {
         Counted::new(self.long_running.with_label_values(&labels.values()))
     }
@@ -203,7 +207,7 @@ impl Metrics {
         let encoder = TextEncoder::new();
         encoder
             .encode(&[self.all.gather(), prometheus::gather()].concat(), &mut text)
-            .expect("memory takes every write");
+            .expect("writing to a Vec cannot fail");
         text
     }
 }

@@ -1,4 +1,4 @@
-//! Where a request spends its time: waiting for a seat, in admission, at the store. Counted for the whole process.
+//! Process-wide metrics for the stages of a request: flow control, admission and storage.
 
 use std::{sync::LazyLock, time::Instant};
 
@@ -6,7 +6,7 @@ use prometheus::{
     HistogramVec, IntCounterVec, IntGaugeVec, register_histogram_vec, register_int_counter_vec, register_int_gauge_vec,
 };
 
-use super::{Counted, SECONDS};
+use super::{Counted, DURATION_BUCKETS};
 use crate::Attributes;
 
 struct Steps {
@@ -22,7 +22,7 @@ struct Steps {
     executing: IntGaugeVec,
     dispatched: IntCounterVec,
     rejected: IntCounterVec,
-    /// A level's own seats, those that it never lends, and the most that it may have.
+    /// The nominal, lower and upper seat limits of each priority level.
     seats: [IntGaugeVec; 3],
 }
 
@@ -31,7 +31,7 @@ static STEPS: LazyLock<Steps> = LazyLock::new(|| {
     let counter = |name: &str, help: &str, labels: &[&str]| register_int_counter_vec!(name, help, labels).expect(new);
     let gauge = |name: &str, help: &str, labels: &[&str]| register_int_gauge_vec!(name, help, labels).expect(new);
     let seconds = |name: &str, help: &str, labels: &[&str]| {
-        register_histogram_vec!(name, help, labels, SECONDS.to_vec()).expect(new)
+        register_histogram_vec!(name, help, labels, DURATION_BUCKETS.to_vec()).expect(new)
     };
     let (store, flow) = (["operation", "group", "resource"], ["flow_schema", "priority_level"]);
     Steps {
@@ -79,8 +79,8 @@ static STEPS: LazyLock<Steps> = LazyLock::new(|| {
     }
 });
 
-fn word(is_so: bool) -> &'static str {
-    if is_so { "true" } else { "false" }
+fn bool_label(value: bool) -> &'static str {
+    if value { "true" } else { "false" }
 }
 
 pub fn store(operation: &str, (group, resource): (&str, &str), began: Instant, has_failed: bool) {
@@ -97,21 +97,21 @@ pub fn cached_list(group: &str, resource: &str) {
 }
 
 pub fn admission(is_mutating: bool, write: &Attributes, began: Instant, is_rejected: bool) {
-    let labels = [if is_mutating { "admit" } else { "validate" }, write.operation.as_str(), word(is_rejected)];
+    let labels = [if is_mutating { "admit" } else { "validate" }, write.operation.as_str(), bool_label(is_rejected)];
     STEPS.admission_seconds.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
 }
 
-/// `rejection`: the type of error, and the code that the client gets.
+/// Records a webhook call. `rejection` is the error type and the status code that the client gets.
 pub fn webhook(name: &str, is_mutating: bool, write: &Attributes, began: Instant, rejection: Option<(&str, u16)>) {
     let (step, operation) = (if is_mutating { "admit" } else { "validating" }, write.operation.as_str());
-    let labels = [name, step, operation, word(rejection.is_some())];
+    let labels = [name, step, operation, bool_label(rejection.is_some())];
     STEPS.webhook_seconds.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
     if let Some((error, code)) = rejection {
         STEPS.webhook_rejections.with_label_values(&[name, step, operation, error, &code.min(600).to_string()]).inc();
     }
 }
 
-/// All priority levels, each with its own seats, those that it never lends, and the most that it may have.
+/// Sets the nominal, lower and upper seat limits of all priority levels.
 pub fn levels<'a>(levels: impl Iterator<Item = (&'a str, [usize; 3])>) {
     STEPS.seats.iter().for_each(IntGaugeVec::reset);
     for (level, seats) in levels {
