@@ -1,4 +1,4 @@
-//! The scheduler's word on where a pod runs: `pods/NAME/binding`, or `bindings`.
+//! Assigns a pod to a node: `pods/NAME/binding` and the `bindings` resource.
 
 use http::Response;
 use schema::{Object, ObjectExt};
@@ -34,7 +34,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     }
     let catalog = request.server.registry.catalog();
     let pods = catalog.find("", "v1", "pods").ok_or_else(|| Status::not_found("", "pods", &name))?;
-    // Admission has seen the binding, and is not asked about the pod.
+    // Admission has run on the Binding and does not run on the pod update.
     let call = Call { resource: pods, subresource: "binding", guard: None, ..call };
     let edit = |pod: &Object| {
         let conflict = |why: &str| Status::conflict("", "pods/binding", call.name, why);

@@ -1,4 +1,4 @@
-//! A pod is asked to go, if its disruption budget allows it.
+//! The `pods/eviction` subresource: deletes a pod if its PodDisruptionBudget allows it.
 
 use http::Response;
 use schema::{LabelSelector, Object, ObjectExt, time};
@@ -17,9 +17,9 @@ use crate::{
     write::{self, Call, Change, DeleteOptions, metadata},
 };
 
-/// Pods that a budget may wait for.
-const DISRUPTED_MAX: usize = 2000;
-const TRIES: usize = 10;
+/// The maximum size of a budget's `status.disruptedPods`.
+const DISRUPTED_PODS_MAX: usize = 2000;
+const ATTEMPTS_MAX: usize = 10;
 const VIOLATED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
 pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, Status> {
@@ -33,60 +33,60 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
     options.dry_run |= !eviction.items("/deleteOptions/dryRun").is_empty();
-    let wanted = match &eviction["deleteOptions"] {
+    let delete_options = match &eviction["deleteOptions"] {
         Value::Null => DeleteOptions::default(),
         options => DeleteOptions::read(options)?,
     };
     let call = request.call(&options);
     write::metadata::place(&mut eviction, call.namespace)?;
     call.admit_create(eviction).await?;
-    evict(&call, &wanted).await?;
+    evict(&call, &delete_options).await?;
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     request.answer(201, &encoder, document(&encoder.accepted, &status)?)
 }
 
-async fn evict(call: &Call<'_>, wanted: &DeleteOptions) -> Result<(), Status> {
+async fn evict(call: &Call<'_>, delete_options: &DeleteOptions) -> Result<(), Status> {
     let view = Inside(call.registry.clone());
     let pod = view.get("", "pods", call.namespace, call.name).await?;
-    let mut options = wanted.clone();
+    let mut options = delete_options.clone();
     let is_counted = pod.text("/status/phase") == "Running" && !pod.is_deleted();
     if is_counted {
         let budgets = view.list("policy", "poddisruptionbudgets", call.namespace).await?;
-        let budgets: Vec<_> = budgets.into_iter().filter(|budget| protects(budget, &pod)).collect();
+        let budgets: Vec<_> = budgets.into_iter().filter(|budget| selects(budget, &pod)).collect();
         if let Some(budget) = budgets.first() {
             if budgets.len() > 1 {
                 let why =
                     "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
                 return Err(Status::new(500, "", why));
             }
-            if is_free(budget, &pod) {
-                // Only as long as it is not ready.
+            if is_exempt_unhealthy(budget, &pod) {
+                // The precondition ensures that the pod has not become ready in the meantime.
                 options.resource_version.get_or_insert_with(|| pod.resource_version().to_owned());
             } else {
-                spend(&view, call, budget, &pod).await?;
+                consume_disruption(&view, call, budget, &pod).await?;
             }
         }
     }
-    go(call, options).await
+    mark_and_delete(call, options).await
 }
 
-fn protects(budget: &Object, pod: &Object) -> bool {
+fn selects(budget: &Object, pod: &Object) -> bool {
     LabelSelector::from_object(&budget["spec"]["selector"]).is_ok_and(|selector| selector.matches(pod))
 }
 
-/// A pod that does not serve anyone is not missed.
-fn is_free(budget: &Object, pod: &Object) -> bool {
+/// Whether the pod is unready and the unhealthy pod eviction policy lets it go without using the budget.
+fn is_exempt_unhealthy(budget: &Object, pod: &Object) -> bool {
     let number = |pointer: &str| budget.int(pointer).unwrap_or(0);
     let (healthy, desired) = (number("/status/currentHealthy"), number("/status/desiredHealthy"));
     !pod.is_condition_true("Ready")
         && (budget.text("/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow" || healthy >= desired && desired > 0)
 }
 
-/// Takes one of the disruptions that the budget allows.
-async fn spend(view: &Inside, call: &Call<'_>, budget: &Object, pod: &Object) -> Result<(), Status> {
+/// Decrements the budget's allowed disruptions, retrying on conflicts.
+async fn consume_disruption(view: &Inside, call: &Call<'_>, budget: &Object, pod: &Object) -> Result<(), Status> {
     let mut budget = budget.clone();
-    for _ in 0..TRIES {
-        take_one(&mut budget, pod.name())?;
+    for _ in 0..ATTEMPTS_MAX {
+        check_and_decrement(&mut budget, pod.name())?;
         if call.options.dry_run {
             return Ok(());
         }
@@ -101,30 +101,33 @@ async fn spend(view: &Inside, call: &Call<'_>, budget: &Object, pod: &Object) ->
     Err(Status::timeout(&format!("couldn't update PodDisruptionBudget {:?} due to conflicts", budget.name()), 10))
 }
 
-fn refused(retry_seconds: u32, why: &str) -> Status {
+fn too_many_requests(retry_seconds: u32, why: &str) -> Status {
     let status = Status::new(429, "TooManyRequests", VIOLATED).cause("DisruptionBudget", "", why);
     if retry_seconds > 0 { status.retry_after(retry_seconds) } else { status }
 }
 
-fn take_one(budget: &mut Object, pod: &str) -> Result<(), Status> {
+fn check_and_decrement(budget: &mut Object, pod: &str) -> Result<(), Status> {
     let name = budget.name().to_owned();
     let number = |pointer: &str| budget.int(pointer).unwrap_or(0);
     if number("/status/observedGeneration") < number("/metadata/generation") {
-        return Err(refused(10, &format!("The disruption budget {name} is still being processed by the server.")));
+        return Err(too_many_requests(
+            10,
+            &format!("The disruption budget {name} is still being processed by the server."),
+        ));
     }
     let forbidden = |why: &str| Status::forbidden("policy", "poddisruptionbudget", &name, why);
     let allowed = number("/status/disruptionsAllowed");
     if allowed < 0 {
         return Err(forbidden("pdb disruptions allowed is negative"));
     }
-    if budget.map("/status/disruptedPods").is_some_and(|pods| pods.len() > DISRUPTED_MAX) {
+    if budget.map("/status/disruptedPods").is_some_and(|pods| pods.len() > DISRUPTED_PODS_MAX) {
         return Err(forbidden("DisruptedPods map too big - too many evictions not confirmed by PDB controller"));
     }
     if allowed == 0 {
         let (healthy, desired) = (number("/status/currentHealthy"), number("/status/desiredHealthy"));
-        let said = budget.condition("DisruptionAllowed").filter(|condition| condition["status"] == "False");
-        let said = said.map(|condition| (condition.text("/reason"), condition.text("/message")));
-        let why = match said.filter(|(_, message)| !message.is_empty()) {
+        let blocked = budget.condition("DisruptionAllowed").filter(|condition| condition["status"] == "False");
+        let blocked = blocked.map(|condition| (condition.text("/reason"), condition.text("/message")));
+        let why = match blocked.filter(|(_, message)| !message.is_empty()) {
             Some(("SyncFailed", message)) => format!(
                 "The disruption budget {name} does not allow evicting pods currently because it failed sync: {message}"
             ),
@@ -136,7 +139,7 @@ fn take_one(budget: &mut Object, pod: &str) -> Result<(), Status> {
             }
             None => format!("The disruption budget {name} does not allow evicting pods currently"),
         };
-        return Err(refused(0, &why));
+        return Err(too_many_requests(0, &why));
     }
     metadata::put(budget, "status.disruptionsAllowed", (allowed - 1).into());
     if allowed == 1 {
@@ -154,9 +157,9 @@ fn take_one(budget: &mut Object, pod: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Says why the pod goes, and lets it go.
-async fn go(call: &Call<'_>, mut options: DeleteOptions) -> Result<(), Status> {
-    // Admission has judged the eviction.
+/// Sets the pod's `DisruptionTarget` condition and deletes it.
+async fn mark_and_delete(call: &Call<'_>, mut options: DeleteOptions) -> Result<(), Status> {
+    // Admission has already run on the Eviction.
     let call = Call { guard: None, subresource: "status", ..*call };
     if !call.options.dry_run {
         let mark = |pod: &Object| {
@@ -196,14 +199,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_budget_is_spent_and_then_refuses() {
+    fn an_exhausted_budget_rejects_evictions() {
         let mut budget = json!({
             "metadata": {"name": "b", "generation": 1},
             "status": {"observedGeneration": 1, "disruptionsAllowed": 1, "currentHealthy": 2, "desiredHealthy": 2},
         });
-        take_one(&mut budget, "a").unwrap();
+        check_and_decrement(&mut budget, "a").unwrap();
         assert_eq!(budget["status"]["disruptionsAllowed"], 0);
-        let status = take_one(&mut budget, "a").unwrap_err();
+        let status = check_and_decrement(&mut budget, "a").unwrap_err();
         assert_eq!((status.code, status.message.as_str()), (429, VIOLATED));
         assert_eq!(
             status.details["causes"][0]["message"],

@@ -1,4 +1,4 @@
-//! What only a pod's node knows: logs, and streams into its containers.
+//! The pod subresources that are proxied to the kubelet: `log`, `exec`, `attach` and `portforward`.
 
 use form_urlencoded::Serializer;
 use http::{HeaderValue, Request as HttpRequest, Response, header};
@@ -21,9 +21,9 @@ use crate::{
     inside::Inside,
 };
 
-const PORT: u16 = 10250;
+const DEFAULT_PORT: u16 = 10250;
 
-/// Where a node's kubelet listens, as the node itself reports it.
+/// A kubelet's address, as reported in its Node's status.
 pub struct Kubelet<'a> {
     node: &'a str,
     pub host: String,
@@ -40,18 +40,18 @@ impl<'a> Kubelet<'a> {
             return Err(Status::internal(&format!("no preferred addresses found; known addresses: {}", json!(all))));
         };
         let known = node.int("/status/daemonEndpoints/kubeletEndpoint/Port").and_then(|port| u16::try_from(port).ok());
-        Ok(Self { node: name, host, port: known.filter(|port| *port != 0).unwrap_or(PORT) })
+        Ok(Self { node: name, host, port: known.filter(|port| *port != 0).unwrap_or(DEFAULT_PORT) })
     }
 
     /// Connects to `address`, which is the host or one of its addresses, with the kubelet client certificate.
     pub async fn connect(&self, request: &Request<'_>, address: &str) -> Result<Connection, Status> {
         let is_log = request.asked.target.info.subresource == "log";
-        let is_unchecked = is_log && request.asked.query.flag("insecureSkipTLSVerifyBackend") == Some(true);
-        let tls = TlsConnector::from(request.server.kubelet_tls.read().with(is_unchecked));
+        let skip_verify = is_log && request.asked.query.flag("insecureSkipTLSVerifyBackend") == Some(true);
+        let tls = TlsConnector::from(request.server.kubelet_tls.read().with(skip_verify));
         let name = ServerName::try_from(self.host.clone()).map_err(|error| unreachable(&error))?;
         let stream = connect(&request.server.registry.config.egress, (address, self.port), None, "").await?;
         let stream = tokio::time::timeout(CONNECT, tls.connect(name, stream)).await;
-        let stream = stream.map_err(|late| unreachable(&late))?.map_err(|error| unreachable(&error))?;
+        let stream = stream.map_err(|elapsed| unreachable(&elapsed))?.map_err(|error| unreachable(&error))?;
         // A node can report the address and port of another node or of an API server, which would then run requests
         // with this server's permissions.
         let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
@@ -59,11 +59,11 @@ impl<'a> Kubelet<'a> {
             let why = format!("the address that node {:?} reports shows this API server's certificate", self.node);
             return Err(unreachable(&std::io::Error::other(why)));
         }
-        let shown = leaf.and_then(common_name);
+        let peer_name = leaf.and_then(common_name);
         let is_other = |name: &String| {
             name == "kube-apiserver" || name.strip_prefix("system:node:").is_some_and(|node| node != self.node)
         };
-        if let Some(other) = shown.filter(is_other) {
+        if let Some(other) = peer_name.filter(is_other) {
             let why = format!("the address that node {:?} reports is served by {other:?}", self.node);
             return Err(unreachable(&std::io::Error::other(why)));
         }
@@ -71,8 +71,8 @@ impl<'a> Kubelet<'a> {
     }
 }
 
-/// A connection to the kubelet of a node, and its `host:port`.
-async fn reach(request: &Request<'_>, node: &str) -> Result<(Connection, String), Status> {
+/// Connects to a node's kubelet. Also returns its `host:port`.
+async fn dial_kubelet(request: &Request<'_>, node: &str) -> Result<(Connection, String), Status> {
     let kubelet = Kubelet::of(request, node).await?;
     Ok((kubelet.connect(request, &kubelet.host).await?, authority(&kubelet.host, kubelet.port)))
 }
@@ -81,7 +81,7 @@ pub fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// The container that is meant: the only one, if none is named.
+/// Validates the container name, which defaults to the pod's only container.
 fn container(pod: &Object, asked: &str) -> Result<String, Status> {
     let lists = ["/spec/initContainers", "/spec/containers", "/spec/ephemeralContainers"];
     let names: Vec<&str> = lists.iter().flat_map(|list| pod.items(list)).map(|one| one.text("/name")).collect();
@@ -107,61 +107,61 @@ async fn pod(request: &Request<'_>) -> Result<std::sync::Arc<Object>, Status> {
     view.get("", "pods", request.namespace(), &request.asked.target.info.name).await
 }
 
-/// How much of a log is wanted, as the kubelet is asked for it.
+/// Validates the `PodLogOptions` and builds the kubelet's query string.
 fn log_query(query: &Query, pod: &str) -> Result<String, Status> {
-    let mut wanted = Serializer::new(String::new());
+    let mut kubelet_query = Serializer::new(String::new());
     for flag in ["follow", "previous", "timestamps"] {
         if query.flag(flag).unwrap_or(false) {
-            wanted.append_pair(flag, "true");
+            kubelet_query.append_pair(flag, "true");
         }
     }
     let mut causes = Vec::new();
-    for (number, least) in [("sinceSeconds", 1), ("tailLines", 0), ("limitBytes", 1)] {
+    for (number, minimum) in [("sinceSeconds", 1), ("tailLines", 0), ("limitBytes", 1)] {
         if let Some(value) = query.number(number)? {
-            if value < least {
-                let why = if least == 0 { "must be greater than or equal to 0" } else { "must be greater than 0" };
+            if value < minimum {
+                let why = if minimum == 0 { "must be greater than or equal to 0" } else { "must be greater than 0" };
                 causes.push(Cause::invalid(number, value, why));
             }
-            wanted.append_pair(number, &value.to_string());
+            kubelet_query.append_pair(number, &value.to_string());
         }
     }
     for text in ["sinceTime", "stream"] {
         if let Some(value) = query.find(text) {
-            wanted.append_pair(text, value);
+            kubelet_query.append_pair(text, value);
         }
     }
     if query.find("sinceSeconds").is_some() && query.find("sinceTime").is_some() {
         causes.push(Cause::forbidden("", "at most one of `sinceTime` or `sinceSeconds` may be specified"));
     }
-    if causes.is_empty() { Ok(wanted.finish()) } else { Err(Status::invalid("", "PodLogOptions", pod, &causes)) }
+    if causes.is_empty() { Ok(kubelet_query.finish()) } else { Err(Status::invalid("", "PodLogOptions", pod, &causes)) }
 }
 
 pub async fn log(request: &Request<'_>) -> Result<Response<Body>, Status> {
     let query = &request.asked.query;
     let pod = pod(request).await?;
     let container = container(&pod, query.text("container"))?;
-    let wanted = log_query(query, pod.name())?;
+    let kubelet_query = log_query(query, pod.name())?;
     let node = pod.text("/spec/nodeName");
     if node.is_empty() {
         return Ok(body::response(204, "text/plain", ""));
     }
-    let path = format!("/containerLogs/{}/{}/{container}?{wanted}", pod.namespace(), pod.name());
-    let (connection, host) = reach(request, node).await?;
+    let path = format!("/containerLogs/{}/{}/{container}?{kubelet_query}", pod.namespace(), pod.name());
+    let (connection, host) = dial_kubelet(request, node).await?;
     let asked = HttpRequest::builder().uri(path).header(header::HOST, host).body(body::full(""));
     let asked = asked.map_err(|error| Status::bad_request(error.to_string()))?;
     let mut response = forward(asked, connection, None).await.map_err(|error| unreachable(&*error))?;
     if !response.status().is_success() {
         let code = response.status().as_u16();
         let why = body::read(response.into_body()).await?;
-        return Err(refusal(code, pod.name(), &String::from_utf8_lossy(&why)));
+        return Err(log_error(code, pod.name(), &String::from_utf8_lossy(&why)));
     }
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     response.extensions_mut().insert(streams::Framing::Pieces);
     Ok(response)
 }
 
-/// Why a node gives no log, in words that clients know. `text` is the kubelet's own.
-fn refusal(code: u16, pod: &str, text: &str) -> Status {
+/// Converts a kubelet's error response, with the body `text`, to the `Status` that upstream returns.
+fn log_error(code: u16, pod: &str, text: &str) -> Status {
     let (reason, message) = match code {
         400 => return Status::bad_request(text),
         500 => return Status::internal(text),
@@ -188,9 +188,9 @@ pub fn unreachable(error: &(dyn std::error::Error + Send + Sync)) -> Status {
     Status::new(503, "ServiceUnavailable", format!("error trying to reach service: {error}"))
 }
 
-/// What a stream is for: the kubelet's query, and the options that admission judges.
+/// Builds the kubelet's query string and the options object for admission.
 fn stream_query(query: &Query, kind: &str, streams: Streams) -> (String, Object) {
-    let mut wanted = Serializer::new(String::new());
+    let mut kubelet_query = Serializer::new(String::new());
     let kind_name = match kind {
         "exec" => "PodExecOptions",
         "attach" => "PodAttachOptions",
@@ -200,10 +200,10 @@ fn stream_query(query: &Query, kind: &str, streams: Streams) -> (String, Object)
     if kind == "portforward" {
         let ports: Vec<&str> = query.all("ports").flat_map(|ports| ports.split(',')).collect();
         if !ports.is_empty() {
-            wanted.append_pair("port", &ports.join(","));
+            kubelet_query.append_pair("port", &ports.join(","));
             object["ports"] = ports.iter().filter_map(|port| port.parse::<u16>().ok()).collect::<Vec<_>>().into();
         }
-        return (wanted.finish(), object);
+        return (kubelet_query.finish(), object);
     }
     for (name, sent, is_on) in [
         ("stdin", "input", streams.stdin),
@@ -212,7 +212,7 @@ fn stream_query(query: &Query, kind: &str, streams: Streams) -> (String, Object)
         ("tty", "tty", streams.tty),
     ] {
         if is_on {
-            wanted.append_pair(sent, "1");
+            kubelet_query.append_pair(sent, "1");
             object[name] = true.into();
         }
     }
@@ -220,15 +220,15 @@ fn stream_query(query: &Query, kind: &str, streams: Streams) -> (String, Object)
         object["container"] = name.into();
     }
     if kind == "exec" {
-        wanted.extend_pairs(query.all("command").map(|part| ("command", part)));
+        kubelet_query.extend_pairs(query.all("command").map(|part| ("command", part)));
         object["command"] = query.all("command").collect::<Vec<_>>().into();
     }
-    (wanted.finish(), object)
+    (kubelet_query.finish(), object)
 }
 
-/// `exec`, `attach` and `portforward`.
+/// Handles `exec`, `attach` and `portforward`.
 pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Response<Body>, Status> {
-    // A WebSocket begins with GET, which who may only read can send too.
+    // A WebSocket upgrade is a GET, which read-only users may send, so also require `create`.
     let (user, info) = (&request.asked.user, &request.asked.target.info);
     if info.verb != Verb::Create {
         let action = Action { verb: "create", ..Action::from(info) };
@@ -240,7 +240,7 @@ pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Res
     let query = &request.asked.query;
     let flag = |name: &str| query.flag(name).unwrap_or(false);
     let streams = Streams { stdin: flag("stdin"), stdout: flag("stdout"), stderr: flag("stderr"), tty: flag("tty") };
-    let (wanted, object) = stream_query(query, kind, streams);
+    let (kubelet_query, object) = stream_query(query, kind, streams);
     let options = request.options("CreateOptions", false)?;
     request.call(&options).connect(object).await?;
     let pod = pod(request).await?;
@@ -256,8 +256,8 @@ pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Res
     if !request.asked.header(header::CONNECTION).to_ascii_lowercase().contains("upgrade") {
         return Err(Status::bad_request("Upgrade request required"));
     }
-    let (connection, host) = reach(request, node).await?;
-    let asked = onward(request, &format!("{path}?{wanted}"), &host, body)?;
+    let (connection, host) = dial_kubelet(request, node).await?;
+    let asked = backend_request(request, &format!("{path}?{kubelet_query}"), &host, body)?;
     let streams = (kind != "portforward").then_some(streams);
     upgraded(forward(asked, connection, streams).await.map_err(|error| unreachable(&*error))?)
 }
@@ -270,8 +270,8 @@ pub fn upgraded(response: Response<Body>) -> Result<Response<Body>, Status> {
     }
 }
 
-/// The client's request as the other side is to get it.
-pub fn onward(request: &Request<'_>, path: &str, host: &str, body: Body) -> Result<HttpRequest<Body>, Status> {
+/// Builds the request to send to the backend.
+pub fn backend_request(request: &Request<'_>, path: &str, host: &str, body: Body) -> Result<HttpRequest<Body>, Status> {
     without_identity(request.asked, path, host, body)
 }
 
@@ -280,10 +280,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kubelets_refusal_keeps_its_words() {
+    fn kubelet_errors_are_converted_to_statuses() {
         let waiting = "container \"c\" in pod \"p\" is waiting to start: ContainerCreating";
-        let status = refusal(400, "p", waiting);
+        let status = log_error(400, "p", waiting);
         assert_eq!((status.code, &*status.reason, &*status.message), (400, "BadRequest", waiting));
-        assert_eq!(refusal(404, "p", "x").message, "the server could not find the requested resource ( pods/log p)");
+        assert_eq!(log_error(404, "p", "x").message, "the server could not find the requested resource ( pods/log p)");
     }
 }

@@ -33,12 +33,12 @@ const LINKS: [(&str, &str); 12] = [
 const RAW_TEXT: &str = "iframe noembed noframes noscript plaintext script style textarea title xmp";
 
 pub struct Links<'a> {
-    /// The proxy's path, without a slash at its end.
+    /// The proxy's path, without a trailing slash.
     pub prefix: &'a str,
     /// The backend's `host:port`.
     pub backend: &'a str,
-    /// The host that the client asked.
-    pub front: &'a str,
+    /// The `Host` of the client's request.
+    pub frontend: &'a str,
 }
 
 impl Links<'_> {
@@ -72,7 +72,7 @@ impl Links<'_> {
         Ok(Response::from_parts(parts, body::full(page)))
     }
 
-    /// The URL through the proxy; `None` for a relative one, or one of another host.
+    /// Returns the URL through the proxy; `None` for a relative URL or another host.
     fn url(&self, url: &[u8]) -> Option<Vec<u8>> {
         let authority = [&b"http://"[..], b"https://", b"//"].into_iter().find_map(|start| url.strip_prefix(start));
         let (origin, path) = match authority {
@@ -82,7 +82,7 @@ impl Links<'_> {
                 let is_backend = |port: &str| [host, port.as_bytes()].concat() == self.backend.as_bytes();
                 if ["", ":80", ":443"].into_iter().any(is_backend) {
                     (&b""[..], path)
-                } else if host == self.front.as_bytes() {
+                } else if host == self.frontend.as_bytes() {
                     (&url[..url.len() - path.len()], path)
                 } else {
                     return None;
@@ -93,7 +93,7 @@ impl Links<'_> {
         path.starts_with(b"/").then(|| [origin, prefix.as_bytes(), path].concat())
     }
 
-    /// The page with its links rewritten and all other bytes kept; `None` if there is nothing to change.
+    /// Rewrites the page's links and keeps all other bytes; `None` if nothing changes.
     fn html(&self, html: &[u8]) -> Option<Vec<u8>> {
         let (mut out, mut copied) = (Vec::new(), 0);
         let mut scanner = Scanner { html, at: 0 };
@@ -121,7 +121,7 @@ fn has(words: &str, word: &[u8]) -> bool {
     words.split(' ').any(|known| known.as_bytes().eq_ignore_ascii_case(word))
 }
 
-/// `None` for an unknown encoding, a broken page or one that is too long.
+/// Decompresses a page; `None` if the encoding is unknown, or the page is corrupt or too long.
 fn decoded(page: &Bytes, encoding: &[u8]) -> Option<Bytes> {
     let read = |decoder: &mut dyn Read| {
         let mut html = Vec::new();
@@ -131,7 +131,7 @@ fn decoded(page: &Bytes, encoding: &[u8]) -> Option<Bytes> {
     match encoding {
         b"" => Some(page.clone()),
         b"gzip" => read(&mut MultiGzDecoder::new(&page[..])),
-        // Servers send it with the zlib header and without.
+        // Servers send `deflate` both with and without the zlib header.
         b"deflate" => read(&mut ZlibDecoder::new(&page[..])).or_else(|| read(&mut DeflateDecoder::new(&page[..]))),
         _ => None,
     }
@@ -161,7 +161,7 @@ impl<'a> Scanner<'a> {
         self.at = found.map_or(self.html.len(), |found| self.at + found + text.len());
     }
 
-    /// The element's name.
+    /// Advances to the next start tag and returns the element's name.
     fn next_start_tag(&mut self) -> Option<&'a [u8]> {
         loop {
             self.skip_past(b"<");
@@ -174,7 +174,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// The name, where the value starts, and the value; `None` at the end of the tag.
+    /// Returns the next attribute's name, value offset and value; `None` at the end of the tag.
     fn next_attribute(&mut self) -> Option<(&'a [u8], usize, &'a [u8])> {
         self.take_while(|byte| byte.is_ascii_whitespace() || byte == b'/');
         if *self.html.get(self.at)? == b'>' {
@@ -203,7 +203,7 @@ mod tests {
 
     use super::*;
 
-    const PROXY: Links<'_> = Links { prefix: "/p", backend: "10.0.0.1:80", front: "localhost:8001" };
+    const PROXY: Links<'_> = Links { prefix: "/p", backend: "10.0.0.1:80", frontend: "localhost:8001" };
 
     #[test]
     fn only_links_to_the_backend_change() {

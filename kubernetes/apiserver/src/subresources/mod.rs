@@ -1,4 +1,4 @@
-//! Parts of objects, and what is done with them, at paths of their own.
+//! Handlers for subresources and for virtual resources.
 
 mod binding;
 mod eviction;
@@ -56,7 +56,7 @@ fn unknown(name: &str) -> Status {
     Status::new(501, "NotImplemented", format!("the subresource {name} is not served"))
 }
 
-/// What is created only to be answered: reviews, and bindings by their own path.
+/// Handles create for resources that are not stored: reviews and `bindings`.
 pub async fn create_virtual(request: &Request<'_>, body: Body) -> Result<Response<Body>, Status> {
     let (server, resource) = (request.server, request.resource);
     if resource.is("", "bindings") {
@@ -74,16 +74,16 @@ pub async fn create_virtual(request: &Request<'_>, body: Body) -> Result<Respons
     call.record(None, &mut object);
     let object = call.admit_create(object).await?;
     let user = &request.asked.user;
-    let mut answer = match resource.group.as_ref() {
+    let mut response = match resource.group.as_ref() {
         "authentication.k8s.io" => server.authenticator.review(user, &resource.plural, object).await?,
         "authorization.k8s.io" => {
             server.guard.authorizer.review(user, &resource.plural, request.namespace(), object).await?
         }
         _ => return Err(unknown(&resource.plural)),
     };
-    answer["kind"] = resource.kind.as_ref().into();
-    answer["apiVersion"] = resource.api_version().into();
-    request.answer(201, &encoder, document(&encoder.accepted, &answer)?)
+    response["kind"] = resource.kind.as_ref().into();
+    response["apiVersion"] = resource.api_version().into();
+    request.answer(201, &encoder, document(&encoder.accepted, &response)?)
 }
 
 async fn token(request: &Request<'_>, body: Body) -> Result<Response<Body>, Status> {
@@ -91,9 +91,9 @@ async fn token(request: &Request<'_>, body: Body) -> Result<Response<Body>, Stat
     let bytes = body::read(body).await?;
     let object = decode::named(request.asked, &bytes, "authentication.k8s.io/v1.TokenRequest")?;
     let options = request.options("CreateOptions", false)?;
-    // Nodes may have tokens only of pods that they run.
+    // NodeRestriction admission limits a node to tokens for its own pods.
     let object = request.call(&options).admit_create(object).await?;
     let name = &request.asked.target.info.name;
-    let answer = request.server.authenticator.token(request.namespace(), name, object).await?;
-    request.answer(201, &encoder, document(&encoder.accepted, &answer)?)
+    let response = request.server.authenticator.token(request.namespace(), name, object).await?;
+    request.answer(201, &encoder, document(&encoder.accepted, &response)?)
 }

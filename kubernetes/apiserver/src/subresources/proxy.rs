@@ -1,4 +1,4 @@
-//! Any HTTP, sent on to a node, a pod or a service.
+//! The `proxy` subresource of nodes, pods and services.
 
 use std::net::IpAddr;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 use streams::forward;
 
 use super::{
-    kubelet::{Kubelet, authority, onward, unreachable, upgraded},
+    kubelet::{Kubelet, authority, backend_request, unreachable, upgraded},
     links::Links,
 };
 use crate::{
@@ -22,15 +22,15 @@ use crate::{
     inside::Inside,
 };
 
-/// `https:web:8443`, `web:http`, `web`.
+/// A proxy target in the form `[scheme:]name[:port]`: `https:web:8443`, `web:http`, `web`.
 #[derive(Debug, PartialEq, Eq)]
-struct Name<'a> {
+struct ProxyTarget<'a> {
     scheme: &'a str,
     name: &'a str,
     port: &'a str,
 }
 
-fn read(text: &str) -> Option<Name<'_>> {
+fn parse_target(text: &str) -> Option<ProxyTarget<'_>> {
     let parts: Vec<&str> = text.split(':').collect();
     let (scheme, name, port) = match parts.as_slice() {
         [name] => ("", *name, ""),
@@ -38,10 +38,10 @@ fn read(text: &str) -> Option<Name<'_>> {
         [scheme, name, port] => (*scheme, *name, *port),
         _ => return None,
     };
-    (!name.is_empty() && matches!(scheme, "" | "http" | "https")).then_some(Name { scheme, name, port })
+    (!name.is_empty() && matches!(scheme, "" | "http" | "https")).then_some(ProxyTarget { scheme, name, port })
 }
 
-/// Whether a pod or node may have this address. Nothing of the server's own machine can be reached by a false one.
+/// Whether an address may be proxied to. A forged pod or node address must not reach loopback or link-local services.
 fn is_allowed(address: IpAddr) -> bool {
     let address = address.to_canonical();
     let is_local = match address {
@@ -56,7 +56,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     let rest = &asked.target.rest;
     let raw_path = asked.parts.uri.path();
     if rest.is_empty() && matches!(asked.parts.method, Method::GET | Method::HEAD) {
-        // Links in what comes back are relative to a folder.
+        // Redirect to a trailing slash, so that relative links in the response resolve below the proxy path.
         let query = asked.parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let mut response = Response::new(body::full(""));
         *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
@@ -66,7 +66,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     }
     let singular = &request.resource.singular;
     let invalid = || Status::bad_request(format!("invalid {singular} request {:?}", info.name));
-    let name = read(&info.name).ok_or_else(invalid)?;
+    let name = parse_target(&info.name).ok_or_else(invalid)?;
     let options = request.options("CreateOptions", false)?;
     let kind = match singular.as_ref() {
         "node" => "NodeProxyOptions",
@@ -78,33 +78,33 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     let path = format!("{}{query}", if rest.is_empty() { "/" } else { rest });
     let (connection, host) = if singular == "node" {
         let port = if name.port.is_empty() { None } else { Some(name.port.parse().map_err(|_| invalid())?) };
-        to_node(request, &name, port).await?
+        dial_node(request, &name, port).await?
     } else {
         let (address, port) = match singular.as_ref() {
-            "pod" => of_pod(request, &name).await?,
-            _ => of_service(request, &name).await?,
+            "pod" => pod_address(request, &name).await?,
+            _ => service_endpoint(request, &name).await?,
         };
         let tls = (name.scheme == "https").then_some(&request.server.any_tls);
         let address = address.to_string();
         let egress = &request.server.registry.config.egress;
         (connect(egress, (&address, port), tls, &address).await?, authority(&address, port))
     };
-    let mut sent = onward(request, &path, &host, body)?;
-    add_forwarding_headers(&mut sent, raw_path);
-    let is_upgrade = sent.headers().contains_key(header::UPGRADE);
-    let response = forward(sent, connection, None).await.map_err(|error| unreachable(&*error))?;
+    let mut outgoing = backend_request(request, &path, &host, body)?;
+    add_forwarding_headers(&mut outgoing, raw_path);
+    let is_upgrade = outgoing.headers().contains_key(header::UPGRADE);
+    let response = forward(outgoing, connection, None).await.map_err(|error| unreachable(&*error))?;
     if is_upgrade && asked.header(header::CONNECTION).to_ascii_lowercase().contains("upgrade") {
         return upgraded(response);
     }
-    let front = asked.parts.uri.authority().map_or(asked.header(header::HOST), |authority| authority.as_str());
+    let frontend = asked.parts.uri.authority().map_or(asked.header(header::HOST), |authority| authority.as_str());
     let prefix = raw_path.strip_suffix(rest.as_str()).unwrap_or(raw_path).trim_end_matches('/');
-    Links { prefix, backend: &host, front }.rewrite(response).await.map_err(|error| unreachable(&*error))
+    Links { prefix, backend: &host, frontend }.rewrite(response).await.map_err(|error| unreachable(&*error))
 }
 
-/// Tells the backend under which path, and from where, it was asked.
-fn add_forwarding_headers(sent: &mut http::Request<Body>, path: &str) {
-    let peer = sent.extensions().get::<PeerAddress>().map(|peer| peer.0.to_string());
-    let headers = sent.headers_mut();
+/// Sets `X-Forwarded-Uri` and `X-Forwarded-For`.
+fn add_forwarding_headers(outgoing: &mut http::Request<Body>, path: &str) {
+    let peer = outgoing.extensions().get::<PeerAddress>().map(|peer| peer.0.to_string());
+    let headers = outgoing.headers_mut();
     if let Ok(path) = HeaderValue::from_str(path) {
         headers.insert("x-forwarded-uri", path);
     }
@@ -113,9 +113,13 @@ fn add_forwarding_headers(sent: &mut http::Request<Body>, path: &str) {
     }
 }
 
-/// Only the kubelet's own port is shown the kubelet client certificate: any other server on the node, the API server
-/// included, would grant the caller that identity's permissions.
-async fn to_node(request: &Request<'_>, name: &Name<'_>, port: Option<u16>) -> Result<(Connection, String), Status> {
+/// Connects to a node. The kubelet client certificate is presented only on the kubelet's port: any other server on the
+/// node, the API server included, would grant the caller that identity's permissions.
+async fn dial_node(
+    request: &Request<'_>,
+    name: &ProxyTarget<'_>,
+    port: Option<u16>,
+) -> Result<(Connection, String), Status> {
     let kubelet = Kubelet::of(request, name.name).await?;
     let port = port.unwrap_or(kubelet.port);
     let found = tokio::net::lookup_host((kubelet.host.as_str(), port)).await;
@@ -139,7 +143,7 @@ async fn to_node(request: &Request<'_>, name: &Name<'_>, port: Option<u16>) -> R
     Ok((connected?, authority(&kubelet.host, port)))
 }
 
-async fn of_pod(request: &Request<'_>, name: &Name<'_>) -> Result<(IpAddr, u16), Status> {
+async fn pod_address(request: &Request<'_>, name: &ProxyTarget<'_>) -> Result<(IpAddr, u16), Status> {
     let view = Inside(request.server.registry.clone());
     let pod = view.get("", "pods", request.namespace(), name.name).await?;
     let address: Option<IpAddr> = pod.text("/status/podIP").parse().ok();
@@ -156,44 +160,45 @@ async fn of_pod(request: &Request<'_>, name: &Name<'_>) -> Result<(IpAddr, u16),
     Ok((address, port))
 }
 
-async fn of_service(request: &Request<'_>, name: &Name<'_>) -> Result<(IpAddr, u16), Status> {
+async fn service_endpoint(request: &Request<'_>, name: &ProxyTarget<'_>) -> Result<(IpAddr, u16), Status> {
     let view = Inside(request.server.registry.clone());
-    let none = |why: String| Status::new(503, "ServiceUnavailable", why);
+    let unavailable = |why: String| Status::new(503, "ServiceUnavailable", why);
     let mut port = name.port.to_owned();
     if let Ok(number) = port.parse::<i64>() {
         let service = view.get("", "services", request.namespace(), name.name).await?;
         let found = service.items("/spec/ports").iter().find(|item| item["port"] == number);
-        let missing = || none(format!("no service port {number} found for service {:?}", name.name));
+        let missing = || unavailable(format!("no service port {number} found for service {:?}", name.name));
         found.ok_or_else(missing)?.text("/name").clone_into(&mut port);
     }
     let endpoints = view.get("", "endpoints", request.namespace(), name.name).await?;
-    let mut places: Vec<(&Object, i64)> = Vec::new();
+    let mut candidates: Vec<(&Object, i64)> = Vec::new();
     for subset in endpoints.items("/subsets") {
         let number =
             subset.items("/ports").iter().find(|item| item.text("/name") == port).and_then(|item| item.int("/port"));
         if let Some(number) = number {
-            places.extend(subset.items("/addresses").iter().map(|address| (address, number)));
+            candidates.extend(subset.items("/addresses").iter().map(|address| (address, number)));
         }
     }
-    let none_left = || none(format!("no endpoints available for service {:?}", request.asked.target.info.name));
-    while !places.is_empty() {
-        let (address, number) = *places.choose(&mut rand::rng()).ok_or_else(none_left)?;
-        places.retain(|place| !std::ptr::eq(place.0, address));
-        // Endpoints can be written by users; only a pod's own address is believed.
+    let no_endpoints =
+        || unavailable(format!("no endpoints available for service {:?}", request.asked.target.info.name));
+    while !candidates.is_empty() {
+        let (address, number) = *candidates.choose(&mut rand::rng()).ok_or_else(no_endpoints)?;
+        candidates.retain(|place| !std::ptr::eq(place.0, address));
+        // Users can write Endpoints, so only an address of the referenced pod is trusted.
         let target = &address["targetRef"];
         let (namespace, pod) = (target.text("/namespace"), target.text("/name"));
         if pod.is_empty() || namespace != request.namespace() {
             continue;
         }
         let Ok(pod) = view.get("", "pods", namespace, pod).await else { continue };
-        let is_its_own = pod.items("/status/podIPs").iter().any(|own| own["ip"] == address["ip"]);
-        if let (true, Ok(address), Ok(number)) = (is_its_own, address.text("/ip").parse(), u16::try_from(number))
+        let is_pod_ip = pod.items("/status/podIPs").iter().any(|own| own["ip"] == address["ip"]);
+        if let (true, Ok(address), Ok(number)) = (is_pod_ip, address.text("/ip").parse(), u16::try_from(number))
             && is_allowed(address)
         {
             return Ok((address, number));
         }
     }
-    Err(none_left())
+    Err(no_endpoints())
 }
 
 #[cfg(test)]
@@ -201,14 +206,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_say_scheme_and_port() {
-        assert_eq!(read("https:a:1"), Some(Name { scheme: "https", name: "a", port: "1" }));
-        assert_eq!(read("a:http"), Some(Name { scheme: "", name: "a", port: "http" }));
-        assert_eq!([read("ftp:a:1"), read(":1"), read("a:b:c:d")], [None, None, None]);
+    fn targets_are_split_into_scheme_name_and_port() {
+        assert_eq!(parse_target("https:a:1"), Some(ProxyTarget { scheme: "https", name: "a", port: "1" }));
+        assert_eq!(parse_target("a:http"), Some(ProxyTarget { scheme: "", name: "a", port: "http" }));
+        assert_eq!([parse_target("ftp:a:1"), parse_target(":1"), parse_target("a:b:c:d")], [None, None, None]);
     }
 
     #[test]
-    fn own_addresses_are_no_pods() {
+    fn loopback_and_link_local_addresses_are_rejected() {
         for (address, allowed) in [
             ("10.0.0.1", true),
             ("127.0.0.1", false),

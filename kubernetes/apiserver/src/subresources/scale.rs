@@ -1,4 +1,4 @@
-//! The number of replicas, for all kinds that have one. Admission sees a `Scale`, not the object that it changes.
+//! The `scale` subresource. Admission sees the `Scale`, not the object that it changes.
 
 use std::sync::Arc;
 
@@ -27,15 +27,15 @@ fn paths(resource: &Resource) -> Scale {
     resource.custom.as_ref().and_then(|custom| custom.scale.clone()).unwrap_or_else(built_in)
 }
 
-/// An object's replicas, in a form that all scalable kinds share.
+/// Builds the `Scale` of an object.
 fn scale_of(resource: &Resource, object: &Object) -> Value {
-    let own = &object["metadata"];
+    let meta = &object["metadata"];
     let paths = paths(resource);
     let mut shown = json!({
         "kind": "Scale", "apiVersion": "autoscaling/v1",
         "metadata": {
-            "name": own["name"], "namespace": own["namespace"], "uid": own["uid"],
-            "resourceVersion": own["resourceVersion"], "creationTimestamp": own["creationTimestamp"],
+            "name": meta["name"], "namespace": meta["namespace"], "uid": meta["uid"],
+            "resourceVersion": meta["resourceVersion"], "creationTimestamp": meta["creationTimestamp"],
         },
         "spec": {}, "status": {"replicas": metadata::at(object, &paths.status).and_then(Value::as_i64).unwrap_or(0)},
     });
@@ -104,7 +104,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
             return Err(call.modified());
         }
         let scale = call.admit_update(scale, &old).await?;
-        match resize(
+        match set_replicas(
             call,
             kind == write::patch::APPLY,
             old.resource_version(),
@@ -112,14 +112,14 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
         )
         .await
         {
-            // The object has changed since admission was asked.
+            // The object changed after admission ran: retry.
             Err(status) if status.message == call.modified().message => {}
             item => return request.answer(200, &encoder, shown(&item?)?),
         }
     }
 }
 
-async fn resize(call: Call<'_>, is_applied: bool, version: &str, replicas: i64) -> Result<Item, Status> {
+async fn set_replicas(call: Call<'_>, is_applied: bool, version: &str, replicas: i64) -> Result<Item, Status> {
     if replicas < 0 {
         let cause = Cause::invalid("spec.replicas", replicas, "must be greater than or equal to 0");
         return Err(Status::invalid("autoscaling", "Scale", call.name, &[cause]));
@@ -135,7 +135,7 @@ async fn resize(call: Call<'_>, is_applied: bool, version: &str, replicas: i64) 
         call.record(Some(old), &mut new);
         Ok(new)
     };
-    // As a write to the object itself: its generation grows.
+    // Write to the main resource, so that the generation is incremented.
     let whole = Call { subresource: "", guard: None, ..call };
     Ok(write::update(&whole, &Change::Edit(&edit), false).await?.item)
 }
