@@ -1,5 +1,5 @@
-//! Forgets the history that nobody can ask for any more. Several servers share the work by the version of one key, as a
-//! stock kube-apiserver does (`storage/etcd3/compact.go`).
+//! Compacts the store's history periodically. Servers coordinate through the version of one key, as upstream's do
+//! (`storage/etcd3/compact.go`).
 
 use std::sync::Arc;
 
@@ -11,45 +11,46 @@ use crate::registry::Registry;
 const KEY: &str = "compact_rev_key";
 
 pub async fn run(registry: Arc<Registry>, client: client::Client) {
-    let mut seen = Seen::default();
-    let pause = registry.config.limits.compaction;
-    while !pause.is_zero() {
+    let mut compactor = Compactor::default();
+    let interval = registry.config.limits.compaction;
+    while !interval.is_zero() {
         tokio::select! {
             () = registry.stopping.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(interval) => {}
         }
-        if let Err(error) = seen.compact(&client).await {
-            warn!(%error, "the history was not compacted");
+        if let Err(error) = compactor.compact(&client).await {
+            warn!(%error, "failed to compact the store");
         }
     }
 }
 
-/// What was there at the last round: everything before it is forgotten in this one.
+/// The state observed in the previous round. The next round compacts up to its revision.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Seen {
-    /// How often the key was written.
-    rounds: i64,
+struct Compactor {
+    /// The version of the compaction key.
+    key_version: i64,
     revision: i64,
 }
 
-impl Seen {
+impl Compactor {
     async fn compact(&mut self, client: &client::Client) -> Result<(), client::Error> {
         let txn = Txn::new()
-            .when(Compare::version(KEY).equals(self.rounds))
+            .when(Compare::version(KEY).equals(self.key_version))
             .then(Op::put(Put::new(KEY, self.revision.to_string())))
             .otherwise(Op::get(Get::key(KEY)));
-        let answer = client.txn(txn).await?;
-        let newest = answer.header.map_or(0, |header| header.revision);
-        if !answer.succeeded {
-            // Another server was first.
-            let found = answer.responses.into_iter().find_map(|op| match op.response {
+        let response = client.txn(txn).await?;
+        let newest = response.header.map_or(0, |header| header.revision);
+        if !response.succeeded {
+            // Another server won this round.
+            let found = response.responses.into_iter().find_map(|op| match op.response {
                 Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
                 _ => None,
             });
-            *self = Seen { rounds: found.map_or(0, |found| found.version), revision: newest };
+            *self = Compactor { key_version: found.map_or(0, |found| found.version), revision: newest };
             return Ok(());
         }
-        let before = std::mem::replace(self, Seen { rounds: self.rounds + 1, revision: newest }).revision;
+        let before =
+            std::mem::replace(self, Compactor { key_version: self.key_version + 1, revision: newest }).revision;
         if before == 0 {
             return Ok(());
         }

@@ -1,7 +1,7 @@
-//! The service `kubernetes`, by which pods reach the API, and which servers stand behind it.
+//! The `kubernetes` Service, through which pods reach the API, and its lease endpoint reconciler.
 //!
-//! Each server writes its address with a time to live below `masterleases/`. What is there becomes the endpoints: a server
-//! that died leaves them by itself.
+//! Each server writes its address with a TTL under `masterleases/`. The endpoints are built from those keys, so a dead
+//! server drops out when its key expires.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -16,10 +16,10 @@ use crate::{
     storage::{At, Outcome, value},
 };
 
-pub const PUBLISH: Duration = Duration::from_secs(10);
-const LIVES_SECONDS: i64 = 15;
+pub const RECONCILE_INTERVAL: Duration = Duration::from_secs(10);
+const LEASE_TTL_SECONDS: i64 = 15;
 
-/// Writes the service, and the range that its address is from.
+/// Creates or updates the `kubernetes` Service and the default ServiceCIDR.
 pub async fn write_service(inside: &Inside, port: u16) -> Result<(), Status> {
     let ranges = &inside.0.config.service_ranges;
     let parsed = ranges.iter().map(|text| Range::parse(text).ok_or(text)).collect::<Result<Vec<Range>, _>>();
@@ -29,10 +29,10 @@ pub async fn write_service(inside: &Inside, port: u16) -> Result<(), Status> {
     let cidr = json!({
         "kind": "ServiceCIDR", "apiVersion": "networking.k8s.io/v1", "metadata": {"name": name}, "spec": {"cidrs": ranges},
     });
-    ensure(inside, ("networking.k8s.io", "servicecidrs"), cidr, |found, wanted| {
-        // A second family may join the first; nothing else can change.
-        if matches!((found.items("/spec/cidrs"), wanted.items("/spec/cidrs")), ([was], [is, _]) if was == is) {
-            found["spec"] = wanted["spec"].clone();
+    ensure(inside, ("networking.k8s.io", "servicecidrs"), cidr, |found, desired| {
+        // The only allowed change is from single-stack to dual-stack.
+        if matches!((found.items("/spec/cidrs"), desired.items("/spec/cidrs")), ([was], [is, _]) if was == is) {
+            found["spec"] = desired["spec"].clone();
         }
     })
     .await?;
@@ -52,32 +52,32 @@ pub async fn write_service(inside: &Inside, port: u16) -> Result<(), Status> {
         service["spec"]["type"] = "NodePort".into();
         service["spec"]["ports"][0]["nodePort"] = port.into();
     }
-    ensure(inside, ("", "services"), service, |service, wanted| {
-        service["spec"]["type"] = wanted["spec"]["type"].clone();
-        service["spec"]["ports"] = wanted["spec"]["ports"].clone();
+    ensure(inside, ("", "services"), service, |service, desired| {
+        service["spec"]["type"] = desired["spec"]["type"].clone();
+        service["spec"]["ports"] = desired["spec"]["ports"].clone();
     })
     .await
 }
 
-/// Where a server is reached.
+/// An API server's advertised address and port.
 #[derive(Debug, Clone, Copy)]
-pub struct Place {
+pub struct Endpoint {
     pub address: IpAddr,
     pub port: u16,
 }
 
-impl Place {
+impl Endpoint {
     fn key(&self, inside: &Inside) -> String {
         inside.0.storage.key(&format!("masterleases/{}", self.address))
     }
 
-    /// Says that this server is there, and makes the endpoints those of all that are.
+    /// Renews this server's lease and reconciles the endpoints with all leases.
     pub async fn publish(&self, inside: &Inside) -> Result<(), Status> {
         let storage = &inside.0.storage;
         let key = self.key(inside);
         let mut current = storage.get(&key, At::Newest).await?.0;
         loop {
-            // Each time something else, so that the new lease counts.
+            // The value must change with each write, so that the new lease takes effect.
             let count = current.as_ref().and_then(|stored| value::decode(&stored.value, stored.revision));
             let count = count.and_then(|object| object.int("/metadata/generation")).unwrap_or(0) + 1;
             let object = json!({
@@ -86,12 +86,12 @@ impl Place {
             });
             let value = value::encode(&object);
             let outcome = match &current {
-                Some(stored) => storage.replace(stored, value, LIVES_SECONDS).await?,
-                None => storage.create(&key, value, LIVES_SECONDS).await?,
+                Some(stored) => storage.replace(stored, value, LEASE_TTL_SECONDS).await?,
+                None => storage.create(&key, value, LEASE_TTL_SECONDS).await?,
             };
             match outcome {
                 Outcome::Done(_) => return self.reconcile(inside).await,
-                // It has just expired.
+                // The key has just expired.
                 Outcome::Lost(found) => current = found,
             }
         }
@@ -110,21 +110,21 @@ impl Place {
         let all = inside.0.storage.list(&prefix, &[], 0, At::Newest).await?;
         let name = |key: &[u8]| String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
         let addresses: Vec<String> = all.items.iter().map(|item| name(&item.key)).collect();
-        // The last server leaves its address behind: it is the likeliest place of the next one.
+        // The last server's address stays in the endpoints: the next server will most likely use it.
         if addresses.is_empty() {
             return Ok(());
         }
         let ports = json!([{"name": "https", "port": self.port, "protocol": "TCP"}]);
-        let places: Vec<Value> = addresses.iter().map(|address| json!({"ip": address})).collect();
+        let subset_addresses: Vec<Value> = addresses.iter().map(|address| json!({"ip": address})).collect();
         let endpoints = json!({
             "kind": "Endpoints", "apiVersion": "v1",
             "metadata": {
                 "namespace": "default", "name": "kubernetes", "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"},
             },
-            "subsets": [{"addresses": places, "ports": ports}],
+            "subsets": [{"addresses": subset_addresses, "ports": ports}],
         });
-        ensure(inside, ("", "endpoints"), endpoints, |object, wanted| {
-            object["subsets"] = wanted["subsets"].clone();
+        ensure(inside, ("", "endpoints"), endpoints, |object, desired| {
+            object["subsets"] = desired["subsets"].clone();
         })
         .await?;
         let items: Vec<Value> =
@@ -137,9 +137,9 @@ impl Place {
             "addressType": if self.address.is_ipv6() { "IPv6" } else { "IPv4" },
             "endpoints": items, "ports": ports,
         });
-        ensure(inside, ("discovery.k8s.io", "endpointslices"), slice, |object, wanted| {
-            object["endpoints"] = wanted["endpoints"].clone();
-            object["ports"] = wanted["ports"].clone();
+        ensure(inside, ("discovery.k8s.io", "endpointslices"), slice, |object, desired| {
+            object["endpoints"] = desired["endpoints"].clone();
+            object["ports"] = desired["ports"].clone();
         })
         .await
     }

@@ -1,4 +1,4 @@
-//! A lease says that this server is there: `kube-system/apiserver-<hash>`.
+//! The API server identity Lease: `kube-system/apiserver-<hash>`.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use sha2::{Digest, Sha256};
 use super::ensure;
 use crate::{Status, View, inside::Inside, registry::Registry, write::metadata::new_uid};
 
-pub const RENEW: Duration = Duration::from_secs(10);
-pub const SWEEP: Duration = Duration::from_secs(SECONDS as u64);
-const SECONDS: i64 = 3600;
+pub const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+pub const GC_INTERVAL: Duration = Duration::from_secs(LEASE_DURATION_SECONDS as u64);
+const LEASE_DURATION_SECONDS: i64 = 3600;
 const LABEL: &str = "apiserver.kubernetes.io/identity";
 
 pub struct Identity {
-    /// The same after each start on this machine.
+    /// The Lease's name, which is stable across restarts on this host.
     name: String,
     host: String,
-    /// Another one after each start.
+    /// The holder identity, which changes with each start.
     holder: String,
 }
 
@@ -33,26 +33,29 @@ impl Identity {
 
     pub async fn renew(&self, inside: &Inside) -> Result<(), Status> {
         let now = time::format_micro(time::now());
-        let wanted = json!({
+        let desired = json!({
             "kind": "Lease", "apiVersion": "coordination.k8s.io/v1",
             "metadata": {"namespace": "kube-system", "name": self.name, "labels": {
                 LABEL: "kube-apiserver", "kubernetes.io/hostname": self.host,
             }},
-            "spec": {"holderIdentity": self.holder, "leaseDurationSeconds": SECONDS, "acquireTime": now, "renewTime": now},
+            "spec": {
+                "holderIdentity": self.holder, "leaseDurationSeconds": LEASE_DURATION_SECONDS,
+                "acquireTime": now, "renewTime": now,
+            },
         });
-        ensure(inside, ("coordination.k8s.io", "leases"), wanted, |lease, wanted| {
-            if lease["spec"]["holderIdentity"] == wanted["spec"]["holderIdentity"] {
-                lease["spec"]["renewTime"] = wanted["spec"]["renewTime"].clone();
+        ensure(inside, ("coordination.k8s.io", "leases"), desired, |lease, desired| {
+            if lease["spec"]["holderIdentity"] == desired["spec"]["holderIdentity"] {
+                lease["spec"]["renewTime"] = desired["spec"]["renewTime"].clone();
             } else {
-                lease["spec"] = wanted["spec"].clone();
+                lease["spec"] = desired["spec"].clone();
             }
         })
         .await
     }
 }
 
-/// Removes the leases of servers that are gone.
-pub async fn sweep(inside: &Inside) -> Result<(), Status> {
+/// Deletes expired API server identity Leases.
+pub async fn delete_expired(inside: &Inside) -> Result<(), Status> {
     let catalog = inside.0.catalog();
     let Some(resource) = catalog.preferred("coordination.k8s.io", "leases") else { return Ok(()) };
     for lease in inside.list("coordination.k8s.io", "leases", "kube-system").await? {

@@ -1,9 +1,9 @@
-//! What the server does without being asked: it keeps its own service and lease, and clears up.
+//! Post-start controllers: the `kubernetes` Service, the identity Lease, Service IP repair and compaction.
 
 mod compaction;
 mod endpoints;
 mod identity;
-mod progress;
+mod watch_progress;
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,10 +20,10 @@ use crate::{
     rules::service::repair::{self, Repair},
 };
 
-/// Writes what belongs to this server, and keeps it current until the server stops. `port`: where it listens.
+/// Runs the first sync of the controllers and keeps them running until shutdown. `port` is the serving port.
 pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTracker) -> Result<(), Status> {
-    progress::check(registry).await;
-    tasks.spawn(registry.stopping.clone().run_until_cancelled_owned(progress::run(registry.clone())));
+    watch_progress::check(registry).await;
+    tasks.spawn(registry.stopping.clone().run_until_cancelled_owned(watch_progress::run(registry.clone())));
     let inside = Inside(registry.clone());
     tasks.spawn(repair::follow_deleted_addresses(inside.clone()));
     let mut repair = Repair::default();
@@ -33,48 +33,48 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
         let inside = serving.clone();
         async move { endpoints::write_service(&inside, port.unwrap_or(6443)).await }
     };
-    // Of several servers that start together, another one may be writing it.
+    // Another server that is starting at the same time may be writing it.
     if let Err(status) = write_service().await {
-        warn!(%status, "the service kubernetes is not written yet");
+        warn!(%status, "failed to write the kubernetes Service; retrying");
     }
-    every(registry, tasks, endpoints::PUBLISH, write_service);
+    spawn_periodic(registry, tasks, endpoints::RECONCILE_INTERVAL, write_service);
     ensure(&inside, ("", "configmaps"), token_tracking(), |_, _| {}).await?;
     let (repairing, repair) = (registry.clone(), Arc::new(tokio::sync::Mutex::new(repair)));
-    every(registry, tasks, Repair::interval(registry), move || {
+    spawn_periodic(registry, tasks, Repair::interval(registry), move || {
         let (registry, repair) = (repairing.clone(), repair.clone());
         async move { repair.lock().await.run(&registry).await }
     });
     let identity = identity::Identity::new(registry);
     identity.renew(&inside).await?;
     let (renewing, identity) = (inside.clone(), Arc::new(identity));
-    every(registry, tasks, identity::RENEW, move || {
+    spawn_periodic(registry, tasks, identity::RENEW_INTERVAL, move || {
         let (inside, identity) = (renewing.clone(), identity.clone());
         async move { identity.renew(&inside).await }
     });
-    if let Err(status) = identity::sweep(&inside).await {
-        warn!(%status, "the leases of servers that are gone stay for now");
+    if let Err(status) = identity::delete_expired(&inside).await {
+        warn!(%status, "failed to delete expired API server identity Leases");
     }
-    let sweeping = inside.clone();
-    every(registry, tasks, identity::SWEEP, move || {
-        let inside = sweeping.clone();
-        async move { identity::sweep(&inside).await }
+    let collecting = inside.clone();
+    spawn_periodic(registry, tasks, identity::GC_INTERVAL, move || {
+        let inside = collecting.clone();
+        async move { identity::delete_expired(&inside).await }
     });
     if let (Some(address), Some(port)) = (registry.config.advertise, port) {
-        let place = endpoints::Place { address, port };
-        // The server is of use without it, at an address that endpoints may not have for example.
-        if let Err(status) = place.publish(&inside).await {
-            warn!(%status, %address, "the service kubernetes does not lead here");
+        let endpoint = endpoints::Endpoint { address, port };
+        // This is not fatal: for example, the advertised address may be one that Endpoints do not allow.
+        if let Err(status) = endpoint.publish(&inside).await {
+            warn!(%status, %address, "failed to add this server to the kubernetes Service's endpoints");
         }
         let publishing = inside.clone();
-        every(registry, tasks, endpoints::PUBLISH, move || {
+        spawn_periodic(registry, tasks, endpoints::RECONCILE_INTERVAL, move || {
             let inside = publishing.clone();
-            async move { place.publish(&inside).await }
+            async move { endpoint.publish(&inside).await }
         });
         let registry = registry.clone();
         tasks.spawn(async move {
             registry.leaving.cancelled().await;
-            if let Err(status) = place.withdraw(&Inside(registry)).await {
-                warn!(%status, "the endpoint of the service kubernetes stays until it expires");
+            if let Err(status) = endpoint.withdraw(&Inside(registry)).await {
+                warn!(%status, "failed to remove this server from the kubernetes Service's endpoints");
             }
         });
     }
@@ -84,7 +84,7 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
     Ok(())
 }
 
-/// Since when it is noted which tokens in Secrets are used: others may go a year later.
+/// The ConfigMap that records when legacy token tracking began. Unused tokens may be cleaned up a year later.
 fn token_tracking() -> Object {
     let today = time::format(time::now());
     json!({
@@ -94,47 +94,47 @@ fn token_tracking() -> Object {
     })
 }
 
-/// Does something again and again until the server stops. A failure is told, and the next time may do better.
-fn every<F, A>(registry: &Registry, tasks: &TaskTracker, pause: Duration, act: A)
+/// Runs `act` periodically until shutdown. A failure is logged and retried on the next tick.
+fn spawn_periodic<F, A>(registry: &Registry, tasks: &TaskTracker, interval: Duration, act: A)
 where
     F: Future<Output = Result<(), Status>> + Send + 'static,
     A: Fn() -> F + Send + 'static,
 {
     let leaving = registry.leaving.clone();
     tasks.spawn(async move {
-        // What takes long does not put off the next time.
-        let mut times = interval_at(Instant::now() + pause, pause);
-        times.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        // A slow run does not shift the schedule.
+        let mut ticks = interval_at(Instant::now() + interval, interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             tokio::select! {
                 () = leaving.cancelled() => return,
-                _ = times.tick() => {}
+                _ = ticks.tick() => {}
             }
             if let Err(status) = act().await {
-                warn!(%status, "upkeep has failed, and is tried again");
+                warn!(%status, "a post-start controller failed; retrying");
             }
         }
     });
 }
 
-/// Makes an object be there, and be like this: `merge` puts what is wanted into what is there.
+/// Creates the object or updates it. `merge` copies the desired fields into the existing object.
 async fn ensure(
     inside: &Inside,
     (group, plural): (&str, &str),
-    wanted: Object,
+    desired: Object,
     merge: impl Fn(&mut Object, &Object),
 ) -> Result<(), Status> {
     loop {
-        let done = match inside.get(group, plural, wanted.namespace(), wanted.name()).await {
+        let done = match inside.get(group, plural, desired.namespace(), desired.name()).await {
             Ok(found) => {
                 let mut object = Object::clone(&found);
-                merge(&mut object, &wanted);
+                merge(&mut object, &desired);
                 if object == *found {
                     return Ok(());
                 }
                 inside.update(group, plural, "", object).await
             }
-            Err(status) if status.is_not_found() => inside.create(group, plural, wanted.clone()).await,
+            Err(status) if status.is_not_found() => inside.create(group, plural, desired.clone()).await,
             Err(status) => return Err(status),
         };
         match done {

@@ -1,7 +1,7 @@
-//! Finds out whether the store's word on how far a watch has come can be relied on.
+//! Detects whether the store's watch progress notifications are reliable.
 //!
-//! etcd before 3.4.31 and 3.5.13 may say it before the events up to there are sent. A list that is answered from what a
-//! watch has told would then lack writes that are done, and a watch would skip them.
+//! etcd before 3.4.31 and 3.5.13 may send a progress notification ahead of earlier events. A list served from the watch
+//! cache would then miss completed writes, and a watch would skip them.
 //! (Kubernetes: `storage/feature/feature_support_checker.go`.)
 
 use std::{
@@ -14,24 +14,24 @@ use tokio::time::{sleep, timeout};
 
 use crate::registry::Registry;
 
-/// Members are upgraded, and come back.
-const AGAIN: Duration = Duration::from_secs(60);
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The check repeats because members can be upgraded or come back online.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Repeats [`check`].
 pub async fn run(registry: Arc<Registry>) {
     loop {
-        sleep(AGAIN).await;
+        sleep(CHECK_INTERVAL).await;
         check(&registry).await;
     }
 }
 
 pub async fn check(registry: &Registry) {
     let members = registry.storage.clients().flat_map(|client| {
-        client.endpoints().into_iter().map(move |url| async move { timeout(PATIENCE, client.status(&url)).await })
+        client.endpoints().into_iter().map(move |url| async move { timeout(STATUS_TIMEOUT, client.status(&url)).await })
     });
-    let answers = join_all(members.collect::<Vec<_>>()).await.into_iter().flatten().flatten();
-    if let Some(all) = answers.map(|status| is_reliable(&status.version)).min() {
+    let statuses = join_all(members.collect::<Vec<_>>()).await.into_iter().flatten().flatten();
+    if let Some(all) = statuses.map(|status| is_reliable(&status.version)).min() {
         registry.is_progress_reliable.store(all, Ordering::Relaxed);
     }
 }
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_with_the_fault_are_known() {
+    fn affected_etcd_releases_are_recognized() {
         assert!(["3.4.31", "3.5.13", "3.6.0-rc.1", "3.10.0", "4.0.0"].into_iter().all(is_reliable));
         assert!(!["3.3.40", "3.4.23", "3.5.0", "3.5.12", "3.6", ""].into_iter().any(is_reliable));
     }
