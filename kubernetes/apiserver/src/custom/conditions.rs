@@ -1,4 +1,4 @@
-//! What a definition's status says besides its names.
+//! The status conditions of a CustomResourceDefinition (CRD), other than those for naming.
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use schema::{Object, time, validate};
@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use crate::Peer;
 
-/// Says whether a definition in one of Kubernetes' own groups is approved, and what its schemas lack.
-pub fn judge(definition: &Object, status: &mut Value) {
+/// Sets the API approval condition for protected groups, and the `NonStructuralSchema` condition.
+pub fn update(definition: &Object, status: &mut Value) {
     if let Some((reason, message)) = validate::approval_of(definition) {
         let value = if reason == "ApprovedAnnotation" { "True" } else { "False" };
         set(status, "KubernetesAPIApprovalPolicyConformant", value, reason, &message);
@@ -22,14 +22,14 @@ pub fn judge(definition: &Object, status: &mut Value) {
     }
 }
 
-/// Whether the conversion webhook's `caBundle`, if there is one, has a certificate.
+/// Whether the conversion webhook's `caBundle` is absent or contains a valid certificate.
 pub fn has_readable_authority(definition: &Object) -> bool {
     let authority = Peer::of_webhook(&definition["spec"]["conversion"]["webhook"]["clientConfig"]).ca;
     let is_certificate = |der: CertificateDer<'_>| x509_parser::parse_x509_certificate(&der).is_ok();
     authority.is_none_or(|pem| CertificateDer::pem_slice_iter(&pem).flatten().any(is_certificate))
 }
 
-/// Sets a condition of a status; its time changes only with its value.
+/// Sets a status condition. `lastTransitionTime` changes only when the condition's status does.
 pub fn set(status: &mut Value, kind: &str, value: &str, reason: &str, message: &str) {
     let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
     let at = conditions.iter().position(|condition| condition["type"] == kind);

@@ -1,4 +1,4 @@
-//! Objects in other versions than they are stored in, where these differ by more than their name: a webhook converts them.
+//! Converts custom resources between versions with a conversion webhook.
 
 use std::sync::Arc;
 
@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use super::Schemas;
 use crate::{Peer, Status, View, catalog::api_version, remote::Remote, storage::value};
 
-/// How long a webhook may take.
+/// The timeout for a webhook call.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// Between a version of a definition and the one that is stored.
+/// Converts between one served version of a CRD and its storage version.
 pub struct Conversion {
     remote: Result<Remote, String>,
-    /// Of the reviews that are sent.
+    /// The `ConversionReview` version; `None` if the webhook accepts no supported one.
     review: Option<&'static str>,
     shown: String,
     stored: String,
@@ -29,7 +29,7 @@ impl std::fmt::Debug for Conversion {
 }
 
 impl Conversion {
-    /// `None` if only the name of the version changes.
+    /// Returns `None` if the CRD needs no webhook: its strategy is `None`, or it has only one version.
     pub fn new(
         definition: &Object,
         shown: &str,
@@ -53,7 +53,7 @@ impl Conversion {
         }))
     }
 
-    /// A value as it is stored.
+    /// Converts a value to the storage version.
     pub async fn stored(&self, value: Bytes) -> Result<Bytes, Status> {
         if self.shown == self.stored {
             return Ok(value);
@@ -62,12 +62,12 @@ impl Conversion {
         converted.pop().ok_or_else(|| Status::internal("a converted object is missing"))
     }
 
-    /// Whether a value was stored when another version was the stored one.
+    /// Whether a value is stored in a version other than the current storage version.
     pub fn is_outdated(&self, value: &[u8]) -> bool {
         value::api_version(value) != *self.stored
     }
 
-    /// Stored values as they are shown.
+    /// Converts stored values to the served version.
     pub async fn shown(&self, values: Vec<Bytes>) -> Result<Vec<Bytes>, Status> {
         let mut objects = values.iter().map(|value| parsed(value)).collect::<Result<Vec<Object>, Status>>()?;
         objects.iter_mut().for_each(|object| self.schemas.read(object));
@@ -75,15 +75,15 @@ impl Conversion {
     }
 
     async fn values(&self, mut objects: Vec<Object>, wanted: &str) -> Result<Vec<Bytes>, Status> {
-        let places: Vec<usize> = (0..objects.len()).filter(|&at| objects[at]["apiVersion"] != wanted).collect();
-        let others = places.iter().map(|&at| objects[at].take()).collect();
-        for (at, object) in places.into_iter().zip(self.convert(others, wanted).await?) {
+        let indices: Vec<usize> = (0..objects.len()).filter(|&at| objects[at]["apiVersion"] != wanted).collect();
+        let others = indices.iter().map(|&at| objects[at].take()).collect();
+        for (at, object) in indices.into_iter().zip(self.convert(others, wanted).await?) {
             objects[at] = object;
         }
         Ok(objects.iter().map(value::encode).collect())
     }
 
-    /// All of them in the wanted version, in the same order. None of them may be in it yet.
+    /// Converts `objects` to the `wanted` version, preserving their order. None may be in that version already.
     pub async fn convert(&self, objects: Vec<Object>, wanted: &str) -> Result<Vec<Object>, Status> {
         let Some(first) = objects.first() else { return Ok(objects) };
         let (group, version) = first.text("/apiVersion").split_once('/').unwrap_or(("", first.text("/apiVersion")));
@@ -96,9 +96,9 @@ impl Conversion {
             "request": {"uid": uid, "desiredAPIVersion": wanted, "objects": objects},
         });
         let remote = self.remote.as_ref().map_err(|why| failed(format!("failed: {why}")))?;
-        let mut answer = remote.post(&request, TIMEOUT).await.map_err(|why| failed(format!("failed: {why}")))?;
-        judge(&answer, review, &uid).map_err(|why| failed(format!("failed: {why}")))?;
-        let converted = match answer["response"]["convertedObjects"].take() {
+        let mut reply = remote.post(&request, TIMEOUT).await.map_err(|why| failed(format!("failed: {why}")))?;
+        verify_response(&reply, review, &uid).map_err(|why| failed(format!("failed: {why}")))?;
+        let converted = match reply["response"]["convertedObjects"].take() {
             Value::Array(converted) => converted,
             _ => Vec::new(),
         };
@@ -120,14 +120,14 @@ fn parsed(value: &[u8]) -> Result<Object, Status> {
     serde_json::from_slice(value).map_err(|error| Status::internal(&format!("a stored object cannot be read: {error}")))
 }
 
-/// Whether the webhook says that it has converted.
-fn judge(answer: &Value, review: &str, uid: &str) -> Result<(), String> {
+/// Verifies that the `ConversionReview` response matches the request and reports success.
+fn verify_response(reply: &Value, review: &str, uid: &str) -> Result<(), String> {
     let version = format!("apiextensions.k8s.io/{review}");
-    if answer["kind"] != "ConversionReview" || answer["apiVersion"] != version {
-        let (found, kind) = (answer.text("/apiVersion"), answer.text("/kind"));
+    if reply["kind"] != "ConversionReview" || reply["apiVersion"] != version {
+        let (found, kind) = (reply.text("/apiVersion"), reply.text("/kind"));
         return Err(format!("expected webhook response of {version}, Kind=ConversionReview, got {found}, Kind={kind}"));
     }
-    let response = &answer["response"];
+    let response = &reply["response"];
     if !response.is_object() {
         return Err("no response provided".to_owned());
     }
@@ -141,7 +141,7 @@ fn judge(answer: &Value, review: &str, uid: &str) -> Result<(), String> {
     }
 }
 
-/// What came back, if it is the same object, with the metadata that a webhook may not change.
+/// Validates a converted object and restores its metadata, of which a webhook may change only labels and annotations.
 fn restore(before: &Object, mut converted: Value, wanted: &str) -> Result<Object, String> {
     if converted["apiVersion"] != wanted {
         let found = converted.text("/apiVersion");
@@ -180,7 +180,7 @@ mod tests {
     use crate::{answering::Answering, memory::Memory};
 
     #[tokio::test]
-    async fn a_webhook_converts_what_is_stored_otherwise() {
+    async fn the_webhook_converts_only_objects_in_other_versions() {
         let server = Answering::start(|path, review| {
             let wanted = &review["request"]["desiredAPIVersion"];
             let converted = review["request"].items("/objects").iter().map(|object| {
@@ -199,7 +199,7 @@ mod tests {
         })
         .await;
         let view: Arc<dyn View> = Memory::new();
-        let made = |path: &str| {
+        let conversion_at = |path: &str| {
             let client = json!({"url": format!("{}{path}", server.url())});
             let webhook = json!({"conversionReviewVersions": ["v2", "v1"], "clientConfig": client});
             let definition = json!({"spec": {"group": "example.com", "names": {"kind": "Widget"},
@@ -209,7 +209,7 @@ mod tests {
         let object =
             |version: &str| value::encode(&json!({"kind": "Widget", "apiVersion": version, "metadata": {"name": "a"}}));
         let (old, new) = (object("example.com/v1"), object("example.com/v2"));
-        let conversion = made("");
+        let conversion = conversion_at("");
         let shown = conversion.shown(vec![new.clone(), old.clone()]).await.unwrap();
         let read = |value: &Bytes| serde_json::from_slice::<Value>(value).unwrap();
         assert_eq!(shown[0], new);
@@ -218,9 +218,9 @@ mod tests {
         assert_eq!(read(&shown[1]), wanted);
         assert_eq!(read(&conversion.stored(new.clone()).await.unwrap())["apiVersion"], "example.com/v1");
         assert_eq!(conversion.shown(vec![new]).await.unwrap().len(), 1);
-        assert_eq!(server.asked.lock().len(), 2, "what is right already is not sent");
+        assert_eq!(server.asked.lock().len(), 2, "objects already in the version are not sent");
         assert_eq!(
-            made("/wrong").shown(vec![old]).await.unwrap_err().message,
+            conversion_at("/wrong").shown(vec![old]).await.unwrap_err().message,
             "conversion webhook for example.com/v1, Kind=Widget returned invalid converted object at index 0: must have \
              the same name: a != b"
         );

@@ -1,4 +1,4 @@
-//! Whether a definition may have the names it wants: no two kinds of a group share one.
+//! The CRD naming controller: no two CRDs in a group may share a resource name or kind.
 
 use std::collections::HashSet;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::conditions::{has_readable_authority, set};
 
-/// The status that a definition gets beside all others, which are there already.
+/// Computes a CRD's accepted names and conditions, given the names that `others` hold.
 pub fn status<'a>(definition: &Object, others: impl Iterator<Item = &'a Object>) -> Value {
     let group = definition.text("/spec/group");
     let others: Vec<&Value> = others
@@ -21,8 +21,8 @@ pub fn status<'a>(definition: &Object, others: impl Iterator<Item = &'a Object>)
     let mut resources = used(&["plural", "singular"]);
     resources.extend(others.iter().flat_map(|names| names.items("/shortNames").iter().filter_map(Value::as_str)));
     let kinds = used(&["kind", "listKind"]);
-    let (wanted, had) = (&definition["spec"]["names"], &definition["status"]["acceptedNames"]);
-    let mut accepted = if had.is_object() { had.clone() } else { json!({}) };
+    let (wanted, current) = (&definition["spec"]["names"], &definition["status"]["acceptedNames"]);
+    let mut accepted = if current.is_object() { current.clone() } else { json!({}) };
     let mut conflict: Option<(&str, String)> = None;
     for (field, used, reason) in [
         ("plural", &resources, "PluralConflict"),
@@ -31,7 +31,7 @@ pub fn status<'a>(definition: &Object, others: impl Iterator<Item = &'a Object>)
         ("listKind", &kinds, "ListKindConflict"),
     ] {
         let name = wanted[field].as_str().unwrap_or("");
-        if wanted[field] != had[field] && used.contains(name) {
+        if wanted[field] != current[field] && used.contains(name) {
             conflict = Some((reason, format!("{name:?} is already in use")));
         } else {
             accepted[field] = wanted[field].clone();
@@ -40,7 +40,7 @@ pub fn status<'a>(definition: &Object, others: impl Iterator<Item = &'a Object>)
     let short = |names: &Value| names.items("/shortNames").to_vec();
     let taken: Vec<String> = short(wanted)
         .iter()
-        .filter(|name| !short(had).contains(name))
+        .filter(|name| !short(current).contains(name))
         .filter_map(Value::as_str)
         .filter(|name| resources.contains(name))
         .map(|name| format!("{name:?} is already in use"))
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn names_belong_to_the_first() {
+    fn the_first_crd_keeps_conflicting_names() {
         let mut first = definition("as", "A");
         first["status"] = status(&first, std::iter::empty());
         assert!(first.is_condition_true("Established"));

@@ -1,4 +1,4 @@
-//! Custom resources in the form that their definition gives them.
+//! Pruning, defaulting and metadata coercion of custom resources.
 
 use std::collections::HashMap;
 
@@ -7,30 +7,30 @@ use serde_json::Value;
 
 use crate::catalog::{Resource, api_version};
 
-/// Reads the metadata as that of any object and drops what the schema does not know. Returns what was dropped, as clients
-/// are told of it. An error is for a client too, with code 400.
+/// Coerces the metadata to `ObjectMeta` and prunes unknown fields. Returns a warning for each dropped field. An error
+/// is returned to the client as a 400.
 pub fn fit(object: &mut Object, resource: &Resource) -> Result<Vec<String>, String> {
-    let mut complaints = custom::coerce(object)?;
+    let mut warnings = custom::coerce(object)?;
     let unknown = custom::prune(object, &resource.schema);
-    complaints.extend(unknown.iter().map(|path| format!("unknown field \"{path}\"")));
-    complaints.extend(custom::coerce_embedded(object, &resource.schema)?);
-    Ok(complaints)
+    warnings.extend(unknown.iter().map(|path| format!("unknown field \"{path}\"")));
+    warnings.extend(custom::coerce_embedded(object, &resource.schema)?);
+    Ok(warnings)
 }
 
 impl Resource {
-    /// Adds what a client may leave out.
+    /// Applies the defaults.
     pub fn complete(&self, object: &mut Object) {
         if self.built_in.is_some() {
             schema::defaults::apply(object, &self.schema, time::now());
         } else {
             custom::default(object, &self.schema);
-            // Defaults may have brought metadata; what was sent is read already.
+            // Defaults may have added embedded metadata. The client's own metadata was validated earlier.
             drop(custom::coerce_embedded(object, &self.schema));
         }
     }
 }
 
-/// The schemas of all versions of a definition, served or not, by `apiVersion`.
+/// The schemas of all versions of a CRD, served or not, by `apiVersion`.
 #[derive(Debug)]
 pub struct Schemas(HashMap<String, TypeRef>);
 
@@ -48,14 +48,15 @@ impl Schemas {
         self.0.get(api_version)
     }
 
-    /// Drops what the object's own version does not have.
+    /// Prunes the object with the schema of its own version.
     pub fn prune(&self, object: &mut Object) {
         if let Some(of) = self.get(object.text("/apiVersion")) {
             custom::prune(object, of);
         }
     }
 
-    /// What comes from the store has the defaults of the version that it is stored in, whichever it is asked for in.
+    /// Prunes and defaults an object read from storage with its stored version's schema, whichever version is
+    /// requested.
     pub fn read(&self, object: &mut Object) {
         if let Some(of) = self.get(object.text("/apiVersion")) {
             custom::prune(object, of);
@@ -63,7 +64,7 @@ impl Schemas {
         }
     }
 
-    /// Converts between versions that differ only by their name.
+    /// Converts an object with the `None` strategy: sets `apiVersion` and prunes.
     pub fn rename(&self, object: &mut Object, api_version: &str) {
         if object["apiVersion"] != api_version {
             object["apiVersion"] = api_version.into();

@@ -1,4 +1,4 @@
-//! A version of a definition as a resource that is served like a built-in one.
+//! Builds the catalog's resource for each version of a CRD, so that it is served like a built-in one.
 
 use std::sync::Arc;
 
@@ -15,30 +15,30 @@ use crate::{
     catalog::{Resource, Stored, Subresource, api_version, head, priority},
 };
 
-/// What only custom resources have.
+/// The parts of a resource that are specific to custom resources.
 #[derive(Debug)]
 pub struct Custom {
     pub definition: Arc<Object>,
     pub schemas: Arc<Schemas>,
-    /// Set when objects are no longer served in this form.
+    /// Cancelled when the CRD is deleted, or its spec or accepted names change.
     pub retired: CancellationToken,
-    /// What the schema asks of an object, but for expressions.
+    /// The OpenAPI schema validation, without CEL rules.
     pub checks: CustomType,
-    /// The schema's expressions, if it has any.
+    /// The CEL rules (`x-kubernetes-validations`), if there are any.
     pub rules: Option<CustomRules>,
-    /// All objects were stored by the schema that there is now, and can go out as they are.
+    /// Whether all objects were stored with the current schema, and so need no pruning or defaulting on read.
     pub is_settled: bool,
-    /// From `additionalPrinterColumns`.
+    /// Built from `additionalPrinterColumns`.
     pub table: Table,
-    /// Where the number of replicas stands, wanted and found, and what selects them.
+    /// The field paths of the `scale` subresource, if it is enabled.
     pub scale: Option<Scale>,
-    /// It is being deleted, with all its objects.
+    /// Whether the CRD is terminating.
     pub is_ending: bool,
-    /// If the versions differ by more than their name.
+    /// Set if the CRD uses a conversion webhook.
     pub conversion: Option<Arc<Conversion>>,
 }
 
-/// Paths of the tables: `spec.replicas`.
+/// The field paths of the `scale` subresource, without a leading dot: `spec.replicas`.
 #[derive(Debug, Clone, Default)]
 pub struct Scale {
     pub spec: String,
@@ -47,7 +47,7 @@ pub struct Scale {
 }
 
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
-const OF_PARTS: [&str; 3] = ["get", "patch", "update"];
+const SUBRESOURCE_VERBS: [&str; 3] = ["get", "patch", "update"];
 
 fn texts(list: &[Value]) -> Vec<Text> {
     list.iter().filter_map(Value::as_str).map(|text| Text::Owned(text.to_owned())).collect()
@@ -57,7 +57,7 @@ fn path(text: &str) -> String {
     text.trim_start_matches('.').to_owned()
 }
 
-/// The resources of all versions that a definition serves. `prefix`: of all keys, `/registry`.
+/// Returns the resources of all served versions. `prefix` is the storage key prefix, such as `/registry`.
 pub fn resources(
     definition: &Arc<Object>,
     prefix: &str,
@@ -69,14 +69,14 @@ pub fn resources(
     served.filter_map(|version| resource(definition, version, &schemas, prefix, view, retired)).map(Arc::new).collect()
 }
 
-/// The resource of the stored version, served or not.
+/// Returns the resource of the storage version, served or not.
 pub fn stored(definition: &Arc<Object>, prefix: &str, view: &Arc<dyn View>) -> Option<Arc<Resource>> {
     let version = definition.items("/spec/versions").iter().find(|version| version["storage"] == true)?;
     let schemas = Arc::new(Schemas::new(definition));
     resource(definition, version, &schemas, prefix, view, &CancellationToken::new()).map(Arc::new)
 }
 
-/// The name of the version that objects are written in.
+/// Returns the name of the storage version.
 pub fn stored_version(definition: &Object) -> Option<&str> {
     let stored = definition.items("/spec/versions").iter().find(|version| version["storage"] == true);
     stored.map(|version| version.text("/name"))
@@ -94,7 +94,7 @@ fn resource(
     let names = &definition["status"]["acceptedNames"];
     let (group, name) = (definition.text("/spec/group"), version.text("/name"));
     let (plural, kind) = (names.text("/plural"), names.text("/kind"));
-    // Its keys would be those of definitions or registrations themselves.
+    // The storage keys must not collide with those of a built-in resource, such as CRDs or APIServices.
     let keys = format!("{group}/{plural}/");
     if schema::resources().iter().filter_map(|info| info.stored.as_ref()).any(|built_in| built_in.prefix == keys) {
         return None;
@@ -114,7 +114,7 @@ fn resource(
         group: owned(group),
         version: owned(version),
         kind: owned(kind),
-        verbs: OF_PARTS.map(Text::Borrowed).to_vec(),
+        verbs: SUBRESOURCE_VERBS.map(Text::Borrowed).to_vec(),
         keeps: keeps.iter().map(|&path| Text::Borrowed(path)).collect(),
     };
     let mut subresources = Vec::new();
@@ -127,9 +127,9 @@ fn resource(
     let of = schemas.get(&api_version(group, name))?.clone();
     let checks = CustomType::new(definition, name)?;
     let conversion = Conversion::new(definition, name, stored, schemas, view);
-    // The store's door converts then.
+    // With a conversion webhook, the storage layer converts the object.
     let written = if conversion.is_some() { name } else { stored };
-    // A new object is stored without a status, and shown with the default for it.
+    // A new object is stored without a status, and gets the default status when it is read.
     let is_settled = definition.int("/metadata/generation") == Some(1)
         && definition.items("/spec/versions").len() == 1
         && version.pointer("/schema/openAPIV3Schema/properties/status/default").is_none();
@@ -170,7 +170,7 @@ fn resource(
             schemas: schemas.clone(),
             retired: retired.clone(),
             definition: definition.clone(),
-            // Definitions are checked for wrong paths before.
+            // CRD validation has already rejected invalid JSONPaths.
             table: Table::custom(version.items("/additionalPrinterColumns"))
                 .or_else(|_| Table::custom(&[]))
                 .expect("a table without columns of its own has no paths"),
@@ -182,7 +182,7 @@ fn resource(
     })
 }
 
-/// What clients of a version are told that should no longer be used.
+/// Returns the warning for a deprecated version, or an empty string.
 fn deprecation(definition: &Object, version: &Value) -> String {
     if version["deprecated"] != true {
         return String::new();
@@ -210,15 +210,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_of_an_old_version_are_told_of_the_newest() {
+    fn the_deprecation_warning_names_the_newest_served_version() {
         let definition = json!({"spec": {"group": "example.com", "names": {"kind": "Boat"}, "versions": [
             {"name": "v1beta1", "served": true, "deprecated": true},
             {"name": "v1", "served": true},
             {"name": "v2", "served": false},
             {"name": "v1alpha1", "deprecated": true, "deprecationWarning": "no more"},
         ]}});
-        let told = |at: usize| deprecation(&definition, &definition["spec"]["versions"][at]);
-        assert_eq!(told(0), "example.com/v1beta1 Boat is deprecated; use example.com/v1 Boat");
-        assert_eq!((told(1).as_str(), told(3).as_str()), ("", "no more"));
+        let warning = |at: usize| deprecation(&definition, &definition["spec"]["versions"][at]);
+        assert_eq!(warning(0), "example.com/v1beta1 Boat is deprecated; use example.com/v1 Boat");
+        assert_eq!((warning(1).as_str(), warning(3).as_str()), ("", "no more"));
     }
 }
