@@ -99,6 +99,7 @@ impl Generator {
     fn field_type(&mut self, field: &Field) -> String {
         let form = field.target().and_then(|target| mark(&self.types[&target].marks, "form"));
         let element = match (field.target(), form, field.element()) {
+            (_, Some("rfc3339"), _) if field.form.starts_with("map<") => "Time".to_owned(),
             (_, Some("rfc3339"), _) => return "Option<Time>".to_owned(),
             (_, Some("rfc3339micro"), _) => return "Option<MicroTime>".to_owned(),
             (_, Some("quantity"), _) => "Quantity".to_owned(),
