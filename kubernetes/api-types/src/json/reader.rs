@@ -2,7 +2,7 @@
 
 use std::{any::TypeId, sync::Arc};
 
-use jiter::{Jiter, JiterError, JiterErrorType, NumberInt, Peek};
+use jiter::{Jiter, JiterError, JiterErrorType, Peek};
 
 use super::{Json, Struct, interner::Interner};
 use crate::{RawJson, Str};
@@ -85,8 +85,9 @@ impl<'j, 'i> Reader<'j, 'i> {
     }
 
     pub(crate) fn integer(&mut self) -> Result<i64, DecodeError> {
-        let NumberInt::Int(value) = self.json.next_int()?;
-        Ok(value)
+        // jiter's own integers end at 18 digits.
+        let digits = str::from_utf8(self.json.next_number_bytes()?).unwrap_or_default();
+        digits.parse().map_err(|_| DecodeError::invalid("64-bit integer"))
     }
 
     pub(crate) fn is_at_string(&mut self) -> Result<bool, DecodeError> {

@@ -11,26 +11,33 @@ use crate::{
 };
 
 /// Bytes, which are base64 in JSON. `Debug` does not show them.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Bytes(Arc<[u8]>);
+#[derive(Clone, Default, Eq)]
+pub struct Bytes(Option<Arc<[u8]>>);
+
+/// As in Go, absent and empty bytes are equal, but are encoded as `null` and `""`.
+impl PartialEq for Bytes {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
 
 impl Deref for Bytes {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        &self.0
+        self.0.as_deref().unwrap_or_default()
     }
 }
 
 impl From<&[u8]> for Bytes {
     fn from(bytes: &[u8]) -> Self {
-        Self(bytes.into())
+        Self(Some(bytes.into()))
     }
 }
 
 impl From<Vec<u8>> for Bytes {
     fn from(bytes: Vec<u8>) -> Self {
-        Self(bytes.into())
+        Self(Some(bytes.into()))
     }
 }
 
@@ -53,7 +60,7 @@ impl Json for Bytes {
     }
 
     fn write(&self, writer: &mut Writer) {
-        writer.bytes(self);
+        if self.0.is_some() { writer.bytes(self) } else { writer.raw("null") }
     }
 
     fn is_zero_value(&self) -> bool {
