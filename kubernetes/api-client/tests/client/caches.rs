@@ -1,6 +1,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use api_client::{Body, BoxError, Cache, Client, Selection, body, resource::PODS};
+use api_client::{Body, BoxError, Cache, Client, Selection, Token, body, resource::PODS};
+use api_types::{ApiObject, Str, core::Pod};
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc::unbounded};
 use http::Response;
@@ -220,4 +221,65 @@ async fn a_cache_of_pod_networks_falls_back_to_pods() {
     }
     server.list().await.respond(list(100, &[]));
     assert_eq!(server.watch().await.path, "/apis/rudder.io/v1/podnetworks");
+}
+
+fn by_node(pod: &Pod) -> Vec<Str> {
+    vec![pod.spec.node_name.clone()]
+}
+
+fn pod_on(node: &str, name: &str, uid: &str, revision: u64) -> Value {
+    let mut pod = pod(name, uid, revision);
+    pod["spec"] = json!({"nodeName": node});
+    pod
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_informer_keeps_indexes_and_subscribers_current_through_a_relist() {
+    let (mut server, client) = Server::start();
+    let pods = client.informer::<Pod>();
+    let same = pod_on("n1", "same", "1", 1);
+    server
+        .list()
+        .await
+        .respond(list(100, &[pod_on("n1", "again", "2", 2), pod_on("n1", "gone", "3", 3), same.clone()]));
+    pods.synced().await;
+    let on = |node: &str| pods.by_index(by_node, node).iter().map(|pod| pod.name().to_owned()).collect::<Vec<_>>();
+    assert_eq!(on("n1"), ["again", "gone", "same"]);
+    let mut deltas = pods.subscribe();
+    let mut received = || {
+        let deltas = std::iter::from_fn(|| deltas.try_recv());
+        deltas
+            .map(|delta| (delta.object().uid().to_owned(), delta.old.is_some(), delta.new.is_some()))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(received().len(), 3);
+
+    // The last state of a deleted object may differ from the cached one.
+    let watch = server.watch().await.stream();
+    watch.unbounded_send(Ok(event("DELETED", &pod_on("n2", "gone", "3", 101)))).unwrap();
+    pods.reached("101").await;
+    assert_eq!(on("n1"), ["again", "same"]);
+    drop(watch);
+    server.list().await.respond(list(200, &[pod_on("n2", "again", "4", 150), same]));
+    pods.reached("200").await;
+    assert_eq!((on("n1"), on("n2")), (vec!["same".to_owned()], vec!["again".to_owned()]));
+    assert_eq!(received(), [("3".into(), true, false), ("2".into(), true, false), ("4".into(), false, true)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_share_one_watch_until_the_last_user_is_gone() {
+    let (mut server, reader) = Server::start();
+    let (mut unused, part) = Server::start();
+    let part = part.with_informers_of(&reader);
+    let handles = (part.informer::<Pod>(), reader.informer::<Pod>(), part.metadata_informer(&PODS));
+    server.list().await.respond(list(100, &[pod("x", "1", 1)]));
+    let watch = server.watch().await.stream();
+    assert!(Arc::ptr_eq(&handles.0.get("a", "x").unwrap(), &handles.1.get("a", "x").unwrap()));
+    assert_eq!(handles.2.get("a", "x").unwrap().kind(), "Pod");
+    assert!(server.0.try_recv().is_err() && unused.0.try_recv().is_err());
+    assert!(part.clone().with_token(Token::Fixed("other".into())).running_informer::<Pod>().is_none());
+
+    drop(handles);
+    sleep(Duration::from_secs(1)).await;
+    assert!(watch.is_closed() && part.running_informer::<Pod>().is_none());
 }
