@@ -1,21 +1,21 @@
-//! Of several equal processes one works: the one whose name stands in a lease.
+//! Leader election: of several replicas, only the holder of a Lease works.
 
 use std::time::Duration;
 
+use api_types::{
+    coordination::{Lease, LeaseSpec},
+    meta::ObjectMeta,
+};
 use rand::Rng;
-use schema::{Object, ObjectExt};
-use serde_json::json;
-use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
+use time::OffsetDateTime;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::{Client, Error, client::transport, resource::LEASES};
+use crate::{BoxError, Client, Error, EventRecorder, Kind, Service, client::transport};
 
 /// Waits between attempts to acquire a lease are up to this much longer than the retry period.
 const JITTER: f64 = 1.2;
-
-const MICRO_TIME: &[BorrowedFormatItem<'_>] =
-    format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:6]Z");
 
 /// An identity that no other process has, even in another container with the same host name and process id.
 pub fn unique_identity(hostname: &str) -> String {
@@ -68,8 +68,40 @@ impl LeaseTimings {
     }
 
     /// Rounded up: other processes must not wait less than the leader expects.
-    fn lease_seconds(&self) -> u64 {
-        self.lease_duration.as_secs() + u64::from(self.lease_duration.subsec_nanos() > 0)
+    fn lease_seconds(&self) -> i32 {
+        let seconds = self.lease_duration.as_secs() + u64::from(self.lease_duration.subsec_nanos() > 0);
+        seconds.try_into().unwrap_or(i32::MAX)
+    }
+}
+
+/// Another process may lead now.
+#[derive(Debug, thiserror::Error)]
+#[error("leader lease lost")]
+pub struct LeaseLost;
+
+/// The time during which this process leads.
+#[derive(Clone)]
+pub struct Term(CancellationToken);
+
+impl Term {
+    /// A client that sends nothing after the term, and uses the same informers. Aborted tasks end a moment later and
+    /// event recorders drain their queues, so cancelling the work alone would not stop all writes.
+    pub fn fence(&self, client: &Client) -> Client {
+        let (ended, inner) = (self.0.clone(), client.clone());
+        let service = tower::service_fn(move |request| {
+            let (ended, inner) = (ended.clone(), inner.clone());
+            async move {
+                tokio::select! {
+                    biased;
+                    () = ended.cancelled() => Err(BoxError::from("this process no longer holds the leader lease")),
+                    response = inner.send(request) => response.map_err(|error| match error {
+                        Error::Transport(cause) => cause,
+                        other => other.into(),
+                    }),
+                }
+            }
+        });
+        Client::over(Service::new(service)).with_informers_of(client)
     }
 }
 
@@ -78,8 +110,8 @@ pub struct LeaderLease {
     namespace: String,
     name: String,
     identity: String,
-    /// What was seen last, and when, by the own clock: clocks of machines differ.
-    seen: Option<(Object, Instant)>,
+    /// The last observed record and when it was observed, by the local clock, because the machines' clocks differ.
+    observed: Option<(LeaseSpec, Instant)>,
     timings: LeaseTimings,
     /// When the last successful renewal began. Others may start counting as soon as its write is stored.
     renewed: Instant,
@@ -93,7 +125,7 @@ impl LeaderLease {
             namespace: namespace.into(),
             name: name.into(),
             identity: identity.into(),
-            seen: None,
+            observed: None,
             timings: LeaseTimings::default(),
             renewed: Instant::now(),
         }
@@ -103,21 +135,47 @@ impl LeaderLease {
         Self { timings, ..self }
     }
 
-    /// Waits until the lease is this process's.
+    /// Acquires the lease, runs `work` while holding it, and releases it when `work` ends, which it must do after `stop`.
+    /// If the lease is lost, `work` is cancelled. `component` is the source of the `LeaderElection` event.
+    pub async fn lead<F: Future<Output = ()>>(
+        mut self,
+        component: &str,
+        stop: &CancellationToken,
+        work: impl FnOnce(Term) -> F,
+    ) -> Result<(), LeaseLost> {
+        let Some(lease) = stop.run_until_cancelled(self.acquire_lease()).await else { return Ok(()) };
+        let term = Term(CancellationToken::new());
+        let end_of_term = term.0.clone().drop_guard();
+        let events = EventRecorder::new(term.fence(&self.client), component, "");
+        events.record(&lease, Kind::Normal, "LeaderElection", format!("{} became leader", self.identity));
+        tokio::select! {
+            biased;
+            () = self.hold() => return Err(LeaseLost),
+            () = work(term) => drop(end_of_term),
+        }
+        self.release().await;
+        Ok(())
+    }
+
+    /// Waits until this process holds the lease.
     pub async fn acquire(&mut self) {
-        let mut said = false;
+        self.acquire_lease().await;
+    }
+
+    async fn acquire_lease(&mut self) -> Lease {
+        let mut warned = false;
         loop {
             match self.renew_before(Instant::now() + self.timings.renew_deadline).await {
-                Ok(true) => {
+                Ok(Some(lease)) => {
                     info!(lease = %self.name, "leading");
-                    return;
+                    return lease;
                 }
-                Ok(false) => {}
+                Ok(None) => {}
                 // Another candidate was faster.
                 Err(error) if error.is_conflict() || error.is_already_exists() => {}
-                Err(error) if !said => {
-                    said = true;
-                    warn!(lease = %self.name, %error, "cannot get the lease, trying on");
+                Err(error) if !warned => {
+                    warned = true;
+                    warn!(lease = %self.name, %error, "cannot acquire the lease, retrying");
                 }
                 Err(_) => {}
             }
@@ -137,9 +195,9 @@ impl LeaderLease {
                 return;
             }
             failure = match self.renew_before(deadline).await {
-                Ok(true) => None,
-                Ok(false) => {
-                    warn!(lease = %self.name, "another one leads now");
+                Ok(Some(_)) => None,
+                Ok(None) => {
+                    warn!(lease = %self.name, "lease lost: another process holds it");
                     return;
                 }
                 Err(error) => Some(error.to_string()),
@@ -147,79 +205,66 @@ impl LeaderLease {
         }
     }
 
-    /// Lets another one take over at once. All work must have stopped.
+    /// Lets another process take over at once. All work must have stopped.
     pub async fn release(self) {
         let released = async {
             // Read again: a renewal that was cancelled may have been stored all the same.
-            let mut lease = self.client.get(&LEASES, &self.namespace, &self.name).await?;
-            if lease.text("/spec/holderIdentity") == self.identity {
-                lease["spec"]["holderIdentity"] = "".into();
-                lease["spec"]["leaseDurationSeconds"] = 1.into();
-                self.client.update(&LEASES, &lease).await?;
+            let mut lease: Lease = self.client.api().get(&self.namespace, &self.name).await?;
+            if lease.spec.holder_identity.as_deref() == Some(&self.identity) {
+                lease.spec.holder_identity = Some("".into());
+                lease.spec.lease_duration_seconds = Some(1);
+                self.client.api().update(&lease).await?;
             }
             Ok(())
         };
         let released = tokio::time::timeout(self.timings.renew_deadline, released).await;
         if let Err(error) = released.unwrap_or_else(|late| Err(transport(late))) {
-            info!(lease = %self.name, %error, "lease not released, it runs out by itself");
+            info!(lease = %self.name, %error, "lease not released, it will expire");
         }
     }
 
-    async fn renew_before(&mut self, deadline: Instant) -> Result<bool, Error> {
+    async fn renew_before(&mut self, deadline: Instant) -> Result<Option<Lease>, Error> {
         let began = Instant::now();
-        let is_mine = tokio::time::timeout_at(deadline, self.renew()).await.map_err(transport)??;
-        if is_mine {
+        let written = tokio::time::timeout_at(deadline, self.renew()).await.map_err(transport)??;
+        if let Some(lease) = &written {
+            self.observed = Some((lease.spec.clone(), Instant::now()));
             self.renewed = began;
         }
-        Ok(is_mine)
+        Ok(written)
     }
 
-    /// Takes or renews the lease. False if another process holds it.
-    async fn renew(&mut self) -> Result<bool, Error> {
-        let now = OffsetDateTime::now_utc().format(MICRO_TIME).unwrap_or_default();
-        let current = match self.client.get(&LEASES, &self.namespace, &self.name).await {
-            Ok(lease) => lease,
+    /// Takes or renews the lease. `None` if another process holds it.
+    async fn renew(&mut self) -> Result<Option<Lease>, Error> {
+        let now = Some(OffsetDateTime::now_utc().into());
+        let hold = |spec: &mut LeaseSpec| {
+            spec.holder_identity = Some(self.identity.as_str().into());
+            spec.lease_duration_seconds = Some(self.timings.lease_seconds());
+            spec.renew_time = now;
+        };
+        let mut lease: Lease = match self.client.api().get(&self.namespace, &self.name).await {
             Err(error) if error.is_not_found() => {
-                let lease = json!({
-                    "kind": "Lease",
-                    "apiVersion": "coordination.k8s.io/v1",
-                    "metadata": {"namespace": self.namespace, "name": self.name},
-                    "spec": {
-                        "holderIdentity": self.identity,
-                        "leaseDurationSeconds": self.timings.lease_seconds(),
-                        "acquireTime": now,
-                        "renewTime": now,
-                        "leaseTransitions": 0,
-                    },
-                });
-                return self.settle(self.client.create(&LEASES, &lease).await);
+                let mut lease = Lease { metadata: ObjectMeta::named(&self.namespace, &self.name), ..Lease::default() };
+                (lease.spec.acquire_time, lease.spec.lease_transitions) = (now, Some(0));
+                hold(&mut lease.spec);
+                return self.client.api().create(&lease).await.map(Some);
             }
-            Err(error) => return Err(error),
+            lease => lease?,
         };
 
-        if self.seen.as_ref().is_none_or(|(last, _)| last["spec"] != current["spec"]) {
-            self.seen = Some((current.clone(), Instant::now()));
+        let spec = &mut lease.spec;
+        if self.observed.as_ref().is_none_or(|(last, _)| last != spec) {
+            self.observed = Some((spec.clone(), Instant::now()));
         }
-        let mine = current.text("/spec/holderIdentity") == self.identity;
-        let held = Duration::from_secs(current.int("/spec/leaseDurationSeconds").unwrap_or(0).unsigned_abs());
-        let fresh = self.seen.as_ref().is_some_and(|(_, at)| at.elapsed() < held);
-        if !mine && fresh && !current.text("/spec/holderIdentity").is_empty() {
-            return Ok(false);
+        let holder = spec.holder_identity.as_deref().unwrap_or_default();
+        if holder != self.identity {
+            let duration = Duration::from_secs(spec.lease_duration_seconds.unwrap_or(0).unsigned_abs().into());
+            if !holder.is_empty() && self.observed.as_ref().is_some_and(|(_, at)| at.elapsed() < duration) {
+                return Ok(None);
+            }
+            spec.acquire_time = now;
+            spec.lease_transitions = Some(spec.lease_transitions.unwrap_or(0).saturating_add(1));
         }
-
-        let mut next = current;
-        if !mine {
-            next["spec"]["acquireTime"] = now.as_str().into();
-            next["spec"]["leaseTransitions"] = (next.int("/spec/leaseTransitions").unwrap_or(0) + 1).into();
-        }
-        next["spec"]["holderIdentity"] = self.identity.as_str().into();
-        next["spec"]["leaseDurationSeconds"] = self.timings.lease_seconds().into();
-        next["spec"]["renewTime"] = now.into();
-        self.settle(self.client.update(&LEASES, &next).await)
-    }
-
-    fn settle(&mut self, written: Result<Object, Error>) -> Result<bool, Error> {
-        self.seen = Some((written?, Instant::now()));
-        Ok(true)
+        hold(spec);
+        self.client.api().update(&lease).await.map(Some)
     }
 }

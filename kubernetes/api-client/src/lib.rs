@@ -37,7 +37,7 @@ pub use events::{EventRecorder, Kind};
 pub use informer::{Cached, Delta, Informer, Subscription};
 pub use key::Key;
 pub use kubeconfig::{Kubeconfig, User};
-pub use leader::{LeaderLease, LeaseTimings, unique_identity};
+pub use leader::{LeaderLease, LeaseLost, LeaseTimings, Term, unique_identity};
 pub use queue::Queue;
 pub use resource::Resource;
 pub use token::Token;

@@ -57,7 +57,7 @@ mod writes;
 use futures::future::BoxFuture;
 use std::{path::PathBuf, time::Duration};
 
-use api_client::{Client, EventRecorder, Key, Kind, LeaderLease, LeaseTimings, resource::LEASES};
+use api_client::{Client, Key, LeaderLease, LeaseLost, LeaseTimings, Term};
 use tokio_util::sync::CancellationToken;
 
 pub use config::{ConfigError, FLAGS};
@@ -115,28 +115,8 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
             return Ok(());
         };
         let Key { namespace, name } = options.lease.clone();
-        let mut lease =
-            LeaderLease::new(client.clone(), &namespace, &name, &identity).with_timings(options.lease_timings);
-        tokio::select! {
-            () = lease.acquire() => {}
-            () = stop.cancelled() => return Ok(()),
-        }
-        let work = async {
-            if let Ok(object) = client.get(&LEASES, &namespace, &name).await {
-                let events = EventRecorder::new(client.clone(), "default-scheduler", "");
-                events.event(&object, Kind::Normal, "LeaderElection", format!("{identity} became leader"));
-            }
-            work::run(client, options, stop).await;
-        };
-        let is_held = tokio::select! {
-            biased;
-            () = lease.hold() => false,
-            () = work => true,
-        };
-        if !is_held {
-            return Err(Error::LeaseLost);
-        }
-        lease.release().await;
-        Ok(())
+        let lease = LeaderLease::new(client.clone(), &namespace, &name, &identity).with_timings(options.lease_timings);
+        let work = |term: Term| work::run(term.fence(&client), options, stop.clone());
+        lease.lead("default-scheduler", &stop, work).await.map_err(|LeaseLost| Error::LeaseLost)
     })
 }
