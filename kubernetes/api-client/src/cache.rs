@@ -23,7 +23,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// The newest state, the last one of a deleted object.
+    /// The new state, or the last state of a deleted object.
     pub fn object(&self) -> &Object {
         static NOTHING: Object = Object::Null;
         self.new.as_deref().or(self.old.as_deref()).unwrap_or(&NOTHING)
@@ -34,7 +34,7 @@ impl Change {
     }
 }
 
-/// The caches of one client, one for each resource that someone asked for.
+/// The JSON caches of one client, each started on first use.
 pub struct Caches {
     client: Client,
     caches: Mutex<HashMap<Resource, Arc<Cache>>>,
@@ -94,7 +94,7 @@ impl Cache {
         self.state.lock().objects.get(key).cloned()
     }
 
-    /// In order of namespace and name; of all namespaces if `namespace` is empty.
+    /// The objects of one namespace, or of all if it is empty, ordered by namespace and name.
     pub fn list(&self, namespace: &str) -> Vec<Arc<Object>> {
         let state = self.state.lock();
         if namespace.is_empty() {
@@ -104,7 +104,7 @@ impl Cache {
         of_namespace.take_while(|(key, _)| key.namespace == namespace).map(|(_, object)| object.clone()).collect()
     }
 
-    /// All changes from now on; what is there already comes first, as new.
+    /// All changes from now on. The objects that are cached already come first, as additions.
     pub fn subscribe(&self) -> mpsc::UnboundedReceiver<Change> {
         let (sender, receiver) = mpsc::unbounded_channel();
         let mut state = self.state.lock();
@@ -115,7 +115,7 @@ impl Cache {
         receiver
     }
 
-    /// Finds objects by what `keys` says of each, as the pods of a node.
+    /// Adds an index over the values that `keys` returns for each object, such as a pod's node.
     pub fn index(&self, keys: fn(&Object) -> Vec<String>) -> Index {
         let index = Index { keys, found: Arc::default() };
         let mut state = self.state.lock();
@@ -269,13 +269,13 @@ mod tests {
         assert_eq!(cache.list("a").len(), 2);
         assert!(cache.list("b").is_empty());
 
-        let mut told = Vec::new();
+        let mut received = Vec::new();
         while let Ok(change) = changes.try_recv() {
-            told.push((change.key().name, change.old.is_some(), change.new.is_some()));
+            received.push((change.key().name, change.old.is_some(), change.new.is_some()));
         }
-        let told: Vec<_> = told.iter().map(|(name, old, new)| (name.as_str(), *old, *new)).collect();
+        let received: Vec<_> = received.iter().map(|(name, old, new)| (name.as_str(), *old, *new)).collect();
         let first = [("x", false, true), ("y", false, true)];
-        assert_eq!(told[..2], first);
-        assert_eq!(told[2..], [("x", true, true), ("z", false, true), ("y", true, false)]);
+        assert_eq!(received[..2], first);
+        assert_eq!(received[2..], [("x", true, true), ("z", false, true), ("y", true, false)]);
     }
 }

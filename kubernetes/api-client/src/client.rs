@@ -15,33 +15,33 @@ use crate::{BoxError, ClientConfig, Error, Resource, Token, Watcher, envelope, i
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 pub type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
 
-/// Objects a page of a list.
-const PAGE: &str = "500";
-/// The server ends requests that are no watch after a minute.
-const ANSWER: Duration = Duration::from_secs(70);
+/// The number of objects in one page of a list.
+const PAGE_SIZE: &str = "500";
+/// The server times out requests other than watches after a minute.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(70);
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
-/// A list or one object without what is not metadata; as a whole from servers that cannot leave it out.
+/// Requests only metadata. A server that does not support this sends whole objects.
 const METADATA: HeaderValue = HeaderValue::from_static(
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,\
      application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json",
 );
 
-/// A body that is there as a whole.
+/// A body that is completely in memory.
 pub fn body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// Whom to believe, and who one is, in TLS. All of it PEM.
+/// The trusted certificate authorities and the client's own identity, in PEM.
 #[derive(Clone, Default)]
 pub struct Trust {
-    /// The system's roots if there is none.
+    /// Without it, the system's root certificates are used.
     pub authorities: Option<Vec<u8>>,
     /// Certificate chain and key.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-/// What a list or watch selects.
+/// The namespace and the selectors of a list or watch.
 #[derive(Clone, Debug, Default)]
 pub struct Selection {
     namespace: String,
@@ -86,9 +86,9 @@ impl Selection {
 }
 
 pub struct List {
-    /// Each with its `kind` and `apiVersion`, which the API leaves out in lists.
+    /// Each item has its `kind` and `apiVersion`, which the API leaves out in lists.
     pub items: Vec<Object>,
-    /// Where a watch goes on.
+    /// The resource version from which a watch continues.
     pub resource_version: String,
 }
 
@@ -113,7 +113,7 @@ pub struct DeleteOptions {
     pub propagation: Option<&'static str>,
     /// Delete only the object with this uid.
     pub uid: Option<String>,
-    /// Delete only in this state.
+    /// Delete the object only at this resource version.
     pub resource_version: Option<String>,
 }
 
@@ -165,7 +165,7 @@ impl Client {
         Ok(Self { user_agent: self.user_agent.clone(), accept: self.accept.clone(), ..client })
     }
 
-    /// A client of an API server in the same process. The service says who calls, or `with_token` does.
+    /// A client of an API server in the same process. The identity comes from the service or from `with_token`.
     pub fn over(service: Service) -> Self {
         Self {
             service,
@@ -192,7 +192,7 @@ impl Client {
         self
     }
 
-    /// Asks for metadata alone, where answers are objects.
+    /// Makes responses contain only the objects' metadata.
     pub fn metadata_only(mut self) -> Self {
         self.accept = METADATA;
         self
@@ -226,7 +226,7 @@ impl Client {
         let mut is_paged = true;
         loop {
             let mut query = Vec::new();
-            query.extend(is_paged.then_some(("limit", PAGE)));
+            query.extend(is_paged.then_some(("limit", PAGE_SIZE)));
             query.extend((!next.is_empty()).then_some(("continue", next.as_str())));
             let response = match self.request_bytes(Method::GET, &selection.path(resource, &query), None).await {
                 // The revision was compacted between two pages. Paging again could fail the same way for ever.
@@ -247,12 +247,12 @@ impl Client {
         }
     }
 
-    /// The object's namespace says where.
+    /// Creates the object in its own namespace.
     pub async fn create(&self, resource: &Resource, object: &Object) -> Result<Object, Error> {
         self.ask(Method::POST, &resource.path(object.namespace(), ""), Some(object)).await
     }
 
-    /// As a pod's `binding` or `eviction`, or a service account's `token`.
+    /// Posts to a subresource, such as a pod's `binding` or a service account's `token`.
     pub async fn create_subresource(
         &self,
         resource: &Resource,
@@ -309,7 +309,7 @@ impl Client {
         self.exchange(request).await
     }
 
-    /// What the server answers: the object while it still ends, or a `Status`.
+    /// Returns the object if it is still terminating, and otherwise a `Status`.
     pub async fn delete(
         &self,
         resource: &Resource,
@@ -350,11 +350,11 @@ impl Client {
         let opened = async {
             let response = self.send(request.map_err(transport)?).await?;
             if !response.status().is_success() {
-                return Err(refusal(response).await);
+                return Err(status_error(response).await);
             }
             Ok(Watcher::new(response.into_body(), timeout))
         };
-        tokio::time::timeout(ANSWER, opened).await.map_err(transport)?
+        tokio::time::timeout(RESPONSE_TIMEOUT, opened).await.map_err(transport)?
     }
 
     /// Sends any request with an optional JSON body, and parses the response.
@@ -375,14 +375,14 @@ impl Client {
         let whole = async {
             let response = self.send(request.map_err(transport)?).await?;
             if !response.status().is_success() {
-                return Err(refusal(response).await);
+                return Err(status_error(response).await);
             }
             Ok(response.into_body().collect().await.map_err(Error::Transport)?.to_bytes())
         };
-        tokio::time::timeout(ANSWER, whole).await.map_err(transport)?
+        tokio::time::timeout(RESPONSE_TIMEOUT, whole).await.map_err(transport)?
     }
 
-    /// A request as it is, its address a path. Adds who asks.
+    /// Sends a raw request, whose URI is a path, with this client's credentials.
     pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, Error> {
         if let Some(config) = &self.config {
             let uri = format!("{}{}", config.server, request.uri());
@@ -395,8 +395,8 @@ impl Client {
         if let Some(token) = &self.token {
             headers.insert(header::AUTHORIZATION, token.header()?);
         }
-        let answer: BoxFuture<'static, _> = Box::pin(self.service.clone().oneshot(request));
-        answer.await.map_err(Error::Transport)
+        let response: BoxFuture<'static, _> = Box::pin(self.service.clone().oneshot(request));
+        response.await.map_err(Error::Transport)
     }
 }
 
@@ -404,14 +404,14 @@ pub(crate) fn transport(error: impl Into<BoxError>) -> Error {
     Error::Transport(error.into())
 }
 
-async fn refusal(response: Response<Body>) -> Error {
+async fn status_error(response: Response<Body>) -> Error {
     let code = response.status();
     let bytes = match response.into_body().collect().await {
         Ok(body) => body.to_bytes(),
         Err(error) => return Error::Transport(error),
     };
-    // A proxy between may answer in other words than a Status.
-    let status = serde_json::from_slice::<Object>(&bytes).ok().filter(|answer| answer["kind"] == "Status");
+    // An error response from a proxy need not be a Status.
+    let status = serde_json::from_slice::<Object>(&bytes).ok().filter(|response| response["kind"] == "Status");
     let status = status.unwrap_or_else(|| {
         let text = String::from_utf8_lossy(&bytes);
         let text = if text.trim().is_empty() { phrase(code) } else { text.trim() };
@@ -443,7 +443,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::WatchEvent;
 
-    /// A client whose requests come out of the channel, each answered with its own body.
+    /// A client that records its requests in the channel and echoes their bodies.
     pub fn recorder() -> (Client, mpsc::UnboundedReceiver<(Method, String, Value)>) {
         let (sender, receiver) = mpsc::unbounded_channel();
         let service = tower::service_fn(move |request: Request<Body>| {
@@ -459,7 +459,7 @@ pub(crate) mod tests {
         (Client::over(BoxCloneSyncService::new(service)), receiver)
     }
 
-    fn answering(status: u16, text: &'static str) -> Client {
+    fn responding(status: u16, text: &'static str) -> Client {
         let service = tower::service_fn(move |_| async move {
             Ok::<_, BoxError>(Response::builder().status(status).body(body(text)).unwrap_or_default())
         });
@@ -467,12 +467,12 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn refusals_are_statuses() {
+    async fn error_responses_are_statuses() {
         let text = r#"{"kind":"Status","code":409,"reason":"AlreadyExists","message":"pods \"a\" already exists"}"#;
-        let error = answering(409, text).get(&crate::resource::PODS, "a", "b").await.unwrap_err();
+        let error = responding(409, text).get(&crate::resource::PODS, "a", "b").await.unwrap_err();
         assert!(error.is_already_exists() && !error.is_conflict());
         assert_eq!(error.to_string(), "pods \"a\" already exists");
-        let error = answering(502, "bad gateway\n").get(&crate::resource::PODS, "a", "b").await.unwrap_err();
+        let error = responding(502, "bad gateway\n").get(&crate::resource::PODS, "a", "b").await.unwrap_err();
         assert_eq!((error.code(), error.to_string().as_str()), (Some(502), "bad gateway"));
     }
 
@@ -481,7 +481,7 @@ pub(crate) mod tests {
         let text = "{\"type\":\"ADDED\",\"object\":{\"metadata\":{\"name\":\"a\"}}}\n\
              {\"type\":\"BOOKMARK\",\"object\":{\"metadata\":{\"resourceVersion\":\"7\"}}}\n\
              {\"type\":\"ERROR\",\"object\":{\"kind\":\"Status\",\"code\":410,\"reason\":\"Expired\"}}\n";
-        let client = answering(200, text);
+        let client = responding(200, text);
         let mut watcher = client.watch(&crate::resource::PODS, &Selection::all(), "5").await.unwrap();
         assert!(matches!(watcher.next().await, Some(Ok(WatchEvent::Added(pod))) if pod.name() == "a"));
         assert!(matches!(watcher.next().await, Some(Ok(WatchEvent::Bookmark(at))) if at == "7"));
@@ -491,10 +491,10 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn selections_are_quoted() {
-        let (client, mut asked) = recorder();
+        let (client, mut requests) = recorder();
         let selection = Selection::all().namespace("a").labels("app in (x,y)").fields("spec.nodeName=n");
         client.list(&crate::resource::PODS, &selection).await.unwrap();
-        let (_, path, _) = asked.recv().await.unwrap();
+        let (_, path, _) = requests.recv().await.unwrap();
         let query = "labelSelector=app+in+%28x%2Cy%29&fieldSelector=spec.nodeName%3Dn&limit=500";
         assert_eq!(path, format!("/api/v1/namespaces/a/pods?{query}"));
     }

@@ -4,10 +4,10 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The API server refused: its `Status`.
+    /// The API server rejected the request with this `Status`.
     #[error("{message}")]
     Status { code: u16, reason: String, message: String, status: Box<Object> },
-    /// No whole answer came. A write may have happened.
+    /// No complete response arrived. A write may have happened.
     #[error("the API server did not answer: {}", with_causes(.0.as_ref()))]
     Transport(#[source] BoxError),
     /// A certificate, key, token or kubeconfig that cannot be used.
@@ -29,7 +29,7 @@ impl From<api_types::DecodeError> for Error {
 }
 
 impl Error {
-    /// From a `Status` object, as answers and watches bring it. `code` counts where the object has none.
+    /// Converts the `Status` of a response or a watch event. `code` is used if the object has none.
     pub fn from_status(code: u16, status: Object) -> Self {
         let code = status.int("/code").and_then(|code| u16::try_from(code).ok()).unwrap_or(code);
         let reason = status.text("/reason").to_owned();
@@ -61,7 +61,7 @@ impl Error {
         self.reason() == "AlreadyExists"
     }
 
-    /// The revision asked for is compacted.
+    /// The requested revision is compacted.
     pub fn is_gone(&self) -> bool {
         self.code() == Some(410)
     }

@@ -1,4 +1,4 @@
-//! Events: what happened to an object, for people. Equal ones are counted, floods are cut, and nobody waits for them.
+//! The event recorder. It counts repeated events, rate-limits them for each object, and never blocks its caller.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -20,16 +20,16 @@ use tracing::{debug, warn};
 
 use crate::{Client, Error, Patch, resource::EVENTS};
 
-/// Events that wait for the API server; further ones are dropped.
-const WAITING: usize = 1000;
-/// From here on, events that differ only in their message become one.
+/// The number of events that can wait to be written; further ones are dropped.
+const QUEUE_LENGTH: usize = 1000;
+/// After this many different messages, similar events are aggregated into one.
 const SIMILAR: usize = 10;
 const SIMILAR_WITHIN: Duration = Duration::from_secs(600);
-/// An object's events: so many at once, then one each `BUDGET_EVERY`.
-const BUDGET: f64 = 25.0;
-const BUDGET_EVERY: Duration = Duration::from_secs(300);
-/// Objects and events that are remembered.
-const MEMORY: usize = 4096;
+/// The spam filter's token bucket for each object.
+const BURST: f64 = 25.0;
+const REFILL_INTERVAL: Duration = Duration::from_secs(300);
+/// The size of the correlator's caches.
+const CACHE_SIZE: usize = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -57,14 +57,14 @@ struct Event {
 impl EventRecorder {
     /// `component` and `host` name the source; `host` may be empty.
     pub fn new(client: Client, component: &str, host: &str) -> Self {
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let writer = Writer {
             client,
             component: component.into(),
             host: host.into(),
             written: HashMap::new(),
             similar: HashMap::new(),
-            budgets: HashMap::new(),
+            buckets: HashMap::new(),
         };
         tokio::spawn(writer.run(receiver));
         Self { component: component.into(), host: host.into(), sender }
@@ -75,7 +75,7 @@ impl EventRecorder {
         self.event_at(object, "", kind, reason, message);
     }
 
-    /// About a part of the object, as `spec.containers{web}`.
+    /// Records an event about a field path of the object, such as `spec.containers{web}`.
     pub fn event_at(&self, object: &Object, part: &str, kind: Kind, reason: &str, message: impl Into<String>) {
         let about = ObjectReference {
             api_version: object.text("/apiVersion").into(),
@@ -101,7 +101,7 @@ impl EventRecorder {
         debug!(component = %self.component, host = %self.host, object = %about.name, reason, message, "event");
         let event = Event { about, kind, reason: reason.to_owned(), message, at: OffsetDateTime::now_utc() };
         if self.sender.try_send(event).is_err() {
-            warn!(reason, "event dropped: too many wait for the API server");
+            warn!(reason, "event dropped: the queue is full");
         }
     }
 }
@@ -110,12 +110,12 @@ struct Writer {
     client: Client,
     component: String,
     host: String,
-    /// The name and count of the event that stands for all equal ones.
+    /// The name and count of the stored Event for each series of equal events.
     written: HashMap<String, (String, i64)>,
-    /// Messages of events that are alike otherwise, and when the last one came.
+    /// The messages of similar events, and the time of the last one.
     similar: HashMap<String, (HashSet<String>, Instant)>,
-    /// What an object may still say.
-    budgets: HashMap<String, (f64, Instant)>,
+    /// The remaining tokens of each object, and when they were counted.
+    buckets: HashMap<String, (f64, Instant)>,
 }
 
 impl Writer {
@@ -129,11 +129,11 @@ impl Writer {
 
     async fn write(&mut self, event: Event) -> Result<(), Error> {
         let about = format!("{}\0{}", event.about.uid, event.about.name);
-        if !self.may_speak(&about) {
+        if !self.passes_spam_filter(&about) {
             return Ok(());
         }
-        let alike = format!("{about}\0{:?}\0{}", event.kind, event.reason);
-        let (key, message) = self.combine(alike, &event);
+        let similar_key = format!("{about}\0{:?}\0{}", event.kind, event.reason);
+        let (key, message) = self.aggregate(similar_key, &event);
         let at = Time::from(event.at);
         let namespace = event.about.namespace.non_empty().unwrap_or("default");
 
@@ -144,7 +144,7 @@ impl Writer {
         if let Some((name, count)) = equal {
             let patch = Patch::Strategic(json!({"count": count, "lastTimestamp": at.to_string(), "message": message}));
             match self.client.patch_bytes(EVENTS.path(namespace, &name), &patch).await {
-                // It has expired: written anew.
+                // The stored Event has expired, so a new one is created.
                 Err(error) if error.is_not_found() => {}
                 other => return other.map(drop),
             }
@@ -167,39 +167,39 @@ impl Writer {
         };
         let path = EVENTS.path(namespace, "");
         let written = self.client.request_bytes(Method::POST, &path, Some(object.to_json_bytes())).await;
-        if self.written.len() >= MEMORY {
+        if self.written.len() >= CACHE_SIZE {
             self.written.clear();
         }
         self.written.insert(key, (name, 1));
         match written {
-            // Nothing more is said in a namespace that ends.
+            // A terminating namespace accepts no new events.
             Err(error) if error.is_namespace_terminating() => Ok(()),
             other => other.map(drop),
         }
     }
 
-    fn may_speak(&mut self, about: &str) -> bool {
+    fn passes_spam_filter(&mut self, about: &str) -> bool {
         let now = Instant::now();
-        if self.budgets.len() >= MEMORY {
-            self.budgets.retain(|_, (_, last)| now.duration_since(*last) < BUDGET_EVERY);
+        if self.buckets.len() >= CACHE_SIZE {
+            self.buckets.retain(|_, (_, last)| now.duration_since(*last) < REFILL_INTERVAL);
         }
-        let (left, last) = self.budgets.entry(about.to_owned()).or_insert((BUDGET, now));
-        *left = (*left + now.duration_since(*last).as_secs_f64() / BUDGET_EVERY.as_secs_f64()).min(BUDGET);
+        let (left, last) = self.buckets.entry(about.to_owned()).or_insert((BURST, now));
+        *left = (*left + now.duration_since(*last).as_secs_f64() / REFILL_INTERVAL.as_secs_f64()).min(BURST);
         *last = now;
-        let may = *left >= 1.0;
-        if may {
+        let passes = *left >= 1.0;
+        if passes {
             *left -= 1.0;
         }
-        may
+        passes
     }
 
-    /// The key of the event that this one adds to, and what it says.
-    fn combine(&mut self, alike: String, event: &Event) -> (String, String) {
+    /// Returns the key of the series that the event belongs to, and the series' message.
+    fn aggregate(&mut self, similar_key: String, event: &Event) -> (String, String) {
         let now = Instant::now();
-        if self.similar.len() >= MEMORY {
+        if self.similar.len() >= CACHE_SIZE {
             self.similar.retain(|_, (_, last)| now.duration_since(*last) < SIMILAR_WITHIN);
         }
-        let (messages, last) = self.similar.entry(alike.clone()).or_insert_with(|| (HashSet::new(), now));
+        let (messages, last) = self.similar.entry(similar_key.clone()).or_insert_with(|| (HashSet::new(), now));
         if now.duration_since(*last) > SIMILAR_WITHIN {
             messages.clear();
         }
@@ -208,9 +208,9 @@ impl Writer {
             messages.insert(event.message.clone());
         }
         if messages.len() < SIMILAR {
-            (format!("{alike}\0{}\0{}", event.about.field_path, event.message), event.message.clone())
+            (format!("{similar_key}\0{}\0{}", event.about.field_path, event.message), event.message.clone())
         } else {
-            (alike, format!("(combined from similar events): {}", event.message))
+            (similar_key, format!("(combined from similar events): {}", event.message))
         }
     }
 }
@@ -221,18 +221,18 @@ mod tests {
     use crate::client::tests::recorder;
 
     #[tokio::test(start_paused = true)]
-    async fn equal_events_are_counted_and_floods_cut() {
-        let (client, mut asked) = recorder();
+    async fn equal_events_are_counted_and_rate_limited() {
+        let (client, mut requests) = recorder();
         let recorder = EventRecorder::new(client, "kubelet", "n1");
         let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "web", "namespace": "a", "uid": "1"}});
         recorder.event_at(&pod, "spec.containers{c}", Kind::Normal, "Pulled", "there already");
-        let (method, path, first) = asked.recv().await.unwrap();
+        let (method, path, first) = requests.recv().await.unwrap();
         assert_eq!((method.as_str(), path.as_str()), ("POST", "/api/v1/namespaces/a/events"));
         assert_eq!(first["involvedObject"]["fieldPath"], "spec.containers{c}");
         assert_eq!(first["source"], json!({"component": "kubelet", "host": "n1"}));
 
         recorder.event_at(&pod, "spec.containers{c}", Kind::Normal, "Pulled", "there already");
-        let (method, path, again) = asked.recv().await.unwrap();
+        let (method, path, again) = requests.recv().await.unwrap();
         assert_eq!(method, "PATCH");
         assert!(path.ends_with(first.name()));
         assert_eq!(again["count"], 2);
@@ -241,7 +241,7 @@ mod tests {
             recorder.event(&pod, Kind::Warning, "Failed", format!("try {number}"));
         }
         let mut messages = Vec::new();
-        while let Ok(Some((_, _, event))) = tokio::time::timeout(Duration::from_secs(1), asked.recv()).await {
+        while let Ok(Some((_, _, event))) = tokio::time::timeout(Duration::from_secs(1), requests.recv()).await {
             messages.push(event.text("/message").to_owned());
         }
         assert_eq!(messages.len(), 23);

@@ -1,4 +1,4 @@
-//! Keys that need work. A key is handled by one worker at a time, and once for all changes that came before.
+//! The work queue. One worker at a time handles a key, and one pass covers all additions before it.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet, VecDeque},
@@ -9,9 +9,9 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-const FIRST_RETRY: Duration = Duration::from_millis(5);
-const LONGEST_RETRY: Duration = Duration::from_secs(1000);
-/// All retries together: so many at once, then one each `RETRY_EVERY`.
+const BASE_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(1000);
+/// The token bucket that limits the retries of all keys together.
 const RETRY_BURST: u32 = 100;
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 
@@ -23,14 +23,14 @@ pub struct Queue<K> {
 
 struct State<K> {
     ready: VecDeque<K>,
-    /// In `ready`, or to be put there when its worker is done.
-    wanted: HashSet<K>,
-    at_work: HashSet<K>,
-    later: BTreeSet<(Instant, K)>,
+    /// Keys that are in `ready`, or go there when their worker is done.
+    dirty: HashSet<K>,
+    processing: HashSet<K>,
+    delayed: BTreeSet<(Instant, K)>,
     due: HashMap<K, Instant>,
     failures: HashMap<K, u32>,
     /// When the bucket of retries is full again.
-    retries_paid: Instant,
+    bucket_full_at: Instant,
     closed: bool,
 }
 
@@ -39,16 +39,16 @@ impl<K: Clone + Eq + Hash + Ord> Default for Queue<K> {
         Self {
             state: Mutex::new(State {
                 ready: VecDeque::new(),
-                wanted: HashSet::new(),
-                at_work: HashSet::new(),
-                later: BTreeSet::new(),
+                dirty: HashSet::new(),
+                processing: HashSet::new(),
+                delayed: BTreeSet::new(),
                 due: HashMap::new(),
                 failures: HashMap::new(),
-                retries_paid: Instant::now(),
+                bucket_full_at: Instant::now(),
                 closed: false,
             }),
             changed: Notify::new(),
-            max_backoff: LONGEST_RETRY,
+            max_backoff: MAX_BACKOFF,
         }
     }
 }
@@ -60,7 +60,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
     }
 
     pub fn add(&self, key: K) {
-        self.state.lock().want(key);
+        self.state.lock().enqueue(key);
         self.changed.notify_one();
     }
 
@@ -73,15 +73,15 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         self.changed.notify_one();
     }
 
-    /// After a failure: later each time, until `forget`.
+    /// Requeues a key after a failure, with exponential backoff until `forget`.
     pub fn retry(&self, key: K) {
         let mut state = self.state.lock();
         let failures = state.failures.entry(key.clone()).or_default();
-        let own = FIRST_RETRY.saturating_mul(1u32.checked_shl(*failures).unwrap_or(u32::MAX)).min(self.max_backoff);
+        let own = BASE_BACKOFF.saturating_mul(1u32.checked_shl(*failures).unwrap_or(u32::MAX)).min(self.max_backoff);
         *failures = (*failures + 1).min(31);
         let now = Instant::now();
-        state.retries_paid = state.retries_paid.max(now) + RETRY_EVERY;
-        let shared = state.retries_paid.duration_since(now).saturating_sub(RETRY_EVERY * RETRY_BURST);
+        state.bucket_full_at = state.bucket_full_at.max(now) + RETRY_EVERY;
+        let shared = state.bucket_full_at.duration_since(now).saturating_sub(RETRY_EVERY * RETRY_BURST);
         state.at(key, now + own.max(shared));
         drop(state);
         self.changed.notify_one();
@@ -108,14 +108,14 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
                 }
                 state.wake(Instant::now());
                 if let Some(key) = state.ready.pop_front() {
-                    state.wanted.remove(&key);
-                    state.at_work.insert(key.clone());
-                    if !state.ready.is_empty() || !state.later.is_empty() {
+                    state.dirty.remove(&key);
+                    state.processing.insert(key.clone());
+                    if !state.ready.is_empty() || !state.delayed.is_empty() {
                         self.changed.notify_one();
                     }
                     return Some(key);
                 }
-                state.later.first().map(|(due, _)| *due)
+                state.delayed.first().map(|(due, _)| *due)
             };
             match due {
                 Some(due) => {
@@ -131,8 +131,8 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
 
     pub fn done(&self, key: &K) {
         let mut state = self.state.lock();
-        state.at_work.remove(key);
-        if state.wanted.contains(key) {
+        state.processing.remove(key);
+        if state.dirty.contains(key) {
             state.ready.push_back(key.clone());
             drop(state);
             self.changed.notify_one();
@@ -155,8 +155,8 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
 }
 
 impl<K: Clone + Eq + Hash + Ord> State<K> {
-    fn want(&mut self, key: K) {
-        if self.wanted.insert(key.clone()) && !self.at_work.contains(&key) {
+    fn enqueue(&mut self, key: K) {
+        if self.dirty.insert(key.clone()) && !self.processing.contains(&key) {
             self.ready.push_back(key);
         }
     }
@@ -165,19 +165,19 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         match self.due.get(&key) {
             Some(earlier) if *earlier <= due => return,
             Some(later) => {
-                self.later.remove(&(*later, key.clone()));
+                self.delayed.remove(&(*later, key.clone()));
             }
             None => {}
         }
         self.due.insert(key.clone(), due);
-        self.later.insert((due, key));
+        self.delayed.insert((due, key));
     }
 
     fn wake(&mut self, now: Instant) {
-        while self.later.first().is_some_and(|(due, _)| *due <= now) {
-            let Some((_, key)) = self.later.pop_first() else { return };
+        while self.delayed.first().is_some_and(|(due, _)| *due <= now) {
+            let Some((_, key)) = self.delayed.pop_first() else { return };
             self.due.remove(&key);
-            self.want(key);
+            self.enqueue(key);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Where objects stand in the API.
+//! The API's resources and their paths.
 
 use std::borrow::Cow;
 
@@ -18,7 +18,7 @@ pub struct Resource {
     pub namespaced: bool,
 }
 
-/// What a path segment may hold as it is.
+/// The characters that are escaped in a path segment.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':');
 
 impl Resource {
@@ -43,7 +43,7 @@ impl Resource {
         Self::built_in(K::GROUP, K::VERSION, K::PLURAL, K::KIND, K::NAMESPACED)
     }
 
-    /// As `apiVersion` says it.
+    /// The value of `apiVersion`.
     pub fn api_version(&self) -> Cow<'_, str> {
         if self.group.is_empty() {
             Cow::Borrowed(&self.version)

@@ -21,7 +21,7 @@ pub enum WatchEvent {
     Added(Object),
     Modified(Object),
     Deleted(Object),
-    /// Nothing more came up to this revision.
+    /// The watch has delivered all changes up to this revision.
     Bookmark(String),
 }
 

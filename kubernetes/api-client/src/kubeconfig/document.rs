@@ -49,7 +49,7 @@ pub(super) fn parse(text: &str) -> Result<Value, String> {
 /// A mapping. A field that is null or empty counts as not set.
 pub(super) struct Section<'a> {
     pub fields: &'a Value,
-    /// What errors call it: `user "admin"`. Empty for the top level.
+    /// The mapping's name in errors, such as `user "admin"`. Empty for the top level.
     label: String,
     /// Relative paths start here.
     pub directory: &'a Path,

@@ -30,14 +30,14 @@ fn with_file<T>(path: &Path, read: impl FnOnce(&Section<'_>) -> Result<T, String
 }
 
 impl Client {
-    /// By the file's current context.
+    /// Connects with the file's current context.
     pub fn from_kubeconfig(path: &Path) -> Result<Self, Error> {
         ClientConfig::from_kubeconfig(path)?.connect().map_err(|error| in_file(path, error))
     }
 }
 
 impl ClientConfig {
-    /// By the file's current context.
+    /// Reads the settings of the file's current context.
     pub fn from_kubeconfig(path: &Path) -> Result<Self, Error> {
         let config = with_file(path, client_config)?;
         let is_plain = config.server.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http://"));
@@ -168,7 +168,7 @@ impl Kubeconfig {
     }
 }
 
-/// How a client proves who it is.
+/// A client's credentials.
 pub struct User {
     /// Certificates and key, in PEM.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
@@ -176,7 +176,7 @@ pub struct User {
 }
 
 impl User {
-    /// All of a file with their names; that of the current context again at the end, as `*`.
+    /// All users of a file with their names. The current context's user is repeated at the end as `*`.
     pub fn all(path: &Path) -> Result<Vec<(String, User)>, Error> {
         with_file(path, |root| {
             let mut users = root.entries("user")?;
