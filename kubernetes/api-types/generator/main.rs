@@ -100,8 +100,8 @@ impl Generator {
         let form = field.target().and_then(|target| mark(&self.types[&target].marks, "form"));
         let element = match (field.target(), form, field.element()) {
             (_, Some("rfc3339"), _) if field.form.starts_with("map<") => "Time".to_owned(),
-            (_, Some("rfc3339"), _) => return "Option<Time>".to_owned(),
-            (_, Some("rfc3339micro"), _) => return "Option<MicroTime>".to_owned(),
+            (_, Some("rfc3339"), _) => "Option<Time>".to_owned(),
+            (_, Some("rfc3339micro"), _) => "Option<MicroTime>".to_owned(),
             (_, Some("quantity"), _) => "Quantity".to_owned(),
             (_, Some("int|string"), _) => "IntOrString".to_owned(),
             (_, Some("rawjson"), _) => "RawJson".to_owned(),
@@ -115,7 +115,7 @@ impl Generator {
             _ => panic!("{}.{}: no Rust type for {}", field.owner.1, field.name, field.form),
         };
         let is_struct = field.target().is_some() && form.is_none();
-        match field.marks.contains(&"ptr") {
+        match field.marks.contains(&"ptr") && !element.starts_with("Option<") {
             _ if field.form.starts_with("[]") => format!("List<{element}>"),
             _ if field.form.starts_with("map<") => format!("Map<{element}>"),
             true if is_struct => format!("Option<Shared<{element}>>"),
