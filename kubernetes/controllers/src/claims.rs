@@ -7,7 +7,7 @@ use api_client::{Change, Key, Patch, Resource};
 use schema::{LabelSelector, Object, ObjectExt};
 use serde_json::json;
 
-use crate::{Plan, Question, Step, Stop, View, Watch, Write, by_controller, runner::owners};
+use crate::{Plan, Question, Step, Stop, View, Watch, Write, by_controller, compat::owners};
 
 /// An owner that claims objects.
 pub struct Claimant<'a> {

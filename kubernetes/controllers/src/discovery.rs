@@ -7,7 +7,7 @@ use http::Method;
 use schema::ObjectExt;
 use serde_json::Value;
 
-use crate::{Answer, Question, Stop, View, runner::ask_all};
+use crate::{Answer, Question, Stop, View, compat::ask_all};
 
 /// A resource and what it can do.
 #[derive(Clone, Debug)]

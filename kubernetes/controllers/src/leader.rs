@@ -15,7 +15,7 @@ pub async fn run(options: &Options, identity: &str, stop: CancellationToken) -> 
         let (client, client_for) = (term.fence(&options.client), options.client_for.clone());
         let client_for = Arc::new(move |account: &str| term.fence(&client_for(account)));
         leads.set(1);
-        runner::run(&Options { client, client_for, ..options.clone() }, list::ALL, stop.clone()).await;
+        crate::compat::run(&Options { client, client_for, ..options.clone() }, list::ALL, stop.clone()).await;
     };
     let result = lease.lead(identity, &stop, work).await;
     leads.set(0);

@@ -22,6 +22,7 @@ mod autoscaler;
 mod certificates;
 mod claims;
 mod cluster_roles;
+mod compat;
 mod cron_job;
 mod daemon_set;
 mod deployment;
@@ -37,6 +38,7 @@ mod names;
 mod namespace;
 mod node_affinity;
 mod nodes;
+mod objects;
 mod pods;
 mod policy_status;
 mod quota;
@@ -63,11 +65,11 @@ use tokio_util::sync::CancellationToken;
 
 pub use accounts::account_client;
 pub use certificates::CertificateOptions;
-pub use nodes::{CidrError, NodeOptions};
-pub use runner::{
+pub use compat::{
     Action, Answer, Controller, Counter, Event, Outcome, Plan, Planned, Question, Step, Stop, Then, View, Watch, Write,
     by_controller,
 };
+pub use nodes::{CidrError, NodeOptions};
 pub use tokens::KeyError;
 pub use volumes::local_path_class;
 
@@ -177,7 +179,7 @@ pub fn run(options: Options, stop: CancellationToken) -> BoxFuture<'static, Resu
         match &options.identity {
             Some(identity) => leader::run(&options, identity, stop).await,
             None => {
-                runner::run(&options, list::ALL, stop).await;
+                compat::run(&options, list::ALL, stop).await;
                 Ok(())
             }
         }

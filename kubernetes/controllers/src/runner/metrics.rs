@@ -1,4 +1,4 @@
-//! The stock metrics of work queues, in the process's registry.
+//! Upstream's work queue and Job metrics, in the process's registry.
 
 use std::sync::LazyLock;
 
@@ -11,8 +11,8 @@ struct All {
     depth: IntGaugeVec,
     adds: IntCounterVec,
     retries: IntCounterVec,
-    waits: HistogramVec,
-    work: HistogramVec,
+    queue_duration: HistogramVec,
+    work_duration: HistogramVec,
     leads: IntGaugeVec,
 }
 
@@ -28,20 +28,20 @@ static ALL: LazyLock<All> = LazyLock::new(|| {
         adds: register_int_counter_vec!(opts!("workqueue_adds_total", "Keys added"), &["name"]).expect(registered),
         retries: register_int_counter_vec!(opts!("workqueue_retries_total", "Keys tried again"), &["name"])
             .expect(registered),
-        waits: seconds("workqueue_queue_duration_seconds", "Time a key waits for a worker"),
-        work: seconds("workqueue_work_duration_seconds", "Time a key takes its worker"),
+        queue_duration: seconds("workqueue_queue_duration_seconds", "Time a key waits for a worker"),
+        work_duration: seconds("workqueue_work_duration_seconds", "Time a key takes its worker"),
         leads: register_int_gauge_vec!(opts!("leader_election_master_status", "1 while this process leads"), &["name"])
             .expect(registered),
     }
 });
 
-/// Of one controller's queue.
+/// The metrics of one work queue.
 pub struct Metrics {
     pub depth: IntGauge,
     pub adds: IntCounter,
     pub retries: IntCounter,
-    pub waits: Histogram,
-    pub work: Histogram,
+    pub queue_duration: Histogram,
+    pub work_duration: Histogram,
 }
 
 /// Whether this process has the lease of this name.
@@ -49,7 +49,7 @@ pub fn leads(name: &str) -> IntGauge {
     ALL.leads.with_label_values(&[name])
 }
 
-/// What is counted when a write is done.
+/// A counter that a successful write increases.
 #[derive(Clone, Copy, Debug)]
 pub enum Counter {
     /// By completion mode, result and reason.
@@ -83,8 +83,8 @@ impl Metrics {
             depth: ALL.depth.with_label_values(&[name]),
             adds: ALL.adds.with_label_values(&[name]),
             retries: ALL.retries.with_label_values(&[name]),
-            waits: ALL.waits.with_label_values(&[name]),
-            work: ALL.work.with_label_values(&[name]),
+            queue_duration: ALL.queue_duration.with_label_values(&[name]),
+            work_duration: ALL.work_duration.with_label_values(&[name]),
         }
     }
 }

@@ -1,125 +1,97 @@
-//! Carries out the controllers' plans.
+//! Runs the controllers: it feeds their work queues from the shared informers and executes their plans.
+//!
+//! | file | job |
+//! |---|---|
+//! | `watch.rs` | event handlers, which map a change of an object to queue keys |
+//! | `view.rs`, `informers.rs`, `read.rs` | what a plan reads: informer caches, live reads and its own state |
+//! | `plan.rs`, `write.rs` | what a plan returns |
+//! | `worker.rs` | the work queue loop, with backoff |
+//! | `executor.rs` | sends a plan's writes in batches |
+//! | `expectations.rs` | holds a key back until the informers show its writes |
 
-mod ask;
+mod error;
+mod executor;
+mod expectations;
+mod informers;
 mod metrics;
 mod plan;
-mod sync;
+mod read;
 mod view;
-mod written;
+mod watch;
+mod worker;
+mod write;
 
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
-use api_client::{Caches, Client, EventRecorder, Key, Queue, Resource};
+use api_client::{Client, Key};
 use futures::future::BoxFuture;
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info};
 
-use crate::{Options, list::Entry, names};
-pub use ask::ask_all;
-use metrics::Metrics;
-pub use metrics::{Counter, leads};
-pub use plan::{Action, Event, Outcome, Plan, Step, Then, Write};
-use sync::Worker;
-use view::Indexes;
-pub use view::{Answer, Question, Stop, View, Watch, by_controller, owners};
-
-/// A plan, or what keeps from making one.
-pub type Planned = Result<Plan, Stop>;
+pub use metrics::{Counter, Metrics, leads};
+pub use plan::{Event, Outcome, Plan, Planned, Step, Stop};
+pub use read::{Read, Response, send_all};
+pub use view::View;
+pub use watch::{Watch, controller_keys};
+use worker::Worker;
+pub use write::{Action, Write};
 
 pub trait Controller: Send + Sync + 'static {
-    /// The caches that plans read, and the keys that a change in each concerns.
+    /// The informers that plans read, each with its event handler.
     fn watches(&self) -> Vec<Watch>;
 
-    /// What to write for `key`, given all that is there. Without effects; the same arguments give the same plan.
-    fn plan(&self, key: &Key, view: &dyn View, now: OffsetDateTime) -> Planned;
+    /// Computes the writes for `key`. It has no effects: the same arguments give the same plan.
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned;
 
-    /// Keys to plan at the start, for what no change brings up.
-    fn first(&self) -> Vec<Key> {
+    /// Keys that are queued at the start, for work that no event triggers.
+    fn initial_keys(&self) -> Vec<Key> {
         Vec::new()
     }
 
-    /// How many keys are worked on at the same time.
+    /// How many keys are processed concurrently.
     fn workers(&self) -> usize {
         5
     }
 
     /// The ceiling of the backoff of a key that keeps failing.
-    fn longest_retry(&self) -> Duration {
+    fn max_backoff(&self) -> Duration {
         Duration::from_secs(1000)
     }
 
-    /// Its own loop, for a controller that learns only at run time what to follow. Then nothing else is asked of it.
-    fn run_alone(&self, _client: Client, _stop: CancellationToken) -> Option<BoxFuture<'static, ()>> {
+    /// A loop that replaces watches and plans, for a controller that discovers its resources at run time.
+    fn run_standalone(&self, _client: Client, _stop: CancellationToken) -> Option<BoxFuture<'static, ()>> {
         None
     }
 }
 
-pub async fn run(options: &Options, entries: &[Entry], stop: CancellationToken) {
-    let caches = Arc::new(Caches::new(options.client.clone()));
-    let indexes = Arc::new(Indexes::new(caches));
+/// A controller with the identity that it runs under.
+pub struct Instance {
+    pub controller: Box<dyn Controller>,
+    /// The controller's name in logs.
+    pub name: &'static str,
+    /// The `name` label of its work queue metrics.
+    pub queue_name: &'static str,
+    /// The source component of its events.
+    pub event_source: &'static str,
+    /// The client for its writes and live reads.
+    pub client: Client,
+}
+
+/// Runs the controllers until `stop`. `reader` is the client of the informers.
+pub async fn run(instances: Vec<Instance>, reader: &Client, clock: fn() -> OffsetDateTime, stop: CancellationToken) {
+    // Typed informers start first, so that users of metadata share them instead of starting a second watch.
+    let watches: Vec<_> = instances.iter().map(|instance| instance.controller.watches()).collect();
+    let _typed: Vec<_> = watches.iter().flatten().filter_map(|watch| Some(watch.start_typed?(reader))).collect();
     let mut running = JoinSet::new();
-    for entry in entries {
-        if !options.wants(entry.name, entry.by_default) {
-            continue;
+    for (instance, watches) in instances.into_iter().zip(watches) {
+        let client = instance.client.clone().with_informers_of(reader);
+        if let Some(standalone) = instance.controller.run_standalone(client, stop.clone()) {
+            running.spawn(standalone);
+        } else {
+            let worker = Worker::new(instance, &watches, reader, clock);
+            running.spawn(Arc::new(worker).run(watches, stop.clone()));
         }
-        let Some(controller) = (entry.make)(options) else {
-            info!(controller = entry.name, "not started: its options are not set");
-            continue;
-        };
-        let client =
-            if entry.account.is_empty() { options.client.clone() } else { (options.client_for)(entry.account) };
-        if let Some(alone) = controller.run_alone(client.clone(), stop.clone()) {
-            running.spawn(alone);
-            continue;
-        }
-        let worker = Worker {
-            events: EventRecorder::new(client.clone(), entry.source, ""),
-            client,
-            reader: options.client.clone(),
-            queue: Queue::with_max_backoff(controller.longest_retry()),
-            watched: controller.watches().into_iter().map(|watch| watch.resource).collect(),
-            controller,
-            name: entry.name,
-            indexes: indexes.clone(),
-            metrics: Metrics::of(names::queue(entry.name)),
-            written: Default::default(),
-            added: Default::default(),
-            memories: Default::default(),
-            clock: options.clock,
-        };
-        running.spawn(Arc::new(worker).run(stop.clone()));
     }
     while running.join_next().await.is_some() {}
-}
-
-/// Follows one watch until its cache ends.
-async fn feed(worker: Arc<Worker>, watch: Watch) {
-    let mut changes = worker.indexes.cache(&watch.resource).subscribe();
-    while let Some(change) = changes.recv().await {
-        // A panic over one object must not end the feed for all others.
-        let Ok(keys) = catch_unwind(AssertUnwindSafe(|| (watch.keys)(&change, &*worker.indexes))) else {
-            error!(
-                controller = worker.name,
-                object = place(&watch.resource, &change.key()),
-                "the watch handler panicked"
-            );
-            continue;
-        };
-        for key in keys {
-            worker.metrics.adds.inc();
-            worker.added.lock().entry(key.clone()).or_insert_with(Instant::now);
-            worker.queue.add(key);
-        }
-    }
-}
-
-/// How a worker names a resource in its messages.
-fn place(resource: &Resource, key: &Key) -> String {
-    format!("{} {key}", resource.plural)
 }

@@ -1,204 +1,185 @@
-//! What a plan may look at.
+//! What a plan reads: the informer caches, the responses to its live reads, and the state of its last run.
 
 use std::{collections::HashMap, sync::Arc};
 
-use api_client::{Cache, Caches, Change, Error, Index, Key, Resource};
-use parking_lot::Mutex;
-use schema::{Object, ObjectExt};
-use serde_json::Value;
+use api_client::{Informer, Key, Resource};
+use api_types::{ApiObject, BuiltIn, Str};
 
-pub type Answer = Arc<Result<Value, Error>>;
+use super::{
+    Read, Response, Stop,
+    informers::Informers,
+    plan::State,
+    read::{AnyResponse, ReadId, downcast},
+};
 
-/// The objects that a controller's caches show, and answers to what it asked.
-pub trait View: Send + Sync {
-    fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<Object>>;
+/// Reading a kind that is not among the controller's watches is a bug, and panics.
+pub struct View {
+    source: Source,
+    pub(super) responses: HashMap<ReadId, AnyResponse>,
+    state: Option<State>,
+}
 
-    /// Of all namespaces if `namespace` is empty.
-    fn list(&self, resource: &Resource, namespace: &str) -> Vec<Arc<Object>>;
+enum Source {
+    Informers(Arc<Informers>),
+    #[cfg(test)]
+    Fixed(Vec<Arc<dyn ApiObject>>),
+}
 
-    /// The objects of which `keys` says `key`; found by an index.
-    fn find(&self, resource: &Resource, keys: fn(&Object) -> Vec<String>, key: &str) -> Vec<Arc<Object>>;
+impl View {
+    pub(super) fn new(informers: Arc<Informers>, state: Option<State>) -> Self {
+        Self { source: Source::Informers(informers), responses: HashMap::new(), state }
+    }
 
-    /// What the API server answers now, for what no cache shows. `?` hands the question to the runner, which plans
-    /// again with the answer.
-    fn ask(&self, question: Question) -> Result<Arc<Result<Value, Error>>, Stop>;
-
-    /// The answers to any number of questions, in their order. The runner sends them concurrently and plans again once.
-    fn ask_all(&self, questions: Vec<Question>) -> Result<Vec<Answer>, Stop> {
-        let (mut answers, mut open) = (Vec::new(), Vec::new());
-        for question in questions {
-            match self.ask(question) {
-                Ok(answer) => answers.push(answer),
-                Err(Stop::Ask(question)) => open.push(question),
-                Err(stop) => return Err(stop),
-            }
+    /// The namespace is empty for a cluster-scoped kind.
+    pub fn get<K: BuiltIn>(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
+        match &self.source {
+            Source::Informers(informers) => typed(informers).get(namespace, name),
+            #[cfg(test)]
+            Source::Fixed(_) => self.list::<K>(namespace).into_iter().find(|object| object.name() == name),
         }
-        if open.is_empty() { Ok(answers) } else { Err(Stop::AskAll(open)) }
     }
 
-    /// What the last plan for this key left in [`Plan::memory`](crate::Plan). Gone after a restart.
-    fn memory(&self) -> &Value {
-        &Value::Null
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Question {
-    /// A list is answered with the items of all its pages.
-    Get(String),
-    /// Like `Get`, for the metadata of the objects only.
-    Metadata(String),
-    /// As an access review.
-    Post(String, Value),
-}
-
-impl Question {
-    pub fn object(resource: &Resource, namespace: &str, name: &str) -> Self {
-        Self::Get(resource.path(namespace, name))
+    pub fn by_key<K: BuiltIn>(&self, key: &Key) -> Option<Arc<K>> {
+        self.get(&key.namespace, &key.name)
     }
 
-    /// Of all namespaces if `namespace` is empty.
-    pub fn list(resource: &Resource, namespace: &str) -> Self {
-        Self::Get(paged(resource, namespace))
+    /// The objects of one namespace, or of all if it is empty, ordered by namespace and name.
+    pub fn list<K: BuiltIn>(&self, namespace: &str) -> Vec<Arc<K>> {
+        match &self.source {
+            Source::Informers(informers) => typed(informers).list(namespace),
+            #[cfg(test)]
+            Source::Fixed(objects) => objects
+                .iter()
+                .filter(|object| object.kind() == K::KIND && (namespace.is_empty() || object.namespace() == namespace))
+                .map(|object| api_client::Cached::downcast(object.clone()))
+                .collect(),
+        }
     }
 
-    pub fn list_metadata(resource: &Resource, namespace: &str) -> Self {
-        Self::Metadata(paged(resource, namespace))
-    }
-}
-
-fn paged(resource: &Resource, namespace: &str) -> String {
-    format!("{}?limit=500", resource.path(namespace, ""))
-}
-
-/// Why there is no plan yet.
-#[derive(Debug)]
-pub enum Stop {
-    Ask(Question),
-    AskAll(Vec<Question>),
-    /// Tried again later, and later each time.
-    Retry(String),
-}
-
-/// A cache, and which keys a change in it concerns.
-pub struct Watch {
-    pub resource: Resource,
-    pub keys: Box<dyn Fn(&Change, &dyn View) -> Vec<Key> + Send + Sync>,
-}
-
-impl Watch {
-    pub fn new(resource: &Resource, keys: impl Fn(&Change, &dyn View) -> Vec<Key> + Send + Sync + 'static) -> Self {
-        Self { resource: resource.clone(), keys: Box::new(keys) }
-    }
-
-    /// A key for each object.
-    pub fn each(resource: &Resource) -> Self {
-        Self::new(resource, |change, _| vec![change.key()])
-    }
-
-    /// Read, but its changes concern nobody.
-    pub fn silent(resource: &Resource) -> Self {
-        Self::new(resource, |_, _| Vec::new())
-    }
-
-    /// The namespaces of this resource's objects that have a fixed name, or the namespaces themselves.
-    pub fn namespaces_of(resource: &Resource, name: &'static str) -> Self {
-        Self::new(resource, move |change, _| {
-            let key = change.key();
-            if key.name == name { vec![Key::new("", key.namespace)] } else { Vec::new() }
-        })
-    }
-
-    /// The controllers of this kind that own the object, before and after the change.
-    pub fn owned(resource: &Resource, kind: &'static str) -> Self {
-        Self::new(resource, move |change, _| owners(change, kind))
-    }
-}
-
-/// The keys of the controllers of this kind, before and after.
-pub fn owners(change: &Change, kind: &str) -> Vec<Key> {
-    let mut keys = Vec::new();
-    for object in [&change.old, &change.new].into_iter().flatten() {
-        if let Some(owner) = object.controller().filter(|owner| owner["kind"] == kind) {
-            let key = Key::new(object.namespace(), owner.text("/name"));
-            if !keys.contains(&key) {
-                keys.push(key);
+    /// The objects for which `index` returns `value`. The function's address identifies the index, so mark it
+    /// `#[inline(never)]`: a second copy would build a second index.
+    pub fn by_index<K: BuiltIn>(&self, index: fn(&K) -> Vec<Str>, value: &str) -> Vec<Arc<K>> {
+        match &self.source {
+            Source::Informers(informers) => typed(informers).by_index(index, value),
+            #[cfg(test)]
+            Source::Fixed(_) => {
+                self.list("").into_iter().filter(|object| index(object).iter().any(|own| own == value)).collect()
             }
         }
     }
-    keys
-}
 
-/// An index: an object's controller by its uid; objects without one under `orphans/<namespace>`.
-pub fn by_controller(object: &Object) -> Vec<String> {
-    match object.controller() {
-        Some(owner) => vec![owner.text("/uid").to_owned()],
-        None => vec![format!("orphans/{}", object.namespace())],
+    /// The objects whose controller has this uid.
+    pub fn controlled_by<K: BuiltIn>(&self, owner_uid: &str) -> Vec<Arc<K>> {
+        self.by_index(by_controller::<K>, owner_uid)
+    }
+
+    /// The objects of a namespace that have no controller.
+    pub fn orphans<K: BuiltIn>(&self, namespace: &str) -> Vec<Arc<K>> {
+        self.by_index(by_controller::<K>, &orphans_of(namespace))
+    }
+
+    /// Like [`View::get`], for a resource that is known only at run time.
+    pub fn get_metadata(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<dyn ApiObject>> {
+        match &self.source {
+            Source::Informers(informers) => erased(informers, resource).get(namespace, name),
+            #[cfg(test)]
+            Source::Fixed(_) => self.list_metadata(resource, namespace).into_iter().find(|one| one.name() == name),
+        }
+    }
+
+    /// Like [`View::list`], for a resource that is known only at run time.
+    pub fn list_metadata(&self, resource: &Resource, namespace: &str) -> Vec<Arc<dyn ApiObject>> {
+        match &self.source {
+            Source::Informers(informers) => erased(informers, resource).list(namespace),
+            #[cfg(test)]
+            Source::Fixed(objects) => objects
+                .iter()
+                .filter(|one| one.kind() == resource.kind && (namespace.is_empty() || one.namespace() == namespace))
+                .cloned()
+                .collect(),
+        }
+    }
+
+    /// What the last plan for this key passed to [`Plan::set_state`](super::Plan::set_state). A restart loses it.
+    pub fn state<T: 'static>(&self) -> Option<&T> {
+        self.state.as_ref()?.downcast_ref()
+    }
+
+    /// The API server's response. The first call returns [`Stop::Read`]: the runner then sends the request and plans
+    /// again.
+    pub fn read<T: Send + Sync + 'static>(&self, read: Read<T>) -> Result<Response<T>, Stop> {
+        let response = self.responses.get(&read.request.id).cloned();
+        response.map(downcast).ok_or_else(|| Stop::Read(vec![read.request]))
+    }
+
+    /// Like [`View::read`] for many reads, which the runner sends concurrently.
+    pub fn read_all<T: Send + Sync + 'static>(&self, reads: Vec<Read<T>>) -> Result<Vec<Response<T>>, Stop> {
+        let (mut responses, mut pending) = (Vec::new(), Vec::new());
+        for read in reads {
+            match self.responses.get(&read.request.id) {
+                Some(response) => responses.push(downcast(response.clone())),
+                None => pending.push(read.request),
+            }
+        }
+        if pending.is_empty() { Ok(responses) } else { Err(Stop::Read(pending)) }
+    }
+
+    /// Reads an object from the API server. Any error but NotFound retries the key.
+    pub fn get_live<K: BuiltIn>(&self, namespace: &str, name: &str) -> Result<Option<Arc<K>>, Stop> {
+        match self.read(Read::object(namespace, name))? {
+            Err(error) if error.is_not_found() => Ok(None),
+            response => Ok(Some(response?)),
+        }
+    }
+
+    /// Lists objects from the API server. An error retries the key.
+    pub fn list_live<K: BuiltIn>(&self, namespace: &str) -> Result<Arc<Vec<K>>, Stop> {
+        Ok(self.read(Read::list(namespace))??)
     }
 }
 
-/// The caches that all controllers share, with the indexes they asked for.
-pub struct Indexes {
-    caches: Arc<Caches>,
-    indexes: Mutex<HashMap<(Resource, usize), Index>>,
-}
-
-impl Indexes {
-    pub fn new(caches: Arc<Caches>) -> Self {
-        Self { caches, indexes: Mutex::default() }
+#[cfg(test)]
+impl View {
+    /// An empty view for unit tests of plans.
+    pub fn fixed() -> Self {
+        Self { source: Source::Fixed(Vec::new()), responses: HashMap::new(), state: None }
     }
 
-    pub fn cache(&self, resource: &Resource) -> Arc<Cache> {
-        self.caches.of(resource)
-    }
-}
-
-impl View for Indexes {
-    fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<Object>> {
-        self.cache(resource).get(namespace, name)
+    pub fn with(mut self, object: impl ApiObject) -> Self {
+        let Source::Fixed(objects) = &mut self.source else { panic!("the view is not fixed") };
+        objects.push(Arc::new(object));
+        self
     }
 
-    fn list(&self, resource: &Resource, namespace: &str) -> Vec<Arc<Object>> {
-        self.cache(resource).list(namespace)
+    pub fn with_state(self, state: impl Send + Sync + 'static) -> Self {
+        Self { state: Some(Arc::new(state)), ..self }
     }
 
-    fn find(&self, resource: &Resource, keys: fn(&Object) -> Vec<String>, key: &str) -> Vec<Arc<Object>> {
-        // Equal functions at two addresses only cost a second index.
-        let id = (resource.clone(), keys as usize);
-        let index = self.indexes.lock().entry(id).or_insert_with(|| self.cache(resource).index(keys)).clone();
-        index.get(key)
-    }
-
-    fn ask(&self, question: Question) -> Result<Arc<Result<Value, Error>>, Stop> {
-        Err(Stop::Ask(question))
+    pub fn with_response<T: Send + Sync + 'static>(
+        mut self,
+        read: Read<T>,
+        response: Result<T, api_client::Error>,
+    ) -> Self {
+        self.responses.insert(read.request.id, response.map(|value| Arc::new(value) as _).map_err(Arc::new));
+        self
     }
 }
 
-/// The caches and the answers so far.
-pub struct Answered<'a> {
-    pub indexes: &'a Indexes,
-    pub answers: HashMap<Question, Arc<Result<Value, Error>>>,
-    pub memory: Value,
+fn typed<K: BuiltIn>(informers: &Informers) -> &Informer<K> {
+    informers.typed().unwrap_or_else(|| panic!("the controller reads {} without watching them", K::PLURAL))
 }
 
-impl View for Answered<'_> {
-    fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<Object>> {
-        self.indexes.get(resource, namespace, name)
-    }
+fn erased<'a>(informers: &'a Informers, resource: &Resource) -> &'a Informer<dyn ApiObject> {
+    let informer = informers.erased(resource);
+    informer.unwrap_or_else(|| panic!("the controller reads {} without watching them", resource.plural))
+}
 
-    fn list(&self, resource: &Resource, namespace: &str) -> Vec<Arc<Object>> {
-        self.indexes.list(resource, namespace)
-    }
+/// Indexes an object by its controller's uid, and an orphan by its namespace.
+#[inline(never)]
+fn by_controller<K: BuiltIn>(object: &K) -> Vec<Str> {
+    vec![object.controller().map_or_else(|| orphans_of(object.namespace()).into(), |owner| owner.uid.clone())]
+}
 
-    fn find(&self, resource: &Resource, keys: fn(&Object) -> Vec<String>, key: &str) -> Vec<Arc<Object>> {
-        self.indexes.find(resource, keys, key)
-    }
-
-    fn ask(&self, question: Question) -> Result<Arc<Result<Value, Error>>, Stop> {
-        self.answers.get(&question).cloned().ok_or(Stop::Ask(question))
-    }
-
-    fn memory(&self) -> &Value {
-        &self.memory
-    }
+fn orphans_of(namespace: &str) -> String {
+    format!("orphans/{namespace}")
 }

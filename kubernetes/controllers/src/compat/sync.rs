@@ -18,9 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use super::{
-    Controller, ask_all, feed,
-    metrics::Metrics,
-    place,
+    Controller, Metrics, ask_all, feed, place,
     plan::{Action, Event, Outcome, Plan, Step, Write},
     view::{Answered, Indexes, Stop},
     written::Written,
@@ -85,9 +83,9 @@ impl Worker {
         while let Some(key) = self.queue.next().await {
             self.metrics.depth.set(i64::try_from(self.queue.len()).unwrap_or(i64::MAX));
             if let Some(since) = self.added.lock().remove(&key) {
-                self.metrics.waits.observe(since.elapsed().as_secs_f64());
+                self.metrics.queue_duration.observe(since.elapsed().as_secs_f64());
             }
-            let timer = self.metrics.work.start_timer();
+            let timer = self.metrics.work_duration.start_timer();
             // A stop lets started writes finish, but does not wait for caches or answers.
             let Some(planned) = stop.run_until_cancelled(self.plan(&key)).await else { return };
             let (again, result) = match planned {

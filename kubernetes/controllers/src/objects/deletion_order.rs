@@ -1,0 +1,174 @@
+//! Which pods are deleted first when a workload scales down (`ActivePodsWithRanks` in
+//! `pkg/controller/controller_utils.go`).
+
+use std::{cmp::Ordering, collections::HashMap, sync::Arc};
+
+use api_types::{
+    ApiObject, Str, Time,
+    core::{ContainerRestartPolicy, ContainerStatus, Pod, PodPhase},
+};
+use time::OffsetDateTime;
+
+use super::pods;
+
+/// Puts the pods to delete first. `related` are the pods of the same workload: a pod goes earlier if many of them run on
+/// its node.
+pub fn sort_for_deletion(pods: &mut [Arc<Pod>], related: &[Arc<Pod>], now: OffsetDateTime) {
+    let mut on_node: HashMap<&str, usize> = HashMap::new();
+    for pod in related.iter().filter(|pod| pods::is_active(pod)) {
+        *on_node.entry(&pod.spec.node_name).or_default() += 1;
+    }
+    pods.sort_by_cached_key(|pod| Rank::of(pod, on_node.get(&*pod.spec.node_name).copied().unwrap_or(0), now));
+}
+
+/// The pod with the lowest rank is deleted first.
+#[derive(PartialEq, Eq)]
+struct Rank {
+    is_scheduled: bool,
+    phase: u8,
+    is_ready: bool,
+    deletion_cost: i32,
+    related_on_node: usize,
+    ready: Option<Age>,
+    restarts: (i32, i32),
+    created: Age,
+    uid: Str,
+}
+
+/// Ages are compared by powers of two (upstream's `LogarithmicScaleDown`), so pods of similar age go in random order.
+#[derive(PartialEq, Eq)]
+struct Age {
+    since: Option<OffsetDateTime>,
+    magnitude: i64,
+}
+
+impl Age {
+    fn new(since: Option<OffsetDateTime>, now: OffsetDateTime) -> Self {
+        let age = since.map_or(0, |since| (now - since).whole_nanoseconds());
+        let magnitude = if age > 0 { i64::from(age.ilog2()) } else { -1 };
+        Self { since, magnitude }
+    }
+}
+
+impl Rank {
+    fn of(pod: &Pod, related_on_node: usize, now: OffsetDateTime) -> Self {
+        let is_ready = pods::is_ready(pod);
+        Self {
+            is_scheduled: !pod.spec.node_name.is_empty(),
+            phase: match pod.status.phase {
+                PodPhase::Running => 2,
+                PodPhase::Unknown => 1,
+                _ => 0,
+            },
+            is_ready,
+            deletion_cost: deletion_cost(pod),
+            related_on_node,
+            ready: is_ready.then(|| Age::new(pods::ready_transition_time(pod), now)),
+            restarts: restarts(pod),
+            created: Age::new(pod.metadata.creation_timestamp.map(Time::datetime), now),
+            uid: pod.metadata.uid.clone(),
+        }
+    }
+
+    fn by_age(&self, own: &Age, other: &Self, others: &Age) -> Ordering {
+        if own.since == others.since {
+            return Ordering::Equal;
+        }
+        if own.since.is_none() || others.since.is_none() {
+            return own.since.is_some().cmp(&others.since.is_some());
+        }
+        own.magnitude.cmp(&others.magnitude).then_with(|| self.uid.cmp(&other.uid))
+    }
+}
+
+impl Ord for Rank {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.is_scheduled
+            .cmp(&other.is_scheduled)
+            .then_with(|| self.phase.cmp(&other.phase))
+            .then_with(|| self.is_ready.cmp(&other.is_ready))
+            .then_with(|| self.deletion_cost.cmp(&other.deletion_cost))
+            .then_with(|| other.related_on_node.cmp(&self.related_on_node))
+            .then_with(|| match (&self.ready, &other.ready) {
+                (Some(own), Some(others)) => self.by_age(own, other, others),
+                _ => Ordering::Equal,
+            })
+            .then_with(|| other.restarts.cmp(&self.restarts))
+            .then_with(|| self.by_age(&self.created, other, &other.created))
+    }
+}
+
+impl PartialOrd for Rank {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+fn deletion_cost(pod: &Pod) -> i32 {
+    let cost = pod.annotation("controller.kubernetes.io/pod-deletion-cost").unwrap_or("0");
+    // Upstream ignores a cost with a plus sign or leading zeros.
+    let is_plain = !cost.starts_with('+') && (cost == "0" || !cost.trim_start_matches('-').starts_with('0'));
+    if is_plain { cost.parse().unwrap_or(0) } else { 0 }
+}
+
+/// The highest restart count among the containers, and among the sidecars.
+fn restarts(pod: &Pod) -> (i32, i32) {
+    let is_sidecar = |status: &&ContainerStatus| {
+        let mut containers = pod.spec.init_containers.iter();
+        containers.any(|one| one.name == status.name && one.restart_policy == Some(ContainerRestartPolicy::Always))
+    };
+    let containers = pod.status.container_statuses.iter().map(|status| status.restart_count).max();
+    let sidecars =
+        pod.status.init_container_statuses.iter().filter(is_sidecar).map(|status| status.restart_count).max();
+    (containers.unwrap_or(0), sidecars.unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn pods_are_deleted_in_upstreams_order() {
+        let now = schema::time::parse("2026-01-01T12:00:00Z").unwrap();
+        let pod = |name: &str, node: &str, ready: &str, changes: Value| {
+            let mut pod = json!({
+                "metadata": {"name": name, "uid": name, "creationTimestamp": "2026-01-01T10:00:00Z"},
+                "spec": {"nodeName": node},
+                "status": {"phase": "Running", "conditions": [
+                    if ready.is_empty() {
+                        json!({"type": "Ready", "status": "False"})
+                    } else {
+                        json!({"type": "Ready", "status": "True", "lastTransitionTime": ready})
+                    },
+                ]},
+            });
+            for (pointer, value) in changes.as_object().unwrap() {
+                let (parent, field) = pointer.rsplit_once('/').unwrap();
+                pod.pointer_mut(parent).unwrap()[field] = value.clone();
+            }
+            Arc::new(Pod::from_json(&pod).unwrap())
+        };
+        let long = "2026-01-01T10:00:00Z";
+        let cost = json!({"/metadata/annotations": {"controller.kubernetes.io/pod-deletion-cost": "-5"}});
+        let expected = [
+            pod("unscheduled", "", "", json!({"/status/phase": "Pending"})),
+            pod("pending", "a", "", json!({"/status/phase": "Pending"})),
+            pod("unready", "a", "", json!({})),
+            pod("cheap", "b", long, cost),
+            pod("crowded-1", "a", "2026-01-01T11:59:00Z", json!({})),
+            pod("crowded-2", "a", long, json!({})),
+            pod("fresh", "c", "2026-01-01T11:59:00Z", json!({})),
+            pod("restarted", "d", long, json!({"/status/containerStatuses": [{"restartCount": 3}]})),
+            pod("young", "e", long, json!({"/metadata/creationTimestamp": "2026-01-01T11:50:00Z"})),
+            pod("old", "f", long, json!({})),
+        ];
+        let names = |pods: &[Arc<Pod>]| pods.iter().map(|pod| pod.name().to_owned()).collect::<Vec<_>>();
+        let mut sorted = expected.to_vec();
+        sorted.reverse();
+        sort_for_deletion(&mut sorted, &expected, now);
+        assert_eq!(names(&sorted), names(&expected));
+    }
+}

@@ -1,0 +1,193 @@
+//! The work queue of one controller: event handlers add keys, and workers sync them.
+
+use std::{
+    collections::HashMap,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use api_client::{Client, EventRecorder, Key, Queue, Subscription};
+use api_types::ApiObject;
+use parking_lot::Mutex;
+use time::OffsetDateTime;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, error, warn};
+
+use super::{
+    Controller, Instance, Plan, Stop, View, Watch,
+    error::SyncError,
+    executor::Executor,
+    expectations::{Expectations, Waited},
+    informers::Informers,
+    metrics::Metrics,
+    plan::State,
+    read::send_requests,
+};
+
+/// How often one plan may stop for live reads.
+const READ_ROUNDS_MAX: usize = 1000;
+/// The shortest requeue delay that a failed plan keeps. A shorter one would defeat the backoff.
+const REQUEUE_AFTER_FAILURE_MIN: Duration = Duration::from_secs(1);
+
+pub struct Worker {
+    name: &'static str,
+    controller: Box<dyn Controller>,
+    client: Client,
+    /// The client of the informers, which may list everything.
+    reader: Client,
+    events: EventRecorder,
+    informers: Arc<Informers>,
+    queue: Queue<Key>,
+    metrics: Metrics,
+    expectations: Expectations,
+    /// When each waiting key was queued, for the metrics.
+    queued_at: Mutex<HashMap<Key, Instant>>,
+    states: Mutex<HashMap<Key, State>>,
+    clock: fn() -> OffsetDateTime,
+}
+
+impl Worker {
+    pub fn new(instance: Instance, watches: &[Watch], reader: &Client, clock: fn() -> OffsetDateTime) -> Self {
+        Self {
+            name: instance.name,
+            events: EventRecorder::new(instance.client.clone(), instance.event_source, ""),
+            client: instance.client,
+            reader: reader.clone(),
+            informers: Arc::new(watches.iter().map(|watch| watch.start(reader)).collect()),
+            queue: Queue::with_max_backoff(instance.controller.max_backoff()),
+            metrics: Metrics::of(instance.queue_name),
+            controller: instance.controller,
+            expectations: Expectations::default(),
+            queued_at: Mutex::default(),
+            states: Mutex::default(),
+            clock,
+        }
+    }
+
+    /// `watches` are those that the worker was made with.
+    pub async fn run(self: Arc<Self>, watches: Vec<Watch>, stop: CancellationToken) {
+        for informer in self.informers.iter() {
+            if stop.run_until_cancelled(informer.synced()).await.is_none() {
+                return;
+            }
+        }
+        let mut handlers = JoinSet::new();
+        for (watch, informer) in watches.into_iter().zip(self.informers.iter()) {
+            if watch.handler.is_some() {
+                handlers.spawn(self.clone().handle_events(watch, informer.subscribe()));
+            }
+        }
+        self.controller.initial_keys().into_iter().for_each(|key| self.queue.add(key));
+        let mut workers = JoinSet::new();
+        for _ in 0..self.controller.workers() {
+            workers.spawn(self.clone().process_keys(stop.clone()));
+        }
+        stop.cancelled().await;
+        self.queue.close();
+        while workers.join_next().await.is_some() {}
+    }
+
+    async fn handle_events(self: Arc<Self>, watch: Watch, mut deltas: Subscription<dyn ApiObject>) {
+        let Some(handler) = watch.handler else { return };
+        let view = View::new(self.informers.clone(), None);
+        loop {
+            let delta = deltas.recv().await;
+            let object = delta.object().clone();
+            // A panic over one object must not end the handling of all others.
+            match catch_unwind(AssertUnwindSafe(|| handler(delta, &view))) {
+                Ok(keys) => keys.into_iter().for_each(|key| self.enqueue(key)),
+                Err(_) => {
+                    let object = format!("{} {}", watch.resource.plural, Key::from_object(&*object));
+                    error!(controller = self.name, object, "the event handler panicked");
+                }
+            }
+        }
+    }
+
+    fn enqueue(&self, key: Key) {
+        self.metrics.adds.inc();
+        let mut queued_at = self.queued_at.lock();
+        if !queued_at.contains_key(&key) {
+            queued_at.insert(key.clone(), Instant::now());
+        }
+        drop(queued_at);
+        self.queue.add(key);
+    }
+
+    async fn process_keys(self: Arc<Self>, stop: CancellationToken) {
+        while let Some(key) = self.queue.next().await {
+            self.metrics.depth.set(i64::try_from(self.queue.len()).unwrap_or(i64::MAX));
+            if let Some(since) = self.queued_at.lock().remove(&key) {
+                self.metrics.queue_duration.observe(since.elapsed().as_secs_f64());
+            }
+            let timer = self.metrics.work_duration.start_timer();
+            // A stop lets started writes finish, but does not wait for informers or live reads.
+            let Some(planned) = stop.run_until_cancelled(self.plan(&key)).await else { return };
+            let (requeue_after, result) = match planned {
+                Ok(plan) => (plan.requeue_after, self.execute(&key, plan).await),
+                Err(error) => (None, Err(error)),
+            };
+            self.requeue(&key, requeue_after, result);
+            timer.observe_duration();
+            self.queue.done(&key);
+        }
+    }
+
+    async fn plan(&self, key: &Key) -> Result<Plan, SyncError> {
+        if let Waited::TimedOut = self.expectations.wait(key, &self.reader).await.map_err(SyncError::Expectations)? {
+            warn!(controller = self.name, %key, "expectations expired: the informers do not show the last writes");
+        }
+        let state = self.states.lock().get(key).cloned();
+        let mut view = View::new(self.informers.clone(), state);
+        for _ in 0..READ_ROUNDS_MAX {
+            let now = (self.clock)();
+            // A panic over one object must not end the work on all others.
+            let requests = match catch_unwind(AssertUnwindSafe(|| self.controller.plan(key, &view, now))) {
+                Ok(Ok(plan)) => return Ok(plan),
+                Ok(Err(Stop::Retry(error))) => return Err(SyncError::Plan(error)),
+                Ok(Err(Stop::Read(requests))) => requests,
+                Err(_) => {
+                    error!(controller = self.name, %key, "the plan panicked");
+                    return Err(SyncError::Panic);
+                }
+            };
+            view.responses.extend(send_requests(&self.client, requests).await);
+        }
+        Err(SyncError::TooManyReads)
+    }
+
+    async fn execute(&self, key: &Key, mut plan: Plan) -> Result<(), SyncError> {
+        match plan.state.take() {
+            Some(state) => self.states.lock().insert(key.clone(), state),
+            None => self.states.lock().remove(key),
+        };
+        let Self { client, events, informers, expectations, .. } = self;
+        Executor { key, client, events, informers, expectations }.execute(plan).await
+    }
+
+    fn requeue(&self, key: &Key, requeue_after: Option<Duration>, result: Result<(), SyncError>) {
+        let Err(error) = result else {
+            self.queue.forget(key);
+            if let Some(delay) = requeue_after {
+                self.queue.add_after(key.clone(), delay);
+            }
+            return;
+        };
+        if error.is_stale() {
+            debug!(controller = self.name, %key, %error, "the cache was stale, retrying");
+        } else {
+            warn!(controller = self.name, %key, %error, "sync failed, retrying");
+        }
+        self.metrics.retries.inc();
+        match error.retry_after() {
+            Some(delay) => self.queue.add_after(key.clone(), delay.min(self.controller.max_backoff())),
+            None => self.queue.retry(key.clone()),
+        }
+        // The plan's delay may be a deadline, which must not wait for the backoff.
+        if let Some(delay) = requeue_after {
+            self.queue.add_after(key.clone(), delay.max(REQUEUE_AFTER_FAILURE_MIN));
+        }
+    }
+}
