@@ -8,7 +8,7 @@ fn main() {
         println!("cargo::rustc-link-arg-bins=-L{directory}");
     }
     println!("cargo::rerun-if-changed=pause/main.rs");
-    let folder = env::var("OUT_DIR").expect("cargo sets it");
+    let directory = env::var("OUT_DIR").expect("cargo sets it");
     let (rustc, target) = (env::var("RUSTC").expect("cargo sets it"), env::var("TARGET").expect("cargo sets it"));
     let mut build = Command::new(rustc);
     build.args(["--edition=2024", "--crate-name=pause", "--crate-type=bin", "--target", &target, "-Cpanic=abort"]);
@@ -17,6 +17,6 @@ fn main() {
     if let Ok(linker) = env::var("RUSTC_LINKER") {
         build.arg(format!("-Clinker={linker}"));
     }
-    let status = build.arg("-o").arg(Path::new(&folder).join("pause")).arg("pause/main.rs").status();
+    let status = build.arg("-o").arg(Path::new(&directory).join("pause")).arg("pause/main.rs").status();
     assert!(status.is_ok_and(|status| status.success()), "the pause program could not be built");
 }

@@ -1,5 +1,5 @@
-//! The first process of a pod: it holds the pod's namespaces, takes over children that lost their parents, and ends when
-//! told to. Linked statically, since its image holds nothing else.
+//! PID 1 of a pod: it holds the pod's namespaces, reaps orphaned processes, and exits on SIGINT or SIGTERM. It is linked
+//! statically, since its image contains nothing else.
 #![no_std]
 #![no_main]
 
@@ -27,12 +27,12 @@ pub extern "C" fn main() -> c_int {
     let (mut signals, mut number): (Signals, c_int) = ([0; 16], 0);
     // SAFETY: all pointers are to values of this frame, as large as the functions need.
     unsafe {
-        // Whom nobody waits for is gone at once.
+        // With SIGCHLD ignored, the kernel reaps exited children at once.
         signal(SIGCHLD, SIG_IGN);
         sigemptyset(&mut signals);
         sigaddset(&mut signals, SIGINT);
         sigaddset(&mut signals, SIGTERM);
-        // The first process of a namespace gets no signal that it does not ask for.
+        // PID 1 of a namespace receives only the signals that it handles or blocks.
         sigprocmask(SIG_BLOCK, &signals, core::ptr::null_mut());
         sigwait(&signals, &mut number)
     }

@@ -1,10 +1,10 @@
-//! The question before a command that cannot be undone.
+//! The confirmation prompt before a command that cannot be undone.
 
 use std::io::{self, IsTerminal as _};
 
 use tokio_util::sync::CancellationToken;
 
-/// Asks on a terminal, and fails unless the answer is yes. Without a terminal nobody could answer, so it goes on.
+/// Asks on a terminal, and fails unless the answer is yes. Without a terminal nobody could answer, so it succeeds.
 pub async fn ask(consequences: &str, stop: &CancellationToken) -> anyhow::Result<()> {
     if !io::stdin().is_terminal() {
         return Ok(());

@@ -13,11 +13,7 @@ use std::{
 use anyhow::Context as _;
 use schema::ObjectExt as _;
 
-use crate::{
-    certificates::{read_if_there, write},
-    cluster::info::Ranges,
-    kubeconfig, node,
-};
+use crate::{files, host, kubeconfig, ranges::Ranges};
 
 /// The name prefix of a `pki` directory that `rudder replace-authority` has set aside.
 pub const REPLACED_PKI: &str = "pki.replaced-";
@@ -115,11 +111,11 @@ impl DataDir {
 
     /// Creates the directory if it is missing, and locks it.
     pub fn lock(&self) -> anyhow::Result<Lock> {
-        let named = || format!("--data-dir {}", self.0.display());
-        fs::create_dir_all(&self.0).with_context(named)?;
+        let context = || format!("--data-dir {}", self.0.display());
+        fs::create_dir_all(&self.0).with_context(context)?;
         let mut open = File::options();
         open.write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
-        let file = open.open(self.lock_file()).with_context(named)?;
+        let file = open.open(self.lock_file()).with_context(context)?;
         // SAFETY: the descriptor is open.
         if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
             return Ok(Lock { _file: file });
@@ -128,9 +124,9 @@ impl DataDir {
         anyhow::ensure!(
             error.kind() != io::ErrorKind::WouldBlock,
             "{} is in use by a running rudder: stop it first",
-            named()
+            context()
         );
-        Err(error).with_context(named)
+        Err(error).with_context(context)
     }
 
     /// Refuses a directory in which Rudder would replace another program's `admin.conf`.
@@ -143,8 +139,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Closes the directories with keys and volumes to local users. The directory itself may hold other people's files,
-    /// so its mode is left alone.
+    /// Makes the directories with keys and volumes private to root. The data directory itself may hold other programs'
+    /// files, so its mode is left alone.
     pub fn secure(&self) -> anyhow::Result<()> {
         let found = fs::metadata(&self.0)?;
         if found.uid() != 0 || found.mode() & 0o022 != 0 {
@@ -158,7 +154,7 @@ impl DataDir {
         for path in [self.pki(), self.0.join("volumes")] {
             match fs::set_permissions(&path, fs::Permissions::from_mode(0o700)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                closed => closed.with_context(|| path.display().to_string())?,
+                result => result.with_context(|| path.display().to_string())?,
             }
         }
         Ok(())
@@ -167,22 +163,14 @@ impl DataDir {
     /// The first machine's node name: the one given, else that of the last start, else the host name. Local volumes are
     /// bound to the name, so a new host name must not change it.
     pub fn node_name(&self, given: Option<&str>) -> anyhow::Result<String> {
-        Ok(node::name(given.or(read_if_there(&self.node_name_file())?.as_deref()))?)
+        Ok(host::node_name(given.or(files::read_if_exists(&self.node_name_file())?.as_deref()))?)
     }
 
-    pub fn keep_node_name(&self, name: &str) -> anyhow::Result<()> {
-        if read_if_there(&self.node_name_file())?.as_deref() != Some(name) {
-            write(&self.node_name_file(), name, 0o644)?;
+    pub fn save_node_name(&self, name: &str) -> anyhow::Result<()> {
+        if files::read_if_exists(&self.node_name_file())?.as_deref() != Some(name) {
+            files::write(&self.node_name_file(), name, 0o644)?;
         }
         Ok(())
-    }
-}
-
-/// Removes a file, or a link without its target. A missing one is no error.
-pub fn remove_file(path: &Path) -> anyhow::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.with_context(|| path.display().to_string()),
     }
 }
 
@@ -206,7 +194,7 @@ mod tests {
     fn the_node_keeps_its_name() {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = DataDir::at(directory.path());
-        data_dir.keep_node_name("first").unwrap();
+        data_dir.save_node_name("first").unwrap();
         assert_eq!(data_dir.node_name(None).unwrap(), "first");
         assert_eq!(data_dir.node_name(Some("Second")).unwrap(), "second");
     }

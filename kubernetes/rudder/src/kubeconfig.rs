@@ -1,4 +1,4 @@
-//! The file that kubectl finds the cluster and its user by.
+//! The kubeconfig files that Rudder writes.
 
 use std::path::Path;
 
@@ -9,25 +9,27 @@ use serde_json::{Value, json};
 use time::{Duration, OffsetDateTime};
 
 use crate::{
-    addons,
     certificates::{self, Authority, Error, Subject},
+    files,
 };
 
-const ADMIN_LIFE: Duration = Duration::days(365);
+/// The group of `admin.conf`, under kubeadm's name. Unlike `system:masters` it has only what RBAC grants.
+pub const ADMIN_GROUP: &str = "kubeadm:cluster-admins";
+const ADMIN_LIFETIME: Duration = Duration::days(365);
 
-/// Writes the administrator's file, unless the one there still serves.
-pub fn keep(path: &Path, server: &str, authority: &Authority) -> Result<(), Error> {
-    if let Some(text) = certificates::read_if_there(path)?
-        && serves(&text, server, authority)
+/// Writes `admin.conf`, unless the existing one is current.
+pub fn ensure_admin(path: &Path, server: &str, authority: &Authority) -> Result<(), Error> {
+    if let Some(text) = files::read_if_exists(path)?
+        && is_current(&text, server, authority)
     {
         return Ok(());
     }
-    let admin = Subject { user: "kubernetes-admin", groups: &[addons::ADMINS], hosts: &[] };
-    let admin = authority.issue_for(&admin, ADMIN_LIFE)?;
-    certificates::write(path, &text(server, authority.certificate(), &admin), 0o600)
+    let admin = Subject { user: "kubernetes-admin", groups: &[ADMIN_GROUP], hosts: &[] };
+    let admin = authority.issue_for(&admin, ADMIN_LIFETIME)?;
+    Ok(files::write(path, &with_certificate(server, authority.certificate(), &admin), 0o600)?)
 }
 
-fn text(server: &str, authority: &str, user: &Identity) -> String {
+fn with_certificate(server: &str, authority: &str, user: &Identity) -> String {
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -46,7 +48,7 @@ fn text(server: &str, authority: &str, user: &Identity) -> String {
     format!("{config:#}\n")
 }
 
-/// For who has nothing to show yet.
+/// Returns a kubeconfig without credentials, for `cluster-info`.
 pub fn anonymous(server: &str, authority: &str) -> String {
     let authority = BASE64_STANDARD.encode(authority);
     let config = json!({
@@ -57,7 +59,7 @@ pub fn anonymous(server: &str, authority: &str) -> String {
     config.to_string()
 }
 
-/// For who joins by a token.
+/// Returns the bootstrap kubeconfig of a joining node.
 pub fn with_token(server: &str, authority: &str, token: &str) -> String {
     let authority = BASE64_STANDARD.encode(authority);
     let config = json!({
@@ -76,7 +78,7 @@ pub fn parse(text: &str) -> Option<Value> {
     serde_saphyr::from_str(text).ok().filter(Value::is_object)
 }
 
-/// The certificate authority (PEM) of a kubeconfig's first cluster.
+/// Returns the certificate authority (PEM) of a kubeconfig's first cluster.
 pub fn authority(config: &Value) -> Option<String> {
     decoded(config, "/clusters/0/cluster/certificate-authority-data")
 }
@@ -85,15 +87,15 @@ fn decoded(config: &Value, pointer: &str) -> Option<String> {
     String::from_utf8(BASE64_STANDARD.decode(config.pointer(pointer)?.as_str()?).ok()?).ok()
 }
 
-/// Whether it leads to this cluster as a member of the administrators' group, with at least half of its life left.
-fn serves(text: &str, server: &str, ours: &Authority) -> bool {
+/// Returns whether the kubeconfig is for this cluster and [`ADMIN_GROUP`], with at least half of its lifetime left.
+fn is_current(text: &str, server: &str, ours: &Authority) -> bool {
     let Some(config) = parse(text) else { return false };
     let Some(certificate) = decoded(&config, "/users/0/user/client-certificate-data") else { return false };
     let left = certificates::validity(&certificate).map(|(_, until)| until - OffsetDateTime::now_utc());
     config.text("/clusters/0/cluster/server") == server
         && authority(&config).as_deref() == Some(ours.certificate())
-        && certificates::subject(&certificate).is_some_and(|subject| subject.organizations() == [addons::ADMINS])
-        && left.is_ok_and(|left| left > ADMIN_LIFE / 2)
+        && certificates::subject(&certificate).is_some_and(|subject| subject.organizations() == [ADMIN_GROUP])
+        && left.is_ok_and(|left| left > ADMIN_LIFETIME / 2)
 }
 
 #[cfg(test)]
@@ -106,15 +108,15 @@ mod tests {
         let authority = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
         let (path, server) = (directory.path().join("admin.conf"), "https://10.0.0.1:6443");
         let master = Subject { user: "kubernetes-admin", groups: &["system:masters"], hosts: &[] };
-        let old = text(server, authority.certificate(), &authority.issue(&master).unwrap());
+        let old = with_certificate(server, authority.certificate(), &authority.issue(&master).unwrap());
         std::fs::write(&path, &old).unwrap();
-        keep(&path, server, &authority).unwrap();
+        ensure_admin(&path, server, &authority).unwrap();
         let new = std::fs::read_to_string(&path).unwrap();
         assert_ne!(new, old);
 
         let saved_by_kubectl = serde_saphyr::to_string(&parse(&new).unwrap()).unwrap();
         std::fs::write(&path, &saved_by_kubectl).unwrap();
-        keep(&path, server, &authority).unwrap();
+        ensure_admin(&path, server, &authority).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), saved_by_kubectl);
     }
 }

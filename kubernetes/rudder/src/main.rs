@@ -1,182 +1,117 @@
-//! The command `rudder`: a whole cluster, or one part of it under its stock name.
+//! The `rudder` binary: a whole cluster, a worker node, or one component under upstream's name.
+//!
+//! | command | module |
+//! |---|---|
+//! | `rudder` | [`cluster`]: the store, the control plane and a node |
+//! | `rudder join`, `rudder token` | [`join`]: a worker node |
+//! | `rudder reset`, `rudder replace-authority` | [`reset`], [`replace_authority`] |
+//! | `rudder apiserver`, `controller-manager`, `scheduler`, `kubelet`, `proxy` | [`components`] |
+//!
+//! The commands are built from the modules below. Imports point down this list.
+//!
+//! | modules | job |
+//! |---|---|
+//! | [`node`], [`metrics_api`] | the kubelet and the network of one node; `metrics.k8s.io` |
+//! | [`addons`], [`cluster_info`] | the objects that Rudder adds to a cluster |
+//! | [`preflight`], [`confirm`], [`options`] | checks before a command runs; the command line |
+//! | [`data_dir`], [`kubeconfig`], [`certificates`], [`ranges`] | the state on disk |
+//! | [`containerd`], [`pause_image`], [`systemd`], [`host`] | the machine |
+//! | [`supervisor`], [`files`], [`limits`] | restarts of failed components, atomic writes, kernel settings |
+//!
+//! [`process`] wraps every command with logging, the async runtime and signal handling.
 
 mod addons;
 mod certificates;
 mod cluster;
+mod cluster_info;
+mod components;
 mod confirm;
+mod containerd;
 mod data_dir;
+mod files;
+mod host;
 mod join;
 mod kubeconfig;
-mod memory;
+mod limits;
+mod metrics_api;
 mod node;
-mod open_files;
 mod options;
 mod pause_image;
 mod preflight;
+mod process;
+mod ranges;
 mod replace_authority;
 mod reset;
-mod runtime;
-mod service;
-mod stock;
-#[cfg(feature = "embedded-store")]
-mod store;
-mod usage;
+mod supervisor;
+mod systemd;
 
-use std::{
-    future::Future,
-    io::{IsTerminal as _, Write as _},
-    os::unix::process::CommandExt as _,
-    process::{Command, ExitCode},
-    time::Duration,
-};
+use std::process::ExitCode;
 
 use clap::Parser as _;
-use options::CommandLine;
-use stock::Program;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio_util::sync::CancellationToken;
-use tracing_subscriber::EnvFilter;
+use components::Component;
+use options::{Command, CommandLine};
+use process::run;
 
-/// Most of what a request allocates is small and freed on another thread.
+/// Most of what a request allocates is small and freed on another thread, which mimalloc handles well.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What tasks get to end in once all is stopped.
-const CLOSE_MAX: Duration = Duration::from_secs(5);
-
 fn main() -> ExitCode {
-    memory::use_huge_pages(false);
-    open_files::raise_limit();
+    limits::use_huge_pages(false);
+    limits::raise_open_files();
     let arguments: Vec<String> = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
-    let Some((program, words)) = Program::asked_for(&arguments) else { return own_command() };
-    if arguments[words..] == ["--version"] {
+    match Component::select(&arguments) {
+        Some((component, arguments)) => run_component(component, arguments),
+        None => run_command(),
+    }
+}
+
+fn run_component(component: &Component, arguments: &[String]) -> ExitCode {
+    if arguments == ["--version"] {
         println!("Kubernetes {}", apiserver::VERSION);
         return ExitCode::SUCCESS;
     }
-    match program.read(arguments.into_iter().skip(words)) {
-        Ok(flags) => run("info", |stop| program.run(flags, stop)),
+    match component.parse(arguments) {
+        Ok(flags) => run("info", |stop| component.run(flags, stop)),
         Err(flags::Error::Help) => {
-            print!("{}", program.help());
+            print!("{}", component.help());
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("rudder {}: {error}", program.command);
+            eprintln!("rudder {}: {error}", component.command);
             ExitCode::from(2)
         }
     }
 }
 
-/// Runs a command that is not one of Kubernetes' own programs.
-fn own_command() -> ExitCode {
+/// Runs one of Rudder's own commands.
+fn run_command() -> ExitCode {
     // SAFETY: the process has one thread so far.
-    unsafe { service::load_settings() };
+    unsafe { systemd::load_settings() };
     let line = CommandLine::parse();
     // Whatever the caller's umask is, nothing that Rudder creates may be writable for other users.
     // SAFETY: umask cannot fail.
     unsafe { libc::umask(libc::umask(0o022) | 0o022) };
     // SAFETY: the process has one thread so far.
     unsafe {
-        if let Some(options::Command::Join(options)) = &line.command {
+        if let Some(Command::Join(options)) = &line.command {
             join::hide_token(options);
         }
-        service::take_notify_socket();
+        systemd::take_notify_socket();
     }
     match line.command {
         None => run(&line.options.node.log.clone(), |stop| cluster::run(line.options, stop)),
-        Some(options::Command::Join(options)) => run(&options.node.log.clone(), |stop| join::run(options, stop)),
-        Some(options::Command::Token(options)) => run("warn", |_| async move { join::print(&options).await }),
-        Some(options::Command::Reset(options)) => {
+        Some(Command::Join(options)) => run(&options.node.log.clone(), |stop| join::run(options, stop)),
+        Some(Command::Token(options)) => run("warn", |_| async move { join::create_token(&options).await }),
+        Some(Command::Reset(options)) => {
             run(&options.cluster.node.log.clone(), |stop| async move { reset::run(&options, &stop).await })
         }
-        Some(options::Command::ReplaceAuthority { data, yes }) => {
+        Some(Command::ReplaceAuthority { data, yes }) => {
             run("warn", |stop| async move { replace_authority::run(&data.data_dir, yes, &stop).await })
         }
-        Some(options::Command::Version) => {
+        Some(Command::Version) => {
             println!("rudder {}", options::version());
             ExitCode::SUCCESS
         }
     }
-}
-
-fn run<F: Future<Output = anyhow::Result<()>>>(log: &str, work: impl FnOnce(CancellationToken) -> F) -> ExitCode {
-    match EnvFilter::try_new(levels(log)) {
-        Ok(filter) => tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .with_ansi(std::io::stderr().is_terminal())
-            .with_writer(std::io::stderr)
-            .init(),
-        Err(error) => {
-            eprintln!("rudder: --log {log:?}: {error}");
-            return ExitCode::from(2);
-        }
-    }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("rudder: {error}");
-            return ExitCode::FAILURE;
-        }
-    };
-    let ended = runtime.block_on(async {
-        let stop = CancellationToken::new();
-        follow_signals(stop.clone())?;
-        work(stop).await
-    });
-    runtime.shutdown_timeout(CLOSE_MAX);
-    match ended {
-        Ok(()) => end(libc::EXIT_SUCCESS),
-        Err(error) => {
-            eprintln!("rudder: {error:#}");
-            if error.is::<cluster::Restart>() {
-                eprintln!("rudder: {}", again());
-            }
-            end(libc::EXIT_FAILURE)
-        }
-    }
-}
-
-/// Becomes a new process of the same program, or says why not.
-fn again() -> std::io::Error {
-    let mut arguments = std::env::args_os();
-    let mut command = Command::new("/proc/self/exe");
-    if let Some(name) = arguments.next() {
-        command.arg0(name);
-    }
-    command.args(arguments).env(cluster::ANEW, "1").envs(service::notify_variable()).exec()
-}
-
-/// A level alone is that of the cluster's parts; what libraries and the store say is for those who ask by name.
-fn levels(log: &str) -> String {
-    let parts = ["rudder", "apiserver", "controllers", "scheduler", "kubelet", "network"];
-    let mut levels = "warn".to_owned();
-    for directive in log.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
-        if directive.contains('=') {
-            levels.push_str(&format!(",{directive}"));
-        } else {
-            levels.extend(parts.map(|part| format!(",{part}={directive}")));
-        }
-    }
-    levels
-}
-
-/// Ctrl-C and SIGTERM stop it in order; the second one at once.
-fn follow_signals(stop: CancellationToken) -> std::io::Result<()> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    tokio::spawn(async move {
-        for is_first in [true, false] {
-            tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
-            if is_first {
-                stop.cancel();
-            }
-        }
-        end(libc::EXIT_FAILURE);
-    });
-    Ok(())
-}
-
-/// Ends the process without destroying what a thread of the store may still work in.
-fn end(code: i32) -> ! {
-    let _ = std::io::stdout().flush();
-    // SAFETY: it may be called at any time.
-    unsafe { libc::_exit(code) }
 }

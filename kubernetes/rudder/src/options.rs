@@ -1,11 +1,13 @@
-//! The command line.
+//! The command line of Rudder's own commands. The flags of single components are in `components`.
 
-use std::{net::IpAddr, path::PathBuf, sync::LazyLock};
+use std::{net::IpAddr, path::PathBuf, sync::LazyLock, time::Duration};
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Arg, Args, Parser, Subcommand};
 use ipnet::IpNet;
 
-use crate::{join, reset, runtime};
+use crate::containerd;
+
+pub const TOKEN_VARIABLE: &str = "RUDDER_TOKEN";
 
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} (Kubernetes {})", env!("CARGO_PKG_VERSION"), apiserver::VERSION));
@@ -20,26 +22,26 @@ static VERSION: LazyLock<String> =
     propagate_version = true,
     args_conflicts_with_subcommands = true,
     after_help = "rudder apiserver, controller-manager, scheduler, kubelet and proxy run one component alone, with the \
-                  flags of the original."
+                  flags of upstream Kubernetes."
 )]
 pub struct CommandLine {
     #[command(subcommand)]
     pub command: Option<Command>,
 
     #[command(flatten)]
-    pub options: Options,
+    pub options: ClusterOptions,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Makes this machine a worker of a cluster that runs elsewhere.
     #[command(args_override_self = true)]
-    Join(join::Options),
+    Join(JoinOptions),
     /// Prints the command with which another machine joins this cluster.
-    Token(join::TokenOptions),
+    Token(TokenOptions),
     /// Removes the pods, the network and the cluster's data from this machine.
-    #[command(mut_args = reset::hide_unused)]
-    Reset(reset::Options),
+    #[command(mut_args = hide_unused)]
+    Reset(ResetOptions),
     /// Replaces the certificate authorities and the service account key, which revokes every credential.
     ReplaceAuthority {
         #[command(flatten)]
@@ -99,21 +101,21 @@ pub struct NodeOptions {
     #[arg(long, env = "RUDDER_KUBELET_ARG", value_delimiter = ' ', allow_hyphen_values = true)]
     pub kubelet_arg: Vec<String>,
 
-    /// What is logged: a level, or levels by component, as in `info,scheduler=debug`.
+    /// The log level, or levels by component, as in `info,scheduler=debug`.
     #[arg(long, env = "RUDDER_LOG", default_value = "info")]
     pub log: String,
 }
 
 impl NodeOptions {
     pub fn runtime_endpoint(&self) -> String {
-        self.container_runtime_endpoint.clone().unwrap_or_else(|| format!("unix://{}", runtime::CONTAINERD))
+        self.container_runtime_endpoint.clone().unwrap_or_else(|| format!("unix://{}", containerd::SOCKET))
     }
 }
 
 /// The settings of the first machine.
 #[derive(Debug, Clone, Args)]
 #[group(skip)]
-pub struct Options {
+pub struct ClusterOptions {
     #[command(flatten)]
     pub node: NodeOptions,
 
@@ -133,25 +135,84 @@ pub struct Options {
     #[arg(long, env = "RUDDER_CLUSTER_DOMAIN")]
     pub cluster_domain: Option<String>,
 
-    /// Further names and addresses for the API server's certificate.
+    /// Additional names and addresses for the API server's certificate.
     #[arg(long, env = "RUDDER_TLS_SAN", value_delimiter = ',')]
     pub tls_san: Vec<String>,
 
-    /// An etcd or Pintle elsewhere keeps the objects, instead of the store in this process.
+    /// The URLs of an external etcd or Pintle, which replaces the embedded store.
     #[arg(long, env = "RUDDER_ETCD_SERVERS", value_delimiter = ',')]
     pub etcd_servers: Vec<String>,
 
-    /// The certificate authority of that store.
+    /// The certificate authority of the external store.
     #[arg(long, env = "RUDDER_ETCD_CAFILE", requires = "etcd_servers")]
     pub etcd_cafile: Option<PathBuf>,
 
-    /// The client certificate for that store.
+    /// The client certificate for the external store.
     #[arg(long, env = "RUDDER_ETCD_CERTFILE", requires_all = ["etcd_servers", "etcd_keyfile"])]
     pub etcd_certfile: Option<PathBuf>,
 
-    /// The key of that certificate.
+    /// The private key for --etcd-certfile.
     #[arg(long, env = "RUDDER_ETCD_KEYFILE", requires = "etcd_certfile")]
     pub etcd_keyfile: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct JoinOptions {
+    /// The API server's URL, as `rudder token` prints it.
+    pub server: String,
+
+    /// The token that `rudder token` prints. Needed only the first time.
+    #[arg(long, env = TOKEN_VARIABLE, hide_env_values = true)]
+    pub token: Option<String>,
+
+    /// Runs the node in this process. Without it, the Debian package's program sets up rudder.service and exits.
+    #[arg(long)]
+    pub foreground: bool,
+
+    #[command(flatten)]
+    pub node: NodeOptions,
+}
+
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct TokenOptions {
+    #[command(flatten)]
+    pub data: DataOptions,
+
+    /// How long machines may join with the token. 0 means no limit.
+    #[arg(long, default_value = "24h", value_parser = parse_duration)]
+    pub ttl: Duration,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("as in 90m or 24h")]
+struct InvalidDuration;
+
+fn parse_duration(text: &str) -> Result<Duration, InvalidDuration> {
+    flags::duration(text).ok_or(InvalidDuration)
+}
+
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct ResetOptions {
+    /// Does not ask for confirmation.
+    #[arg(long, short)]
+    pub yes: bool,
+
+    /// Also deletes the data of claims in /var/lib/rudder/volumes.
+    #[arg(long)]
+    pub volumes: bool,
+
+    #[command(flatten)]
+    pub cluster: ClusterOptions,
+}
+
+/// `reset` accepts the command line of the cluster, but its help shows only what has an effect.
+fn hide_unused(argument: Arg) -> Arg {
+    let used = ["yes", "volumes", "data_dir", "container_runtime_endpoint", "kubelet_arg", "log"];
+    let is_used = used.contains(&argument.get_id().as_str());
+    argument.hide(!is_used)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The image that a pod's sandbox is made of. It is brought along, so that pods start where no registry is reached.
+//! The image of pod sandboxes. It is built into the binary, so that pods can start without access to a registry.
 
 use std::{io, process::Stdio};
 
@@ -7,15 +7,15 @@ use sha2::{Digest as _, Sha256};
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
-/// Where containerd keeps what Kubernetes uses.
+/// The containerd namespace that the CRI plugin uses.
 const NAMESPACE: &str = "k8s.io";
 
-/// Gives containerd the image under the name that it is configured to take, unless it has one.
-pub async fn keep() -> io::Result<()> {
+/// Imports the image under the name that containerd is configured with, unless an image of that name exists.
+pub async fn ensure() -> io::Result<()> {
     let config = output(Command::new("containerd").args(["config", "dump"])).await?;
-    let Some(name) = configured(&config) else { return Ok(()) };
-    let there = output(ctr().args(["images", "ls", "-q", &format!("name=={name}")])).await?;
-    if !there.trim().is_empty() {
+    let Some(name) = sandbox_image(&config) else { return Ok(()) };
+    let existing = output(ctr().args(["images", "ls", "-q", &format!("name=={name}")])).await?;
+    if !existing.trim().is_empty() {
         return Ok(());
     }
     let mut import = ctr()
@@ -27,11 +27,11 @@ pub async fn keep() -> io::Result<()> {
     if let Some(mut input) = import.stdin.take() {
         input.write_all(&archive(name)?).await?;
     }
-    let end = import.wait_with_output().await?;
-    if !end.status.success() {
-        return Err(io::Error::other(String::from_utf8_lossy(&end.stderr).trim().to_owned()));
+    let output = import.wait_with_output().await?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
-    tracing::debug!(image = name, "the pause image is there");
+    tracing::debug!(image = name, "imported the pause image");
     Ok(())
 }
 
@@ -42,15 +42,15 @@ fn ctr() -> Command {
 }
 
 async fn output(command: &mut Command) -> io::Result<String> {
-    let end = command.stdin(Stdio::null()).output().await?;
-    if !end.status.success() {
-        return Err(io::Error::other(String::from_utf8_lossy(&end.stderr).trim().to_owned()));
+    let output = command.stdin(Stdio::null()).output().await?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
-    Ok(String::from_utf8_lossy(&end.stdout).into_owned())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// `sandbox_image = "…"` of containerd 1, `sandbox = '…'` of containerd 2.
-fn configured(config: &str) -> Option<&str> {
+/// Finds the image's name: `sandbox_image = "…"` in containerd 1, `sandbox = '…'` in containerd 2.
+fn sandbox_image(config: &str) -> Option<&str> {
     config.lines().find_map(|line| {
         let (key, value) = line.split_once('=')?;
         let value = value.trim().trim_matches(['"', '\'']);
@@ -58,7 +58,7 @@ fn configured(config: &str) -> Option<&str> {
     })
 }
 
-/// An image of one program, as `docker save` writes it.
+/// Builds an image that contains only the pause program, in the format of `docker save`.
 fn archive(name: &str) -> io::Result<Vec<u8>> {
     let mut layer = tar::Builder::new(Vec::new());
     add(&mut layer, "pause", PROGRAM, 0o755)?;
@@ -96,8 +96,8 @@ mod tests {
 
     #[test]
     fn both_configurations_are_read() {
-        assert_eq!(configured("  [a]\n    sandbox_image = \"k8s/pause:3.6\"\n"), Some("k8s/pause:3.6"));
-        assert_eq!(configured("pinned\n  sandbox = 'k8s/pause:3.10'\n"), Some("k8s/pause:3.10"));
-        assert_eq!(configured("sandbox_mode = \"shim\"\nsandboxer = 'x'"), None);
+        assert_eq!(sandbox_image("  [a]\n    sandbox_image = \"k8s/pause:3.6\"\n"), Some("k8s/pause:3.6"));
+        assert_eq!(sandbox_image("pinned\n  sandbox = 'k8s/pause:3.10'\n"), Some("k8s/pause:3.10"));
+        assert_eq!(sandbox_image("sandbox_mode = \"shim\"\nsandboxer = 'x'"), None);
     }
 }

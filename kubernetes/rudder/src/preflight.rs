@@ -1,4 +1,4 @@
-//! Checks before a start. Each error names the flag or the package that cures it.
+//! Checks before a start. Each error names the flag or the package that fixes it.
 
 use std::{
     env, io,
@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use ipnet::IpNet;
 
-use crate::{cluster::info::Ranges, node, options::NodeOptions, runtime};
+use crate::{containerd, host, options::NodeOptions, ranges::Ranges};
 
 pub fn root() -> anyhow::Result<()> {
     // SAFETY: geteuid cannot fail.
@@ -20,7 +20,7 @@ pub fn root() -> anyhow::Result<()> {
 /// Checks that the programs that a node runs are installed.
 pub fn programs(options: &NodeOptions) -> anyhow::Result<()> {
     let mut needed = vec![("nft", "nftables"), ("ip", "iproute2")];
-    if options.container_runtime_endpoint.is_none() && !Path::new(runtime::CONTAINERD).exists() {
+    if options.container_runtime_endpoint.is_none() && !Path::new(containerd::SOCKET).exists() {
         needed.push(("containerd", "containerd"));
     }
     let path = env::var_os("PATH").unwrap_or_default();
@@ -44,7 +44,7 @@ pub fn port_is_free(setting: &str, port: u16) -> anyhow::Result<()> {
 pub fn tls_names(names: &[String]) -> anyhow::Result<()> {
     for name in names.iter().filter(|name| !name.is_empty()) {
         let host = name.strip_prefix("*.").unwrap_or(name).trim_end_matches('.');
-        let is_valid = name.parse::<IpAddr>().is_ok() || node::is_dns_name(&host.replace('_', "x"));
+        let is_valid = name.parse::<IpAddr>().is_ok() || host::is_dns_name(&host.replace('_', "x"));
         ensure!(is_valid, "--tls-san {name:?} is neither a DNS name nor an IP address");
     }
     Ok(())
@@ -53,7 +53,7 @@ pub fn tls_names(names: &[String]) -> anyhow::Result<()> {
 /// Checks the ranges by themselves and against each other.
 pub fn ranges(ranges: &Ranges) -> anyhow::Result<()> {
     let Ranges { cluster_cidr, service_cidr, cluster_domain } = ranges;
-    for (flag, range) in flagged(ranges) {
+    for (flag, range) in with_flag_names(ranges) {
         if let Some(special) = special_ranges().find(|special| overlap(special, &range)) {
             bail!("{flag} {range} overlaps the reserved range {special}");
         }
@@ -72,7 +72,7 @@ pub fn ranges(ranges: &Ranges) -> anyhow::Result<()> {
     );
     ranges.dns()?;
     ensure!(
-        node::is_dns_name(cluster_domain.trim_end_matches('.')),
+        host::is_dns_name(cluster_domain.trim_end_matches('.')),
         "--cluster-domain {cluster_domain:?} is not a DNS name"
     );
     Ok(())
@@ -84,14 +84,14 @@ pub fn node_ip(address: IpAddr, ranges: &Ranges) -> anyhow::Result<()> {
         !special_ranges().any(|special| special.contains(&address)),
         "--node-ip {address} cannot be reached from pods and other nodes"
     );
-    for (flag, range) in flagged(ranges) {
+    for (flag, range) in with_flag_names(ranges) {
         ensure!(
             range.addr().is_ipv4() == address.is_ipv4(),
             "--node-ip {address} and {flag} {range} are of different IP families"
         );
         ensure!(!range.contains(&address), "--node-ip {address} is inside {flag} {range}");
     }
-    ensure!(node::is_local(address)?, "--node-ip {address} is not an address of this machine");
+    ensure!(host::is_local(address)?, "--node-ip {address} is not an address of this machine");
     Ok(())
 }
 
@@ -101,7 +101,7 @@ pub fn host_networks(ranges: &Ranges, is_new: bool) -> anyhow::Result<()> {
     let is_the_clusters =
         |name: &str| name == "lo" || ["cni", "flannel", "veth"].iter().any(|ours| name.starts_with(ours));
     for interface in if_addrs::get_if_addrs()?.iter().filter(|interface| !is_the_clusters(&interface.name)) {
-        for (flag, range) in flagged(ranges).into_iter().filter(|(_, range)| range.contains(&interface.ip())) {
+        for (flag, range) in with_flag_names(ranges).into_iter().filter(|(_, range)| range.contains(&interface.ip())) {
             let conflict = format!("{flag} {range} contains {}, the address of {}", interface.ip(), interface.name);
             ensure!(!is_new, "{conflict}: choose another range");
             tracing::warn!("{conflict}");
@@ -110,7 +110,7 @@ pub fn host_networks(ranges: &Ranges, is_new: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn flagged(ranges: &Ranges) -> [(&'static str, IpNet); 2] {
+fn with_flag_names(ranges: &Ranges) -> [(&'static str, IpNet); 2] {
     [("--cluster-cidr", ranges.cluster_cidr), ("--service-cidr", ranges.service_cidr)]
 }
 
@@ -129,7 +129,7 @@ fn overlap(one: &IpNet, other: &IpNet) -> bool {
 mod tests {
     use super::*;
 
-    fn of(pods: &str, services: &str, domain: &str) -> Ranges {
+    fn ranges_of(pods: &str, services: &str, domain: &str) -> Ranges {
         Ranges {
             cluster_cidr: pods.parse().unwrap(),
             service_cidr: services.parse().unwrap(),
@@ -150,16 +150,16 @@ mod tests {
             ("10.244.0.0/16", "0.0.0.0/0", "a", "--service-cidr 0.0.0.0/0 overlaps"),
             ("10.244.0.0/16", "10.96.0.0/16", "a b", "--cluster-domain"),
         ] {
-            let error = ranges(&of(pods, services, domain)).unwrap_err().to_string();
+            let error = ranges(&ranges_of(pods, services, domain)).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
-        ranges(&of("10.244.0.0/24", "10.96.0.0/28", "cluster.local")).unwrap();
-        ranges(&of("fd01::/56", "fd00::/108", "cluster.local")).unwrap();
+        ranges(&ranges_of("10.244.0.0/24", "10.96.0.0/28", "cluster.local")).unwrap();
+        ranges(&ranges_of("fd01::/56", "fd00::/108", "cluster.local")).unwrap();
     }
 
     #[test]
     fn impossible_node_addresses_are_refused() {
-        let ranges = of("10.244.0.0/16", "10.96.0.0/16", "cluster.local");
+        let ranges = ranges_of("10.244.0.0/16", "10.96.0.0/16", "cluster.local");
         for (address, expected) in [
             ("127.0.0.1", "cannot be reached"),
             ("0.0.0.0", "cannot be reached"),

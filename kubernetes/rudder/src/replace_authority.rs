@@ -7,10 +7,10 @@ use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    certificates::{Keys, write},
+    certificates::Keys,
     confirm,
     data_dir::{DataDir, REPLACED_PKI},
-    preflight,
+    files, preflight,
 };
 
 const CONSEQUENCES: &str = "Every certificate, kubeconfig, join token and service account token of this cluster stops \
@@ -29,7 +29,7 @@ pub async fn run(path: &Path, yes: bool, stop: &CancellationToken) -> anyhow::Re
         confirm::ask(CONSEQUENCES, stop).await?;
     }
     // The marker comes first, so that the join tokens are revoked wherever this is interrupted.
-    write(&data_dir.replacement_marker(), "", 0o600)?;
+    files::write(&data_dir.replacement_marker(), "", 0o600)?;
     data_dir.secure()?;
     let old = path.join(format!("{REPLACED_PKI}{}", OffsetDateTime::now_utc().unix_timestamp()));
     fs::rename(data_dir.pki(), &old).with_context(|| old.display().to_string())?;

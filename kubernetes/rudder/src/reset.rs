@@ -6,44 +6,21 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
-use clap::{Arg, Args};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    certificates,
-    cluster::every_node,
-    confirm,
-    data_dir::{DataDir, REPLACED_PKI, remove_file},
-    options, preflight, runtime, service,
+    certificates, confirm, containerd,
+    data_dir::{DataDir, REPLACED_PKI},
+    files, node,
+    options::{NodeOptions, ResetOptions},
+    preflight, systemd,
 };
 
 /// The volumes of the default storage class, whatever `--data-dir` is.
 const VOLUMES: &str = "/var/lib/rudder/volumes";
 const CNI_FILE: &str = "/etc/cni/net.d/10-rudder.conflist";
 
-#[derive(Debug, Clone, Args)]
-#[group(skip)]
-pub struct Options {
-    /// Does not ask for confirmation.
-    #[arg(long, short)]
-    pub yes: bool,
-
-    /// Also deletes the data of claims in /var/lib/rudder/volumes.
-    #[arg(long)]
-    pub volumes: bool,
-
-    #[command(flatten)]
-    pub cluster: options::Options,
-}
-
-/// `reset` accepts the command line of the cluster, but its help shows only what has an effect.
-pub fn hide_unused(argument: Arg) -> Arg {
-    let used = ["yes", "volumes", "data_dir", "container_runtime_endpoint", "kubelet_arg", "log"];
-    let is_used = used.contains(&argument.get_id().as_str());
-    argument.hide(!is_used)
-}
-
-pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<()> {
+pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Result<()> {
     preflight::root()?;
     let node = &options.cluster.node;
     let data_dir = DataDir::at(&node.data.data_dir);
@@ -54,7 +31,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
             entries(data_dir.path())?.iter().all(|entry| entry == Path::new(VOLUMES) || *entry == data_dir.lock_file());
         ensure!(is_unused, "--data-dir {shown} is not a data directory of Rudder; nothing was removed");
     }
-    // Without a trace of Rudder the pods on this machine are somebody else's.
+    // Without a trace of Rudder the pods on this machine belong to another installation.
     let has_node = is_rudders || Path::new(CNI_FILE).exists();
     let volumes = volumes()?;
     if !has_node && (volumes.is_empty() || !options.volumes) {
@@ -62,7 +39,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         return Ok(());
     }
     let _lock = is_rudders.then(|| data_dir.lock()).transpose()?;
-    let kubelet = every_node::kubelet_options(node, Vec::new())?;
+    let kubelet = node::kubelet_options(node, Vec::new())?;
     if has_node {
         // The first release takes no lock, and a cluster may run with another data directory.
         preflight::port_is_free("the kubelet's port", kubelet.port)?;
@@ -77,7 +54,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     }
 
     if has_node {
-        service::uninstall().await?;
+        systemd::uninstall().await?;
         remove_node(node, &kubelet).await?;
     }
     if options.volumes {
@@ -94,17 +71,17 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     Ok(())
 }
 
-async fn remove_node(options: &options::NodeOptions, kubelet: &kubelet::Options) -> anyhow::Result<()> {
+async fn remove_node(options: &NodeOptions, kubelet: &kubelet::Options) -> anyhow::Result<()> {
     let stop = CancellationToken::new();
-    let containerd = options.container_runtime_endpoint.is_none().then(|| tokio::spawn(runtime::run(stop.clone())));
+    let runtime = options.container_runtime_endpoint.is_none().then(|| tokio::spawn(containerd::run(stop.clone())));
     let removed = async {
         kubelet::remove_all(kubelet).await?;
         kubelet::runtime_settings(&kubelet.runtime_endpoint).await
     };
     let removed = removed.await;
     stop.cancel();
-    if let Some(containerd) = containerd {
-        containerd.await??;
+    if let Some(runtime) = runtime {
+        runtime.await??;
     }
     let conf_dir = removed?.cni_conf_dir.unwrap_or_else(|| "/etc/cni/net.d".into());
     Ok(network::remove_all(&conf_dir).await?)
@@ -121,7 +98,7 @@ fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
         kubelet::remove_tree(entry)?;
     }
     remove_if_empty(&data_dir.store());
-    // Keys behind a link are somebody's own authority.
+    // A `pki` that is a link points to an authority that the administrator supplied, so it is kept.
     let is_pki =
         |path: &&PathBuf| !path.is_symlink() && (**path == data_dir.pki() || name(path).starts_with(REPLACED_PKI));
     for pki in entries(data_dir.path())?.iter().filter(is_pki) {
@@ -129,10 +106,11 @@ fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
             let name = name(file);
             certificates::FILES.contains(&name) || name.starts_with("kubelet-") && name.ends_with(".pem")
         };
-        entries(pki)?.iter().filter(is_ours).try_for_each(|file| remove_file(file))?;
+        entries(pki)?.iter().filter(is_ours).try_for_each(|file| files::remove(file))?;
         remove_if_empty(pki);
     }
-    data_dir.files().iter().try_for_each(|file| remove_file(file))
+    data_dir.files().iter().try_for_each(|file| files::remove(file))?;
+    Ok(())
 }
 
 /// A directory that still holds something, or is a mount point or a link, stays.

@@ -12,34 +12,31 @@ use api_client::{
 use schema::{Object, ObjectExt as _};
 use serde_json::{Value, json};
 
-use crate::cluster::info;
+use crate::{cluster_info, kubeconfig::ADMIN_GROUP};
 
-/// Who answers for names and enforces policies.
-pub const NETWORK: &str = "rudder:network";
+/// The user of the cluster DNS and of network policy enforcement.
+pub const NETWORK_USER: &str = "rudder:network";
 
 /// The user that reads resource usage for `metrics.k8s.io`.
-pub const METRICS: &str = "rudder:metrics";
+pub const METRICS_USER: &str = "rudder:metrics";
 /// The API server as a client of kubelets.
-pub const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
-/// The group of `admin.conf`; kubeadm's name. Unlike `system:masters` it has only what RBAC grants.
-pub const ADMINS: &str = "kubeadm:cluster-admins";
+pub const KUBELET_CLIENT_USER: &str = "kube-apiserver-kubelet-client";
 
-const API: &str = "rbac.authorization.k8s.io";
-/// Who joins by a token; kubeadm's name.
-pub const JOINING: &str = "system:bootstrappers:kubeadm:default-node-token";
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+/// The group of join tokens, under kubeadm's name.
+pub const BOOTSTRAP_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 
 fn binding(name: &str, role: &str, kind: &str, subject: &str) -> (Resource, Object) {
     let binding = json!({
-        "apiVersion": format!("{API}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
-        "roleRef": {"apiGroup": API, "kind": "ClusterRole", "name": role},
-        "subjects": [{"apiGroup": API, "kind": kind, "name": subject}],
+        "apiVersion": format!("{RBAC_GROUP}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
+        "roleRef": {"apiGroup": RBAC_GROUP, "kind": "ClusterRole", "name": role},
+        "subjects": [{"apiGroup": RBAC_GROUP, "kind": kind, "name": subject}],
     });
     (CLUSTER_ROLE_BINDINGS, binding)
 }
 
 fn role(name: &str, rules: &[Value]) -> (Resource, Object) {
-    let role =
-        json!({"apiVersion": format!("{API}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules});
+    let role = json!({"apiVersion": format!("{RBAC_GROUP}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules});
     (CLUSTER_ROLES, role)
 }
 
@@ -55,33 +52,33 @@ fn all(dns: IpAddr) -> Vec<(Resource, Object)> {
         rule(&["list", "watch"], "networking.k8s.io", &["networkpolicies"]),
     ];
     let mut all = vec![
-        role(NETWORK, &network),
-        binding(NETWORK, NETWORK, "User", NETWORK),
-        role(METRICS, &[rule(&["list"], "", &["nodes", "pods"]), rule(&["get"], "", &["nodes/proxy"])]),
-        binding(METRICS, METRICS, "User", METRICS),
-        binding("rudder:apiserver-kubelet-client", "system:kubelet-api-admin", "User", KUBELET_CLIENT),
+        role(NETWORK_USER, &network),
+        binding(NETWORK_USER, NETWORK_USER, "User", NETWORK_USER),
+        role(METRICS_USER, &[rule(&["list"], "", &["nodes", "pods"]), rule(&["get"], "", &["nodes/proxy"])]),
+        binding(METRICS_USER, METRICS_USER, "User", METRICS_USER),
+        binding("rudder:apiserver-kubelet-client", "system:kubelet-api-admin", "User", KUBELET_CLIENT_USER),
         (STORAGE_CLASSES, controllers::local_path_class()),
         (SERVICES, network::dns::dns_service(&network::dns::Options::new(dns))),
     ];
-    all.extend(joining());
+    all.extend(for_workers());
     all
 }
 
-/// What nodes may that come later, under kubeadm's names where it has them.
-fn joining() -> Vec<(Resource, Object)> {
+/// The permissions of join tokens and workers, under kubeadm's names where it has them.
+fn for_workers() -> Vec<(Resource, Object)> {
     let requests = "system:certificates.k8s.io:certificatesigningrequests";
-    let meta = |name: &str| json!({"namespace": info::NAMESPACE, "name": name});
+    let meta = |name: &str| json!({"namespace": cluster_info::NAMESPACE, "name": name});
     let reader = "kubeadm:bootstrap-signer-clusterinfo";
     let info_reader = json!({
-        "apiVersion": format!("{API}/v1"), "kind": "Role", "metadata": meta(reader),
-        "rules": [{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [info::NAME], "verbs": ["get"]}],
+        "apiVersion": format!("{RBAC_GROUP}/v1"), "kind": "Role", "metadata": meta(reader),
+        "rules": [{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [cluster_info::NAME], "verbs": ["get"]}],
     });
     let everybody = json!({
-        "apiVersion": format!("{API}/v1"), "kind": "RoleBinding", "metadata": meta(reader),
-        "roleRef": {"apiGroup": API, "kind": "Role", "name": reader},
+        "apiVersion": format!("{RBAC_GROUP}/v1"), "kind": "RoleBinding", "metadata": meta(reader),
+        "roleRef": {"apiGroup": RBAC_GROUP, "kind": "Role", "name": reader},
         "subjects": [
-            {"apiGroup": API, "kind": "User", "name": "system:anonymous"},
-            {"apiGroup": API, "kind": "Group", "name": "system:authenticated"},
+            {"apiGroup": RBAC_GROUP, "kind": "User", "name": "system:anonymous"},
+            {"apiGroup": RBAC_GROUP, "kind": "Group", "name": "system:authenticated"},
         ],
     });
     vec![
@@ -95,29 +92,29 @@ fn joining() -> Vec<(Resource, Object)> {
         ),
         // A machine that joins checks whether its name is taken.
         role("kubeadm:get-nodes", &[rule(&["get"], "", &["nodes"])]),
-        binding("kubeadm:get-nodes", "kubeadm:get-nodes", "Group", JOINING),
-        binding("kubeadm:kubelet-bootstrap", "system:node-bootstrapper", "Group", JOINING),
-        binding("kubeadm:node-autoapprove-bootstrap", &format!("{requests}:nodeclient"), "Group", JOINING),
+        binding("kubeadm:get-nodes", "kubeadm:get-nodes", "Group", BOOTSTRAP_GROUP),
+        binding("kubeadm:kubelet-bootstrap", "system:node-bootstrapper", "Group", BOOTSTRAP_GROUP),
+        binding("kubeadm:node-autoapprove-bootstrap", &format!("{requests}:nodeclient"), "Group", BOOTSTRAP_GROUP),
         binding(
             "kubeadm:node-autoapprove-certificate-rotation",
             &format!("{requests}:selfnodeclient"),
             "Group",
             "system:nodes",
         ),
-        // On a node that has joined, one account does all.
-        binding("rudder:nodes-network", NETWORK, "Group", "system:nodes"),
+        // On a worker, all components use the node's identity.
+        binding("rudder:nodes-network", NETWORK_USER, "Group", "system:nodes"),
         binding("rudder:nodes-proxy", "system:node-proxier", "Group", "system:nodes"),
     ]
 }
 
 /// Grants the group of `admin.conf` its permissions.
-pub async fn keep_admins(client: &Client) -> Result<(), Error> {
-    let (resource, object) = binding(ADMINS, "cluster-admin", "Group", ADMINS);
+pub async fn reconcile_admins(client: &Client) -> Result<(), Error> {
+    let (resource, object) = binding(ADMIN_GROUP, "cluster-admin", "Group", ADMIN_GROUP);
     reconcile(client, &resource, &object).await
 }
 
 /// Reconciles all other objects. One that is refused does not hold up the rest; the first error is returned.
-pub async fn keep(client: &Client, dns: IpAddr) -> Result<(), Error> {
+pub async fn reconcile_all(client: &Client, dns: IpAddr) -> Result<(), Error> {
     let mut result = Ok(());
     for (resource, object) in all(dns) {
         result = result.and(reconcile(client, &resource, &object).await);

@@ -10,7 +10,7 @@ use api_client::{
 use schema::{Object, ObjectExt as _};
 use serde_json::{Value, json};
 
-use super::{API, NETWORK, binding, reconcile, role, rule};
+use super::{NETWORK_USER, RBAC_GROUP, binding, reconcile, role, rule};
 
 const NAME: &str = "rudder:old-nodes-list-pods";
 const VERSION: &str = "rudder.io/version";
@@ -18,7 +18,7 @@ const USER_PREFIX: &str = "system:node:";
 
 /// Grants the permission if the network's role is still that of the first release. Call it before that role is updated.
 pub async fn grant(client: &Client, own_node: &str) -> Result<(), Error> {
-    let network = match client.get(&CLUSTER_ROLES, "", NETWORK).await {
+    let network = match client.get(&CLUSTER_ROLES, "", NETWORK_USER).await {
         Err(error) if error.is_not_found() => return Ok(()),
         found => found?,
     };
@@ -29,7 +29,7 @@ pub async fn grant(client: &Client, own_node: &str) -> Result<(), Error> {
     let subjects: Vec<Value> = nodes
         .iter()
         .filter(|node| node.name() != own_node && is_old(node))
-        .map(|node| json!({"apiGroup": API, "kind": "User", "name": format!("{USER_PREFIX}{}", node.name())}))
+        .map(|node| json!({"apiGroup": RBAC_GROUP, "kind": "User", "name": format!("{USER_PREFIX}{}", node.name())}))
         .collect();
     if subjects.is_empty() {
         return Ok(());

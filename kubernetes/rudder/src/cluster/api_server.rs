@@ -1,32 +1,33 @@
-//! What the API server of a whole cluster is told.
+//! The API server's configuration in a whole cluster.
 
 use std::net::SocketAddr;
 
 use apiserver::{FrontProxy, ServiceAccounts};
 
-use super::{every_node::Node, info::nth, store};
+use super::store;
 use crate::{
     addons,
     certificates::{Keys, Subject},
-    options::Options,
+    node::Node,
+    options::ClusterOptions,
 };
 
 /// The names and addresses in the API server's certificate.
-pub fn hosts(options: &Options, node: &Node) -> anyhow::Result<Vec<String>> {
+pub fn hosts(options: &ClusterOptions, node: &Node) -> anyhow::Result<Vec<String>> {
     let names = ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "localhost", &node.name];
     let mut hosts: Vec<String> = names.map(str::to_owned).into();
     hosts.push(format!("kubernetes.default.svc.{}", node.ranges.cluster_domain));
     hosts.extend([node.address.to_string(), "127.0.0.1".into(), "::1".into()]);
-    hosts.push(nth(node.ranges.service_cidr, 1)?.to_string());
+    hosts.push(node.ranges.api_server()?.to_string());
     hosts.extend(options.tls_san.iter().filter(|name| !name.is_empty()).cloned());
     Ok(hosts)
 }
 
-pub fn config(options: &Options, node: &Node, keys: &Keys) -> anyhow::Result<apiserver::Config> {
+pub fn config(options: &ClusterOptions, node: &Node, keys: &Keys) -> anyhow::Result<apiserver::Config> {
     let Keys { authority, front_proxy, service_accounts } = keys;
     let (address, domain, hosts) = (node.address, &node.ranges.cluster_domain, hosts(options, node)?);
     let (store, store_tls) = store::endpoints(options);
-    // Nodes that join know the authority by its fingerprint, and learn it from here.
+    // Joining nodes know only the authority's fingerprint, and get its certificate from this chain.
     let mut serving = authority.issue(&Subject { user: "kube-apiserver", groups: &[], hosts: &hosts })?;
     serving.certificates.extend_from_slice(authority.certificate().as_bytes());
     Ok(apiserver::Config {
@@ -46,7 +47,11 @@ pub fn config(options: &Options, node: &Node, keys: &Keys) -> anyhow::Result<api
             ..ServiceAccounts::default()
         }),
         service_ranges: vec![node.ranges.service_cidr.to_string()],
-        kubelet_client: Some(authority.issue(&Subject { user: addons::KUBELET_CLIENT, groups: &[], hosts: &[] })?),
+        kubelet_client: Some(authority.issue(&Subject {
+            user: addons::KUBELET_CLIENT_USER,
+            groups: &[],
+            hosts: &[],
+        })?),
         kubelet_ca: Some(authority.certificate().into()),
         proxy_client: Some(front_proxy.issue(&Subject { user: "front-proxy-client", groups: &[], hosts: &[] })?),
         ..apiserver::Config::default()

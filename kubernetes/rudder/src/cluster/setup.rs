@@ -6,11 +6,10 @@ use anyhow::Context as _;
 use api_client::Client;
 use tokio::time::timeout;
 
-use super::{every_node::Node, info, running::Parts};
-use crate::{addons, certificates::Authority, kubeconfig};
+use crate::{addons, certificates::Authority, cluster_info, kubeconfig, node::Node, supervisor::Supervisor};
 
 /// How often `admin.conf` is checked for expiry.
-const RENEWAL_CHECK: Duration = Duration::from_secs(24 * 3600);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone)]
 pub struct Setup {
@@ -23,26 +22,26 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Tries once before the other parts start, since they need its permissions. After a failure it retries in the
-    /// background: an admission webhook that refuses may be one whose pods only the kubelet can bring back.
-    pub async fn start(self, parts: &mut Parts) {
+    /// Tries once before the other components start, since they need its permissions. After a failure it retries in the
+    /// background: the cause may be an admission webhook whose pods are down until the kubelet runs.
+    pub async fn start(self, supervisor: &mut Supervisor) {
         if self.reconcile().await.is_err() {
             let setup = self.clone();
-            parts.add("add-ons", move |stop| {
+            supervisor.spawn("add-ons", move |stop| {
                 let setup = setup.clone();
                 async move { stop.run_until_cancelled(setup.reconcile()).await.unwrap_or(Ok(())) }
             });
         }
         let client = self.client.clone();
-        parts.add("upgrade", move |stop| {
+        supervisor.spawn("upgrade", move |stop| {
             let revoked = addons::old_nodes::revoke(client.clone());
             async move { stop.run_until_cancelled(revoked).await.unwrap_or(Ok(())) }
         });
-        parts.add("admin.conf", move |stop| {
+        supervisor.spawn("admin.conf", move |stop| {
             let setup = self.clone();
             async move {
-                while timeout(RENEWAL_CHECK, stop.cancelled()).await.is_err() {
-                    kubeconfig::keep(&setup.admin_conf, &setup.server(), &setup.authority)?;
+                while timeout(RENEWAL_CHECK_INTERVAL, stop.cancelled()).await.is_err() {
+                    kubeconfig::ensure_admin(&setup.admin_conf, &setup.server(), &setup.authority)?;
                 }
                 anyhow::Ok(())
             }
@@ -57,14 +56,14 @@ impl Setup {
     async fn reconcile(&self) -> anyhow::Result<()> {
         let Self { client, node, authority, .. } = self;
         let admins = async {
-            addons::keep_admins(client).await.context(addons::ADMINS)?;
-            anyhow::Ok(kubeconfig::keep(&self.admin_conf, &self.server(), authority)?)
+            addons::reconcile_admins(client).await.context(kubeconfig::ADMIN_GROUP)?;
+            anyhow::Ok(kubeconfig::ensure_admin(&self.admin_conf, &self.server(), authority)?)
         };
         let objects = async {
             addons::old_nodes::grant(client, &node.name).await?;
-            anyhow::Ok(addons::keep(client, node.ranges.dns()?).await?)
+            anyhow::Ok(addons::reconcile_all(client, node.ranges.dns()?).await?)
         };
-        let info = info::keep(client, &self.server(), authority.certificate(), &node.ranges).await;
-        info.context(info::NAME).and(objects.await).and(admins.await)
+        let info = cluster_info::publish(client, &self.server(), authority.certificate(), &node.ranges).await;
+        info.context(cluster_info::NAME).and(objects.await).and(admins.await)
     }
 }

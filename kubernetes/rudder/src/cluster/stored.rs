@@ -1,12 +1,14 @@
 //! Direct access to the store, for what must be settled before the API server accepts a request.
 
+use std::{fmt, str::FromStr};
+
 use anyhow::Context as _;
 use client::{Client, Delete, Get};
 use ipnet::IpNet;
 use schema::{Encoding, Object, ObjectExt as _, Strictness};
 
-use super::{info, store};
-use crate::{kubeconfig, options::Options};
+use super::store;
+use crate::{cluster_info, kubeconfig, options::ClusterOptions, ranges::Ranges};
 
 /// The settings of an existing cluster. All are missing for a new one.
 #[derive(Debug, Default)]
@@ -20,15 +22,15 @@ pub struct Stored {
     pub authority: Option<String>,
 }
 
-pub fn connect(options: &Options) -> anyhow::Result<Client> {
+pub fn connect(options: &ClusterOptions) -> anyhow::Result<Client> {
     let (endpoints, tls) = store::endpoints(options);
     Client::with_options(endpoints, client::Options { tls, ..client::Options::default() }).context("--etcd-servers")
 }
 
 pub async fn read(store: &Client, node: &str) -> anyhow::Result<Stored> {
-    let key = format!("/registry/configmaps/{}/{}", info::NAMESPACE, info::NAME);
+    let key = format!("/registry/configmaps/{}/{}", cluster_info::NAMESPACE, cluster_info::NAME);
     let info = object(store, key, "core/v1.ConfigMap").await?;
-    let ranges = info::ranges(&info).ok();
+    let ranges = cluster_info::ranges(&info).ok();
     // The ServiceCIDR decides which addresses Services get, whatever `cluster-info` says.
     let services =
         object(store, "/registry/servicecidrs/kubernetes".into(), "networking.k8s.io/v1.ServiceCIDR").await?;
@@ -45,21 +47,83 @@ pub async fn read(store: &Client, node: &str) -> anyhow::Result<Stored> {
     })
 }
 
-/// Null if there is none.
+/// Returns null if the key does not exist.
 async fn object(store: &Client, key: String, type_name: &str) -> anyhow::Result<Object> {
     let found = store.get(Get::key(key.clone())).await?;
     let Some(stored) = found.kvs.first() else { return Ok(Object::Null) };
-    let of = schema::builtin(type_name).with_context(|| format!("{type_name} is not a built-in type"))?;
+    let object_type = schema::builtin(type_name).with_context(|| format!("{type_name} is not a built-in type"))?;
     // kube-apiserver writes protobuf.
     let encoding = if stored.value.starts_with(b"k8s\0") { Encoding::Protobuf } else { Encoding::Json };
-    Ok(schema::decode(&stored.value, &of, encoding, Strictness::Ignore).context(key)?.object)
+    Ok(schema::decode(&stored.value, &object_type, encoding, Strictness::Ignore).context(key)?.object)
 }
 
-/// Deletes what would turn an old credential into a certificate of a new authority: join tokens, and certificate requests
-/// that are waiting to be approved or signed.
+/// Returns the stored ranges, or for a new cluster those of the flags and defaults. A flag that differs from the stored
+/// value is rejected, because pods and Services keep the addresses that they have.
+pub fn resolve_ranges(options: &ClusterOptions, stored: &Stored) -> anyhow::Result<Ranges> {
+    let range = |given: Option<IpNet>| given.map(|range| range.trunc());
+    let domain = options.cluster_domain.as_ref().map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
+    let stored_domain = stored.cluster_domain.as_ref().map(|name| name.trim_end_matches('.').to_ascii_lowercase());
+    // The stored spelling is kept, since it is part of the issuer in service account tokens.
+    let domain = choose("--cluster-domain", domain, stored_domain, "cluster.local")?;
+    let ranges = Ranges {
+        cluster_cidr: choose(
+            "--cluster-cidr",
+            range(options.cluster_cidr),
+            range(stored.cluster_cidr),
+            "10.244.0.0/16",
+        )?,
+        service_cidr: choose(
+            "--service-cidr",
+            range(options.service_cidr),
+            range(stored.service_cidr),
+            "10.96.0.0/16",
+        )?,
+        cluster_domain: stored.cluster_domain.clone().unwrap_or(domain),
+    };
+    if let Some(part) = stored.node_cidr.filter(|part| !ranges.cluster_cidr.contains(part)) {
+        anyhow::bail!(
+            "--cluster-cidr {} does not contain {part}, where this node's pods are: give the range of the first start",
+            ranges.cluster_cidr
+        );
+    }
+    Ok(ranges)
+}
+
+fn choose<T>(flag: &str, given: Option<T>, stored: Option<T>, default: &str) -> anyhow::Result<T>
+where
+    T: PartialEq + fmt::Display + FromStr<Err: std::error::Error + Send + Sync + 'static>,
+{
+    match (given, stored) {
+        (Some(given), Some(stored)) if given != stored => {
+            anyhow::bail!("{flag} {given}: this cluster was created with {stored}, which cannot be changed")
+        }
+        (Some(value), _) | (None, Some(value)) => Ok(value),
+        (None, None) => Ok(default.parse()?),
+    }
+}
+
+/// Deletes what would turn an old credential into a certificate of a new authority: join tokens, and certificate
+/// requests that are waiting to be approved or signed.
 pub async fn revoke_enrollment(store: &Client) -> anyhow::Result<()> {
     for prefix in ["/registry/secrets/kube-system/bootstrap-token-", "/registry/certificatesigningrequests/"] {
         store.delete(Delete::prefix(prefix)).await.context(prefix)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pod_range_must_contain_the_nodes_part() {
+        let stored = Stored { node_cidr: "10.50.0.0/24".parse().ok(), ..Stored::default() };
+        let with = |flags: &[&str]| {
+            resolve_ranges(&<crate::options::CommandLine as clap::Parser>::parse_from(flags).options, &stored)
+        };
+        assert!(
+            with(&["rudder"]).unwrap_err().to_string().starts_with("--cluster-cidr 10.244.0.0/16 does not contain")
+        );
+        assert_eq!(with(&["rudder", "--cluster-cidr=10.50.0.1/16"]).unwrap().cluster_cidr.to_string(), "10.50.0.0/16");
+    }
 }

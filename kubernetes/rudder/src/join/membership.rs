@@ -7,15 +7,10 @@ use api_client::{Client, Trust, resource::NODES};
 use schema::ObjectExt as _;
 use time::OffsetDateTime;
 
-use super::{Options, token::Token, trust};
+use super::{discovery, token::Token};
 use crate::{
-    certificates::{self, read_if_there, write},
-    cluster::{
-        every_node::Node,
-        info::{self, Ranges},
-    },
-    data_dir::{DataDir, remove_file},
-    kubeconfig, node,
+    certificates, cluster_info, data_dir::DataDir, files, host, kubeconfig, node::Node, options::JoinOptions,
+    ranges::Ranges,
 };
 
 pub struct Membership {
@@ -24,51 +19,51 @@ pub struct Membership {
     /// The cluster's certificate authority (PEM).
     pub authority: String,
     pub ranges: Ranges,
-    /// Set if the node has yet to ask for its certificate.
+    /// The bootstrap token, if the node has yet to request its certificate.
     token: Option<String>,
 }
 
-/// What an earlier `rudder join` has left.
-struct Earlier {
+/// The membership that an earlier `rudder join` has saved.
+struct Saved {
     membership: Membership,
     is_expired: bool,
 }
 
 impl Membership {
-    /// Works out what the command line asks for. This changes no file, so a mistake leaves a running worker alone.
-    pub async fn plan(options: &Options, data_dir: &DataDir) -> anyhow::Result<Self> {
-        let server = trust::address(&options.server)?;
+    /// Combines the command line with the saved membership. This changes no file, so a mistake leaves a running worker alone.
+    pub async fn plan(options: &JoinOptions, data_dir: &DataDir) -> anyhow::Result<Self> {
+        let server = discovery::server_url(&options.server)?;
         let token = options.token.as_deref().filter(|token| !token.is_empty()).map(str::parse::<Token>).transpose()?;
-        let given_name = options.node.node_name.as_deref().map(|name| node::name(Some(name))).transpose()?;
-        let Some(Earlier { membership, is_expired }) = earlier(data_dir)? else {
+        let given_name = options.node.node_name.as_deref().map(|name| host::node_name(Some(name))).transpose()?;
+        let Some(Saved { membership, is_expired }) = saved(data_dir)? else {
             let token = token.context("--token is missing: `rudder token` on the first machine prints it")?;
-            return Self::enroll(server, token, node::name(given_name.as_deref())?, true).await;
+            return Self::enroll(server, token, host::node_name(given_name.as_deref())?, true).await;
         };
         if let Some(name) = given_name.filter(|name| *name != membership.name) {
             bail!("--node-name {name}: this machine has joined as {}; `rudder reset` takes it out", membership.name);
         }
-        let fingerprint = trust::fingerprint(&trust::der(&membership.authority)?)?;
+        let fingerprint = certificates::pem_fingerprint(&membership.authority)?;
         if let Some(token) = token.filter(|token| is_expired || token.authority != fingerprint) {
             let enrolled = Self::enroll(server.clone(), token, membership.name.clone(), false).await;
             match enrolled {
-                // A token of before `rudder replace-authority` may still be in a unit or in the environment.
+                // A token from before `rudder replace-authority` may still be in a unit or in the environment.
                 Err(error) if !is_expired => tracing::warn!("--token is not used: {error:#}"),
                 enrolled => return enrolled,
             }
         }
         ensure!(!is_expired, "this node's certificate has expired: join again with a new --token from `rudder token`");
         if server != membership.server {
-            let moved = trust::authority(&server, &fingerprint).await;
+            let moved = discovery::authority(&server, &fingerprint).await;
             moved.with_context(|| format!("this node stays with {}", membership.server))?;
         }
         Ok(Self { server, ..membership })
     }
 
     async fn enroll(server: String, token: Token, name: String, is_new: bool) -> anyhow::Result<Self> {
-        let authority = trust::authority(&server, &token.authority).await?;
+        let authority = discovery::authority(&server, &token.authority).await?;
         let trust = Trust { authorities: Some(authority.clone().into()), ..Trust::default() };
         let client = Client::connect(&server, &trust, Some(api_client::Token::Fixed(token.secret.clone())))?;
-        let ranges = info::read(&client).await;
+        let ranges = cluster_info::read(&client).await;
         let ranges = ranges.context("the cluster does not take the token: `rudder token` prints a new one")?;
         match client.get(&NODES, "", &name).await {
             Ok(node) if is_new && node.is_condition_true("Ready") => bail!(
@@ -93,28 +88,28 @@ impl Membership {
             && read(&data_dir.authority()).is_ok_and(|old| old != self.authority)
     }
 
-    /// Writes the files, and waits for the node's certificate if it needs one. An earlier membership stays whole until the
-    /// new certificate is there. The caller removes `join.conf`, which has the token.
+    /// Writes the files, and waits for the node's certificate if it needs one. An earlier membership stays intact until
+    /// the new certificate is issued. The caller removes `join.conf`, which has the token.
     pub async fn establish(&self, data_dir: &DataDir, node: &Node) -> anyhow::Result<()> {
         let node_conf = data_dir.node_conf();
         if let Some(token) = &self.token {
             let next = node_conf.with_extension("next");
-            remove_file(&next)?;
-            write(&data_dir.join_conf(), &kubeconfig::with_token(&self.server, &self.authority, token), 0o600)?;
+            files::remove(&next)?;
+            files::write(&data_dir.join_conf(), &kubeconfig::with_token(&self.server, &self.authority, token), 0o600)?;
             let (kubeconfig, bootstrap_kubeconfig) = (Some(next.clone()), Some(data_dir.join_conf()));
             kubelet::connect(&kubelet::Options { kubeconfig, bootstrap_kubeconfig, ..self.kubelet(data_dir, node) })
                 .await?;
-            remove_file(&data_dir.pki().join("kubelet-server-current.pem"))?;
-            write(&data_dir.authority(), &self.authority, 0o644)?;
-            write(&data_dir.ranges(), &self.ranges.to_string(), 0o644)?;
-            write(&node_conf, &read(&next)?, 0o600)?;
-            remove_file(&next)?;
+            files::remove(&data_dir.pki().join("kubelet-server-current.pem"))?;
+            files::write(&data_dir.authority(), &self.authority, 0o644)?;
+            files::write(&data_dir.ranges(), &self.ranges.to_string(), 0o644)?;
+            files::write(&node_conf, &read(&next)?, 0o600)?;
+            files::remove(&next)?;
         }
         let mut config = parse(&node_conf)?;
         if let Some(server) = config.pointer_mut("/clusters/0/cluster/server").filter(|server| **server != *self.server)
         {
             *server = self.server.as_str().into();
-            write(&node_conf, &config.to_string(), 0o600)?;
+            files::write(&node_conf, &config.to_string(), 0o600)?;
         }
         Ok(())
     }
@@ -131,8 +126,8 @@ impl Membership {
     }
 }
 
-fn earlier(data_dir: &DataDir) -> anyhow::Result<Option<Earlier>> {
-    let certificate = read_if_there(&data_dir.pki().join("kubelet-client-current.pem"))?.unwrap_or_default();
+fn saved(data_dir: &DataDir) -> anyhow::Result<Option<Saved>> {
+    let certificate = files::read_if_exists(&data_dir.pki().join("kubelet-client-current.pem"))?.unwrap_or_default();
     let user = certificates::subject(&certificate).map(|subject| subject.common_name);
     let Some(name) = user.as_deref().and_then(|user| user.strip_prefix("system:node:")) else { return Ok(None) };
     if !data_dir.node_conf().exists() {
@@ -146,11 +141,11 @@ fn earlier(data_dir: &DataDir) -> anyhow::Result<Option<Earlier>> {
         token: None,
     };
     let is_expired = certificates::validity(&certificate).is_ok_and(|(_, until)| until < OffsetDateTime::now_utc());
-    Ok(Some(Earlier { membership, is_expired }))
+    Ok(Some(Saved { membership, is_expired }))
 }
 
 fn read(path: &Path) -> anyhow::Result<String> {
-    read_if_there(path)?.with_context(|| format!("{} is missing", path.display()))
+    files::read_if_exists(path)?.with_context(|| format!("{} is missing", path.display()))
 }
 
 fn parse(path: &Path) -> anyhow::Result<serde_json::Value> {

@@ -1,15 +1,15 @@
-//! A further machine for a cluster: `rudder join`, with what `rudder token` prints on the first one.
+//! `rudder join` adds a worker node to a cluster, with the token that `rudder token` prints on the first machine.
 //!
 //! ```text
-//! token ─> authority ─> what the nodes agree on ─> certificate of its own ─> pods
-//!          [`trust`]    ConfigMap cluster-info      the kubelet asks for it
+//! token ─> certificate authority ─> address ranges ─────────> client certificate ─> node
+//!          `discovery`              ConfigMap cluster-info    TLS bootstrap
 //! ```
 //!
-//! Once the machine has its certificate it needs no token, and starts where the API server is away.
+//! Once the worker has its certificate it needs no token, and it starts even while the API server is unreachable.
 
+mod discovery;
 mod membership;
 mod token;
-pub mod trust;
 
 use std::{
     convert::Infallible, env, ffi::OsString, io::Write as _, os::unix::process::CommandExt as _, process::Command,
@@ -17,50 +17,27 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use api_client::{Client, resource::NODES};
-use clap::Args;
 use tokio_util::sync::CancellationToken;
 
 use self::membership::Membership;
-pub use self::token::{Options as TokenOptions, print};
+pub use self::token::create as create_token;
 use crate::{
-    addons,
-    cluster::{
-        every_node::{Accounts, Node},
-        readiness::Start,
-        running::Parts,
-    },
-    confirm,
-    data_dir::{self, DataDir},
-    options::NodeOptions,
-    preflight, service,
+    addons, confirm,
+    data_dir::DataDir,
+    files,
+    node::{Clients, Node, readiness::Startup},
+    options::{JoinOptions, TOKEN_VARIABLE},
+    preflight,
+    supervisor::Supervisor,
+    systemd,
 };
-
-const TOKEN_VARIABLE: &str = "RUDDER_TOKEN";
-
-#[derive(Debug, Clone, Args)]
-#[group(skip)]
-pub struct Options {
-    /// The API server, as `rudder token` prints it.
-    pub server: String,
-
-    /// As `rudder token` prints it. Needed only the first time.
-    #[arg(long, env = TOKEN_VARIABLE, hide_env_values = true)]
-    pub token: Option<String>,
-
-    /// Runs the node in this process. Without it, the Debian package's program sets up rudder.service and ends.
-    #[arg(long)]
-    pub foreground: bool,
-
-    #[command(flatten)]
-    pub node: NodeOptions,
-}
 
 /// Takes the token off the command line, which every local user can read, by starting the process again with the token in
 /// its environment. Then it takes the token out of the environment that child processes inherit.
 ///
 /// # Safety
 /// It changes the environment, so the process must have one thread.
-pub unsafe fn hide_token(options: &Options) {
+pub unsafe fn hide_token(options: &JoinOptions) {
     let arguments = without_token(env::args_os());
     if let Some(token) = options.token.as_ref().filter(|_| arguments.len() < env::args_os().len()) {
         let error = match env::current_exe() {
@@ -71,7 +48,7 @@ pub unsafe fn hide_token(options: &Options) {
         };
         eprintln!("rudder: the token stays visible in the process list: {error}");
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that there is one thread.
     unsafe { env::remove_var(TOKEN_VARIABLE) };
 }
 
@@ -88,7 +65,7 @@ fn without_token(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString>
 }
 
 /// Joins the cluster. Then it runs the node until `stop`, or hands it over to systemd.
-pub async fn run(options: Options, stop: CancellationToken) -> anyhow::Result<()> {
+pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Result<()> {
     preflight::root()?;
     preflight::programs(&options.node)?;
     let data_dir = DataDir::at(&options.node.data.data_dir);
@@ -104,15 +81,15 @@ pub async fn run(options: Options, stop: CancellationToken) -> anyhow::Result<()
                             If that is another cluster, the pods of this node end.";
         confirm::ask(consequences, &stop).await?;
     }
-    let as_service = !options.foreground && service::is_available() && !service::is_main_process();
+    let as_service = !options.foreground && systemd::is_available() && !systemd::is_main_process();
     if as_service && data_dir.is_worker() {
-        service::stop().await?;
+        systemd::stop().await?;
     }
     let lock = data_dir.lock()?;
     preflight::port_is_free("the kubelet's port", node.kubelet.port)?;
     data_dir.secure()?;
     let established = stop.run_until_cancelled(membership.establish(&data_dir, &node)).await;
-    data_dir::remove_file(&data_dir.join_conf())?;
+    files::remove(&data_dir.join_conf())?;
     if established.transpose()?.is_none() {
         ensure!(!as_service, "interrupted before the node had its certificate; rudder.service is stopped");
         return Ok(());
@@ -123,7 +100,7 @@ pub async fn run(options: Options, stop: CancellationToken) -> anyhow::Result<()
         let arguments = without_token(env::args_os().skip(1));
         let mut arguments: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
         arguments.extend(["--foreground".to_owned(), format!("--data-dir={}", data_dir.path().display())]);
-        service::install(&arguments).await?;
+        systemd::install(&arguments).await?;
         println!("{} has joined the cluster at {}, and runs as rudder.service.", node.name, membership.server);
         return Ok(());
     }
@@ -142,42 +119,42 @@ async fn run_node(
     server: &str,
     stop: &CancellationToken,
 ) -> anyhow::Result<bool> {
-    let start = Start::now();
+    let startup = Startup::now();
     let client = kubelet::connect(kubelet).await?;
-    let accounts = Accounts {
+    let clients = Clients {
         node: client.clone().with_user_agent("kubelet"),
         proxy: client.clone().with_user_agent("kube-proxy"),
         network: client.clone().with_user_agent("rudder-network"),
     };
-    let mut parts = Parts::default();
-    node.start(&mut parts, accounts, kubelet.clone())?;
+    let mut supervisor = Supervisor::default();
+    node.start(&mut supervisor, clients, kubelet.clone())?;
     let has_moved = tokio::select! {
         () = stop.cancelled() => {
-            tracing::info!("stopping; containers go on running");
+            tracing::info!("stopping; containers keep running");
             false
         }
-        // A client shows one certificate as long as it lives.
+        // A client keeps the certificate that it was created with, so a renewal needs a new client.
         () = kubelet::renewed(&client, kubelet) => false,
         address = node.address_changed() => {
             tracing::info!(%address, "this machine's address has changed");
             true
         }
-        never = announce(&client, &node.name, &start, server) => match never {},
+        never = announce(&client, &node.name, &startup, server) => match never {},
     };
-    parts.stop().await;
+    supervisor.stop().await;
     Ok(has_moved)
 }
 
-async fn announce(client: &Client, name: &str, start: &Start, server: &str) -> Infallible {
-    let node = start.ready(client.clone(), name).await;
+async fn announce(client: &Client, name: &str, startup: &Startup, server: &str) -> Infallible {
+    let node = startup.ready(client.clone(), name).await;
     if let Some(version) = addons::old_nodes::report(&node)
         && let Err(error) = client.patch(&NODES, "", name, &version).await
     {
         tracing::warn!(%error, "the node could not report its version");
     }
     let status = format!("{name} is a node of the cluster at {server}.");
-    service::notify_started(&status);
-    // A node goes on where nobody reads this.
+    systemd::notify_started(&status);
+    // A closed standard output must not stop the node.
     let _ = writeln!(std::io::stdout(), "\n{status}\n");
     std::future::pending().await
 }

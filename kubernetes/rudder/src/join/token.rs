@@ -1,35 +1,18 @@
-//! What another machine joins by: a bootstrap token as kubeadm makes it, and the fingerprint of the cluster's authority.
+//! The join token: a bootstrap token in kubeadm's format, followed by the fingerprint of the cluster's authority.
 
-use std::{str::FromStr, time::Duration};
+use std::str::FromStr;
 
 use anyhow::Context as _;
 use api_client::{Client, Kubeconfig, resource::SECRETS};
-use clap::Args;
 use rand::Rng as _;
 use serde_json::json;
 use time::OffsetDateTime;
 
-use super::trust;
-use crate::{addons, data_dir::DataDir, options::DataOptions};
-
-#[derive(Debug, Clone, Args)]
-#[group(skip)]
-pub struct Options {
-    #[command(flatten)]
-    pub data: DataOptions,
-
-    /// For how long machines may join with it; 0 for no limit.
-    #[arg(long, default_value = "24h", value_parser = life)]
-    pub ttl: Duration,
-}
-
-fn life(text: &str) -> Result<Duration, String> {
-    flags::duration(text).ok_or_else(|| "as in 90m or 24h".to_owned())
-}
+use crate::{addons, certificates, data_dir::DataDir, options::TokenOptions};
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Token {
-    /// `id.secret`, as the API server takes it.
+    /// The bootstrap token, `id.secret`.
     pub secret: String,
     /// The fingerprint of the authority's public key.
     pub authority: String,
@@ -39,12 +22,12 @@ impl FromStr for Token {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let is = |part: &str, length: usize| {
+        let is_valid = |part: &str, length: usize| {
             part.len() == length && part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
         };
         let parts: Vec<&str> = text.trim().split('.').collect();
         match parts.as_slice() {
-            [id, secret, authority] if is(id, 6) && is(secret, 16) && is(authority, 64) => {
+            [id, secret, authority] if is_valid(id, 6) && is_valid(secret, 16) && is_valid(authority, 64) => {
                 Ok(Self { secret: format!("{id}.{secret}"), authority: (*authority).to_owned() })
             }
             _ => anyhow::bail!("--token is incomplete: it has 6, 16 and 64 characters with dots between"),
@@ -52,8 +35,8 @@ impl FromStr for Token {
     }
 }
 
-/// Makes a token, and prints the whole command.
-pub async fn print(options: &Options) -> anyhow::Result<()> {
+/// `rudder token`: creates a token and prints the command that joins with it.
+pub async fn create(options: &TokenOptions) -> anyhow::Result<()> {
     let data_dir = DataDir::at(&options.data.data_dir);
     let admin = data_dir.admin_conf();
     let server = Kubeconfig::read(&admin).context("tokens are made as root on the cluster's first machine")?.server;
@@ -66,14 +49,14 @@ pub async fn print(options: &Options) -> anyhow::Result<()> {
         "stringData": {
             "token-id": id, "token-secret": secret,
             "usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true",
-            "auth-extra-groups": addons::JOINING, "description": "made by rudder token",
+            "auth-extra-groups": addons::BOOTSTRAP_GROUP, "description": "made by rudder token",
         },
     });
     if !options.ttl.is_zero() {
         object["stringData"]["expiration"] = schema::time::format(OffsetDateTime::now_utc() + options.ttl).into();
     }
     Client::from_kubeconfig(&admin)?.create(&SECRETS, &object).await?;
-    println!("rudder join {server} --token {id}.{secret}.{}", trust::fingerprint(&trust::der(&authority)?)?);
+    println!("rudder join {server} --token {id}.{secret}.{}", certificates::pem_fingerprint(&authority)?);
     Ok(())
 }
 
@@ -87,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_taken_whole_or_not_at_all() {
+    fn incomplete_tokens_are_rejected() {
         let authority = "0a".repeat(32);
         let token: Token = format!("abc123.0123456789abcdef.{authority}\n").parse().unwrap();
         assert_eq!(token, Token { secret: "abc123.0123456789abcdef".into(), authority: authority.clone() });

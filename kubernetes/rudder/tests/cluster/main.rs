@@ -1,4 +1,4 @@
-//! A whole cluster on a machine of its own: from a Deployment to an answer over HTTP, killed and started again.
+//! A whole cluster on a test machine: a Deployment serves HTTP, also after the cluster is killed and restarted.
 
 mod program;
 #[cfg(not(feature = "embedded-store"))]
@@ -19,13 +19,13 @@ use workloads::{deployment, gone, job, logs, service, until};
 
 fn main() {
     test_machine::run(|| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
-        runtime.block_on(scenes());
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("the runtime starts");
+        runtime.block_on(scenarios());
     });
     println!("a whole cluster: ok");
 }
 
-async fn scenes() {
+async fn scenarios() {
     #[cfg(not(feature = "embedded-store"))]
     let _store = store::start();
     let mut rudder = Rudder::start();
@@ -33,7 +33,7 @@ async fn scenes() {
     let client = rudder.client();
     assert_eq!(client.list(&NODES, &Selection::all()).await.unwrap().items.len(), 1);
 
-    // From a Deployment and a Service to an answer, found by name.
+    // A pod reaches a Deployment through the DNS name of its Service.
     client.create(&DEPLOYMENTS, &deployment("web", "one")).await.unwrap();
     client.create(&SERVICES, &service("web")).await.unwrap();
     until(&client, &DEPLOYMENTS, "web", |web| web.int("/status/availableReplicas") == Some(2)).await;
@@ -42,7 +42,7 @@ async fn scenes() {
     assert_eq!(logs(&client, "job-name=ask").await, "one\n");
 
     // A rolling update replaces the pods.
-    client.update(&DEPLOYMENTS, &changed(&client, "web", "two").await).await.unwrap();
+    client.update(&DEPLOYMENTS, &with_page(&client, "web", "two").await).await.unwrap();
     until(&client, &DEPLOYMENTS, "web", |web| {
         web.int("/status/observedGeneration") == web.int("/metadata/generation")
             && web.int("/status/updatedReplicas") == Some(2)
@@ -51,7 +51,7 @@ async fn scenes() {
     })
     .await;
 
-    // Killed at any time, it goes on with the same containers.
+    // After SIGKILL, the cluster continues with the same containers.
     let before = containers(&client).await;
     rudder.kill();
     rudder = Rudder::start();
@@ -61,7 +61,7 @@ async fn scenes() {
     assert_eq!(logs(&client, "job-name=again").await, "two\n");
     assert_eq!(containers(&client).await, before);
 
-    // A claim gets a volume, and the data goes with the claim.
+    // A claim gets a volume, and the data is deleted with the claim.
     client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("data")).await.unwrap();
     let mut keep = job("keep", "echo kept >/data/file; chmod 700 /data; cat /data/file");
     let spec = &mut keep["spec"]["template"]["spec"];
@@ -76,14 +76,14 @@ async fn scenes() {
     gone(&client, &PERSISTENT_VOLUMES, &Selection::all()).await;
     assert_eq!(fs::read_dir("/var/lib/rudder/volumes").unwrap().count(), 0);
 
-    // What is deleted is gone, with all that it owned.
+    // Deleting a Deployment deletes its pods.
     client.delete(&DEPLOYMENTS, "default", "web", &DeleteOptions::default()).await.unwrap();
     let selection = Selection::all().namespace("default").labels("app=web");
     gone(&client, &PODS, &selection).await;
     rudder.stop();
 }
 
-async fn changed(client: &Client, name: &str, page: &str) -> Object {
+async fn with_page(client: &Client, name: &str, page: &str) -> Object {
     let mut object = client.get(&DEPLOYMENTS, "default", name).await.unwrap();
     object["spec"]["template"]["spec"]["containers"][0]["command"] =
         deployment(name, page)["spec"]["template"]["spec"]["containers"][0]["command"].clone();
@@ -97,7 +97,7 @@ fn claim(name: &str) -> Object {
     })
 }
 
-/// Which containers serve, and go on doing so.
+/// Returns the IDs of the web containers whose pods are not terminating.
 async fn containers(client: &Client) -> Vec<String> {
     let pods = client.list(&PODS, &Selection::all().namespace("default").labels("app=web")).await.unwrap().items;
     let staying = pods.iter().filter(|pod| !pod.is_deleted());

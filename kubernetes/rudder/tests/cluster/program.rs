@@ -1,4 +1,4 @@
-//! The program, from its start to a node that is ready.
+//! Starts `rudder` and waits until its node is Ready.
 
 use std::{
     io::{self, BufRead as _, BufReader},
@@ -12,7 +12,7 @@ use api_client::Client;
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_rudder");
 pub const ADMIN: &str = "/var/lib/rudder/admin.conf";
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Rudder(Child);
 
@@ -33,26 +33,26 @@ impl Rudder {
         std::thread::spawn(move || {
             BufReader::new(output).lines().map_while(io::Result::ok).try_for_each(|line| sender.send(line))
         });
-        while !lines.recv_timeout(PATIENCE).expect("it says that it is ready").contains("The cluster is ready") {}
+        while !lines.recv_timeout(TIMEOUT).expect("it says that it is ready").contains("The cluster is ready") {}
         eprintln!("ready after {} ms", began.elapsed().as_millis());
         Self(child)
     }
 
-    #[allow(dead_code, reason = "specs have clients of their own")]
+    #[allow(dead_code, reason = "the conformance specs have their own clients")]
     pub fn client(&self) -> Client {
         Client::from_kubeconfig(Path::new(ADMIN)).expect("it was written")
     }
 
-    #[allow(dead_code, reason = "it is stopped after specs")]
+    #[allow(dead_code, reason = "the conformance test only stops it")]
     pub fn kill(mut self) {
         self.0.kill().expect("it runs");
         self.0.wait().expect("it has ended");
     }
 
     pub fn stop(mut self) {
-        let id = i32::try_from(self.0.id()).expect("ids are small");
-        // SAFETY: it is our own child and has not been waited for.
+        let id = i32::try_from(self.0.id()).expect("a PID fits in i32");
+        // SAFETY: the child has not been waited for, so its PID cannot have been reused.
         unsafe { libc::kill(id, libc::SIGTERM) };
-        assert!(self.0.wait().expect("it ends").success());
+        assert!(self.0.wait().expect("the child exits").success());
     }
 }

@@ -1,4 +1,4 @@
-//! etcd, for a program without a store of its own.
+//! Starts etcd as an external store.
 
 use std::path::Path;
 

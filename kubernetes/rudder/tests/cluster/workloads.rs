@@ -1,4 +1,4 @@
-//! What runs in a test's cluster, and waiting for it.
+//! Workloads for the test clusters, and functions that wait for them.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use test_machine::image;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn deployment(name: &str, page: &str) -> Object {
     let script = format!("mkdir -p /www; echo {page} >/www/index.html; exec httpd -f -p 80 -h /www");
@@ -48,8 +48,8 @@ pub fn job(name: &str, script: &str) -> Object {
     })
 }
 
-/// Waits until an object is as it should be.
-pub async fn until(client: &Client, resource: &Resource, name: &str, is_so: impl Fn(&Object) -> bool) {
+/// Waits until the object satisfies `condition`.
+pub async fn until(client: &Client, resource: &Resource, name: &str, condition: impl Fn(&Object) -> bool) {
     let selection = Selection::all().namespace("default").fields(format!("metadata.name={name}"));
     let mut last = Object::Null;
     let seen = async {
@@ -57,21 +57,21 @@ pub async fn until(client: &Client, resource: &Resource, name: &str, is_so: impl
         while let Some(change) = changes.next().await {
             if let WatchEvent::Added(object) | WatchEvent::Modified(object) = change.unwrap() {
                 last = object;
-                if is_so(&last) {
+                if condition(&last) {
                     return;
                 }
             }
         }
     };
-    if tokio::time::timeout(PATIENCE, seen).await.is_err() {
+    if tokio::time::timeout(TIMEOUT, seen).await.is_err() {
         let pods = client.list(&PODS, &Selection::all().namespace("default")).await.unwrap().items;
-        panic!("{} {name} is not as it should be: {last:#}\nPods: {pods:#?}", resource.kind);
+        panic!("{} {name} did not reach the expected state: {last:#}\nPods: {pods:#?}", resource.kind);
     }
 }
 
 pub async fn gone(client: &Client, resource: &Resource, selection: &Selection) {
     let seen = async {
-        // First, so that nothing goes unseen between the two.
+        // The watch starts before the list, so that no deletion is missed.
         let mut changes = client.watch(resource, selection, "").await.unwrap();
         let mut left = client.list(resource, selection).await.unwrap().items.len();
         while left > 0 {
@@ -80,7 +80,7 @@ pub async fn gone(client: &Client, resource: &Resource, selection: &Selection) {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, seen).await.expect("they are gone in time");
+    tokio::time::timeout(TIMEOUT, seen).await.expect("the objects are deleted in time");
 }
 
 pub async fn logs(client: &Client, labels: &str) -> String {
@@ -88,6 +88,6 @@ pub async fn logs(client: &Client, labels: &str) -> String {
     let done = pods.iter().find(|pod| pod.text("/status/phase") == "Succeeded").expect("the job is complete");
     let path = format!("{}/log", PODS.path("default", done.name()));
     let request = Request::builder().method(Method::GET).uri(path).body(api_client::body("")).unwrap();
-    let answer = client.send(request).await.unwrap();
-    String::from_utf8(answer.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
+    let response = client.send(request).await.unwrap();
+    String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
 }

@@ -1,4 +1,4 @@
-//! A plugin at a Unix socket.
+//! A gRPC server on a Unix socket, for fake plugins.
 
 use std::{convert::Infallible, future::ready};
 
@@ -19,26 +19,26 @@ use tokio::net::UnixListener;
 use tonic::{Streaming, codec::Codec as _};
 use tonic_prost::ProstCodec;
 
-/// Serves for as long as the runtime is there. `answer` gets the method's name and its requests, be it only one, and
-/// gives encoded messages.
+/// Serves until the runtime stops. `handler` gets the method's name and the stream of its requests (one for a unary
+/// call), and returns encoded messages.
 pub fn start<Q: Message + Default + 'static>(
     socket: &str,
-    answer: impl Fn(&str, BoxStream<'static, Q>) -> BoxStream<'static, Vec<u8>> + Clone + Send + 'static,
+    handler: impl Fn(&str, BoxStream<'static, Q>) -> BoxStream<'static, Vec<u8>> + Clone + Send + 'static,
 ) {
     let service = service_fn(move |request: Request<Incoming>| {
         let method = request.uri().path().rsplit('/').next().unwrap_or("").to_owned();
         let decoder = ProstCodec::<(), Q>::default().decoder();
         let requests = Streaming::new_request(decoder, request.into_body(), None, None);
-        let answers = answer(&method, requests.filter_map(|request| ready(request.ok())).boxed()).map(|message| {
-            let length = u32::try_from(message.len()).expect("it is short");
-            // The first byte says that it is not compressed.
+        let responses = handler(&method, requests.filter_map(|request| ready(request.ok())).boxed()).map(|message| {
+            let length = u32::try_from(message.len()).expect("a message is shorter than 4 GiB");
+            // The first byte marks the message as uncompressed.
             Frame::data(Bytes::from([&[0][..], &length.to_be_bytes(), &message].concat()))
         });
         let status = HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))]);
-        let frames = answers.chain(stream::iter([Frame::trailers(status)])).map(Ok::<_, Infallible>);
+        let frames = responses.chain(stream::iter([Frame::trailers(status)])).map(Ok::<_, Infallible>);
         ready(Response::builder().header("content-type", "application/grpc").body(StreamBody::new(frames)))
     });
-    let listener = UnixListener::bind(socket).expect("a disk in memory");
+    let listener = UnixListener::bind(socket).expect("the test machine's tmpfs is writable");
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let builder = http2::Builder::new(TokioExecutor::new());

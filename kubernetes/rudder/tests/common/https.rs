@@ -1,4 +1,4 @@
-//! A server that API servers call.
+//! An HTTPS server that the API server under test calls.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -14,26 +14,27 @@ use rustls::ServerConfig;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// Serves for as long as the runtime is there. Gives its certificate, which is for these names.
+/// Serves until the runtime stops. Returns its self-signed certificate for `names`.
 pub async fn start(
     address: &str,
     names: &[&str],
-    answer: impl Fn(Request<Bytes>) -> Response<String> + Send + Sync + 'static,
+    handler: impl Fn(Request<Bytes>) -> Response<String> + Send + Sync + 'static,
 ) -> String {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-    let own = rcgen::generate_simple_self_signed(names).expect("a certificate");
-    let secret = own.signing_key.serialize_der().try_into().expect("a key");
-    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], secret);
-    let (tls, answer) = (TlsAcceptor::from(Arc::new(config.expect("they fit"))), Arc::new(answer));
+    let generated = rcgen::generate_simple_self_signed(names).expect("a certificate");
+    let secret = generated.signing_key.serialize_der().try_into().expect("a key");
+    let config =
+        ServerConfig::builder().with_no_client_auth().with_single_cert(vec![generated.cert.der().clone()], secret);
+    let (tls, handler) = (TlsAcceptor::from(Arc::new(config.expect("the key matches"))), Arc::new(handler));
     let service = service_fn(move |request: Request<Incoming>| {
-        let answer = answer.clone();
+        let handler = handler.clone();
         async move {
             let (head, body) = request.into_parts();
             let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-            Ok::<_, Infallible>(answer(Request::from_parts(head, body)))
+            Ok::<_, Infallible>(handler(Request::from_parts(head, body)))
         }
     });
-    let listener = TcpListener::bind(address).await.expect("the machine is ours");
+    let listener = TcpListener::bind(address).await.expect("the port is free on the test machine");
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             if let Ok(stream) = tls.accept(stream).await {
@@ -41,5 +42,5 @@ pub async fn start(
             }
         }
     });
-    own.cert.pem()
+    generated.cert.pem()
 }

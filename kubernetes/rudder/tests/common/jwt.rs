@@ -11,8 +11,8 @@ pub struct Key(pub EcdsaKeyPair);
 
 impl Key {
     pub fn new() -> Key {
-        let made = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new()).expect("random numbers");
-        Key(EcdsaKeyPair::from_pkcs8(&ES256, made.as_ref(), &SystemRandom::new()).expect("it was just made"))
+        let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new()).expect("the system has randomness");
+        Key(EcdsaKeyPair::from_pkcs8(&ES256, pkcs8.as_ref(), &SystemRandom::new()).expect("the key is valid"))
     }
 
     pub fn token(&self, header: &Value, claims: &Value) -> String {
@@ -21,12 +21,12 @@ impl Key {
     }
 
     pub fn signature(&self, text: &str) -> String {
-        BASE64.encode(self.0.sign(&SystemRandom::new(), text.as_bytes()).expect("random numbers"))
+        BASE64.encode(self.0.sign(&SystemRandom::new(), text.as_bytes()).expect("the system has randomness"))
     }
 
-    /// One document that serves as an issuer's description and as that of its keys. This key's name there is `1`.
+    /// Returns one document that serves as both the issuer's discovery document and its JWKS. The key's ID is `1`.
     pub fn document(&self, issuer: &str) -> Value {
-        // After the byte that says that the point is not compressed.
+        // The first byte marks the point as uncompressed.
         let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
         let public = json!({"kty": "EC", "crv": "P-256", "kid": "1", "x": BASE64.encode(x), "y": BASE64.encode(y)});
         json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys"), "keys": [public]})

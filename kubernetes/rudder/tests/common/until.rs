@@ -1,15 +1,15 @@
-//! Waiting for what another process does.
+//! Polls for a condition that another process brings about.
 
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let asking = async {
-        while !holds().await {
-            // It can only be asked again.
+pub async fn until(what: &str, condition: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !condition().await {
+            // There is no event to wait for.
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("{what} in time"));
+    tokio::time::timeout(TIMEOUT, polling).await.unwrap_or_else(|_| panic!("timed out: {what}"));
 }

@@ -1,4 +1,4 @@
-//! Who may do what, also after an upgrade and with new keys.
+//! The permissions of each identity, also after an upgrade and with new keys.
 
 use api_client::{
     Client, Patch, Selection,
@@ -15,27 +15,27 @@ use crate::{
     worker::Worker,
 };
 
-async fn may(client: &Client, user: &str, groups: &[&str], verb: &str, resource: &str) -> bool {
+async fn is_allowed(client: &Client, user: &str, groups: &[&str], verb: &str, resource: &str) -> bool {
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
         "spec": {"user": user, "groups": groups, "resourceAttributes": {"verb": verb, "resource": resource}},
     });
-    let answer = client.ask(Method::POST, "/apis/authorization.k8s.io/v1/subjectaccessreviews", Some(&review)).await;
-    answer.unwrap().flag("/status/allowed")
+    let response = client.ask(Method::POST, "/apis/authorization.k8s.io/v1/subjectaccessreviews", Some(&review)).await;
+    response.unwrap().flag("/status/allowed")
 }
 
 async fn lists_pods(client: &Client, node: &str) -> bool {
-    may(client, &format!("system:node:{node}"), &["system:nodes"], "list", "pods").await
+    is_allowed(client, &format!("system:node:{node}"), &["system:nodes"], "list", "pods").await
 }
 
-pub async fn nobody_has_more_than_needed(client: &Client) {
+pub async fn identities_have_least_privilege(client: &Client) {
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let me =
         client.ask(Method::POST, "/apis/authentication.k8s.io/v1/selfsubjectreviews", Some(&review)).await.unwrap();
     assert_eq!(me["status"]["userInfo"]["groups"], json!(["kubeadm:cluster-admins", "system:authenticated"]));
     assert!(!lists_pods(client, "machine").await);
     for user in ["rudder:metrics", "rudder:network", "kube-apiserver-kubelet-client"] {
-        assert!(!may(client, user, &[], "get", "secrets").await, "{user}");
+        assert!(!is_allowed(client, user, &[], "get", "secrets").await, "{user}");
     }
     until("metrics.k8s.io reports the node", async || {
         client.ask(Method::GET, "/apis/metrics.k8s.io/v1beta1/nodes/machine", None).await.is_ok()
@@ -108,6 +108,6 @@ pub async fn new_keys_revoke_old_credentials(rudder: Rudder, worker: &mut Worker
     request["status"] = json!({"conditions": [{"type": "Approved", "status": "True", "reason": "Test"}]});
     client.update_subresource(&CERTIFICATE_SIGNING_REQUESTS, "approval", &request).await.unwrap();
     worker.await_ready().await;
-    worker.answers_the_api_server(&client).await;
+    worker.accepts_the_api_server(&client).await;
     rudder
 }

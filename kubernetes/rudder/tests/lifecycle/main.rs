@@ -1,4 +1,4 @@
-//! The life of an installation with the embedded store: first start, a worker, an upgrade, new addresses, new keys, reset.
+//! The lifecycle of an installation with the embedded store: first start, join, upgrade, new addresses, new keys, reset.
 
 mod access;
 mod commands;
@@ -20,19 +20,19 @@ use worker::Worker;
 
 fn main() {
     test_machine::run(|| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
-        runtime.block_on(scenes());
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("the runtime starts");
+        runtime.block_on(scenarios());
     });
-    println!("the life of an installation: ok");
+    println!("the lifecycle of an installation: ok");
 }
 
-async fn scenes() {
+async fn scenarios() {
     let mut worker = Worker::new();
     start::impossible_flags_are_refused();
     let rudder = start::systemd_is_notified();
     start::a_second_process_is_refused(&rudder.client()).await;
     start::controllers_and_scheduler_hold_long_leases(&rudder.client()).await;
-    access::nobody_has_more_than_needed(&rudder.client()).await;
+    access::identities_have_least_privilege(&rudder.client()).await;
     worker.joins(&rudder.client()).await;
     worker.serves_pods(&rudder.client()).await;
     worker.changes_its_address(&rudder.client()).await;
@@ -49,7 +49,7 @@ async fn scenes() {
     worker.follows_the_server(&rudder.client(), &server).await;
 
     let rudder = access::new_keys_revoke_old_credentials(rudder, &mut worker, &server).await;
-    reset::only_what_rudder_made_is_removed(rudder).await;
+    reset::only_rudders_files_are_removed(rudder).await;
     worker.resets().await;
     start::another_authority_on_the_same_store_is_refused();
 }

@@ -10,7 +10,7 @@ use crate::{
     workloads::{job, until},
 };
 
-pub async fn only_what_rudder_made_is_removed(rudder: Rudder) {
+pub async fn only_rudders_files_are_removed(rudder: Rudder) {
     let client = rudder.client();
     let claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "namespace": "default"},

@@ -45,7 +45,7 @@ pub async fn a_second_process_is_refused(client: &Client) {
     client.get(&NODES, "", "machine").await.unwrap();
 }
 
-/// The leases keep a stock controller manager or scheduler from acting too, and outlast minutes of overload.
+/// The leases keep an upstream controller manager or scheduler from acting too, and outlast minutes of overload.
 pub async fn controllers_and_scheduler_hold_long_leases(client: &Client) {
     for name in ["kube-controller-manager", "kube-scheduler"] {
         until(name, async || {

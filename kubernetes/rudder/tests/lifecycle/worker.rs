@@ -93,13 +93,13 @@ impl Worker {
         client.create(&DEPLOYMENTS, &web).await.unwrap();
         client.create(&SERVICES, &service("web")).await.unwrap();
         workloads::until(client, &DEPLOYMENTS, "web", |web| web.int("/status/availableReplicas") == Some(2)).await;
-        ask(client, "at-first").await;
-        self.answers_the_api_server(client).await;
+        fetch_page(client, "at-first").await;
+        self.accepts_the_api_server(client).await;
     }
 
     /// The API server trusts the kubelet's certificate, and the kubelet admits the API server.
-    pub async fn answers_the_api_server(&self, client: &Client) {
-        until("the kubelet answers", async || {
+    pub async fn accepts_the_api_server(&self, client: &Client) {
+        until("the kubelet responds", async || {
             client.ask(Method::GET, "/api/v1/nodes/second/proxy/pods", None).await.is_ok()
         })
         .await;
@@ -113,15 +113,15 @@ impl Worker {
             client.get(&NODES, "", "second").await.unwrap().text("/status/addresses/0/address") == "10.88.0.30"
         })
         .await;
-        self.answers_the_api_server(client).await;
-        ask(client, "after-the-worker-moved").await;
+        self.accepts_the_api_server(client).await;
+        fetch_page(client, "after-the-worker-moved").await;
     }
 
     pub async fn follows_the_server(&mut self, client: &Client, server: &str) {
         self.refused("join https://10.88.0.20:1", "this node stays with https://10.88.0.1:6443");
         self.stop().await;
         self.start(server).await;
-        ask(client, "after-the-server-moved").await;
+        fetch_page(client, "after-the-server-moved").await;
     }
 
     pub async fn resets(&mut self) {
@@ -132,10 +132,10 @@ impl Worker {
     }
 }
 
-async fn ask(client: &Client, name: &str) {
-    let mut ask = job(name, "busybox timeout 10 wget -qO- http://web.default.svc.cluster.local");
-    ask["spec"]["template"]["spec"]["nodeName"] = "machine".into();
-    client.create(&JOBS, &ask).await.unwrap();
+async fn fetch_page(client: &Client, name: &str) {
+    let mut fetch = job(name, "busybox timeout 10 wget -qO- http://web.default.svc.cluster.local");
+    fetch["spec"]["template"]["spec"]["nodeName"] = "machine".into();
+    client.create(&JOBS, &fetch).await.unwrap();
     workloads::until(client, &JOBS, name, |job| job.is_condition_true("Complete")).await;
     assert_eq!(logs(client, &format!("job-name={name}")).await, "second\n");
 }

@@ -31,9 +31,9 @@ const KUBEADM: &str = "--allocate-node-cidrs=true --authentication-kubeconfig=ma
 
 fn main() {
     test_machine::run(|| {
-        env::set_current_dir("/run").expect("it is there");
+        env::set_current_dir("/run").expect("the path exists");
         write_credentials();
-        tokio::runtime::Runtime::new().expect("threads").block_on(async {
+        tokio::runtime::Runtime::new().expect("the runtime starts").block_on(async {
             bad_flags_are_refused_by_name().await;
             let (_store, _server, admin) = start_api_server().await;
             let mut manager = manager(
@@ -50,7 +50,7 @@ fn main() {
             let lease = async || admin.get(&LEASES, "kube-system", "kube-controller-manager").await.expect("a lease");
             assert_eq!(lease().await["spec"]["leaseDurationSeconds"], 90);
             manager.signal(libc::SIGTERM).expect("it runs");
-            assert!(manager.wait().expect("it ends").success(), "{}", manager.log_tail());
+            assert!(manager.wait().expect("the child exits").success(), "{}", manager.log_tail());
             assert_eq!(lease().await.text("/spec/holderIdentity"), "");
         });
     });
@@ -101,7 +101,7 @@ async fn controllers_work(admin: &Client) {
     create(&NODES, "silent", json!({})).await;
     create(&DEPLOYMENTS, "d", json!({"spec": {"selector": {"matchLabels": {"app": "d"}}, "template": pod("d")}})).await;
     until("the Deployment has a pod", async || pods("app=d").await == 1).await;
-    admin.delete(&DEPLOYMENTS, "default", "d", &Default::default()).await.expect("it is there");
+    admin.delete(&DEPLOYMENTS, "default", "d", &Default::default()).await.expect("the path exists");
     until("the pod is collected", async || pods("app=d").await == 0).await;
 
     let annotations = json!({"kubernetes.io/service-account.name": "default"});
@@ -141,7 +141,7 @@ async fn controllers_work(admin: &Client) {
 fn rudder(arguments: &str) -> Process {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rudder"));
     command.args(arguments.split(' '));
-    Process::spawn(command, None).expect("it is there")
+    Process::spawn(command, None).expect("the path exists")
 }
 
 fn manager(more: &str) -> Process {
@@ -173,7 +173,7 @@ async fn start_api_server() -> (Process, Process, Client) {
 
 /// The manager authenticates with a client certificate, which its controllers' requests must not carry.
 fn write_credentials() {
-    let write = |name: &str, content: &str| fs::write(name, content).expect("a disk in memory");
+    let write = |name: &str, content: &str| fs::write(name, content).expect("the test machine's tmpfs is writable");
     let subject = |name: &str| {
         let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("an address");
         params.distinguished_name.push(DnType::CommonName, name);

@@ -1,4 +1,4 @@
-//! Three proxies, which take every address for that of [`web`]: konnectivity's, and two with `CONNECT`.
+//! Three proxies that forward every address to [`backend`]: one with konnectivity's protocol, two with `CONNECT`.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -10,16 +10,16 @@ use tokio::{
     net::{TcpListener, TcpStream, UnixListener},
 };
 
-use crate::{grpc, web};
+use crate::{backend, grpc};
 
-/// Without its folder: the original sends it as the name of a host.
+/// The path is relative, because upstream sends it as a host name.
 pub const GRPC: &str = "konnectivity.sock";
 pub const CONNECT: &str = "/run/connect.sock";
-pub const OF_ENVIRONMENT: &str = "127.0.0.1:3128";
-/// Where nobody listens.
+pub const HTTPS_PROXY_ADDRESS: &str = "127.0.0.1:3128";
+/// The proxy reports "connection refused" for this port.
 pub const CLOSED_PORT: u16 = 9;
 
-/// Each proxy's name with an address that it was asked for.
+/// Each proxy's name with an address that it was told to dial.
 type Dialed = Arc<Mutex<BTreeSet<String>>>;
 
 #[derive(Message)]
@@ -27,17 +27,17 @@ struct Packet {
     #[prost(int32, tag = "1")]
     kind: i32,
     #[prost(message, optional, tag = "2")]
-    dial: Option<Dial>,
+    dial: Option<DialRequest>,
     #[prost(message, optional, tag = "3")]
-    dialed: Option<Answer>,
+    dialed: Option<DialResponse>,
     #[prost(message, optional, tag = "4")]
     data: Option<Data>,
     #[prost(message, optional, tag = "6")]
-    closed: Option<Answer>,
+    closed: Option<DialResponse>,
 }
 
 #[derive(Message)]
-struct Dial {
+struct DialRequest {
     #[prost(string, tag = "2")]
     address: String,
     #[prost(int64, tag = "3")]
@@ -45,7 +45,7 @@ struct Dial {
 }
 
 #[derive(Message)]
-struct Answer {
+struct DialResponse {
     #[prost(string, tag = "1")]
     error: String,
     #[prost(int64, tag = "2")]
@@ -66,12 +66,13 @@ pub async fn start() -> Dialed {
     let dialed = Dialed::default();
     let seen = dialed.clone();
     grpc::start(GRPC, move |_, packets| {
-        let (sender, answers) = mpsc::channel(1);
+        let (sender, responses) = mpsc::channel(1);
         tokio::spawn(konnectivity(packets, sender, seen.clone()));
-        answers.map(|packet| packet.encode_to_vec()).boxed()
+        responses.map(|packet| packet.encode_to_vec()).boxed()
     });
-    let socket = UnixListener::bind(CONNECT).expect("a disk in memory");
-    let (port, seen) = (TcpListener::bind(OF_ENVIRONMENT).await.expect("the machine is ours"), dialed.clone());
+    let socket = UnixListener::bind(CONNECT).expect("the test machine's tmpfs is writable");
+    let (port, seen) =
+        (TcpListener::bind(HTTPS_PROXY_ADDRESS).await.expect("the port is free on the test machine"), dialed.clone());
     tokio::spawn(async move {
         loop {
             tokio::select! {
@@ -88,7 +89,7 @@ async fn connect(stream: impl AsyncRead + AsyncWrite + Unpin, name: &str, dialed
     while stream.read_line(&mut head).await? > "\r\n".len() {}
     dialed.lock().insert(format!("{name} {}", head.split(' ').nth(1).unwrap_or("")));
     stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
-    io::copy_bidirectional(&mut stream, &mut TcpStream::connect(web::ADDRESS).await?).await.map(drop)
+    io::copy_bidirectional(&mut stream, &mut TcpStream::connect(backend::ADDRESS).await?).await.map(drop)
 }
 
 async fn konnectivity(
@@ -96,12 +97,12 @@ async fn konnectivity(
     mut sender: mpsc::Sender<Packet>,
     dialed: Dialed,
 ) -> Option<()> {
-    let (Dial { address, random }, connection) = (packets.next().await?.dial?, 7);
+    let (DialRequest { address, random }, connection) = (packets.next().await?.dial?, 7);
     dialed.lock().insert(format!("gRPC {address}"));
     let error = if address.ends_with(&format!(":{CLOSED_PORT}")) { "connection refused" } else { "" };
-    let answer = Answer { error: error.to_owned(), connection, random };
-    sender.send(Packet { kind: 1, dialed: Some(answer), ..Packet::default() }).await.ok()?;
-    let (mut reader, mut writer) = TcpStream::connect(web::ADDRESS).await.ok()?.into_split();
+    let response = DialResponse { error: error.to_owned(), connection, random };
+    sender.send(Packet { kind: 1, dialed: Some(response), ..Packet::default() }).await.ok()?;
+    let (mut reader, mut writer) = TcpStream::connect(backend::ADDRESS).await.ok()?.into_split();
     tokio::spawn(async move {
         while let Some(data) = packets.next().await.and_then(|packet| packet.data) {
             assert_eq!(data.connection, connection);
@@ -115,7 +116,11 @@ async fn konnectivity(
         sender.send(Packet { kind: 4, data: Some(data), ..Packet::default() }).await.ok()?;
     }
     sender
-        .send(Packet { kind: 3, closed: Some(Answer { connection, ..Answer::default() }), ..Packet::default() })
+        .send(Packet {
+            kind: 3,
+            closed: Some(DialResponse { connection, ..DialResponse::default() }),
+            ..Packet::default()
+        })
         .await
         .ok()
 }

@@ -9,7 +9,7 @@ use http_body_util::BodyExt as _;
 use launch::Process;
 use serde_json::{Value, json};
 
-use crate::{proxies, signer, store, until::until, web};
+use crate::{backend, proxies, signer, store, until::until};
 
 pub const AUDIT_LOG: &str = "/run/audit.log";
 
@@ -18,14 +18,14 @@ pub struct Server {
     _process: Process,
 }
 
-/// Gives its path.
+/// Writes a file and returns its path.
 fn file(name: &str, content: impl ToString) -> String {
     let path = format!("/run/{name}");
-    fs::write(&path, content.to_string()).expect("a disk in memory");
+    fs::write(&path, content.to_string()).expect("the test machine's tmpfs is writable");
     path
 }
 
-/// The flags that name files. `authority`: the certificate of all that the server calls.
+/// Returns the flags that name files. `authority` is the certificate of the backend that the server calls.
 fn files(authority: &str) -> [(&'static str, String); 5] {
     let selection = |name: &str, protocol: &str, socket: &str| {
         let transport = json!({"uds": {"udsName": socket}});
@@ -35,7 +35,7 @@ fn files(authority: &str) -> [(&'static str, String); 5] {
         selection("cluster", "GRPC", proxies::GRPC), selection("controlplane", "HTTPConnect", proxies::CONNECT),
     ]});
     let issuers = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [{
-        "issuer": {"url": web::ISSUER, "audiences": ["cluster"], "certificateAuthority": authority},
+        "issuer": {"url": backend::ISSUER, "audiences": ["cluster"], "certificateAuthority": authority},
         "claimMappings": {"username": {"claim": "sub", "prefix": ""}, "groups": {"claim": "groups", "prefix": "g:"}},
     }]});
     let bundle = BASE64_STANDARD.encode(authority);
@@ -62,7 +62,7 @@ fn files(authority: &str) -> [(&'static str, String); 5] {
 }
 
 impl Server {
-    pub async fn start(program: &Path, authority: &str, more: &[&str]) -> Server {
+    pub async fn start(program: &Path, authority: &str, extra_flags: &[&str]) -> Server {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
         let (certificate, key) = (file("own.crt", own.cert.pem()), file("own.key", own.signing_key.serialize_pem()));
         let flags = [
@@ -87,16 +87,19 @@ impl Server {
             ("tls-private-key-file", &key),
         ];
         let mut command = Command::new(program);
-        command.arg0("kube-apiserver").env_clear().env("HTTPS_PROXY", format!("http://{}", proxies::OF_ENVIRONMENT));
+        command
+            .arg0("kube-apiserver")
+            .env_clear()
+            .env("HTTPS_PROXY", format!("http://{}", proxies::HTTPS_PROXY_ADDRESS));
         command.env("NO_PROXY", "192.0.2.0/24,.svc,hook.example");
         command.args(flags.map(|(name, value)| format!("--{name}={value}")));
-        command.args(files(authority).map(|(name, path)| format!("--{name}={path}"))).args(more);
+        command.args(files(authority).map(|(name, path)| format!("--{name}={path}"))).args(extra_flags);
         let trust = Trust { authorities: Some(own.cert.pem().into()), identity: None };
         let client = Client::connect("https://127.0.0.1:6443", &trust, Some(Token::Fixed("admin".to_owned())));
-        let (client, process) = (client.expect("an address"), Process::spawn(command, None).expect("it is there"));
+        let (client, process) = (client.expect("an address"), Process::spawn(command, None).expect("the path exists"));
         let is_ready = async || {
             let request = Request::get("/readyz").body(body("")).expect("a request");
-            client.send(request).await.is_ok_and(|answer| answer.status().is_success())
+            client.send(request).await.is_ok_and(|response| response.status().is_success())
         };
         tokio::select! {
             () = until("the API server is ready", is_ready) => {}
@@ -105,31 +108,31 @@ impl Server {
         Server { client, _process: process }
     }
 
-    /// A body that is no JSON is a text.
+    /// A response body that is not JSON is returned as a string.
     pub async fn send(&self, request: http::request::Builder, sent: &Value) -> Response<Value> {
         let sent = if sent.is_null() { String::new() } else { sent.to_string() };
         let request = request.header("content-type", "application/json").header("accept", "*/*");
         let request = request.body(body(sent)).expect("a request");
-        let (head, answer) = self.client.send(request).await.expect("it answers").into_parts();
-        let bytes = answer.collect().await.expect("it answers to the end").to_bytes();
+        let (head, response) = self.client.send(request).await.expect("the server responds").into_parts();
+        let bytes = response.collect().await.expect("the body is complete").to_bytes();
         Response::from_parts(
             head,
             serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()),
         )
     }
 
-    pub async fn ask(&self, method: Method, path: &str, sent: &Value) -> (u16, Value) {
-        let answer = self.send(Request::builder().method(method).uri(path), sent).await;
-        (answer.status().as_u16(), answer.into_body())
+    pub async fn request_json(&self, method: Method, path: &str, sent: &Value) -> (u16, Value) {
+        let response = self.send(Request::builder().method(method).uri(path), sent).await;
+        (response.status().as_u16(), response.into_body())
     }
 
     pub async fn get(&self, path: &str) -> (u16, Value) {
-        self.ask(Method::GET, path, &Value::Null).await
+        self.request_json(Method::GET, path, &Value::Null).await
     }
 
     pub async fn create(&self, path: &str, object: Value) -> Value {
-        let (code, answer) = self.ask(Method::POST, path, &object).await;
-        assert_eq!(code, 201, "{answer}");
-        answer
+        let (code, response) = self.request_json(Method::POST, path, &object).await;
+        assert_eq!(code, 201, "{response}");
+        response
     }
 }

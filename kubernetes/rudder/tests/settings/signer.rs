@@ -1,4 +1,4 @@
-//! A program that signs the tokens of service accounts.
+//! A fake external signer for service account tokens.
 
 use std::sync::Arc;
 
@@ -12,29 +12,29 @@ use serde_json::json;
 use crate::{grpc, jwt::Key};
 
 pub const SOCKET: &str = "/run/signer.sock";
-/// The name of a key that others are not to be told of.
+/// The ID of a key that is excluded from OIDC discovery.
 pub const HIDDEN: &str = "hidden";
-/// What stands before the point in the DER of a key of P-256.
-const KEY_START: &[u8] =
+/// The DER prefix of a P-256 public key, up to the point.
+const KEY_PREFIX: &[u8] =
     b"\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00";
 
-/// By name; the last one signs.
+/// The keys with their IDs. The last one signs.
 pub type Keys = Arc<Mutex<Vec<(&'static str, Key)>>>;
 
 #[derive(Message)]
-struct Asked {
+struct SignRequest {
     #[prost(string, tag = "1")]
     claims: String,
 }
 
 #[derive(Message)]
-struct Metadata {
+struct MetadataResponse {
     #[prost(int64, tag = "1")]
     longest_seconds: i64,
 }
 
 #[derive(Message)]
-struct Signed {
+struct SignResponse {
     #[prost(string, tag = "1")]
     header: String,
     #[prost(string, tag = "2")]
@@ -42,17 +42,17 @@ struct Signed {
 }
 
 #[derive(Message)]
-struct Told {
+struct FetchKeysResponse {
     #[prost(message, repeated, tag = "1")]
-    keys: Vec<Public>,
+    keys: Vec<PublicKey>,
     #[prost(message, optional, tag = "2")]
-    since: Option<()>,
+    data_timestamp: Option<()>,
     #[prost(int64, tag = "3")]
     refresh_seconds: i64,
 }
 
 #[derive(Message)]
-struct Public {
+struct PublicKey {
     #[prost(string, tag = "1")]
     id: String,
     #[prost(bytes = "vec", tag = "2")]
@@ -66,26 +66,26 @@ pub fn start() -> Keys {
     let own = keys.clone();
     grpc::start(SOCKET, move |method, requests| {
         let (method, keys) = (method.to_owned(), own.clone());
-        requests.map(move |asked| answer(&method, &asked, &keys.lock())).boxed()
+        requests.map(move |request| respond(&method, &request, &keys.lock())).boxed()
     });
     keys
 }
 
-fn answer(method: &str, asked: &Asked, keys: &[(&str, Key)]) -> Vec<u8> {
+fn respond(method: &str, request: &SignRequest, keys: &[(&str, Key)]) -> Vec<u8> {
     match method {
-        "Metadata" => Metadata { longest_seconds: 7200 }.encode_to_vec(),
+        "Metadata" => MetadataResponse { longest_seconds: 7200 }.encode_to_vec(),
         "Sign" => {
-            let (id, key) = keys.last().expect("there are some");
+            let (id, key) = keys.last().expect("there is a key");
             let header = BASE64.encode(json!({"alg": "ES256", "kid": id, "typ": "JWT"}).to_string());
-            Signed { signature: key.signature(&format!("{header}.{}", asked.claims)), header }.encode_to_vec()
+            SignResponse { signature: key.signature(&format!("{header}.{}", request.claims)), header }.encode_to_vec()
         }
         _ => {
-            let keys = keys.iter().map(|(id, key)| Public {
+            let keys = keys.iter().map(|(id, key)| PublicKey {
                 id: (*id).to_owned(),
-                der: [KEY_START, key.0.public_key().as_ref()].concat(),
+                der: [KEY_PREFIX, key.0.public_key().as_ref()].concat(),
                 is_hidden: *id == HIDDEN,
             });
-            Told { keys: keys.collect(), since: Some(()), refresh_seconds: 3600 }.encode_to_vec()
+            FetchKeysResponse { keys: keys.collect(), data_timestamp: Some(()), refresh_seconds: 3600 }.encode_to_vec()
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The two API servers in turn on one store: each finds every object that the other has written, and writes it again.
+//! Upstream's API server and Rudder's take turns on one store. Each reads and rewrites every object of the other.
 
 use std::{
     collections::BTreeMap,
@@ -15,14 +15,14 @@ use serde_json::json;
 
 use crate::{
     kms,
-    programs::{self, OURS, Program, stock},
+    programs::{self, Program, RUDDER, upstream},
 };
 
-/// Among them those that make one full object of each kind.
+/// Recorded requests, which include the creation of one fully populated object of each kind.
 const REQUESTS: &[u8] = include_bytes!("../../../apiserver/tests/answers/common.jsonl.gz");
-/// Without the plugins by which these objects would refuse each other.
+/// Admission plugins are off where the test's own webhooks, policies and quotas would reject its other objects.
 const FLAGS: [&str; 3] = [
-    // The original sends clients away while it fills one.
+    // Upstream rejects requests while it fills its watch cache.
     "--watch-cache=false",
     "--disable-admission-plugins=MutatingAdmissionWebhook,ValidatingAdmissionWebhook,ValidatingAdmissionPolicy,ResourceQuota",
     "--encryption-provider-config=/run/encryption.json",
@@ -31,41 +31,41 @@ const FLAGS: [&str; 3] = [
 pub async fn run() {
     programs::prepare();
     kms::start();
-    fs::write("/run/encryption.json", encryption().to_string()).expect("a disk in memory");
-    let original = stock("kube-apiserver");
-    let server = Program::start("kube-apiserver", &original, &FLAGS);
+    fs::write("/run/encryption.json", encryption().to_string()).expect("the test machine's tmpfs is writable");
+    let upstream_server = upstream("kube-apiserver");
+    let server = Program::start("kube-apiserver", &upstream_server, &FLAGS);
     let client = programs::ready().await;
     let lists = fill(&client).await;
     let mut before = objects(&client, &lists).await;
     server.stop();
-    for (turn, program) in [Path::new(OURS), &original, Path::new(OURS)].into_iter().enumerate() {
+    for (turn, program) in [Path::new(RUDDER), &upstream_server, Path::new(RUDDER)].into_iter().enumerate() {
         let server = Program::start("kube-apiserver", program, &FLAGS);
         let client = programs::ready().await;
         let found = objects(&client, &lists).await;
-        let mut faults = Vec::new();
+        let mut failures = Vec::new();
         for (path, old) in &before {
-            // Each server keeps its own objects as its version has them.
-            let is_made_here = old.annotation("turn").is_some();
+            // Each server resets its bootstrap objects to those of its version.
+            let is_test_object = old.annotation("turn").is_some();
             match found.get(path) {
-                None => faults.push(format!("{path} is gone")),
+                None => failures.push(format!("{path} is gone")),
                 Some(new)
-                    if (is_made_here || new.resource_version() == old.resource_version()) && !is_same(old, new) =>
+                    if (is_test_object || new.resource_version() == old.resource_version()) && !is_same(old, new) =>
                 {
-                    faults.push(format!("{path} was\n  {old}\nand is\n  {new}"));
+                    failures.push(format!("{path} was\n  {old}\nand is\n  {new}"));
                 }
-                Some(_) => faults.extend(
-                    rewrite(&client, path, is_made_here, turn).await.err().map(|error| format!("{path}: {error}")),
+                Some(_) => failures.extend(
+                    rewrite(&client, path, is_test_object, turn).await.err().map(|error| format!("{path}: {error}")),
                 ),
             }
         }
-        assert!(faults.is_empty(), "{}:\n{}", program.display(), faults.join("\n"));
+        assert!(failures.is_empty(), "{}:\n{}", program.display(), failures.join("\n"));
         println!("{}: {} objects of {} resources read and written", program.display(), before.len(), lists.len());
         before = objects(&client, &lists).await;
         server.stop();
     }
 }
 
-/// A server may have told a status since.
+/// A server may have updated the status in the meantime.
 fn is_same(old: &Object, new: &Object) -> bool {
     old == new
         || old.resource_version() != new.resource_version()
@@ -73,9 +73,9 @@ fn is_same(old: &Object, new: &Object) -> bool {
             && old["status"] != new["status"]
 }
 
-async fn rewrite(client: &Client, path: &str, is_made_here: bool, turn: usize) -> Result<Object, api_client::Error> {
+async fn rewrite(client: &Client, path: &str, is_test_object: bool, turn: usize) -> Result<Object, api_client::Error> {
     let mut object = client.ask(Method::GET, path, None).await?;
-    object["metadata"]["annotations"][if is_made_here { "turn" } else { "seen" }] = turn.to_string().into();
+    object["metadata"]["annotations"][if is_test_object { "turn" } else { "seen" }] = turn.to_string().into();
     client.ask(Method::PUT, path, Some(&object)).await
 }
 
@@ -121,19 +121,19 @@ async fn fill(client: &Client) -> Vec<String> {
             Ok(_) if lists.contains(&path) => {}
             Ok(_) => lists.push(path),
             // An older release lacks some kinds.
-            Err(error) => println!("left out, as the stock server refuses it: {path}: {error}"),
+            Err(error) => println!("left out, as upstream's server rejects it: {path}: {error}"),
         }
     }
     assert!(lists.len() >= 50, "{lists:?}");
     lists
 }
 
-/// By their paths.
+/// Returns the objects by their paths.
 async fn objects(client: &Client, lists: &[String]) -> BTreeMap<String, Object> {
     let mut all = BTreeMap::new();
     for path in lists {
         let list = client.ask(Method::GET, path, None).await.unwrap_or_else(|error| panic!("{path}: {error}"));
-        // Those that stand for a server's own groups come and go with it.
+        // Each server creates and removes the APIServices of its built-in groups.
         let kept = list
             .items("/items")
             .iter()

@@ -1,4 +1,4 @@
-//! A KMS v2 plugin whose secret is to turn bytes around.
+//! A fake KMS v2 plugin that encrypts by reversing the bytes.
 
 use futures::StreamExt as _;
 use prost::Message;
@@ -8,7 +8,7 @@ use crate::grpc;
 pub const SOCKET: &str = "/run/kms.sock";
 const KEY_ID: &str = "first";
 
-/// Every request and answer of the protocol, as far as it matters here.
+/// The first three fields, which have the same wire types in all messages that the test uses.
 #[derive(Message)]
 struct Fields {
     #[prost(bytes = "vec", tag = "1")]
@@ -22,15 +22,15 @@ struct Fields {
 pub fn start() {
     grpc::start(SOCKET, |method, requests| {
         let method = method.to_owned();
-        requests.map(move |asked| answer(&method, asked).encode_to_vec()).boxed()
+        requests.map(move |request| respond(&method, request).encode_to_vec()).boxed()
     });
 }
 
-fn answer(method: &str, asked: Fields) -> Fields {
-    let turned: Vec<u8> = asked.first.into_iter().rev().collect();
+fn respond(method: &str, request: Fields) -> Fields {
+    let reversed: Vec<u8> = request.first.into_iter().rev().collect();
     match method {
         "Status" => Fields { first: b"v2".into(), second: "ok".into(), third: KEY_ID.into() },
-        "Encrypt" => Fields { first: turned, second: KEY_ID.into(), ..Fields::default() },
-        _ => Fields { first: turned, ..Fields::default() },
+        "Encrypt" => Fields { first: reversed, second: KEY_ID.into(), ..Fields::default() },
+        _ => Fields { first: reversed, ..Fields::default() },
     }
 }

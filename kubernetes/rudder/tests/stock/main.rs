@@ -1,6 +1,6 @@
-//! Kubernetes' own specs on our programs and on ours among the originals, on a machine of its own.
+//! Upstream's conformance specs and components against Rudder, on a test machine.
 //!
-//! `PINTLE_TEST_STOCK` is the folder of the stock programs. Arguments choose among the scenes.
+//! `PINTLE_TEST_STOCK` is the directory of upstream's programs. The first argument selects the scenario.
 
 #[path = "../cluster/program.rs"]
 mod cluster;
@@ -24,33 +24,33 @@ mod until;
 #[path = "../cluster/workloads.rs"]
 mod workloads;
 
-const SCENES: &str = "\
-data                  our API server on the data of the stock one, and the stock one on ours
-tokens                both API servers make the same users of an OIDC issuer's tokens
-node                  stock controllers, scheduler, kubelet and proxy on our API server
-parts [FLAGS…]        stock controllers and scheduler on our API server: specs that need no pods
+const USAGE: &str = "\
+data                  our API server on upstream's data, and upstream's on ours
+tokens                both API servers map an OIDC issuer's tokens to the same users
+node                  upstream's controllers, scheduler, kubelet and proxy on our API server
+parts [FLAGS…]        upstream's controllers and scheduler on our API server: specs that need no pods
 conformance [FLAGS…]  specs on a whole cluster of ours
 FLAGS are those of ginkgo, such as --focus='ResourceQuota'.";
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let (scene, flags) = arguments.split_first().map_or(("", [].as_slice()), |(scene, flags)| (scene, flags));
-    if !["data", "tokens", "node", "parts", "conformance"].contains(&scene) {
-        eprintln!("{SCENES}");
+    let (scenario, flags) = arguments.split_first().map_or(("", [].as_slice()), |(scenario, flags)| (scenario, flags));
+    if !["data", "tokens", "node", "parts", "conformance"].contains(&scenario) {
+        eprintln!("{USAGE}");
         std::process::exit(2);
     }
     test_machine::run(|| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("the runtime starts");
         runtime.block_on(async {
             let _store = store::start();
-            match scene {
+            match scenario {
                 "data" => data::run().await,
                 "tokens" => tokens::run().await,
                 "node" => node::run().await,
                 "parts" => parts::run(flags).await,
-                _ => specs::on_ours(flags),
+                _ => specs::run_on_rudder(flags),
             }
         });
     });
-    println!("{scene}: ok");
+    println!("{scenario}: ok");
 }

@@ -1,4 +1,4 @@
-//! A whole cluster of stock parts around our API server: from a Deployment to an answer over its Service.
+//! Upstream's components around Rudder's API server: a Deployment serves HTTP through its Service.
 
 use std::{fs, path::Path, process::Command};
 
@@ -11,7 +11,7 @@ use serde_json::json;
 use test_machine::image;
 
 use crate::{
-    programs::{self, ADMIN, OURS, Program, stock},
+    programs::{self, ADMIN, Program, RUDDER, upstream},
     workloads::{deployment, gone, job, logs, service, until},
 };
 
@@ -19,23 +19,23 @@ pub async fn run() {
     programs::prepare();
     prepare_node();
     let runtime = Program::with_flags("containerd", Path::new("containerd"), &[]);
-    let server = Program::start("kube-apiserver", Path::new(OURS), &[]);
+    let server = Program::start("kube-apiserver", Path::new(RUDDER), &[]);
     let client = programs::ready().await;
     image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
     let kubelet = ["--config=/run/kubelet.json", "--kubeconfig=/etc/kubernetes/kubelet.conf"];
-    // The size of the kernel's table of connections is the real machine's, too.
+    // The conntrack table's size is shared with the host, so kube-proxy must not change it.
     let proxy = ["--kubeconfig", ADMIN, "--proxy-mode=nftables", "--conntrack-max-per-core=0"];
-    let parts = [
+    let components = [
         Program::start(
             "kube-controller-manager",
-            &stock("kube-controller-manager"),
+            &upstream("kube-controller-manager"),
             &["--flex-volume-plugin-dir=/run/volumes"],
         ),
-        Program::start("kube-scheduler", &stock("kube-scheduler"), &[]),
-        Program::with_flags("kubelet", &stock("kubelet"), &kubelet),
-        Program::with_flags("kube-proxy", &stock("kube-proxy"), &proxy),
+        Program::start("kube-scheduler", &upstream("kube-scheduler"), &[]),
+        Program::with_flags("kubelet", &upstream("kubelet"), &kubelet),
+        Program::with_flags("kube-proxy", &upstream("kube-proxy"), &proxy),
     ];
-    // As `kubeadm init` does: the API server may ask kubelets for logs.
+    // As `kubeadm init` does, this lets the API server fetch logs from kubelets.
     kubectl(
         "create clusterrolebinding kubelets --clusterrole=system:kubelet-api-admin --user=kube-apiserver-kubelet-client",
     );
@@ -53,25 +53,25 @@ pub async fn run() {
     assert_eq!(kubectl("get componentstatuses").matches(" Healthy ").count(), 3);
     client.delete(&DEPLOYMENTS, "default", "web", &DeleteOptions::default()).await.unwrap();
     gone(&client, &PODS, &Selection::all().labels("app=web")).await;
-    parts.into_iter().chain([server, runtime]).for_each(Program::stop);
+    components.into_iter().chain([server, runtime]).for_each(Program::stop);
 }
 
-fn kubectl(words: &str) -> String {
-    let mut command = Command::new(stock("kubectl"));
-    let done = command
+fn kubectl(arguments: &str) -> String {
+    let mut command = Command::new(upstream("kubectl"));
+    let output = command
         .args(["--kubeconfig", ADMIN, "--cache-dir=/run/kubectl"])
-        .args(words.split(' '))
+        .args(arguments.split(' '))
         .output()
-        .expect("it is there");
-    assert!(done.status.success(), "kubectl {words}: {}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8_lossy(&done.stdout).into_owned()
+        .expect("the path exists");
+    assert!(output.status.success(), "kubectl {arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 fn prepare_node() {
-    // A kubelet sets these for the real machine, unless it finds its values there.
+    // The kubelet would change these sysctls on the host unless it reads the values that it wants.
     for (name, value) in [("vm/overcommit_memory", "1"), ("kernel/panic", "10"), ("kernel/panic_on_oops", "1")] {
         let copy = format!("/run/{}", name.replace('/', "."));
-        fs::write(&copy, value).expect("a disk in memory");
+        fs::write(&copy, value).expect("the test machine's tmpfs is writable");
         assert!(
             Command::new("mount").args(["--bind", &copy, &format!("/proc/sys/{name}")]).status().unwrap().success()
         );
@@ -84,7 +84,7 @@ fn prepare_node() {
     let network = json!({"cniVersion": "0.4.0", "name": "pods", "plugins": [{
         "type": "bridge", "isDefaultGateway": true, "ipam": {"type": "host-local", "subnet": "10.244.0.0/24"},
     }]});
-    fs::create_dir_all("/etc/cni/net.d").expect("a disk in memory");
-    fs::write("/etc/cni/net.d/pods.conflist", network.to_string()).expect("a disk in memory");
-    fs::write("/run/kubelet.json", kubelet.to_string()).expect("a disk in memory");
+    fs::create_dir_all("/etc/cni/net.d").expect("the test machine's tmpfs is writable");
+    fs::write("/etc/cni/net.d/pods.conflist", network.to_string()).expect("the test machine's tmpfs is writable");
+    fs::write("/run/kubelet.json", kubelet.to_string()).expect("the test machine's tmpfs is writable");
 }

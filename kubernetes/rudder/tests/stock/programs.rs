@@ -15,60 +15,62 @@ use serde_json::Value;
 
 pub use crate::until::until;
 
-const FOLDER: &str = "/etc/kubernetes";
+const DIRECTORY: &str = "/etc/kubernetes";
 pub const ADMIN: &str = "/etc/kubernetes/super-admin.conf";
-pub const OURS: &str = env!("CARGO_BIN_EXE_rudder");
+pub const RUDDER: &str = env!("CARGO_BIN_EXE_rudder");
 
-/// The path of a stock program.
-pub fn stock(name: &str) -> PathBuf {
-    let folder = env::var_os("PINTLE_TEST_STOCK").expect("PINTLE_TEST_STOCK is the folder of the stock programs");
-    Path::new(&folder).join(name)
+/// The path of one of upstream's programs.
+pub fn upstream(name: &str) -> PathBuf {
+    let directory =
+        env::var_os("PINTLE_TEST_STOCK").expect("PINTLE_TEST_STOCK is the directory of upstream's programs");
+    Path::new(&directory).join(name)
 }
 
-/// Where output stays when the machine is gone.
+/// The directory for logs and reports, which outlives the test machine.
 pub fn results() -> PathBuf {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("stock");
-    fs::create_dir_all(&folder).expect("a folder of the build");
-    folder
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("stock");
+    fs::create_dir_all(&directory).expect("a directory of the build");
+    directory
 }
 
 /// Lets kubeadm write certificates, accounts and flags.
 pub fn prepare() {
     let settings = Path::new("/run/kubeadm.yaml");
-    fs::write(settings, include_str!("kubeadm.yaml")).expect("a disk in memory");
+    fs::write(settings, include_str!("kubeadm.yaml")).expect("the test machine's tmpfs is writable");
     for phase in ["certs", "kubeconfig", "control-plane"] {
-        let mut command = Command::new(stock("kubeadm"));
-        let done =
-            command.args(["init", "phase", phase, "all", "--config"]).arg(settings).output().expect("it is there");
-        assert!(done.status.success(), "kubeadm {phase}: {}", String::from_utf8_lossy(&done.stderr));
+        let mut command = Command::new(upstream("kubeadm"));
+        let output =
+            command.args(["init", "phase", phase, "all", "--config"]).arg(settings).output().expect("the path exists");
+        assert!(output.status.success(), "kubeadm {phase}: {}", String::from_utf8_lossy(&output.stderr));
     }
 }
 
-/// It ends with the machine, if not before.
+/// A child process. It is killed with the test machine unless it is stopped before.
 pub struct Program(Child);
 
 impl Program {
-    /// `name` is the original's, whatever the program.
-    pub fn start(name: &str, program: &Path, more: &[&str]) -> Self {
-        let manifest = fs::read_to_string(format!("{FOLDER}/manifests/{name}.yaml")).expect("kubeadm has written it");
+    /// `name` is upstream's name of the component, also if `program` is Rudder.
+    pub fn start(name: &str, program: &Path, extra_flags: &[&str]) -> Self {
+        let manifest =
+            fs::read_to_string(format!("{DIRECTORY}/manifests/{name}.yaml")).expect("kubeadm has written it");
         let manifest: Value = serde_saphyr::from_str(&manifest).expect("YAML");
         let flags = manifest.items("/spec/containers/0/command").iter().skip(1).filter_map(Value::as_str);
-        Self::with_flags(name, program, &flags.chain(more.iter().copied()).collect::<Vec<&str>>())
+        Self::with_flags(name, program, &flags.chain(extra_flags.iter().copied()).collect::<Vec<&str>>())
     }
 
     pub fn with_flags(name: &str, program: &Path, flags: &[&str]) -> Self {
         let log = File::options().create(true).append(true).open(results().join(format!("{name}.log")));
         let mut command = Command::new(program);
         command.arg0(name).args(flags).stdout(Stdio::null()).stderr(log.expect("a log"));
-        Self(command.spawn().expect("it is there"))
+        Self(command.spawn().expect("the path exists"))
     }
 
-    /// In order.
+    /// Stops the process gracefully.
     pub fn stop(mut self) {
-        let id = i32::try_from(self.0.id()).expect("ids are small");
-        // SAFETY: it is our own child and has not been waited for.
+        let id = i32::try_from(self.0.id()).expect("a PID fits in i32");
+        // SAFETY: the child has not been waited for, so its PID cannot have been reused.
         unsafe { libc::kill(id, libc::SIGTERM) };
-        self.0.wait().expect("it ends");
+        self.0.wait().expect("the child exits");
     }
 }
 

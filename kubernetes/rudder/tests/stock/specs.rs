@@ -8,51 +8,51 @@ use test_machine::image;
 
 use crate::{
     cluster::{self, Rudder},
-    programs::{results, stock},
+    programs::{results, upstream},
 };
 
 const FOCUS: &str = r"\[sig-(api-machinery|auth)\].*\[Conformance\]";
-/// What the specs make containers of.
+/// The programs that become images: the file, its path in the image, and the image names.
 const PROGRAMS: [(&str, &str, &[&str]); 3] = [
     ("agnhost", "agnhost", &["registry.k8s.io/e2e-test-images/agnhost:2.63.0"]),
     ("sample-apiserver", "sample-apiserver", &["registry.k8s.io/e2e-test-images/sample-apiserver:1.29.2"]),
     ("etcd", "usr/local/bin/etcd", &["registry.k8s.io/etcd:3.6.8-0"]),
 ];
-const OTHERS: [&str; 4] = [
+const OTHER_IMAGES: [&str; 4] = [
     "registry.k8s.io/pause:3.10.2",
     "registry.k8s.io/e2e-test-images/nginx:1.15-4",
     "registry.k8s.io/e2e-test-images/nginx:1.27-0",
     "registry.k8s.io/e2e-test-images/busybox:1.37.0-1",
 ];
 
-/// On a whole cluster of ours.
-pub fn on_ours(flags: &[String]) {
+/// Runs the specs on a whole Rudder cluster.
+pub fn run_on_rudder(flags: &[String]) {
     let rudder = Rudder::start();
-    image::import(&OTHERS).expect("containerd runs");
-    for (program, place, names) in PROGRAMS {
+    image::import(&OTHER_IMAGES).expect("containerd runs");
+    for (program, destination, names) in PROGRAMS {
         let path =
-            if program == "etcd" { std::env::var_os("PINTLE_TEST_ETCD").unwrap().into() } else { stock(program) };
-        image::import_program(&path, place, names).expect("containerd runs");
+            if program == "etcd" { std::env::var_os("PINTLE_TEST_ETCD").unwrap().into() } else { upstream(program) };
+        image::import_program(&path, destination, names).expect("containerd runs");
     }
     run(cluster::ADMIN, flags, &[]);
     rudder.stop();
 }
 
-/// Runs them, and names those that fail.
-pub fn run(kubeconfig: &str, flags: &[String], more: &[&str]) {
-    let (folder, report) = (results(), "specs.json");
-    let log = fs::File::create(folder.join("specs.log")).expect("a log");
-    let mut ginkgo = Command::new(stock("ginkgo"));
+/// Runs the specs and prints those that fail.
+pub fn run(kubeconfig: &str, flags: &[String], e2e_flags: &[&str]) {
+    let (directory, report) = (results(), "specs.json");
+    let log = fs::File::create(directory.join("specs.log")).expect("a log");
+    let mut ginkgo = Command::new(upstream("ginkgo"));
     ginkgo.args(["--procs=4", "--no-color", "--silence-skips", "--json-report", report]);
-    ginkgo.arg("--output-dir").arg(&folder);
+    ginkgo.arg("--output-dir").arg(&directory);
     if !flags.iter().any(|flag| flag.starts_with("--focus")) {
         ginkgo.args(["--focus", FOCUS]);
     }
-    ginkgo.args(flags).arg(stock("e2e.test")).args(["--", "--provider=skeleton", "--kubeconfig", kubeconfig]);
-    ginkgo.arg("--kubectl-path").arg(stock("kubectl")).args(more);
-    let end = ginkgo.stdout(log).status().expect("it is there");
-    let failed = summary(&folder.join(report));
-    assert!(end.success() && failed == 0, "{failed} specs failed: {}", folder.display());
+    ginkgo.args(flags).arg(upstream("e2e.test")).args(["--", "--provider=skeleton", "--kubeconfig", kubeconfig]);
+    ginkgo.arg("--kubectl-path").arg(upstream("kubectl")).args(e2e_flags);
+    let status = ginkgo.stdout(log).status().expect("the path exists");
+    let failed = summary(&directory.join(report));
+    assert!(status.success() && failed == 0, "{failed} specs failed: {}", directory.display());
 }
 
 fn summary(report: &Path) -> usize {

@@ -1,4 +1,4 @@
-//! The two API servers in turn with one OIDC issuer: both make the same user of each token, or refuse it.
+//! Upstream's API server and Rudder's use one OIDC issuer. Both must map each token to the same user, or reject it.
 
 use std::{fs, path::Path, time::SystemTime};
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::{
     https,
     jwt::Key,
-    programs::{self, OURS, Program, stock},
+    programs::{self, Program, RUDDER, upstream},
 };
 
 const ISSUER: &str = "https://127.0.0.1:9443";
@@ -30,18 +30,19 @@ pub async fn run() {
         });
         let file =
             json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [issuer]});
-        fs::write(FILE, file.to_string()).expect("a disk in memory");
-        let (theirs, ours) = (users(&stock("kube-apiserver"), &tokens).await, users(Path::new(OURS), &tokens).await);
+        fs::write(FILE, file.to_string()).expect("the test machine's tmpfs is writable");
+        let (theirs, ours) =
+            (users(&upstream("kube-apiserver"), &tokens).await, users(Path::new(RUDDER), &tokens).await);
         let differing = tokens.iter().zip(theirs.iter().zip(&ours)).filter(|(_, (theirs, ours))| theirs != ours);
-        let faults: Vec<String> =
+        let failures: Vec<String> =
             differing.map(|((name, _), (theirs, ours))| format!("{name}: {ours} instead of {theirs}")).collect();
-        assert!(faults.is_empty(), "{mappings}:\n{}", faults.join("\n"));
-        let taken = theirs.iter().filter(|user| !user.is_null()).count();
-        println!("{taken} of {} tokens are taken, as the same users", tokens.len());
+        assert!(failures.is_empty(), "{mappings}:\n{}", failures.join("\n"));
+        let accepted = theirs.iter().filter(|user| !user.is_null()).count();
+        println!("{accepted} of {} tokens are accepted, as the same users", tokens.len());
     }
 }
 
-/// By claims, and by expressions.
+/// One mapping uses claims, the other CEL expressions.
 fn mappings() -> [Value; 2] {
     [
         json!({
@@ -62,9 +63,9 @@ fn mappings() -> [Value; 2] {
     ]
 }
 
-/// With what is special about each. The first is an ordinary one.
+/// Returns tokens, each with a description. The first is an ordinary valid one.
 fn tokens(key: &Key) -> Vec<(String, String)> {
-    let now = SystemTime::UNIX_EPOCH.elapsed().expect("it is later").as_secs();
+    let now = SystemTime::UNIX_EPOCH.elapsed().expect("the clock is after 1970").as_secs();
     let usual = json!({
         "iss": ISSUER, "aud": "cluster", "exp": now + 3600, "sub": "s", "email": "a@example.com", "groups": ["x", "y"],
         "tenant": "a",
@@ -100,12 +101,12 @@ fn tokens(key: &Key) -> Vec<(String, String)> {
     all
 }
 
-/// Null for a token that is refused.
+/// Returns the user of each token, or null if it is rejected.
 async fn users(program: &Path, tokens: &[(String, String)]) -> Vec<Value> {
     let server = Program::start("kube-apiserver", program, &[&format!("--authentication-config={FILE}")]);
     let client = programs::ready().await;
-    // The issuer's keys are fetched beside the start.
-    programs::until("an ordinary token is taken", async || !user(&client, &tokens[0].1).await.is_null()).await;
+    // The issuer's keys are fetched in the background.
+    programs::until("an ordinary token is accepted", async || !user(&client, &tokens[0].1).await.is_null()).await;
     let mut users = Vec::new();
     for (_, token) in tokens {
         users.push(user(&client, token).await);
@@ -116,7 +117,7 @@ async fn users(program: &Path, tokens: &[(String, String)]) -> Vec<Value> {
 
 async fn user(client: &Client, token: &str) -> Value {
     let review = json!({"spec": {"token": token}});
-    let answer = client.ask(Method::POST, "/apis/authentication.k8s.io/v1/tokenreviews", Some(&review)).await;
-    let status = &answer.expect("a review is answered")["status"];
+    let response = client.ask(Method::POST, "/apis/authentication.k8s.io/v1/tokenreviews", Some(&review)).await;
+    let status = &response.expect("the review succeeds")["status"];
     if status.flag("/authenticated") { status["user"].clone() } else { Value::Null }
 }

@@ -1,0 +1,136 @@
+//! The flags of kube-controller-manager 1.36 that are accepted only at their default, or ignored with a warning.
+
+use flags::{Declaration, Flag, Flags};
+
+flags::declare! {
+    const FLAGS = {
+        /// Feature gates, as in Name=true. A gate that changes a controller is accepted only at its default.
+        FEATURE_GATES: Vec<(String, String)> = "feature-gates";
+    }
+}
+
+/// Flags that change what the controllers do, and the only value that Rudder implements.
+const FIXED: &[(&str, &str)] = &[
+    ("cidr-allocator-type", "RangeAllocator"),
+    ("cluster-signing-kube-apiserver-client-cert-file", ""),
+    ("cluster-signing-kube-apiserver-client-key-file", ""),
+    ("cluster-signing-kubelet-client-cert-file", ""),
+    ("cluster-signing-kubelet-client-key-file", ""),
+    ("cluster-signing-kubelet-serving-cert-file", ""),
+    ("cluster-signing-kubelet-serving-key-file", ""),
+    ("cluster-signing-legacy-unknown-cert-file", ""),
+    ("cluster-signing-legacy-unknown-key-file", ""),
+    ("disable-force-detach-on-timeout", "false"),
+    ("emulated-version", "1.36"),
+    ("enable-dynamic-provisioning", "true"),
+    ("enable-hostpath-provisioner", "false"),
+    ("enable-leader-migration", "false"),
+    ("external-cloud-volume-plugin", ""),
+    ("horizontal-pod-autoscaler-cpu-initialization-period", "5m"),
+    ("horizontal-pod-autoscaler-downscale-stabilization", "5m"),
+    ("horizontal-pod-autoscaler-initial-readiness-delay", "30s"),
+    ("horizontal-pod-autoscaler-tolerance", "0.1"),
+    ("large-cluster-size-threshold", "50"),
+    ("leader-migration-config", ""),
+    ("legacy-service-account-token-clean-up-period", "8760h"),
+    ("max-endpoints-per-slice", "100"),
+    ("min-compatibility-version", "1.35"),
+    ("mirroring-max-endpoints-per-subset", "1000"),
+    ("node-eviction-rate", "0.1"),
+    ("permit-address-sharing", "false"),
+    ("permit-port-sharing", "false"),
+    ("pv-recycler-pod-template-filepath-hostpath", ""),
+    ("pv-recycler-pod-template-filepath-nfs", ""),
+    ("secondary-node-eviction-rate", "0.01"),
+    ("tls-sni-cert-key", ""),
+    ("unhealthy-zone-threshold", "0.55"),
+];
+
+/// The feature gates that change what a controller does, and the state that Rudder implements.
+const GATES: &[(&str, bool)] = &[
+    ("AllAlpha", false),
+    ("ClusterTrustBundle", false),
+    ("CoordinatedLeaderElection", false),
+    ("DeploymentReplicaSetTerminatingReplicas", true),
+    ("GenericWorkload", false),
+    ("HPAConfigurableTolerance", true),
+    ("HPAScaleToZero", false),
+    ("MaxUnavailableStatefulSet", false),
+    ("PersistentVolumeClaimUnusedSinceTime", false),
+    ("PodCertificateRequest", false),
+    ("PodDeletionCost", true),
+    ("RotateKubeletServerCertificate", true),
+    ("StorageVersionAPI", false),
+    ("StorageVersionMigrator", false),
+    ("TaintTolerationComparisonOperators", false),
+    ("WorkloadWithJob", false),
+];
+
+/// The controllers with a `--concurrent-NAME-syncs`. Worker counts are fixed here.
+const CONCURRENT: &str = "cron-job daemonset deployment device-taint-eviction endpoint ephemeralvolume gc \
+    horizontal-pod-autoscaler job namespace rc replicaset resource-quota resourceclaim service service-endpoint \
+    serviceaccount-token statefulset ttl-after-finished validating-admission-policy-status";
+
+/// Periods, rates, and settings of parts that Rudder does not have: cloud providers, the recycler, and the metrics
+/// server's own authentication (it asks the API server about bearer tokens).
+const IGNORED: &str = "allow-metric-labels allow-metric-labels-manifest attach-detach-reconcile-sync-period \
+    authentication-kubeconfig authentication-token-webhook-cache-ttl authorization-always-allow-paths \
+    authorization-kubeconfig authorization-webhook-cache-authorized-ttl authorization-webhook-cache-unauthorized-ttl \
+    cert-dir client-ca-file cloud-config cloud-provider cluster-name controller-start-interval \
+    endpoint-updates-batch-period endpointslice-updates-batch-period flex-volume-plugin-dir \
+    horizontal-pod-autoscaler-sync-period http2-max-streams-per-connection kube-api-burst kube-api-content-type \
+    kube-api-qps min-resync-period mirroring-concurrent-service-endpoint-syncs \
+    mirroring-endpointslice-updates-batch-period namespace-sync-period node-monitor-period node-sync-period \
+    pv-recycler-increment-timeout-nfs pv-recycler-minimum-timeout-hostpath pv-recycler-minimum-timeout-nfs \
+    pv-recycler-timeout-increment-hostpath pvclaimbinder-sync-period requestheader-allowed-names \
+    requestheader-client-ca-file requestheader-extra-headers-prefix requestheader-group-headers \
+    requestheader-uid-headers requestheader-username-headers resource-quota-sync-period route-reconciliation-period \
+    tls-cipher-suites tls-curve-preferences";
+const IGNORED_SWITCHES: &str = "allow-untagged-cloud authentication-skip-lookup \
+    authentication-tolerate-lookup-failure configure-cloud-routes disable-attach-detach-reconcile-sync \
+    disable-http2-serving";
+
+pub fn declarations() -> Vec<Declaration> {
+    let fixed = FIXED.iter().map(|(name, value)| match *value {
+        "" => Declaration::new(Flag::value(name), "string", "", "Not supported: only an empty value is accepted."),
+        "true" | "false" => Declaration::new(Flag::switch(name), "bool", value, "Only the default is supported."),
+        _ => Declaration::new(Flag::value(name), "string", value, "Only the default is supported."),
+    });
+    let concurrent = CONCURRENT.split(' ').map(|name| Flag::value(format!("concurrent-{name}-syncs").leak()));
+    let ignored = IGNORED.split(' ').map(Flag::value).chain(IGNORED_SWITCHES.split(' ').map(Flag::switch));
+    FLAGS.iter().copied().chain(fixed).chain(ignored.chain(concurrent).map(Declaration::without_effect)).collect()
+}
+
+/// Rejects the values that Rudder does not implement.
+pub fn reject(flags: &Flags) -> Result<(), flags::Error> {
+    for (name, fixed) in FIXED {
+        let Some(given) = flags.text(name) else { continue };
+        let is_same = given.trim_start_matches("kube=") == *fixed
+            || fixed.parse().is_ok_and(|fixed: bool| flags.switch(name) == Some(fixed))
+            || fixed.parse::<f64>().is_ok_and(|fixed| given.parse() == Ok(fixed))
+            || flags::duration(fixed).is_some_and(|fixed| flags::duration(given) == Some(fixed));
+        if !is_same {
+            let why = match *fixed {
+                "" => "Rudder does not support this flag".to_owned(),
+                _ => format!("Rudder supports only the default, {fixed}"),
+            };
+            return Err(flags::invalid(name, given, &why));
+        }
+    }
+    for (gate, state) in flags.get(FEATURE_GATES)? {
+        let invalid = |why: &str| FEATURE_GATES.invalid(&format!("{gate}={state}"), why);
+        let is_on = match state.to_ascii_lowercase().as_str() {
+            "1" | "t" | "true" => true,
+            "0" | "f" | "false" => false,
+            _ => return Err(invalid("it is neither true nor false")),
+        };
+        match GATES.iter().find(|(known, _)| *known == gate.trim_start_matches("kube:")) {
+            Some((_, fixed)) if *fixed != is_on => {
+                return Err(invalid(&format!("Rudder's controllers support only the default, {fixed}")));
+            }
+            Some(_) => {}
+            None => tracing::warn!("--feature-gates: {gate} has no effect on Rudder's controllers"),
+        }
+    }
+    Ok(())
+}

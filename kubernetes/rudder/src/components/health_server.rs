@@ -1,0 +1,223 @@
+//! The HTTPS server of the controller manager and the scheduler. Health checks are open to everyone; `/metrics` uses
+//! delegated authentication and authorization.
+
+use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use api_client::{
+    Body, Client, body,
+    resource::{SUBJECT_ACCESS_REVIEWS, TOKEN_REVIEWS},
+};
+use flags::Flags;
+use http::{HeaderMap, Method, Request, Response, StatusCode, header};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto::Builder,
+};
+use prometheus::TextEncoder;
+use rustls::{
+    ServerConfig, SupportedProtocolVersion,
+    crypto::ring,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+};
+use schema::ObjectExt as _;
+use serde_json::json;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::Semaphore,
+};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
+
+use super::serving;
+
+/// The timeout for the TLS handshake and for a request's headers.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Further connections wait in the listen backlog.
+const CONNECTIONS_MAX: usize = 64;
+
+/// Starts serving in the background until `stop`, unless `port` is 0. `client` sends the reviews for `/metrics`.
+pub async fn start(flags: &Flags, port: u16, client: Client, stop: CancellationToken) -> anyhow::Result<()> {
+    let address = flags.get(serving::BIND_ADDRESS)?;
+    if port == 0 {
+        return Ok(());
+    }
+    let (certificates, key) = match serving::key_pair(flags)? {
+        Some(identity) => (identity.certificates, identity.key),
+        None => {
+            let generated = rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()])?;
+            (generated.cert.pem().into_bytes(), generated.signing_key.serialize_pem().into_bytes())
+        }
+    };
+    let versions: &[_] =
+        if serving::requires_tls13(flags)? { &[&rustls::version::TLS13] } else { rustls::DEFAULT_VERSIONS };
+    let address = SocketAddr::new(address, port);
+    let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+    let acceptor = acceptor(&certificates, &key, versions)?;
+    info!(%address, "serving health and metrics");
+    tokio::spawn(accept(listener, acceptor, client, stop));
+    Ok(())
+}
+
+fn acceptor(
+    certificates: &[u8],
+    key: &[u8],
+    versions: &[&'static SupportedProtocolVersion],
+) -> anyhow::Result<TlsAcceptor> {
+    let chain = CertificateDer::pem_slice_iter(certificates).collect::<Result<Vec<_>, _>>()?;
+    let key = PrivateKeyDer::from_pem_slice(key)?;
+    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_protocol_versions(versions)?
+        .with_no_client_auth()
+        .with_single_cert(chain, key)?;
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+async fn accept(listener: TcpListener, acceptor: TlsAcceptor, client: Client, stop: CancellationToken) {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let next = async {
+            let permit = permits.clone().acquire_owned().await;
+            (permit, listener.accept().await)
+        };
+        let (permit, accepted) = tokio::select! {
+            () = stop.cancelled() => return,
+            next = next => next,
+        };
+        match accepted {
+            Ok((stream, _)) => {
+                let (acceptor, client) = (acceptor.clone(), client.clone());
+                tokio::spawn(async move {
+                    let _permit = permit;
+                    serve_client(stream, acceptor, client).await;
+                });
+            }
+            Err(error) => {
+                // The usual cause is a lack of file descriptors, which ends when connections close.
+                debug!(%error, "a connection was not accepted");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+}
+
+async fn serve_client(stream: TcpStream, acceptor: TlsAcceptor, client: Client) {
+    let stream = match tokio::time::timeout(READ_TIMEOUT, acceptor.accept(stream)).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return debug!(%error, "TLS handshake failed"),
+        Err(_elapsed) => return debug!("TLS handshake timed out"),
+    };
+    let service = service_fn(move |request: Request<Incoming>| {
+        let client = client.clone();
+        async move { Ok::<_, Infallible>(respond(&client, request.method(), request.uri().path(), request.headers()).await) }
+    });
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT);
+    if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
+        debug!(error, "a connection failed");
+    }
+}
+
+async fn respond(client: &Client, method: &Method, path: &str, headers: &HeaderMap) -> Response<Body> {
+    let (code, text) = match path {
+        "/healthz" | "/livez" | "/readyz" => (StatusCode::OK, "ok".to_owned()),
+        "/metrics" => match authorize(client, method, path, headers).await {
+            Ok(()) => match TextEncoder::new().encode_to_string(&prometheus::gather()) {
+                Ok(text) => (StatusCode::OK, text),
+                Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+            },
+            Err(denial) => denial,
+        },
+        _ => (StatusCode::NOT_FOUND, "404 page not found\n".to_owned()),
+    };
+    let mut response = Response::new(body(text));
+    *response.status_mut() = code;
+    let kind = header::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    response
+}
+
+/// Authenticates the bearer token and authorizes the request through the API server.
+async fn authorize(
+    client: &Client,
+    method: &Method,
+    path: &str,
+    headers: &HeaderMap,
+) -> Result<(), (StatusCode, String)> {
+    let failed = |error: api_client::Error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
+    let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    let user = match token {
+        None => json!({"username": "system:anonymous", "groups": ["system:unauthenticated"]}),
+        Some(token) => {
+            let review =
+                json!({"kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1", "spec": {"token": token}});
+            let review = client.create(&TOKEN_REVIEWS, &review).await.map_err(failed)?;
+            if !review.flag("/status/authenticated") {
+                return Err((StatusCode::UNAUTHORIZED, "Unauthorized".to_owned()));
+            }
+            review["status"]["user"].clone()
+        }
+    };
+    let verb = method.as_str().to_lowercase();
+    let review = json!({
+        "kind": "SubjectAccessReview",
+        "apiVersion": "authorization.k8s.io/v1",
+        "spec": {
+            "user": user["username"],
+            "uid": user["uid"],
+            "groups": user["groups"],
+            "extra": user["extra"],
+            "nonResourceAttributes": {"path": path, "verb": verb},
+        },
+    });
+    let review = client.create(&SUBJECT_ACCESS_REVIEWS, &review).await.map_err(failed)?;
+    if review.flag("/status/allowed") {
+        return Ok(());
+    }
+    let name = user.text("/username");
+    Err((StatusCode::FORBIDDEN, format!("forbidden: User \"{name}\" cannot {verb} path \"{path}\"")))
+}
+
+#[cfg(test)]
+mod tests {
+    use api_client::{BoxError, Service};
+    use http_body_util::BodyExt as _;
+    use serde_json::Value;
+
+    use super::*;
+
+    /// A fake API server that knows one token, whose user is allowed everything.
+    fn reviewer() -> Client {
+        let service = tower::service_fn(|request: Request<Body>| async move {
+            let bytes = request.into_body().collect().await?.to_bytes();
+            let mut review: Value = serde_json::from_slice(&bytes)?;
+            let is_known = review.text("/spec/token") == "good";
+            review["status"] = match review.text("/kind") {
+                "TokenReview" => json!({"authenticated": is_known, "user": {"username": "viewer"}}),
+                _ => json!({"allowed": review.text("/spec/user") == "viewer"}),
+            };
+            Ok::<_, BoxError>(Response::new(body(review.to_string())))
+        });
+        Client::over(Service::new(service))
+    }
+
+    #[tokio::test]
+    async fn health_is_open_and_metrics_are_not() {
+        let client = reviewer();
+        let status = async |path: &str, token: &str| {
+            let mut headers = HeaderMap::new();
+            if !token.is_empty() {
+                headers.insert(header::AUTHORIZATION, format!("Bearer {token}").parse().unwrap());
+            }
+            respond(&client, &Method::GET, path, &headers).await.status().as_u16()
+        };
+        assert_eq!(
+            (status("/healthz", "").await, status("/livez", "bad").await, status("/nothing", "").await),
+            (200, 200, 404)
+        );
+        let metrics = (status("/metrics", "").await, status("/metrics", "bad").await, status("/metrics", "good").await);
+        assert_eq!(metrics, (403, 401, 200));
+    }
+}

@@ -1,0 +1,30 @@
+//! `rudder scheduler`.
+
+use flags::{Declaration, Flags};
+use tokio_util::sync::CancellationToken;
+
+use super::{connection, health_server, logging, serving};
+use crate::host;
+
+flags::declare! {
+    const FLAGS = {
+        /// The HTTPS port for health checks and metrics. 0 turns the server off.
+        SECURE_PORT: u16 = "secure-port", default "10259";
+    }
+}
+
+pub fn declarations() -> Vec<Declaration> {
+    // The first declaration of a name wins: the library ignores `--master` and `--tls-min-version`, this module does not.
+    [FLAGS, connection::FLAGS, logging::FLAGS, serving::FLAGS, &super::without_help(scheduler::FLAGS)].concat()
+}
+
+pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
+    let mut options = scheduler::Options::from_flags(&flags)?;
+    let master = flags.get(connection::MASTER)?;
+    let client = connection::connect(options.kubeconfig.as_deref(), master.as_deref(), "kube-scheduler")?;
+    if options.elects_leader {
+        options.identity = Some(api_client::unique_identity(&host::node_name(None)?));
+    }
+    health_server::start(&flags, flags.get(SECURE_PORT)?, client.clone(), stop.clone()).await?;
+    Ok(scheduler::run(client, options, stop).await?)
+}

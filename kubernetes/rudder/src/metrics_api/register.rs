@@ -1,0 +1,52 @@
+//! The APIService, Service and Endpoints through which the API server reaches this server.
+
+use api_client::{
+    Client, Error, Patch,
+    resource::{API_SERVICES, ENDPOINTS, SERVICES},
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use schema::ObjectExt as _;
+use serde_json::json;
+
+use super::Options;
+
+const NAMESPACE: &str = "kube-system";
+pub const NAME: &str = "rudder-metrics";
+const API: &str = "v1beta1.metrics.k8s.io";
+
+/// Applies the objects. Returns false if another server provides the group.
+pub async fn run(client: &Client, options: &Options, port: u16) -> Result<bool, Error> {
+    match client.get(&API_SERVICES, "", API).await {
+        Ok(existing) if existing.text("/spec/service/name") != NAME => {
+            tracing::info!(service = existing.text("/spec/service/name"), "another server provides metrics.k8s.io");
+            return Ok(false);
+        }
+        Err(error) if !error.is_not_found() => return Err(error),
+        _ => {}
+    }
+    let metadata = json!({"name": NAME, "namespace": NAMESPACE});
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": metadata,
+        "spec": {"ports": [{"name": "https", "port": 443, "targetPort": port}]},
+    });
+    let endpoints = json!({
+        "apiVersion": "v1", "kind": "Endpoints", "metadata": metadata,
+        "subsets": [{"addresses": [{"ip": options.address}], "ports": [{"name": "https", "port": port}]}],
+    });
+    let api = json!({
+        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": API},
+        "spec": {
+            "group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100,
+            "service": {"name": NAME, "namespace": NAMESPACE, "port": 443},
+            "caBundle": BASE64_STANDARD.encode(&options.authority),
+        },
+    });
+    for (resource, namespace, name, object) in
+        [(&SERVICES, NAMESPACE, NAME, service), (&ENDPOINTS, NAMESPACE, NAME, endpoints), (&API_SERVICES, "", API, api)]
+    {
+        client
+            .patch(resource, namespace, name, &Patch::Apply { object, manager: "rudder".into(), force: true })
+            .await?;
+    }
+    Ok(true)
+}

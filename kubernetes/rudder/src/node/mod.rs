@@ -1,0 +1,203 @@
+//! The components of every node: containerd, kubelet, pod network, service proxy, network policies and cluster DNS.
+
+pub mod readiness;
+
+use std::{convert::Infallible, net::IpAddr, sync::Arc};
+
+use anyhow::{Context as _, ensure};
+use api_client::{Caches, Client};
+use flags::Flags;
+use network::NodeNetwork;
+use tokio_util::sync::CancellationToken;
+
+use crate::{containerd, host, options::NodeOptions, preflight, ranges::Ranges, supervisor::Supervisor};
+
+/// Rudder's defaults for kubelet flags. Upstream's do not suit a machine that also does other work.
+const KUBELET_DEFAULTS: [&str; 5] = [
+    // This is kubeadm's directory for static pods.
+    "--pod-manifest-path=/etc/kubernetes/manifests",
+    // Pods are evicted when a disk is 95 % full. At 85 %, a large disk still has much free space.
+    "--eviction-hard=memory.available<100Mi,nodefs.available<5%,nodefs.inodesFree<5%,imagefs.available<5%",
+    // Image garbage collection starts a little before eviction.
+    "--image-gc-high-threshold=92",
+    "--image-gc-low-threshold=88",
+    // The machine keeps its swap; containers get none.
+    "--fail-swap-on=false",
+];
+
+/// Kubelet flags that `--kubelet-arg` refuses, because Rudder sets what they would set.
+const SET_BY_RUDDER: [&str; 14] = [
+    "bootstrap-kubeconfig",
+    "cert-dir",
+    "client-ca-file",
+    "cluster-dns",
+    "cluster-domain",
+    "config",
+    "config-dir",
+    "container-runtime-endpoint",
+    "hostname-override",
+    "kubeconfig",
+    "node-ip",
+    "rotate-server-certificates",
+    "tls-cert-file",
+    "tls-private-key-file",
+];
+
+#[derive(Clone)]
+pub struct Node {
+    pub name: String,
+    pub address: IpAddr,
+    pub ranges: Ranges,
+    /// The kubelet's settings, without its credentials.
+    pub kubelet: kubelet::Options,
+    options: NodeOptions,
+}
+
+/// The API clients of a node's components.
+pub struct Clients {
+    /// The node's own identity, for the kubelet and the pod network.
+    pub node: Client,
+    /// The service proxy's identity.
+    pub proxy: Client,
+    /// The identity that reads the objects for DNS and network policies.
+    pub network: Client,
+}
+
+/// The kubelet's settings from Rudder's defaults, `--kubelet-arg` and the flags in `fixed`.
+pub fn kubelet_options(options: &NodeOptions, mut fixed: Vec<String>) -> anyhow::Result<kubelet::Options> {
+    let name = |flag: &str| flag.trim_start_matches('-').split('=').next().unwrap_or_default().replace('_', "-");
+    let given = options.kubelet_arg.iter().filter(|flag| !flag.is_empty());
+    let given: Vec<String> = given.map(|flag| format!("--{}", flag.trim_start_matches('-'))).collect();
+    for name in given.iter().map(|flag| name(flag)) {
+        ensure!(!SET_BY_RUDDER.contains(&name.as_str()), "--kubelet-arg {name}: Rudder sets this itself");
+    }
+    let defaults = KUBELET_DEFAULTS.into_iter().filter(|default| given.iter().all(|flag| name(flag) != name(default)));
+    fixed.push(format!("--container-runtime-endpoint={}", options.runtime_endpoint()));
+    // The given ones come last, so that one without a value is an error and does not consume the next flag.
+    let flags = Flags::read(&kubelet::FLAGS, defaults.map(str::to_owned).chain(fixed).chain(given.clone()));
+    kubelet::Options::from_flags(&flags.context("--kubelet-arg")?).context("--kubelet-arg")
+}
+
+impl Node {
+    /// Finds the node's address, and checks that the node can start.
+    pub fn new(name: String, ranges: Ranges, options: &NodeOptions) -> anyhow::Result<Self> {
+        let address = match options.node_ip {
+            Some(address) => preflight::node_ip(address, &ranges).map(|()| address)?,
+            None => host::address(&ranges.both())?,
+        };
+        let fixed = vec![
+            format!("--hostname-override={name}"),
+            format!("--node-ip={address}"),
+            format!("--cluster-dns={}", ranges.dns()?),
+            format!("--cluster-domain={}", ranges.cluster_domain),
+        ];
+        let kubelet = kubelet_options(options, fixed)?;
+        let network =
+            NodeNetwork { mtu: options.mtu, cluster_ranges: vec![ranges.cluster_cidr], ..NodeNetwork::new(&name) };
+        network.check().context("--mtu")?;
+        Ok(Self { name, address, ranges, kubelet, options: options.clone() })
+    }
+
+    /// Returns the machine's new address when it has changed. An address from `--node-ip` never changes.
+    pub async fn address_changed(&self) -> IpAddr {
+        if self.options.node_ip.is_some() {
+            return std::future::pending().await;
+        }
+        host::address_changed(self.address, &self.ranges.both()).await
+    }
+
+    /// Starts the node's components. Returns the caches that the network reads from.
+    pub fn start(
+        &self,
+        supervisor: &mut Supervisor,
+        clients: Clients,
+        kubelet: kubelet::Options,
+    ) -> anyhow::Result<Arc<Caches>> {
+        let Clients { node, proxy, network } = clients;
+        let Ranges { cluster_cidr, service_cidr, cluster_domain } = self.ranges.clone();
+        let dns = self.ranges.dns()?;
+        if self.options.container_runtime_endpoint.is_none() {
+            supervisor.spawn("containerd", containerd::run);
+        }
+
+        let services = network::services::Options {
+            pod_ranges: vec![cluster_cidr],
+            service_ranges: vec![service_cidr],
+            ..network::services::Options::new(&self.name)
+        };
+        let caches = Arc::new(Caches::new(proxy.clone()));
+        supervisor
+            .spawn("services", move |stop| network::services(proxy.clone(), caches.clone(), services.clone(), stop));
+
+        let caches = Arc::new(Caches::new(network));
+        let policies = network::policies::Options { dns: vec![dns], ..network::policies::Options::new(&self.name) };
+        // The kubelet starts no container before the rules for its pod's address are in the kernel.
+        let gate = network::policies::Gate::default();
+        let (shared, opener) = (caches.clone(), gate.clone());
+        supervisor.spawn("network policies", move |stop| {
+            network::policies::gated(shared.clone(), policies.clone(), opener.clone(), stop)
+        });
+        let network_gate = Some(kubelet::NetworkGate::new(move |pod, addresses| gate.wait(pod, addresses)));
+        let kubelet = kubelet::Options { network_gate, ..kubelet };
+        let names = network::dns::Options { domain: cluster_domain, ..network::dns::Options::new(dns) };
+        let shared = caches.clone();
+        supervisor.spawn("dns", move |stop| network::dns(shared.clone(), names.clone(), stop));
+        let (client, shared, this) = (node.clone(), caches.clone(), self.clone());
+        supervisor.spawn("pod network", move |stop| this.clone().pod_network(client.clone(), shared.clone(), stop));
+
+        supervisor.spawn("kubelet", move |stop| kubelet::run(node.clone(), kubelet.clone(), stop));
+        Ok(caches)
+    }
+
+    /// Runs the pod network, with the CNI directories that the runtime uses.
+    async fn pod_network(self, client: Client, caches: Arc<Caches>, stop: CancellationToken) -> anyhow::Result<()> {
+        let runtime = kubelet::runtime_settings(&self.kubelet.runtime_endpoint);
+        let Some(runtime) = stop.run_until_cancelled(runtime).await.transpose()? else { return Ok(()) };
+        let defaults = NodeNetwork::new(&self.name);
+        let network = NodeNetwork {
+            cluster_ranges: vec![self.ranges.cluster_cidr],
+            service_ranges: vec![self.ranges.service_cidr],
+            conf_dir: runtime.cni_conf_dir.unwrap_or(defaults.conf_dir),
+            plugin_dirs: if runtime.cni_bin_dirs.is_empty() { defaults.plugin_dirs } else { runtime.cni_bin_dirs },
+            force_vxlan: self.options.vxlan,
+            mtu: self.options.mtu,
+            ..defaults
+        };
+        Ok(network::node_network(client, caches, network, stop).await?)
+    }
+}
+
+/// Starts the controller that gives LoadBalancer Services the nodes' addresses. It runs on the first machine only.
+pub fn start_load_balancers(supervisor: &mut Supervisor, client: Client, caches: Arc<Caches>, api_port: u16) {
+    supervisor.spawn("load balancers", move |stop| {
+        let (client, caches) = (client.clone(), caches.clone());
+        async move {
+            let mut options = network::balancer::Options::default();
+            options.reserved.push(api_port);
+            network::load_balancers(client, caches, options, stop).await;
+            Ok::<_, Infallible>(())
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::options::CommandLine;
+
+    fn with(argument: &str) -> anyhow::Result<kubelet::Options> {
+        kubelet_options(&CommandLine::parse_from(["rudder", "--kubelet-arg", argument]).options.node, Vec::new())
+    }
+
+    #[test]
+    fn kubelet_flags_are_applied_or_refused_by_name() {
+        let options = with("max-pods=250 --pod-manifest-path=/srv/pods").unwrap();
+        assert_eq!((options.max_pods, options.manifest_dir), (250, Some("/srv/pods".into())));
+        for (bad, named) in [("node_ip=10.0.0.1", "node-ip"), ("max-pod=1", "max-pod"), ("root-dir", "root-dir")] {
+            let error = format!("{:#}", with(bad).unwrap_err());
+            assert!(error.starts_with("--kubelet-arg") && error.contains(named), "{error}");
+        }
+    }
+}

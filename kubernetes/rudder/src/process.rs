@@ -1,0 +1,104 @@
+//! The process around a command: logging, the async runtime, signals, restart and exit.
+
+use std::{
+    io::{self, IsTerminal as _, Write as _},
+    os::unix::process::CommandExt as _,
+    process::{Command, ExitCode},
+    time::Duration,
+};
+
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+use tracing_subscriber::EnvFilter;
+
+use crate::{cluster, systemd};
+
+/// How long the remaining tasks may take to finish after the command has returned.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs `command` with a token that SIGINT and SIGTERM cancel, then exits. `log` is the value of `--log`.
+pub fn run<F>(log: &str, command: impl FnOnce(CancellationToken) -> F) -> ExitCode
+where
+    F: Future<Output = anyhow::Result<()>>,
+{
+    match EnvFilter::try_new(log_filter(log)) {
+        Ok(filter) => tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_ansi(io::stderr().is_terminal())
+            .with_writer(io::stderr)
+            .init(),
+        Err(error) => {
+            eprintln!("rudder: --log {log:?}: {error}");
+            return ExitCode::from(2);
+        }
+    }
+    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            eprintln!("rudder: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let result = runtime.block_on(async {
+        let stop = CancellationToken::new();
+        handle_signals(stop.clone())?;
+        command(stop).await
+    });
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    match result {
+        Ok(()) => exit(libc::EXIT_SUCCESS),
+        Err(error) => {
+            eprintln!("rudder: {error:#}");
+            if error.is::<cluster::Restart>() {
+                eprintln!("rudder: {}", exec_self());
+            }
+            exit(libc::EXIT_FAILURE)
+        }
+    }
+}
+
+/// Replaces this process with a new one that has the same arguments. It returns only on failure.
+fn exec_self() -> io::Error {
+    let mut arguments = std::env::args_os();
+    let mut command = Command::new("/proc/self/exe");
+    if let Some(name) = arguments.next() {
+        command.arg0(name);
+    }
+    command.args(arguments).env(cluster::RESTARTED_VARIABLE, "1").envs(systemd::notify_variable()).exec()
+}
+
+/// A bare level applies to Rudder's components. Libraries and the store log only warnings unless they are named.
+fn log_filter(log: &str) -> String {
+    let components = ["rudder", "apiserver", "controllers", "scheduler", "kubelet", "network"];
+    let mut filter = "warn".to_owned();
+    for directive in log.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
+        if directive.contains('=') {
+            filter.push_str(&format!(",{directive}"));
+        } else {
+            filter.extend(components.map(|component| format!(",{component}={directive}")));
+        }
+    }
+    filter
+}
+
+/// The first SIGINT or SIGTERM starts a graceful shutdown, and the second one exits at once.
+fn handle_signals(stop: CancellationToken) -> io::Result<()> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::spawn(async move {
+        for is_first in [true, false] {
+            tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
+            if is_first {
+                stop.cancel();
+            }
+        }
+        exit(libc::EXIT_FAILURE);
+    });
+    Ok(())
+}
+
+/// Exits without running static destructors, because a thread of the store may still use those objects.
+fn exit(code: i32) -> ! {
+    let _ = io::stdout().flush();
+    // SAFETY: `_exit` may be called at any time.
+    unsafe { libc::_exit(code) }
+}
