@@ -1,8 +1,8 @@
 //! The public ConfigMap `cluster-info`, which joining nodes read. It has kubeadm's content and the cluster's ranges.
 
 use anyhow::Context as _;
-use api_client::{Client, Patch, resource::CONFIG_MAPS};
-use schema::Object;
+use api_client::{Client, Patch};
+use api_types::{Json as _, Map, Str, core::ConfigMap, meta::ObjectMeta};
 use serde_json::json;
 
 use crate::{kubeconfig, ranges::Ranges};
@@ -14,22 +14,18 @@ const RANGES: &str = "rudder";
 
 /// Creates or updates the ConfigMap, unless it is current.
 pub async fn publish(client: &Client, server: &str, authority: &str, ranges: &Ranges) -> anyhow::Result<()> {
-    let data = json!({
-        "kubeconfig": kubeconfig::anonymous(server, authority),
-        RANGES: ranges.to_string(),
-    });
-    match client.get(&CONFIG_MAPS, NAMESPACE, NAME).await {
+    let data =
+        Map::<Str>::from([("kubeconfig", kubeconfig::anonymous(server, authority)), (RANGES, ranges.to_string())]);
+    match client.api::<ConfigMap>().get(NAMESPACE, NAME).await {
         Err(error) if error.is_not_found() => {
-            let info = json!({
-                "kind": "ConfigMap", "apiVersion": "v1", "metadata": {"namespace": NAMESPACE, "name": NAME}, "data": data,
-            });
-            client.create(&CONFIG_MAPS, &info).await?;
+            let info = ConfigMap { metadata: ObjectMeta::named(NAMESPACE, NAME), data, ..ConfigMap::default() };
+            client.api().create(&info).await?;
         }
-        found => {
-            let found = found?;
-            // A merge patch keeps the bootstrap signer's signatures.
-            if ["kubeconfig", RANGES].iter().any(|entry| found["data"][*entry] != data[*entry]) {
-                client.patch(&CONFIG_MAPS, NAMESPACE, NAME, &Patch::Merge(json!({"data": data}))).await?;
+        existing => {
+            if !existing?.data.contains_all(&data) {
+                // A merge patch keeps the bootstrap signer's signatures.
+                let patch = Patch::Merge(json!({"data": data.to_json()}));
+                client.api::<ConfigMap>().patch(NAMESPACE, NAME, &patch).await?;
             }
         }
     }
@@ -37,13 +33,17 @@ pub async fn publish(client: &Client, server: &str, authority: &str, ranges: &Ra
 }
 
 pub async fn read(client: &Client) -> anyhow::Result<Ranges> {
-    ranges(&client.get(&CONFIG_MAPS, NAMESPACE, NAME).await?)
+    ranges(&client.api().get(NAMESPACE, NAME).await?)
 }
 
-pub fn ranges(info: &Object) -> anyhow::Result<Ranges> {
-    let text = info["data"][RANGES].as_str();
-    let text = text.with_context(|| format!("the cluster does not say its ranges in {NAMESPACE}/{NAME}"))?;
-    text.parse()
+pub fn ranges(info: &ConfigMap) -> anyhow::Result<Ranges> {
+    let text = info.data.get_str(RANGES);
+    text.with_context(|| format!("the cluster does not say its ranges in {NAMESPACE}/{NAME}"))?.parse()
+}
+
+/// Returns the certificate authority (PEM) that the cluster announces.
+pub fn authority(info: &ConfigMap) -> Option<String> {
+    kubeconfig::authority(&kubeconfig::parse(info.data.get_str("kubeconfig")?)?)
 }
 
 #[cfg(test)]
@@ -58,9 +58,9 @@ mod tests {
             cluster_domain: "cluster.local".into(),
         };
         assert_eq!(ranges.dns().unwrap().to_string(), "10.96.0.10");
-        let info = json!({"data": {RANGES: ranges.to_string()}});
+        let info = ConfigMap { data: [(RANGES, ranges.to_string())].into(), ..ConfigMap::default() };
         assert_eq!(super::ranges(&info).unwrap(), ranges);
-        let error = super::ranges(&json!({"data": {}})).unwrap_err().to_string();
+        let error = super::ranges(&ConfigMap::default()).unwrap_err().to_string();
         assert!(error.contains("kube-public/cluster-info"), "{error}");
     }
 }

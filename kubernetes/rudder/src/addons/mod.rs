@@ -2,161 +2,104 @@
 //! rules of roles and the subjects of bindings are brought up to date.
 
 pub mod old_nodes;
+mod rbac;
+mod reconcile;
 
 use std::net::IpAddr;
 
-use api_client::{
-    Client, DeleteOptions, Error,
-    resource::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES, Resource, SERVICES, STORAGE_CLASSES},
+use api_client::{Client, Error};
+use api_types::{
+    Json as _,
+    core::Service,
+    meta::ObjectMeta,
+    rbac::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding},
+    storage::StorageClass,
 };
-use schema::{Object, ObjectExt as _};
-use serde_json::{Value, json};
 
+use self::{
+    rbac::{cluster_role, cluster_role_binding, group, role_ref, rule, user},
+    reconcile::reconcile,
+};
 use crate::{cluster_info, kubeconfig::ADMIN_GROUP};
 
-/// The user of the cluster DNS and of network policy enforcement.
+/// The user of the cluster DNS and of network policy enforcement. Workers are bound to the ClusterRole of this name.
 pub const NETWORK_USER: &str = "rudder:network";
-
 /// The user that reads resource usage for `metrics.k8s.io`.
 pub const METRICS_USER: &str = "rudder:metrics";
 /// The API server as a client of kubelets.
 pub const KUBELET_CLIENT_USER: &str = "kube-apiserver-kubelet-client";
-
-const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 /// The group of join tokens, under kubeadm's name.
 pub const BOOTSTRAP_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 
-fn binding(name: &str, role: &str, kind: &str, subject: &str) -> (Resource, Object) {
-    let binding = json!({
-        "apiVersion": format!("{RBAC_GROUP}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
-        "roleRef": {"apiGroup": RBAC_GROUP, "kind": "ClusterRole", "name": role},
-        "subjects": [{"apiGroup": RBAC_GROUP, "kind": kind, "name": subject}],
-    });
-    (CLUSTER_ROLE_BINDINGS, binding)
-}
-
-fn role(name: &str, rules: &[Value]) -> (Resource, Object) {
-    let role = json!({"apiVersion": format!("{RBAC_GROUP}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules});
-    (CLUSTER_ROLES, role)
-}
-
-fn rule(verbs: &[&str], group: &str, resources: &[&str]) -> Value {
-    json!({"apiGroups": [group], "resources": resources, "verbs": verbs})
-}
-
-fn all(dns: IpAddr) -> Vec<(Resource, Object)> {
+fn cluster_roles() -> [ClusterRole; 3] {
     let network = [
         rule(&["list", "watch"], "", &["namespaces", "nodes", "services"]),
         rule(&["list", "watch"], "rudder.io", &["podnetworks"]),
         rule(&["list", "watch"], "discovery.k8s.io", &["endpointslices"]),
         rule(&["list", "watch"], "networking.k8s.io", &["networkpolicies"]),
     ];
-    let mut all = vec![
-        role(NETWORK_USER, &network),
-        binding(NETWORK_USER, NETWORK_USER, "User", NETWORK_USER),
-        role(METRICS_USER, &[rule(&["list"], "", &["nodes", "pods"]), rule(&["get"], "", &["nodes/proxy"])]),
-        binding(METRICS_USER, METRICS_USER, "User", METRICS_USER),
-        binding("rudder:apiserver-kubelet-client", "system:kubelet-api-admin", "User", KUBELET_CLIENT_USER),
-        (STORAGE_CLASSES, controllers::local_path_class()),
-        (SERVICES, network::dns::dns_service(&network::dns::Options::new(dns))),
-    ];
-    all.extend(for_workers());
-    all
+    [
+        cluster_role(NETWORK_USER, network),
+        cluster_role(METRICS_USER, [rule(&["list"], "", &["nodes", "pods"]), rule(&["get"], "", &["nodes/proxy"])]),
+        // A machine that joins checks whether its name is taken.
+        cluster_role("kubeadm:get-nodes", [rule(&["get"], "", &["nodes"])]),
+    ]
 }
 
-/// The permissions of join tokens and workers, under kubeadm's names where it has them.
-fn for_workers() -> Vec<(Resource, Object)> {
+/// The bindings for join tokens and workers have kubeadm's names where kubeadm has them.
+fn cluster_role_bindings() -> Vec<ClusterRoleBinding> {
     let requests = "system:certificates.k8s.io:certificatesigningrequests";
-    let meta = |name: &str| json!({"namespace": cluster_info::NAMESPACE, "name": name});
-    let reader = "kubeadm:bootstrap-signer-clusterinfo";
-    let info_reader = json!({
-        "apiVersion": format!("{RBAC_GROUP}/v1"), "kind": "Role", "metadata": meta(reader),
-        "rules": [{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [cluster_info::NAME], "verbs": ["get"]}],
-    });
-    let everybody = json!({
-        "apiVersion": format!("{RBAC_GROUP}/v1"), "kind": "RoleBinding", "metadata": meta(reader),
-        "roleRef": {"apiGroup": RBAC_GROUP, "kind": "Role", "name": reader},
-        "subjects": [
-            {"apiGroup": RBAC_GROUP, "kind": "User", "name": "system:anonymous"},
-            {"apiGroup": RBAC_GROUP, "kind": "Group", "name": "system:authenticated"},
-        ],
-    });
-    vec![
-        (ROLES, info_reader),
-        (ROLE_BINDINGS, everybody),
-        binding(
+    let (node_client, self_node_client) = (format!("{requests}:nodeclient"), format!("{requests}:selfnodeclient"));
+    let bindings = [
+        (NETWORK_USER, NETWORK_USER, user(NETWORK_USER)),
+        (METRICS_USER, METRICS_USER, user(METRICS_USER)),
+        ("rudder:apiserver-kubelet-client", "system:kubelet-api-admin", user(KUBELET_CLIENT_USER)),
+        (
             "rudder:kubelet-serving-approver",
             "system:certificates.k8s.io:kubelet-serving-approver",
-            "User",
-            "system:serviceaccount:kube-system:certificate-controller",
+            user("system:serviceaccount:kube-system:certificate-controller"),
         ),
-        // A machine that joins checks whether its name is taken.
-        role("kubeadm:get-nodes", &[rule(&["get"], "", &["nodes"])]),
-        binding("kubeadm:get-nodes", "kubeadm:get-nodes", "Group", BOOTSTRAP_GROUP),
-        binding("kubeadm:kubelet-bootstrap", "system:node-bootstrapper", "Group", BOOTSTRAP_GROUP),
-        binding("kubeadm:node-autoapprove-bootstrap", &format!("{requests}:nodeclient"), "Group", BOOTSTRAP_GROUP),
-        binding(
-            "kubeadm:node-autoapprove-certificate-rotation",
-            &format!("{requests}:selfnodeclient"),
-            "Group",
-            "system:nodes",
-        ),
-        // On a worker, all components use the node's identity.
-        binding("rudder:nodes-network", NETWORK_USER, "Group", "system:nodes"),
-        binding("rudder:nodes-proxy", "system:node-proxier", "Group", "system:nodes"),
-    ]
+        ("kubeadm:get-nodes", "kubeadm:get-nodes", group(BOOTSTRAP_GROUP)),
+        ("kubeadm:kubelet-bootstrap", "system:node-bootstrapper", group(BOOTSTRAP_GROUP)),
+        ("kubeadm:node-autoapprove-bootstrap", &node_client, group(BOOTSTRAP_GROUP)),
+        ("kubeadm:node-autoapprove-certificate-rotation", &self_node_client, group("system:nodes")),
+        // On a worker, all components and their shared informers use the node's identity.
+        ("rudder:nodes-network", NETWORK_USER, group("system:nodes")),
+        ("rudder:nodes-proxy", "system:node-proxier", group("system:nodes")),
+    ];
+    bindings.into_iter().map(|(name, role, subject)| cluster_role_binding(name, role, [subject])).collect()
+}
+
+/// Lets everyone read the ConfigMap `cluster-info`.
+fn cluster_info_access() -> (Role, RoleBinding) {
+    let name = "kubeadm:bootstrap-signer-clusterinfo";
+    let metadata = ObjectMeta::named(cluster_info::NAMESPACE, name);
+    let rule = PolicyRule { resource_names: [cluster_info::NAME.into()].into(), ..rule(&["get"], "", &["configmaps"]) };
+    let role = Role { metadata: metadata.clone(), rules: [rule].into(), ..Role::default() };
+    let subjects = [user("system:anonymous"), group("system:authenticated")].into();
+    (role, RoleBinding { metadata, role_ref: role_ref("Role", name), subjects, ..RoleBinding::default() })
 }
 
 /// Grants the group of `admin.conf` its permissions.
 pub async fn reconcile_admins(client: &Client) -> Result<(), Error> {
-    let (resource, object) = binding(ADMIN_GROUP, "cluster-admin", "Group", ADMIN_GROUP);
-    reconcile(client, &resource, &object).await
+    reconcile(client, &cluster_role_binding(ADMIN_GROUP, "cluster-admin", [group(ADMIN_GROUP)])).await
 }
 
-/// Reconciles all other objects. One that is refused does not hold up the rest; the first error is returned.
+/// Reconciles all other objects. One that is rejected does not hold up the rest; the first error is returned.
 pub async fn reconcile_all(client: &Client, dns: IpAddr) -> Result<(), Error> {
-    let mut result = Ok(());
-    for (resource, object) in all(dns) {
-        result = result.and(reconcile(client, &resource, &object).await);
+    let storage_class = StorageClass::from_json(&controllers::local_path_class())?;
+    let dns_service = Service::from_json(&network::dns::dns_service(&network::dns::Options::new(dns)))?;
+    let (info_role, info_binding) = cluster_info_access();
+    let mut results = Vec::new();
+    for role in cluster_roles() {
+        results.push(reconcile(client, &role).await);
     }
-    result
-}
-
-async fn reconcile(client: &Client, resource: &Resource, wanted: &Object) -> Result<(), Error> {
-    match client.get(resource, wanted.namespace(), wanted.name()).await {
-        Err(error) if error.is_not_found() => {
-            client.create(resource, wanted).await?;
-            tracing::info!(kind = %resource.kind, name = wanted.name(), "created");
-        }
-        found => {
-            let found = found?;
-            if found.annotation("rbac.authorization.kubernetes.io/autoupdate") == Some("false") {
-                return Ok(());
-            }
-            if found["roleRef"] != wanted["roleRef"] {
-                // The field is immutable.
-                client.delete(resource, wanted.namespace(), wanted.name(), &DeleteOptions::default()).await?;
-                client.create(resource, wanted).await?;
-            } else if let Some(updated) = updated(&found, wanted) {
-                client.update(resource, &updated).await?;
-                tracing::info!(kind = %resource.kind, name = wanted.name(), "updated");
-            }
-        }
+    for binding in cluster_role_bindings() {
+        results.push(reconcile(client, &binding).await);
     }
-    Ok(())
-}
-
-/// A role with the wanted rules, or a binding with the wanted subjects added. None if nothing changes.
-fn updated(found: &Object, wanted: &Object) -> Option<Object> {
-    let mut updated = found.clone();
-    let subjects = found.items("/subjects");
-    if found["rules"] != wanted["rules"] {
-        updated["rules"] = wanted["rules"].clone();
-    } else {
-        let missing: Vec<&Value> =
-            wanted.items("/subjects").iter().filter(|subject| !subjects.contains(subject)).collect();
-        missing.first()?;
-        updated["subjects"] = subjects.iter().chain(missing).cloned().collect();
-    }
-    Some(updated)
+    results.push(reconcile(client, &info_role).await);
+    results.push(reconcile(client, &info_binding).await);
+    results.push(reconcile(client, &storage_class).await);
+    results.push(reconcile(client, &dns_service).await);
+    results.into_iter().collect()
 }

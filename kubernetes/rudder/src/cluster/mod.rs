@@ -25,8 +25,8 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
-use api_client::{Client, Patch, resource::NODES};
-use schema::ObjectExt as _;
+use api_client::{Client, Patch};
+use api_types::core;
 use serde_json::json;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -180,10 +180,10 @@ async fn serve(
 
 /// Waits until the node is Ready, labels it if it is new, and prints how to use the cluster.
 async fn announce(client: Client, name: &str, startup: &Startup, kubeconfig: &Path) -> std::convert::Infallible {
-    let node = startup.ready(client.clone(), name).await;
-    if node.text("/metadata/creationTimestamp") >= startup.began.as_str() {
+    let node = startup.ready(&client, name).await;
+    if node.metadata.creation_timestamp >= Some(startup.began) {
         let role = Patch::Merge(json!({"metadata": {"labels": {ROLE_LABEL: ""}}}));
-        if let Err(error) = client.patch(&NODES, "", name, &role).await {
+        if let Err(error) = client.api::<core::Node>().patch("", name, &role).await {
             tracing::warn!(node = name, %error, "the node could not be labelled with its role");
         }
     }

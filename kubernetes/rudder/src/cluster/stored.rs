@@ -3,12 +3,17 @@
 use std::{fmt, str::FromStr};
 
 use anyhow::Context as _;
+use api_types::{
+    BuiltIn,
+    core::{ConfigMap, Node},
+    networking::ServiceCIDR,
+};
 use client::{Client, Delete, Get};
 use ipnet::IpNet;
-use schema::{Encoding, Object, ObjectExt as _, Strictness};
+use schema::{Encoding, Strictness};
 
 use super::store;
-use crate::{cluster_info, kubeconfig, options::ClusterOptions, ranges::Ranges};
+use crate::{cluster_info, options::ClusterOptions, ranges::Ranges};
 
 /// The settings of an existing cluster. All are missing for a new one.
 #[derive(Debug, Default)]
@@ -29,32 +34,34 @@ pub fn connect(options: &ClusterOptions) -> anyhow::Result<Client> {
 
 pub async fn read(store: &Client, node: &str) -> anyhow::Result<Stored> {
     let key = format!("/registry/configmaps/{}/{}", cluster_info::NAMESPACE, cluster_info::NAME);
-    let info = object(store, key, "core/v1.ConfigMap").await?;
+    let info: ConfigMap = object(store, key).await?;
     let ranges = cluster_info::ranges(&info).ok();
     // The ServiceCIDR decides which addresses Services get, whatever `cluster-info` says.
-    let services =
-        object(store, "/registry/servicecidrs/kubernetes".into(), "networking.k8s.io/v1.ServiceCIDR").await?;
-    let node = object(store, format!("/registry/minions/{node}"), "core/v1.Node").await?;
-    let node_cidr: Option<IpNet> = node.text("/spec/podCIDR").parse().ok();
+    let services: ServiceCIDR = object(store, "/registry/servicecidrs/kubernetes".into()).await?;
+    let node: Node = object(store, format!("/registry/minions/{node}")).await?;
+    let node_cidr = node.spec.pod_cidr.net();
     // The first release wrote the flags of each start into `cluster-info`, wrong ones too.
     let is_in_use = |range: &IpNet| node_cidr.is_none_or(|part| range.contains(&part));
     Ok(Stored {
         node_cidr,
         cluster_cidr: ranges.as_ref().map(|ranges| ranges.cluster_cidr).filter(is_in_use),
-        service_cidr: services.text("/spec/cidrs/0").parse().ok(),
+        service_cidr: services.spec.cidrs.first().and_then(|cidr| cidr.net()),
         cluster_domain: ranges.map(|ranges| ranges.cluster_domain),
-        authority: kubeconfig::parse(info.text("/data/kubeconfig")).and_then(|config| kubeconfig::authority(&config)),
+        authority: cluster_info::authority(&info),
     })
 }
 
-/// Returns null if the key does not exist.
-async fn object(store: &Client, key: String, type_name: &str) -> anyhow::Result<Object> {
+/// Returns an empty object if the key does not exist.
+async fn object<K: BuiltIn>(store: &Client, key: String) -> anyhow::Result<K> {
     let found = store.get(Get::key(key.clone())).await?;
-    let Some(stored) = found.kvs.first() else { return Ok(Object::Null) };
-    let object_type = schema::builtin(type_name).with_context(|| format!("{type_name} is not a built-in type"))?;
+    let Some(stored) = found.kvs.first() else { return Ok(K::default()) };
+    let group = if K::GROUP.is_empty() { "core" } else { K::GROUP };
+    let type_name = format!("{group}/{}.{}", K::VERSION, K::KIND);
+    let object_type = schema::builtin(&type_name).with_context(|| format!("{type_name} is not a built-in type"))?;
     // kube-apiserver writes protobuf.
     let encoding = if stored.value.starts_with(b"k8s\0") { Encoding::Protobuf } else { Encoding::Json };
-    Ok(schema::decode(&stored.value, &object_type, encoding, Strictness::Ignore).context(key)?.object)
+    let decoded = schema::decode(&stored.value, &object_type, encoding, Strictness::Ignore).context(key.clone())?;
+    K::from_json(&decoded.object).context(key)
 }
 
 /// Returns the stored ranges, or for a new cluster those of the flags and defaults. A flag that differs from the stored

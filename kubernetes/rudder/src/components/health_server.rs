@@ -4,9 +4,10 @@
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use api_client::{
-    Body, Client, body,
-    resource::{SUBJECT_ACCESS_REVIEWS, TOKEN_REVIEWS},
+use api_client::{Body, Client, body};
+use api_types::{
+    authentication::{TokenReview, UserInfo},
+    authorization::{NonResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec},
 };
 use flags::Flags;
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
@@ -21,8 +22,6 @@ use rustls::{
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
-use schema::ObjectExt as _;
-use serde_json::json;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
@@ -149,34 +148,36 @@ async fn authorize(
     let failed = |error: api_client::Error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
     let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let user = match token {
-        None => json!({"username": "system:anonymous", "groups": ["system:unauthenticated"]}),
+        None => UserInfo {
+            username: "system:anonymous".into(),
+            groups: ["system:unauthenticated".into()].into(),
+            ..UserInfo::default()
+        },
         Some(token) => {
-            let review =
-                json!({"kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1", "spec": {"token": token}});
-            let review = client.create(&TOKEN_REVIEWS, &review).await.map_err(failed)?;
-            if !review.flag("/status/authenticated") {
+            let mut review = TokenReview::default();
+            review.spec.token = token.into();
+            let status = client.api().create(&review).await.map_err(failed)?.status;
+            if !status.authenticated {
                 return Err((StatusCode::UNAUTHORIZED, "Unauthorized".to_owned()));
             }
-            review["status"]["user"].clone()
+            status.user
         }
     };
     let verb = method.as_str().to_lowercase();
-    let review = json!({
-        "kind": "SubjectAccessReview",
-        "apiVersion": "authorization.k8s.io/v1",
-        "spec": {
-            "user": user["username"],
-            "uid": user["uid"],
-            "groups": user["groups"],
-            "extra": user["extra"],
-            "nonResourceAttributes": {"path": path, "verb": verb},
-        },
-    });
-    let review = client.create(&SUBJECT_ACCESS_REVIEWS, &review).await.map_err(failed)?;
-    if review.flag("/status/allowed") {
+    let attributes = NonResourceAttributes { path: path.into(), verb: verb.as_str().into(), ..Default::default() };
+    let spec = SubjectAccessReviewSpec {
+        user: user.username.clone(),
+        uid: user.uid,
+        groups: user.groups,
+        extra: user.extra,
+        non_resource_attributes: Some(attributes.into()),
+        ..Default::default()
+    };
+    let review = SubjectAccessReview { spec, ..Default::default() };
+    if client.api().create(&review).await.map_err(failed)?.status.allowed {
         return Ok(());
     }
-    let name = user.text("/username");
+    let name = user.username;
     Err((StatusCode::FORBIDDEN, format!("forbidden: User \"{name}\" cannot {verb} path \"{path}\"")))
 }
 
@@ -184,7 +185,8 @@ async fn authorize(
 mod tests {
     use api_client::{BoxError, Service};
     use http_body_util::BodyExt as _;
-    use serde_json::Value;
+    use schema::ObjectExt as _;
+    use serde_json::{Value, json};
 
     use super::*;
 

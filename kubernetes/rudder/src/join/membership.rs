@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
-use api_client::{Client, Trust, resource::NODES};
+use api_client::{Client, Trust};
+use api_types::core::{self, NodeConditionType};
 use schema::ObjectExt as _;
 use time::OffsetDateTime;
 
@@ -65,8 +66,8 @@ impl Membership {
         let client = Client::connect(&server, &trust, Some(api_client::Token::Fixed(token.secret.clone())))?;
         let ranges = cluster_info::read(&client).await;
         let ranges = ranges.context("the cluster does not take the token: `rudder token` prints a new one")?;
-        match client.get(&NODES, "", &name).await {
-            Ok(node) if is_new && node.is_condition_true("Ready") => bail!(
+        match client.api::<core::Node>().get("", &name).await {
+            Ok(node) if is_new && node.status.conditions.is_true(NodeConditionType::Ready) => bail!(
                 "the cluster has a Ready node named {name}: give another --node-name, or run `kubectl delete node {name}` \
                  if this machine replaces it"
             ),

@@ -16,7 +16,8 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
-use api_client::{Client, resource::NODES};
+use api_client::Client;
+use api_types::core;
 use tokio_util::sync::CancellationToken;
 
 use self::membership::Membership;
@@ -146,9 +147,9 @@ async fn run_node(
 }
 
 async fn announce(client: &Client, name: &str, startup: &Startup, server: &str) -> Infallible {
-    let node = startup.ready(client.clone(), name).await;
+    let node = startup.ready(client, name).await;
     if let Some(version) = addons::old_nodes::report(&node)
-        && let Err(error) = client.patch(&NODES, "", name, &version).await
+        && let Err(error) = client.api::<core::Node>().patch("", name, &version).await
     {
         tracing::warn!(%error, "the node could not report its version");
     }

@@ -3,9 +3,12 @@
 use std::str::FromStr;
 
 use anyhow::Context as _;
-use api_client::{Client, Kubeconfig, resource::SECRETS};
+use api_client::{Client, Kubeconfig};
+use api_types::{
+    core::{Secret, SecretType},
+    meta::ObjectMeta,
+};
 use rand::Rng as _;
-use serde_json::json;
 use time::OffsetDateTime;
 
 use crate::{addons, certificates, data_dir::DataDir, options::TokenOptions};
@@ -43,19 +46,24 @@ pub async fn create(options: &TokenOptions) -> anyhow::Result<()> {
     let authority = data_dir.pki().join("ca.crt");
     let authority = std::fs::read_to_string(&authority).with_context(|| authority.display().to_string())?;
     let (id, secret) = (random(6), random(16));
-    let mut object = json!({
-        "kind": "Secret", "apiVersion": "v1", "type": "bootstrap.kubernetes.io/token",
-        "metadata": {"namespace": "kube-system", "name": format!("bootstrap-token-{id}")},
-        "stringData": {
-            "token-id": id, "token-secret": secret,
-            "usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true",
-            "auth-extra-groups": addons::BOOTSTRAP_GROUP, "description": "made by rudder token",
-        },
-    });
+    let mut object = Secret {
+        metadata: ObjectMeta::named("kube-system", &format!("bootstrap-token-{id}")),
+        type_: SecretType::BootstrapToken,
+        string_data: [
+            ("token-id", id.as_str()),
+            ("token-secret", &secret),
+            ("usage-bootstrap-authentication", "true"),
+            ("usage-bootstrap-signing", "true"),
+            ("auth-extra-groups", addons::BOOTSTRAP_GROUP),
+            ("description", "made by rudder token"),
+        ]
+        .into(),
+        ..Secret::default()
+    };
     if !options.ttl.is_zero() {
-        object["stringData"]["expiration"] = schema::time::format(OffsetDateTime::now_utc() + options.ttl).into();
+        object.string_data.insert("expiration", schema::time::format(OffsetDateTime::now_utc() + options.ttl));
     }
-    Client::from_kubeconfig(&admin)?.create(&SECRETS, &object).await?;
+    Client::from_kubeconfig(&admin)?.api().create(&object).await?;
     println!("rudder join {server} --token {id}.{secret}.{}", certificates::pem_fingerprint(&authority)?);
     Ok(())
 }

@@ -4,8 +4,8 @@ use api_client::{
     Client, Error, Patch,
     resource::{API_SERVICES, ENDPOINTS, SERVICES},
 };
+use api_types::apiregistration::APIService;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use schema::ObjectExt as _;
 use serde_json::json;
 
 use super::Options;
@@ -16,14 +16,18 @@ const API: &str = "v1beta1.metrics.k8s.io";
 
 /// Applies the objects. Returns false if another server provides the group.
 pub async fn run(client: &Client, options: &Options, port: u16) -> Result<bool, Error> {
-    match client.get(&API_SERVICES, "", API).await {
-        Ok(existing) if existing.text("/spec/service/name") != NAME => {
-            tracing::info!(service = existing.text("/spec/service/name"), "another server provides metrics.k8s.io");
-            return Ok(false);
+    match client.api::<APIService>().get("", API).await {
+        Ok(existing) => {
+            let service = existing.spec.service.as_ref().map_or("", |service| service.name.as_str());
+            if service != NAME {
+                tracing::info!(service, "another server provides metrics.k8s.io");
+                return Ok(false);
+            }
         }
-        Err(error) if !error.is_not_found() => return Err(error),
-        _ => {}
+        Err(error) if error.is_not_found() => {}
+        Err(error) => return Err(error),
     }
+    // An apply configuration must have only the fields that its manager owns. A typed object would add zero values.
     let metadata = json!({"name": NAME, "namespace": NAMESPACE});
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": metadata,

@@ -1,41 +1,76 @@
 //! Converts the kubelets' summaries to `NodeMetrics` and `PodMetrics`.
 
-use std::collections::{BTreeSet, HashMap};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
-use api_client::{
-    Client, Error, Selection,
-    resource::{NODES, PODS},
+use api_client::{Client, Error, Selection, resource::NODES};
+use api_types::{
+    ApiObject, BuiltIn, Json as _,
+    core::{Node, Pod},
 };
 use futures::future::join_all;
 use http::Method;
-use schema::{Object, ObjectExt as _};
+use schema::{LabelSelector, ObjectExt as _};
 use serde_json::{Value, json};
 
 pub const ROOT: &str = "/apis/metrics.k8s.io/v1beta1";
 /// The interval over which a kubelet averages CPU usage.
 const WINDOW: &str = "10s";
 
+/// The nodes or pods that a request selects. An empty part selects all.
+#[derive(Default)]
+pub struct Query<'a> {
+    pub labels: String,
+    pub fields: String,
+    namespace: &'a str,
+    name: &'a str,
+}
+
+impl Query<'_> {
+    /// Reads from the process's informer if one is running. Otherwise the API server is asked, as it is for a field
+    /// selector, and for an invalid label selector, which it rejects.
+    async fn select<K: BuiltIn>(&self, client: &Client) -> Result<Vec<Arc<K>>, Error> {
+        let Self { labels, fields, namespace, name } = self;
+        if fields.is_empty()
+            && let Some(informer) = client.running_informer::<K>().filter(|informer| informer.has_synced())
+            && let Ok(selector) = LabelSelector::parse(labels)
+        {
+            let mut objects = match *name {
+                "" => informer.list(namespace),
+                name => informer.get(namespace, name).into_iter().collect(),
+            };
+            objects.retain(|object| object.labels().matches(&selector));
+            return Ok(objects);
+        }
+        let fields = if name.is_empty() { fields.clone() } else { format!("metadata.name={name}") };
+        let selection = Selection::all().namespace(*namespace).labels(labels).fields(fields);
+        Ok(client.api::<K>().list(&selection).await?.into_iter().map(Arc::new).collect())
+    }
+}
+
 /// Returns the object or list at a path below [`ROOT`], or `None` if it does not exist.
-pub async fn get(client: &Client, path: &str, selection: Selection) -> Result<Option<Value>, Error> {
-    let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
-    Ok(match parts.as_slice() {
+pub async fn get(client: &Client, path: &str, query: Query<'_>) -> Result<Option<Value>, Error> {
+    let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+    Ok(match *segments.as_slice() {
         [] => Some(resources()),
-        ["nodes"] => Some(list("NodeMetricsList", nodes(client, &selection).await?)),
-        ["nodes", name] => one(nodes(client, &selection.fields(format!("metadata.name={name}"))).await?),
-        ["pods"] => Some(list("PodMetricsList", pods(client, &selection).await?)),
+        ["nodes"] => Some(list("NodeMetricsList", nodes(client, query).await?)),
+        ["nodes", name] => nodes(client, Query { name, ..query }).await?.pop(),
+        ["pods"] => Some(list("PodMetricsList", pods(client, query).await?)),
         ["namespaces", namespace, "pods"] => {
-            Some(list("PodMetricsList", pods(client, &selection.namespace((*namespace).to_owned())).await?))
+            Some(list("PodMetricsList", pods(client, Query { namespace, ..query }).await?))
         }
-        ["namespaces", namespace, "pods", name] => {
-            one(pods(client, &selection.namespace((*namespace).to_owned()).fields(format!("metadata.name={name}")))
-                .await?)
-        }
+        ["namespaces", namespace, "pods", name] => pods(client, Query { namespace, name, ..query }).await?.pop(),
         _ => None,
     })
 }
 
 fn resources() -> Value {
-    let row = |name: &str, kind: &str, namespaced: bool| json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind, "verbs": ["get", "list"]});
+    let row = |name: &str, kind: &str, namespaced: bool| {
+        let verbs = ["get", "list"];
+        json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind, "verbs": verbs})
+    };
     json!({
         "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "metrics.k8s.io/v1beta1",
         "resources": [row("nodes", "NodeMetrics", false), row("pods", "PodMetrics", true)],
@@ -46,25 +81,21 @@ fn list(kind: &str, items: Vec<Value>) -> Value {
     json!({"kind": kind, "apiVersion": "metrics.k8s.io/v1beta1", "metadata": {}, "items": items})
 }
 
-fn one(mut items: Vec<Value>) -> Option<Value> {
-    items.pop()
-}
-
-async fn nodes(client: &Client, selection: &Selection) -> Result<Vec<Value>, Error> {
-    let nodes = client.list(&NODES, selection).await?.items;
+async fn nodes(client: &Client, query: Query<'_>) -> Result<Vec<Value>, Error> {
+    let nodes = query.select::<Node>(client).await?;
     let summaries = summaries(client, nodes.iter().map(|node| node.name().to_owned()).collect()).await;
     let metrics = nodes.iter().filter_map(|node| {
         let stats = &summaries.get(node.name())?["node"];
-        let mut metrics = metrics("NodeMetrics", node, stats.text("/cpu/time"));
+        let mut metrics = metrics("NodeMetrics", &**node, stats.text("/cpu/time"));
         metrics["usage"] = usage(stats)?;
         Some(metrics)
     });
     Ok(metrics.collect())
 }
 
-async fn pods(client: &Client, selection: &Selection) -> Result<Vec<Value>, Error> {
-    let pods = client.list(&PODS, selection).await?.items;
-    let names = pods.iter().map(|pod| pod.text("/spec/nodeName")).filter(|name| !name.is_empty());
+async fn pods(client: &Client, query: Query<'_>) -> Result<Vec<Value>, Error> {
+    let pods = query.select::<Pod>(client).await?;
+    let names = pods.iter().filter_map(|pod| pod.spec.node_name.non_empty());
     let summaries = summaries(client, names.map(str::to_owned).collect()).await;
     let stats: HashMap<&str, &Value> = summaries
         .values()
@@ -77,7 +108,7 @@ async fn pods(client: &Client, selection: &Selection) -> Result<Vec<Value>, Erro
         // A pod is left out until all its containers have a sample: a missing sample does not mean zero usage.
         let containers: Option<Vec<Value>> =
             containers.map(|container| Some(json!({"name": container["name"], "usage": usage(container)?}))).collect();
-        let mut metrics = metrics("PodMetrics", pod, stats.text("/cpu/time"));
+        let mut metrics = metrics("PodMetrics", &**pod, stats.text("/cpu/time"));
         metrics["containers"] = containers.filter(|containers| !containers.is_empty())?.into();
         Some(metrics)
     });
@@ -100,12 +131,13 @@ async fn summary(client: Client, node: String) -> Option<(String, Value)> {
     }
 }
 
-fn metrics(kind: &str, object: &Object, time: &str) -> Value {
+fn metrics(kind: &str, object: &dyn ApiObject, time: &str) -> Value {
     let mut metadata = json!({"name": object.name(), "creationTimestamp": time});
-    for field in ["namespace", "labels"] {
-        if !object["metadata"][field].is_null() {
-            metadata[field] = object["metadata"][field].clone();
-        }
+    if !object.namespace().is_empty() {
+        metadata["namespace"] = object.namespace().into();
+    }
+    if !object.labels().is_empty() {
+        metadata["labels"] = object.labels().to_json();
     }
     json!({
         "kind": kind, "apiVersion": "metrics.k8s.io/v1beta1", "metadata": metadata, "timestamp": time, "window": WINDOW,

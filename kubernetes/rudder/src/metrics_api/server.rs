@@ -3,7 +3,7 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use api_client::{Body, BoxError, Client, Selection, body};
+use api_client::{Body, BoxError, Client, body};
 use http::{Request, Response, header};
 use hyper::body::Incoming;
 use hyper_util::{
@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Options,
-    resources::{self, ROOT},
+    resources::{self, Query, ROOT},
 };
 
 /// Anyone can open a connection, and its file descriptor counts against the API server's limit.
@@ -82,16 +82,16 @@ async fn serve_client(stream: TlsStream<TcpStream>, client: Client) -> Result<()
 }
 
 async fn respond(client: &Client, request: Request<Incoming>) -> Response<Body> {
-    let mut selection = Selection::all();
+    let mut query = Query::default();
     for (key, value) in form_urlencoded::parse(request.uri().query().unwrap_or("").as_bytes()) {
         match key.as_ref() {
-            "labelSelector" => selection = selection.labels(value.into_owned()),
-            "fieldSelector" => selection = selection.fields(value.into_owned()),
+            "labelSelector" => query.labels = value.into_owned(),
+            "fieldSelector" => query.fields = value.into_owned(),
             _ => {}
         }
     }
     let Some(path) = request.uri().path().strip_prefix(ROOT) else { return not_found() };
-    match resources::get(client, path, selection).await {
+    match resources::get(client, path, query).await {
         Ok(Some(found)) => json(200, &found),
         Ok(None) => not_found(),
         Err(error) => json(error.code().unwrap_or(500), &status(error.code().unwrap_or(500), &error.to_string())),

@@ -1,9 +1,12 @@
 //! Waits for this machine's node to be Ready, and reports the end of the startup.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use api_client::{Cache, Client, Selection, resource::NODES};
-use schema::{Object, ObjectExt as _};
+use api_client::Client;
+use api_types::{
+    ApiObject as _, Condition as _, Time,
+    core::{Node, NodeConditionType},
+};
 use time::OffsetDateTime;
 use tokio::time::timeout;
 
@@ -15,39 +18,39 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One startup of the node. A Ready condition that is older than it is stale.
 pub struct Startup {
-    pub began: String,
+    pub began: Time,
 }
 
 impl Startup {
     pub fn now() -> Self {
-        Self { began: schema::time::format(OffsetDateTime::now_utc()) }
+        Self { began: OffsetDateTime::now_utc().into() }
     }
 
     /// Returns the node once it is Ready.
-    pub async fn ready(&self, client: Client, name: &str) -> Object {
-        let nodes = Cache::start(client, NODES, Selection::all().fields(format!("metadata.name={name}")));
+    pub async fn ready(&self, client: &Client, name: &str) -> Arc<Node> {
+        let nodes = client.informer::<Node>();
         let mut changes = nodes.subscribe();
         let ready = async {
-            while let Some(change) = changes.recv().await {
-                if let Some(node) = change.new.filter(|node| self.is_ready(node)) {
-                    return Object::clone(&node);
+            loop {
+                if let Some(node) = changes.recv().await.new.filter(|node| node.name() == name && self.is_ready(node)) {
+                    return node;
                 }
             }
-            std::future::pending().await
         };
         tokio::pin!(ready);
         if let Ok(node) = timeout(STARTUP_TIMEOUT, &mut ready).await {
             return node;
         }
         let node = nodes.get("", name);
-        let cause = node.as_ref().and_then(|node| node.condition("Ready")).map(|ready| ready.text("/message"));
-        tracing::warn!(node = name, cause = cause.unwrap_or("it is not registered"), "the node is not Ready yet");
+        let condition = node.as_ref().and_then(|node| node.status.conditions.find(NodeConditionType::Ready));
+        let cause = condition.map_or("it is not registered", |ready| ready.message.as_str());
+        tracing::warn!(node = name, cause, "the node is not Ready yet");
         systemd::notify_started("The node is not Ready yet");
         ready.await
     }
 
-    fn is_ready(&self, node: &Object) -> bool {
-        let ready = node.condition("Ready").filter(|ready| ready["status"] == "True");
-        ready.is_some_and(|ready| ready.text("/lastHeartbeatTime") >= self.began.as_str())
+    fn is_ready(&self, node: &Node) -> bool {
+        let ready = node.status.conditions.find(NodeConditionType::Ready);
+        ready.is_some_and(|ready| ready.is_true() && ready.last_heartbeat_time >= Some(self.began))
     }
 }
