@@ -5,7 +5,10 @@ use std::{collections::HashMap, net::SocketAddr, time::Duration};
 use api_client::{Client, LeaseTimings};
 use parking_lot::Mutex;
 
-use super::{api_server, loopback::Loopback};
+use super::{
+    api_server,
+    loopback::{CONTROLLER_MANAGER, Loopback},
+};
 use crate::{
     addons,
     certificates::{Keys, Subject},
@@ -41,9 +44,9 @@ pub fn start(
     keys: &Keys,
     setup: &Client,
 ) -> anyhow::Result<()> {
-    let authority = loopback.authority.certificate();
+    let authority = keys.authority.certificate();
     let (identity, lease_timings) = leader_election(options, node)?;
-    let manager = loopback.client("system:kube-controller-manager", &[])?.with_user_agent("kube-controller-manager");
+    let manager = loopback.client(CONTROLLER_MANAGER, &[])?.with_user_agent("kube-controller-manager");
     let accounts = Mutex::new(HashMap::<String, Client>::new());
     let (own, fallback) = (loopback.clone(), manager.clone());
     let account = move |account: &str| {
@@ -68,7 +71,7 @@ pub fn start(
         cluster_cidrs: vec![node.ranges.cluster_cidr.to_string()],
         allocate_node_cidrs: true,
         root_ca: Some(authority.to_owned()),
-        signer: Some((authority.to_owned(), loopback.authority.key().to_owned())),
+        signer: Some((authority.to_owned(), keys.authority.key().to_owned())),
         service_account_key: Some(keys.service_accounts.clone()),
         certificates: controllers::CertificateOptions {
             api_server_hosts: api_server::hosts(options, node)?,
@@ -86,7 +89,7 @@ pub fn start(
 
     let metrics = metrics_api::Options {
         address: node.address,
-        identity: loopback.authority.issue(&Subject {
+        identity: keys.authority.issue(&Subject {
             user: metrics_api::NAME,
             groups: &[],
             hosts: &[format!("{}.kube-system.svc", metrics_api::NAME)],
@@ -108,7 +111,7 @@ pub fn start(
         network: loopback.client(addons::NETWORK_USER, &[])?.with_user_agent("rudder-network"),
     };
     let hosts = [node.name.clone(), node.address.to_string()];
-    let identity = loopback.authority.issue(&Subject { user: &user, groups: &["system:nodes"], hosts: &hosts })?;
+    let identity = keys.authority.issue(&Subject { user: &user, groups: &["system:nodes"], hosts: &hosts })?;
     let kubelet = kubelet::Options {
         server_identity: Some((identity.certificates, identity.key)),
         client_ca: Some(authority.into()),

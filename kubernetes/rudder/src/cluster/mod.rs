@@ -150,7 +150,7 @@ async fn serve(
     let Some(prepared) = stop.run_until_cancelled(prepare(options, data_dir)).await else { return Ok(()) };
     let (node, keys) = prepared?;
     let server = apiserver::start(api_server::config(options, &node, &keys)?).await?;
-    let loopback = Loopback { service: server.service(), authority: keys.authority.clone() };
+    let loopback = Loopback::new(server.service(), keys.authority.clone())?;
     let client = loopback.client("system:apiserver", &["system:masters"])?;
     let admin_conf = data_dir.admin_conf();
 

@@ -122,6 +122,8 @@ async fn run_node(
 ) -> anyhow::Result<bool> {
     let startup = Startup::now();
     let client = kubelet::connect(kubelet).await?;
+    // The shared informers use the node's identity, which may list and watch only what `addons` grants `system:nodes`.
+    let client = client.clone().with_informers_of(&client.with_user_agent("rudder-informers"));
     let clients = Clients {
         node: client.clone().with_user_agent("kubelet"),
         proxy: client.clone().with_user_agent("kube-proxy"),

@@ -53,7 +53,7 @@ pub struct Node {
     options: NodeOptions,
 }
 
-/// The API clients of a node's components.
+/// The API clients of a node's components. They share their informers.
 pub struct Clients {
     /// The node's own identity, for the kubelet and the pod network.
     pub node: Client,
