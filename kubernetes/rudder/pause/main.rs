@@ -1,5 +1,5 @@
-//! PID 1 of a pod: it holds the pod's namespaces, reaps orphaned processes, and exits on SIGINT or SIGTERM. It is linked
-//! statically, since its image contains nothing else.
+//! PID 1 of a pod: it holds the pod's namespaces, reaps orphaned processes, and exits on SIGINT or SIGTERM. It is
+//! linked statically, since its image contains nothing else.
 #![no_std]
 #![no_main]
 

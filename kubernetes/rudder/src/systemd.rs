@@ -26,8 +26,8 @@ const DROP_IN: &str = "/etc/systemd/system/rudder.service.d/join.conf";
 const NOTIFY_VARIABLE: &str = "NOTIFY_SOCKET";
 static NOTIFY_SOCKET: OnceLock<String> = OnceLock::new();
 
-/// Takes systemd's socket out of the environment. The embedded store would otherwise report its own start and stop as the
-/// unit's.
+/// Takes systemd's socket out of the environment. The embedded store would otherwise report its own start and stop as
+/// the unit's.
 ///
 /// # Safety
 /// It changes the environment, so the process must have one thread.
@@ -176,7 +176,10 @@ mod tests {
             &["RUDDER_LOG=$5%".into()],
             &["join".into(), "--kubelet-arg=eviction-hard=nodefs.available<5%".into(), "$A \"\\\nUser=x".into()],
         );
-        let expected = r#"ExecStart=/usr/bin/rudder "join" "--kubelet-arg=eviction-hard=nodefs.available<5%%" "$$A \"\\\x0aUser=x""#;
+        let expected = concat!(
+            r#"ExecStart=/usr/bin/rudder "join" "--kubelet-arg=eviction-hard=nodefs.available<5%%" "#,
+            r#""$$A \"\\\x0aUser=x""#
+        );
         assert_eq!(text.lines().last(), Some(expected));
         assert!(text.contains("\nEnvironment=\"RUDDER_LOG=$5%%\"\n"), "{text}");
     }

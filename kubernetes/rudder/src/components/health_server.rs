@@ -110,7 +110,10 @@ async fn serve_client(stream: TcpStream, acceptor: TlsAcceptor, client: Client) 
     };
     let service = service_fn(move |request: Request<Incoming>| {
         let client = client.clone();
-        async move { Ok::<_, Infallible>(respond(&client, request.method(), request.uri().path(), request.headers()).await) }
+        async move {
+            let response = respond(&client, request.method(), request.uri().path(), request.headers()).await;
+            Ok::<_, Infallible>(response)
+        }
     });
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT);

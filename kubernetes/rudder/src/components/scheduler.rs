@@ -14,7 +14,7 @@ flags::declare! {
 }
 
 pub fn declarations() -> Vec<Declaration> {
-    // The first declaration of a name wins: the library ignores `--master` and `--tls-min-version`, this module does not.
+    // The first declaration of a name wins, so `--master` and `--tls-min-version`, which the library ignores, work.
     [FLAGS, connection::FLAGS, logging::FLAGS, serving::FLAGS, &super::without_help(scheduler::FLAGS)].concat()
 }
 

@@ -31,7 +31,8 @@ struct Saved {
 }
 
 impl Membership {
-    /// Combines the command line with the saved membership. This changes no file, so a mistake leaves a running worker alone.
+    /// Combines the command line with the saved membership. This changes no file, so a mistake leaves a running
+    /// worker alone.
     pub async fn plan(options: &JoinOptions, data_dir: &DataDir) -> anyhow::Result<Self> {
         let server = discovery::server_url(&options.server)?;
         let token = options.token.as_deref().filter(|token| !token.is_empty()).map(str::parse::<Token>).transpose()?;
@@ -68,8 +69,8 @@ impl Membership {
         let ranges = ranges.context("the cluster does not take the token: `rudder token` prints a new one")?;
         match client.api::<core::Node>().get("", &name).await {
             Ok(node) if is_new && node.status.conditions.is_true(NodeConditionType::Ready) => bail!(
-                "the cluster has a Ready node named {name}: give another --node-name, or run `kubectl delete node {name}` \
-                 if this machine replaces it"
+                "the cluster has a Ready node named {name}: give another --node-name, or run \
+                 `kubectl delete node {name}` if this machine replaces it"
             ),
             Ok(_) => tracing::warn!(
                 "the cluster has a node named {name}, so an administrator must approve this machine's request: \

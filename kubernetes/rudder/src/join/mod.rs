@@ -33,8 +33,8 @@ use crate::{
     systemd,
 };
 
-/// Takes the token off the command line, which every local user can read, by starting the process again with the token in
-/// its environment. Then it takes the token out of the environment that child processes inherit.
+/// Takes the token off the command line, which every local user can read, by starting the process again with the token
+/// in its environment. Then it takes the token out of the environment that child processes inherit.
 ///
 /// # Safety
 /// It changes the environment, so the process must have one thread.

@@ -1,4 +1,4 @@
-//! The lifecycle of an installation with the embedded store: first start, join, upgrade, new addresses, new keys, reset.
+//! The lifecycle of an installation with the embedded store: start, join, upgrade, new addresses, new keys, reset.
 
 mod access;
 mod commands;

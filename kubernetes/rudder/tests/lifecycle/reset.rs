@@ -27,7 +27,8 @@ pub async fn only_rudders_files_are_removed(rudder: Rudder) {
     rudder.stop();
 
     must(
-        "mkdir -p /run/disk/pki; echo mine >/run/disk/pki/ca.key; echo 'clusters: [{name: kubernetes}]' >/run/disk/admin.conf",
+        "mkdir -p /run/disk/pki; echo mine >/run/disk/pki/ca.key; \
+         echo 'clusters: [{name: kubernetes}]' >/run/disk/admin.conf",
     );
     refused("reset --data-dir /run/disk", "is not a data directory of Rudder");
     // `script` gives the command a terminal.

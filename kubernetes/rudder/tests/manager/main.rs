@@ -37,8 +37,9 @@ fn main() {
             bad_flags_are_refused_by_name().await;
             let (_store, _server, admin) = start_api_server().await;
             let mut manager = manager(
-                "--node-cidr-mask-size=26 --node-monitor-grace-period=1s --node-startup-grace-period=1s --terminated-pod-gc-threshold=1 \
-                 --leader-elect-lease-duration=90s --leader-elect-renew-deadline=60s --leader-elect-resource-lock=leases \
+                "--node-cidr-mask-size=26 --node-monitor-grace-period=1s --node-startup-grace-period=1s \
+                 --terminated-pod-gc-threshold=1 --leader-elect-lease-duration=90s \
+                 --leader-elect-renew-deadline=60s --leader-elect-resource-lock=leases \
                  --node-eviction-rate=0.10 --horizontal-pod-autoscaler-downscale-stabilization=300s \
                  --concurrent_rc_syncs=9 --feature-gates=RotateKubeletServerCertificate=true",
             );
@@ -101,7 +102,7 @@ async fn controllers_work(admin: &Client) {
     create(&NODES, "silent", json!({})).await;
     create(&DEPLOYMENTS, "d", json!({"spec": {"selector": {"matchLabels": {"app": "d"}}, "template": pod("d")}})).await;
     until("the Deployment has a pod", async || pods("app=d").await == 1).await;
-    admin.delete(&DEPLOYMENTS, "default", "d", &Default::default()).await.expect("the path exists");
+    admin.delete(&DEPLOYMENTS, "default", "d", &Default::default()).await.expect("the Deployment exists");
     until("the pod is collected", async || pods("app=d").await == 0).await;
 
     let annotations = json!({"kubernetes.io/service-account.name": "default"});
@@ -118,7 +119,9 @@ async fn controllers_work(admin: &Client) {
     let rule = json!({"apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"], "operations": ["*"]});
     let policy = json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicy", "metadata": {"name": "p"},
-        "spec": {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "object.spec.size > 1"}]},
+        "spec": {
+            "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "object.spec.size > 1"}],
+        },
     });
     admin.ask(Method::POST, policies, Some(&policy)).await.expect("a policy");
     until("the policy has a warning", async || {
@@ -128,13 +131,13 @@ async fn controllers_work(admin: &Client) {
     .await;
 
     until("the node has a /26", async || get(&NODES, "silent").await["spec"]["podCIDR"] == "10.244.0.0/26").await;
-    until("the node is given up", async || get(&NODES, "silent").await.condition("Ready").is_some()).await;
+    until("the node is Unknown", async || get(&NODES, "silent").await.condition("Ready").is_some()).await;
     let is_unknown =
         async || get(&NODES, "silent").await.condition("Ready").is_some_and(|it| it["status"] == "Unknown");
     let ready = Patch::Strategic(json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
     admin.patch_status(&NODES, "", "silent", &ready).await.expect("a node");
-    let given_up = tokio::time::timeout(Duration::from_secs(45), until("the node is given up again", is_unknown));
-    given_up.await.expect("sooner than after the default grace period");
+    let marked_unknown = tokio::time::timeout(Duration::from_secs(45), until("the node is Unknown again", is_unknown));
+    marked_unknown.await.expect("sooner than after the default grace period");
     until("one finished pod is left", async || pods("app=done").await == 1).await;
 }
 

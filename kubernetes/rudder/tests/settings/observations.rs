@@ -33,7 +33,8 @@ pub async fn port_and_service(server: &Server) -> Value {
     let second_socket = TcpSocket::new_v4().expect("a socket");
     let is_shared = second_socket.set_reuseport(true).and_then(|()| second_socket.bind(([0; 4], 6443).into())).is_ok();
     let spec = &response.body()["spec"];
-    json!({"version": format!("{:?}", response.version()), "shared": is_shared, "type": spec["type"], "ports": spec["ports"]})
+    let version = format!("{:?}", response.version());
+    json!({"version": version, "shared": is_shared, "type": spec["type"], "ports": spec["ports"]})
 }
 
 pub async fn cors(server: &Server) -> Value {
@@ -90,7 +91,7 @@ pub async fn distributed_claims(server: &Server, issuer: &Key) -> Value {
         json!({"_claim_names": {"groups": "a"}, "_claim_sources": {"a": source}})
     };
     let usual = backend::token(issuer, at("/groups", "access"));
-    // Upstream fetches an issuer's keys in the background, and a claim source's only after the first token that names it.
+    // Upstream fetches an issuer's keys in the background, and a claim source's after the first token that names it.
     until("groups are fetched", async || !user(server, &usual).await.is_null()).await;
     let mut also_near = at("/groups", "access");
     also_near["groups"] = json!(["near"]);
@@ -132,7 +133,9 @@ pub async fn images(server: &Server) -> Value {
     for (name, image) in [("a", "good"), ("b", "good"), ("c", "bad"), ("d", "worse"), ("e", "unanswered")] {
         let pod = json!({
             "metadata": {"name": name, "annotations": {"a.image-policy.k8s.io/ticket": "1", "other": "2"}},
-            "spec": {"containers": [{"name": "a", "image": image}], "initContainers": [{"name": "b", "image": "first"}]},
+            "spec": {
+                "containers": [{"name": "a", "image": image}], "initContainers": [{"name": "b", "image": "first"}],
+            },
         });
         let (code, response) =
             server.request_json(Method::POST, &format!("{DEFAULT}/pods?fieldManager={name}"), &pod).await;

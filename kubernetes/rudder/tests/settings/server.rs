@@ -31,9 +31,12 @@ fn files(authority: &str) -> [(&'static str, String); 5] {
         let transport = json!({"uds": {"udsName": socket}});
         json!({"name": name, "connection": {"proxyProtocol": protocol, "transport": transport}})
     };
-    let egress = json!({"apiVersion": "apiserver.k8s.io/v1beta1", "kind": "EgressSelectorConfiguration", "egressSelections": [
-        selection("cluster", "GRPC", proxies::GRPC), selection("controlplane", "HTTPConnect", proxies::CONNECT),
-    ]});
+    let egress = json!({
+        "apiVersion": "apiserver.k8s.io/v1beta1", "kind": "EgressSelectorConfiguration",
+        "egressSelections": [
+            selection("cluster", "GRPC", proxies::GRPC), selection("controlplane", "HTTPConnect", proxies::CONNECT),
+        ],
+    });
     let issuers = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [{
         "issuer": {"url": backend::ISSUER, "audiences": ["cluster"], "certificateAuthority": authority},
         "claimMappings": {"username": {"claim": "sub", "prefix": ""}, "groups": {"claim": "groups", "prefix": "g:"}},

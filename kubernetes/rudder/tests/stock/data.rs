@@ -24,7 +24,8 @@ const REQUESTS: &[u8] = include_bytes!("../../../apiserver/tests/answers/common.
 const FLAGS: [&str; 3] = [
     // Upstream rejects requests while it fills its watch cache.
     "--watch-cache=false",
-    "--disable-admission-plugins=MutatingAdmissionWebhook,ValidatingAdmissionWebhook,ValidatingAdmissionPolicy,ResourceQuota",
+    "--disable-admission-plugins=MutatingAdmissionWebhook,ValidatingAdmissionWebhook,\
+     ValidatingAdmissionPolicy,ResourceQuota",
     "--encryption-provider-config=/run/encryption.json",
 ];
 

@@ -37,7 +37,8 @@ pub async fn run() {
     ];
     // As `kubeadm init` does, this lets the API server fetch logs from kubelets.
     kubectl(
-        "create clusterrolebinding kubelets --clusterrole=system:kubelet-api-admin --user=kube-apiserver-kubelet-client",
+        "create clusterrolebinding kubelets --clusterrole=system:kubelet-api-admin \
+         --user=kube-apiserver-kubelet-client",
     );
 
     client.create(&SERVICES, &service("web")).await.unwrap();
