@@ -3,8 +3,11 @@
 use std::{
     fs,
     io::{self, Write as _},
+    os::unix::net::UnixStream,
     path::Path,
     process::{Command, Stdio},
+    thread,
+    time::{Duration, Instant},
 };
 
 use serde_json::{Value, json};
@@ -58,6 +61,7 @@ fn load(names: &[&str], layer: tar::Builder<Vec<u8>>, settings: &Value) -> io::R
     add(&mut archive, "config.json", config.to_string().as_bytes())?;
     add(&mut archive, "layer.tar", &layer)?;
     add(&mut archive, "manifest.json", manifest.to_string().as_bytes())?;
+    wait_for_containerd()?;
     let mut import = Command::new("ctr")
         .args(["-n", "k8s.io", "images", "import", "-"])
         .stdin(Stdio::piped())
@@ -66,6 +70,17 @@ fn load(names: &[&str], layer: tar::Builder<Vec<u8>>, settings: &Value) -> io::R
     import.stdin.take().expect("the stream is piped").write_all(&archive.into_inner()?)?;
     let status = import.wait()?;
     if status.success() { Ok(()) } else { Err(io::Error::other("ctr images import failed")) }
+}
+
+/// Unlike its predecessors, `ctr` 2.x fails at once if the socket does not exist yet.
+fn wait_for_containerd() -> io::Result<()> {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        match UnixStream::connect("/run/containerd/containerd.sock") {
+            Err(_) if Instant::now() < deadline => thread::sleep(Duration::from_millis(50)),
+            result => return result.map(drop),
+        }
+    }
 }
 
 fn add(archive: &mut tar::Builder<Vec<u8>>, path: &str, content: &[u8]) -> io::Result<()> {
