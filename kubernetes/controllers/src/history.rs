@@ -1,157 +1,231 @@
-//! The templates that a StatefulSet or DaemonSet has had, as ControllerRevisions (`pkg/controller/history/`).
+//! The past templates of a StatefulSet or DaemonSet, stored as ControllerRevisions (`pkg/controller/history/`).
 //! `kubectl rollout undo` goes back to one of them.
 
 use std::sync::Arc;
 
-use api_client::resource::{CONTROLLER_REVISIONS, DAEMON_SETS, STATEFUL_SETS};
-use schema::{Object, ObjectExt};
+use api_types::{
+    ApiObject, DecodeError, Json,
+    apps::{ControllerRevision, DaemonSet, StatefulSet},
+    core::PodTemplateSpec,
+    meta::ObjectMeta,
+};
 use serde_json::{Value, json};
 
 use crate::{
-    Plan, Stop, View, Write,
-    claims::{Claimant, Claimed},
-    template::{fnv_1, hash, same_template},
+    objects::controller_ref::{Claimed, ControllerRefManager, Owner},
+    runner::{Plan, Stop, View, Write},
+    template::{compute_hash, equal_as_json, equal_ignore_hash, fnv_1},
 };
 
-/// How the two kinds name their revisions.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Naming {
-    /// By the revision's data.
-    StatefulSet,
-    /// By the template, as Deployments do.
-    DaemonSet,
+/// The label of a pod that names its revision.
+pub const REVISION_HASH_LABEL: &str = "controller-revision-hash";
+/// The part of a revision's name that comes from its owner. The rest of 253 characters is for a dash and the hash.
+const NAME_PREFIX_MAX: usize = 223;
+
+/// A kind that keeps its templates in ControllerRevisions.
+pub trait Revisioned: Owner {
+    /// The label of a revision that holds its hash.
+    const HASH_LABEL: &'static str;
+
+    fn template(&self) -> &PodTemplateSpec;
+    fn revision_history_limit(&self) -> Option<i32>;
+    fn collision_count(&self) -> Option<i32>;
+    /// The hash of a new revision with this `data`.
+    fn hash(&self, data: &Value, collision_count: i32) -> String;
 }
 
-impl Naming {
-    fn label(self) -> &'static str {
-        match self {
-            Self::StatefulSet => "controller.kubernetes.io/hash",
-            Self::DaemonSet => "controller-revision-hash",
-        }
+impl Revisioned for StatefulSet {
+    const HASH_LABEL: &'static str = "controller.kubernetes.io/hash";
+
+    fn template(&self) -> &PodTemplateSpec {
+        &self.spec.template
+    }
+
+    fn revision_history_limit(&self) -> Option<i32> {
+        self.spec.revision_history_limit
+    }
+
+    fn collision_count(&self) -> Option<i32> {
+        self.status.collision_count
+    }
+
+    fn hash(&self, data: &Value, collision_count: i32) -> String {
+        fnv_1(format!("{}{collision_count}", go_json(data)).as_bytes())
     }
 }
 
-/// Oldest first.
-pub struct History {
-    pub revisions: Vec<Arc<Object>>,
+impl Revisioned for DaemonSet {
+    const HASH_LABEL: &'static str = REVISION_HASH_LABEL;
+
+    fn template(&self) -> &PodTemplateSpec {
+        &self.spec.template
+    }
+
+    fn revision_history_limit(&self) -> Option<i32> {
+        self.spec.revision_history_limit
+    }
+
+    fn collision_count(&self) -> Option<i32> {
+        self.status.collision_count
+    }
+
+    fn hash(&self, _: &Value, collision_count: i32) -> String {
+        compute_hash(&self.spec.template, Some(collision_count).filter(|count| *count > 0))
+    }
 }
 
-/// The revision that a set is to have now.
-pub struct Update {
-    pub revision: Arc<Object>,
-    /// Makes it so.
+pub struct History {
+    /// Oldest first.
+    revisions: Vec<Arc<ControllerRevision>>,
+}
+
+/// The revision that has the owner's present template.
+pub struct UpdateRevision {
+    pub revision: Arc<ControllerRevision>,
+    /// Creates or renumbers the revision, if that is needed.
     pub write: Option<Write>,
-    /// How often a name was taken.
-    pub collisions: i64,
+    pub collision_count: i32,
 }
 
 impl History {
-    /// The revisions of the claimant, or the writes that make them its own.
-    pub fn of(claimant: &Claimant<'_>, view: &dyn View) -> Result<Result<Self, Plan>, Stop> {
-        Ok(match claimant.claim(view, &CONTROLLER_REVISIONS, |_| true)? {
-            Claimed::First(plan) => Err(plan),
+    /// The owner's revisions, or the plan that adopts and releases revisions first.
+    pub fn claim(owner: &impl Revisioned, view: &View) -> Result<Result<Self, Plan>, Stop> {
+        Ok(match ControllerRefManager::new(owner).claim::<ControllerRevision>(view, |_| true)? {
+            Claimed::Pending(plan) => Err(plan),
             Claimed::Objects(mut revisions) => {
-                let order =
-                    |r: &Object| (number(r), r.text("/metadata/creationTimestamp").to_owned(), r.name().to_owned());
-                revisions.sort_by_cached_key(|revision| order(revision));
+                // The view orders by name, which breaks the remaining ties.
+                revisions.sort_by_key(|revision| (revision.revision, revision.metadata.creation_timestamp));
                 Ok(Self { revisions })
             }
         })
     }
 
-    /// The newest revision if it has the set's template; else an older one that has it gets the highest number; else a
-    /// new one.
-    pub fn update(&self, set: &Object, naming: Naming, view: &dyn View) -> Update {
-        let collisions = set.int("/status/collisionCount").unwrap_or(0);
-        let template = &set["spec"]["template"];
-        let next = self.revisions.last().map_or(0, |last| number(last)) + 1;
-        if let Some(at) = self.revisions.iter().rposition(|revision| is_of(revision, template)) {
-            let revision = self.revisions[at].clone();
-            if at + 1 == self.revisions.len() {
-                return Update { revision, write: None, collisions };
-            }
-            let mut renewed = (*revision).clone();
-            renewed["revision"] = next.into();
-            let write = Write::update(&CONTROLLER_REVISIONS, renewed.clone());
-            return Update { revision: Arc::new(renewed), write: Some(write), collisions };
+    pub fn by_name(&self, name: &str) -> Option<&Arc<ControllerRevision>> {
+        self.revisions.iter().find(|revision| revision.name() == name)
+    }
+
+    /// Finds the newest revision with the owner's template and gives it the highest number, or creates one.
+    pub fn update_revision(&self, owner: &impl Revisioned, view: &View) -> UpdateRevision {
+        let next = self.revisions.last().map_or(0, |last| last.revision) + 1;
+        let Some(at) = self.revisions.iter().rposition(|revision| has_template(revision, owner.template())) else {
+            return new_revision(owner, next, view);
+        };
+        let (mut revision, mut write) = (self.revisions[at].clone(), None);
+        if at + 1 < self.revisions.len() {
+            Arc::make_mut(&mut revision).revision = next;
+            write = Some(Write::update((*revision).clone()));
         }
-        let (revision, collisions) = new(set, naming, next, collisions, view);
-        let write = Write::create(&CONTROLLER_REVISIONS, revision.clone());
-        Update { revision: Arc::new(revision), write: Some(write), collisions }
+        UpdateRevision { revision, write, collision_count: owner.collision_count().unwrap_or(0) }
     }
 
-    /// Deletes the oldest revisions beyond the set's limit, but none that `is_live` says is in use.
-    pub fn forget(&self, set: &Object, is_live: impl Fn(&Object) -> bool) -> Vec<Write> {
+    /// Deletes the oldest unused revisions beyond the owner's limit.
+    pub fn truncate(&self, owner: &impl Revisioned, is_live: impl Fn(&ControllerRevision) -> bool) -> Vec<Write> {
+        let Ok(limit) = usize::try_from(owner.revision_history_limit().unwrap_or(10)) else { return Vec::new() };
+        if self.revisions.len() <= limit {
+            return Vec::new();
+        }
         let unused: Vec<_> = self.revisions.iter().filter(|revision| !is_live(revision)).collect();
-        let limit = set.int("/spec/revisionHistoryLimit").unwrap_or(10);
-        let Ok(limit) = usize::try_from(limit) else { return Vec::new() };
         let surplus = unused.len().saturating_sub(limit);
-        unused.into_iter().take(surplus).map(|revision| Write::delete(&CONTROLLER_REVISIONS, revision)).collect()
+        unused.into_iter().take(surplus).map(|revision| Write::delete(&**revision)).collect()
     }
 }
 
-pub fn number(revision: &Object) -> i64 {
-    revision["revision"].as_i64().unwrap_or(0)
+/// A revision's data is a strategic merge patch of its owner, which replaces `spec.template`.
+pub fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, DecodeError> {
+    let mut template = DaemonSet::from_slice(revision.data.as_str().as_bytes())?.spec.template;
+    template.unknown_fields.remove("$patch");
+    Ok(template)
 }
 
-pub fn template_of(revision: &Object) -> Value {
-    let mut template = revision["data"]["spec"]["template"].clone();
-    if let Some(template) = template.as_object_mut() {
-        template.remove("$patch");
-    }
-    template
+fn has_template(revision: &ControllerRevision, template: &PodTemplateSpec) -> bool {
+    // Unknown fields are compared as text, and a revision has their keys sorted while its owner may not.
+    template_of(revision).is_ok_and(|stored| equal_ignore_hash(&stored, template) || equal_as_json(&stored, template))
 }
 
-pub fn is_of(revision: &Object, template: &Value) -> bool {
-    same_template(&revision["data"]["spec"]["template"], template)
-}
-
-fn new(set: &Object, naming: Naming, number: i64, mut collisions: i64, view: &dyn View) -> (Object, i64) {
-    let mut template = set["spec"]["template"].clone();
-    template["$patch"] = "replace".into();
-    let data = json!({"spec": {"template": template}});
-    let hash = |collisions: i64| match naming {
-        Naming::StatefulSet => fnv_1(format!("{}{collisions}", go_json(&data)).as_bytes()),
-        Naming::DaemonSet => hash(&set["spec"]["template"], Some(collisions).filter(|count| *count > 0)),
+fn new_revision<O: Revisioned>(owner: &O, number: i64, view: &View) -> UpdateRevision {
+    let mut template = owner.template().clone();
+    template.unknown_fields.insert("$patch", &json!("replace"));
+    let data = json!({"spec": {"template": template.to_json()}});
+    let prefix = &owner.name()[..owner.name().len().min(NAME_PREFIX_MAX)];
+    let mut collision_count = owner.collision_count().unwrap_or(0);
+    let (name, hash) = loop {
+        let hash = owner.hash(&data, collision_count);
+        let name = format!("{prefix}-{hash}");
+        if view.get::<ControllerRevision>(owner.namespace(), &name).is_none() {
+            break (name, hash);
+        }
+        collision_count = collision_count.wrapping_add(1);
     };
-    // The rest of 253 letters is for the hash and a dash.
-    let prefix = &set.name()[..set.name().len().min(223)];
-    let name = |hash: &str| format!("{prefix}-{hash}");
-    while view.get(&CONTROLLER_REVISIONS, set.namespace(), &name(&hash(collisions))).is_some() {
-        collisions += 1;
-    }
-    let hash = hash(collisions);
-    let name = name(&hash);
-    let mut labels = set["spec"]["template"]["metadata"]["labels"].clone();
-    labels[naming.label()] = hash.into();
-    let resource = if naming == Naming::StatefulSet { &STATEFUL_SETS } else { &DAEMON_SETS };
-    let mut metadata = json!({
-        "name": name,
-        "namespace": set.namespace(),
-        "labels": labels,
-        "ownerReferences": [resource.owner_reference(set, true)],
-    });
-    if let Some(annotations) = set.pointer("/metadata/annotations") {
-        metadata["annotations"] = annotations.clone();
-    }
-    let revision = json!({
-        "apiVersion": "apps/v1",
-        "kind": "ControllerRevision",
-        "metadata": metadata,
-        "data": data,
-        "revision": number,
-    });
-    (revision, collisions)
+    let mut metadata = ObjectMeta {
+        labels: template.metadata.labels,
+        annotations: owner.metadata().annotations.clone(),
+        owner_references: [owner.controller_reference()].into(),
+        ..ObjectMeta::named(owner.namespace(), &name)
+    };
+    metadata.labels.insert(O::HASH_LABEL, hash);
+    let revision = ControllerRevision { metadata, data: (&data).into(), revision: number, ..Default::default() };
+    UpdateRevision { write: Some(Write::create(revision.clone())), revision: Arc::new(revision), collision_count }
 }
 
-/// As Go writes JSON: some letters are escaped that need not be. Names of revisions are made of this text.
+/// JSON as Go writes it, with HTML characters escaped. A StatefulSet's revision is named after this text.
 fn go_json(value: &Value) -> String {
     let mut text = String::new();
-    for letter in value.to_string().chars() {
-        match letter {
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => text.push_str(&format!("\\u{:04x}", u32::from(letter))),
-            letter => text.push(letter),
+    for character in value.to_string().chars() {
+        match character {
+            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => text.push_str(&format!("\\u{:04x}", u32::from(character))),
+            character => text.push(character),
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A template as the API server returns it, with a field of a newer version whose keys are not sorted.
+    const TEMPLATE: &str = r#"{"metadata":{"labels":{"app":"db"}},"spec":{"containers":[{"name":"c","image":"db:1",
+        "args":["a<b"],"resources":{"limits":{"cpu":"500m","memory":"1Gi"}}}],"securityContext":{},"future":{"z":1,"a":2}}}"#;
+
+    fn owner<O: Revisioned>() -> O {
+        let spec = format!(r#"{{"selector":{{"matchLabels":{{"app":"db"}}}},"template":{TEMPLATE}}}"#);
+        O::from_slice(format!(r#"{{"metadata":{{"name":"db","namespace":"a","uid":"1"}},"spec":{spec}}}"#).as_bytes())
+            .unwrap()
+    }
+
+    fn served_data() -> Value {
+        let mut template: Value = serde_json::from_str(TEMPLATE).unwrap();
+        template["$patch"] = "replace".into();
+        json!({"spec": {"template": template}})
+    }
+
+    fn update_revision(owner: &impl Revisioned, view: &View) -> UpdateRevision {
+        let Ok(Ok(history)) = History::claim(owner, view) else { panic!("nothing needs to be adopted") };
+        history.update_revision(owner, view)
+    }
+
+    #[test]
+    fn a_new_revision_holds_the_template_as_it_was_served() {
+        let update = update_revision(&owner::<StatefulSet>(), &View::fixed());
+        assert_eq!(update.revision.data.to_json(), served_data());
+        assert_eq!(update.revision.name(), "db-7ffc65c6bd");
+        assert_eq!(update.revision.label("controller.kubernetes.io/hash"), Some("7ffc65c6bd"));
+    }
+
+    #[test]
+    fn stored_revisions_match_their_owner() {
+        let mut before_1_34 = served_data();
+        before_1_34["spec"]["template"]["metadata"]["creationTimestamp"] = Value::Null;
+        for data in [served_data().to_string(), go_json(&served_data()), go_json(&before_1_34)] {
+            let set = owner::<DaemonSet>();
+            let mut stored = ControllerRevision::from_slice(format!(r#"{{"data":{data}}}"#).as_bytes()).unwrap();
+            stored.metadata = ObjectMeta {
+                labels: set.spec.template.metadata.labels.clone(),
+                owner_references: [set.controller_reference()].into(),
+                ..ObjectMeta::named("a", "stored")
+            };
+            let update = update_revision(&set, &View::fixed().with(stored));
+            assert!(update.write.is_none() && update.revision.name() == "stored", "{data}");
+        }
+    }
 }

@@ -36,7 +36,6 @@ mod leader;
 mod list;
 mod names;
 mod namespace;
-mod node_affinity;
 mod nodes;
 mod objects;
 mod pods;

@@ -1,5 +1,7 @@
 //! Which controllers there are, by their stock names and accounts.
 
+use api_types::{apps::ReplicaSet, core::ReplicationController};
+
 use crate::{
     Controller, Options,
     autoscaler::Autoscaler,
@@ -16,7 +18,7 @@ use crate::{
     nodes::{NodeHealth, PodCidrs, PodCleanup, SecretTtl, TaintEviction},
     policy_status::PolicyStatus,
     quota::ResourceQuotas,
-    replica_set::Replicas,
+    replica_set::ReplicaSets,
     root_ca::RootCa,
     service_account::ServiceAccounts,
     service_cidr::ServiceCidrs,
@@ -150,8 +152,10 @@ pub const ALL: &[Entry] = &[
     entry("root-ca-certificate-publisher-controller", "root-ca-cert-publisher", |options| {
         Some(made(RootCa(options.root_ca.clone()?)))
     }),
-    entry("replicationcontroller-controller", "replication-controller", |_| Some(made(Replicas::CONTROLLERS))),
-    entry("replicaset-controller", "replicaset-controller", |_| Some(made(Replicas::SETS))),
+    entry("replicationcontroller-controller", "replication-controller", |_| {
+        Some(made(ReplicaSets::<ReplicationController>::default()))
+    }),
+    entry("replicaset-controller", "replicaset-controller", |_| Some(made(ReplicaSets::<ReplicaSet>::default()))),
     entry("deployment-controller", "deployment-controller", |_| Some(made(Deployments))),
     entry("daemonset-controller", "daemon-set-controller", |_| Some(made(DaemonSets))).source("daemonset-controller"),
     entry("job-controller", "job-controller", |_| Some(made(Jobs))),

@@ -1,128 +1,235 @@
-//! Keeps as many equal pods as a ReplicaSet or ReplicationController asks for (`pkg/controller/replicaset/`).
+//! The ReplicaSet and ReplicationController controllers, which keep a number of identical pods
+//! (`pkg/controller/replicaset/`).
 
-use std::{sync::Arc, time::Duration};
+use std::{marker::PhantomData, sync::Arc};
 
-use api_client::{
-    Key, Resource,
-    resource::{PODS, REPLICA_SETS, REPLICATION_CONTROLLERS},
+use api_client::{Delta, Key};
+use api_types::{
+    ApiObject,
+    apps::{ReplicaSet, ReplicaSetCondition, ReplicaSetConditionType, ReplicaSetStatus},
+    core::{
+        Pod, PodConditionType, PodTemplateSpec, ReplicationController, ReplicationControllerCondition,
+        ReplicationControllerStatus,
+    },
+    meta::ConditionStatus,
 };
-use schema::{LabelSelector, Object, ObjectExt, time::Time};
-use serde_json::Value;
+use time::OffsetDateTime;
 
 use crate::{
-    Controller, Outcome, Plan, Planned, Step, View, Watch, Write, by_controller,
-    claims::{self, Claimant, Claimed},
-    pods, status,
+    objects::{
+        controller_ref::{self, Claimed, ControllerRefManager, Owner},
+        deletion_order::sort_for_deletion,
+        pods,
+        status::count,
+    },
+    runner::{Controller, Outcome, Plan, Planned, Step, View, Watch, Write},
 };
 
-/// Pods that one plan makes or deletes.
-const BURST: usize = 500;
+/// How many pods one plan creates or deletes.
+const BURST_REPLICAS: usize = 500;
 
-pub struct Replicas(&'static Resource);
+/// The controller for ReplicaSets or ReplicationControllers.
+#[derive(Default)]
+pub struct ReplicaSets<K>(PhantomData<fn() -> K>);
 
-impl Replicas {
-    pub const SETS: Self = Self(&REPLICA_SETS);
-    pub const CONTROLLERS: Self = Self(&REPLICATION_CONTROLLERS);
+/// As upstream, a ReplicationController is synced as if it were a ReplicaSet.
+pub trait AsReplicaSet: Owner {
+    fn replicas(&self) -> Option<i32>;
+    fn min_ready_seconds(&self) -> i32;
+    fn template(&self) -> Option<&PodTemplateSpec>;
+    fn status(&self) -> ReplicaSetStatus;
+    /// A copy with this status, unless the status would not change.
+    fn with_status(&self, status: ReplicaSetStatus) -> Option<Self>;
 }
 
-impl Controller for Replicas {
+impl<K: AsReplicaSet> Controller for ReplicaSets<K> {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::each(self.0), claims::watch(&PODS, self.0)]
+        let pods = Watch::new(|delta: &Delta<Pod>, view| {
+            if affects_owner(delta) { controller_ref::affected_owners::<Pod, K>(delta, view) } else { Vec::new() }
+        });
+        vec![Watch::each::<K>(), pods]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, now: Time) -> Planned {
-        let Some(set) = view.get(self.0, &key.namespace, &key.name) else { return Ok(Plan::none()) };
-        let selector = claims::selector(&set);
-        let selects = |pod: &Object| selector.matches(pod);
-        let claimant = Claimant { owner: &set, resource: self.0, selects: &selects, finalizer: None };
-        let active = match claimant.claim(view, &PODS, pods::is_active)? {
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let Some(set) = view.by_key::<K>(key) else { return Ok(Plan::none()) };
+        let active = match ControllerRefManager::new(&*set).claim(view, pods::is_active)? {
             Claimed::Objects(pods) => pods,
-            Claimed::First(plan) => return Ok(plan),
+            Claimed::Pending(plan) => return Ok(plan),
         };
-
         let mut plan = Plan::none();
-        let wanted = usize::try_from(set.int("/spec/replicas").unwrap_or(1)).unwrap_or(0);
-        if set.is_deleted() {
-            // Its pods are the garbage collector's.
-        } else if active.len() < wanted {
-            let pod = || pods::create(&set, pods::from_template(&set["spec"]["template"], self.0, &set));
-            let missing = (wanted - active.len()).min(BURST);
-            plan.steps.push(Step::Slowly((0..missing).map(|_| pod()).collect()));
-        } else if active.len() > wanted {
-            let surplus = (active.len() - wanted).min(BURST);
-            let going = least_missed(self.0, &set, active.clone(), surplus, view, now);
-            plan.steps.push(Step::Together(going.iter().map(|pod| pods::delete(&set, pod)).collect()));
+        let desired = usize::try_from(set.replicas().unwrap_or(1)).unwrap_or(0);
+        // The garbage collector deletes the pods of a deleted set.
+        if !set.is_deleted() {
+            plan.steps.extend(manage_replicas(&*set, &active, desired, view, now));
         }
-
-        let min_ready = set.int("/spec/minReadySeconds").unwrap_or(0);
-        let mut status = set["status"].clone();
-        count(&mut status, &set, &active, now);
-        if *self.0 == REPLICA_SETS {
-            let own = view.find(&PODS, by_controller, set.uid());
-            let terminating = own.iter().filter(|pod| pods::is_terminating(pod) && selector.matches(pod)).count();
-            status["terminatingReplicas"] = terminating.into();
+        let mut status = calculate_status(&*set, &active, view, now);
+        if status.ready_replicas != status.available_replicas {
+            pods::requeue_when_available(&mut plan, &active, set.min_ready_seconds(), now);
         }
-        if min_ready > 0 && status["readyReplicas"] != status["availableReplicas"] {
-            let next = pods::next_available(&active, min_ready, now);
-            plan.again_in(next.unwrap_or(Duration::from_secs(min_ready.unsigned_abs())));
-        }
-        let (resource, too_few) = (self.0, active.len() < wanted);
-        plan.then = Some(Box::new(move |outcome| {
-            note_failure(&mut status, outcome, too_few, now);
-            status["observedGeneration"] = set["metadata"]["generation"].clone();
-            if status == set["status"] {
-                return Vec::new();
-            }
-            let mut set = (*set).clone();
-            set["status"] = status;
-            vec![Write::update_status(resource, set)]
-        }));
+        let is_scaling_up = active.len() < desired;
+        plan.then(move |outcome| {
+            set_failure_condition(&mut status, outcome, is_scaling_up, now);
+            set.with_status(status).map(Write::update_status).into_iter().collect()
+        });
         Ok(plan)
     }
 }
 
-/// Of pods that do the same work, those of the same Deployment count, too.
-fn least_missed(
-    resource: &Resource,
-    set: &Object,
-    mut active: Vec<Arc<Object>>,
+/// Whether a change of a pod can change its owner's replica counts. Its binding and most status updates cannot.
+fn affects_owner(delta: &Delta<Pod>) -> bool {
+    let (Some(old), Some(new)) = (&delta.old, &delta.new) else { return true };
+    old.is_deleted() != new.is_deleted()
+        || old.is_terminal() != new.is_terminal()
+        || old.is_ready() != new.is_ready()
+        || new.is_ready()
+            && old.status.conditions.find(PodConditionType::Ready)
+                != new.status.conditions.find(PodConditionType::Ready)
+        || old.labels() != new.labels()
+        || old.controller() != new.controller()
+}
+
+fn manage_replicas<K: AsReplicaSet>(
+    set: &K,
+    active: &[Arc<Pod>],
+    desired: usize,
+    view: &View,
+    now: OffsetDateTime,
+) -> Option<Step> {
+    let difference = active.len().abs_diff(desired).min(BURST_REPLICAS);
+    if difference == 0 {
+        None
+    } else if active.len() < desired {
+        let pod = pods::from_template(set.template()?, set);
+        Some(Step::SlowStart((0..difference).map(|_| pods::create(set, pod.clone())).collect()))
+    } else {
+        let surplus = pods_to_delete(set, active.to_vec(), difference, view, now);
+        Some(Step::Parallel(surplus.iter().map(|pod| pods::delete(set, pod)).collect()))
+    }
+}
+
+/// The ranking also considers the pods of the other ReplicaSets of the same Deployment.
+fn pods_to_delete<K: AsReplicaSet>(
+    set: &K,
+    mut active: Vec<Arc<Pod>>,
     count: usize,
-    view: &dyn View,
-    now: Time,
-) -> Vec<Arc<Object>> {
+    view: &View,
+    now: OffsetDateTime,
+) -> Vec<Arc<Pod>> {
     if count < active.len() {
-        let siblings = set.controller().map(|owner| view.find(resource, by_controller, owner.text("/uid")));
-        let siblings = siblings.unwrap_or_default();
-        let related: Vec<_> = siblings.iter().flat_map(|set| view.find(&PODS, by_controller, set.uid())).collect();
-        pods::sort_for_deletion(&mut active, &related, now);
+        let siblings = set.controller().map(|owner| view.controlled_by::<K>(&owner.uid)).unwrap_or_default();
+        let related: Vec<_> = siblings.iter().flat_map(|sibling| view.controlled_by(sibling.uid())).collect();
+        sort_for_deletion(&mut active, &related, now);
     }
     active.truncate(count);
     active
 }
 
-fn count(status: &mut Value, set: &Object, active: &[Arc<Object>], now: Time) {
-    let min_ready = set.int("/spec/minReadySeconds").unwrap_or(0);
-    let template =
-        set.map("/spec/template/metadata/labels").map_or_else(LabelSelector::nothing, LabelSelector::from_labels);
-    let number = |counts: &dyn Fn(&Object) -> bool| active.iter().filter(|pod| counts(pod)).count();
-    status["replicas"] = active.len().into();
-    status::set_count(status, "fullyLabeledReplicas", number(&|pod| template.matches(pod)));
-    status::set_count(status, "readyReplicas", number(&|pod| pods::is_ready(pod)));
-    status::set_count(status, "availableReplicas", number(&|pod| pods::is_available(pod, min_ready, now)));
+fn calculate_status<K: AsReplicaSet>(
+    set: &K,
+    active: &[Arc<Pod>],
+    view: &View,
+    now: OffsetDateTime,
+) -> ReplicaSetStatus {
+    let number = |counts: &dyn Fn(&Pod) -> bool| count(active.iter().filter(|pod| counts(pod)).count());
+    let labels = set.template().map(|template| &template.metadata.labels);
+    let owned = view.controlled_by::<Pod>(set.uid());
+    let terminating = owned.iter().filter(|pod| pods::is_terminating(pod) && set.selects(pod.labels()));
+    ReplicaSetStatus {
+        observed_generation: set.metadata().generation,
+        replicas: count(active.len()),
+        fully_labeled_replicas: number(&|pod| labels.is_some_and(|labels| pod.labels().contains_all(labels))),
+        ready_replicas: number(&Pod::is_ready),
+        available_replicas: number(&|pod| pods::is_available(pod, set.min_ready_seconds(), now)),
+        terminating_replicas: Some(count(terminating.count())),
+        ..set.status()
+    }
 }
 
-fn note_failure(status: &mut Value, outcome: &Outcome, too_few: bool, now: Time) {
-    const KIND: &str = "ReplicaFailure";
-    match &outcome.error {
-        None => status::remove_condition(status, KIND),
-        Some(_) if status::condition_of(status, KIND).is_some() => {}
-        Some(error) => {
-            let (reason, message) = if too_few {
-                ("FailedCreate", error.clone())
-            } else {
-                ("FailedDelete", format!("unable to delete pods: {error}"))
-            };
-            status::set_condition(status, status::condition(KIND, "True", reason, message, now));
+fn set_failure_condition(status: &mut ReplicaSetStatus, outcome: &Outcome, is_scaling_up: bool, now: OffsetDateTime) {
+    let type_ = ReplicaSetConditionType::ReplicaFailure;
+    let Some(error) = &outcome.error else { return status.conditions.unset(type_) };
+    if status.conditions.find(&type_).is_some() {
+        return;
+    }
+    let (reason, message) = if is_scaling_up {
+        ("FailedCreate", error.to_string())
+    } else {
+        ("FailedDelete", format!("unable to delete pods: {error}"))
+    };
+    status.conditions.push(ReplicaSetCondition {
+        type_,
+        status: ConditionStatus::True,
+        last_transition_time: Some(now.into()),
+        reason: reason.into(),
+        message: message.into(),
+        ..ReplicaSetCondition::default()
+    });
+}
+
+impl AsReplicaSet for ReplicaSet {
+    fn replicas(&self) -> Option<i32> {
+        self.spec.replicas
+    }
+
+    fn min_ready_seconds(&self) -> i32 {
+        self.spec.min_ready_seconds
+    }
+
+    fn template(&self) -> Option<&PodTemplateSpec> {
+        Some(&self.spec.template)
+    }
+
+    fn status(&self) -> ReplicaSetStatus {
+        self.status.clone()
+    }
+
+    fn with_status(&self, status: ReplicaSetStatus) -> Option<Self> {
+        (status != self.status).then(|| Self { status, ..self.clone() })
+    }
+}
+
+/// Converts between the statuses of the two kinds, whose fields have the same names.
+macro_rules! convert_status {
+    ($from:expr, $status:ident, $condition:ident $(, $field:ident: $value:expr)?) => {
+        $status {
+            replicas: $from.replicas,
+            fully_labeled_replicas: $from.fully_labeled_replicas,
+            ready_replicas: $from.ready_replicas,
+            available_replicas: $from.available_replicas,
+            observed_generation: $from.observed_generation,
+            conditions: Iterator::collect($from.conditions.iter().map(|condition| $condition {
+                type_: condition.type_.as_str().into(),
+                status: condition.status.clone(),
+                last_transition_time: condition.last_transition_time,
+                reason: condition.reason.clone(),
+                message: condition.message.clone(),
+                unknown_fields: condition.unknown_fields.clone(),
+            })),
+            unknown_fields: $from.unknown_fields.clone(),
+            $($field: $value,)?
         }
+    };
+}
+
+impl AsReplicaSet for ReplicationController {
+    fn replicas(&self) -> Option<i32> {
+        self.spec.replicas
+    }
+
+    fn min_ready_seconds(&self) -> i32 {
+        self.spec.min_ready_seconds
+    }
+
+    fn template(&self) -> Option<&PodTemplateSpec> {
+        self.spec.template.as_deref()
+    }
+
+    fn status(&self) -> ReplicaSetStatus {
+        convert_status!(self.status, ReplicaSetStatus, ReplicaSetCondition, terminating_replicas: None)
+    }
+
+    fn with_status(&self, status: ReplicaSetStatus) -> Option<Self> {
+        let status = convert_status!(status, ReplicationControllerStatus, ReplicationControllerCondition);
+        (status != self.status).then(|| Self { status, ..self.clone() })
     }
 }

@@ -1,117 +1,120 @@
-//! Which nodes have and should have a pod of the set, and what makes a pod one for its node.
+//! Which nodes should run a daemon pod, which pods they have, and the pod for a node.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api_client::resource::DAEMON_SETS;
-use schema::{
-    Object, ObjectExt, Taint, Toleration,
-    taints::{NO_EXECUTE, NO_SCHEDULE, untolerated},
+use api_types::{
+    ApiObject, List, Str,
+    apps::DaemonSet,
+    core::{
+        Node, NodeSelector, NodeSelectorOperator, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint,
+        TaintEffect::{NoExecute, NoSchedule},
+        Toleration, TolerationOperator,
+    },
+    rules::{RequiredNodeAffinity, find_untolerated_taint},
 };
-use serde_json::{Value, json};
 
-use super::{GENERATION, REVISION};
-use crate::{node_affinity, pods};
+use crate::{history::REVISION_HASH_LABEL, objects::pods};
 
-/// A node, there or not, and the set's pods on it.
+pub const TEMPLATE_GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
+pub const TEMPLATE_GENERATION_LABEL: &str = "pod-template-generation";
+const NODE_NAME_FIELD: &str = "metadata.name";
+
+/// A node, which may not exist, and the DaemonSet's pods on it.
 #[derive(Default)]
-pub struct Place {
+pub struct NodePods {
+    pub name: Str,
     pub exists: bool,
-    /// It gets a pod.
+    /// The node gets a pod if it has none.
     pub should_run: bool,
-    /// A pod that is there already may stay.
-    pub may_stay: bool,
-    /// Bound ones and old ones first.
-    pub pods: Vec<Arc<Object>>,
+    /// A pod that is already on the node may stay.
+    pub should_continue_running: bool,
+    /// Bound pods first, then by age.
+    pub pods: Vec<Arc<Pod>>,
 }
 
-pub fn places(set: &Object, nodes: Vec<Arc<Object>>, own: &[Arc<Object>]) -> BTreeMap<String, Place> {
-    let mut places: BTreeMap<String, Place> = BTreeMap::new();
-    let tolerations = tolerations(&set["spec"]["template"]["spec"]);
-    for node in nodes {
-        let (should_run, may_stay) = should_run(set, &node, &tolerations);
-        places.insert(node.name().to_owned(), Place { exists: true, should_run, may_stay, pods: Vec::new() });
-    }
-    for pod in own {
-        if pods::is_finished(pod) && pod.is_deleted() {
-            continue;
-        }
-        let node = match pod.text("/spec/nodeName") {
-            "" => node_affinity::only_node(pod),
-            node => node,
+/// All nodes, and the missing nodes that pods refer to, ordered by name.
+pub fn pods_by_node(set: &DaemonSet, nodes: &[Arc<Node>], owned: &[Arc<Pod>]) -> Vec<NodePods> {
+    let spec = &set.spec.template.spec;
+    let (affinity, tolerations) = (RequiredNodeAffinity::new(spec), tolerations(spec));
+    let existing = nodes.iter().map(|node| {
+        let fits = spec.node_name.non_empty().is_none_or(|name| name == node.name()) && affinity.matches(node);
+        let tolerates =
+            |filter: fn(&Taint) -> bool| find_untolerated_taint(&node.spec.taints, &tolerations, filter).is_none();
+        let entry = NodePods {
+            name: node.metadata.name.clone(),
+            exists: true,
+            should_run: fits && tolerates(Taint::prevents_scheduling),
+            should_continue_running: fits && tolerates(|taint| taint.effect == NoExecute),
+            pods: Vec::new(),
         };
-        if !node.is_empty() {
-            places.entry(node.to_owned()).or_default().pods.push(pod.clone());
+        (node.name(), entry)
+    });
+    let mut by_name: BTreeMap<&str, NodePods> = existing.collect();
+    for pod in owned.iter().filter(|pod| !(pod.is_terminal() && pod.is_deleted())) {
+        if let Some(name) = target_node_name(pod) {
+            let missing = || NodePods { name: name.into(), ..NodePods::default() };
+            by_name.entry(name).or_insert_with(missing).pods.push(pod.clone());
         }
     }
-    for place in places.values_mut() {
-        place.pods.sort_by_cached_key(|pod| {
-            let created = pod.text("/metadata/creationTimestamp").to_owned();
-            (pod.text("/spec/nodeName").is_empty(), created, pod.name().to_owned())
-        });
+    for node in by_name.values_mut() {
+        // `owned` is ordered by name, which breaks the ties.
+        node.pods.sort_by_key(|pod| (pod.spec.node_name.is_empty(), pod.metadata.creation_timestamp));
     }
-    places
+    by_name.into_values().collect()
 }
 
-fn should_run(set: &Object, node: &Object, tolerations: &[Toleration]) -> (bool, bool) {
-    let spec = &set["spec"]["template"]["spec"];
-    let wanted = spec.text("/nodeName");
-    if !wanted.is_empty() && wanted != node.name() || !node_affinity::allows(spec, node) {
-        return (false, false);
-    }
-    let taints = Taint::of_node(node);
-    if untolerated(&taints, tolerations, &[NO_EXECUTE, NO_SCHEDULE]).is_none() {
-        return (true, true);
-    }
-    (false, untolerated(&taints, tolerations, &[NO_EXECUTE]).is_none())
+/// The node that a pod is bound to, or that its node affinity names.
+fn target_node_name(pod: &Pod) -> Option<&str> {
+    pod.spec.node_name.non_empty().or_else(|| {
+        let terms = &pod.spec.required_node_affinity()?.node_selector_terms;
+        let mut fields = terms.iter().flat_map(|term| &term.match_fields);
+        let name = fields.find(|field| field.key == NODE_NAME_FIELD && field.operator == NodeSelectorOperator::In)?;
+        name.values.first()?.non_empty()
+    })
 }
 
-/// A node's troubles do not keep these pods off: they may be what mends it.
-fn tolerations(spec: &Value) -> Vec<Toleration> {
-    let mut all: Vec<_> = spec.items("/tolerations").iter().map(Toleration::from_object).collect();
-    let mut added = vec![
-        ("not-ready", NO_EXECUTE),
-        ("unreachable", NO_EXECUTE),
-        ("disk-pressure", NO_SCHEDULE),
-        ("memory-pressure", NO_SCHEDULE),
-        ("pid-pressure", NO_SCHEDULE),
-        ("unschedulable", NO_SCHEDULE),
+/// Daemon pods tolerate the taints for node problems, because they may be what repairs the node.
+fn tolerations(spec: &PodSpec) -> List<Toleration> {
+    let always = [
+        ("not-ready", NoExecute),
+        ("unreachable", NoExecute),
+        ("disk-pressure", NoSchedule),
+        ("memory-pressure", NoSchedule),
+        ("pid-pressure", NoSchedule),
+        ("unschedulable", NoSchedule),
     ];
-    if spec.flag("/hostNetwork") {
-        added.push(("network-unavailable", NO_SCHEDULE));
-    }
-    for (name, effect) in added {
-        let toleration = Toleration {
-            key: format!("node.kubernetes.io/{name}"),
-            operator: "Exists".into(),
-            effect: effect.into(),
-            ..Toleration::default()
-        };
-        // One that the template has for the same taint is replaced, also if it ends some time.
-        let is_same = |other: &&mut Toleration| {
-            other.key == toleration.key
-                && other.effect == toleration.effect
-                && other.operator == toleration.operator
-                && other.value == toleration.value
+    let mut all = spec.tolerations.clone();
+    for (name, effect) in always.into_iter().chain(spec.host_network.then_some(("network-unavailable", NoSchedule))) {
+        let key = format!("node.kubernetes.io/{name}").into();
+        let added = Toleration { key, operator: TolerationOperator::Exists, effect, ..Toleration::default() };
+        // A toleration of the template for the same taint is replaced, even if it has `tolerationSeconds`.
+        let is_same = |own: &&mut Toleration| {
+            own.key == added.key && own.effect == added.effect && own.operator == added.operator && own.value.is_empty()
         };
         match all.iter_mut().find(is_same) {
-            Some(there) => *there = toleration,
-            None => all.push(toleration),
+            Some(own) => *own = added,
+            None => all.push(added),
         }
     }
     all
 }
 
-/// A pod for this node.
-pub fn pod(set: &Object, node: &str, hash: &str) -> Object {
-    let mut pod = pods::from_template(&set["spec"]["template"], &DAEMON_SETS, set);
-    pod["metadata"]["labels"][REVISION] = hash.into();
-    if let Some(generation) = set.annotation("deprecated.daemonset.template.generation") {
-        pod["metadata"]["labels"][GENERATION] = generation.into();
+pub fn new_pod(set: &DaemonSet, node: &Str, hash: &str) -> Pod {
+    let mut pod = pods::from_template(&set.spec.template, set);
+    pod.metadata.labels.insert(REVISION_HASH_LABEL, hash);
+    if let Some(generation) = set.annotation(TEMPLATE_GENERATION_ANNOTATION) {
+        pod.metadata.labels.insert(TEMPLATE_GENERATION_LABEL, generation);
     }
-    let tolerations = tolerations(&pod["spec"]);
-    pod["spec"]["tolerations"] = tolerations.iter().map(Toleration::to_object).collect();
-    pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] = json!({
-        "nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}],
-    });
+    pod.spec.tolerations = tolerations(&pod.spec);
+    let is_node = NodeSelectorRequirement {
+        key: NODE_NAME_FIELD.into(),
+        operator: NodeSelectorOperator::In,
+        values: [node.clone()].into(),
+        ..NodeSelectorRequirement::default()
+    };
+    let term = NodeSelectorTerm { match_fields: [is_node].into(), ..NodeSelectorTerm::default() };
+    let required = NodeSelector { node_selector_terms: [term].into(), ..NodeSelector::default() };
+    let affinity = pod.spec.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
+    affinity.required_during_scheduling_ignored_during_execution = Some(required.into());
     pod
 }

@@ -1,110 +1,85 @@
-//! What ReplicaSets carry in annotations: their revision, and the size that the Deployment had when it last changed them.
+//! The annotations of a Deployment's ReplicaSets: their revision, and the Deployment's replicas when they were last scaled.
 
-use schema::{Object, ObjectExt};
-use serde_json::json;
+use api_types::{
+    ApiObject, Str,
+    apps::{Deployment, ReplicaSet},
+};
 
-use super::rolling::max_surge;
-use crate::share::replicas;
+use super::limits::{max_surge, replicas};
 
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
-const HISTORY: &str = "deployment.kubernetes.io/revision-history";
-const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
-const MAX: &str = "deployment.kubernetes.io/max-replicas";
-pub const ROLLBACK: &str = "deprecated.deployment.rollback.to";
-/// These are not taken over from the Deployment.
-const OWN: [&str; 6] = ["kubectl.kubernetes.io/last-applied-configuration", REVISION, HISTORY, DESIRED, MAX, ROLLBACK];
-/// Of the list of former revisions.
+const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
+const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
+const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
+pub const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// These are never copied between a Deployment and its ReplicaSets.
+const NOT_COPIED: [&str; 6] = [LAST_APPLIED, REVISION, REVISION_HISTORY, DESIRED_REPLICAS, MAX_REPLICAS, ROLLBACK_TO];
 const HISTORY_LENGTH_MAX: usize = 2000;
 
-/// 0 if there is none, `None` if it is no number.
-pub fn revision(set: &Object) -> Option<i64> {
+/// 0 if the annotation is absent, `None` if it is not a number.
+pub fn revision(set: &ReplicaSet) -> Option<i64> {
     set.annotation(REVISION).map_or(Some(0), |text| text.parse().ok())
 }
 
-/// The size that the Deployment had.
-pub fn desired(set: &Object) -> Option<i64> {
-    size(set, DESIRED)
+/// The Deployment's replicas when the ReplicaSet was last scaled.
+pub fn desired_replicas(set: &ReplicaSet) -> Option<i64> {
+    non_negative(set, DESIRED_REPLICAS)
 }
 
-/// The size and surge that the Deployment had.
-pub fn max(set: &Object) -> Option<i64> {
-    size(set, MAX)
+/// The Deployment's replicas plus its surge when the ReplicaSet was last scaled.
+pub fn max_replicas(set: &ReplicaSet) -> Option<i64> {
+    non_negative(set, MAX_REPLICAS)
 }
 
-fn size(set: &Object, annotation: &str) -> Option<i64> {
-    set.annotation(annotation)?.parse::<i32>().ok().filter(|size| *size >= 0).map(i64::from)
+fn non_negative(set: &ReplicaSet, annotation: &str) -> Option<i64> {
+    set.annotation(annotation)?.parse::<i32>().ok().filter(|number| *number >= 0).map(i64::from)
 }
 
-fn annotate(object: &mut Object, annotation: &str, value: &str) {
-    let annotations = &mut object["metadata"]["annotations"];
-    if annotations.is_null() {
-        *annotations = json!({});
-    }
-    annotations[annotation] = value.into();
-}
-
-fn sizes(deployment: &Object) -> [(&'static str, String); 2] {
+fn replica_annotations(deployment: &Deployment) -> [(&'static str, String); 2] {
     let desired = replicas(deployment);
-    [(DESIRED, desired.to_string()), (MAX, (desired + max_surge(deployment)).to_string())]
+    [(DESIRED_REPLICAS, desired.to_string()), (MAX_REPLICAS, (desired + max_surge(deployment)).to_string())]
 }
 
-pub fn has_sizes(set: &Object, deployment: &Object) -> bool {
-    sizes(deployment).iter().all(|(annotation, size)| set.annotation(annotation) == Some(size))
+pub fn has_replicas(set: &ReplicaSet, deployment: &Deployment) -> bool {
+    replica_annotations(deployment).iter().all(|(annotation, value)| set.annotation(annotation) == Some(value))
 }
 
-pub fn set_sizes(set: &mut Object, deployment: &Object) {
-    for (annotation, size) in sizes(deployment) {
-        annotate(set, annotation, &size);
-    }
+pub fn set_replicas(set: &mut ReplicaSet, deployment: &Deployment) {
+    set.metadata.annotations.extend(replica_annotations(deployment));
 }
 
-/// The annotations that the current ReplicaSet lacks: the Deployment's own, and its revision. A revision it had before
-/// is remembered.
-pub fn missing(set: &Object, deployment: &Object, revision: i64) -> Vec<(String, String)> {
-    let mut missing = Vec::new();
-    for (annotation, value) in deployment.map("/metadata/annotations").into_iter().flatten() {
-        let value = value.as_str().unwrap_or("");
-        if !OWN.contains(&annotation.as_str()) && set.annotation(annotation) != Some(value) {
-            missing.push((annotation.clone(), value.to_owned()));
-        }
-    }
-    let had = set.annotation(REVISION).filter(|had| !had.is_empty());
-    let Ok(number) = had.unwrap_or("0").parse::<i64>() else { return missing };
-    if number < revision {
-        missing.push((REVISION.into(), revision.to_string()));
-        if let Some(had) = had {
-            missing.extend(history(set.annotation(HISTORY).unwrap_or(""), had).map(|list| (HISTORY.into(), list)));
-        }
+fn copied(object: &dyn ApiObject) -> impl Iterator<Item = (Str, Str)> {
+    let annotations = object.metadata().annotations.iter();
+    annotations.filter(|(key, _)| !NOT_COPIED.contains(&key.as_str())).map(|(key, value)| (key.clone(), value.clone()))
+}
+
+/// The annotations that the new ReplicaSet lacks: the Deployment's own, and `revision`. Its previous revision goes into
+/// the history.
+pub fn missing(set: &ReplicaSet, deployment: &Deployment, revision: i64) -> Vec<(Str, Str)> {
+    let mut missing: Vec<_> = copied(deployment).filter(|(key, value)| set.annotation(key) != Some(value)).collect();
+    let previous = set.annotation(REVISION).filter(|previous| !previous.is_empty());
+    if previous.unwrap_or("0").parse::<i64>().is_ok_and(|previous| previous < revision) {
+        missing.push((REVISION.into(), revision.to_string().into()));
+        let history = previous.and_then(|previous| append(set.annotation(REVISION_HISTORY).unwrap_or(""), previous));
+        missing.extend(history.map(|history| (REVISION_HISTORY.into(), history.into())));
     }
     missing
 }
 
-/// The oldest go when the list gets too long.
-fn history(list: &str, next: &str) -> Option<String> {
-    let mut list = list;
-    while !list.is_empty() && list.len() + next.len() + 1 > HISTORY_LENGTH_MAX {
-        list = list.split_once(',').map_or("", |(_, rest)| rest);
+/// Appends to the revision history, and drops the oldest entries if it gets too long.
+fn append(mut history: &str, revision: &str) -> Option<String> {
+    while !history.is_empty() && history.len() + revision.len() + 1 > HISTORY_LENGTH_MAX {
+        history = history.split_once(',').map_or("", |(_, rest)| rest);
     }
-    let list = if list.is_empty() { next.to_owned() } else { format!("{list},{next}") };
-    (list.len() <= HISTORY_LENGTH_MAX).then_some(list)
+    let history = if history.is_empty() { revision.to_owned() } else { format!("{history},{revision}") };
+    (history.len() <= HISTORY_LENGTH_MAX).then_some(history)
 }
 
-pub fn add(set: &mut Object, annotations: Vec<(String, String)>) {
-    for (annotation, value) in annotations {
-        annotate(set, &annotation, &value);
-    }
-}
-
-/// The Deployment gets the annotations back that went with this ReplicaSet.
-pub fn restore(deployment: &mut Object, set: &Object) {
-    if let Some(annotations) = deployment["metadata"]["annotations"].as_object_mut() {
-        annotations.retain(|annotation, _| OWN.contains(&annotation.as_str()));
-    }
-    for (annotation, value) in set.map("/metadata/annotations").into_iter().flatten() {
-        if !OWN.contains(&annotation.as_str()) {
-            annotate(deployment, annotation, value.as_str().unwrap_or(""));
-        }
-    }
+/// Gives the Deployment the annotations that it had at this ReplicaSet's revision.
+pub fn restore(deployment: &mut Deployment, set: &ReplicaSet) {
+    deployment.metadata.annotations.retain(|key, _| NOT_COPIED.contains(&key.as_str()));
+    deployment.metadata.annotations.extend(copied(set));
 }
 
 #[cfg(test)]
@@ -112,14 +87,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revision_in_use_again_is_remembered() {
-        let deployment = json!({"metadata": {"annotations": {"kubernetes.io/change-cause": "edit", REVISION: "3"}}});
-        let set = json!({"metadata": {"annotations": {REVISION: "2", HISTORY: "1"}}});
-        let missing = missing(&set, &deployment, 4);
-        let expected = [("kubernetes.io/change-cause", "edit"), (REVISION, "4"), (HISTORY, "1,2")];
-        assert_eq!(missing, expected.map(|(annotation, value)| (annotation.to_owned(), value.to_owned())));
+    fn a_reused_replica_set_keeps_its_revision_history() {
+        let (mut deployment, mut set) = (Deployment::default(), ReplicaSet::default());
+        deployment.metadata.annotations = [("kubernetes.io/change-cause", "edit"), (REVISION, "3")].into();
+        set.metadata.annotations = [(REVISION, "2"), (REVISION_HISTORY, "1")].into();
+        let expected = [("kubernetes.io/change-cause", "edit"), (REVISION, "4"), (REVISION_HISTORY, "1,2")];
+        assert_eq!(missing(&set, &deployment, 4), expected.map(|(key, value)| (Str::from(key), Str::from(value))));
         let long = vec!["100"; 600].join(",");
-        let cut = history(&long, "101").unwrap();
-        assert!(cut.len() <= HISTORY_LENGTH_MAX && cut.ends_with(",100,101"));
+        let truncated = append(&long, "101").unwrap();
+        assert!(truncated.len() <= HISTORY_LENGTH_MAX && truncated.ends_with(",100,101"));
     }
 }

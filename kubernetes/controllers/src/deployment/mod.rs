@@ -1,100 +1,94 @@
-//! Deployments: pods are exchanged for others by growing one ReplicaSet while older ones shrink
-//! (`pkg/controller/deployment/`). Each ReplicaSet that was ever in use remains, empty, as a revision to go back to.
+//! The Deployment controller (`pkg/controller/deployment/`). A rollout scales one ReplicaSet up while the older ones scale
+//! down. Old ReplicaSets stay, empty, as revisions to roll back to.
 //!
-//! ```text
-//! rollout   what there is: the ReplicaSets, which is the current one, what changes
-//! annotations   revisions and sizes, as the ReplicaSets carry them
-//! rolling   how far the new one may grow and the old ones must shrink
-//! scaling   a new number of replicas in the middle of a rollout
-//! progress  status and conditions
-//! rollback  back to a revision that an annotation names
-//! ```
+//! | file | job |
+//! |---|---|
+//! | `rollout.rs` | the ReplicaSets of one sync, and the writes for their changes |
+//! | `rolling.rs`, `recreate.rs` | the two strategies |
+//! | `scaling.rs` | proportional scaling during a rollout or a pause |
+//! | `progress.rs` | status, conditions and the progress deadline |
+//! | `annotations.rs` | the revision and replica annotations of ReplicaSets |
+//! | `limits.rs` | replicas, `maxSurge` and `maxUnavailable` as numbers |
+//! | `rollback.rs` | the deprecated rollback annotation |
 
 mod annotations;
+mod limits;
 mod progress;
+mod recreate;
 mod rollback;
 mod rolling;
 mod rollout;
 mod scaling;
 
-use api_client::{
-    Change, Key,
-    resource::{DEPLOYMENTS, PODS, REPLICA_SETS},
+use api_client::Key;
+use api_types::{
+    ApiObject,
+    apps::{Deployment, DeploymentStrategyType, ReplicaSet},
 };
-use schema::{Object, ObjectExt, time::Time};
+use time::OffsetDateTime;
 
 use crate::{
-    Controller, Event, Plan, Planned, Stop, View, Watch, Write,
-    claims::{self, Claimant, Claimed},
-    pods,
+    objects::controller_ref::{self, Claimed, ControllerRefManager, Owner},
+    runner::{Controller, Event, Plan, Planned, Stop, View, Watch, Write},
 };
 use rollout::Rollout;
 
 pub struct Deployments;
 
+#[derive(Debug, thiserror::Error)]
+#[error("unexpected deployment strategy type: {0}")]
+struct UnknownStrategy(DeploymentStrategyType);
+
 impl Controller for Deployments {
     fn watches(&self) -> Vec<Watch> {
         vec![
-            Watch::each(&DEPLOYMENTS),
-            claims::watch(&REPLICA_SETS, &DEPLOYMENTS),
-            Watch::new(&PODS, |change, view| last_pods_of(change, view).into_iter().collect()),
+            Watch::each::<Deployment>(),
+            controller_ref::watch::<ReplicaSet, Deployment>(),
+            Watch::new(|delta, view| recreate::waiting_deployment(delta, view).into_iter().collect()),
         ]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, now: Time) -> Planned {
-        let Some(deployment) = view.get(&DEPLOYMENTS, &key.namespace, &key.name) else { return Ok(Plan::none()) };
-        let selector = claims::selector(&deployment);
-        if selector.is_everything() {
-            let text = "This deployment is selecting all pods. A non-empty selector is required.";
-            let mut plan = Plan { events: vec![Event::warning(&deployment, "SelectingAll", text)], ..Plan::default() };
-            let generation = &deployment["metadata"]["generation"];
-            if deployment["status"]["observedGeneration"] != *generation {
-                let mut seen = (*deployment).clone();
-                seen["status"]["observedGeneration"] = generation.clone();
-                plan.write(Write::update_status(&DEPLOYMENTS, seen));
-            }
-            return Ok(plan);
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let Some(deployment) = view.by_key::<Deployment>(key) else { return Ok(Plan::none()) };
+        if deployment.selects_everything() {
+            return Ok(reject_empty_selector(&deployment));
         }
-        let selects = |set: &Object| selector.matches(set);
-        let claimant = Claimant { owner: &deployment, resource: &DEPLOYMENTS, selects: &selects, finalizer: None };
-        let sets = match claimant.claim(view, &REPLICA_SETS, |_| true)? {
+        let sets = match ControllerRefManager::new(&*deployment).claim(view, |_| true)? {
             Claimed::Objects(sets) => sets,
-            Claimed::First(plan) => return Ok(plan),
+            Claimed::Pending(plan) => return Ok(plan),
         };
 
         let mut rollout = Rollout::new(deployment.clone(), sets, now);
         if deployment.is_deleted() {
             rollout.sync_revision();
-            return Ok(rollout.finish(progress::count));
+            return Ok(rollout.finish(progress::calculate_status));
         }
-        progress::note_pause(&mut rollout);
-        if deployment.flag("/spec/paused") {
+        progress::check_paused_conditions(&mut rollout);
+        if deployment.spec.paused {
             return Ok(scaling::scale(rollout));
         }
-        if let Some(revision) = rollback::wanted(&deployment) {
-            return Ok(rollback::roll_back(rollout, revision));
+        if let Some(revision) = rollback::requested_revision(&deployment) {
+            return Ok(rollback::roll_back(&rollout, revision));
         }
         rollout.sync_revision();
-        if scaling::is_scaled(&rollout) {
+        if scaling::is_scaling_event(&rollout) {
             return Ok(scaling::scale(rollout));
         }
-        match deployment.text("/spec/strategy/type") {
-            "Recreate" => Ok(rolling::recreate(rollout, view)),
-            "RollingUpdate" => Ok(rolling::roll(rollout, view)),
-            other => Err(Stop::Retry(format!("unexpected deployment strategy type: {other}"))),
+        match &deployment.spec.strategy.type_ {
+            DeploymentStrategyType::Recreate => Ok(recreate::roll_out(rollout, view)),
+            DeploymentStrategyType::RollingUpdate => Ok(rolling::roll_out(rollout, view)),
+            other => Err(Stop::retry(UnknownStrategy(other.clone()))),
         }
     }
 }
 
-/// A Deployment that recreates its pods waits for the old ones to end.
-fn last_pods_of(change: &Change, view: &dyn View) -> Option<Key> {
-    let pod = change.object();
-    if change.new.is_some() && !pods::is_finished(pod) {
-        return None;
+fn reject_empty_selector(deployment: &Deployment) -> Plan {
+    let message = "This deployment is selecting all pods. A non-empty selector is required.";
+    let mut plan = Plan { events: vec![Event::warning(deployment, "SelectingAll", message)], ..Plan::default() };
+    if deployment.status.observed_generation != deployment.metadata.generation {
+        let mut observed = deployment.clone();
+        observed.status.observed_generation = deployment.metadata.generation;
+        plan.write(Write::update_status(observed));
     }
-    let owner = pod.controller().filter(|owner| owner["kind"] == "ReplicaSet")?;
-    let set = view.get(&REPLICA_SETS, pod.namespace(), owner.text("/name"))?;
-    let owner = set.controller().filter(|owner| owner["kind"] == "Deployment")?;
-    let deployment = view.get(&DEPLOYMENTS, pod.namespace(), owner.text("/name"))?;
-    (deployment.text("/spec/strategy/type") == "Recreate").then(|| Key::of(&deployment))
+    plan
 }

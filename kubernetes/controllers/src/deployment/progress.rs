@@ -1,198 +1,233 @@
-//! The status of a Deployment, and whether its rollout gets on.
+//! A Deployment's status: its counts, its conditions, and the progress deadline.
 
 use std::time::Duration;
 
-use schema::{Object, ObjectExt, time::Time};
-use serde_json::{Value, json};
-use time::Duration as Span;
+use api_types::{
+    ApiObject, Condition,
+    apps::{
+        Deployment, DeploymentCondition,
+        DeploymentConditionType::{self, Available, Progressing, ReplicaFailure},
+        DeploymentStatus, ReplicaSetConditionType, ReplicaSetStatus,
+    },
+    meta::ConditionStatus,
+};
+use time::OffsetDateTime;
 
 use super::{
-    rolling::max_unavailable,
+    limits::{self, max_unavailable, replicas},
     rollout::{Rollout, Set},
 };
-use crate::{
-    share::replicas,
-    status::{condition, condition_of, remove_condition, set_condition as put_condition, time_at, until},
-};
+use crate::objects::status::until;
 
-pub fn has_deadline(deployment: &Object) -> bool {
-    deployment.int("/spec/progressDeadlineSeconds").is_some_and(|seconds| seconds != i64::from(i32::MAX))
+const NEW_REPLICA_SET_AVAILABLE: &str = "NewReplicaSetAvailable";
+const TIMED_OUT: &str = "ProgressDeadlineExceeded";
+const PAUSED: &str = "DeploymentPaused";
+
+pub fn has_deadline(deployment: &Deployment) -> bool {
+    deployment.spec.progress_deadline_seconds.is_some_and(|seconds| seconds != i32::MAX)
 }
 
-pub fn progressing(status: &Value) -> Option<&Value> {
-    condition_of(status, "Progressing")
+pub fn progressing(status: &DeploymentStatus) -> Option<&DeploymentCondition> {
+    status.conditions.find(Progressing)
 }
 
-/// The time of the last transition stays where only the reason is new.
-pub fn set_condition(status: &mut Value, kind: &str, is: &str, reason: &str, message: String, now: Time) {
-    let mut next = condition(kind, is, reason, message, now);
-    next["lastUpdateTime"] = next["lastTransitionTime"].clone();
-    if let Some(there) = condition_of(status, kind).filter(|there| there["status"] == next["status"]) {
-        next["lastTransitionTime"] = there["lastTransitionTime"].clone();
+fn progressing_reason(status: &DeploymentStatus) -> &str {
+    progressing(status).map_or("", |condition| &condition.reason)
+}
+
+fn new_condition(
+    type_: DeploymentConditionType,
+    status: ConditionStatus,
+    reason: &str,
+    message: &str,
+    now: OffsetDateTime,
+) -> DeploymentCondition {
+    DeploymentCondition {
+        type_,
+        status,
+        last_update_time: Some(now.into()),
+        last_transition_time: Some(now.into()),
+        reason: reason.into(),
+        message: message.into(),
+        ..DeploymentCondition::default()
     }
-    put_condition(status, next);
 }
 
-/// Time spent in a pause does not count against the deadline.
-pub fn note_pause(rollout: &mut Rollout) {
-    let reason = progressing(&rollout.status).map_or("", |condition| condition.text("/reason"));
-    if !has_deadline(&rollout.deployment) || reason == "ProgressDeadlineExceeded" {
+/// Moves the condition to the end of the list, unless its status and reason are unchanged.
+fn replace_condition(status: &mut DeploymentStatus, condition: DeploymentCondition) {
+    let existing = status.conditions.find(&condition.type_);
+    if existing.is_none_or(|existing| existing.status != condition.status || existing.reason != condition.reason) {
+        status.conditions.unset(&condition.type_);
+        status.conditions.push(condition);
+    }
+}
+
+/// Like [`replace_condition`], and keeps the transition time if only the reason changes.
+fn set_condition(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
+    if let Some(existing) = status.conditions.find(&condition.type_).filter(|one| one.status == condition.status) {
+        condition.last_transition_time = existing.last_transition_time;
+    }
+    replace_condition(status, condition);
+}
+
+pub fn set_progressing(
+    status: &mut DeploymentStatus,
+    value: ConditionStatus,
+    reason: &str,
+    message: &str,
+    now: OffsetDateTime,
+) {
+    set_condition(status, new_condition(Progressing, value, reason, message, now));
+}
+
+/// Records pauses in the Progressing condition, so that they do not count against the deadline.
+pub fn check_paused_conditions(rollout: &mut Rollout) {
+    let reason = progressing_reason(&rollout.status);
+    if !has_deadline(&rollout.deployment) || reason == TIMED_OUT {
         return;
     }
-    let was_paused = reason == "DeploymentPaused";
-    let (reason, text) = match (rollout.deployment.flag("/spec/paused"), was_paused) {
-        (true, false) => ("DeploymentPaused", "Deployment is paused"),
+    let (reason, message) = match (rollout.deployment.spec.paused, reason == PAUSED) {
+        (true, false) => (PAUSED, "Deployment is paused"),
         (false, true) => ("DeploymentResumed", "Deployment is resumed"),
         _ => return,
     };
-    set_condition(&mut rollout.status, "Progressing", "Unknown", reason, text.into(), rollout.now);
+    set_progressing(&mut rollout.status, ConditionStatus::Unknown, reason, message, rollout.now);
 }
 
-fn number(status: &Value, field: &str) -> i64 {
-    status[field].as_i64().unwrap_or(0)
+/// Whether all desired pods are updated and available, and no old pod is left.
+pub fn is_complete(deployment: &Deployment, status: &DeploymentStatus) -> bool {
+    let counts = [status.updated_replicas, status.replicas, status.available_replicas];
+    counts.into_iter().all(|count| i64::from(count) == replicas(deployment))
+        && status.observed_generation >= deployment.metadata.generation
 }
 
-/// All wanted pods are new and available, and no old one is left.
-pub fn is_complete(deployment: &Object, status: &Value) -> bool {
-    let wanted = replicas(deployment);
-    ["updatedReplicas", "replicas", "availableReplicas"].iter().all(|field| number(status, field) == wanted)
-        && number(status, "observedGeneration") >= deployment.int("/metadata/generation").unwrap_or(0)
-}
-
-/// The status but for the rollout's progress.
-pub fn count(rollout: &mut Rollout) -> Value {
+/// The counts and the Available condition.
+pub fn calculate_status(rollout: &mut Rollout) -> DeploymentStatus {
     let deployment = &rollout.deployment;
-    let sum = |field: &str| rollout.sets.iter().map(|set| number(&set.is["status"], field)).sum::<i64>();
-    let wanted: i64 = rollout.sets.iter().map(|set| set.was.as_ref().map_or(set.replicas(), |was| replicas(was))).sum();
-    let available = sum("availableReplicas");
-    let mut status = json!({"observedGeneration": deployment["metadata"]["generation"]});
-    let updated = rollout.current().map_or(0, |set| number(&set.is["status"], "replicas"));
-    for (field, count) in [
-        ("replicas", sum("replicas")),
-        ("updatedReplicas", updated),
-        ("readyReplicas", sum("readyReplicas")),
-        ("availableReplicas", available),
-        ("unavailableReplicas", (wanted - available).max(0)),
-    ] {
-        if count != 0 {
-            status[field] = count.into();
-        }
-    }
-    if let Some(terminating) = terminating(&rollout.sets) {
-        status["terminatingReplicas"] = terminating.into();
-    }
-    for field in ["collisionCount", "conditions"] {
-        if !rollout.status[field].is_null() {
-            status[field] = rollout.status[field].clone();
-        }
-    }
-    let (is, reason, text) = if available >= replicas(deployment) - max_unavailable(deployment) {
-        ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
-    } else {
-        ("False", "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
+    let sum = |count: fn(&ReplicaSetStatus) -> i32| -> i64 {
+        rollout.sets.iter().map(|set| i64::from(count(&set.object.status))).sum()
     };
-    set_condition(&mut status, "Available", is, reason, text.into(), rollout.now);
+    let total: i64 = rollout.sets.iter().map(|set| set.stored_replicas().unwrap_or(set.replicas())).sum();
+    let available = sum(|status| status.available_replicas);
+    let mut status = DeploymentStatus {
+        observed_generation: deployment.metadata.generation,
+        replicas: limits::field(sum(|status| status.replicas)),
+        updated_replicas: rollout.new_set().map_or(0, |set| set.object.status.replicas),
+        ready_replicas: limits::field(sum(|status| status.ready_replicas)),
+        available_replicas: limits::field(available),
+        unavailable_replicas: limits::field((total - available).max(0)),
+        terminating_replicas: terminating_replicas(&rollout.sets),
+        ..rollout.status.clone()
+    };
+    let is_available = available >= replicas(deployment) - max_unavailable(deployment);
+    let (reason, message) = if is_available {
+        ("MinimumReplicasAvailable", "Deployment has minimum availability.")
+    } else {
+        ("MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
+    };
+    set_condition(&mut status, new_condition(Available, is_available.into(), reason, message, rollout.now));
     status
 }
 
-/// Unknown if one that was seen does not say it.
-fn terminating(sets: &[Set]) -> Option<i64> {
-    let seen = sets
-        .iter()
-        .map(|set| &set.is["status"])
-        .filter(|status| number(status, "observedGeneration") != 0 || !status["terminatingReplicas"].is_null());
-    seen.map(|status| status["terminatingReplicas"].as_i64()).sum()
+/// `None` if a ReplicaSet that has been synced does not report the number.
+fn terminating_replicas(sets: &[Set]) -> Option<i32> {
+    let statuses = sets.iter().map(|set| &set.object.status);
+    let synced = statuses.filter(|status| status.observed_generation != 0 || status.terminating_replicas.is_some());
+    synced.map(|status| status.terminating_replicas.map(i64::from)).sum::<Option<i64>>().map(limits::field)
 }
 
-/// The status in a rollout.
-pub fn track(rollout: &mut Rollout) -> Value {
-    let mut status = count(rollout);
-    let deployment = rollout.deployment.clone();
-    let is_tracked = has_deadline(&deployment);
-    if !is_tracked {
-        remove_condition(&mut status, "Progressing");
+/// The status during a rollout, with the Progressing and ReplicaFailure conditions.
+pub fn rollout_status(rollout: &mut Rollout) -> DeploymentStatus {
+    let mut status = calculate_status(rollout);
+    if has_deadline(&rollout.deployment) {
+        update_progressing(rollout, &mut status);
+    } else {
+        status.conditions.unset(Progressing);
     }
-    let last = progressing(&rollout.status).cloned();
-    let subject = match rollout.current() {
-        Some(set) => format!("ReplicaSet \"{}\"", set.is.name()),
+    match replica_failure(rollout) {
+        Some(failure) => replace_condition(&mut status, failure),
+        None => status.conditions.unset(ReplicaFailure),
+    }
+    if status == rollout.deployment.status {
+        requeue_stuck_deployment(rollout, &status);
+    }
+    status
+}
+
+fn update_progressing(rollout: &Rollout, status: &mut DeploymentStatus) {
+    let (deployment, now) = (&rollout.deployment, rollout.now);
+    let last = progressing(&rollout.status);
+    let subject = match rollout.new_set() {
+        Some(set) => format!("ReplicaSet \"{}\"", set.object.name()),
         None => format!("Deployment \"{}\"", deployment.name()),
     };
-    let is_success = |last: &Value| last["reason"] == "NewReplicaSetAvailable";
-    let has_succeeded =
-        last.as_ref().is_some_and(|last| is_success(last) && last.text("/message").starts_with(&subject));
-    let was_complete = has_succeeded && number(&status, "replicas") == number(&status, "updatedReplicas");
-    if is_tracked && !was_complete {
-        let now = rollout.now;
-        if is_complete(&deployment, &status) {
-            let text = format!("{subject} has successfully progressed.");
-            if last.as_ref().is_some_and(is_success) {
-                // It was about another one.
-                remove_condition(&mut status, "Progressing");
-            }
-            set_condition(&mut status, "Progressing", "True", "NewReplicaSetAvailable", text, now);
-        } else if gets_on(&rollout.status, &status) {
-            // Each step forward is noted, as the deadline runs from the last one.
-            let text = format!("{subject} is progressing.");
-            remove_condition(&mut status, "Progressing");
-            set_condition(&mut status, "Progressing", "True", "ReplicaSetUpdated", text, now);
-            let since = last.filter(|last| last["status"] == "True").map(|last| last["lastTransitionTime"].clone());
-            if let (Some(since), Some(conditions)) = (since, status["conditions"].as_array_mut())
-                && let Some(condition) = conditions.last_mut()
-            {
-                condition["lastTransitionTime"] = since;
-            }
-        } else if is_late(&deployment, &status, now) {
-            let text = format!("{subject} has timed out progressing.");
-            set_condition(&mut status, "Progressing", "False", "ProgressDeadlineExceeded", text, now);
+    let success = last.filter(|last| last.reason == NEW_REPLICA_SET_AVAILABLE);
+    // The stored message is the only record of which ReplicaSet the success was about.
+    if success.is_some_and(|last| last.message.starts_with(&subject)) && status.replicas == status.updated_replicas {
+        return;
+    }
+    if is_complete(deployment, status) {
+        if success.is_some() {
+            // That success was about another ReplicaSet.
+            status.conditions.unset(Progressing);
         }
+        let message = format!("{subject} has successfully progressed.");
+        set_progressing(status, ConditionStatus::True, NEW_REPLICA_SET_AVAILABLE, &message, now);
+    } else if has_progressed(&rollout.status, status) {
+        // Each step renews the update time, from which the deadline runs.
+        let message = format!("{subject} is progressing.");
+        let mut condition = new_condition(Progressing, ConditionStatus::True, "ReplicaSetUpdated", &message, now);
+        if let Some(last) = last.filter(|last| last.is_true()) {
+            condition.last_transition_time = last.last_transition_time;
+        }
+        status.conditions.unset(Progressing);
+        status.conditions.push(condition);
+    } else if has_timed_out(deployment, status, now) {
+        let message = format!("{subject} has timed out progressing.");
+        set_progressing(status, ConditionStatus::False, TIMED_OUT, &message, now);
     }
-    match failure(rollout) {
-        Some(failure) => put_condition(&mut status, failure),
-        None => remove_condition(&mut status, "ReplicaFailure"),
-    }
-    if status == deployment["status"] {
-        look_again(rollout, &status);
-    }
-    status
 }
 
-fn gets_on(was: &Value, is: &Value) -> bool {
-    let old = |status| number(status, "replicas") - number(status, "updatedReplicas");
-    let more = |field| number(is, field) > number(was, field);
-    more("updatedReplicas") || old(is) < old(was) || more("readyReplicas") || more("availableReplicas")
+fn has_progressed(before: &DeploymentStatus, after: &DeploymentStatus) -> bool {
+    let old_replicas = |status: &DeploymentStatus| status.replicas.saturating_sub(status.updated_replicas);
+    after.updated_replicas > before.updated_replicas
+        || old_replicas(after) < old_replicas(before)
+        || after.ready_replicas > before.ready_replicas
+        || after.available_replicas > before.available_replicas
 }
 
-fn deadline(deployment: &Object, status: &Value) -> Option<Time> {
-    let last = time_at(progressing(status)?, "/lastUpdateTime")?;
-    Some(last + Span::seconds(deployment.int("/spec/progressDeadlineSeconds")?))
+fn deadline(deployment: &Deployment, status: &DeploymentStatus) -> Option<OffsetDateTime> {
+    let last_update = progressing(status)?.last_update_time?.datetime();
+    last_update.checked_add(time::Duration::seconds(deployment.spec.progress_deadline_seconds?.into()))
 }
 
-fn is_late(deployment: &Object, status: &Value, now: Time) -> bool {
-    match progressing(status).map_or("", |condition| condition.text("/reason")) {
+fn has_timed_out(deployment: &Deployment, status: &DeploymentStatus, now: OffsetDateTime) -> bool {
+    match progressing_reason(status) {
         // The last rollout succeeded, and this one has not begun.
-        "NewReplicaSetAvailable" => false,
-        "ProgressDeadlineExceeded" => true,
+        NEW_REPLICA_SET_AVAILABLE => false,
+        TIMED_OUT => true,
         _ => deadline(deployment, status).is_some_and(|deadline| deadline < now),
     }
 }
 
-/// Nothing else would bring up a Deployment that is stuck.
-fn look_again(rollout: &mut Rollout, status: &Value) {
+/// A stuck Deployment gets no events, so it is requeued for its deadline.
+fn requeue_stuck_deployment(rollout: &mut Rollout, status: &DeploymentStatus) {
     let deployment = &rollout.deployment;
-    let is_over = progressing(status).is_none_or(|condition| condition["reason"] == "ProgressDeadlineExceeded");
-    if !has_deadline(deployment) || is_over || is_complete(deployment, status) {
+    if !has_deadline(deployment) || progressing_reason(status) == TIMED_OUT || is_complete(deployment, status) {
         return;
     }
     if let Some(deadline) = deadline(deployment, status) {
-        let left = until(deadline, rollout.now).unwrap_or_default();
-        rollout.plan.again_in(left + Duration::from_secs(1));
+        rollout.plan.requeue_after(until(deadline, rollout.now).unwrap_or_default() + Duration::from_secs(1));
     }
 }
 
-/// The current ReplicaSet's trouble, or that of any.
-fn failure(rollout: &Rollout) -> Option<Value> {
-    let mut sets = rollout.current().into_iter().chain(&rollout.sets);
-    let mut failure = sets.find_map(|set| set.is.condition("ReplicaFailure"))?.clone();
-    failure["lastUpdateTime"] = failure["lastTransitionTime"].clone();
-    Some(failure)
+/// The ReplicaFailure condition of the new ReplicaSet, or else of any other.
+fn replica_failure(rollout: &Rollout) -> Option<DeploymentCondition> {
+    let mut sets = rollout.new_set().into_iter().chain(&rollout.sets);
+    let failure = sets.find_map(|set| set.object.status.conditions.find(ReplicaSetConditionType::ReplicaFailure))?;
+    Some(DeploymentCondition {
+        last_update_time: failure.last_transition_time,
+        last_transition_time: failure.last_transition_time,
+        ..new_condition(ReplicaFailure, failure.status.clone(), &failure.reason, &failure.message, rollout.now)
+    })
 }

@@ -1,49 +1,62 @@
-//! What a Deployment has, and what becomes of it. Changes are made to copies here; [`Rollout::finish`] writes each
-//! changed ReplicaSet once, then the status.
+//! A Deployment with its ReplicaSets during one sync. The strategies change copies. [`Rollout::finish`] then writes each
+//! changed ReplicaSet once, and the status after them.
 
 use std::sync::Arc;
 
-use api_client::resource::{DEPLOYMENTS, REPLICA_SETS};
-use schema::{Object, ObjectExt, time::Time};
-use serde_json::{Value, json};
+use api_types::{
+    ApiObject, Str, Time,
+    apps::{Deployment, DeploymentStatus, DeploymentStrategyType, ReplicaSet, ReplicaSetSpec},
+    meta::{ConditionStatus, ObjectMeta},
+};
+use time::OffsetDateTime;
 
 use super::{
     annotations::{self, REVISION},
-    progress, rolling,
+    limits::{self, max_surge},
+    progress::{self, set_progressing},
 };
 use crate::{
-    Event, Outcome, Plan, Step, View, Write,
-    share::replicas,
-    status::set_count,
-    template::{TEMPLATE_HASH, hash, same_template},
+    runner::{Event, Outcome, Plan, View, Write},
+    template::{POD_TEMPLATE_HASH, compute_hash, equal_as_json, equal_ignore_hash},
 };
 
+const NAME_LENGTH_MAX: usize = 253;
+
 pub struct Rollout {
-    pub deployment: Arc<Object>,
-    /// The status as it was, with conditions that are set on the way.
-    pub status: Value,
-    /// For the Deployment's own annotation.
-    revision: Option<String>,
+    pub deployment: Arc<Deployment>,
+    /// The stored status, with the conditions that this sync has set so far.
+    pub status: DeploymentStatus,
+    /// The value for the Deployment's revision annotation.
+    revision: Option<Str>,
     /// Oldest first.
     pub sets: Vec<Set>,
-    /// The place of the one with the Deployment's template.
-    pub current: Option<usize>,
+    /// The index of the new ReplicaSet: the one with the Deployment's template.
+    pub new: Option<usize>,
     pub plan: Plan,
     /// Deletes of old revisions. They come last, since nothing depends on them.
-    pub obsolete: Vec<Write>,
-    pub now: Time,
+    obsolete: Vec<Write>,
+    pub now: OffsetDateTime,
 }
 
-/// A ReplicaSet.
+/// A ReplicaSet before and after this sync.
 pub struct Set {
-    /// As it is stored; nothing if it is made now.
-    pub was: Option<Arc<Object>>,
-    pub is: Arc<Object>,
+    /// `None` if this sync creates it.
+    stored: Option<Arc<ReplicaSet>>,
+    pub object: Arc<ReplicaSet>,
+}
+
+fn replicas(set: &ReplicaSet) -> i64 {
+    set.spec.replicas.unwrap_or(1).into()
 }
 
 impl Set {
     pub fn replicas(&self) -> i64 {
-        replicas(&self.is)
+        replicas(&self.object)
+    }
+
+    /// The replicas before this sync.
+    pub fn stored_replicas(&self) -> Option<i64> {
+        self.stored.as_deref().map(replicas)
     }
 
     pub fn is_active(&self) -> bool {
@@ -51,180 +64,228 @@ impl Set {
     }
 
     pub fn available(&self) -> i64 {
-        self.is.int("/status/availableReplicas").unwrap_or(0)
+        self.object.status.available_replicas.into()
     }
 
-    /// True if that is another size. With it go the annotations about the Deployment's size.
-    pub fn scale(&mut self, size: i64, deployment: &Object) -> bool {
-        if self.replicas() == size {
+    /// Sets the replicas, and with them the replica annotations. Returns whether the number changed.
+    pub fn scale(&mut self, replicas: i64, deployment: &Deployment) -> bool {
+        if self.replicas() == replicas {
             return false;
         }
-        let set = Arc::make_mut(&mut self.is);
-        set["spec"]["replicas"] = size.into();
-        annotations::set_sizes(set, deployment);
+        let set = Arc::make_mut(&mut self.object);
+        set.spec.replicas = Some(limits::field(replicas));
+        annotations::set_replicas(set, deployment);
         true
     }
 }
 
 impl Rollout {
-    pub fn new(deployment: Arc<Object>, mut sets: Vec<Arc<Object>>, now: Time) -> Self {
-        sets.sort_by(|a, b| age(a).cmp(&age(b)));
-        let template = &deployment["spec"]["template"];
-        let current = sets.iter().position(|set| same_template(&set["spec"]["template"], template));
-        let sets = sets.into_iter().map(|set| Set { was: Some(set.clone()), is: set }).collect();
-        let status = deployment["status"].clone();
-        Self { deployment, status, revision: None, sets, current, plan: Plan::none(), obsolete: Vec::new(), now }
+    pub fn new(deployment: Arc<Deployment>, mut sets: Vec<Arc<ReplicaSet>>, now: OffsetDateTime) -> Self {
+        sets.sort_by(|a, b| creation_order(a).cmp(&creation_order(b)));
+        let new = find_new_replica_set(&deployment, &sets);
+        let sets = sets.into_iter().map(|set| Set { stored: Some(set.clone()), object: set }).collect();
+        let status = deployment.status.clone();
+        Self { deployment, status, revision: None, sets, new, plan: Plan::none(), obsolete: Vec::new(), now }
     }
 
     pub fn replicas(&self) -> i64 {
-        replicas(&self.deployment)
+        limits::replicas(&self.deployment)
     }
 
-    pub fn current(&self) -> Option<&Set> {
-        self.current.map(|at| &self.sets[at])
+    pub fn new_set(&self) -> Option<&Set> {
+        self.new.map(|at| &self.sets[at])
     }
 
-    /// The places of all but the current one.
+    /// The indexes of all ReplicaSets but the new one.
     pub fn old(&self) -> Vec<usize> {
-        (0..self.sets.len()).filter(|at| Some(*at) != self.current).collect()
+        (0..self.sets.len()).filter(|at| Some(*at) != self.new).collect()
+    }
+
+    /// The replicas that the new ReplicaSet may have, given that it has `current` now.
+    pub fn new_set_replicas(&self, current: i64) -> i64 {
+        let desired = self.replicas();
+        if self.deployment.spec.strategy.type_ == DeploymentStrategyType::Recreate {
+            return desired;
+        }
+        let room = desired + max_surge(&self.deployment) - self.sets.iter().map(Set::replicas).sum::<i64>();
+        if room <= 0 { current } else { current + room.min(desired - current) }
     }
 
     fn next_revision(&self) -> i64 {
-        self.old().iter().filter_map(|at| annotations::revision(&self.sets[*at].is)).max().unwrap_or(0).max(0) + 1
+        let revisions = self.old().into_iter().filter_map(|at| annotations::revision(&self.sets[at].object));
+        revisions.max().unwrap_or(0).max(0) + 1
     }
 
-    /// The current ReplicaSet has the highest revision, and the Deployment says the same.
+    /// Gives an existing new ReplicaSet the highest revision, and the Deployment the same.
     pub fn sync_revision(&mut self) {
-        let Some(current) = self.current else { return };
-        let missing = annotations::missing(&self.sets[current].is, &self.deployment, self.next_revision());
-        let min_ready = &self.deployment["spec"]["minReadySeconds"];
-        let set = &mut self.sets[current].is;
+        let Some(new) = self.new else { return };
+        let missing = annotations::missing(&self.sets[new].object, &self.deployment, self.next_revision());
+        let set = &mut self.sets[new].object;
         if !missing.is_empty() {
-            annotations::add(Arc::make_mut(set), missing);
+            Arc::make_mut(set).metadata.annotations.extend(missing);
         }
-        if set.int("/spec/minReadySeconds").unwrap_or(0) != min_ready.as_i64().unwrap_or(0) {
-            Arc::make_mut(set)["spec"]["minReadySeconds"] = min_ready.as_i64().unwrap_or(0).into();
+        if set.spec.min_ready_seconds != self.deployment.spec.min_ready_seconds {
+            Arc::make_mut(set).spec.min_ready_seconds = self.deployment.spec.min_ready_seconds;
         }
-        self.revision = set.annotation(REVISION).map(str::to_owned);
+        self.revision = set.metadata.annotations.get(REVISION).cloned();
         if progress::has_deadline(&self.deployment) && progress::progressing(&self.status).is_none() {
-            let text = format!("Found new replica set \"{}\"", set.name());
-            progress::set_condition(&mut self.status, "Progressing", "True", "FoundNewReplicaSet", text, self.now);
+            let message = format!("Found new replica set \"{}\"", set.name());
+            set_progressing(&mut self.status, ConditionStatus::True, "FoundNewReplicaSet", &message, self.now);
         }
     }
 
-    /// Makes the current ReplicaSet if there is none. False if its name is taken: then another one is tried next.
-    pub fn make_current(&mut self, view: &dyn View) -> bool {
-        if self.current.is_some() {
+    /// Creates the new ReplicaSet if there is none. Returns false if its name is taken: the collision count then goes up,
+    /// and the next sync tries another name.
+    pub fn ensure_new_set(&mut self, view: &View) -> bool {
+        if self.new.is_some() {
             return true;
         }
-        let deployment = self.deployment.clone();
-        let collisions = deployment.int("/status/collisionCount");
-        let mut template = deployment["spec"]["template"].clone();
-        let hash = hash(&template, collisions);
-        let name = name(deployment.name(), &hash);
-        if view.get(&REPLICA_SETS, deployment.namespace(), &name).is_some() {
-            set_count(&mut self.status, "collisionCount", usize::try_from(collisions.unwrap_or(0) + 1).unwrap_or(1));
+        let deployment = &*self.deployment;
+        let hash = compute_hash(&deployment.spec.template, deployment.status.collision_count);
+        let name = replica_set_name(deployment.name(), &hash);
+        if view.get::<ReplicaSet>(deployment.namespace(), &name).is_some() {
+            self.status.collision_count = Some(deployment.status.collision_count.unwrap_or(0).saturating_add(1));
             return false;
         }
-        template["metadata"]["labels"][TEMPLATE_HASH] = hash.as_str().into();
-        let mut selector = deployment["spec"]["selector"].clone();
-        selector["matchLabels"][TEMPLATE_HASH] = hash.into();
-        let mut spec = json!({"replicas": 0, "selector": selector, "template": template});
-        if let Some(seconds) = deployment.int("/spec/minReadySeconds").filter(|seconds| *seconds != 0) {
-            spec["minReadySeconds"] = seconds.into();
-        }
-        let mut set = json!({
-            "apiVersion": "apps/v1",
-            "kind": "ReplicaSet",
-            "metadata": {
-                "name": name,
-                "namespace": deployment.namespace(),
-                "ownerReferences": [DEPLOYMENTS.owner_reference(&deployment, true)],
-                "labels": spec["template"]["metadata"]["labels"],
-            },
-            "spec": spec,
-        });
+        let (mut template, mut selector) = (deployment.spec.template.clone(), deployment.spec.selector.clone());
+        template.metadata.labels.insert(POD_TEMPLATE_HASH, &*hash);
+        selector.get_or_insert_default().match_labels.insert(POD_TEMPLATE_HASH, hash);
+        let metadata = ObjectMeta {
+            owner_references: [deployment.controller_reference()].into(),
+            labels: template.metadata.labels.clone(),
+            ..ObjectMeta::named(deployment.namespace(), &name)
+        };
+        let spec = ReplicaSetSpec {
+            replicas: Some(limits::field(self.new_set_replicas(0))),
+            min_ready_seconds: deployment.spec.min_ready_seconds,
+            selector,
+            template,
+            ..ReplicaSetSpec::default()
+        };
+        let mut set = ReplicaSet { metadata, spec, ..ReplicaSet::default() };
         let revision = self.next_revision();
-        let missing = annotations::missing(&set, &deployment, revision);
-        annotations::add(&mut set, missing);
-        annotations::set_sizes(&mut set, &deployment);
-        set["spec"]["replicas"] = rolling::size_of_new(self, 0).into();
-        self.sets.push(Set { was: None, is: Arc::new(set) });
-        self.current = Some(self.sets.len() - 1);
-        self.revision = Some(revision.to_string());
-        if progress::has_deadline(&deployment) {
-            let text = format!("Created new replica set \"{name}\"");
-            progress::set_condition(&mut self.status, "Progressing", "True", "NewReplicaSetCreated", text, self.now);
+        let missing = annotations::missing(&set, deployment, revision);
+        set.metadata.annotations.extend(missing);
+        annotations::set_replicas(&mut set, deployment);
+        self.new = Some(self.sets.len());
+        self.sets.push(Set { stored: None, object: Arc::new(set) });
+        self.revision = Some(revision.to_string().into());
+        if progress::has_deadline(deployment) {
+            let message = format!("Created new replica set \"{name}\"");
+            set_progressing(&mut self.status, ConditionStatus::True, "NewReplicaSetCreated", &message, self.now);
         }
         true
     }
 
-    /// The plan that makes all this so. `status` says what the status becomes.
-    pub fn finish(mut self, status: fn(&mut Rollout) -> Value) -> Plan {
-        let next = status(&mut self);
-        let mut failed = None;
-        // Nothing shrinks for a new one that cannot be made.
-        let (made, there): (Vec<_>, Vec<_>) = self.sets.iter().partition(|set| set.was.is_none());
-        for set in made.into_iter().chain(there) {
-            let name = set.is.name();
-            let size = set.replicas();
-            let scaled = |from: i64| {
-                let direction = if from < size { "up" } else { "down" };
-                let text = format!("Scaled {direction} replica set {name} from {from} to {size}");
-                Event::normal(&self.deployment, "ScalingReplicaSet", text)
-            };
-            let mut write = match &set.was {
-                Some(was) if Arc::ptr_eq(was, &set.is) => continue,
-                Some(_) => Write::update(&REPLICA_SETS, (*set.is).clone()),
-                None => {
-                    let text = format!("Failed to create new replica set \"{name}\": ");
-                    failed = progress::has_deadline(&self.deployment).then(|| text.clone());
-                    Write::create(&REPLICA_SETS, (*set.is).clone()).failed(Event::warning(
-                        &self.deployment,
-                        "ReplicaSetCreateError",
-                        text,
-                    ))
-                }
-            };
-            let from = set.was.as_ref().map_or(0, |was| replicas(was));
-            if from != size {
-                write = write.done(scaled(from));
-            }
-            self.plan.steps.push(Step::One(write));
+    /// Deletes the old ReplicaSets beyond `revisionHistoryLimit`, unless they still have pods.
+    pub fn clean_up(&mut self) {
+        let Some(limit) = self.deployment.spec.revision_history_limit.filter(|limit| *limit != i32::MAX) else {
+            return;
+        };
+        let mut old: Vec<_> = self.old().into_iter().map(|at| &*self.sets[at].object).collect();
+        old.retain(|set| !set.is_deleted());
+        old.sort_by_key(|set| annotations::revision(set));
+        let surplus = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
+        let is_empty = |set: &&ReplicaSet| {
+            set.metadata.generation <= set.status.observed_generation && replicas(set) == 0 && set.status.replicas == 0
+        };
+        self.obsolete.extend(old.into_iter().take(surplus).filter(is_empty).map(Write::delete));
+    }
+
+    /// The plan for all changes. `status` computes the Deployment's next status.
+    pub fn finish(mut self, status: fn(&mut Rollout) -> DeploymentStatus) -> Plan {
+        let mut status = status(&mut self);
+        // The create comes first, so that nothing scales down for a ReplicaSet that cannot be created.
+        let (created, existing): (Vec<_>, Vec<_>) = self.sets.iter().partition(|set| set.stored.is_none());
+        let create_failure = created.first().filter(|_| progress::has_deadline(&self.deployment));
+        let create_failure = create_failure.map(|set| create_failure_prefix(&set.object));
+        for write in created.into_iter().chain(existing).filter_map(|set| write_set(&self.deployment, set)) {
+            self.plan.write(write);
         }
 
         let Self { deployment, revision, now, mut plan, obsolete, .. } = self;
-        let report = move |outcome: &Outcome| {
-            let mut next = next;
+        let update_status = move |outcome: &Outcome| {
             if outcome.failed {
-                let (Some(text), Some(error), 0) = (failed, &outcome.error, outcome.created) else { return Vec::new() };
-                next = deployment["status"].clone();
-                let text = text + error;
-                progress::set_condition(&mut next, "Progressing", "False", "ReplicaSetCreateError", text, now);
+                let (prefix, error) = create_failure.zip(outcome.error.as_ref()).filter(|_| outcome.created == 0)?;
+                status = deployment.status.clone();
+                let message = format!("{prefix}{error}");
+                set_progressing(&mut status, ConditionStatus::False, "ReplicaSetCreateError", &message, now);
             }
-            let is_known = revision.is_none() || deployment.annotation(REVISION) == revision.as_deref();
-            if is_known && next == deployment["status"] {
-                return Vec::new();
+            let revision = revision.filter(|revision| deployment.annotation(REVISION) != Some(revision));
+            if revision.is_none() && status == deployment.status {
+                return None;
             }
-            let mut deployment = (*deployment).clone();
-            deployment["status"] = next;
+            let mut deployment = Deployment { status, ..(*deployment).clone() };
             if let Some(revision) = revision.filter(|_| !outcome.failed) {
-                annotations::add(&mut deployment, vec![(REVISION.into(), revision)]);
+                deployment.metadata.annotations.insert(REVISION, revision);
             }
-            vec![Write::update_status(&DEPLOYMENTS, deployment)]
+            Some(Write::update_status(deployment))
         };
-        plan.then = Some(Box::new(move |outcome| report(outcome).into_iter().chain(obsolete).collect()));
+        plan.then(move |outcome| update_status(outcome).into_iter().chain(obsolete).collect());
         plan
     }
 }
 
-/// What ReplicaSets are ordered by.
-pub fn age(set: &Object) -> (&str, &str) {
-    (set.text("/metadata/creationTimestamp"), set.name())
+/// The write for a ReplicaSet that this sync creates or changes.
+fn write_set(deployment: &Deployment, set: &Set) -> Option<Write> {
+    let write = match &set.stored {
+        Some(stored) if Arc::ptr_eq(stored, &set.object) => return None,
+        Some(_) => Write::update((*set.object).clone()),
+        None => {
+            let failure = Event::warning(deployment, "ReplicaSetCreateError", create_failure_prefix(&set.object));
+            Write::create((*set.object).clone()).on_failure(failure)
+        }
+    };
+    let (from, to) = (set.stored_replicas().unwrap_or(0), set.replicas());
+    if from == to {
+        return Some(write);
+    }
+    let direction = if from < to { "up" } else { "down" };
+    let message = format!("Scaled {direction} replica set {} from {from} to {to}", set.object.name());
+    Some(write.on_success(Event::normal(deployment, "ScalingReplicaSet", message)))
 }
 
-/// Names have at most 253 letters; the end says which one it is.
-fn name(deployment: &str, hash: &str) -> String {
-    let room = 252 - hash.len();
+fn create_failure_prefix(set: &ReplicaSet) -> String {
+    format!("Failed to create new replica set \"{}\": ", set.name())
+}
+
+/// The oldest ReplicaSet with the Deployment's template.
+fn find_new_replica_set(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> Option<usize> {
+    let template = &deployment.spec.template;
+    let equal: Vec<_> = (0..sets.len()).filter(|at| equal_ignore_hash(&sets[*at].spec.template, template)).collect();
+    if let [only] = equal[..] {
+        return Some(only);
+    }
+    // Earlier releases created a ReplicaSet for each spelling of a quantity. Choosing another would replace all pods.
+    equal.iter().find(|at| equal_as_json(&sets[**at].spec.template, template)).or(equal.first()).copied()
+}
+
+fn creation_order(set: &ReplicaSet) -> (Option<Time>, &str) {
+    (set.metadata.creation_timestamp, set.name())
+}
+
+/// A long Deployment name is truncated, so that the hash fits.
+fn replica_set_name(deployment: &str, hash: &str) -> String {
+    let room = NAME_LENGTH_MAX - 1 - hash.len();
     format!("{}-{hash}", &deployment[..deployment.len().min(room)])
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_replica_set_with_the_same_spelling_stays_the_new_one() {
+        let with_memory = |memory: &str| json!({"spec": {"template": {"spec": {"containers": [{"resources": {"limits": {"memory": memory}}}]}}}});
+        let find = |wanted: &str, stored: &[&str]| {
+            let sets: Vec<_> = stored.iter().map(|one| Arc::new(Json::from_json(&with_memory(one)).unwrap())).collect();
+            find_new_replica_set(&Deployment::from_json(&with_memory(wanted)).unwrap(), &sets)
+        };
+        assert_eq!(find("1024", &["1Ki", "1024"]), Some(1));
+        assert_eq!(find("1024", &["2Ki", "1Ki", "1Ki"]), Some(1));
+        assert_eq!(find("1024", &["2Ki"]), None);
+    }
 }

@@ -1,102 +1,99 @@
-//! A Deployment that gets another size during a rollout, or while it is paused: its ReplicaSets grow or shrink in
-//! proportion, so that the size alone does not move the rollout on.
+//! Proportional scaling. If a Deployment's replicas change during a rollout or a pause, its ReplicaSets keep their
+//! proportions, so that scaling alone does not advance the rollout.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, sync::Arc};
 
-use schema::ObjectExt;
+use api_types::apps::{Deployment, DeploymentStrategyType};
 
 use super::{
-    annotations, progress,
-    rolling::{forget_old, max_surge},
-    rollout::{Rollout, age},
+    annotations,
+    limits::{max_surge, replicas},
+    progress,
+    rollout::{Rollout, Set},
 };
-use crate::{Plan, share::replicas};
+use crate::runner::Plan;
 
-/// Whether the Deployment got another size since its ReplicaSets last changed.
-pub fn is_scaled(rollout: &Rollout) -> bool {
+/// Whether the Deployment's replicas have changed since its ReplicaSets were last scaled.
+pub fn is_scaling_event(rollout: &Rollout) -> bool {
     let active = rollout.sets.iter().filter(|set| set.is_active());
-    active.filter_map(|set| annotations::desired(&set.is)).any(|desired| desired != rollout.replicas())
+    active.filter_map(|set| annotations::desired_replicas(&set.object)).any(|desired| desired != rollout.replicas())
 }
 
 pub fn scale(mut rollout: Rollout) -> Plan {
     rollout.sync_revision();
-    resize(&mut rollout);
-    if rollout.deployment.flag("/spec/paused") {
-        forget_old(&mut rollout);
+    scale_sets(&mut rollout);
+    if rollout.deployment.spec.paused {
+        rollout.clean_up();
     }
-    rollout.finish(progress::count)
+    rollout.finish(progress::calculate_status)
 }
 
-fn resize(rollout: &mut Rollout) {
-    let deployment = rollout.deployment.clone();
-    let wanted = replicas(&deployment);
-    let mut active: Vec<_> = (0..rollout.sets.len()).filter(|at| rollout.sets[*at].is_active()).collect();
+fn scale_sets(rollout: &mut Rollout) {
+    let desired = rollout.replicas();
+    let active: Vec<_> = (0..rollout.sets.len()).filter(|at| rollout.sets[*at].is_active()).collect();
     if active.len() <= 1 {
-        // Without any with pods, the newest.
-        let newest = || rollout.current.or(rollout.sets.len().checked_sub(1));
-        if let Some(at) = active.first().copied().or_else(newest) {
-            rollout.sets[at].scale(wanted, &deployment);
+        let latest = || rollout.new.or(rollout.sets.len().checked_sub(1));
+        if let Some(at) = active.first().copied().or_else(latest) {
+            rollout.sets[at].scale(desired, &rollout.deployment);
         }
         return;
     }
-    let is_saturated = rollout.current().is_some_and(|set| {
-        set.replicas() == wanted && annotations::desired(&set.is) == Some(wanted) && set.available() == wanted
+    let is_saturated = rollout.new_set().is_some_and(|set| {
+        set.replicas() == desired
+            && annotations::desired_replicas(&set.object) == Some(desired)
+            && set.available() == desired
     });
     if is_saturated {
         for at in rollout.old() {
-            rollout.sets[at].scale(0, &deployment);
+            rollout.sets[at].scale(0, &rollout.deployment);
         }
-        return;
+    } else if rollout.deployment.spec.strategy.type_ == DeploymentStrategyType::RollingUpdate {
+        scale_proportionally(&mut rollout.sets, active, &rollout.deployment);
     }
-    if deployment.text("/spec/strategy/type") != "RollingUpdate" {
-        return;
-    }
+}
 
-    let allowed = if wanted > 0 { wanted + max_surge(&deployment) } else { 0 };
-    let missing = allowed - active.iter().map(|at| rollout.sets[*at].replicas()).sum::<i64>();
-    // The largest first; of equal ones the newest grows and the oldest shrinks first.
-    if missing > 0 {
-        active.sort_by_key(|at| Reverse((rollout.sets[*at].replicas(), owned_age(rollout, *at))));
-    } else if missing < 0 {
-        active.sort_by_key(|at| (Reverse(rollout.sets[*at].replicas()), owned_age(rollout, *at)));
+/// `sets` are ordered by age, and `active` are the indexes of those with replicas.
+fn scale_proportionally(sets: &mut [Set], mut active: Vec<usize>, deployment: &Deployment) {
+    let desired = replicas(deployment);
+    let allowed = if desired > 0 { desired + max_surge(deployment) } else { 0 };
+    let to_add = allowed - active.iter().map(|at| sets[*at].replicas()).sum::<i64>();
+    // The largest goes first. Among equals, the newest scales up first and the oldest scales down first.
+    if to_add > 0 {
+        active.sort_by_key(|at| Reverse((sets[*at].replicas(), *at)));
+    } else if to_add < 0 {
+        active.sort_by_key(|at| (Reverse(sets[*at].replicas()), *at));
     }
     let mut added = 0;
     let mut sizes = Vec::new();
-    for at in &active {
-        let set = &rollout.sets[*at];
-        let left = missing - added;
-        let part = if left == 0 { 0 } else { fraction(rollout, *at) };
-        let part = if missing > 0 { part.min(left) } else { part.max(left) };
-        sizes.push(set.replicas() + part);
-        added += part;
+    for set in active.iter().map(|at| &sets[*at]) {
+        let left = to_add - added;
+        let proportion = if left == 0 { 0 } else { fraction(set, deployment) };
+        let proportion = if to_add > 0 { proportion.min(left) } else { proportion.max(left) };
+        sizes.push(set.replicas() + proportion);
+        added += proportion;
     }
     if let Some(first) = sizes.first_mut() {
-        *first = (*first + missing - added).max(0);
+        *first = (*first + to_add - added).max(0);
     }
     for (at, size) in active.into_iter().zip(sizes) {
-        let set = &mut rollout.sets[at];
-        if !set.scale(size, &deployment) && !annotations::has_sizes(&set.is, &deployment) {
-            annotations::set_sizes(std::sync::Arc::make_mut(&mut set.is), &deployment);
+        let set = &mut sets[at];
+        if !set.scale(size, deployment) && !annotations::has_replicas(&set.object, deployment) {
+            annotations::set_replicas(Arc::make_mut(&mut set.object), deployment);
         }
     }
 }
 
-fn owned_age(rollout: &Rollout, at: usize) -> (String, String) {
-    let (created, name) = age(&rollout.sets[at].is);
-    (created.to_owned(), name.to_owned())
-}
-
-/// By how much this ReplicaSet changes if it keeps its share.
-fn fraction(rollout: &Rollout, at: usize) -> i64 {
-    let (set, wanted) = (&rollout.sets[at], rollout.replicas());
-    if wanted == 0 {
+/// By how many replicas this ReplicaSet changes if it keeps its proportion.
+fn fraction(set: &Set, deployment: &Deployment) -> i64 {
+    let desired = replicas(deployment);
+    if desired == 0 {
         return -set.replicas();
     }
-    let before = annotations::max(&set.is).filter(|max| *max != 0);
-    let before = before.or(rollout.deployment.int("/status/replicas")).unwrap_or(0);
+    let before = annotations::max_replicas(&set.object).filter(|max| *max != 0);
+    let before = before.unwrap_or(deployment.status.replicas.into());
     if before == 0 {
         return 0;
     }
-    let size = (set.replicas() * (wanted + max_surge(&rollout.deployment))) as f64 / before as f64;
+    let size = (set.replicas() * (desired + max_surge(deployment))) as f64 / before as f64;
     size.round() as i64 - set.replicas()
 }

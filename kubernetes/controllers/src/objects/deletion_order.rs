@@ -5,7 +5,7 @@ use std::{cmp::Ordering, collections::HashMap, sync::Arc};
 
 use api_types::{
     ApiObject, Str, Time,
-    core::{ContainerRestartPolicy, ContainerStatus, Pod, PodPhase},
+    core::{ContainerStatus, Pod, PodPhase},
 };
 use time::OffsetDateTime;
 
@@ -52,7 +52,7 @@ impl Age {
 
 impl Rank {
     fn of(pod: &Pod, related_on_node: usize, now: OffsetDateTime) -> Self {
-        let is_ready = pods::is_ready(pod);
+        let is_ready = pod.is_ready();
         Self {
             is_scheduled: !pod.spec.node_name.is_empty(),
             phase: match pod.status.phase {
@@ -113,10 +113,7 @@ fn deletion_cost(pod: &Pod) -> i32 {
 
 /// The highest restart count among the containers, and among the sidecars.
 fn restarts(pod: &Pod) -> (i32, i32) {
-    let is_sidecar = |status: &&ContainerStatus| {
-        let mut containers = pod.spec.init_containers.iter();
-        containers.any(|one| one.name == status.name && one.restart_policy == Some(ContainerRestartPolicy::Always))
-    };
+    let is_sidecar = |status: &&ContainerStatus| pod.spec.sidecars().any(|sidecar| sidecar.name == status.name);
     let containers = pod.status.container_statuses.iter().map(|status| status.restart_count).max();
     let sidecars =
         pod.status.init_container_statuses.iter().filter(is_sidecar).map(|status| status.restart_count).max();

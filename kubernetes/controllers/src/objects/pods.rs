@@ -10,7 +10,7 @@ use api_types::{
 use time::OffsetDateTime;
 
 use super::status::until;
-use crate::runner::{Event, Write};
+use crate::runner::{Event, Plan, Write};
 
 const NAME_LENGTH_MAX: usize = 253;
 
@@ -54,6 +54,14 @@ pub fn next_available<'a>(
 ) -> Option<Duration> {
     let ready = pods.into_iter().filter(|pod| is_ready(pod));
     ready.filter_map(|pod| until(available_at(pod, min_ready_seconds)?, now)).min()
+}
+
+/// No event announces that a ready pod has become available, so its owner is requeued for that moment.
+pub fn requeue_when_available(plan: &mut Plan, pods: &[Arc<Pod>], min_ready_seconds: i32, now: OffsetDateTime) {
+    if min_ready_seconds > 0 {
+        let longest = Duration::from_secs(min_ready_seconds.unsigned_abs().into());
+        plan.requeue_after(next_available(pods, min_ready_seconds, now).unwrap_or(longest));
+    }
 }
 
 /// Indexes the pods that are bound to a node by its name.

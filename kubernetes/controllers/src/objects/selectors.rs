@@ -5,12 +5,7 @@ use schema::LabelSelector;
 
 /// Parses a selector, to match it against many objects.
 pub fn parse(selector: Option<&meta::LabelSelector>) -> LabelSelector {
-    let Some(selector) = selector else { return LabelSelector::nothing() };
-    let labels = selector.match_labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    let expressions = selector.match_expressions.iter().map(|expression| {
-        (&*expression.key, expression.operator.as_ref(), expression.values.iter().map(ToString::to_string).collect())
-    });
-    LabelSelector::from_parts(labels, expressions).unwrap_or_else(|_| LabelSelector::nothing())
+    meta::LabelSelector::to_selector_or_nothing(selector).unwrap_or_else(|_| LabelSelector::nothing())
 }
 
 /// Matches a single object. Event handlers can afford this: the selector is parsed only if it has expressions and its

@@ -6,7 +6,6 @@ use api_client::{Client, DeleteOptions, Error, Key, Patch, Resource};
 use api_types::{ApiObject, BuiltIn};
 use http::Method;
 use serde::Deserialize;
-use serde_json::json;
 
 use super::{Counter, Event};
 
@@ -75,13 +74,13 @@ impl Write {
 
     /// Like [`Write::patch`], for any resource.
     pub fn patch_of(resource: &Resource, object: &dyn ApiObject, patch: Patch) -> Self {
-        let action = Action::Patch { subresource: "", patch: with_uid(patch, object.uid()) };
+        let action = Action::Patch { subresource: "", patch: patch.with_uid(object.uid()) };
         Self::new(resource, Key::from_object(object), action)
     }
 
     /// Like [`Write::patch`], for the status.
     pub fn patch_status<K: BuiltIn>(object: &K, patch: Patch) -> Self {
-        let action = Action::Patch { subresource: "status", patch: with_uid(patch, object.uid()) };
+        let action = Action::Patch { subresource: "status", patch: patch.with_uid(object.uid()) };
         Self::new(&Resource::of::<K>(), Key::from_object(object), action)
     }
 
@@ -145,19 +144,4 @@ impl Write {
         let response: Response = serde_json::from_slice(&response).map_err(|error| Error::Transport(error.into()))?;
         Ok(response.metadata)
     }
-}
-
-fn with_uid(mut patch: Patch, uid: &str) -> Patch {
-    match &mut patch {
-        _ if uid.is_empty() => {}
-        Patch::Merge(object) | Patch::Strategic(object) | Patch::Apply { object, .. } => {
-            object["metadata"]["uid"] = uid.into();
-        }
-        Patch::Json(operations) => {
-            if let Some(operations) = operations.as_array_mut() {
-                operations.insert(0, json!({"op": "test", "path": "/metadata/uid", "value": uid}));
-            }
-        }
-    }
-    patch
 }

@@ -1,61 +1,59 @@
-//! What makes a pod the one with its number.
+//! The identity of a StatefulSet's pod: its ordinal, name, host name and labels.
 
-use std::ops::RangeInclusive;
+use std::ops::Range;
 
-use schema::{Object, ObjectExt};
+use api_types::{ApiObject, apps::StatefulSet, core::Pod};
 
-use crate::share::replicas;
+use crate::history::REVISION_HASH_LABEL;
 
-const NAME: &str = "statefulset.kubernetes.io/pod-name";
-const INDEX: &str = "apps.kubernetes.io/pod-index";
-const REVISION: &str = "controller-revision-hash";
+const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
+const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
-/// The set's name and the number, of `web-3`.
-fn parts(pod: &Object) -> Option<(&str, i64)> {
-    let (set, number) = pod.name().rsplit_once('-')?;
-    let is_number = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
-    let number = if is_number { number.parse::<i32>().ok()? } else { return None };
-    Some((set, number.into()))
+/// Splits a name such as `web-3`.
+fn parent_name_and_ordinal(pod: &Pod) -> Option<(&str, i64)> {
+    let (parent, digits) = pod.name().rsplit_once('-')?;
+    let ordinal = digits.parse::<i32>().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+    Some((parent, ordinal.into()))
 }
 
-pub fn ordinal(pod: &Object) -> Option<i64> {
-    parts(pod).map(|(_, ordinal)| ordinal)
+pub fn ordinal(pod: &Pod) -> Option<i64> {
+    parent_name_and_ordinal(pod).map(|(_, ordinal)| ordinal)
 }
 
-pub fn is_member(pod: &Object, set: &Object) -> bool {
-    parts(pod).is_some_and(|(name, _)| name == set.name())
+pub fn is_member_of(pod: &Pod, set: &StatefulSet) -> bool {
+    parent_name_and_ordinal(pod).is_some_and(|(parent, _)| parent == set.name())
 }
 
-/// The numbers that the set is to have.
-pub fn range(set: &Object) -> RangeInclusive<i64> {
-    let start = set.int("/spec/ordinals/start").unwrap_or(0);
-    start..=start + replicas(set) - 1
+/// The ordinals that the set should have.
+pub fn ordinals(set: &StatefulSet) -> Range<i64> {
+    let start = set.spec.ordinals.as_deref().map_or(0, |ordinals| ordinals.start.into());
+    start..start + i64::from(set.spec.replicas.unwrap_or(1))
 }
 
-pub fn revision_of(pod: &Object) -> &str {
-    pod.label(REVISION).unwrap_or("")
+/// The name of the pod's ControllerRevision.
+pub fn revision_of(pod: &Pod) -> &str {
+    pod.label(REVISION_HASH_LABEL).unwrap_or("")
 }
 
-pub fn is_right(pod: &Object, set: &Object) -> bool {
-    parts(pod).is_some_and(|(name, at)| name == set.name() && pod.name() == format!("{name}-{at}"))
-        && pod.label(NAME) == Some(pod.name())
+pub fn matches(pod: &Pod, set: &StatefulSet) -> bool {
+    ordinal(pod).is_some_and(|ordinal| pod.name() == format!("{}-{ordinal}", set.name()))
+        && pod.label(POD_NAME_LABEL) == Some(pod.name())
 }
 
-/// The labels that go with the pod's name.
-pub fn set(pod: &mut Object) {
-    let (name, index) = (pod.name().to_owned(), ordinal(pod).unwrap_or(0));
-    pod["metadata"]["labels"][NAME] = name.into();
-    pod["metadata"]["labels"][INDEX] = index.to_string().into();
+/// Sets the labels that follow from the pod's name.
+pub fn update(pod: &mut Pod) {
+    let index = ordinal(pod).unwrap_or(0);
+    pod.metadata.labels.insert(POD_NAME_LABEL, &pod.metadata.name);
+    pod.metadata.labels.insert(POD_INDEX_LABEL, index.to_string());
 }
 
-/// Makes a new pod the one with this number.
-pub fn give(pod: &mut Object, set: &Object, at: i64, revision: &str) {
-    let name = format!("{}-{at}", set.name());
-    pod["metadata"]["name"] = name.as_str().into();
-    pod["spec"]["hostname"] = name.into();
-    if !set.text("/spec/serviceName").is_empty() {
-        pod["spec"]["subdomain"] = set["spec"]["serviceName"].clone();
+/// Gives a new pod its identity.
+pub fn init(pod: &mut Pod, set: &StatefulSet, ordinal: i64, revision: &str) {
+    pod.metadata.name = format!("{}-{ordinal}", set.name()).into();
+    pod.spec.hostname = pod.metadata.name.clone();
+    if !set.spec.service_name.is_empty() {
+        pod.spec.subdomain = set.spec.service_name.clone();
     }
-    self::set(pod);
-    pod["metadata"]["labels"][REVISION] = revision.into();
+    update(pod);
+    pod.metadata.labels.insert(REVISION_HASH_LABEL, revision);
 }

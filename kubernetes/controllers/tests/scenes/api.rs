@@ -403,7 +403,7 @@ impl State {
         metadata["uid"] = format!("uid-{number:05}").into();
         metadata["creationTimestamp"] = schema::time::format(now()).into();
         metadata["generation"] = 1.into();
-        if place.0 == "core/v1/pods" && object["status"].is_null() {
+        if place.0 == "core/v1/pods" && object["status"].as_object().is_none_or(serde_json::Map::is_empty) {
             object["status"] = json!({"phase": "Pending"});
         }
         Ok(self.put(place, object))
