@@ -181,6 +181,8 @@ fn go_json(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use schema::Shape;
+
     use super::*;
 
     /// A template as the API server returns it, with a field of a newer version whose keys are not sorted.
@@ -210,6 +212,30 @@ mod tests {
         assert_eq!(update.revision.data.to_json(), served_data());
         assert_eq!(update.revision.name(), "db-7ffc65c6bd");
         assert_eq!(update.revision.label("controller.kubernetes.io/hash"), Some("7ffc65c6bd"));
+    }
+
+    /// A document with every struct and list of the type, and no scalar.
+    fn skeleton(shape: &Shape) -> Option<Value> {
+        match shape {
+            Shape::List(list) => Some(json!([skeleton(&list.items)?])),
+            Shape::Struct(type_) => {
+                let fields = type_.fields.iter().filter(|field| field.name != "managedFields");
+                Some(fields.filter_map(|field| Some((field.name.to_string(), skeleton(&field.shape)?))).collect())
+            }
+            _ => None,
+        }
+    }
+
+    /// A revision's name is a hash of its JSON, so no zero value may appear or vanish on the way through the types.
+    #[test]
+    fn templates_are_encoded_as_the_api_server_encodes_them() {
+        let known: Vec<Value> = serde_json::from_str(include_str!("template/hashes.json")).unwrap();
+        let type_ = schema::builtin("core/v1.PodTemplateSpec").unwrap();
+        let all_structs = skeleton(&Shape::Struct(type_.clone()));
+        for template in known.iter().map(|known| &known["template"]).chain(&all_structs) {
+            let served: Value = serde_json::from_slice(&schema::encode_json(template, &type_)).unwrap();
+            assert_eq!(PodTemplateSpec::from_json(&served).unwrap().to_json(), served);
+        }
     }
 
     #[test]
