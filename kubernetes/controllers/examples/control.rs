@@ -1,4 +1,4 @@
-//! The controllers alone, all with the rights of one kubeconfig:
+//! Runs only the controllers, all with the permissions of one kubeconfig:
 //!
 //! ```text
 //! cargo run -p controllers --example control -- KUBECONFIG [CONTROLLER]...

@@ -124,7 +124,7 @@ impl Options {
     /// Refuses options that cannot work. [`run`] does this too.
     pub fn check(&self) -> Result<(), Error> {
         for wanted in &self.controllers {
-            let name = names::current(wanted.strip_prefix('-').unwrap_or(wanted));
+            let name = names::canonical(wanted.strip_prefix('-').unwrap_or(wanted));
             if name != "*" && !names::is_absent(&name) && list::ALL.iter().all(|entry| entry.name != name) {
                 return Err(Error::UnknownController(wanted.trim_start_matches('-').to_owned()));
             }
@@ -145,7 +145,7 @@ impl Options {
     fn wants(&self, name: &str, by_default: bool) -> bool {
         for wanted in &self.controllers {
             let unwanted = wanted.strip_prefix('-');
-            if names::current(unwanted.unwrap_or(wanted)) == name {
+            if names::canonical(unwanted.unwrap_or(wanted)) == name {
                 return unwanted.is_none();
             }
         }
@@ -172,7 +172,8 @@ pub enum Error {
 pub fn run(options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         options.check()?;
-        for name in options.controllers.iter().map(|name| names::current(name)).filter(|name| names::is_absent(name)) {
+        for name in options.controllers.iter().map(|name| names::canonical(name)).filter(|name| names::is_absent(name))
+        {
             tracing::warn!(controller = name, "not started: Rudder does not have this controller");
         }
         match &options.identity {

@@ -1,8 +1,8 @@
-//! The names that controllers have: in `--controllers`, where old ones are still understood and stock ones that do nothing
-//! here are no error, and in the metrics.
+//! The names of controllers in `--controllers` and in metrics. The flag also accepts upstream's old aliases, and the
+//! upstream controllers that Rudder lacks.
 
-/// Old names that are not just the new one without its end.
-const OLD: [(&str, &str); 23] = [
+/// Aliases that are not just the canonical name without `-controller`.
+const ALIASES: [(&str, &str); 23] = [
     ("attachdetach", "persistentvolume-attach-detach-controller"),
     ("bootstrapsigner", "bootstrap-signer-controller"),
     ("csrapproving", "certificatesigningrequest-approving-controller"),
@@ -28,7 +28,7 @@ const OLD: [(&str, &str); 23] = [
     ("tokencleaner", "token-cleaner-controller"),
 ];
 
-/// Stock controllers that Rudder does not have. `--controllers` may name them.
+/// Upstream controllers that Rudder does not have. `--controllers` may name them.
 const ABSENT: [&str; 13] = [
     "cloud-node-lifecycle-controller",
     "device-taint-eviction-controller",
@@ -45,7 +45,7 @@ const ABSENT: [&str; 13] = [
     "storageversion-garbage-collector-controller",
 ];
 
-/// Queues whose metrics are not just named as the controller without its end.
+/// Work queue names that are not just the controller's name without `-controller`.
 const QUEUES: [(&str, &str); 20] = [
     ("certificatesigningrequest-approving-controller", "certificate"),
     ("certificatesigningrequest-signing-controller", "certificate"),
@@ -69,15 +69,15 @@ const QUEUES: [(&str, &str); 20] = [
     ("ttl-controller", "ttlcontroller"),
 ];
 
-/// What dashboards know the controller's queue by.
+/// The `name` label of the controller's work queue metrics.
 pub fn queue(name: &'static str) -> &'static str {
     let known = QUEUES.iter().find(|(controller, _)| *controller == name).map(|(_, queue)| *queue);
     known.unwrap_or_else(|| name.strip_suffix("-controller").unwrap_or(name))
 }
 
-/// The name as it is today.
-pub fn current(name: &str) -> String {
-    let old = OLD.iter().find(|(old, _)| *old == name).map(|(_, current)| (*current).to_owned());
+/// The canonical name for a name or alias.
+pub fn canonical(name: &str) -> String {
+    let old = ALIASES.iter().find(|(old, _)| *old == name).map(|(_, canonical)| (*canonical).to_owned());
     old.unwrap_or_else(|| {
         if name == "*" || name.ends_with("-controller") { name.to_owned() } else { format!("{name}-controller") }
     })

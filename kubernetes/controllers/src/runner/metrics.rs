@@ -44,7 +44,7 @@ pub struct Metrics {
     pub work_duration: Histogram,
 }
 
-/// Whether this process has the lease of this name.
+/// The gauge that is 1 while this process holds the named lease.
 pub fn leads(name: &str) -> IntGauge {
     ALL.leads.with_label_values(&[name])
 }
@@ -52,9 +52,9 @@ pub fn leads(name: &str) -> IntGauge {
 /// A counter that a successful write increases.
 #[derive(Clone, Copy, Debug)]
 pub enum Counter {
-    /// By completion mode, result and reason.
+    /// Its labels are the completion mode, result and reason.
     JobsFinished,
-    /// By completion mode and result.
+    /// Its labels are the completion mode and result.
     JobPodsFinished,
 }
 

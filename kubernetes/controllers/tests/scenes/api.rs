@@ -1,4 +1,4 @@
-//! An API server in memory: objects, revisions, watches, finalizers, owners. It believes what it is told.
+//! An in-memory API server with revisions, watches, finalizers and owners. It neither validates nor defaults objects.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,21 +16,21 @@ use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::{patch::merge, rights::allows, stage::now};
+use crate::{patch::merge, permissions::allows, stage::now};
 
 /// `apps/v1/replicasets`, namespace, name.
-type Place = (String, String, String);
+type ObjectKey = (String, String, String);
 
 #[derive(Default)]
 struct State {
     revision: u64,
     names: u64,
-    objects: BTreeMap<Place, Object>,
+    objects: BTreeMap<ObjectKey, Object>,
     /// Revision, resource, event.
     log: Vec<(u64, String, Value)>,
-    /// What accounts tried without the right to it.
+    /// The requests that accounts made without permission.
     denied: BTreeSet<String>,
-    /// What each pod uses, by resource. Without it there is no metrics API.
+    /// Each pod's usage, by resource. Without it there is no metrics API.
     load: Option<Value>,
     /// The rest of each paged list, by its continue token.
     pages: Vec<Value>,
@@ -40,7 +40,7 @@ struct State {
     has_collector: bool,
 }
 
-/// Sees the method, path with query, and body of each request, and may answer it with a code and a document.
+/// Sees the method, path with query, and body of each request, and may respond with a code and a document.
 type Interceptor = Arc<dyn Fn(&Method, &str, &Value) -> Option<(u16, Value)> + Send + Sync>;
 
 /// A list with a limit has pages of at most this size, so that few objects are enough to need `continue`.
@@ -53,7 +53,7 @@ pub struct Api {
     interceptor: Arc<Mutex<Option<Interceptor>>>,
 }
 
-/// What a path says.
+/// A parsed request path.
 struct Target {
     resource: String,
     namespace: String,
@@ -77,7 +77,7 @@ impl Target {
         Self { resource: format!("{group}/{version}/{plural}"), namespace, name, subresource, query }
     }
 
-    /// What the account would need for this.
+    /// The error message, if the account lacks the permission for this request.
     fn denied(&self, account: &str, method: &Method) -> Option<String> {
         let mut parts = self.resource.split('/');
         let (group, plural) = (parts.next()?, parts.nth(1).filter(|plural| !plural.is_empty())?);
@@ -96,16 +96,16 @@ impl Target {
         (!allows(account, verb, group, &resource)).then(|| format!("{account} cannot {verb} {resource} of {group}"))
     }
 
-    fn place(&self) -> Place {
+    fn object_key(&self) -> ObjectKey {
         (self.resource.clone(), self.namespace.clone(), self.name.clone())
     }
 }
 
-type Answer = Result<Value, (StatusCode, &'static str, String)>;
+type ApiResult = Result<Value, (StatusCode, &'static str, String)>;
 
-fn not_found(place: &Place) -> (StatusCode, &'static str, String) {
-    let plural = place.0.rsplit('/').next().unwrap_or_default();
-    (StatusCode::NOT_FOUND, "NotFound", format!("{plural} \"{}\" not found", place.2))
+fn not_found(object_key: &ObjectKey) -> (StatusCode, &'static str, String) {
+    let plural = object_key.0.rsplit('/').next().unwrap_or_default();
+    (StatusCode::NOT_FOUND, "NotFound", format!("{plural} \"{}\" not found", object_key.2))
 }
 
 pub fn status(code: u16, reason: &str, message: &str) -> (u16, Value) {
@@ -117,15 +117,15 @@ fn conflict() -> (StatusCode, &'static str, String) {
 }
 
 impl Api {
-    /// A client of it. With `writes_max`, its process dies right after so many writes: none gets an answer any more.
-    /// `writes` lists what was written: method, resource and subresource. An account may do what its role says.
+    /// A client whose process crashes right after `writes_max` writes: no request gets a response after that. `writes`
+    /// records the method, resource and subresource of each write. An account has the permissions of its role.
     pub fn client(&self, account: Option<&str>, writes: &Arc<Mutex<Vec<String>>>, writes_max: usize) -> Client {
         let (api, writes, account) = (self.clone(), writes.clone(), account.map(str::to_owned));
         let service = tower::service_fn(move |request: Request<Body>| {
             let (api, writes, account) = (api.clone(), writes.clone(), account.clone());
             async move {
                 if writes.lock().len() >= writes_max {
-                    return Err(BoxError::from("dead"));
+                    return Err(BoxError::from("crashed"));
                 }
                 let request = match api.intercepted(request).await {
                     Ok(request) => request,
@@ -135,35 +135,35 @@ impl Api {
                 if let Some(denied) = account.and_then(|account| target.denied(&account, request.method())) {
                     let status = json!({"kind": "Status", "code": 403, "reason": "Forbidden", "message": denied});
                     api.state.lock().denied.insert(denied);
-                    let answer = Response::builder().status(StatusCode::FORBIDDEN).body(body(status.to_string()));
-                    return Ok(answer.expect("valid"));
+                    let response = Response::builder().status(StatusCode::FORBIDDEN).body(body(status.to_string()));
+                    return Ok(response.expect("valid"));
                 }
                 let is_event = target.resource == "core/v1/events";
-                // Nobody reads events where someone dies.
+                // Runs with a crash do not check events.
                 if is_event && writes_max < usize::MAX {
                     return Ok(Response::new(body("{}")));
                 }
                 let method = request.method().clone();
-                let answer = api.answer(request).await;
-                if method != Method::GET && !is_event && answer.status().is_success() {
+                let response = api.respond(request).await;
+                if method != Method::GET && !is_event && response.status().is_success() {
                     let mut writes = writes.lock();
                     writes.push(format!("{method} {}/{}", target.resource, target.subresource));
                     if writes.len() >= writes_max {
-                        return Err(BoxError::from("dead"));
+                        return Err(BoxError::from("crashed"));
                     }
                 }
-                Ok::<_, BoxError>(answer)
+                Ok::<_, BoxError>(response)
             }
         });
         Client::over(Service::new(service))
     }
 
     /// Replaces the interceptor.
-    pub fn intercept(&self, answer: impl Fn(&Method, &str, &Value) -> Option<(u16, Value)> + Send + Sync + 'static) {
-        *self.interceptor.lock() = Some(Arc::new(answer));
+    pub fn intercept(&self, respond: impl Fn(&Method, &str, &Value) -> Option<(u16, Value)> + Send + Sync + 'static) {
+        *self.interceptor.lock() = Some(Arc::new(respond));
     }
 
-    /// Answers 403 to the writes that `is_refused` picks by method, path and body, as a quota or a policy would.
+    /// Responds with 403 to the writes that `is_refused` picks by method, path and body, as a quota or a policy would.
     pub fn refuse(&self, is_refused: impl Fn(&Method, &str, &Value) -> bool + Send + Sync + 'static) {
         self.intercept(move |method, path, sent| {
             (method != Method::GET && is_refused(method, path, sent)).then(|| status(403, "Forbidden", "refused"))
@@ -175,8 +175,8 @@ impl Api {
         let (parts, sent) = request.into_parts();
         let sent = sent.collect().await.expect("a body").to_bytes();
         match interceptor(&parts.method, &parts.uri.to_string(), &serde_json::from_slice(&sent).unwrap_or_default()) {
-            Some((code, answer)) => {
-                Err(Response::builder().status(code).body(body(answer.to_string())).expect("valid"))
+            Some((code, response)) => {
+                Err(Response::builder().status(code).body(body(response.to_string())).expect("valid"))
             }
             None => Ok(Request::from_parts(parts, body(sent))),
         }
@@ -217,14 +217,14 @@ impl Api {
         let resource = key(resource);
         let mut state = self.state.lock();
         let found = state.objects.iter().find(|((of, _, named), _)| *of == resource && named == name);
-        let (place, mut object) =
-            found.map(|(place, object)| (place.clone(), object.clone())).expect("an object to change");
+        let (object_key, mut object) =
+            found.map(|(object_key, object)| (object_key.clone(), object.clone())).expect("an object to change");
         change(&mut object);
-        state.put(place, object);
+        state.put(object_key, object);
         self.changed.send_replace(state.revision);
     }
 
-    /// Each running pod uses so much.
+    /// Sets the usage that the metrics API reports for each running pod.
     pub fn set_load(&self, resource: &str, usage: Option<&str>) {
         self.state.lock().load = usage.map(|usage| json!({resource: usage}));
     }
@@ -232,8 +232,8 @@ impl Api {
     pub fn create(&self, resource: &Resource, object: Value) {
         let namespace = if resource.namespaced { "default" } else { "" };
         let mut state = self.state.lock();
-        let place = (key(resource), namespace.to_owned(), object.name().to_owned());
-        state.create(place, object).expect("a new name");
+        let object_key = (key(resource), namespace.to_owned(), object.name().to_owned());
+        state.create(object_key, object).expect("a new name");
         self.changed.send_replace(state.revision);
     }
 
@@ -243,7 +243,7 @@ impl Api {
 
     pub fn delete_in(&self, namespace: &str, resource: &Resource, name: &str, options: &Value) {
         let mut state = self.state.lock();
-        state.delete(&(key(resource), namespace.to_owned(), name.to_owned()), options).expect("there");
+        state.delete(&(key(resource), namespace.to_owned(), name.to_owned()), options).expect("the object exists");
         self.changed.send_replace(state.revision);
     }
 
@@ -252,7 +252,7 @@ impl Api {
         *changes.wait_for(|revision| *revision > after).await.expect("the sender lives")
     }
 
-    async fn answer(&self, request: Request<Body>) -> Response<Body> {
+    async fn respond(&self, request: Request<Body>) -> Response<Body> {
         let target = Target::of(&request);
         let (parts, sent) = request.into_parts();
         let sent = sent.collect().await.expect("a body").to_bytes();
@@ -261,31 +261,31 @@ impl Api {
             return self.watch(target);
         }
         let mut state = self.state.lock();
-        let answer = match parts.method {
+        let response = match parts.method {
             Method::GET => state.read_page(&target),
             Method::POST => {
-                let mut place = target.place();
-                place.2 = sent.name().to_owned();
-                state.create(place, sent)
+                let mut object_key = target.object_key();
+                object_key.2 = sent.name().to_owned();
+                state.create(object_key, sent)
             }
             Method::PUT => state.update(&target, sent),
             Method::PATCH => {
                 let kind = parts.headers[http::header::CONTENT_TYPE].to_str().expect("text");
                 state.patch(&target, &sent, kind.contains("strategic"))
             }
-            Method::DELETE => state.delete(&target.place(), &sent),
+            Method::DELETE => state.delete(&target.object_key(), &sent),
             method => panic!("unexpected {method}"),
         };
         self.changed.send_replace(state.revision);
-        let (code, answer) = match answer {
-            Ok(answer) => (StatusCode::OK, answer),
+        let (code, response) = match response {
+            Ok(response) => (StatusCode::OK, response),
             Err((code, reason, message)) => {
                 let (_, mut status) = status(code.as_u16(), reason, &message);
                 status["details"]["name"] = target.name.into();
                 (code, status)
             }
         };
-        Response::builder().status(code).body(body(answer.to_string())).expect("valid")
+        Response::builder().status(code).body(body(response.to_string())).expect("valid")
     }
 
     fn watch(&self, target: Target) -> Response<Body> {
@@ -302,8 +302,9 @@ impl Api {
                     }
                     let state = api.state.lock();
                     let from = state.log.partition_point(|(revision, ..)| *revision <= seen);
-                    let news = state.log[from..].iter().filter(|(revision, of, _)| *revision <= now && *of == resource);
-                    let text: String = news.map(|(.., event)| format!("{event}\n")).collect();
+                    let events =
+                        state.log[from..].iter().filter(|(revision, of, _)| *revision <= now && *of == resource);
+                    let text: String = events.map(|(.., event)| format!("{event}\n")).collect();
                     drop(state);
                     seen = now;
                     if !text.is_empty() {
@@ -328,7 +329,7 @@ fn has_finalizers(object: &Object) -> bool {
 
 impl State {
     /// The metrics of all running pods; selectors do not matter here.
-    fn metrics(&self) -> Answer {
+    fn metrics(&self) -> ApiResult {
         let Some(load) = &self.load else {
             return Err((StatusCode::NOT_FOUND, "NotFound", "the server could not find the requested resource".into()));
         };
@@ -343,8 +344,8 @@ impl State {
         Ok(json!({"items": items}))
     }
 
-    fn scale(&self, target: &Target) -> Answer {
-        let object = self.objects.get(&target.place()).ok_or_else(|| not_found(&target.place()))?;
+    fn scale(&self, target: &Target) -> ApiResult {
+        let object = self.objects.get(&target.object_key()).ok_or_else(|| not_found(&target.object_key()))?;
         let labels = object.map("/spec/selector/matchLabels").into_iter().flatten();
         let selector: Vec<_> =
             labels.map(|(label, value)| format!("{label}={}", value.as_str().expect("text"))).collect();
@@ -355,7 +356,7 @@ impl State {
         )
     }
 
-    fn read_page(&mut self, target: &Target) -> Answer {
+    fn read_page(&mut self, target: &Target) -> ApiResult {
         let parameter = |name: &str| target.query.split('&').find_map(|pair| pair.strip_prefix(name));
         let mut page = match parameter("continue=") {
             Some(token) => self.pages[token.parse::<usize>().expect("a token")].take(),
@@ -369,7 +370,7 @@ impl State {
         Ok(page)
     }
 
-    fn read(&self, target: &Target) -> Answer {
+    fn read(&self, target: &Target) -> ApiResult {
         if target.resource == "metrics.k8s.io/v1beta1/pods" {
             return self.metrics();
         }
@@ -377,7 +378,7 @@ impl State {
             return self.scale(target);
         }
         if !target.name.is_empty() {
-            return self.objects.get(&target.place()).cloned().ok_or_else(|| not_found(&target.place()));
+            return self.objects.get(&target.object_key()).cloned().ok_or_else(|| not_found(&target.object_key()));
         }
         let all = self.objects.iter().filter(|((resource, namespace, _), _)| {
             *resource == target.resource && (target.namespace.is_empty() || *namespace == target.namespace)
@@ -386,41 +387,41 @@ impl State {
         Ok(json!({"kind": "List", "metadata": {"resourceVersion": self.revision.to_string()}, "items": items}))
     }
 
-    fn create(&mut self, mut place: Place, mut object: Object) -> Answer {
+    fn create(&mut self, mut object_key: ObjectKey, mut object: Object) -> ApiResult {
         self.names += 1;
         let number = self.names;
         let metadata = &mut object["metadata"];
-        if place.2.is_empty() {
-            place.2 = format!("{}{number:05}", metadata["generateName"].as_str().expect("a name or its start"));
-            metadata["name"] = place.2.as_str().into();
+        if object_key.2.is_empty() {
+            object_key.2 = format!("{}{number:05}", metadata["generateName"].as_str().expect("a name or generateName"));
+            metadata["name"] = object_key.2.as_str().into();
         }
-        if self.objects.contains_key(&place) {
-            return Err((StatusCode::CONFLICT, "AlreadyExists", format!("\"{}\" already exists", place.2)));
+        if self.objects.contains_key(&object_key) {
+            return Err((StatusCode::CONFLICT, "AlreadyExists", format!("\"{}\" already exists", object_key.2)));
         }
-        if !place.1.is_empty() {
-            metadata["namespace"] = place.1.as_str().into();
+        if !object_key.1.is_empty() {
+            metadata["namespace"] = object_key.1.as_str().into();
         }
         metadata["uid"] = format!("uid-{number:05}").into();
         metadata["creationTimestamp"] = schema::time::format(now()).into();
         metadata["generation"] = 1.into();
-        if place.0 == "core/v1/pods" && object["status"].as_object().is_none_or(serde_json::Map::is_empty) {
+        if object_key.0 == "core/v1/pods" && object["status"].as_object().is_none_or(serde_json::Map::is_empty) {
             object["status"] = json!({"phase": "Pending"});
         }
-        Ok(self.put(place, object))
+        Ok(self.put(object_key, object))
     }
 
-    fn update(&mut self, target: &Target, mut sent: Object) -> Answer {
-        let place = target.place();
-        let Some(there) = self.objects.get(&place) else { return Err(not_found(&place)) };
-        if !sent.resource_version().is_empty() && sent.resource_version() != there.resource_version() {
+    fn update(&mut self, target: &Target, mut sent: Object) -> ApiResult {
+        let object_key = target.object_key();
+        let Some(stored) = self.objects.get(&object_key) else { return Err(not_found(&object_key)) };
+        if !sent.resource_version().is_empty() && sent.resource_version() != stored.resource_version() {
             return Err(conflict());
         }
-        if !sent.uid().is_empty() && sent.uid() != there.uid() {
+        if !sent.uid().is_empty() && sent.uid() != stored.uid() {
             return Err(conflict());
         }
         if target.subresource == "scale" {
             let replicas = sent["spec"]["replicas"].take();
-            sent = there.clone();
+            sent = stored.clone();
             sent["spec"]["replicas"] = replicas;
         }
         let (own, others) = match target.subresource.as_str() {
@@ -429,39 +430,39 @@ impl State {
             "status" => ("status", "spec"),
             other => panic!("unexpected subresource {other}"),
         };
-        if others == "spec" || !there["status"].is_null() {
-            sent[others] = there[others].clone();
+        if others == "spec" || !stored["status"].is_null() {
+            sent[others] = stored[others].clone();
         }
-        if sent == *there {
+        if sent == *stored {
             return Ok(sent);
         }
-        if own == "spec" && sent["spec"] != there["spec"] {
-            let generation = there.int("/metadata/generation").unwrap_or(0);
+        if own == "spec" && sent["spec"] != stored["spec"] {
+            let generation = stored.int("/metadata/generation").unwrap_or(0);
             sent["metadata"]["generation"] = (generation + 1).into();
         }
-        Ok(self.put(place, sent))
+        Ok(self.put(object_key, sent))
     }
 
-    fn patch(&mut self, target: &Target, patch: &Value, is_strategic: bool) -> Answer {
-        let place = target.place();
-        let Some(there) = self.objects.get(&place) else { return Err(not_found(&place)) };
+    fn patch(&mut self, target: &Target, patch: &Value, is_strategic: bool) -> ApiResult {
+        let object_key = target.object_key();
+        let Some(stored) = self.objects.get(&object_key) else { return Err(not_found(&object_key)) };
         let uid = patch.uid();
-        if !uid.is_empty() && uid != there.uid() {
+        if !uid.is_empty() && uid != stored.uid() {
             return Err((StatusCode::UNPROCESSABLE_ENTITY, "Invalid", "field is immutable".into()));
         }
-        let mut object = there.clone();
+        let mut object = stored.clone();
         merge(&mut object, patch, is_strategic);
         self.update(target, object)
     }
 
-    /// Pods on a node end when their kubelet says so; dependents go with their owner, or before it.
-    fn delete(&mut self, place: &Place, options: &Value) -> Answer {
-        let Some(mut object) = self.objects.get(place).cloned() else { return Err(not_found(place)) };
+    /// A bound pod stays until its kubelet deletes it. Dependents are deleted with their owner, or before it.
+    fn delete(&mut self, object_key: &ObjectKey, options: &Value) -> ApiResult {
+        let Some(mut object) = self.objects.get(object_key).cloned() else { return Err(not_found(object_key)) };
         let uid = options.text("/preconditions/uid");
         if !uid.is_empty() && uid != object.uid() {
             return Err(conflict());
         }
-        let is_running = place.0 == "core/v1/pods" && !object.text("/spec/nodeName").is_empty();
+        let is_running = object_key.0 == "core/v1/pods" && !object.text("/spec/nodeName").is_empty();
         let waits = is_running
             && options.int("/gracePeriodSeconds") != Some(0)
             && !matches!(object.text("/status/phase"), "Succeeded" | "Failed");
@@ -474,50 +475,50 @@ impl State {
         if waits || has_finalizers(&object) {
             if !object.is_deleted() {
                 object["metadata"]["deletionTimestamp"] = schema::time::format(now()).into();
-                object = self.put(place.clone(), object);
+                object = self.put(object_key.clone(), object);
             }
             return Ok(object);
         }
-        self.remove(place);
+        self.remove(object_key);
         Ok(json!({"kind": "Status", "status": "Success"}))
     }
 
     fn orphan(&mut self, owner: &str) {
-        for (place, mut object) in self.dependents(owner) {
+        for (object_key, mut object) in self.dependents(owner) {
             let owners = object["metadata"]["ownerReferences"].as_array_mut().expect("has an owner");
             owners.retain(|reference| reference["uid"] != owner);
-            self.put(place, object);
+            self.put(object_key, object);
         }
     }
 
-    fn dependents(&self, owner: &str) -> Vec<(Place, Object)> {
+    fn dependents(&self, owner: &str) -> Vec<(ObjectKey, Object)> {
         let owned = |object: &Object| object.items("/metadata/ownerReferences").iter().any(|of| of["uid"] == owner);
         self.objects.iter().filter(|(_, object)| owned(object)).map(|(p, o)| (p.clone(), o.clone())).collect()
     }
 
-    fn remove(&mut self, place: &Place) {
-        let Some(mut object) = self.objects.remove(place) else { return };
+    fn remove(&mut self, object_key: &ObjectKey) {
+        let Some(mut object) = self.objects.remove(object_key) else { return };
         self.revision += 1;
         object["metadata"]["resourceVersion"] = self.revision.to_string().into();
-        self.log.push((self.revision, place.0.clone(), json!({"type": "DELETED", "object": object})));
+        self.log.push((self.revision, object_key.0.clone(), json!({"type": "DELETED", "object": object})));
         if self.has_collector {
             return;
         }
-        for (place, _) in self.dependents(object.uid()) {
-            self.delete(&place, &Value::Null).expect("a dependent");
+        for (object_key, _) in self.dependents(object.uid()) {
+            self.delete(&object_key, &Value::Null).expect("a dependent");
         }
     }
 
-    fn put(&mut self, place: Place, mut object: Object) -> Object {
-        if object.is_deleted() && !has_finalizers(&object) && place.0 != "core/v1/pods" {
-            self.objects.insert(place.clone(), object.clone());
-            self.remove(&place);
+    fn put(&mut self, object_key: ObjectKey, mut object: Object) -> Object {
+        if object.is_deleted() && !has_finalizers(&object) && object_key.0 != "core/v1/pods" {
+            self.objects.insert(object_key.clone(), object.clone());
+            self.remove(&object_key);
             return object;
         }
         self.revision += 1;
         object["metadata"]["resourceVersion"] = self.revision.to_string().into();
-        let kind = if self.objects.insert(place.clone(), object.clone()).is_some() { "MODIFIED" } else { "ADDED" };
-        self.log.push((self.revision, place.0, json!({"type": kind, "object": object})));
+        let kind = if self.objects.insert(object_key.clone(), object.clone()).is_some() { "MODIFIED" } else { "ADDED" };
+        self.log.push((self.revision, object_key.0, json!({"type": kind, "object": object})));
         object
     }
 }

@@ -47,7 +47,7 @@ fn on(nodes: &[&str], image: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn each_node_that_may_gets_a_pod() {
+fn each_eligible_node_gets_a_pod() {
     play(CONTROLLERS, async |stage| {
         node(stage, "n1", json!({}), json!([]));
         node(stage, "n2", json!({}), json!([{"key": "k", "value": "v", "effect": "NoSchedule"}]));
@@ -80,7 +80,7 @@ fn each_node_that_may_gets_a_pod() {
         stage.api.change(&PODS, first.name(), |pod| pod["status"]["phase"] = "Failed".into());
         stage.wait(10).await;
         assert!(pods(stage) == on(&["n3"], "1") && stage.api.list(&PODS)[0].uid() != first.uid());
-        // One that always fails is not made anew all the time.
+        // A pod that always fails is recreated with backoff.
         let mut seen = BTreeSet::new();
         for _ in 0..60 {
             for pod in stage.api.list(&PODS) {

@@ -56,7 +56,7 @@ fn progress(stage: &Stage) -> (String, String) {
 }
 
 #[test]
-fn a_rollout_goes_on_and_back() {
+fn a_deployment_rolls_out_and_back() {
     play(CONTROLLERS, async |stage| {
         stage.api.create(&DEPLOYMENTS, deployment(3, json!({})));
         stage.wait(30).await;
@@ -76,7 +76,7 @@ fn a_rollout_goes_on_and_back() {
         }
         assert_eq!(revisions(stage), [(1, "1".into(), 0), (2, "2".into(), 3)]);
 
-        // Back, as `kubectl rollout undo` does it: the old ReplicaSet is in use again.
+        // After a rollback as by `kubectl rollout undo`, the old ReplicaSet is reused.
         set_image(stage, "1");
         stage.wait(30).await;
         assert_eq!(revisions(stage), [(2, "2".into(), 0), (3, "1".into(), 3)]);
@@ -115,7 +115,7 @@ fn a_paused_rollout_keeps_its_proportions() {
 }
 
 #[test]
-fn a_stuck_rollout_runs_into_its_deadline() {
+fn a_stuck_rollout_exceeds_its_deadline() {
     play(CONTROLLERS, async |stage| {
         stage.api.create(&DEPLOYMENTS, deployment(4, json!({"progressDeadlineSeconds": 60})));
         stage.wait(20).await;

@@ -1,5 +1,5 @@
-//! The scheduler and kubelet of all nodes. A pod says by annotations what becomes of it: `fake/exit` ends its containers
-//! with that code, `fake/ready: "false"` keeps it from getting ready, `fake/stay` has it take ten seconds to end.
+//! A fake scheduler and kubelet for all nodes, controlled by pod annotations. `fake/exit` terminates the containers with
+//! that code, `fake/ready: "false"` keeps the pod unready, and `fake/stay` makes its termination take ten seconds.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{api::Api, stage::now};
 
-/// Each step of a pod's life takes so long.
+/// The duration of each step in a pod's lifecycle.
 const STEP: Duration = Duration::from_secs(1);
 
 pub async fn run(api: Api) {
@@ -28,13 +28,13 @@ fn sync(api: &Api, pod: &Object) {
     if pod.is_deleted() {
         let deleted = schema::time::parse(pod.text("/metadata/deletionTimestamp")).expect("a time");
         if pod.annotation("fake/stay").is_some() && (now() - deleted).whole_seconds() < 10 {
-            // Looked at again after the next change.
+            // This write makes the loop check the pod again.
             api.change(&PODS, name, |pod| pod["status"]["turns"] = (pod.int("/status/turns").unwrap_or(0) + 1).into());
             return;
         }
         if pod.items("/metadata/finalizers").is_empty() {
             api.delete_in(pod.namespace(), &PODS, name, &json!({"gracePeriodSeconds": 0}));
-        } else if !is_finished(pod) {
+        } else if !is_terminal(pod) {
             api.change(&PODS, name, |pod| finish(pod, 137));
         }
         return;
@@ -56,7 +56,7 @@ fn sync(api: &Api, pod: &Object) {
     }
 }
 
-fn is_finished(pod: &Object) -> bool {
+fn is_terminal(pod: &Object) -> bool {
     matches!(pod.text("/status/phase"), "Succeeded" | "Failed")
 }
 

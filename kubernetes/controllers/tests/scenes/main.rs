@@ -1,11 +1,11 @@
-//! What users do, and what the controllers make of it, on an API server in memory and a clock that runs as fast as
-//! there is nothing to do. [`stage::play`] plays a scene once undisturbed and then again and again, with the controllers
-//! killed right after one of its writes: the end must be the same each time.
+//! Scenario tests ("scenes") of the controllers, against an in-memory API server and a clock that skips idle time.
+//! [`stage::play`] runs a scene once undisturbed. It then repeats the scene with the controllers killed right after one
+//! of their writes, and the final state must be the same each time.
 
 mod api;
 mod kubelet;
 mod patch;
-mod rights;
+mod permissions;
 mod served;
 mod stage;
 

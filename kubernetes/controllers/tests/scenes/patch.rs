@@ -1,8 +1,8 @@
-//! Merge patches, as far as scenes need them.
+//! Merge patches, as far as the scenes need them.
 
 use serde_json::{Value, json};
 
-/// The keys of lists that are merged. Others are replaced.
+/// The merge keys of lists. Other lists are replaced.
 const KEYS: [(&str, &str); 5] =
     [("ownerReferences", "uid"), ("conditions", "type"), ("containers", "name"), ("env", "name"), ("ports", "port")];
 
@@ -41,10 +41,11 @@ fn merge_list(target: &mut Value, items: &[Value], key: Option<&str>) {
     }
     let target = target.as_array_mut().expect("a list");
     for item in items {
-        let there = target.iter().position(|there| key.map_or(there == item, |key| there[key] == item[key]));
-        match there {
-            Some(there) if item["$patch"] == "delete" => drop(target.remove(there)),
-            Some(there) => merge(&mut target[there], item, true),
+        let existing =
+            target.iter().position(|existing| key.map_or(existing == item, |key| existing[key] == item[key]));
+        match existing {
+            Some(existing) if item["$patch"] == "delete" => drop(target.remove(existing)),
+            Some(existing) => merge(&mut target[existing], item, true),
             None if item["$patch"] == "delete" => {}
             None => target.push(item.clone()),
         }

@@ -7,7 +7,7 @@ use crate::stage::play;
 const CONTROLLERS: &[&str] = &["replicaset-controller", "replicationcontroller-controller"];
 
 #[test]
-fn a_replica_set_adopts_lets_go_and_shrinks() {
+fn a_replica_set_adopts_releases_and_scales_down() {
     play(CONTROLLERS, async |stage| {
         let spec = json!({"containers": [{"name": "c", "image": "a"}]});
         let lone = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "lone", "labels": {"app": "x"}}, "spec": spec});

@@ -1,4 +1,4 @@
-//! What the runner promises to every controller.
+//! The guarantees that the runner gives every controller.
 
 use std::sync::{
     Arc,
@@ -24,17 +24,17 @@ fn create_set(stage: &Stage, replicas: usize) {
     );
 }
 
-/// Answers the first `times` pod creations itself. Returns how many there have been in all.
+/// Intercepts the first `times` pod creations. Returns a counter of all pod creations.
 fn on_pod_creation(
     stage: &Stage,
     times: usize,
-    answer: impl Fn(&Value) -> (u16, Value) + Send + Sync + 'static,
+    respond: impl Fn(&Value) -> (u16, Value) + Send + Sync + 'static,
 ) -> Arc<AtomicUsize> {
     let count = Arc::new(AtomicUsize::new(0));
     let shared = count.clone();
     stage.api.intercept(move |method, path, sent| {
         let is_creation = method == Method::POST && path.ends_with("/pods");
-        (is_creation && shared.fetch_add(1, Ordering::Relaxed) < times).then(|| answer(sent))
+        (is_creation && shared.fetch_add(1, Ordering::Relaxed) < times).then(|| respond(sent))
     });
     count
 }
@@ -64,7 +64,7 @@ fn a_write_that_was_lost_is_repeated_without_waiting_for_a_bookmark() {
         stage.wait(1).await;
         let api = stage.api.clone();
         on_pod_creation(stage, 1, move |_| {
-            // The revision moves on, but not through a pod.
+            // The revision advances without a pod event.
             api.create(&CONFIG_MAPS, json!({"metadata": {"name": "other"}}));
             status(504, "Timeout", "timeout")
         });
@@ -75,12 +75,12 @@ fn a_write_that_was_lost_is_repeated_without_waiting_for_a_bookmark() {
 }
 
 #[test]
-fn retries_start_slowly_and_wait_as_long_as_the_server_asks() {
+fn retries_start_slowly_and_wait_as_long_as_the_server_requests() {
     play(&["replicaset-controller"], async |stage| {
         let tries = on_pod_creation(stage, usize::MAX, |_| {
-            let (code, mut refusal) = status(429, "TooManyRequests", "busy");
-            refusal["details"]["retryAfterSeconds"] = 30.into();
-            (code, refusal)
+            let (code, mut rejection) = status(429, "TooManyRequests", "busy");
+            rejection["details"]["retryAfterSeconds"] = 30.into();
+            (code, rejection)
         });
         create_set(stage, 100);
         stage.wait(20).await;

@@ -13,11 +13,11 @@ use crate::api::{Api, status};
 pub struct Served {
     /// The first version of a group is its preferred one.
     pub resources: Vec<Resource>,
-    /// Requests are answered with 503 if `METHOD path` begins with one of these.
+    /// A request fails with 503 if `METHOD path` begins with one of these.
     pub failing: Vec<String>,
 }
 
-/// A namespaced custom resource. Groups that end in `.test` answer 404 in versions that are not served.
+/// A namespaced custom resource. Groups that end in `.test` return 404 in versions that are not served.
 pub fn custom(group: &str, version: &str, kind: &str) -> Resource {
     Resource {
         group: format!("{group}.test").into(),
@@ -32,12 +32,12 @@ pub fn custom(group: &str, version: &str, kind: &str) -> Resource {
 pub fn serve(api: &Api, resources: Vec<Resource>) -> Arc<Mutex<Served>> {
     let served = Arc::new(Mutex::new(Served { resources, failing: Vec::new() }));
     let shared = served.clone();
-    api.intercept(move |method, path, _| shared.lock().answer(method, path));
+    api.intercept(move |method, path, _| shared.lock().respond(method, path));
     served
 }
 
 impl Served {
-    fn answer(&self, method: &Method, path: &str) -> Option<(u16, Value)> {
+    fn respond(&self, method: &Method, path: &str) -> Option<(u16, Value)> {
         if self.failing.iter().any(|start| format!("{method} {path}").starts_with(start)) {
             return Some(status(503, "ServiceUnavailable", "unavailable"));
         }

@@ -1,4 +1,4 @@
-//! Plays scenes, and kills the controllers in them.
+//! Runs scenes, and crashes the controllers during them.
 
 use std::{cell::Cell, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,21 +14,21 @@ use tokio_util::sync::CancellationToken;
 use crate::{api::Api, kubelet};
 
 thread_local! {
-    /// When the scene began, by tokio's clock, which jumps to the next moment that someone waits for.
+    /// When the scene began, by tokio's paused clock, which advances to the next timer when all tasks are idle.
     static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// How far the machine's clock was set ahead.
+    /// How far the wall clock was set ahead.
     static JUMPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 pub fn now() -> OffsetDateTime {
-    let began = BEGAN.get().expect("a scene is on");
+    let began = BEGAN.get().expect("a scene is running");
     schema::time::parse("2026-01-05T10:00:00Z").expect("valid") + began.elapsed() + JUMPED.get()
 }
 
 pub const ROOT_CA: &str = "the authority";
 
-/// What scenes are compared by.
-const SHOWN: [Resource; 13] = [
+/// The resources whose final state is compared.
+const COMPARED: [Resource; 13] = [
     PODS,
     PERSISTENT_VOLUME_CLAIMS,
     REPLICATION_CONTROLLERS,
@@ -48,49 +48,49 @@ pub struct Stage {
     pub api: Api,
     controllers: &'static [&'static str],
     writes: Arc<Mutex<Vec<String>>>,
-    /// After so many writes the controllers die, once.
-    dies_after: usize,
+    /// The controllers crash once, after this many writes.
+    crash_after: usize,
     running: JoinHandle<()>,
 }
 
 impl Stage {
-    fn new(controllers: &'static [&'static str], dies_after: usize) -> Self {
+    fn new(controllers: &'static [&'static str], crash_after: usize) -> Self {
         let api = Api::default();
         BEGAN.set(Some(Instant::now()));
         JUMPED.set(Duration::ZERO);
         tokio::spawn(kubelet::run(api.clone()));
         let writes = Arc::default();
-        let running = start(&api, controllers, &writes, dies_after);
-        Self { api, controllers, writes, dies_after, running }
+        let running = start(&api, controllers, &writes, crash_after);
+        Self { api, controllers, writes, crash_after, running }
     }
 
-    /// Time goes by. Dead controllers are started again after a while.
+    /// Lets time pass, and restarts the controllers if they have crashed.
     pub async fn wait(&mut self, seconds: u64) {
         let end = Instant::now() + Duration::from_secs(seconds);
         while Instant::now() < end {
             tokio::time::sleep(Duration::from_millis(500)).await;
-            if self.writes.lock().len() >= self.dies_after {
+            if self.writes.lock().len() >= self.crash_after {
                 self.running.abort();
-                self.dies_after = usize::MAX;
+                self.crash_after = usize::MAX;
                 self.running = start(&self.api, self.controllers, &self.writes, usize::MAX);
             }
         }
     }
 
-    /// The clock is set ahead.
+    /// Sets the wall clock ahead.
     pub fn jump(&self, seconds: u64) {
         JUMPED.set(JUMPED.get() + Duration::from_secs(seconds));
     }
 
     pub fn get(&self, resource: &Resource, name: &str) -> Object {
-        self.api.get(resource, name).unwrap_or_else(|| panic!("{name} is not there"))
+        self.api.get(resource, name).unwrap_or_else(|| panic!("{name} does not exist"))
     }
 
-    /// All that is there, without what differs each time: names that the server made, uids, times.
+    /// The stored objects, without what differs between runs: generated names, uids and times.
     fn outcome(&self) -> BTreeMap<String, Vec<String>> {
         let mut outcome = BTreeMap::new();
-        for resource in &SHOWN {
-            let mut objects: Vec<_> = self.api.list(resource).into_iter().map(|o| blurred(&o).to_string()).collect();
+        for resource in &COMPARED {
+            let mut objects: Vec<_> = self.api.list(resource).into_iter().map(|o| normalized(&o).to_string()).collect();
             objects.sort();
             outcome.insert(resource.plural.to_string(), objects);
         }
@@ -98,10 +98,10 @@ impl Stage {
     }
 }
 
-fn start(api: &Api, names: &[&str], writes: &Arc<Mutex<Vec<String>>>, dies_after: usize) -> JoinHandle<()> {
+fn start(api: &Api, names: &[&str], writes: &Arc<Mutex<Vec<String>>>, crash_after: usize) -> JoinHandle<()> {
     let (own, own_writes) = (api.clone(), writes.clone());
-    let client = api.client(None, writes, dies_after);
-    let mut options = Options::new(client, move |account| own.client(Some(account), &own_writes, dies_after));
+    let client = api.client(None, writes, crash_after);
+    let mut options = Options::new(client, move |account| own.client(Some(account), &own_writes, crash_after));
     options.controllers = names.iter().map(|name| (*name).to_owned()).collect();
     options.root_ca = Some(ROOT_CA.into());
     options.service_account_key = Some(rcgen::KeyPair::generate().expect("a key").serialize_pem());
@@ -109,27 +109,27 @@ fn start(api: &Api, names: &[&str], writes: &Arc<Mutex<Vec<String>>>, dies_after
     tokio::spawn(async move { controllers::run(options, CancellationToken::new()).await.expect("runs") })
 }
 
-fn blurred(value: &Value) -> Value {
+fn normalized(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
             let skipped = ["uid", "resourceVersion", "generation", "observedGeneration", "turns"];
             let kept = fields.iter().filter(|(field, _)| !skipped.contains(&field.as_str()));
-            kept.map(|(field, value)| (field.clone(), blurred(value))).collect()
+            kept.map(|(field, value)| (field.clone(), normalized(value))).collect()
         }
         Value::Array(items) => {
-            // Conditions stand in the order of their last change.
-            let mut items: Vec<_> = items.iter().map(blurred).collect();
+            // Conditions are ordered by their last change, which a crash can alter.
+            let mut items: Vec<_> = items.iter().map(normalized).collect();
             items.sort_by_key(|item| item["type"].as_str().map(str::to_owned));
             items.into()
         }
         Value::String(text) if schema::time::parse(text).is_some() => "<time>".into(),
         Value::String(text) => {
-            // The API server's ends of names are five digits here.
+            // The mock's generated names end in five digits.
             let digits = text.len().saturating_sub(5);
-            let is_made = text.is_char_boundary(digits)
+            let is_generated = text.is_char_boundary(digits)
                 && text[..digits].ends_with('-')
                 && text[digits..].bytes().all(|b| b.is_ascii_digit());
-            if is_made { format!("{}<r>", &text[..digits]).into() } else { json!(text) }
+            if is_generated { format!("{}<r>", &text[..digits]).into() } else { json!(text) }
         }
         other => other.clone(),
     }
@@ -144,16 +144,16 @@ pub fn without_controllers(scene: impl AsyncFnOnce(Api)) {
     });
 }
 
-/// Plays the scene once undisturbed, then with deaths: after the first write of each sort and after the last one, or
+/// Runs the scene once undisturbed, then with crashes: after the first write of each kind and after the last one, or
 /// after each write if `SCENES=all` is set.
 pub fn play(controllers: &'static [&'static str], scene: impl AsyncFn(&mut Stage)) {
-    let run = |dies_after: usize| {
+    let run = |crash_after: usize| {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().start_paused(true).build();
         runtime.expect("a runtime").block_on(async {
-            let mut stage = Stage::new(controllers, dies_after);
+            let mut stage = Stage::new(controllers, crash_after);
             scene(&mut stage).await;
-            assert_eq!(stage.api.denied(), Default::default(), "controllers lack rights");
+            assert_eq!(stage.api.denied(), Default::default(), "controllers lack permissions");
             (stage.outcome(), stage.writes.lock().clone())
         })
     };
@@ -168,7 +168,7 @@ pub fn play(controllers: &'static [&'static str], scene: impl AsyncFn(&mut Stage
         let (outcome, _) = run(at + 1);
         for (plural, objects) in &expected {
             let (number, count) = (at + 1, writes.len());
-            assert_eq!(&outcome[plural], objects, "{plural}, after a death behind write {number} of {count}: {write}");
+            assert_eq!(&outcome[plural], objects, "{plural}, after a crash at write {number} of {count}: {write}");
         }
     }
 }

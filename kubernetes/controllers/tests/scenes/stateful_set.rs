@@ -43,7 +43,7 @@ fn pods(images: [&str; 3]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn pods_come_and_change_one_by_one() {
+fn pods_are_created_and_updated_in_order() {
     play(CONTROLLERS, async |stage| {
         stage.api.create(&STATEFUL_SETS, set(json!({})));
         for _ in 0..20 {
@@ -72,7 +72,7 @@ fn pods_come_and_change_one_by_one() {
         assert_eq!(status["currentRevision"], status["updateRevision"]);
         assert_eq!(status["availableReplicas"], 3);
 
-        // Back: the first revision is the newest again.
+        // After a rollback, the first revision is the newest again.
         change(stage, "/spec/template/spec/containers/0/image", "1".into());
         stage.wait(40).await;
         assert_eq!(stage.get(&STATEFUL_SETS, "db").text("/status/updateRevision"), revision);
@@ -89,7 +89,7 @@ fn pods_come_and_change_one_by_one() {
 }
 
 #[test]
-fn parallel_pods_do_not_wait_and_claims_go_with_them() {
+fn parallel_pods_do_not_wait_and_their_claims_are_deleted_with_them() {
     play(CONTROLLERS, async |stage| {
         let mut set = set(json!({
             "podManagementPolicy": "Parallel",
@@ -113,7 +113,7 @@ fn parallel_pods_do_not_wait_and_claims_go_with_them() {
 }
 
 #[test]
-fn a_refused_claim_keeps_away_its_own_pod_only() {
+fn a_rejected_claim_blocks_only_its_own_pod() {
     play(CONTROLLERS, async |stage| {
         stage.api.refuse(|_, _, sent| sent.name() == "data-db-2");
         stage.api.create(&STATEFUL_SETS, set(json!({"podManagementPolicy": "Parallel"})));

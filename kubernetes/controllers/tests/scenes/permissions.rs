@@ -1,4 +1,5 @@
-//! What the stock roles allow to the controllers' accounts. A controller that asks for more would fail in every cluster.
+//! The permissions that upstream's roles give the controllers' accounts. A controller that needs more would fail in
+//! every cluster.
 
 use std::{collections::HashMap, sync::LazyLock};
 
@@ -27,18 +28,19 @@ static ROLES: LazyLock<HashMap<&'static str, Vec<Rule>>> = LazyLock::new(|| {
     roles
 });
 
-/// `resource` with its subresource, as `pods/status`.
+/// `resource` includes the subresource, as in `pods/status`.
 pub fn allows(account: &str, verb: &str, group: &str, resource: &str) -> bool {
     let is_listed = |listed: &[&str], wanted: &str| listed.iter().any(|one| *one == "*" || *one == wanted);
     let any = resource.split_once('/').map(|(_, subresource)| format!("*/{subresource}"));
     ROLES.get(account).into_iter().flatten().any(|[verbs, groups, resources]| {
-        let is_meant = is_listed(resources, resource) || any.as_ref().is_some_and(|any| is_listed(resources, any));
-        is_listed(verbs, verb) && is_listed(groups, group) && is_meant
+        let covers_resource =
+            is_listed(resources, resource) || any.as_ref().is_some_and(|any| is_listed(resources, any));
+        is_listed(verbs, verb) && is_listed(groups, group) && covers_resource
     })
 }
 
 #[test]
-fn roles_are_read() {
+fn roles_are_parsed() {
     assert!(allows("deployment-controller", "update", "apps", "deployments/status"));
     assert!(allows("horizontal-pod-autoscaler", "get", "example.com", "robots/scale"));
     assert!(!allows("replicaset-controller", "update", "core", "pods"));
