@@ -151,7 +151,50 @@ fn usage(stats: &Value) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
+    use api_client::{Body, BoxError, Service, body};
+    use http::{Request, Response};
+    use parking_lot::Mutex;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_running_informer_serves_all_but_field_selectors_and_invalid_selectors() {
+        let lists = Arc::new(Mutex::new(Vec::<String>::new()));
+        let recorded = lists.clone();
+        let client = Client::over(Service::new(tower::service_fn(move |request: Request<Body>| {
+            let (uri, recorded) = (request.uri().to_string(), recorded.clone());
+            async move {
+                if uri.contains("watch=") {
+                    std::future::pending::<()>().await;
+                }
+                recorded.lock().push(uri);
+                let pods = [("a", "db"), ("a", "web"), ("b", "web")].map(|(namespace, name)| {
+                    json!({"metadata": {"namespace": namespace, "name": name, "labels": {"app": name}}})
+                });
+                let list = json!({"metadata": {"resourceVersion": "1"}, "items": pods});
+                Ok::<_, BoxError>(Response::new(body(list.to_string())))
+            }
+        })));
+        let select = async |namespace, name, labels: &str, fields: &str| {
+            let query = Query { namespace, name, labels: labels.into(), fields: fields.into() };
+            let pods = query.select::<Pod>(&client).await.unwrap();
+            pods.iter().map(|pod| format!("{}/{}", pod.namespace(), pod.name())).collect::<Vec<_>>()
+        };
+        select("a", "db", "", "").await;
+        assert!(lists.lock().pop().unwrap().contains("/namespaces/a/pods?fieldSelector=metadata.name%3Ddb"));
+
+        let informer = client.informer::<Pod>();
+        informer.synced().await;
+        lists.lock().clear();
+        assert_eq!(select("", "", "app=web", "").await, ["a/web", "b/web"]);
+        assert_eq!(select("a", "", "", "").await, ["a/db", "a/web"]);
+        assert_eq!(select("b", "web", "", "").await, ["b/web"]);
+        assert!(select("b", "db", "", "").await.is_empty() && lists.lock().is_empty());
+
+        select("", "", "", "spec.nodeName=a").await;
+        select("", "", "app in", "").await;
+        assert_eq!(lists.lock().len(), 2);
+    }
 
     #[test]
     fn usage_is_in_quantities() {
