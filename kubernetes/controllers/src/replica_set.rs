@@ -50,6 +50,10 @@ impl<K: AsReplicaSet> Controller for ReplicaSets<K> {
         vec![Watch::each::<K>(), pods]
     }
 
+    fn batches_updates(&self) -> bool {
+        true
+    }
+
     fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
         let Some(set) = view.by_key::<K>(key) else { return Ok(Plan::none()) };
         let active = match ControllerRefManager::new(&*set).claim(view, pods::is_active)? {

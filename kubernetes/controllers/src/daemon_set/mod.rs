@@ -47,6 +47,10 @@ impl Controller for DaemonSets {
         ]
     }
 
+    fn batches_updates(&self) -> bool {
+        true
+    }
+
     fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
         let Some(set) = view.by_key::<DaemonSet>(key).filter(|set| !set.is_deleted()) else { return Ok(Plan::none()) };
         if set.selects_everything() {

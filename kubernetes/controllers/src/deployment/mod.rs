@@ -48,6 +48,10 @@ impl Controller for Deployments {
         ]
     }
 
+    fn batches_updates(&self) -> bool {
+        true
+    }
+
     fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
         let Some(deployment) = view.by_key::<Deployment>(key) else { return Ok(Plan::none()) };
         if deployment.selects_everything() {

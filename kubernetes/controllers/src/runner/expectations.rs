@@ -42,6 +42,11 @@ impl Expectations {
         }
     }
 
+    /// Whether `key` has written since its last [`Expectations::wait`].
+    pub fn is_pending(&self, key: &Key) -> bool {
+        self.0.lock().contains_key(key)
+    }
+
     /// Waits until the informers show the writes for `key`. `reader` is their client. After an error the expectations
     /// stay.
     pub async fn wait(&self, key: &Key, reader: &Client) -> Result<Waited, Error> {

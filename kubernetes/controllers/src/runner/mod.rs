@@ -6,6 +6,7 @@
 //! | `view.rs`, `informers.rs`, `read.rs` | what a plan reads: informer caches, live reads and its own state |
 //! | `plan.rs`, `write.rs` | what a plan returns |
 //! | `worker.rs` | the work queue loop, with backoff |
+//! | `throttle.rs` | batches the syncs of a key that changes constantly |
 //! | `executor.rs` | sends a plan's writes in batches |
 //! | `expectations.rs` | holds a key back until the informers show its writes |
 
@@ -16,6 +17,7 @@ mod informers;
 mod metrics;
 mod plan;
 mod read;
+mod throttle;
 mod view;
 mod watch;
 mod worker;
@@ -57,6 +59,12 @@ pub trait Controller: Send + Sync + 'static {
     /// The ceiling of the backoff of a key that keeps failing.
     fn max_backoff(&self) -> Duration {
         Duration::from_secs(1000)
+    }
+
+    /// Whether a key that keeps causing writes is synced at most 20 times a second. This suits controllers that summarize
+    /// many pods in one object.
+    fn batches_updates(&self) -> bool {
+        false
     }
 
     /// A loop that replaces watches and plans, for a controller that discovers its resources at run time.

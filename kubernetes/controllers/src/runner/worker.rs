@@ -24,6 +24,7 @@ use super::{
     metrics::Metrics,
     plan::State,
     read::send_requests,
+    throttle::Throttle,
 };
 
 /// How often one plan may stop for live reads.
@@ -42,6 +43,7 @@ pub struct Worker {
     queue: Queue<Key>,
     metrics: Metrics,
     expectations: Expectations,
+    throttle: Throttle,
     /// When each waiting key was queued, for the metrics.
     queued_at: Mutex<HashMap<Key, Instant>>,
     states: Mutex<HashMap<Key, State>>,
@@ -60,6 +62,7 @@ impl Worker {
             metrics: Metrics::of(instance.queue_name),
             controller: instance.controller,
             expectations: Expectations::default(),
+            throttle: Throttle::default(),
             queued_at: Mutex::default(),
             states: Mutex::default(),
             clock,
@@ -118,6 +121,11 @@ impl Worker {
 
     async fn process_keys(self: Arc<Self>, stop: CancellationToken) {
         while let Some(key) = self.queue.next().await {
+            if let Some(delay) = self.throttle.delay(&key) {
+                self.queue.add_after(key.clone(), delay);
+                self.queue.done(&key);
+                continue;
+            }
             self.metrics.depth.set(i64::try_from(self.queue.len()).unwrap_or(i64::MAX));
             if let Some(since) = self.queued_at.lock().remove(&key) {
                 self.metrics.queue_duration.observe(since.elapsed().as_secs_f64());
@@ -164,7 +172,11 @@ impl Worker {
             None => self.states.lock().remove(key),
         };
         let Self { client, events, informers, expectations, .. } = self;
-        Executor { key, client, events, informers, expectations }.execute(plan).await
+        let result = Executor { key, client, events, informers, expectations }.execute(plan).await;
+        if self.controller.batches_updates() && expectations.is_pending(key) {
+            self.throttle.take(key);
+        }
+        result
     }
 
     fn requeue(&self, key: &Key, requeue_after: Option<Duration>, result: Result<(), SyncError>) {

@@ -1,8 +1,11 @@
 //! The guarantees that the runner gives every controller.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 
 use api_client::resource::{CONFIG_MAPS, PODS, REPLICA_SETS, SERVICE_CIDRS};
@@ -105,5 +108,29 @@ fn a_patch_does_not_hit_a_successor_of_the_same_name() {
         stage.api.set_lagging(&SERVICE_CIDRS, false);
         stage.wait(5).await;
         assert!(stage.get(&SERVICE_CIDRS, "c").is_condition_true("Ready"));
+    });
+}
+
+#[test]
+fn a_burst_of_pod_events_causes_few_status_updates() {
+    play(&["replicaset-controller"], async |stage| {
+        create_set(stage, 100);
+        stage.wait(10).await;
+        let updates = Arc::new(AtomicUsize::new(0));
+        let shared = updates.clone();
+        stage.api.intercept(move |method, _, _| {
+            shared.fetch_add(usize::from(method == Method::PUT), Ordering::Relaxed);
+            None
+        });
+        for pod in stage.api.list(&PODS) {
+            stage.api.change(&PODS, pod.name(), |pod| {
+                pod["metadata"]["annotations"] = json!({"fake/ready": "false"});
+                pod["status"]["conditions"][0]["status"] = "False".into();
+            });
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        stage.wait(2).await;
+        assert_eq!(stage.get(&REPLICA_SETS, "x").int("/status/readyReplicas"), None);
+        assert!(updates.load(Ordering::Relaxed) <= 10, "{updates:?}");
     });
 }
