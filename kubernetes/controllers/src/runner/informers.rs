@@ -2,7 +2,7 @@
 
 use std::any::Any;
 
-use api_client::{Client, Informer, Resource};
+use api_client::{Client, Informer, Resource, Selection};
 use api_types::{ApiObject, BuiltIn};
 
 /// The set is fixed when the controller starts, so lookups take no lock.
@@ -17,8 +17,12 @@ pub struct Handle {
 }
 
 impl Handle {
-    pub fn typed<K: BuiltIn>(reader: &Client) -> Self {
-        let informer = reader.informer::<K>();
+    /// The informer of a selection is not shared.
+    pub fn typed<K: BuiltIn>(reader: &Client, selection: Option<Selection>) -> Self {
+        let informer = match selection {
+            Some(selection) => Informer::<K>::start(reader.clone(), selection),
+            None => reader.informer::<K>(),
+        };
         Self { resource: Resource::of::<K>(), erased: informer.erase(), typed: Some(Box::new(informer)) }
     }
 

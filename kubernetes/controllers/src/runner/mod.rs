@@ -90,7 +90,8 @@ pub struct Instance {
 pub async fn run(instances: Vec<Instance>, reader: &Client, clock: fn() -> OffsetDateTime, stop: CancellationToken) {
     // Typed informers start first, so that users of metadata share them instead of starting a second watch.
     let watches: Vec<_> = instances.iter().map(|instance| instance.controller.watches()).collect();
-    let _typed: Vec<_> = watches.iter().flatten().filter_map(|watch| Some(watch.start_typed?(reader))).collect();
+    let typed = watches.iter().flatten().filter(|watch| watch.is_typed_and_shared());
+    let _typed: Vec<_> = typed.map(|watch| watch.start(reader)).collect();
     let mut running = JoinSet::new();
     for (instance, watches) in instances.into_iter().zip(watches) {
         let client = instance.client.clone().with_informers_of(reader);

@@ -1,6 +1,6 @@
 //! Event handlers: which keys a change of an object adds to a controller's work queue.
 
-use api_client::{Client, Delta, Key, Resource};
+use api_client::{Client, Delta, Key, Resource, Selection};
 use api_types::{ApiObject, BuiltIn};
 
 use super::{View, informers::Handle};
@@ -12,7 +12,8 @@ type Handler = Box<dyn Fn(Delta<dyn ApiObject>, &View) -> Vec<Key> + Send + Sync
 pub struct Watch {
     pub(super) resource: Resource,
     /// `None` if only metadata is read.
-    pub(super) start_typed: Option<fn(&Client) -> Handle>,
+    start_typed: Option<fn(&Client, Option<Selection>) -> Handle>,
+    selection: Option<Selection>,
     pub(super) handler: Option<Handler>,
 }
 
@@ -27,12 +28,12 @@ impl Watch {
         handler: impl Fn(&Delta<dyn ApiObject>, &View) -> Vec<Key> + Send + Sync + 'static,
     ) -> Self {
         let handler: Handler = Box::new(move |delta, view| handler(&delta, view));
-        Self { resource: resource.clone(), start_typed: None, handler: Some(handler) }
+        Self { resource: resource.clone(), start_typed: None, selection: None, handler: Some(handler) }
     }
 
     /// Makes a kind readable without queueing anything.
     pub fn cache_only<K: BuiltIn>() -> Self {
-        Self { resource: Resource::of::<K>(), start_typed: Some(Handle::typed::<K>), handler: None }
+        Self { resource: Resource::of::<K>(), start_typed: Some(Handle::typed::<K>), selection: None, handler: None }
     }
 
     /// Queues the object's own key.
@@ -53,8 +54,20 @@ impl Watch {
         Self::new(|delta: &Delta<K>, _| controller_keys(delta, Owner::KIND))
     }
 
+    /// Limits a typed watch, and the controller's view of its kind, to a selection. The other objects are then not
+    /// cached on behalf of this controller.
+    pub fn with_selection(self, selection: Selection) -> Self {
+        assert!(self.start_typed.is_some(), "only a typed watch can have a selection");
+        Self { selection: Some(selection), ..self }
+    }
+
+    pub(super) fn is_typed_and_shared(&self) -> bool {
+        self.start_typed.is_some() && self.selection.is_none()
+    }
+
     pub(super) fn start(&self, reader: &Client) -> Handle {
-        self.start_typed.map_or_else(|| Handle::metadata(reader, &self.resource), |start| start(reader))
+        self.start_typed
+            .map_or_else(|| Handle::metadata(reader, &self.resource), |start| start(reader, self.selection.clone()))
     }
 }
 
