@@ -2,17 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api_client::{Body, BoxError, Client, Error, Service, Token, resource::SERVICE_ACCOUNTS};
-use http::{Method, Request, Response, StatusCode};
-use schema::ObjectExt;
-use serde_json::json;
+use api_client::{Body, BoxError, Client, Error, Service, Token};
+use api_types::{authentication::TokenRequest, core::ServiceAccount, meta::ObjectMeta};
+use http::{Request, Response, StatusCode};
 use tokio::{sync::Mutex, time::Instant};
 use tracing::warn;
 
 const NAMESPACE: &str = "kube-system";
-const LIFETIME_SECONDS: u64 = 3600;
-/// The pause after a failed renewal, while the old token is still valid.
-const RETRY: Duration = Duration::from_secs(10);
+const LIFETIME_SECONDS: i64 = 3600;
+/// The delay after a failed renewal, while the old token is still valid.
+const RENEWAL_BACKOFF: Duration = Duration::from_secs(10);
 
 /// A client of the service account `name` in `kube-system`.
 ///
@@ -26,12 +25,27 @@ pub fn account_client(manager: Client, anonymous: Client, name: &str) -> Client 
     })))
 }
 
-/// An error of an inner client for the outer one, which adds the words about the transport again.
-pub(crate) fn cause(error: Error) -> BoxError {
+/// Unwraps a transport error of an inner client, because the outer client wraps it again.
+fn unwrap_transport(error: Error) -> BoxError {
     match error {
         Error::Transport(cause) => cause,
         other => other.into(),
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum TokenError {
+    #[error(transparent)]
+    Request(#[from] Error),
+    #[error("the TokenRequest response has no token")]
+    Empty,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("no token for service account {NAMESPACE}/{account}: {cause}")]
+struct NoToken {
+    account: String,
+    cause: TokenError,
 }
 
 struct Account {
@@ -49,11 +63,9 @@ struct Issued {
 
 impl Account {
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
-        let token = self.token().await;
-        let token =
-            token.map_err(|error| format!("no token for service account {NAMESPACE}/{}: {error}", self.name))?;
+        let token = self.token().await.map_err(|cause| NoToken { account: self.name.clone(), cause })?;
         let client = self.anonymous.clone().with_token(Token::Fixed(token.clone()));
-        let response = client.send(request).await.map_err(cause)?;
+        let response = client.send(request).await.map_err(unwrap_transport)?;
         if response.status() == StatusCode::UNAUTHORIZED {
             // The account was deleted or the signing key replaced. The caller's retry gets a new token.
             self.issued.lock().await.take_if(|issued| issued.token == token);
@@ -61,7 +73,7 @@ impl Account {
         Ok(response)
     }
 
-    async fn token(&self) -> Result<String, Error> {
+    async fn token(&self) -> Result<String, TokenError> {
         let mut issued = self.issued.lock().await;
         if let Some(issued) = issued.as_ref().filter(|issued| Instant::now() < issued.renew_at) {
             return Ok(issued.token.clone());
@@ -72,40 +84,33 @@ impl Account {
         };
         let Some(old) = issued.as_mut().filter(|old| Instant::now() < old.expires_at) else { return Err(error) };
         warn!(account = self.name, %error, "cannot renew the service account token, using the old one");
-        old.renew_at = old.expires_at.min(Instant::now() + RETRY);
+        old.renew_at = old.expires_at.min(Instant::now() + RENEWAL_BACKOFF);
         Ok(old.token.clone())
     }
 
-    async fn request_token(&self) -> Result<Issued, Error> {
-        let request = json!({
-            "apiVersion": "authentication.k8s.io/v1",
-            "kind": "TokenRequest",
-            "spec": {"expirationSeconds": LIFETIME_SECONDS},
-        });
-        let path = format!("{}/token", SERVICE_ACCOUNTS.path(NAMESPACE, &self.name));
-        let ask = || self.manager.ask(Method::POST, &path, Some(&request));
-        let asked_at = Instant::now();
-        let response = match ask().await {
+    async fn request_token(&self) -> Result<Issued, TokenError> {
+        let mut request = TokenRequest::default();
+        request.spec.expiration_seconds = Some(LIFETIME_SECONDS);
+        let send = || self.manager.api::<ServiceAccount>().create_subresource(NAMESPACE, &self.name, "token", &request);
+        let sent_at = Instant::now();
+        let response: TokenRequest = match send().await {
             Err(error) if error.is_not_found() => {
                 self.create_account().await?;
-                ask().await?
+                send().await?
             }
             response => response?,
         };
-        let token = response.text("/status/token").to_owned();
-        if token.is_empty() {
-            return Err(Error::Config("the TokenRequest response has no token".into()));
-        }
-        // The server may grant less than was asked for. Its expiry time is not used, since clocks differ.
-        let granted = response["spec"]["expirationSeconds"].as_u64().unwrap_or(LIFETIME_SECONDS);
-        let lifetime = Duration::from_secs(granted.min(LIFETIME_SECONDS));
-        Ok(Issued { token, renew_at: asked_at + lifetime * 4 / 5, expires_at: asked_at + lifetime })
+        let token = response.status.token.non_empty().ok_or(TokenError::Empty)?.to_owned();
+        // The server may grant a shorter lifetime. Its expiration timestamp is not used, because of clock skew.
+        let granted = response.spec.expiration_seconds.filter(|seconds| (0..LIFETIME_SECONDS).contains(seconds));
+        let lifetime = Duration::from_secs(granted.unwrap_or(LIFETIME_SECONDS).unsigned_abs());
+        Ok(Issued { token, renew_at: sent_at + lifetime * 4 / 5, expires_at: sent_at + lifetime })
     }
 
     async fn create_account(&self) -> Result<(), Error> {
-        let metadata = json!({"name": self.name, "namespace": NAMESPACE});
-        let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata});
-        match self.manager.create(&SERVICE_ACCOUNTS, &account).await {
+        let account =
+            ServiceAccount { metadata: ObjectMeta::named(NAMESPACE, &self.name), ..ServiceAccount::default() };
+        match self.manager.api::<ServiceAccount>().create(&account).await {
             Err(error) if !error.is_already_exists() => Err(error),
             _ => Ok(()),
         }
@@ -115,6 +120,7 @@ impl Account {
 #[cfg(test)]
 mod tests {
     use api_client::{body, resource::PODS};
+    use serde_json::json;
 
     use super::*;
 
@@ -131,7 +137,7 @@ mod tests {
         let shared = server.clone();
         let api = Client::over(Service::new(tower::service_fn(move |request: Request<Body>| {
             let mut server = shared.lock();
-            let (code, answer) = match request.uri().path().strip_prefix("/api/v1/namespaces/kube-system/") {
+            let (code, document) = match request.uri().path().strip_prefix("/api/v1/namespaces/kube-system/") {
                 Some("serviceaccounts") => {
                     server.has_account = true;
                     (201, json!({}))
@@ -145,7 +151,7 @@ mod tests {
                 None if server.has_account => (200, json!(request.headers()["authorization"].to_str().unwrap())),
                 None => (401, json!({})),
             };
-            let response = Response::builder().status(code).body(body(answer.to_string())).unwrap();
+            let response = Response::builder().status(code).body(body(document.to_string())).unwrap();
             std::future::ready(Ok::<_, BoxError>(response))
         })));
         let client = account_client(api.clone(), api, "job");

@@ -1,51 +1,44 @@
-//! A ClusterRole that gathers the rules of others, as `admin` does (`clusterroleaggregation`).
+//! Fills an aggregated ClusterRole, such as `admin`, with the rules of the roles that it selects
+//! (`clusterroleaggregation/clusterroleaggregation_controller.go`).
 
-use api_client::{Key, Patch, resource::CLUSTER_ROLES};
-use schema::{LabelSelector, ObjectExt};
-use serde_json::{Value, json};
+use api_client::{Delta, Key, Patch};
+use api_types::{ApiObject, Json, meta::ObjectMeta, rbac::ClusterRole};
 use time::OffsetDateTime;
 
-use crate::{Controller, Plan, Planned, View, Watch, Write};
+use crate::runner::{Controller, Plan, Planned, View, Watch, Write};
+
+const FIELD_MANAGER: &str = "clusterrole-aggregation-controller";
 
 pub struct ClusterRoleAggregation;
 
 impl Controller for ClusterRoleAggregation {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::new(&CLUSTER_ROLES, |_, view| {
-            let roles = view.list(&CLUSTER_ROLES, "");
-            roles.iter().filter(|role| role["aggregationRule"].is_object()).map(|role| Key::of(role)).collect()
+        vec![Watch::new(|_: &Delta<ClusterRole>, view: &View| {
+            let roles = view.list::<ClusterRole>("");
+            roles.iter().filter(|role| role.aggregation_rule.is_some()).map(|role| Key::from_object(&**role)).collect()
         })]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, _now: OffsetDateTime) -> Planned {
-        let role = view.get(&CLUSTER_ROLES, "", &key.name);
-        let Some(role) = role.filter(|role| role["aggregationRule"].is_object()) else { return Ok(Plan::none()) };
-        let selectors = role.items("/aggregationRule/clusterRoleSelectors").iter();
-        let selectors: Vec<LabelSelector> =
-            selectors.filter_map(|selector| LabelSelector::from_object(selector).ok()).collect();
-        let mut rules: Vec<Value> = Vec::new();
-        // They come in order of name.
-        for selector in &selectors {
-            for other in view.list(&CLUSTER_ROLES, "") {
-                if other.name() != key.name && selector.matches(&other) {
-                    for rule in other.items("/rules") {
-                        if !rules.contains(rule) {
-                            rules.push(rule.clone());
-                        }
-                    }
+    fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
+        let Some(role) = view.by_key::<ClusterRole>(key) else { return Ok(Plan::none()) };
+        let Some(aggregation) = &role.aggregation_rule else { return Ok(Plan::none()) };
+        // The list is ordered by name, so the order of the rules is stable.
+        let all = view.list::<ClusterRole>("");
+        let mut rules = Vec::new();
+        for selector in aggregation.cluster_role_selectors.iter().filter_map(|selector| selector.to_selector().ok()) {
+            let selected = all.iter().filter(|other| other.name() != key.name && other.labels().matches(&selector));
+            for rule in selected.flat_map(|other| &other.rules) {
+                if !rules.contains(rule) {
+                    rules.push(rule.clone());
                 }
             }
         }
-        if role.items("/rules") == rules {
+        if *role.rules == rules {
             return Ok(Plan::none());
         }
-        let object = json!({
-            "apiVersion": "rbac.authorization.k8s.io/v1",
-            "kind": "ClusterRole",
-            "metadata": {"name": key.name},
-            "rules": rules,
-        });
-        let patch = Patch::Apply { object, manager: "clusterrole-aggregation-controller".into(), force: true };
-        Ok(Write::patch(&CLUSTER_ROLES, &role, patch).into())
+        let applied =
+            ClusterRole { metadata: ObjectMeta::named("", &key.name), rules: rules.into(), ..ClusterRole::default() };
+        let patch = Patch::Apply { object: applied.to_json(), manager: FIELD_MANAGER.into(), force: true };
+        Ok(Write::patch(&*role, patch).into())
     }
 }

@@ -1,127 +1,146 @@
-//! Which resources the API has, custom ones included.
+//! API discovery: the resources that the API server serves, including custom and aggregated ones.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, fmt, sync::Arc};
 
 use api_client::{Client, Error, Resource};
+use api_types::{
+    Json, List, Str,
+    meta::{APIGroupList, APIResourceList},
+};
 use http::Method;
-use schema::ObjectExt;
-use serde_json::Value;
 
-use crate::{Answer, Question, Stop, View, compat::ask_all};
+use crate::runner::{Read, Response, Stop, View, send_all};
 
-/// A resource and what it can do.
+const GROUPS_PATH: &str = "/apis";
+
 #[derive(Clone, Debug)]
-pub struct Discovered {
+pub struct ServedResource {
     pub resource: Resource,
-    verbs: Vec<String>,
+    verbs: List<Str>,
 }
 
-impl Discovered {
-    pub fn can(&self, verb: &str) -> bool {
-        self.verbs.iter().any(|own| own == verb)
+impl ServedResource {
+    /// Whether the resource has all of these verbs.
+    pub fn supports(&self, verbs: &[&str]) -> bool {
+        verbs.iter().all(|verb| self.verbs.iter().any(|supported| supported == verb))
     }
 }
 
-/// All group versions, the preferred one of each group first. `groups` is what `/apis` answers.
-fn versions(groups: &Value) -> Vec<&str> {
-    let mut versions = vec!["v1"];
-    for group in groups.items("/groups") {
-        let preferred = group.text("/preferredVersion/groupVersion");
-        let others = group.items("/versions").iter().map(|version| version.text("/groupVersion"));
-        versions.extend(Some(preferred).filter(|preferred| !preferred.is_empty()));
-        versions.extend(others.filter(|version| *version != preferred));
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{group_version}: {source}")]
+pub struct DiscoveryError {
+    /// This is `/apis` if the list of groups could not be read.
+    group_version: Str,
+    source: Arc<Error>,
+}
+
+/// Why the objects of some discovered resources could not be listed.
+#[derive(Debug, Default, thiserror::Error)]
+pub struct ListErrors {
+    pub discovery: Vec<DiscoveryError>,
+    pub lists: Vec<Arc<Error>>,
+}
+
+impl ListErrors {
+    pub fn is_empty(&self) -> bool {
+        self.discovery.is_empty() && self.lists.is_empty()
     }
-    versions
 }
 
-/// Where a group version lists its resources.
-pub fn path(api_version: &str) -> String {
-    if api_version.contains('/') { format!("/apis/{api_version}") } else { format!("/api/{api_version}") }
+impl fmt::Display for ListErrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let messages = self.discovery.iter().map(ToString::to_string).chain(self.lists.iter().map(ToString::to_string));
+        f.write_str(&messages.collect::<Vec<_>>().join(", "))
+    }
 }
 
-/// What one of these paths answers, without subresources.
-pub fn resources(list: &Value) -> impl Iterator<Item = Discovered> {
-    let (group, version) = match list.text("/groupVersion").split_once('/') {
-        Some((group, version)) => (group.to_owned(), version.to_owned()),
-        None => (String::new(), list.text("/groupVersion").to_owned()),
-    };
-    let own = list.items("/resources").iter().filter(|resource| !resource.text("/name").contains('/'));
-    own.map(move |resource| Discovered {
-        resource: Resource {
-            group: group.clone().into(),
-            version: version.clone().into(),
-            plural: resource.text("/name").to_owned().into(),
-            kind: resource.text("/kind").to_owned().into(),
-            namespaced: resource.flag("/namespaced"),
-        },
-        verbs: resource.items("/verbs").iter().filter_map(|verb| verb.as_str().map(str::to_owned)).collect(),
-    })
-}
-
-/// What the API server serves.
 #[derive(Default)]
 pub struct Discovery {
     /// Each resource in each of its versions, the preferred one first.
-    pub served: Vec<Discovered>,
-    /// The group versions that did not answer, each with its error.
-    pub failed: Vec<(String, String)>,
+    pub served: Vec<ServedResource>,
+    pub failures: Vec<DiscoveryError>,
 }
 
 impl Discovery {
-    /// For a plan.
-    pub fn ask(view: &dyn View) -> Result<Self, Stop> {
-        let groups = view.ask(Question::Get("/apis".into()))?;
-        let versions = versions((*groups).as_ref().unwrap_or(&Value::Null));
-        let mut discovery = Self::of(&versions, &view.ask_all(questions(&versions))?);
-        if let Err(error) = &*groups {
-            discovery.failed.push(("/apis".into(), error.to_string()));
+    /// Runs discovery for a plan.
+    pub fn read(view: &View) -> Result<Self, Stop> {
+        let groups = view.read(Read::<APIGroupList>::path(GROUPS_PATH.to_owned()))?;
+        let versions = group_versions(groups.as_deref().unwrap_or(&APIGroupList::default()));
+        let mut discovery = Self::new(&versions, view.read_all(reads(&versions))?);
+        if let Err(source) = groups {
+            discovery.failures.push(DiscoveryError { group_version: GROUPS_PATH.into(), source });
         }
         Ok(discovery)
     }
 
-    /// For a controller with its own loop.
+    /// Runs discovery for a controller with its own loop.
     pub async fn fetch(client: &Client) -> Result<Self, Error> {
-        let groups = client.ask(Method::GET, "/apis", None).await?;
-        let versions = versions(&groups);
-        Ok(Self::of(&versions, &ask_all(client, &questions(&versions)).await))
+        let groups = APIGroupList::from_slice(&client.request_bytes(Method::GET, GROUPS_PATH, None).await?)?;
+        let versions = group_versions(&groups);
+        Ok(Self::new(&versions, send_all(client, reads(&versions)).await))
     }
 
-    fn of(versions: &[&str], answers: &[Answer]) -> Self {
+    fn new(versions: &[Str], responses: Vec<Response<APIResourceList>>) -> Self {
         let mut discovery = Self::default();
-        for (version, answer) in versions.iter().zip(answers) {
-            match &**answer {
-                Ok(list) => discovery.served.extend(resources(list)),
-                Err(error) => discovery.failed.push(((*version).to_owned(), error.to_string())),
+        for (version, response) in versions.iter().zip(responses) {
+            match response {
+                Ok(list) => discovery.served.extend(resources(&list)),
+                Err(source) => discovery.failures.push(DiscoveryError { group_version: version.clone(), source }),
             }
         }
         discovery
     }
 
-    /// Each resource once.
-    pub fn preferred(&self) -> impl Iterator<Item = &Discovered> {
+    /// Each resource once, in its most preferred version.
+    pub fn preferred(&self) -> impl Iterator<Item = &ServedResource> {
         let mut seen = HashSet::new();
-        self.served.iter().filter(move |one| seen.insert((&one.resource.group, &one.resource.plural)))
+        self.served.iter().filter(move |served| seen.insert((&served.resource.group, &served.resource.plural)))
     }
 
-    /// Whether the group version of this resource did not answer.
+    /// Whether discovery failed for the group version of this resource.
     pub fn has_failed(&self, resource: &Resource) -> bool {
-        self.failed.iter().any(|(version, _)| *version == resource.api_version())
-    }
-
-    /// One message for each failed group version.
-    pub fn failures(&self) -> Vec<String> {
-        self.failed.iter().map(|(version, error)| format!("{version}: {error}")).collect()
+        self.failures.iter().any(|failure| failure.group_version == *resource.api_version())
     }
 }
 
-fn questions(versions: &[&str]) -> Vec<Question> {
-    versions.iter().map(|version| Question::Get(path(version))).collect()
+/// The path of a group version's `APIResourceList`.
+pub fn path(api_version: &str) -> String {
+    if api_version.contains('/') { format!("/apis/{api_version}") } else { format!("/api/{api_version}") }
+}
+
+/// The resources of a group version, without subresources.
+pub fn resources(list: &APIResourceList) -> impl Iterator<Item = ServedResource> {
+    let (group, version) = list.group_version.split_once('/').unwrap_or(("", &list.group_version));
+    list.resources.iter().filter(|resource| !resource.name.contains('/')).map(move |resource| ServedResource {
+        resource: Resource {
+            group: group.to_owned().into(),
+            version: version.to_owned().into(),
+            plural: resource.name.to_string().into(),
+            kind: resource.kind.to_string().into(),
+            namespaced: resource.namespaced,
+        },
+        verbs: resource.verbs.clone(),
+    })
+}
+
+/// All group versions, the preferred one of each group first.
+fn group_versions(groups: &APIGroupList) -> Vec<Str> {
+    let mut versions = vec![Str::from("v1")];
+    for group in &groups.groups {
+        let preferred = &group.preferred_version.group_version;
+        versions.extend(Some(preferred).filter(|preferred| !preferred.is_empty()).cloned());
+        let all = group.versions.iter().map(|version| &version.group_version);
+        versions.extend(all.filter(|version| *version != preferred).cloned());
+    }
+    versions
+}
+
+fn reads(versions: &[Str]) -> Vec<Read<APIResourceList>> {
+    versions.iter().map(|version| Read::path(path(version))).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use serde_json::json;
 
     use super::*;
@@ -133,22 +152,25 @@ mod tests {
             "preferredVersion": {"groupVersion": "a.io/v1"},
             "versions": [{"groupVersion": "a.io/v2beta1"}, {"groupVersion": "a.io/v1"}],
         }]});
-        let versions = versions(&groups);
-        let answer = |version: &&str| match *version {
-            "v1" => Err(Error::Config("no answer".into())),
-            _ => Ok(json!({
-                "groupVersion": version,
+        let versions = group_versions(&APIGroupList::from_json(&groups).unwrap());
+        let respond = |version: &Str| {
+            if version == "v1" {
+                return Err(Arc::new(Error::Config("no response".into())));
+            }
+            let list = json!({
+                "groupVersion": version.as_str(),
                 "resources": [
                     {"name": "things", "kind": "Thing", "namespaced": true, "verbs": ["list", "delete"]},
                     {"name": "things/status", "kind": "Thing", "namespaced": true, "verbs": ["get"]},
                 ],
-            })),
+            });
+            Ok(Arc::new(APIResourceList::from_json(&list).unwrap()))
         };
-        let discovery = Discovery::of(&versions, &versions.iter().map(answer).map(Arc::new).collect::<Vec<_>>());
+        let discovery = Discovery::new(&versions, versions.iter().map(respond).collect());
         let found: Vec<_> = discovery.preferred().collect();
         assert_eq!((found.len(), discovery.served.len()), (1, 2));
         assert_eq!(found[0].resource.path("n", "x"), "/apis/a.io/v1/namespaces/n/things/x");
-        assert!(found[0].can("delete") && !found[0].can("watch"));
-        assert_eq!(discovery.failures(), ["v1: no answer"]);
+        assert!(found[0].supports(&["delete"]) && !found[0].supports(&["watch"]));
+        assert_eq!(discovery.failures.iter().map(ToString::to_string).collect::<Vec<_>>(), ["v1: no response"]);
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     daemon_set::DaemonSets,
     deployment::Deployments,
     disruption::Disruption,
-    endpoints::{ClassicEndpoints, EndpointSlices, MirroredSlices},
+    endpoints::{EndpointSliceController, EndpointSliceMirroringController, EndpointsController},
     garbage::GarbageCollector,
     job::Jobs,
     namespace::Namespaces,
@@ -23,7 +23,7 @@ use crate::{
     service_account::ServiceAccounts,
     service_cidr::ServiceCidrs,
     stateful_set::StatefulSets,
-    tokens::{BootstrapSigner, LegacyTokens, TokenCleaner, TokenSecrets},
+    tokens::{BootstrapSigner, LegacyTokenCleaner, TokenCleaner, TokenSecrets},
     ttl_after_finished::TtlAfterFinished,
     volumes::{
         Attachments, AttributesClassProtection, ClaimProtection, EphemeralVolumes, VolumeBinder, VolumeExpansion,
@@ -95,9 +95,11 @@ pub const ALL: &[Entry] = &[
     entry("validatingadmissionpolicy-status-controller", "validatingadmissionpolicy-status-controller", |_| {
         Some(made(PolicyStatus))
     }),
-    entry("endpoints-controller", "endpoint-controller", |_| Some(made(ClassicEndpoints))),
-    entry("endpointslice-controller", "endpointslice-controller", |_| Some(made(EndpointSlices))),
-    entry("endpointslice-mirroring-controller", "endpointslicemirroring-controller", |_| Some(made(MirroredSlices))),
+    entry("endpoints-controller", "endpoint-controller", |_| Some(made(EndpointsController))),
+    entry("endpointslice-controller", "endpointslice-controller", |_| Some(made(EndpointSliceController))),
+    entry("endpointslice-mirroring-controller", "endpointslicemirroring-controller", |_| {
+        Some(made(EndpointSliceMirroringController))
+    }),
     entry("namespace-controller", "namespace-controller", |_| Some(made(Namespaces))),
     entry("garbage-collector-controller", "generic-garbage-collector", |_| Some(made(GarbageCollector))),
     entry("node-lifecycle-controller", "node-controller", |options| Some(made(NodeHealth::new(&options.nodes)))),
@@ -135,7 +137,7 @@ pub const ALL: &[Entry] = &[
     }),
     entry("service-cidr-controller", "service-cidrs-controller", |_| Some(made(ServiceCidrs))),
     entry("legacy-serviceaccount-token-cleaner-controller", "legacy-service-account-token-cleaner", |_| {
-        Some(made(LegacyTokens))
+        Some(made(LegacyTokenCleaner))
     }),
     on_request("kubelet-serving-approving-controller", "certificate-controller", |options| {
         let cluster_cidrs = options.cluster_cidrs.clone();

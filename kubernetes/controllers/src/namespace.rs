@@ -1,100 +1,109 @@
-//! A namespace that ends takes all it has with it: pods first, then the rest, then itself
-//! (`namespace/deletion/namespaced_resources_deleter.go`).
+//! The namespace controller (`namespace/deletion/namespaced_resources_deleter.go`). It deletes the pods of a
+//! terminating namespace, then all its other objects, and then removes the namespace's `kubernetes` finalizer.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api_client::{
-    DeleteOptions, Key, Resource,
+    DeleteOptions, Delta, Error, Key, Resource,
     resource::{NAMESPACES, PODS},
 };
-use schema::{Object, ObjectExt};
-use serde_json::{Value, json};
+use api_types::{
+    ApiObject, Str, Time,
+    core::{Namespace, NamespaceCondition, NamespaceConditionType as ConditionType},
+    meta::PartialObjectMetadata,
+};
 use time::OffsetDateTime;
 
-use crate::{Action, Controller, Plan, Planned, Question, Step, Stop, View, Watch, Write, discovery::Discovery};
+use crate::{
+    discovery::{Discovery, DiscoveryError, ListErrors},
+    objects::status::until,
+    runner::{Controller, Plan, Planned, Read, Step, Stop, View, Watch, Write},
+};
 
-/// Other API servers may not have heard yet that nothing new may be made there.
-const REST: Duration = Duration::from_secs(1);
-/// What is deleted goes at once, unless something holds it.
-const SOON: Duration = Duration::from_millis(50);
-/// Who holds it may take longer.
-const LATER: Duration = Duration::from_secs(2);
-/// Each check lists every kind, so a namespace that has been stuck for long is checked less often, down to this.
-const LATEST: Duration = Duration::from_secs(30);
-const CONTENT_FAILURE: &str = "NamespaceDeletionContentFailure";
+const FINALIZER: &str = "kubernetes";
+/// Gives all API servers time to see that the namespace is terminating, so that they reject new objects in it.
+const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The delay of the check after deletions. Objects without finalizers are gone by then.
+const RECHECK_AFTER_DELETES: Duration = Duration::from_millis(50);
+/// Each check lists every resource, so a stuck namespace is checked less and less often, within these limits.
+const STUCK_RECHECK_MIN: Duration = Duration::from_secs(2);
+const STUCK_RECHECK_MAX: Duration = Duration::from_secs(30);
 
 pub struct Namespaces;
 
 impl Controller for Namespaces {
     fn watches(&self) -> Vec<Watch> {
-        let last_pods = Watch::new(&PODS, |change, view| {
-            let namespace = change.object().namespace();
-            let is_ending = view.get(&NAMESPACES, "", namespace).is_some_and(|namespace| namespace.is_deleted());
-            if change.new.is_none() && is_ending { vec![Key::new("", namespace)] } else { Vec::new() }
+        // The conditions that a plan writes must not trigger the next plan.
+        let namespaces = Watch::new(|delta: &Delta<Namespace>, _: &View| match (&delta.old, &delta.new) {
+            (Some(old), Some(new)) if old.is_deleted() == new.is_deleted() && old.spec == new.spec => Vec::new(),
+            _ => vec![delta.key()],
         });
-        // The conditions that a plan writes are no reason for another one.
-        let namespaces = Watch::new(&NAMESPACES, |change, _| {
-            let is_same = change.old.as_ref().zip(change.new.as_ref()).is_some_and(|(old, new)| {
-                old.uid() == new.uid() && old.is_deleted() == new.is_deleted() && old["spec"] == new["spec"]
-            });
-            if is_same { Vec::new() } else { vec![change.key()] }
+        let deleted_pods = Watch::metadata(&PODS, |delta: &Delta<dyn ApiObject>, view: &View| {
+            let namespace = delta.object().namespace();
+            let is_terminating = || view.get::<Namespace>("", namespace).is_some_and(|found| found.is_deleted());
+            if delta.new.is_none() && is_terminating() { vec![Key::new("", namespace)] } else { Vec::new() }
         });
-        vec![namespaces, last_pods]
+        vec![namespaces, deleted_pods]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, now: OffsetDateTime) -> Planned {
-        if !view.get(&NAMESPACES, "", &key.name).is_some_and(|namespace| is_due(&namespace)) {
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        if !view.by_key::<Namespace>(key).is_some_and(|namespace| needs_cleanup(&namespace)) {
             return Ok(Plan::none());
         }
-        // The cache may still show a predecessor of a namespace that is in use.
-        let live = read(view, Question::object(&NAMESPACES, "", &key.name))?;
-        let Some(namespace) = live.filter(is_due) else { return Ok(Plan::none()) };
-        let deleted = schema::time::parse(namespace.text("/metadata/deletionTimestamp")).unwrap_or(now);
+        // The cache may still show a deleted namespace whose name is in use again.
+        let live = view.get_live::<Namespace>("", &key.name)?;
+        let Some(namespace) = live.filter(|namespace| needs_cleanup(namespace)) else { return Ok(Plan::none()) };
+        let deleted_at = namespace.metadata.deletion_timestamp.map_or(now, Time::datetime);
         let mut plan = Plan::none();
-        if let Ok(rest) = Duration::try_from(deleted + REST - now)
-            && !rest.is_zero()
-        {
-            plan.again_in(rest);
+        if let Some(remaining) = until(deleted_at + DELETION_GRACE_PERIOD, now) {
+            plan.requeue_after(remaining);
             return Ok(plan);
         }
 
-        let discovery = Discovery::ask(view)?;
-        let failed = discovery.failures();
-        let mut content = Content::of(&key.name, &[&PODS], view)?;
+        let discovery = Discovery::read(view)?;
+        let mut content = Content::list(&key.name, &[&PODS], view)?;
         if content.is_empty() {
-            let rest = discovery.preferred().filter(|found| found.can("delete") && found.can("list"));
-            let rest = rest.map(|found| &found.resource).filter(|resource| resource.namespaced && **resource != PODS);
-            content = Content::of(&key.name, &rest.collect::<Vec<_>>(), view)?;
+            let deletable = discovery.preferred().filter(|served| served.supports(&["delete", "list"]));
+            let others = deletable.map(|served| &served.resource).filter(|other| other.namespaced && **other != PODS);
+            content = Content::list(&key.name, &others.collect::<Vec<_>>(), view)?;
         }
-        // Listing takes time. The content is this namespace's only if the namespace is still there afterwards.
-        let after = read(view, Question::Metadata(NAMESPACES.path("", &key.name)))?;
-        let Some(after) = after.filter(|after| after.uid() == namespace.uid()) else { return Ok(plan) };
+        // Listing takes time. The content belongs to this namespace only if the namespace still exists afterwards.
+        let latest = match view.read(Read::metadata(&NAMESPACES, "", &key.name))? {
+            Ok(latest) if latest.uid() == namespace.uid() => latest,
+            Err(error) if !error.is_not_found() => return Err(error.into()),
+            _ => return Ok(plan),
+        };
 
-        if content.is_empty() && failed.is_empty() {
-            if after.resource_version() != namespace.resource_version() {
-                // Finalizing the older state would bring back finalizers that others have removed since.
-                plan.again_in(SOON);
+        let failures = discovery.failures;
+        if content.is_empty() && failures.is_empty() {
+            if latest.resource_version() != namespace.resource_version() {
+                // Finalizing the older version would restore finalizers that others have removed since.
+                plan.requeue_after(RECHECK_AFTER_DELETES);
                 return Ok(plan);
             }
-            plan.steps.extend(report(&namespace, &content, &failed, now).map(Step::One));
+            plan.steps.extend(update_conditions(&namespace, &content, &failures, now).map(Step::One));
             plan.regardless(Step::One(finalize(&namespace)));
             return Ok(plan);
         }
-        plan.error = Some([failed.as_slice(), &content.errors].concat().join(", ")).filter(|text| !text.is_empty());
-        let delete = |(resource, object): &(Resource, Object)| {
+        if !failures.is_empty() || !content.errors.is_empty() {
+            plan.fail(ListErrors { discovery: failures.clone(), lists: content.errors.clone() });
+        }
+        let delete = |(resource, object): (&Resource, &PartialObjectMetadata)| {
             let options = DeleteOptions { propagation: Some("Background"), ..DeleteOptions::default() };
-            Write::delete_with(resource, object, options)
+            Write::delete_of(resource, object, options)
         };
-        let new = content.items.iter().filter(|(_, object)| !object.is_deleted());
-        let deletes: Vec<Write> = new.map(delete).collect();
-        let is_stuck = deletes.is_empty() || namespace.is_condition_true(CONTENT_FAILURE);
-        let later = Duration::try_from((now - deleted) / 10).unwrap_or(LATER).clamp(LATER, LATEST);
-        plan.again_in(if is_stuck { later } else { SOON });
-        plan.steps.push(Step::Together(deletes));
-        plan.then = Some(Box::new(move |outcome| {
+        let deletes: Vec<Write> = content.objects().filter(|(_, object)| !object.is_deleted()).map(delete).collect();
+        let has_failed = namespace.status.conditions.is_true(ConditionType::NamespaceDeletionContentFailure);
+        plan.requeue_after(if deletes.is_empty() || has_failed {
+            Duration::try_from((now - deleted_at) / 10).unwrap_or_default().clamp(STUCK_RECHECK_MIN, STUCK_RECHECK_MAX)
+        } else {
+            RECHECK_AFTER_DELETES
+        });
+        plan.steps.push(Step::Parallel(deletes));
+        plan.then(move |outcome| {
             content.errors.extend(outcome.error.clone());
-            report(&namespace, &content, &failed, now).into_iter().collect()
-        }));
+            update_conditions(&namespace, &content, &failures, now).into_iter().collect()
+        });
         Ok(plan)
     }
 
@@ -102,152 +111,136 @@ impl Controller for Namespaces {
         10
     }
 
-    fn longest_retry(&self) -> Duration {
+    fn max_backoff(&self) -> Duration {
         Duration::from_secs(60)
     }
 }
 
-/// Whether the namespace is being deleted and waits for this controller.
-fn is_due(namespace: &Object) -> bool {
-    namespace.is_deleted() && namespace.items("/spec/finalizers").iter().any(|finalizer| finalizer == "kubernetes")
+/// Whether the namespace is terminating and waits for this controller.
+fn needs_cleanup(namespace: &Namespace) -> bool {
+    namespace.is_deleted() && namespace.spec.finalizers.iter().any(|finalizer| finalizer == FINALIZER)
 }
 
-fn read(view: &dyn View, question: Question) -> Result<Option<Object>, Stop> {
-    match &*view.ask(question)? {
-        Ok(namespace) => Ok(Some(namespace.clone())),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(Stop::Retry(error.to_string())),
-    }
-}
-
-/// What a namespace still has.
+/// The objects that remain in a namespace.
 #[derive(Default)]
 struct Content {
-    items: Vec<(Resource, Object)>,
-    errors: Vec<String>,
+    /// No list is empty.
+    lists: Vec<(Resource, Arc<Vec<PartialObjectMetadata>>)>,
+    errors: Vec<Arc<Error>>,
 }
 
 impl Content {
-    fn of(namespace: &str, resources: &[&Resource], view: &dyn View) -> Result<Self, Stop> {
-        let lists = view.ask_all(resources.iter().map(|of| Question::list_metadata(of, namespace)).collect())?;
+    fn list(namespace: &str, resources: &[&Resource], view: &View) -> Result<Self, Stop> {
+        let reads = resources.iter().map(|resource| Read::metadata_list(resource, namespace)).collect();
         let mut content = Self::default();
-        for (&resource, list) in resources.iter().zip(lists) {
-            match &*list {
-                Ok(list) => {
-                    content.items.extend(list.items("/items").iter().map(|item| (resource.clone(), item.clone())));
-                }
-                // It went since, or is in no state to be listed.
+        for (&resource, response) in resources.iter().zip(view.read_all(reads)?) {
+            match response {
+                Ok(list) if list.is_empty() => {}
+                Ok(list) => content.lists.push((resource.clone(), list)),
+                // The resource was removed after discovery, or does not support lists after all.
                 Err(error) if error.is_not_found() || error.code() == Some(405) => {}
-                Err(error) => content.errors.push(error.to_string()),
+                Err(error) => content.errors.push(error),
             }
         }
         Ok(content)
     }
 
+    fn objects(&self) -> impl Iterator<Item = (&Resource, &PartialObjectMetadata)> {
+        self.lists.iter().flat_map(|(resource, list)| list.iter().map(move |object| (resource, object)))
+    }
+
     fn is_empty(&self) -> bool {
-        self.items.is_empty() && self.errors.is_empty()
+        self.lists.is_empty() && self.errors.is_empty()
     }
 }
 
-/// The status update, if a condition changes.
-fn report(namespace: &Object, content: &Content, failed: &[String], now: OffsetDateTime) -> Option<Write> {
-    let conditions = conditions(namespace, content, failed, now);
-    if conditions.is_empty() {
-        return None;
-    }
+fn finalize(namespace: &Namespace) -> Write {
     let mut next = namespace.clone();
-    let others = namespace.items("/status/conditions").iter();
-    let others = others.filter(|old| conditions.iter().all(|new| new["type"] != old["type"])).cloned();
-    next["status"]["conditions"] = others.chain(conditions.iter().cloned()).collect();
-    Some(Write::update_status(&NAMESPACES, next))
+    next.spec.finalizers.retain(|finalizer| finalizer != FINALIZER);
+    // The status update just before this write changes the resource version.
+    next.metadata.resource_version = Str::default();
+    Write::update_subresource("finalize", next)
 }
 
-fn finalize(namespace: &Object) -> Write {
+/// The status update, if a condition changes. Changed conditions move to the end of the list.
+fn update_conditions(
+    namespace: &Namespace,
+    content: &Content,
+    failures: &[DiscoveryError],
+    now: OffsetDateTime,
+) -> Option<Write> {
     let mut next = namespace.clone();
-    if let Some(finalizers) = next["spec"]["finalizers"].as_array_mut() {
-        finalizers.retain(|finalizer| finalizer != "kubernetes");
+    for mut condition in conditions(content, failures) {
+        let old = namespace.status.conditions.find(&condition.type_);
+        let with_same_status = old.filter(|old| old.status == condition.status);
+        if with_same_status.is_some_and(|old| old.reason == condition.reason && old.message == condition.message) {
+            continue;
+        }
+        condition.last_transition_time = with_same_status.map_or(Some(now.into()), |old| old.last_transition_time);
+        condition.unknown_fields = old.map(|old| old.unknown_fields.clone()).unwrap_or_default();
+        next.status.conditions.unset(&condition.type_);
+        next.status.conditions.push(condition);
     }
-    // The conditions were written a moment ago; nothing else is changed here.
-    if let Some(metadata) = next["metadata"].as_object_mut() {
-        metadata.remove("resourceVersion");
-    }
-    Write::new(&NAMESPACES, Action::UpdateSubresource("finalize", next))
+    (next.status != namespace.status).then(|| Write::update_status(next))
 }
 
-/// Those that are not as the namespace says.
-fn conditions(namespace: &Object, content: &Content, failed: &[String], now: OffsetDateTime) -> Vec<Value> {
+/// The conditions of `namespace/deletion/status_condition_utils.go`, without their transition times.
+fn conditions(content: &Content, failures: &[DiscoveryError]) -> [NamespaceCondition; 5] {
     let mut by_resource: BTreeMap<String, usize> = BTreeMap::new();
     let mut by_finalizer: BTreeMap<&str, usize> = BTreeMap::new();
-    // What is deleted only now is no reason to wait yet.
-    for (resource, object) in content.items.iter().filter(|(_, object)| object.is_deleted()) {
+    // Objects that this plan deletes for the first time do not count as remaining yet.
+    for (resource, object) in content.objects().filter(|(_, object)| object.is_deleted()) {
         *by_resource.entry(format!("{}.{}", resource.plural, resource.group)).or_default() += 1;
-        for finalizer in object.items("/metadata/finalizers").iter().filter_map(Value::as_str) {
+        for finalizer in &object.metadata.finalizers {
             *by_finalizer.entry(finalizer).or_default() += 1;
         }
     }
-    let resources: Vec<_> =
-        by_resource.iter().map(|(resource, count)| format!("{resource} has {count} resource instances")).collect();
-    let finalizers: Vec<_> =
-        by_finalizer.iter().map(|(finalizer, count)| format!("{finalizer} in {count} resource instances")).collect();
+    let resources = join(by_resource.iter().map(|(name, count)| format!("{name} has {count} resource instances")));
+    let finalizers = join(by_finalizer.iter().map(|(name, count)| format!("{name} in {count} resource instances")));
     let errors = &content.errors;
-    let all = [
-        (
-            "NamespaceDeletionDiscoveryFailure",
-            (!failed.is_empty()).then(|| {
-                let text = format!("Discovery failed for some groups, {} failing: {}", failed.len(), failed.join(", "));
-                ("DiscoveryFailed", text)
+
+    let condition = |type_, problem: Option<(&str, String)>, (reason, message): (&str, &str)| {
+        let status = problem.is_some().into();
+        let (reason, message) = problem.as_ref().map_or((reason, message), |(reason, message)| (reason, message));
+        NamespaceCondition { type_, status, reason: reason.into(), message: message.into(), ..Default::default() }
+    };
+    [
+        condition(
+            ConditionType::NamespaceDeletionDiscoveryFailure,
+            join(failures).map(|all| {
+                ("DiscoveryFailed", format!("Discovery failed for some groups, {} failing: {all}", failures.len()))
             }),
             ("ResourcesDiscovered", "All resources successfully discovered"),
         ),
-        (
-            "NamespaceDeletionGroupVersionParsingFailure",
+        condition(
+            ConditionType::NamespaceDeletionGroupVersionParsingFailure,
             None,
             ("ParsedGroupVersions", "All legacy kube types successfully parsed"),
         ),
-        (
-            CONTENT_FAILURE,
-            (!errors.is_empty()).then(|| {
-                let text =
-                    format!("Failed to delete all resource types, {} remaining: {}", errors.len(), errors.join(", "));
-                ("ContentDeletionFailed", text)
+        condition(
+            ConditionType::NamespaceDeletionContentFailure,
+            join(errors).map(|all| {
+                let message = format!("Failed to delete all resource types, {} remaining: {all}", errors.len());
+                ("ContentDeletionFailed", message)
             }),
             ("ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
         ),
-        (
-            "NamespaceContentRemaining",
-            (!resources.is_empty())
-                .then(|| ("SomeResourcesRemain", format!("Some resources are remaining: {}", resources.join(", ")))),
+        condition(
+            ConditionType::NamespaceContentRemaining,
+            resources.map(|all| ("SomeResourcesRemain", format!("Some resources are remaining: {all}"))),
             ("ContentRemoved", "All content successfully removed"),
         ),
-        (
-            "NamespaceFinalizersRemaining",
-            (!finalizers.is_empty()).then(|| {
-                let text = finalizers.join(", ");
-                ("SomeFinalizersRemain", format!("Some content in the namespace has finalizers remaining: {text}"))
+        condition(
+            ConditionType::NamespaceFinalizersRemaining,
+            finalizers.map(|all| {
+                ("SomeFinalizersRemain", format!("Some content in the namespace has finalizers remaining: {all}"))
             }),
             ("ContentHasNoFinalizers", "All content-preserving finalizers finished"),
         ),
-    ];
-    let changed = all.into_iter().filter_map(|(kind, fault, (reason, message))| {
-        let status = if fault.is_some() { "True" } else { "False" };
-        let (reason, message) = fault.unwrap_or((reason, message.to_owned()));
-        let before = namespace.condition(kind);
-        let is_same = |before: &Value| {
-            before["status"] == status && before["reason"] == reason && before["message"] == message.as_str()
-        };
-        if before.is_some_and(is_same) {
-            return None;
-        }
-        let since =
-            before.filter(|before| before["status"] == status).map(|before| before["lastTransitionTime"].clone());
-        let since = since.unwrap_or_else(|| schema::time::format(now).into());
-        Some(json!({
-            "type": kind,
-            "status": status,
-            "lastTransitionTime": since,
-            "reason": reason,
-            "message": message,
-        }))
-    });
-    changed.collect()
+    ]
+}
+
+/// The items separated by commas, or `None` if there are none.
+fn join(items: impl IntoIterator<Item: ToString>) -> Option<String> {
+    items.into_iter().map(|item| item.to_string()).reduce(|all, item| all + ", " + &item)
 }

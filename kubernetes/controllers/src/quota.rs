@@ -1,156 +1,171 @@
-//! What a namespace uses of its quotas. Admission counts up; this counts anew when something went
-//! (`resourcequota/resource_quota_controller.go`).
+//! Recalculates the usage of ResourceQuotas (`resourcequota/resource_quota_controller.go`). Admission only adds to the
+//! usage; this controller lowers it again when objects are deleted or use less.
+//!
+//! The evaluators are those of the admission plugin, so they take objects as JSON.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use api_client::{
-    Change, Key, Resource,
+    Delta, Key, Resource,
     resource::{
-        CONFIG_MAPS, CRON_JOBS, DEPLOYMENTS, JOBS, PERSISTENT_VOLUME_CLAIMS, PODS, REPLICA_SETS,
-        REPLICATION_CONTROLLERS, RESOURCE_QUOTAS, SECRETS, SERVICES, STATEFUL_SETS,
+        CONFIG_MAPS, CRON_JOBS, DEPLOYMENTS, JOBS, REPLICA_SETS, REPLICATION_CONTROLLERS, RESOURCE_QUOTAS, SECRETS,
+        STATEFUL_SETS,
     },
 };
-use schema::{
-    Object, ObjectExt, Quantity,
-    quota::{Amounts, Kind, amounts},
+use api_types::{
+    ApiObject, BuiltIn, Json, Str,
+    core::{PersistentVolumeClaim, Pod, ResourceQuota, Service},
 };
-use serde_json::{Map, Value};
+use schema::{
+    Quantity,
+    quota::{Amounts, Kind as Evaluator, amounts},
+};
+use serde_json::Value;
 use time::OffsetDateTime;
 
-use crate::{Controller, Plan, Planned, Question, Stop, View, Watch, Write, discovery::Discovery};
+use crate::{
+    discovery::{Discovery, ListErrors},
+    runner::{Controller, Plan, Planned, Read, Stop, View, Watch, Write},
+};
 
-/// What no watch tells is counted again after this time.
-const EVERY: Duration = Duration::from_secs(300);
-/// The same for a quota of resources that nobody follows.
-const EVERY_UNFOLLOWED: Duration = Duration::from_secs(30);
+/// The period of full recalculations, which find the changes that no event reports.
+const RESYNC_PERIOD: Duration = Duration::from_secs(300);
+/// The same for a quota that limits resources without an informer.
+const UNWATCHED_RESYNC_PERIOD: Duration = Duration::from_secs(30);
 
-const FOLLOWED: [&Resource; 11] = [
-    &PODS,
-    &SERVICES,
-    &PERSISTENT_VOLUME_CLAIMS,
-    &CONFIG_MAPS,
-    &SECRETS,
-    &REPLICATION_CONTROLLERS,
-    &DEPLOYMENTS,
-    &REPLICA_SETS,
-    &STATEFUL_SETS,
-    &JOBS,
-    &CRON_JOBS,
-];
+/// The watched resources that have only an object count quota, for which their metadata is enough.
+const COUNTED: [&Resource; 8] =
+    [&CONFIG_MAPS, &SECRETS, &REPLICATION_CONTROLLERS, &DEPLOYMENTS, &REPLICA_SETS, &STATEFUL_SETS, &JOBS, &CRON_JOBS];
 
 pub struct ResourceQuotas;
 
 impl Controller for ResourceQuotas {
     fn watches(&self) -> Vec<Watch> {
-        let followed = FOLLOWED.iter().map(|resource| Watch::new(resource, quotas_of));
-        followed.chain([Watch::new(&RESOURCE_QUOTAS, unless_charged)]).collect()
+        let mut watches = vec![
+            Watch::new(|delta: &Delta<ResourceQuota>, _: &View| match (&delta.old, &delta.new) {
+                (Some(old), Some(new)) if is_only_charged(old, new) => Vec::new(),
+                _ => vec![delta.key()],
+            }),
+            replenish::<Pod>(|old, new| old.status.phase != new.status.phase || old.spec != new.spec),
+            replenish::<Service>(|old, new| old.spec != new.spec),
+            replenish::<PersistentVolumeClaim>(|old, new| old.status.phase != new.status.phase || old.spec != new.spec),
+        ];
+        watches.extend(COUNTED.map(|resource| {
+            Watch::metadata(resource, |delta, view| match delta.new {
+                None => quotas_in(delta.object().namespace(), view),
+                Some(_) => Vec::new(),
+            })
+        }));
+        watches
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, now: OffsetDateTime) -> Planned {
-        let Some(quota) = view.get(&RESOURCE_QUOTAS, &key.namespace, &key.name) else { return Ok(Plan::none()) };
-        let hard = quota["spec"]["hard"].as_object().cloned().unwrap_or_default();
-        let mut used = Amounts::new();
-        let mut unknown: Vec<&String> = Vec::new();
-        for name in hard.keys() {
-            let is_followed = |resource: &&Resource| Kind::of(&resource.group, &resource.plural).has(name);
-            if FOLLOWED.iter().any(&is_followed) || is_followed(&&RESOURCE_QUOTAS) {
-                used.insert(name.clone(), Quantity::ZERO);
-            } else {
-                unknown.push(name);
-            }
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let Some(quota) = view.by_key::<ResourceQuota>(key) else { return Ok(Plan::none()) };
+        let mut usage = Usage { quota: &quota, quota_json: quota.to_json(), now, used: Amounts::new() };
+        usage.add_cached::<Pod>(view);
+        usage.add_cached::<Service>(view);
+        usage.add_cached::<PersistentVolumeClaim>(view);
+        for resource in COUNTED.into_iter().chain([&RESOURCE_QUOTAS]) {
+            usage.add(resource, || view.list_metadata(resource, &key.namespace).into_iter().map(|_| Value::Null));
         }
-        for resource in FOLLOWED.into_iter().chain([&RESOURCE_QUOTAS]) {
-            let kind = Kind::of(&resource.group, &resource.plural);
-            if hard.keys().any(|name| kind.has(name)) {
-                let objects = view.list(resource, &key.namespace);
-                count(&kind, objects.iter().map(|object| &**object), &quota, now, &mut used);
-            }
-        }
-        let mut plan = Plan::none();
-        if !unknown.is_empty() {
-            plan.error = count_others(&unknown, key, &quota, view, now, &mut used)?;
-        }
+        let has_unwatched = usage.uncounted().next().is_some();
+        let errors = if has_unwatched { usage.add_unwatched(view)? } else { ListErrors::default() };
 
-        // What could not be counted keeps its last value: without one, admission refuses every new object of it.
-        let last = |name: &String| quota["status"]["used"].get(name).filter(|_| plan.error.is_some()).cloned();
-        let amount = |name: &String| used.get(name).map(|used| used.to_string().into()).or_else(|| last(name));
-        let used: Map<String, Value> = hard.keys().filter_map(|name| Some((name.clone(), amount(name)?))).collect();
-        plan.again_in(if unknown.is_empty() { EVERY } else { EVERY_UNFOLLOWED });
-        if quota["status"]["hard"].as_object() != Some(&hard) || quota["status"]["used"].as_object() != Some(&used) {
-            let mut next = (*quota).clone();
-            next["status"]["hard"] = hard.into();
-            next["status"]["used"] = used.into();
-            plan.write(Write::update_status(&RESOURCE_QUOTAS, next));
+        // A resource that could not be counted keeps its last usage. Without one, admission rejects all new objects.
+        let last = |name: &Str| quota.status.used.get(name).filter(|_| !errors.is_empty()).cloned();
+        let used = |name: &Str| usage.used.get(name.as_str()).map(|used| (*used).into()).or_else(|| last(name));
+        let mut next = (*quota).clone();
+        next.status.hard = quota.spec.hard.clone();
+        next.status.used = quota.spec.hard.keys().filter_map(|name| Some((name, used(name)?))).collect();
+
+        let mut plan = Plan::none();
+        plan.requeue_after(if has_unwatched { UNWATCHED_RESYNC_PERIOD } else { RESYNC_PERIOD });
+        if next.status != quota.status {
+            plan.write(Write::update_status(next));
+        }
+        if !errors.is_empty() {
+            plan.fail(errors);
         }
         Ok(plan)
     }
 }
 
-fn unless_charged(change: &Change, _: &dyn View) -> Vec<Key> {
-    let is_charged = change.old.as_ref().zip(change.new.as_ref()).is_some_and(|(old, new)| is_only_charged(old, new));
-    if is_charged { Vec::new() } else { vec![change.key()] }
+/// Admission charges a quota before the object is stored. A recalculation at that moment would undo the charge.
+fn is_only_charged(old: &ResourceQuota, new: &ResourceQuota) -> bool {
+    old.spec == new.spec && new.spec.hard == new.status.hard
 }
 
-/// Admission charges a quota before the object is stored. To count then would take the charge back.
-fn is_only_charged(old: &Object, new: &Object) -> bool {
-    old["spec"] == new["spec"] && new["spec"]["hard"] == new["status"]["hard"]
+/// Queues the quotas of an object's namespace when the object is deleted, or when an update may change its usage.
+fn replenish<K: BuiltIn>(changes_usage: fn(&K, &K) -> bool) -> Watch {
+    Watch::new(move |delta: &Delta<K>, view: &View| match (&delta.old, &delta.new) {
+        (Some(old), new) if new.as_ref().is_none_or(|new| changes_usage(old, new)) => quotas_in(old.namespace(), view),
+        _ => Vec::new(),
+    })
 }
 
-/// The quotas of a namespace where something uses less, or other things, than before.
-fn quotas_of(change: &Change, view: &dyn View) -> Vec<Key> {
-    if let Some(new) = &change.new {
-        let is_same =
-            |old: &Arc<Object>| old["spec"] == new["spec"] && old["status"]["phase"] == new["status"]["phase"];
-        if change.old.as_ref().is_none_or(is_same) {
-            return Vec::new();
-        }
-    }
-    view.list(&RESOURCE_QUOTAS, change.object().namespace()).iter().map(|quota| Key::of(quota)).collect()
+fn quotas_in(namespace: &str, view: &View) -> Vec<Key> {
+    view.list::<ResourceQuota>(namespace).iter().map(|quota| Key::from_object(&**quota)).collect()
 }
 
-fn count<'a>(
-    kind: &Kind,
-    objects: impl Iterator<Item = &'a Object>,
-    quota: &Object,
+fn evaluator(resource: &Resource) -> Evaluator {
+    Evaluator::of(&resource.group, &resource.plural)
+}
+
+/// The usage of one quota, summed over the resources that have been added.
+struct Usage<'a> {
+    quota: &'a ResourceQuota,
+    quota_json: Value,
     now: OffsetDateTime,
-    used: &mut Amounts,
-) {
-    for object in objects {
-        let usage = kind.usage(object, now);
-        if usage.is_of(quota) {
-            amounts::add(used, &usage.amounts);
-        }
-    }
+    used: Amounts,
 }
 
-/// Of resources that nobody follows, as custom ones. Returns why some could not be counted.
-fn count_others(
-    names: &[&String],
-    key: &Key,
-    quota: &Object,
-    view: &dyn View,
-    now: OffsetDateTime,
-    used: &mut Amounts,
-) -> Result<Option<String>, Stop> {
-    let discovery = Discovery::ask(view)?;
-    let listable = discovery.preferred().filter(|one| one.resource.namespaced && one.can("list"));
-    let kinds = listable.map(|one| (&one.resource, Kind::of(&one.resource.group, &one.resource.plural)));
-    let limited: Vec<_> = kinds.filter(|(_, kind)| names.iter().any(|name| kind.has(name))).collect();
-    let lists = view.ask_all(limited.iter().map(|(resource, _)| Question::list(resource, &key.namespace)).collect())?;
-    let mut errors = Vec::new();
-    for ((_, kind), list) in limited.iter().zip(lists) {
-        match &*list {
-            Ok(list) => {
-                used.extend(names.iter().filter(|name| kind.has(name)).map(|name| ((*name).clone(), Quantity::ZERO)));
-                count(kind, list.items("/items").iter(), quota, now, used);
+impl Usage<'_> {
+    /// The names in the quota that no added resource has.
+    fn uncounted(&self) -> impl Iterator<Item = &Str> {
+        self.quota.spec.hard.keys().filter(|name| !self.used.contains_key(name.as_str()))
+    }
+
+    /// Calls `objects` only if the quota limits this resource.
+    fn add<I: Iterator<Item = Value>>(&mut self, resource: &Resource, objects: impl FnOnce() -> I) {
+        let evaluator = evaluator(resource);
+        let limited: Vec<&Str> = self.quota.spec.hard.keys().filter(|name| evaluator.has(name)).collect();
+        if limited.is_empty() {
+            return;
+        }
+        for name in limited {
+            self.used.entry(name.into()).or_insert(Quantity::ZERO);
+        }
+        for usage in objects().map(|object| evaluator.usage(&object, self.now)) {
+            if usage.is_of(&self.quota_json) {
+                amounts::add(&mut self.used, &usage.amounts);
             }
-            Err(error) => errors.push(error.to_string()),
         }
     }
-    if names.iter().any(|name| !used.contains_key(*name)) {
-        errors.extend(discovery.failures());
+
+    fn add_cached<K: BuiltIn>(&mut self, view: &View) {
+        let namespace = self.quota.namespace();
+        self.add(&Resource::of::<K>(), || view.list::<K>(namespace).into_iter().map(|object| object.to_json()));
     }
-    Ok((!errors.is_empty()).then(|| errors.join(", ")))
+
+    /// Lists the resources without an informer, such as custom ones, from the API server.
+    fn add_unwatched(&mut self, view: &View) -> Result<ListErrors, Stop> {
+        let discovery = Discovery::read(view)?;
+        let is_limited = |resource: &&Resource| self.uncounted().any(|name| evaluator(resource).has(name));
+        let listable = discovery.preferred().filter(|served| served.resource.namespaced && served.supports(&["list"]));
+        let limited: Vec<&Resource> = listable.map(|served| &served.resource).filter(is_limited).collect();
+        let reads = limited.iter().map(|resource| Read::json_list(resource, self.quota.namespace())).collect();
+        let mut errors = ListErrors::default();
+        for (resource, response) in limited.into_iter().zip(view.read_all(reads)?) {
+            match response {
+                Ok(objects) => self.add(resource, || objects.iter().cloned()),
+                Err(error) => errors.lists.push(error),
+            }
+        }
+        if self.uncounted().next().is_some() {
+            errors.discovery = discovery.failures;
+        }
+        Ok(errors)
+    }
 }
 
 #[cfg(test)]
@@ -160,9 +175,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_charge_is_no_reason_to_count_and_a_new_limit_is() {
-        let quota = |wanted: &str, used: &str| json!({"spec": {"hard": {"pods": wanted}}, "status": {"hard": {"pods": "1"}, "used": {"pods": used}}});
+    fn a_new_limit_triggers_a_recalculation_and_a_charge_does_not() {
+        let quota = |limit: &str, used: &str| {
+            let status = json!({"hard": {"pods": "1"}, "used": {"pods": used}});
+            ResourceQuota::from_json(&json!({"spec": {"hard": {"pods": limit}}, "status": status})).unwrap()
+        };
         assert!(is_only_charged(&quota("1", "0"), &quota("1", "1")));
         assert!(!is_only_charged(&quota("1", "0"), &quota("2", "0")));
+    }
+
+    #[test]
+    fn usage_is_summed_over_the_cached_objects_of_the_namespace() {
+        let pod = |namespace: &str, name: &str, phase: &str| {
+            let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "300m"}}}]});
+            let metadata = json!({"namespace": namespace, "name": name});
+            Pod::from_json(&json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}})).unwrap()
+        };
+        let hard = json!({"cpu": "2", "pods": "5", "resourcequotas": "1", "secrets": "1"});
+        let quota = json!({"metadata": {"namespace": "a", "name": "q"}, "spec": {"hard": hard}});
+        let view = View::fixed()
+            .with(ResourceQuota::from_json(&quota).unwrap())
+            .with(pod("a", "x", "Running"))
+            .with(pod("a", "y", "Pending"))
+            .with(pod("a", "z", "Failed"))
+            .with(pod("b", "x", "Running"));
+        let plan = ResourceQuotas.plan(&Key::new("a", "q"), &view, OffsetDateTime::UNIX_EPOCH).unwrap();
+        let [crate::runner::Step::One(write)] = plan.steps.as_slice() else { panic!("one write is planned") };
+        let used = json!({"cpu": "600m", "pods": "2", "resourcequotas": "1", "secrets": "0"});
+        assert_eq!(write.object::<ResourceQuota>().unwrap().status.to_json(), json!({"hard": hard, "used": used}));
     }
 }

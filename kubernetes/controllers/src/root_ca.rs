@@ -1,52 +1,44 @@
-//! Each namespace has the certificate that its pods believe the API server with, in a ConfigMap.
+//! Publishes the API server's CA bundle in a ConfigMap in each namespace (`certificates/rootcacertpublisher`).
 
-use api_client::{
-    Key,
-    resource::{CONFIG_MAPS, NAMESPACES},
+use api_client::{Key, Selection};
+use api_types::{
+    ApiObject,
+    core::{ConfigMap, Namespace, NamespacePhase},
+    meta::ObjectMeta,
 };
-use schema::ObjectExt;
-use serde_json::json;
 use time::OffsetDateTime;
 
-use crate::{Controller, Plan, Planned, View, Watch, Write};
+use crate::runner::{Controller, Plan, Planned, View, Watch, Write};
 
 const NAME: &str = "kube-root-ca.crt";
-const DESCRIPTION: &str = "kubernetes.io/description";
-const TEXT: &str = "The authorities that pods check the API server's certificate with, at kubernetes.default.svc and the \
-                    other addresses inside the cluster.";
+const DESCRIPTION_ANNOTATION: &str = "kubernetes.io/description";
+const DESCRIPTION: &str = "The authorities that pods check the API server's certificate with, at \
+                           kubernetes.default.svc and the other addresses inside the cluster.";
 
-/// Holds the certificate.
+/// Holds the CA bundle as PEM.
 pub struct RootCa(pub String);
 
 impl Controller for RootCa {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::each(&NAMESPACES), Watch::namespaces_of(&CONFIG_MAPS, NAME)]
+        let published = Selection::all().fields(format!("metadata.name={NAME}"));
+        vec![Watch::each::<Namespace>(), Watch::namespaces_of::<ConfigMap>(NAME).with_selection(published)]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, _now: OffsetDateTime) -> Planned {
-        let active = view.get(&NAMESPACES, "", &key.name).is_some_and(|ns| ns.text("/status/phase") == "Active");
-        if !active {
+    fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
+        if view.by_key::<Namespace>(key).is_none_or(|namespace| namespace.status.phase != NamespacePhase::Active) {
             return Ok(Plan::none());
         }
-        let data = json!({"ca.crt": self.0});
-        let Some(there) = view.get(&CONFIG_MAPS, &key.name, NAME) else {
-            let map = json!({
-                "apiVersion": "v1",
-                "kind": "ConfigMap",
-                "metadata": {"name": NAME, "namespace": key.name, "annotations": {DESCRIPTION: TEXT}},
-                "data": data,
-            });
-            return Ok(Write::create(&CONFIG_MAPS, map).into());
-        };
-        let described = there.annotation(DESCRIPTION).is_some_and(|text| !text.is_empty());
-        if there["data"] == data && described {
-            return Ok(Plan::none());
+        let current = view.get::<ConfigMap>(&key.name, NAME);
+        let new = || ConfigMap { metadata: ObjectMeta::named(&key.name, NAME), ..ConfigMap::default() };
+        let mut next = current.as_deref().cloned().unwrap_or_else(new);
+        next.data = [("ca.crt", &self.0)].into();
+        if next.annotation(DESCRIPTION_ANNOTATION).is_none_or(str::is_empty) {
+            next.metadata.annotations.insert(DESCRIPTION_ANNOTATION, DESCRIPTION);
         }
-        let mut map = (*there).clone();
-        map["data"] = data;
-        if !described {
-            map["metadata"]["annotations"][DESCRIPTION] = TEXT.into();
-        }
-        Ok(Write::update(&CONFIG_MAPS, map).into())
+        Ok(match current {
+            None => Write::create(next).into(),
+            Some(current) if *current == next => Plan::none(),
+            Some(_) => Write::update(next).into(),
+        })
     }
 }

@@ -21,7 +21,8 @@ pub fn resource(view: &dyn View, api_version: &str, kind: &str) -> Result<Result
     let found = view.ask(Question::Get(discovery::path(api_version)))?;
     Ok(match &*found {
         Ok(list) => {
-            let found = discovery::resources(list).find(|found| found.resource.kind == kind);
+            let found = discovery::resources(&api_types::Json::from_json(list).unwrap_or_default())
+                .find(|found| found.resource.kind == kind);
             found.map(|found| found.resource).ok_or(unknown)
         }
         Err(error) if error.is_not_found() => Err(unknown),

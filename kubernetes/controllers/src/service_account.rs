@@ -1,32 +1,31 @@
-//! Each namespace has a service account `default`, which its pods use if they name no other.
+//! Creates the service account `default` in each namespace (`serviceaccount/serviceaccounts_controller.go`). Pods that
+//! name no service account use it.
 
-use api_client::{
-    Key,
-    resource::{NAMESPACES, SERVICE_ACCOUNTS},
+use api_client::Key;
+use api_types::{
+    core::{Namespace, NamespacePhase, ServiceAccount},
+    meta::ObjectMeta,
 };
-use schema::ObjectExt;
-use serde_json::json;
 use time::OffsetDateTime;
 
-use crate::{Controller, Plan, Planned, View, Watch, Write};
+use crate::runner::{Controller, Plan, Planned, View, Watch, Write};
+
+const NAME: &str = "default";
 
 pub struct ServiceAccounts;
 
 impl Controller for ServiceAccounts {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::each(&NAMESPACES), Watch::namespaces_of(&SERVICE_ACCOUNTS, "default")]
+        vec![Watch::each::<Namespace>(), Watch::namespaces_of::<ServiceAccount>(NAME)]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, _now: OffsetDateTime) -> Planned {
-        let active = view.get(&NAMESPACES, "", &key.name).is_some_and(|ns| ns.text("/status/phase") == "Active");
-        if !active || view.get(&SERVICE_ACCOUNTS, &key.name, "default").is_some() {
+    fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
+        let namespace = view.by_key::<Namespace>(key);
+        let is_active = namespace.is_some_and(|namespace| namespace.status.phase == NamespacePhase::Active);
+        if !is_active || view.get::<ServiceAccount>(&key.name, NAME).is_some() {
             return Ok(Plan::none());
         }
-        let account = json!({
-            "apiVersion": "v1",
-            "kind": "ServiceAccount",
-            "metadata": {"name": "default", "namespace": key.name},
-        });
-        Ok(Write::create(&SERVICE_ACCOUNTS, account).into())
+        let account = ServiceAccount { metadata: ObjectMeta::named(&key.name, NAME), ..ServiceAccount::default() };
+        Ok(Write::create(account).into())
     }
 }

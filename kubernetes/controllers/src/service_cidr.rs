@@ -1,109 +1,101 @@
-//! A range of Service addresses stays while addresses of it are in use (`servicecidrs/servicecidrs_controller.go`).
+//! Keeps a ServiceCIDR from being deleted while addresses in it are allocated
+//! (`servicecidrs/servicecidrs_controller.go`).
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
-use api_client::{
-    Key, Patch,
-    resource::{IP_ADDRESSES, SERVICE_CIDRS},
+use api_client::{Delta, Key, Patch, resource::IP_ADDRESSES};
+use api_types::{
+    ApiObject, Cidr, Json, Time,
+    meta::{Condition, ConditionStatus},
+    networking::ServiceCIDR,
 };
-use schema::{Object, ObjectExt};
 use serde_json::json;
 use time::OffsetDateTime;
 
-use crate::{Controller, Plan, Planned, View, Watch, Write};
+use crate::{
+    objects::status::until,
+    runner::{Controller, Plan, Planned, Step, View, Watch, Write},
+};
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// Other API servers may still give out addresses of it.
-const REST: Duration = Duration::from_secs(10);
+const READY: &str = "Ready";
+/// Gives all API servers time to see the deletion, so that they stop allocating addresses from the range.
+const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 pub struct ServiceCidrs;
 
 impl Controller for ServiceCidrs {
     fn watches(&self) -> Vec<Watch> {
-        let all = |view: &dyn View| view.list(&SERVICE_CIDRS, "").iter().map(|cidr| Key::of(cidr)).collect();
+        let all = |view: &View| view.list::<ServiceCIDR>("").iter().map(|cidr| Key::from_object(&**cidr)).collect();
         vec![
-            Watch::new(&SERVICE_CIDRS, move |_, view| all(view)),
-            Watch::new(&IP_ADDRESSES, move |change, view| if change.new.is_none() { all(view) } else { Vec::new() }),
+            Watch::new(move |_: &Delta<ServiceCIDR>, view: &View| all(view)),
+            Watch::metadata(&IP_ADDRESSES, move |delta, view| if delta.new.is_none() { all(view) } else { Vec::new() }),
         ]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, now: OffsetDateTime) -> Planned {
-        let Some(cidr) = view.get(&SERVICE_CIDRS, "", &key.name) else { return Ok(Plan::none()) };
-        let is_held = cidr.items("/metadata/finalizers").iter().any(|finalizer| finalizer == FINALIZER);
-        if !cidr.is_deleted() {
-            let mut plan = Plan::none();
-            if !is_held {
-                let patch = Patch::Strategic(json!({"metadata": {"finalizers": [FINALIZER]}}));
-                plan.write(Write::patch(&SERVICE_CIDRS, &cidr, patch));
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let mut plan = Plan::none();
+        let Some(cidr) = view.by_key::<ServiceCIDR>(key) else { return Ok(plan) };
+        let Some(deleted_at) = cidr.metadata.deletion_timestamp.map(Time::datetime) else {
+            if !cidr.has_finalizer(FINALIZER) {
+                plan.write(Write::patch(&*cidr, Patch::Strategic(json!({"metadata": {"finalizers": [FINALIZER]}}))));
             }
-            plan.steps.extend(ready(&cidr, "True", "", "Kubernetes Service CIDR is ready", now).map(crate::Step::One));
+            let ready = set_ready(&cidr, ConditionStatus::True, "", "Kubernetes Service CIDR is ready", now);
+            plan.steps.extend(ready.map(Step::One));
+            return Ok(plan);
+        };
+        if !cidr.has_finalizer(FINALIZER) {
             return Ok(plan);
         }
-        if !is_held {
-            return Ok(Plan::none());
+        if is_in_use(&cidr, view) {
+            let message = "There are still IPAddresses referencing the ServiceCIDR, please remove them or create \
+                           a new ServiceCIDR";
+            plan.steps.extend(set_ready(&cidr, ConditionStatus::False, "Terminating", message, now).map(Step::One));
+        } else if let Some(remaining) = until(deleted_at + DELETION_GRACE_PERIOD, now) {
+            plan.requeue_after(remaining);
+        } else {
+            let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}});
+            plan.write(Write::patch(&*cidr, Patch::Strategic(patch)));
         }
-        if is_needed(&cidr, view) {
-            let text = "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
-            return Ok(ready(&cidr, "False", "Terminating", text, now).map_or_else(Plan::none, Plan::from));
-        }
-        let deleted = schema::time::parse(cidr.text("/metadata/deletionTimestamp")).unwrap_or(now);
-        if let Ok(left) = Duration::try_from(deleted + REST - now)
-            && !left.is_zero()
-        {
-            let mut plan = Plan::none();
-            plan.again_in(left);
-            return Ok(plan);
-        }
-        let patch = Patch::Strategic(json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}}));
-        Ok(Write::patch(&SERVICE_CIDRS, &cidr, patch).into())
+        Ok(plan)
     }
 }
 
-fn ready(cidr: &Object, status: &str, reason: &str, message: &str, now: OffsetDateTime) -> Option<Write> {
-    let before = cidr.condition("Ready");
-    if before.is_some_and(|before| {
-        before["status"] == status && before.text("/reason") == reason && before["message"] == message
-    }) {
+/// Returns `None` if the condition is up to date.
+fn set_ready(
+    cidr: &ServiceCIDR,
+    status: ConditionStatus,
+    reason: &str,
+    message: &str,
+    now: OffsetDateTime,
+) -> Option<Write> {
+    let old = cidr.status.conditions.find(READY);
+    if old.is_some_and(|old| old.status == status && old.reason == reason && old.message == message) {
         return None;
     }
-    let condition = json!({
-        "type": "Ready",
-        "status": status,
-        "reason": reason,
-        "message": message,
-        "lastTransitionTime": schema::time::format(now),
-    });
-    let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
-    Some(Write::patch_status(&SERVICE_CIDRS, cidr, patch))
-}
-
-/// Whether an address that is in use lies in no other range.
-fn is_needed(cidr: &Object, view: &dyn View) -> bool {
-    let others: Vec<Arc<Object>> = view
-        .list(&SERVICE_CIDRS, "")
-        .into_iter()
-        .filter(|other| other.name() != cidr.name() && !other.is_deleted())
-        .collect();
-    let has = |cidr: &Object, address: IpAddr| {
-        cidr.items("/spec/cidrs").iter().filter_map(|range| range.as_str()).any(|range| contains(range, address))
+    let condition = Condition {
+        type_: READY.into(),
+        status,
+        reason: reason.into(),
+        message: message.into(),
+        last_transition_time: Some(now.into()),
+        ..Condition::default()
     };
-    let addresses = view.list(&IP_ADDRESSES, "");
-    let mut used = addresses.iter().filter_map(|address| address.name().parse::<IpAddr>().ok());
-    used.any(|address| has(cidr, address) && !others.iter().any(|other| has(other, address)))
+    Some(Write::patch_status(cidr, Patch::Strategic(json!({"status": {"conditions": [condition.to_json()]}}))))
 }
 
-fn contains(range: &str, address: IpAddr) -> bool {
-    let Some((first, bits)) = range.split_once('/') else { return false };
-    let (Ok(first), Ok(bits)) = (first.parse::<IpAddr>(), bits.parse::<u32>()) else { return false };
-    match (first, address) {
-        (IpAddr::V4(first), IpAddr::V4(address)) => {
-            bits == 0 || (first.to_bits() ^ address.to_bits()).checked_shr(32 - bits.min(32)) == Some(0)
-        }
-        (IpAddr::V6(first), IpAddr::V6(address)) => {
-            bits == 0 || (first.to_bits() ^ address.to_bits()).checked_shr(128 - bits.min(128)) == Some(0)
-        }
-        _ => false,
-    }
+/// Whether an allocated address is in this ServiceCIDR and in no other one that stays.
+fn is_in_use(cidr: &ServiceCIDR, view: &View) -> bool {
+    let mut others = view.list::<ServiceCIDR>("");
+    others.retain(|other| other.name() != cidr.name() && !other.is_deleted());
+    let addresses = view.list_metadata(&IP_ADDRESSES, "");
+    addresses.iter().filter_map(|address| address.name().parse().ok()).any(|address| {
+        contains(&cidr.spec.cidrs, address) && !others.iter().any(|other| contains(&other.spec.cidrs, address))
+    })
+}
+
+fn contains(ranges: &[Cidr], address: IpAddr) -> bool {
+    ranges.iter().filter_map(Cidr::net).any(|range| range.contains(&address))
 }
 
 #[cfg(test)]
@@ -112,7 +104,7 @@ mod tests {
 
     #[test]
     fn ranges_contain_their_addresses() {
-        let has = |range: &str, address: &str| contains(range, address.parse().unwrap());
+        let has = |range: &str, address: &str| contains(&[range.into()], address.parse().unwrap());
         assert!(has("10.96.0.0/12", "10.111.255.255") && !has("10.96.0.0/12", "10.112.0.0"));
         assert!(has("fd00::/112", "fd00::ffff") && !has("fd00::/112", "fd00::1:0") && !has("fd00::/112", "10.0.0.1"));
         assert!(has("0.0.0.0/0", "1.2.3.4") && has("1.2.3.4/32", "1.2.3.4") && !has("1.2.3.4/32", "1.2.3.5"));

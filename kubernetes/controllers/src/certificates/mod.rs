@@ -1,19 +1,20 @@
-//! Certificate signing requests: those of nodes are approved, approved ones signed, old ones removed.
+//! The controllers for CertificateSigningRequests: they approve the requests of nodes, sign approved requests, and
+//! delete old ones.
 
-mod approve;
-mod clean;
+mod approver;
+mod cleaner;
 mod request;
-mod serving;
-mod sign;
+mod serving_approver;
+mod signer;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-pub use approve::Approver;
-pub use clean::RequestCleaner;
-pub use serving::ServingApprover;
-pub use sign::Signer;
+pub use approver::Approver;
+pub use cleaner::RequestCleaner;
+pub use serving_approver::ServingApprover;
+pub use signer::Signer;
 
 /// Limits on the certificates that are approved and signed.
 #[derive(Debug, Clone)]

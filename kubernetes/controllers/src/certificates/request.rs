@@ -1,8 +1,11 @@
-//! What a request asks for, and what each stock signer accepts (`pkg/apis/certificates/helpers.go`).
+//! Parses a certificate signing request, and validates it for its signer (`pkg/apis/certificates/helpers.go`).
 
-use base64::{Engine, prelude::BASE64_STANDARD};
+use api_types::{
+    certificates::{CertificateSigningRequest, CertificateSigningRequestCondition, KeyUsage, RequestConditionType},
+    meta::ConditionStatus,
+};
 use pki::Request;
-use schema::{Object, ObjectExt};
+use time::OffsetDateTime;
 
 pub const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 pub const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
@@ -10,68 +13,100 @@ pub const NODE_SERVING: &str = "kubernetes.io/kubelet-serving";
 pub const LEGACY: &str = "kubernetes.io/legacy-unknown";
 pub const NODES_GROUP: &str = "system:nodes";
 
-/// The object's `spec.request`, if the signer that it names accepts it. The error is the message for the requester.
-pub fn checked(object: &Object) -> Result<Request, String> {
-    let pem = BASE64_STANDARD.decode(object.text("/spec/request")).map_err(|error| error.to_string())?;
-    let request = Request::from_pem(&pem).map_err(|error| error.to_string())?;
-    request.verified_key().map_err(|error| error.to_string())?;
-    let usages = usages(object);
-    let objection = match object.text("/spec/signerName") {
-        NODE_CLIENT => node_objection(&request, false, &usages),
-        NODE_SERVING => node_objection(&request, true, &usages),
-        CLIENT => client_objection(&usages),
-        _ => None,
-    };
-    objection.map_or(Ok(request), Err)
+/// Why a signer rejects a request. The requester sees these messages.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidRequest {
+    #[error(transparent)]
+    Malformed(#[from] pki::Error),
+    #[error("invalid usage for client certificate: {0}")]
+    ClientUsage(KeyUsage),
+    #[error("missing required usage for client certificate: client auth")]
+    MissingClientAuth,
+    #[error("subject organization is not system:nodes")]
+    Organization,
+    #[error("subject common name does not begin with system:node:")]
+    CommonName,
+    #[error("DNS or IP subjectAltName is required")]
+    MissingAltName,
+    #[error("{0} subjectAltNames are not allowed")]
+    ForbiddenAltName(&'static str),
+    #[error("usages did not match [client auth digital signature key encipherment]")]
+    NodeClientUsages,
+    #[error("usages did not match [digital signature key encipherment server auth]")]
+    NodeServingUsages,
 }
 
-/// The node whose name the request's subject has.
+/// The parsed `spec.request`, if its signature is valid and the signer that the object names accepts it.
+pub fn validate(csr: &CertificateSigningRequest) -> Result<Request, InvalidRequest> {
+    let request = Request::from_pem(&csr.spec.request)?;
+    request.verified_key()?;
+    match csr.spec.signer_name.as_str() {
+        NODE_CLIENT => validate_node(&request, &csr.spec.usages, false)?,
+        NODE_SERVING => validate_node(&request, &csr.spec.usages, true)?,
+        CLIENT => validate_client(&csr.spec.usages)?,
+        _ => {}
+    }
+    Ok(request)
+}
+
+/// The node that the request's subject names.
 pub fn node_name(request: &Request) -> Option<&str> {
     request.subject.common_name.strip_prefix("system:node:")
 }
 
 /// Whether the request is for this signer and still waits for approval.
-pub fn is_pending(object: &Object, signer: &str) -> bool {
-    let is_decided = object.is_condition_true("Approved") || object.is_condition_true("Denied");
-    !is_decided && object.text("/status/certificate").is_empty() && object["spec"]["signerName"] == signer
+pub fn is_pending(csr: &CertificateSigningRequest, signer: &str) -> bool {
+    let conditions = &csr.status.conditions;
+    let is_decided =
+        conditions.is_true(RequestConditionType::Approved) || conditions.is_true(RequestConditionType::Denied);
+    !is_decided && csr.status.certificate.is_empty() && csr.spec.signer_name == signer
 }
 
-pub fn usages(object: &Object) -> Vec<&str> {
-    object.items("/spec/usages").iter().filter_map(|usage| usage.as_str()).collect()
+/// A copy of the request with a further condition, whose status is `True`.
+pub fn with_condition(
+    csr: &CertificateSigningRequest,
+    type_: RequestConditionType,
+    reason: &str,
+    message: &str,
+    now: OffsetDateTime,
+) -> CertificateSigningRequest {
+    let mut next = csr.clone();
+    next.status.conditions.push(CertificateSigningRequestCondition {
+        type_,
+        status: ConditionStatus::True,
+        reason: reason.into(),
+        message: message.into(),
+        last_update_time: Some(now.into()),
+        last_transition_time: Some(now.into()),
+        ..CertificateSigningRequestCondition::default()
+    });
+    next
 }
 
-fn client_objection(usages: &[&str]) -> Option<String> {
-    let known = ["client auth", "digital signature", "key encipherment"];
-    if let Some(usage) = usages.iter().find(|usage| !known.contains(usage)) {
-        return Some(format!("invalid usage for client certificate: {usage}"));
+fn validate_client(usages: &[KeyUsage]) -> Result<(), InvalidRequest> {
+    let allowed = [KeyUsage::ClientAuth, KeyUsage::DigitalSignature, KeyUsage::KeyEncipherment];
+    if let Some(usage) = usages.iter().find(|usage| !allowed.contains(usage)) {
+        return Err(InvalidRequest::ClientUsage(usage.clone()));
     }
-    let lacks = !usages.contains(&"client auth");
-    lacks.then(|| "missing required usage for client certificate: client auth".into())
+    if usages.contains(&KeyUsage::ClientAuth) { Ok(()) } else { Err(InvalidRequest::MissingClientAuth) }
 }
 
-fn node_objection(request: &Request, is_serving: bool, usages: &[&str]) -> Option<String> {
-    let auth = if is_serving { "server auth" } else { "client auth" };
-    let mut wanted = vec!["digital signature", "key encipherment", auth];
-    wanted.sort_unstable();
-    let mut own = usages.to_vec();
-    own.sort_unstable();
-    own.dedup();
-    let without_rsa: Vec<&str> = wanted.iter().copied().filter(|usage| *usage != "key encipherment").collect();
+fn validate_node(request: &Request, usages: &[KeyUsage], is_serving: bool) -> Result<(), InvalidRequest> {
+    let required = [KeyUsage::DigitalSignature, if is_serving { KeyUsage::ServerAuth } else { KeyUsage::ClientAuth }];
+    // Key encipherment is optional, because only RSA keys have it.
+    let has_node_usages = required.iter().all(|usage| usages.contains(usage))
+        && usages.iter().all(|usage| required.contains(usage) || *usage == KeyUsage::KeyEncipherment);
     let names = &request.alt_names;
-    let text = match () {
-        () if request.subject.organizations() != [NODES_GROUP] => "subject organization is not system:nodes",
-        () if is_serving && names.dns_names.is_empty() && names.addresses.is_empty() => {
-            "DNS or IP subjectAltName is required"
-        }
-        () if !is_serving && !names.dns_names.is_empty() => "DNS subjectAltNames are not allowed",
-        () if !names.emails.is_empty() => "Email subjectAltNames are not allowed",
-        () if !is_serving && !names.addresses.is_empty() => "IP subjectAltNames are not allowed",
-        () if !names.uris.is_empty() => "URI subjectAltNames are not allowed",
-        () if own != wanted && own != without_rsa => {
-            return Some(format!("usages did not match [{}]", wanted.join(" ")));
-        }
-        () if node_name(request).is_none() => "subject common name does not begin with system:node:",
-        () => return None,
-    };
-    Some(text.into())
+    Err(match () {
+        () if request.subject.organizations() != [NODES_GROUP] => InvalidRequest::Organization,
+        () if is_serving && names.dns_names.is_empty() && names.addresses.is_empty() => InvalidRequest::MissingAltName,
+        () if !is_serving && !names.dns_names.is_empty() => InvalidRequest::ForbiddenAltName("DNS"),
+        () if !names.emails.is_empty() => InvalidRequest::ForbiddenAltName("Email"),
+        () if !is_serving && !names.addresses.is_empty() => InvalidRequest::ForbiddenAltName("IP"),
+        () if !names.uris.is_empty() => InvalidRequest::ForbiddenAltName("URI"),
+        () if !has_node_usages && is_serving => InvalidRequest::NodeServingUsages,
+        () if !has_node_usages => InvalidRequest::NodeClientUsages,
+        () if node_name(request).is_none() => InvalidRequest::CommonName,
+        () => return Ok(()),
+    })
 }

@@ -1,61 +1,41 @@
-use std::sync::Arc;
-
-use api_client::{
-    Error, Key, Resource,
-    resource::{CERTIFICATE_SIGNING_REQUESTS, ENDPOINTS, NODES, SERVICE_CIDRS},
+use api_client::Key;
+use api_types::{
+    Json,
+    authorization::SubjectAccessReview,
+    certificates::{CertificateSigningRequest, RequestConditionType},
+    core::{Endpoints, Node},
+    networking::ServiceCIDR,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, SanType};
-use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use super::{request::*, *};
-use crate::{Action, Controller, Plan, Question, Step, Stop, View};
+use super::{approver::access_review, request::*, *};
+use crate::runner::{Action, Controller, Plan, Step, View};
 
 const NOW: i64 = 1_800_000_000;
 const TOKEN_USER: &str = "system:bootstrap:abcdef";
 
-/// Cached objects. Every access review is allowed.
-#[derive(Default, Clone)]
-struct Cached(Vec<(Resource, Object)>);
-
-impl View for Cached {
-    fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<Object>> {
-        self.list(resource, namespace).into_iter().find(|object| object.name() == name)
-    }
-
-    fn list(&self, resource: &Resource, _: &str) -> Vec<Arc<Object>> {
-        self.0.iter().filter(|(of, _)| of == resource).map(|(_, object)| Arc::new(object.clone())).collect()
-    }
-
-    fn find(&self, _: &Resource, _: fn(&Object) -> Vec<String>, _: &str) -> Vec<Arc<Object>> {
-        unreachable!("these controllers use no index")
-    }
-
-    fn ask(&self, _: Question) -> Result<Arc<Result<Value, Error>>, Stop> {
-        Ok(Arc::new(Ok(json!({"status": {"allowed": true}}))))
-    }
+fn node(name: &str, addresses: &[&str]) -> Node {
+    let addresses: Vec<Value> = addresses.iter().map(|address| json!({"address": address})).collect();
+    Node::from_json(&json!({"metadata": {"name": name}, "status": {"addresses": addresses}})).unwrap()
 }
 
-impl Cached {
-    fn with_node(mut self, name: &str, addresses: &[&str]) -> Self {
-        let addresses: Vec<Value> = addresses.iter().map(|address| json!({"address": address})).collect();
-        self.0.push((NODES, json!({"metadata": {"name": name}, "status": {"addresses": addresses}})));
-        self
+/// Plans for the request. Every access review is allowed.
+fn plan(mut view: View, controller: &dyn Controller, request: &Value) -> Plan {
+    let csr = CertificateSigningRequest::from_json(request).unwrap();
+    let allowed = SubjectAccessReview::from_json(&json!({"status": {"allowed": true}})).unwrap();
+    for subresource in ["selfnodeclient", "nodeclient"] {
+        view = view.with_response(access_review(&csr, subresource), Ok(allowed.clone()));
     }
+    controller.plan(&Key::new("", "csr"), &view.with(csr), OffsetDateTime::from_unix_timestamp(NOW).unwrap()).unwrap()
+}
 
-    fn plan(&self, controller: &dyn Controller, request: Object) -> Plan {
-        let mut view = self.clone();
-        view.0.push((CERTIFICATE_SIGNING_REQUESTS, request));
-        controller.plan(&Key::new("", "csr"), &view, OffsetDateTime::from_unix_timestamp(NOW).unwrap()).unwrap()
-    }
-
-    /// `Ok` if the request is approved, else the warning.
-    fn approval(&self, controller: &dyn Controller, request: Object) -> Result<(), String> {
-        let plan = self.plan(controller, request);
-        if plan.steps.is_empty() { Err(plan.events[0].message.clone()) } else { Ok(()) }
-    }
+/// `Ok` if the request is approved, else the warning.
+fn approval(view: View, controller: &dyn Controller, request: &Value) -> Result<(), String> {
+    let plan = plan(view, controller, request);
+    if plan.steps.is_empty() { Err(plan.events[0].message.clone()) } else { Ok(()) }
 }
 
 /// A request for up to two groups and two common names; rcgen takes a custom type as a further attribute.
@@ -71,7 +51,7 @@ fn pem(groups: &[&str], names: &[&str], hosts: &[SanType]) -> String {
     params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()
 }
 
-fn csr(signer: &str, user: &str, pem: &str) -> Object {
+fn csr(signer: &str, user: &str, pem: &str) -> Value {
     let auth = if signer == NODE_SERVING { "server auth" } else { "client auth" };
     json!({"metadata": {"name": "csr"}, "spec": {
         "signerName": signer, "username": user, "groups": [NODES_GROUP],
@@ -79,26 +59,26 @@ fn csr(signer: &str, user: &str, pem: &str) -> Object {
     }})
 }
 
-fn client_csr(user: &str, node: &str) -> Object {
+fn client_csr(user: &str, node: &str) -> Value {
     csr(NODE_CLIENT, user, &pem(&[NODES_GROUP], &[&format!("system:node:{node}")], &[]))
 }
 
-/// The subject and the end of the certificate that an approved request gets, or why it fails.
-fn signed(mut request: Object) -> Result<(String, i64), String> {
+/// The subject and the expiry of the certificate that an approved request gets, or why it fails.
+fn signed(mut request: Value) -> Result<(String, i64), String> {
     let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let longest = CertificateOptions::default().signing_duration;
     let signer = Signer::new(&params.self_signed(&key).unwrap().pem(), &key.serialize_pem(), longest).unwrap();
     request["status"] = json!({"conditions": [{"type": "Approved", "status": "True"}]});
-    let plan = Cached::default().plan(&signer, request);
+    let plan = plan(View::fixed(), &signer, &request);
     let [Step::One(write)] = plan.steps.as_slice() else { panic!("one write is planned") };
-    let Action::UpdateStatus(written) = &write.action else { panic!("the status is written") };
-    if let Some(failed) = written.condition("Failed") {
-        assert_eq!(written.text("/status/certificate"), "");
-        return Err(failed.text("/message").to_owned());
+    assert!(matches!(write.action, Action::Update { subresource: "status", .. }));
+    let status = &write.object::<CertificateSigningRequest>().unwrap().status;
+    if let Some(failed) = status.conditions.find(RequestConditionType::Failed) {
+        assert!(status.certificate.is_empty());
+        return Err(failed.message.to_string());
     }
-    let pem = BASE64_STANDARD.decode(written.text("/status/certificate")).unwrap();
-    let (_, block) = x509_parser::pem::parse_x509_pem(&pem).unwrap();
+    let (_, block) = x509_parser::pem::parse_x509_pem(&status.certificate).unwrap();
     let certificate = block.parse_x509().unwrap();
     Ok((certificate.subject().to_string(), certificate.validity().not_after.timestamp()))
 }
@@ -124,7 +104,7 @@ fn a_node_request_yields_no_other_identity() {
         pem(&[NODES_GROUP], &["system:node:a"], &[SanType::DnsName("kubernetes".try_into().unwrap())]),
     ] {
         let request = csr(NODE_CLIENT, TOKEN_USER, &text);
-        Cached::default().approval(&Approver(CertificateOptions::default()), request.clone()).unwrap_err();
+        approval(View::fixed(), &Approver(CertificateOptions::default()), &request).unwrap_err();
         signed(request).unwrap_err();
     }
     let last_counts = csr(NODE_CLIENT, TOKEN_USER, &pem(&[NODES_GROUP], &["someone", "system:node:a"], &[]));
@@ -133,36 +113,38 @@ fn a_node_request_yields_no_other_identity() {
 
 #[test]
 fn a_token_cannot_take_over_a_protected_node() {
-    let cluster = Cached::default().with_node("worker", &[]);
-    let stock = CertificateOptions::default();
-    assert_eq!(cluster.approval(&Approver(stock.clone()), client_csr(TOKEN_USER, "worker")), Ok(()));
+    let cluster = || View::fixed().with(node("worker", &[]));
+    let defaults = CertificateOptions::default();
+    assert_eq!(approval(cluster(), &Approver(defaults.clone()), &client_csr(TOKEN_USER, "worker")), Ok(()));
     let reserved_node_names = vec!["first".into()];
-    let approver = Approver(CertificateOptions { protect_existing_nodes: true, reserved_node_names, ..stock });
-    let approval = |user: &str, node: &str| cluster.approval(&approver, client_csr(user, node));
+    let approver = Approver(CertificateOptions { protect_existing_nodes: true, reserved_node_names, ..defaults });
+    let approval = |user: &str, node: &str| approval(cluster(), &approver, &client_csr(user, node));
     assert!(approval(TOKEN_USER, "worker").unwrap_err().contains("delete that Node first"));
     assert!(approval(TOKEN_USER, "first").unwrap_err().contains("reserved"));
     assert_eq!(approval(TOKEN_USER, "new"), Ok(()));
     assert_eq!(approval("system:node:worker", "worker"), Ok(()), "a node renews its own certificate");
 }
 
-fn cluster() -> Cached {
-    let endpoints = json!({"metadata": {"name": "kubernetes"}, "subsets": [{"addresses": [{"ip": "192.0.2.1"}]}]});
-    let mut cluster = Cached::default().with_node("other", &["192.0.2.2", "alias"]);
-    cluster.0[0].1["spec"] = json!({"podCIDRs": ["10.1.0.0/24"]});
-    cluster
-        .0
-        .extend([(ENDPOINTS, endpoints), (SERVICE_CIDRS, json!({"spec": {"cidrs": ["10.96.0.0/12", "fd00::/108"]}}))]);
-    cluster
+fn cluster() -> View {
+    let metadata = json!({"namespace": "default", "name": "kubernetes"});
+    let endpoints = json!({"metadata": metadata, "subsets": [{"addresses": [{"ip": "192.0.2.1"}]}]});
+    let service_cidr = json!({"spec": {"cidrs": ["10.96.0.0/12", "fd00::/108"]}});
+    let mut other = node("other", &["192.0.2.2", "alias"]);
+    other.spec.pod_cidrs.push("10.1.0.0/24".into());
+    View::fixed()
+        .with(other)
+        .with(Endpoints::from_json(&endpoints).unwrap())
+        .with(ServiceCIDR::from_json(&service_cidr).unwrap())
 }
 
-/// A node of this name claims `host` in its status, and asks for a certificate for it.
-fn serving(cluster: Cached, node: &str, host: &str, name: SanType) -> Result<(), String> {
+/// A node of this name reports `host` in its status, and requests a certificate for it.
+fn serving(cluster: View, node_name: &str, host: &str, name: SanType) -> Result<(), String> {
     let api_server_hosts = ["API.example.com", "*.lb.example.com", "198.51.100.1"].map(str::to_owned).into();
     let options = CertificateOptions { api_server_hosts, ..CertificateOptions::default() };
     let approver = ServingApprover { options, cluster_cidrs: vec!["10.244.0.0/16".into()] };
-    let user = format!("system:node:{node}");
+    let user = format!("system:node:{node_name}");
     let request = csr(NODE_SERVING, &user, &pem(&[NODES_GROUP], &[&user], &[name]));
-    cluster.with_node(node, &[host]).approval(&approver, request)
+    approval(cluster.with(node(node_name, &[host])), &approver, &request)
 }
 
 #[test]
@@ -182,7 +164,7 @@ fn a_serving_certificate_has_no_address_of_something_else() {
     }
     let address = || SanType::IpAddress("192.0.2.3".parse().unwrap());
     assert!(serving(cluster(), "a", "192.0.2.4", address()).unwrap_err().contains("not among"));
-    assert!(serving(Cached::default(), "a", "192.0.2.3", address()).unwrap_err().contains("not known yet"));
+    assert!(serving(View::fixed(), "a", "192.0.2.3", address()).unwrap_err().contains("not known yet"));
 }
 
 #[test]
@@ -191,8 +173,9 @@ fn a_serving_certificate_has_no_name_of_something_else() {
     for name in ["a", "kubernetes-worker-1", "a.example.com"] {
         assert_eq!(approval(name, name), Ok(()), "{name}");
     }
-    let names = "kubernetes kubernetes.default kubernetes.default.svc metrics.kube-system.svc web.default.svc.elsewhere \
-                 a.cluster.local localhost a.localhost api.example.com one.lb.example.com alias 10.96.0.1";
+    let names = "kubernetes kubernetes.default kubernetes.default.svc metrics.kube-system.svc \
+                 web.default.svc.elsewhere a.cluster.local localhost a.localhost api.example.com \
+                 one.lb.example.com alias 10.96.0.1";
     for name in names.split(' ') {
         assert!(approval(name, name).is_err(), "{name}");
     }

@@ -1,94 +1,135 @@
-//! What becomes of an object whose owners are gone or go (`garbagecollector/garbagecollector.go`).
+//! Chooses what happens to an object, given the states of its owners.
 
-use schema::{Object, ObjectExt};
+use api_types::{
+    ApiObject, Json, List,
+    meta::{OwnerReference, PartialObjectMetadata},
+};
 use serde_json::{Value, json};
 
-use super::graph::{FOREGROUND, ORPHAN, Owner, has_finalizer, owners};
+use super::graph::{FOREGROUND_FINALIZER, ORPHAN_FINALIZER, blocks_owner};
+
+/// The classes of upstream's `classifyReferences`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OwnerState {
+    /// The owner exists and does not wait for its dependents.
+    Solid,
+    /// The owner does not exist.
+    Dangling,
+    /// The owner is being deleted in the foreground, and waits for its dependents.
+    Waiting,
+}
+
+/// Whether the object has dependents, and whether any of them waits for its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dependents {
+    None,
+    NoneWaiting,
+    SomeWaiting,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    Alive,
-    Gone,
-    /// It is there until its dependents are gone.
-    Waits,
+pub enum Propagation {
+    Orphan,
+    Background,
+    Foreground,
+}
+
+impl Propagation {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Orphan => "Orphan",
+            Self::Background => "Background",
+            Self::Foreground => "Foreground",
+        }
+    }
 }
 
 #[derive(Debug, PartialEq)]
-pub enum Step {
-    Nothing,
+pub enum Decision {
+    Keep,
     /// A merge patch of the object.
     Patch(Value),
-    /// With this propagation policy.
-    Delete(&'static str),
+    Delete(Propagation),
 }
 
-/// `fates`: of each owner, in their order. `has_dependents`: whether the object owns something itself;
-/// `in_circle`: whether something of it waits, too.
-pub fn decide(object: &Object, fates: &[Fate], has_dependents: bool, in_circle: bool) -> Step {
-    let owners = owners(object);
-    let of = |fate: Fate| owners.iter().zip(fates).filter(move |(_, own)| **own == fate).map(|(owner, _)| owner);
-    if owners.is_empty() {
-        return Step::Nothing;
+/// `states` has one entry for each of the object's owner references, in their order.
+pub fn decide(object: &PartialObjectMetadata, states: &[OwnerState], dependents: Dependents) -> Decision {
+    let owners = &object.metadata.owner_references;
+    if states.iter().all(|state| *state == OwnerState::Solid) {
+        return Decision::Keep;
     }
-    if of(Fate::Alive).next().is_some() {
-        if of(Fate::Gone).chain(of(Fate::Waits)).next().is_none() {
-            return Step::Nothing;
+    if states.contains(&OwnerState::Solid) {
+        let is_solid = |owner: &OwnerReference| {
+            owners.iter().zip(states).any(|(other, state)| *state == OwnerState::Solid && other.uid == owner.uid)
+        };
+        return Decision::Patch(keep_owners(object, is_solid));
+    }
+    if states.contains(&OwnerState::Waiting) && dependents != Dependents::None {
+        // The waiting owner and the waiting dependent may form a cycle, which would never finish.
+        if dependents == Dependents::SomeWaiting && owners.iter().any(blocks_owner) {
+            let unblock =
+                |owner: &OwnerReference| OwnerReference { block_owner_deletion: Some(false), ..owner.clone() };
+            let unblocked: List<_> = owners.iter().map(unblock).collect();
+            return Decision::Patch(replace_list(object, "ownerReferences", &unblocked));
         }
-        return Step::Patch(keep(object, |owner| of(Fate::Alive).any(|alive| alive.uid == owner.uid)));
+        return Decision::Delete(Propagation::Foreground);
     }
-    if of(Fate::Waits).next().is_some() && has_dependents {
-        // Two that wait for each other would do so for ever.
-        if in_circle && owners.iter().any(|owner| owner.blocks) {
-            let mut references = object["metadata"]["ownerReferences"].clone();
-            for reference in references.as_array_mut().into_iter().flatten() {
-                reference["blockOwnerDeletion"] = false.into();
-            }
-            return Step::Patch(patch(object, "ownerReferences", references));
-        }
-        return Step::Delete("Foreground");
-    }
-    Step::Delete(if has_finalizer(object, ORPHAN) {
-        "Orphan"
-    } else if has_finalizer(object, FOREGROUND) {
-        "Foreground"
+    Decision::Delete(if object.has_finalizer(ORPHAN_FINALIZER) {
+        Propagation::Orphan
+    } else if object.has_finalizer(FOREGROUND_FINALIZER) {
+        Propagation::Foreground
     } else {
-        "Background"
+        Propagation::Background
     })
 }
 
-/// A patch that leaves only some of the owners.
-pub fn keep(object: &Object, is_kept: impl Fn(&Owner) -> bool) -> Value {
-    let references = object.items("/metadata/ownerReferences");
-    let kept = references.iter().zip(owners(object)).filter(|(_, owner)| is_kept(owner));
-    patch(object, "ownerReferences", kept.map(|(reference, _)| reference.clone()).collect())
+/// A merge patch that removes all other owner references.
+pub fn keep_owners(object: &PartialObjectMetadata, is_kept: impl Fn(&OwnerReference) -> bool) -> Value {
+    let mut owners = object.metadata.owner_references.clone();
+    owners.retain(is_kept);
+    replace_list(object, "ownerReferences", &owners)
 }
 
-/// A patch that takes a finalizer away.
-pub fn without_finalizer(object: &Object, name: &str) -> Value {
-    let left = object.items("/metadata/finalizers").iter().filter(|finalizer| *finalizer != name);
-    patch(object, "finalizers", left.cloned().collect())
+/// A merge patch that removes a finalizer.
+pub fn remove_finalizer(object: &PartialObjectMetadata, finalizer: &str) -> Value {
+    let mut finalizers = object.metadata.finalizers.clone();
+    finalizers.retain(|other| other != finalizer);
+    replace_list(object, "finalizers", &finalizers)
 }
 
-/// Only for the object in this very state.
-fn patch(object: &Object, field: &str, value: Value) -> Value {
-    let value = if value.items("").is_empty() { Value::Null } else { value };
-    json!({"metadata": {"uid": object.uid(), "resourceVersion": object.resource_version(), field: value}})
+/// A merge patch replaces the whole list, so it applies only to the version of the object that was read.
+fn replace_list<T: 'static>(object: &PartialObjectMetadata, field: &str, list: &List<T>) -> Value
+where
+    List<T>: Json,
+{
+    let list = if list.is_empty() { Value::Null } else { list.to_json() };
+    json!({"metadata": {"uid": object.uid(), "resourceVersion": object.resource_version(), field: list}})
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{OwnerState::*, *};
 
     #[test]
     fn an_object_lives_as_long_as_one_of_its_owners() {
-        let references = json!([{"uid": "a", "blockOwnerDeletion": true}, {"uid": "b"}]);
+        let owner = |uid: &str| json!({"apiVersion": "v1", "kind": "Pod", "name": uid, "uid": uid});
+        let mut references = json!([owner("a"), owner("b")]);
+        references[0]["blockOwnerDeletion"] = true.into();
         let object = json!({"metadata": {"uid": "x", "resourceVersion": "7", "ownerReferences": references}});
-        assert_eq!(decide(&object, &[Fate::Alive, Fate::Alive], true, false), Step::Nothing);
-        let Step::Patch(patch) = decide(&object, &[Fate::Gone, Fate::Alive], true, false) else { panic!() };
-        assert_eq!(patch["metadata"]["ownerReferences"], json!([{"uid": "b"}]));
-        assert_eq!(decide(&object, &[Fate::Gone, Fate::Gone], true, false), Step::Delete("Background"));
-        assert_eq!(decide(&object, &[Fate::Gone, Fate::Waits], false, false), Step::Delete("Background"));
-        assert_eq!(decide(&object, &[Fate::Gone, Fate::Waits], true, false), Step::Delete("Foreground"));
-        assert!(matches!(decide(&object, &[Fate::Waits, Fate::Waits], true, true), Step::Patch(_)));
+        let object = PartialObjectMetadata::from_json(&object).unwrap();
+        let decide = |states: [OwnerState; 2], dependents| decide(&object, &states, dependents);
+
+        assert_eq!(decide([Solid, Solid], Dependents::NoneWaiting), Decision::Keep);
+        let Decision::Patch(patch) = decide([Dangling, Solid], Dependents::NoneWaiting) else { panic!() };
+        assert_eq!(patch["metadata"]["ownerReferences"], json!([owner("b")]));
+        assert_eq!(decide([Dangling, Dangling], Dependents::NoneWaiting), Decision::Delete(Propagation::Background));
+        assert_eq!(decide([Dangling, Waiting], Dependents::None), Decision::Delete(Propagation::Background));
+        assert_eq!(decide([Dangling, Waiting], Dependents::NoneWaiting), Decision::Delete(Propagation::Foreground));
+        assert!(matches!(decide([Waiting, Waiting], Dependents::SomeWaiting), Decision::Patch(_)));
+    }
+
+    #[test]
+    fn an_object_without_owners_is_kept() {
+        assert_eq!(decide(&PartialObjectMetadata::default(), &[], Dependents::None), Decision::Keep);
     }
 }

@@ -1,215 +1,225 @@
-//! Who owns whom.
+//! The graph of owners and dependents (`garbagecollector/graph_builder.go`).
+//!
+//! It has a node for every object in the cluster. Nodes share their strings and lists with the informers' objects.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{BTreeSet, HashMap},
+    fmt,
+    sync::Arc,
+};
 
-use api_client::{Change, Key, Resource};
-use schema::{Object, ObjectExt};
+use api_client::{Delta, Resource};
+use api_types::{ApiObject, List, Str, meta::OwnerReference};
+
+pub const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
+pub const ORPHAN_FINALIZER: &str = "orphan";
 
 #[derive(Default)]
 pub struct Graph {
-    nodes: HashMap<String, Node>,
+    /// The key is the object's uid.
+    nodes: HashMap<Str, Node>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Owner {
-    pub api_version: String,
-    pub kind: String,
-    pub name: String,
-    pub uid: String,
-    /// Whether the owner's foreground deletion waits for the object.
-    pub blocks: bool,
+/// Where the API serves an object.
+#[derive(Clone)]
+pub struct Identity {
+    pub resource: Arc<Resource>,
+    pub namespace: Str,
+    pub name: Str,
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.namespace.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{separator}{}", self.resource.plural, self.namespace, self.name)
+    }
 }
 
 #[derive(Default)]
-pub struct Node {
-    /// `None` while only dependents speak of it.
-    pub place: Option<(Resource, Key)>,
-    pub owners: Vec<Owner>,
-    pub is_ending: bool,
-    /// It ends when its dependents are gone.
-    pub waits: bool,
-    /// It ends when its dependents do not name it any more.
-    pub orphans: bool,
-    /// Its deletion was observed. This is all there is to go by once its kind is no longer served.
-    pub is_gone: bool,
-    pub dependents: HashSet<String>,
+struct Node {
+    /// `None` for a virtual node, which is known only from the references of its dependents.
+    identity: Option<Identity>,
+    owners: List<OwnerReference>,
+    dependents: BTreeSet<Str>,
+    is_being_deleted: bool,
+    /// The object is being deleted, and waits until its blocking dependents are gone.
+    is_deleting_dependents: bool,
+    /// The object is being deleted, and waits until no dependent refers to it.
+    is_orphaning_dependents: bool,
+    /// The object's deletion was observed. This is the only evidence left once its kind is no longer served.
+    was_deleted: bool,
 }
 
-pub const FOREGROUND: &str = "foregroundDeletion";
-pub const ORPHAN: &str = "orphan";
-
-pub fn owners(object: &Object) -> Vec<Owner> {
-    let references = object.items("/metadata/ownerReferences").iter();
-    let owner = |reference: &Object| Owner {
-        api_version: reference.text("/apiVersion").to_owned(),
-        kind: reference.text("/kind").to_owned(),
-        name: reference.text("/name").to_owned(),
-        uid: reference.text("/uid").to_owned(),
-        blocks: reference.flag("/blockOwnerDeletion"),
-    };
-    references.map(owner).collect()
-}
-
-pub fn has_finalizer(object: &Object, name: &str) -> bool {
-    object.items("/metadata/finalizers").iter().any(|finalizer| finalizer == name)
+/// Whether a foreground deletion of the owner waits for the object that has this reference.
+pub fn blocks_owner(reference: &OwnerReference) -> bool {
+    reference.block_owner_deletion == Some(true)
 }
 
 impl Graph {
-    pub fn get(&self, uid: &str) -> Option<&Node> {
-        self.nodes.get(uid)
-    }
-
-    /// Takes a change over. Gives the objects that may have to go now, or have less to wait for.
-    pub fn apply(&mut self, resource: &Resource, change: &Change) -> Vec<String> {
-        match (&change.old, &change.new) {
-            (Some(old), Some(new)) if old.uid() != new.uid() => {
-                let mut concerned = self.remove(old.uid());
-                concerned.extend(self.put(resource, new));
-                concerned
-            }
-            (_, Some(new)) => self.put(resource, new),
-            (Some(old), None) => self.remove(old.uid()),
-            (None, None) => Vec::new(),
+    /// Applies a change. Like the other updates, it returns the uids of the objects that need a check now.
+    pub fn apply(&mut self, resource: &Arc<Resource>, delta: &Delta<dyn ApiObject>) -> Vec<Str> {
+        match &delta.new {
+            Some(new) => self.insert(resource, &**new),
+            None => self.remove(&delta.object().metadata().uid),
         }
     }
 
-    fn put(&mut self, resource: &Resource, object: &Object) -> Vec<String> {
-        let uid = object.uid().to_owned();
-        let owners = owners(object);
-        let mut concerned = Vec::new();
+    /// Removes an object that was deleted.
+    pub fn remove(&mut self, uid: &str) -> Vec<Str> {
+        self.remove_node(uid, true)
+    }
+
+    /// Removes the objects of resources that are no longer watched. These objects may still exist.
+    pub fn forget(&mut self, is_dropped: impl Fn(&Resource) -> bool) -> Vec<Str> {
+        let is_dropped = |node: &Node| node.identity.as_ref().is_some_and(|identity| is_dropped(&identity.resource));
+        let uids: Vec<Str> =
+            self.nodes.iter().filter(|(_, node)| is_dropped(node)).map(|(uid, _)| uid.clone()).collect();
+        uids.iter().flat_map(|uid| self.remove_node(uid, false)).collect()
+    }
+
+    fn insert(&mut self, resource: &Arc<Resource>, object: &dyn ApiObject) -> Vec<Str> {
+        let metadata = object.metadata();
+        let (uid, owners) = (&metadata.uid, &metadata.owner_references);
+        let mut affected = Vec::new();
         let node = self.nodes.entry(uid.clone()).or_default();
-        let before = std::mem::replace(&mut node.owners, owners.clone());
-        let (waited, orphaned) = (node.waits, node.orphans);
-        node.place = Some((resource.clone(), Key::of(object)));
-        node.is_gone = false;
-        node.is_ending = object.is_deleted();
-        node.waits = node.is_ending && has_finalizer(object, FOREGROUND);
-        node.orphans = node.is_ending && has_finalizer(object, ORPHAN);
-        if node.waits && !waited {
-            concerned.extend(node.dependents.iter().cloned());
+        let old_owners = std::mem::replace(&mut node.owners, owners.clone());
+        let (was_deleting, was_orphaning) = (node.is_deleting_dependents, node.is_orphaning_dependents);
+        let (namespace, name) = (metadata.namespace.clone(), metadata.name.clone());
+        node.identity = Some(Identity { resource: resource.clone(), namespace, name });
+        node.was_deleted = false;
+        node.is_being_deleted = object.is_deleted();
+        node.is_deleting_dependents = node.is_being_deleted && object.has_finalizer(FOREGROUND_FINALIZER);
+        node.is_orphaning_dependents = node.is_being_deleted && object.has_finalizer(ORPHAN_FINALIZER);
+        let starts_deleting = node.is_deleting_dependents && !was_deleting;
+        if starts_deleting {
+            affected.extend(node.dependents.iter().cloned());
         }
-        if (node.waits && !waited) || (node.orphans && !orphaned) {
-            concerned.push(uid.clone());
+        if starts_deleting || (node.is_orphaning_dependents && !was_orphaning) {
+            affected.push(uid.clone());
         }
-        if before == owners {
-            return concerned;
+        if old_owners == *owners {
+            return affected;
         }
-        for owner in before.iter().filter(|owner| owners.iter().all(|now| now.uid != owner.uid || !now.blocks)) {
-            // It may have waited for this object alone.
-            concerned.push(owner.uid.clone());
-        }
-        for owner in before.iter().filter(|owner| owners.iter().all(|now| now.uid != owner.uid)) {
-            self.part(&owner.uid, &uid);
-        }
-        for owner in &owners {
-            let node = self.nodes.entry(owner.uid.clone()).or_default();
-            node.dependents.insert(uid.clone());
-            // An owner that is not there, or ends, may take it along.
-            if node.place.is_none() || node.is_ending {
-                concerned.push(uid.clone());
+        for old in &old_owners {
+            if !owners.iter().any(|new| new.uid == old.uid && blocks_owner(new)) {
+                // This object may have been the last one that the owner waited for.
+                affected.push(old.uid.clone());
             }
-        }
-        concerned
-    }
-
-    /// Takes out an object that was deleted.
-    pub fn remove(&mut self, uid: &str) -> Vec<String> {
-        self.take_out(uid, true)
-    }
-
-    /// Takes out the objects of resources that are no longer followed. They may still exist.
-    pub fn forget(&mut self, is_dropped: impl Fn(&Resource) -> bool) -> Vec<String> {
-        let dropped = self.nodes.iter().filter(|(_, node)| node.place.as_ref().is_some_and(|(of, _)| is_dropped(of)));
-        let uids: Vec<String> = dropped.map(|(uid, _)| uid.clone()).collect();
-        uids.iter().flat_map(|uid| self.take_out(uid, false)).collect()
-    }
-
-    fn take_out(&mut self, uid: &str, is_gone: bool) -> Vec<String> {
-        let Some(node) = self.nodes.get_mut(uid) else { return Vec::new() };
-        node.is_gone = is_gone;
-        let owners = std::mem::take(&mut node.owners);
-        (node.place, node.is_ending, node.waits, node.orphans) = (None, false, false, false);
-        let mut concerned: Vec<String> = node.dependents.iter().cloned().collect();
-        if node.dependents.is_empty() {
-            self.nodes.remove(uid);
+            if owners.iter().all(|new| new.uid != old.uid) {
+                self.remove_edge(&old.uid, uid);
+            }
         }
         for owner in owners {
-            self.part(&owner.uid, uid);
-            if self.nodes.get(&owner.uid).is_some_and(|owner| owner.waits || owner.orphans) {
-                concerned.push(owner.uid);
+            let owner = self.nodes.entry(owner.uid.clone()).or_default();
+            owner.dependents.insert(uid.clone());
+            if owner.identity.is_none() || owner.is_being_deleted {
+                affected.push(uid.clone());
             }
         }
-        concerned
+        affected
     }
 
-    fn part(&mut self, owner: &str, dependent: &str) {
+    /// A node with dependents stays as a virtual node.
+    fn remove_node(&mut self, uid: &str, was_deleted: bool) -> Vec<Str> {
+        let Some((key, Node { owners, dependents, .. })) = self.nodes.remove_entry(uid) else { return Vec::new() };
+        let mut affected: Vec<Str> = dependents.iter().cloned().collect();
+        if !dependents.is_empty() {
+            self.nodes.insert(key, Node { dependents, was_deleted, ..Node::default() });
+        }
+        for owner in &owners {
+            self.remove_edge(&owner.uid, uid);
+            let node = self.nodes.get(&owner.uid);
+            if node.is_some_and(|node| node.is_deleting_dependents || node.is_orphaning_dependents) {
+                affected.push(owner.uid.clone());
+            }
+        }
+        affected
+    }
+
+    fn remove_edge(&mut self, owner: &str, dependent: &str) {
         if let Some(node) = self.nodes.get_mut(owner) {
             node.dependents.remove(dependent);
-            if node.dependents.is_empty() && node.place.is_none() {
+            if node.dependents.is_empty() && node.identity.is_none() {
                 self.nodes.remove(owner);
             }
         }
     }
 
-    /// Whether every owner of the node was observed as its reference describes it, and none is being deleted.
-    pub fn are_owners_alive(&self, node: &Node) -> bool {
-        let namespace = node.place.as_ref().map_or("", |(_, key)| &key.namespace);
-        node.owners.iter().all(|owner| {
-            let found = self.nodes.get(&owner.uid).filter(|found| !found.is_ending);
-            found.and_then(|found| found.place.as_ref()).is_some_and(|(resource, key)| {
-                resource.kind == owner.kind
-                    && resource.api_version() == owner.api_version
-                    && key.name == owner.name
-                    && (!resource.namespaced || key.namespace == namespace)
-            })
+    pub fn identity(&self, uid: &str) -> Option<&Identity> {
+        self.nodes.get(uid)?.identity.as_ref()
+    }
+
+    pub fn was_deleted(&self, uid: &str) -> bool {
+        self.nodes.get(uid).is_some_and(|node| node.was_deleted)
+    }
+
+    pub fn is_deleting_dependents(&self, uid: &str) -> bool {
+        self.nodes.get(uid).is_some_and(|node| node.is_deleting_dependents)
+    }
+
+    /// The object's identity, unless the graph shows that there is nothing to do for it.
+    pub fn needs_check(&self, uid: &str) -> Option<&Identity> {
+        let node = self.nodes.get(uid)?;
+        let identity = node.identity.as_ref()?;
+        let may_be_garbage = || !node.owners.iter().all(|owner| self.is_solid(owner, &identity.namespace));
+        let waits = node.is_deleting_dependents || node.is_orphaning_dependents;
+        (waits || (!node.is_being_deleted && may_be_garbage())).then_some(identity)
+    }
+
+    /// Whether the owner was observed as the reference describes it, and is not being deleted.
+    fn is_solid(&self, owner: &OwnerReference, dependent_namespace: &str) -> bool {
+        let node = self.nodes.get(&owner.uid).filter(|node| !node.is_being_deleted);
+        node.and_then(|node| node.identity.as_ref()).is_some_and(|Identity { resource, namespace, name }| {
+            owner.kind == *resource.kind
+                && owner.api_version == *resource.api_version()
+                && owner.name == *name
+                && (!resource.namespaced || namespace == dependent_namespace)
         })
     }
 
-    /// The dependents that keep an owner from ending.
-    pub fn blocking(&self, uid: &str) -> Vec<String> {
-        let Some(node) = self.nodes.get(uid) else { return Vec::new() };
-        let blocks = |dependent: &&String| {
-            let owners = self.nodes.get(*dependent).map_or(&[][..], |node| &node.owners);
-            owners.iter().any(|owner| owner.uid == uid && owner.blocks)
-        };
-        node.dependents.iter().filter(blocks).cloned().collect()
+    pub fn dependents(&self, uid: &str) -> impl Iterator<Item = &Str> {
+        self.nodes.get(uid).into_iter().flat_map(|node| &node.dependents)
+    }
+
+    /// The dependents that a foreground deletion of this owner waits for.
+    pub fn blocking_dependents(&self, uid: &str) -> Vec<Str> {
+        let blocks = |node: &Node| node.owners.iter().any(|owner| owner.uid == uid && blocks_owner(owner));
+        self.dependents(uid).filter(|dependent| self.nodes.get(*dependent).is_some_and(blocks)).cloned().collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use api_client::resource::PODS;
+    use api_types::{Json, meta::PartialObjectMetadata};
     use serde_json::json;
 
     use super::*;
 
-    fn object(uid: &str, owner: &str, deleted: bool) -> Arc<Object> {
+    fn object(uid: &str, owner: &str, is_deleted: bool) -> Option<Arc<dyn ApiObject>> {
         let mut object = json!({"metadata": {"name": uid, "uid": uid}});
         if !owner.is_empty() {
             object["metadata"]["ownerReferences"] = json!([{"uid": owner, "blockOwnerDeletion": true}]);
         }
-        if deleted {
+        if is_deleted {
             object["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-            object["metadata"]["finalizers"] = json!([FOREGROUND]);
+            object["metadata"]["finalizers"] = json!([FOREGROUND_FINALIZER]);
         }
-        Arc::new(object)
+        Some(Arc::new(PartialObjectMetadata::from_json(&object).unwrap()))
     }
 
     #[test]
-    fn changes_bring_up_whom_they_concern() {
-        let mut graph = Graph::default();
-        let put = |graph: &mut Graph, new: Arc<Object>| graph.apply(&PODS, &Change { old: None, new: Some(new) });
-        // Its owner is not known yet, and may never come.
-        assert_eq!(put(&mut graph, object("child", "parent", false)), ["child"]);
-        assert!(put(&mut graph, object("parent", "", false)).is_empty());
-        assert_eq!(put(&mut graph, object("parent", "", true)), ["child", "parent"]);
-        assert_eq!(graph.blocking("parent"), ["child"]);
-        let gone = Change { old: Some(object("child", "parent", false)), new: None };
-        assert_eq!(graph.apply(&PODS, &gone), ["parent"]);
-        assert!(graph.blocking("parent").is_empty());
-        let gone = Change { old: Some(object("parent", "", true)), new: None };
-        assert!(graph.apply(&PODS, &gone).is_empty() && graph.nodes.is_empty());
+    fn a_change_returns_the_objects_that_it_affects() {
+        let (mut graph, pods) = (Graph::default(), Arc::new(PODS));
+        let add = |graph: &mut Graph, new| graph.apply(&pods, &Delta { old: None, new });
+        let delete = |graph: &mut Graph, old| graph.apply(&pods, &Delta { old, new: None });
+        // The owner has not been observed yet, and may not exist.
+        assert_eq!(add(&mut graph, object("child", "parent", false)), ["child"]);
+        assert!(add(&mut graph, object("parent", "", false)).is_empty());
+        assert_eq!(add(&mut graph, object("parent", "", true)), ["child", "parent"]);
+        assert_eq!(graph.blocking_dependents("parent"), ["child"]);
+        assert_eq!(delete(&mut graph, object("child", "parent", false)), ["parent"]);
+        assert!(graph.blocking_dependents("parent").is_empty());
+        assert!(delete(&mut graph, object("parent", "", true)).is_empty() && graph.nodes.is_empty());
     }
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use x509_parser::{prelude::FromDer, signature_value::EcdsaSigValue};
 
-/// Each scheme with its name in a token's header and, for ECDSA, the size of each half of a signature.
+/// Each scheme with its JWS name and, for ECDSA, the size of r and s in bytes.
 const ALGORITHMS: [(SignatureScheme, &str, Option<usize>); 3] = [
     (SignatureScheme::RSA_PKCS1_SHA256, "RS256", None),
     (SignatureScheme::ECDSA_NISTP256_SHA256, "ES256", Some(32)),
@@ -33,7 +33,7 @@ pub enum KeyError {
 pub struct TokenSigner {
     key: Arc<dyn SigningKey>,
     algorithm: (SignatureScheme, &'static str, Option<usize>),
-    /// The API server finds the public key by this hash of it.
+    /// The key id, a hash by which the API server finds the public key.
     id: String,
 }
 
@@ -54,7 +54,7 @@ impl TokenSigner {
         let signer = self.key.choose_scheme(&[scheme]).ok_or(KeyError::Unsupported)?;
         let mut signature = signer.sign(signed.as_bytes()).map_err(|error| KeyError::Signing(error.to_string()))?;
         if let Some(size) = size {
-            // TLS has the two numbers in DER; a token has them side by side with a fixed width.
+            // rustls encodes r and s in DER, while a JWS concatenates them with a fixed width.
             let (_, numbers) =
                 EcdsaSigValue::from_der(&signature).map_err(|error| KeyError::Signing(error.to_string()))?;
             let padded = |number: &[u8]| [&vec![0; size], number].concat().split_off(number.len());
@@ -75,7 +75,7 @@ mod tests {
     fn signatures_verify_for_each_type_of_key() {
         let check = |pem: &str, public: DecodingKey, algorithm, rounds| {
             let signer = TokenSigner::new(pem).unwrap();
-            // The numbers of an ECDSA signature vary in length.
+            // The r and s of an ECDSA signature vary in length.
             for round in 0..rounds {
                 let token = signer.sign(&json!({"round": round})).unwrap();
                 assert_eq!(jsonwebtoken::decode_header(&token).unwrap().alg, algorithm);

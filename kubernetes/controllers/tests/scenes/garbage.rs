@@ -12,7 +12,7 @@ use crate::{
 
 const CONTROLLERS: &[&str] = &["garbage-collector-controller"];
 
-fn begin(stage: &Stage, customs: &[&Resource]) -> Arc<Mutex<Served>> {
+fn set_up(stage: &Stage, customs: &[&Resource]) -> Arc<Mutex<Served>> {
     stage.api.leave_dependents_to_the_collector();
     serve(&stage.api, [&CONFIG_MAPS].iter().chain(customs).map(|resource| (*resource).clone()).collect())
 }
@@ -37,7 +37,7 @@ fn names(stage: &Stage, resource: &Resource) -> Vec<String> {
 fn an_owner_in_a_version_that_is_no_longer_served_keeps_its_dependents() {
     play(CONTROLLERS, async |stage| {
         let (old, new) = (custom("a", "v1alpha1", "Thing"), custom("a", "v1", "Thing"));
-        let served = begin(stage, &[&old]);
+        let served = set_up(stage, &[&old]);
         let thing = create(stage, &old, "thing", &[]);
         for name in ["early", "late"] {
             let second = create(stage, &CONFIG_MAPS, &format!("{name}-owner"), &[]);
@@ -48,7 +48,7 @@ fn an_owner_in_a_version_that_is_no_longer_served_keeps_its_dependents() {
         served.lock().resources = vec![CONFIG_MAPS, new.clone()];
         create(stage, &new, "thing", &[]);
         stage.api.change(&new, "thing", |same| same["metadata"]["uid"] = thing["uid"].clone());
-        // Before and after the collector's next discovery.
+        // One owner is deleted before the collector's next discovery, and one after it.
         delete(stage, &CONFIG_MAPS, "early-owner", "Background");
         stage.wait(60).await;
         delete(stage, &CONFIG_MAPS, "late-owner", "Background");
@@ -67,7 +67,7 @@ fn an_owner_in_a_version_that_is_no_longer_served_keeps_its_dependents() {
 fn owners_are_found_in_every_served_version() {
     play(CONTROLLERS, async |stage| {
         let (preferred, older) = (custom("a", "v2", "Thing"), custom("a", "v1", "Thing"));
-        begin(stage, &[&preferred, &older]);
+        set_up(stage, &[&preferred, &older]);
         let alive = create(stage, &older, "alive", &[]);
         let gone = create(stage, &older, "gone", &[]);
         create(stage, &CONFIG_MAPS, "kept", &[&alive]);
@@ -79,10 +79,10 @@ fn owners_are_found_in_every_served_version() {
 }
 
 #[test]
-fn dependents_go_with_an_owner_whose_definition_is_deleted() {
+fn dependents_are_deleted_with_an_owner_whose_definition_is_deleted() {
     play(CONTROLLERS, async |stage| {
         let things = custom("a", "v1", "Thing");
-        let served = begin(stage, &[&things]);
+        let served = set_up(stage, &[&things]);
         let owner = create(stage, &things, "thing", &[]);
         create(stage, &CONFIG_MAPS, "dependent", &[&owner]);
         stage.wait(5).await;
@@ -97,7 +97,7 @@ fn dependents_go_with_an_owner_whose_definition_is_deleted() {
 fn a_failed_discovery_does_not_stop_the_watches() {
     play(CONTROLLERS, async |stage| {
         let things = custom("a", "v1", "Thing");
-        let served = begin(stage, &[&things]);
+        let served = set_up(stage, &[&things]);
         let waiting = create(stage, &CONFIG_MAPS, "waiting", &[]);
         let orphaning = create(stage, &CONFIG_MAPS, "orphaning", &[]);
         create(stage, &things, "blocking", &[&waiting]);
@@ -122,7 +122,7 @@ fn kinds_that_cannot_be_listed_delay_the_start_once() {
     play(CONTROLLERS, async |stage| {
         let broken: Vec<_> = (0..20).map(|number| custom("broken", "v1", &format!("K{number}"))).collect();
         let events = custom("a", "v1", "Event");
-        let served = begin(stage, &broken.iter().chain([&events]).collect::<Vec<_>>());
+        let served = set_up(stage, &broken.iter().chain([&events]).collect::<Vec<_>>());
         served.lock().failing = vec!["GET /apis/broken.test/v1/".into()];
         let owner = create(stage, &CONFIG_MAPS, "owner", &[]);
         create(stage, &events, "not-the-built-in-kind", &[&owner]);
@@ -133,9 +133,9 @@ fn kinds_that_cannot_be_listed_delay_the_start_once() {
 }
 
 #[test]
-fn one_refused_patch_does_not_keep_the_other_dependents_from_being_orphaned() {
+fn one_rejected_patch_does_not_keep_the_other_dependents_from_being_orphaned() {
     play(CONTROLLERS, async |stage| {
-        let served = begin(stage, &[]);
+        let served = set_up(stage, &[]);
         let owner = create(stage, &CONFIG_MAPS, "owner", &[]);
         (0..10).for_each(|number| drop(create(stage, &CONFIG_MAPS, &format!("d{number}"), &[&owner])));
         served.lock().failing = vec![format!("PATCH {}", CONFIG_MAPS.path("default", "d4"))];

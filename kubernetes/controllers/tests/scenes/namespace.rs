@@ -14,10 +14,10 @@ fn create_namespace(stage: &Stage) {
 }
 
 #[test]
-fn a_namespace_goes_with_more_than_a_thousand_kinds() {
+fn a_namespace_is_deleted_with_more_than_a_thousand_kinds() {
     play(CONTROLLERS, async |stage| {
         let mut kinds: Vec<_> = (0..1010).map(|at| custom(&format!("g{}", at % 10), "v1", &format!("K{at}"))).collect();
-        // A custom resource with a built-in one's plural.
+        // This custom resource has the plural of a built-in one.
         let pods = custom("a", "v1", "Pod");
         kinds.extend([PODS, pods.clone()]);
         serve(&stage.api, kinds);
@@ -35,7 +35,7 @@ fn stuck_objects_do_not_hide_or_block_the_others() {
         let served = serve(&stage.api, vec![PODS, CONFIG_MAPS]);
         served.lock().failing = vec![format!("DELETE {}", CONFIG_MAPS.path("default", "m5"))];
         create_namespace(stage);
-        // The first page holds only objects that stay.
+        // The first page holds only objects with finalizers.
         for at in 0..10 {
             let finalizers = if at < 4 { json!(["example.com/hold"]) } else { json!([]) };
             stage.api.create(&CONFIG_MAPS, json!({"metadata": {"name": format!("m{at}"), "finalizers": finalizers}}));

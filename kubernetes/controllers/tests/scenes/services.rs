@@ -18,8 +18,8 @@ fn pod(name: &str) -> Value {
     })
 }
 
-/// Gives a pod its address, which the scene's kubelet does not.
-fn address(stage: &Stage, name: &str, ip: &str) {
+/// Sets a pod's IP, which the mock kubelet does not do.
+fn set_pod_ip(stage: &Stage, name: &str, ip: &str) {
     stage.api.change(&PODS, name, |pod| {
         pod["status"]["podIP"] = ip.into();
         pod["status"]["podIPs"] = json!([{"ip": ip}]);
@@ -27,7 +27,7 @@ fn address(stage: &Stage, name: &str, ip: &str) {
 }
 
 #[test]
-fn a_service_knows_where_its_pods_are() {
+fn endpoints_and_slices_follow_the_pods_of_a_service() {
     play(CONTROLLERS, async |stage| {
         let labels = json!({"topology.kubernetes.io/zone": "z1"});
         stage
@@ -49,7 +49,7 @@ fn a_service_knows_where_its_pods_are() {
 
         stage.api.create(&PODS, pod("a"));
         stage.wait(10).await;
-        address(stage, "a", "10.0.0.1");
+        set_pod_ip(stage, "a", "10.0.0.1");
         stage.wait(5).await;
         let slices = stage.api.list(&ENDPOINT_SLICES);
         assert_eq!(slices.len(), 1);
@@ -71,7 +71,7 @@ fn a_service_knows_where_its_pods_are() {
 }
 
 #[test]
-fn endpoints_that_someone_wrote_are_mirrored() {
+fn user_written_endpoints_are_mirrored() {
     play(CONTROLLERS, async |stage| {
         stage.api.create(
             &SERVICES,
@@ -99,7 +99,7 @@ fn endpoints_that_someone_wrote_are_mirrored() {
 }
 
 #[test]
-fn a_refused_slice_does_not_keep_dead_endpoints_in_the_others() {
+fn a_rejected_slice_does_not_keep_dead_endpoints_in_the_others() {
     play(&["endpointslice-controller"], async |stage| {
         stage.api.create(&NODES, json!({"metadata": {"name": "n1"}}));
         let ports = json!([{"name": "web", "port": 80, "targetPort": "http", "protocol": "TCP"}]);
@@ -115,11 +115,11 @@ fn a_refused_slice_does_not_keep_dead_endpoints_in_the_others() {
             stage.api.create(&PODS, pod);
         }
         stage.wait(5).await;
-        address(stage, "a", "10.0.0.1");
-        address(stage, "b", "10.0.0.2");
+        set_pod_ip(stage, "a", "10.0.0.1");
+        set_pod_ip(stage, "b", "10.0.0.2");
         stage.wait(5).await;
         stage.api.refuse(|method, _, _| method == http::Method::POST);
-        address(stage, "c", "10.0.0.3");
+        set_pod_ip(stage, "c", "10.0.0.3");
         stage.api.delete(&PODS, "a", &json!({"gracePeriodSeconds": 0}));
         stage.wait(5).await;
         let slices = stage.api.list(&ENDPOINT_SLICES);

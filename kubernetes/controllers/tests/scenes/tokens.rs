@@ -22,7 +22,7 @@ fn field(stage: &Stage, secret: &str, name: &str) -> String {
 }
 
 #[test]
-fn a_token_secret_is_filled_and_goes_with_its_account() {
+fn a_token_secret_is_filled_and_is_deleted_with_its_account() {
     play(CONTROLLERS, async |stage| {
         stage.wait(1).await;
         // An account that the cache does not show yet is no reason to delete its Secret.

@@ -1,0 +1,152 @@
+//! Mirrors the user-written Endpoints of Services without a selector into EndpointSlices
+//! (`endpointslicemirroring/reconciler.go`).
+
+use std::{net::IpAddr, sync::Arc};
+
+use api_client::Key;
+use api_types::{
+    ApiObject, List,
+    core::{self, EndpointAddress, Endpoints, Protocol, Service},
+    discovery::{AddressType, Endpoint, EndpointConditions, EndpointPort, EndpointSlice},
+};
+use time::OffsetDateTime;
+
+use super::{
+    LEADER_ANNOTATION, TRIGGER_TIME_ANNOTATION,
+    slice::{SliceManager, address_type, has_same_ports},
+};
+use crate::runner::{Controller, Event, Plan, Planned, Step, View, Watch, Write};
+
+const MANAGER: SliceManager = SliceManager("endpointslicemirroring-controller.k8s.io");
+const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
+const ADDRESSES_PER_SUBSET_MAX: usize = 1000;
+/// These annotations describe the Endpoints object itself, and are not copied to its slices.
+const UNMIRRORED_ANNOTATIONS: [&str; 2] = [TRIGGER_TIME_ANNOTATION, "kubectl.kubernetes.io/last-applied-configuration"];
+
+pub struct EndpointSliceMirroringController;
+
+impl Controller for EndpointSliceMirroringController {
+    fn watches(&self) -> Vec<Watch> {
+        vec![Watch::each::<Endpoints>(), Watch::each::<Service>(), MANAGER.watch()]
+    }
+
+    fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
+        let existing = MANAGER.slices_of(key, view);
+        let lacks_selector = view.by_key::<Service>(key).is_some_and(|service| service.spec.selector.is_empty());
+        let endpoints = view.by_key::<Endpoints>(key).filter(|endpoints| lacks_selector && should_mirror(endpoints));
+        let Some(endpoints) = endpoints else { return Ok(Plan { steps: vec![delete_all(&existing)], ..Plan::none() }) };
+
+        let mut plan = Plan::none();
+        let mut desired = desired_slices(&endpoints, &mut plan.events);
+        let (mut unused, mut writes) = (Vec::new(), Vec::new());
+        for slice in existing {
+            match position(&desired, &slice.address_type, &slice.ports) {
+                Some(index) => writes.extend(update(&slice, desired.remove(index))),
+                None => unused.push(slice),
+            }
+        }
+        for slice in desired {
+            // Updating an unused slice saves a write. Its address type is immutable.
+            match unused.iter().position(|old| old.address_type == slice.address_type) {
+                Some(index) => writes.extend(update(&unused.swap_remove(index), slice)),
+                None if endpoints.is_deleted() => {}
+                None => writes.push(Write::create(slice)),
+            }
+        }
+        plan.steps.extend([Step::Parallel(writes), delete_all(&unused)]);
+        Ok(plan)
+    }
+}
+
+fn delete_all(slices: &[Arc<EndpointSlice>]) -> Step {
+    Step::Parallel(slices.iter().map(|slice| Write::delete(&**slice)).collect())
+}
+
+fn should_mirror(endpoints: &Endpoints) -> bool {
+    endpoints.label(SKIP_MIRROR_LABEL) != Some("true") && endpoints.annotation(LEADER_ANNOTATION).is_none()
+}
+
+fn position(slices: &[EndpointSlice], address_type: &AddressType, ports: &[EndpointPort]) -> Option<usize> {
+    slices.iter().position(|slice| slice.address_type == *address_type && has_same_ports(&slice.ports, ports))
+}
+
+/// One slice for each address type and set of ports. Addresses that are left out are reported in `events`.
+fn desired_slices(endpoints: &Endpoints, events: &mut Vec<Event>) -> Vec<EndpointSlice> {
+    let mut slices = Vec::new();
+    let (mut invalid, mut skipped) = (0, 0);
+    for subset in &endpoints.subsets {
+        let ready = subset.addresses.iter().map(|address| (address, true));
+        let all = ready.chain(subset.not_ready_addresses.iter().map(|address| (address, false)));
+        let mut valid: Vec<_> =
+            all.filter_map(|(address, ready)| Some((address.ip.as_str().parse().ok()?, address, ready))).collect();
+        invalid += subset.addresses.len() + subset.not_ready_addresses.len() - valid.len();
+        skipped += valid.len().saturating_sub(ADDRESSES_PER_SUBSET_MAX);
+        valid.truncate(ADDRESSES_PER_SUBSET_MAX);
+
+        let ports: List<EndpointPort> = subset.ports.iter().map(endpoint_port).collect();
+        for wanted in [AddressType::IPv4, AddressType::IPv6] {
+            let mut of_type = valid.iter().filter(|(ip, ..)| address_type(*ip) == wanted).peekable();
+            if of_type.peek().is_none() {
+                continue;
+            }
+            let index = position(&slices, &wanted, &ports).unwrap_or_else(|| {
+                slices.push(new_slice(endpoints, wanted.clone(), ports.clone()));
+                slices.len() - 1
+            });
+            slices[index].endpoints.extend(of_type.map(|(ip, address, ready)| to_endpoint(*ip, address, *ready)));
+        }
+    }
+    if invalid > 0 {
+        let message = format!("Skipped {invalid} invalid IP addresses when mirroring to EndpointSlices");
+        events.push(Event::warning(endpoints, "InvalidIPAddress", message));
+    }
+    if skipped > 0 {
+        let message = format!(
+            "A max of {ADDRESSES_PER_SUBSET_MAX} addresses can be mirrored to EndpointSlices per Endpoints subset. \
+             {skipped} addresses were skipped"
+        );
+        events.push(Event::warning(endpoints, "TooManyAddressesToMirror", message));
+    }
+    slices
+}
+
+fn to_endpoint(ip: IpAddr, address: &EndpointAddress, ready: bool) -> Endpoint {
+    Endpoint {
+        addresses: [ip.into()].into(),
+        conditions: EndpointConditions { ready: Some(ready), ..EndpointConditions::default() },
+        hostname: Some(address.hostname.clone()).filter(|name| !name.is_empty()),
+        node_name: address.node_name.clone().filter(|name| !name.is_empty()),
+        target_ref: address.target_ref.clone(),
+        ..Endpoint::default()
+    }
+}
+
+fn endpoint_port(port: &core::EndpointPort) -> EndpointPort {
+    EndpointPort {
+        name: Some(port.name.clone()),
+        port: Some(port.port),
+        protocol: Some(port.protocol.clone()).filter(|protocol| *protocol != Protocol::Unset),
+        app_protocol: port.app_protocol.clone(),
+        ..EndpointPort::default()
+    }
+}
+
+fn new_slice(endpoints: &Endpoints, address_type: AddressType, ports: List<EndpointPort>) -> EndpointSlice {
+    let mut slice = MANAGER.new_slice(endpoints, endpoints.labels().clone(), address_type, ports);
+    slice.metadata.annotations = endpoints.metadata.annotations.clone();
+    slice.metadata.annotations.retain(|key, _| !UNMIRRORED_ANNOTATIONS.contains(&key.as_str()));
+    slice
+}
+
+/// Returns `None` if the slice is up to date.
+fn update(current: &EndpointSlice, desired: EndpointSlice) -> Option<Write> {
+    let mut next = current.clone();
+    next.metadata.labels = desired.metadata.labels;
+    next.metadata.annotations = desired.metadata.annotations;
+    next.metadata.owner_references = desired.metadata.owner_references;
+    next.endpoints = desired.endpoints;
+    if !has_same_ports(&current.ports, &desired.ports) {
+        next.ports = desired.ports;
+    }
+    (next != *current).then(|| Write::update(next))
+}
