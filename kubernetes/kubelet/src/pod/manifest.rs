@@ -1,6 +1,6 @@
 //! Static pods: those that stand in files of this node. Nobody but the kubelet knows them first.
 
-mod decode;
+pub mod decode;
 
 use std::{
     collections::HashMap,

@@ -79,7 +79,7 @@ async fn write(
     client.patch_status(&PODS, namespace, name, &patch).await.map(drop)
 }
 
-fn mirror(pod: &Object, node: &Object) -> Object {
+pub fn mirror(pod: &Object, node: &Object) -> Object {
     let mut mirror = pod.clone();
     if let Some(metadata) = mirror["metadata"].as_object_mut() {
         metadata.remove("uid");

@@ -54,6 +54,8 @@ mod stop;
 mod storage;
 mod support;
 mod tokens;
+#[cfg(test)]
+mod upgrade;
 mod users;
 mod worker;
 
