@@ -1,46 +1,40 @@
-//! Jobs that say so go some time after they have ended (`pkg/controller/ttlafterfinished/`).
+//! Deletes finished Jobs after their `ttlSecondsAfterFinished` (`pkg/controller/ttlafterfinished/`).
 
-use api_client::{DeleteOptions, Key, resource::JOBS};
-use schema::{Object, ObjectExt, time::Time};
-use time::Duration as Span;
+use api_client::{DeleteOptions, Key};
+use api_types::{ApiObject, batch::Job};
+use time::{Duration, OffsetDateTime};
 
 use crate::{
-    Controller, Plan, Planned, Question, Stop, View, Watch, Write,
-    status::{time_at, until},
+    job::finished_condition,
+    objects::status::until,
+    runner::{Controller, Plan, Planned, View, Watch, Write},
 };
 
 pub struct TtlAfterFinished;
 
 impl Controller for TtlAfterFinished {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::each(&JOBS)]
+        vec![Watch::each::<Job>()]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, now: Time) -> Planned {
-        let Some(end) = view.get(&JOBS, &key.namespace, &key.name).and_then(|job| end(&job)) else {
-            return Ok(Plan::none());
-        };
-        if let Some(left) = until(end, now) {
-            return Ok(Plan { again: Some(left), ..Plan::default() });
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let mut plan = Plan::none();
+        let Some(expiry) = view.by_key::<Job>(key).and_then(|job| expires_at(&job)) else { return Ok(plan) };
+        if let Some(left) = until(expiry, now) {
+            plan.requeue_after(left);
+            return Ok(plan);
         }
-        // Someone may just have given it more time.
-        let fresh = view.ask(Question::object(&JOBS, &key.namespace, &key.name))?;
-        match &*fresh {
-            Ok(job) if self::end(job).is_some_and(|end| end <= now) => {
-                let options = DeleteOptions { propagation: Some("Foreground"), ..DeleteOptions::default() };
-                Ok(Write::delete_with(&JOBS, job, options).into())
-            }
-            Ok(_) => Ok(Plan::none()),
-            Err(error) if error.is_not_found() => Ok(Plan::none()),
-            Err(error) => Err(Stop::Retry(error.to_string())),
+        // The cache may not show yet that the TTL was extended.
+        let live = view.get_live::<Job>(&key.namespace, &key.name)?;
+        if let Some(job) = live.filter(|job| expires_at(job).is_some_and(|expiry| expiry <= now)) {
+            let options = DeleteOptions { propagation: Some("Foreground"), ..DeleteOptions::default() };
+            plan.write(Write::delete_with(&*job, options));
         }
+        Ok(plan)
     }
 }
 
-/// When the Job is to go.
-fn end(job: &Object) -> Option<Time> {
-    let seconds = job.int("/spec/ttlSecondsAfterFinished").filter(|_| !job.is_deleted())?;
-    let is_end = |kind: &&str| job.is_condition_true(kind);
-    let finished = job.condition(["Complete", "Failed"].iter().find(|kind| is_end(kind))?)?;
-    Some(time_at(finished, "/lastTransitionTime")? + Span::seconds(seconds))
+fn expires_at(job: &Job) -> Option<OffsetDateTime> {
+    let seconds = job.spec.ttl_seconds_after_finished.filter(|_| !job.is_deleted())?;
+    Some(finished_condition(job)?.last_transition_time?.datetime() + Duration::seconds(seconds.into()))
 }

@@ -1,169 +1,148 @@
-//! CronJobs: a Job at each time of a schedule (`pkg/controller/cronjob/`).
+//! The CronJob controller (`pkg/controller/cronjob/`): creates a Job at each scheduled time.
 //!
-//! A Job's name holds its time, so that no time gets two. The status follows what Jobs there are: a new Job is first
-//! seen, then noted as active and as the last scheduled.
+//! A Job's name contains its scheduled time, so no time gets two Jobs. The status is derived from the Jobs that exist:
+//! a new Job enters `active` and `lastScheduleTime` in the sync that first sees it.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+mod times;
 
-use api_client::{
-    DeleteOptions, Key,
-    resource::{CRON_JOBS, JOBS},
+use std::sync::Arc;
+
+use api_client::{DeleteOptions, Key};
+use api_types::{
+    ApiObject, List, Str, Time,
+    batch::{ConcurrencyPolicy, CronJob, CronJobStatus, Job, JobConditionType},
+    core::ObjectReference,
+    meta::ObjectMeta,
 };
-use schema::{
-    Object, ObjectExt,
-    cron::{Schedule, TimeZone, time_zone},
-    time::{Time, format},
-};
-use serde_json::{Value, json};
-use time::Duration as Span;
+use schema::cron::{Schedule, TimeZone, time_zone};
+use time::{Duration, OffsetDateTime};
 
 use crate::{
-    Controller, Event, Plan, Planned, Question, Step, Stop, View, Watch, Write, by_controller,
-    status::{remove, time_at},
+    job::finished_condition,
+    runner::{Controller, Event, Plan, Planned, Step, Stop, View, Watch, Write},
 };
 
-/// Clocks and timers differ by a little: rather late than early.
-const DELAY: Span = Span::milliseconds(100);
-/// From so many missed times on there is a warning.
-const MISSED_MAX: i64 = 100;
+/// Added to each requeue, so that clock skew cannot wake the controller just before the scheduled time.
+const NEXT_SCHEDULE_DELTA: Duration = Duration::milliseconds(100);
+/// More missed times than this cause a warning.
+const MANY_MISSED: i64 = 100;
+const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 pub struct CronJobs;
 
 impl Controller for CronJobs {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::each(&CRON_JOBS), Watch::owned(&JOBS, "CronJob")]
+        vec![Watch::each::<CronJob>(), Watch::owned::<Job, CronJob>()]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, now: Time) -> Planned {
-        let Some(cron) = view.get(&CRON_JOBS, &key.namespace, &key.name) else { return Ok(Plan::none()) };
-        let mut jobs = view.find(&JOBS, by_controller, cron.uid());
-        jobs.sort_by_cached_key(|job| {
-            let start = job.text("/status/startTime").to_owned();
-            (start.is_empty(), start, job.name().to_owned())
-        });
-        let mut sync = Sync {
-            status: cron["status"].clone(),
-            cron: &cron,
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let Some(cron_job) = view.by_key::<CronJob>(key) else { return Ok(Plan::none()) };
+        let mut jobs = view.controlled_by::<Job>(cron_job.uid());
+        jobs.sort_by_key(|job| (job.status.start_time.is_none(), job.status.start_time, job.metadata.name.clone()));
+        let mut sync = CronJobSync {
+            cron_job: &cron_job,
+            status: cron_job.status.clone(),
             now,
             plan: Plan::none(),
-            told: Vec::new(),
-            status_step: 0,
+            status_events: Vec::new(),
+            steps_before_status: 0,
         };
-        sync.note_jobs(&jobs, view)?;
-        sync.forget_old(&jobs);
-        if !cron.is_deleted() {
-            sync.start(view);
+        sync.observe_jobs(&jobs);
+        sync.remove_missing_jobs(&jobs, view)?;
+        sync.clean_up_finished_jobs(&jobs);
+        if !cron_job.is_deleted() {
+            sync.start_job(view);
         }
         Ok(sync.finish())
     }
 }
 
-struct Sync<'a> {
-    cron: &'a Arc<Object>,
-    status: Value,
-    now: Time,
+/// The schedule that the previous sync saw. Times before a change of the schedule do not count as missed.
+struct SeenSchedule {
+    schedule: Str,
+    time_zone: Option<Str>,
+    changed_at: Option<Time>,
+}
+
+struct CronJobSync<'a> {
+    cron_job: &'a CronJob,
+    /// The status to write.
+    status: CronJobStatus,
+    now: OffsetDateTime,
     plan: Plan,
-    /// Told with the status.
-    told: Vec<Event>,
-    /// How many steps come before the status is written.
-    status_step: usize,
+    /// Recorded once the status is written.
+    status_events: Vec<Event>,
+    steps_before_status: usize,
 }
 
-/// The end of the Job, if it has one: `Complete` or `Failed`.
-fn end(job: &Object) -> Option<&'static str> {
-    ["Complete", "Failed"].into_iter().find(|kind| job.is_condition_true(kind))
-}
-
-impl Sync<'_> {
-    fn warn(&mut self, reason: &'static str, text: String) {
-        self.plan.events.push(Event::warning(self.cron, reason, text));
+impl CronJobSync<'_> {
+    fn warn(&mut self, reason: &'static str, message: String) {
+        self.plan.events.push(Event::warning(self.cron_job, reason, message));
     }
 
-    /// When the schedule made this Job.
-    fn time_of(&self, job: &Object) -> Option<Time> {
-        let minutes: i64 = job.name().strip_prefix(self.cron.name())?.strip_prefix('-')?.parse().ok()?;
-        Time::from_unix_timestamp(minutes.checked_mul(60)?).ok()
+    /// The scheduled time in the Job's name.
+    fn scheduled_time(&self, job: &Job) -> Option<Time> {
+        let minutes: i64 = job.name().strip_prefix(self.cron_job.name())?.strip_prefix('-')?.parse().ok()?;
+        OffsetDateTime::from_unix_timestamp(minutes.checked_mul(60)?).ok().map(Time::from)
     }
 
-    fn active(&self) -> &[Value] {
-        self.status.items("/active")
-    }
-
-    /// The status says which Jobs are active, and the times of the last ones.
-    fn note_jobs(&mut self, jobs: &[Arc<Object>], view: &dyn View) -> Result<(), Stop> {
-        let last = time_at(self.cron, "/status/lastScheduleTime");
-        let was_active: HashSet<String> = self.active().iter().map(|job| job.text("/uid").to_owned()).collect();
-        let mut active = self.active().to_vec();
+    /// Updates the active list and the last times from the Jobs in the cache.
+    fn observe_jobs(&mut self, jobs: &[Arc<Job>]) {
+        let stored = &self.cron_job.status;
         for job in jobs {
-            let is_new = self.time_of(job).filter(|time| last.is_none_or(|last| *time > last));
-            if let Some(time) = is_new {
-                let noted = time_at(&self.status, "/lastScheduleTime");
-                self.status["lastScheduleTime"] = format(noted.map_or(time, |noted| noted.max(time))).into();
-            }
-            let is_known = was_active.contains(job.uid());
-            match end(job) {
-                None if is_known => {}
-                None if is_new.is_some() => active.push(json!({
-                    "kind": "Job",
-                    "namespace": job.namespace(),
-                    "name": job.name(),
-                    "uid": job.uid(),
-                    "apiVersion": "batch/v1",
-                    "resourceVersion": job.resource_version(),
-                })),
+            let scheduled = self.scheduled_time(job);
+            let is_new = scheduled > stored.last_schedule_time;
+            self.status.last_schedule_time = self.status.last_schedule_time.max(scheduled);
+            let is_listed = stored.active.iter().any(|active| active.uid == job.uid());
+            match finished_condition(job) {
+                None if is_listed => {}
+                None if is_new => self.status.active.push(job.object_reference()),
                 None => {
-                    let name = job.name();
-                    self.warn(
-                        "UnexpectedJob",
-                        format!("Saw a job that the controller did not create or forgot: {name}"),
-                    );
+                    let message = format!("Saw a job that the controller did not create or forgot: {}", job.name());
+                    self.warn("UnexpectedJob", message);
                 }
-                Some(end) => {
-                    if is_known || is_new.is_some() {
-                        active.retain(|known| known["uid"] != job["metadata"]["uid"]);
-                        let text = format!("Saw completed job: {}, condition: {end}", job.name());
-                        self.told.push(Event::normal(self.cron, "SawCompletedJob", text));
+                Some(finished) => {
+                    if is_listed || is_new {
+                        self.status.active.retain(|active| active.uid != job.uid());
+                        let message = format!("Saw completed job: {}, condition: {}", job.name(), finished.type_);
+                        self.status_events.push(Event::normal(self.cron_job, "SawCompletedJob", message));
                     }
-                    let completed = time_at(job, "/status/completionTime").filter(|_| end == "Complete");
-                    if completed > time_at(&self.status, "/lastSuccessfulTime") {
-                        self.status["lastSuccessfulTime"] = job["status"]["completionTime"].clone();
+                    if finished.type_ == JobConditionType::Complete {
+                        self.status.last_successful_time =
+                            self.status.last_successful_time.max(job.status.completion_time);
                     }
                 }
             }
         }
-        for known in active.clone() {
-            if jobs.iter().any(|job| job["metadata"]["uid"] == known["uid"]) {
-                continue;
-            }
-            let name = known.text("/name");
-            let there = view.ask(Question::object(&JOBS, self.cron.namespace(), name))?;
-            match &*there {
-                Ok(job) if known["uid"] == job.uid() => {}
-                Err(error) if !error.is_not_found() => return Err(Stop::Retry(error.to_string())),
-                _ => {
-                    active.retain(|active| active["uid"] != known["uid"]);
-                    self.told.push(Event::normal(self.cron, "MissingJob", format!("Active job went missing: {name}")));
-                }
+    }
+
+    /// Removes deleted Jobs from the active list. The cache may be stale, so the API server must confirm.
+    fn remove_missing_jobs(&mut self, jobs: &[Arc<Job>], view: &View) -> Result<(), Stop> {
+        for ObjectReference { name, uid, .. } in &self.status.active.clone() {
+            let is_same = |job: &Arc<Job>| job.metadata.uid == *uid;
+            if !jobs.iter().any(is_same) && !view.get_live::<Job>(self.cron_job.namespace(), name)?.iter().any(is_same)
+            {
+                self.status.active.retain(|active| active.uid != *uid);
+                let message = format!("Active job went missing: {name}");
+                self.status_events.push(Event::normal(self.cron_job, "MissingJob", message));
             }
         }
-        self.set_active(active);
         Ok(())
     }
 
-    fn set_active(&mut self, active: Vec<Value>) {
-        if active.is_empty() { remove(&mut self.status, "active") } else { self.status["active"] = active.into() }
-    }
-
-    /// `jobs` are in the order of their start.
-    fn forget_old(&mut self, jobs: &[Arc<Object>]) {
-        let last = time_at(self.cron, "/status/lastScheduleTime");
-        for (kind, limit) in [("Complete", "successfulJobsHistoryLimit"), ("Failed", "failedJobsHistoryLimit")] {
-            let Some(limit) = self.cron["spec"][limit].as_u64() else { continue };
-            let ended: Vec<_> = jobs.iter().filter(|job| end(job) == Some(kind)).collect();
-            let surplus = ended.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
-            for job in ended.into_iter().take(surplus).filter(|job| !job.is_deleted()) {
-                // Its time must be noted first, or it would be made again.
-                if self.time_of(job).is_none_or(|time| last.is_some_and(|last| time <= last)) {
+    /// Applies the history limits. `jobs` are sorted by start time.
+    fn clean_up_finished_jobs(&mut self, jobs: &[Arc<Job>]) {
+        let CronJob { spec, status: stored, .. } = self.cron_job;
+        for (type_, limit) in [
+            (JobConditionType::Complete, spec.successful_jobs_history_limit),
+            (JobConditionType::Failed, spec.failed_jobs_history_limit),
+        ] {
+            let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else { continue };
+            let has_type = |job: &&Arc<Job>| finished_condition(job).is_some_and(|finished| finished.type_ == type_);
+            let finished: Vec<_> = jobs.iter().filter(has_type).collect();
+            for job in finished.iter().take(finished.len().saturating_sub(limit)).filter(|job| !job.is_deleted()) {
+                // A Job whose time the stored status does not have yet would be created again.
+                if self.scheduled_time(job) <= stored.last_schedule_time {
                     let delete = self.delete(job);
                     self.plan.attempt(Step::One(delete));
                 }
@@ -171,181 +150,124 @@ impl Sync<'_> {
         }
     }
 
-    fn delete(&self, job: &Object) -> Write {
+    fn delete(&self, job: &Job) -> Write {
         let options = DeleteOptions { propagation: Some("Background"), ..DeleteOptions::default() };
-        Write::delete_with(&JOBS, job, options)
-            .done(Event::normal(self.cron, "SuccessfulDelete", format!("Deleted job {}", job.name())))
-            .failed(Event::warning(self.cron, "FailedDelete", "Deleted job: "))
+        Write::delete_with(job, options)
+            .on_success(Event::normal(self.cron_job, "SuccessfulDelete", format!("Deleted job {}", job.name())))
+            .on_failure(Event::warning(self.cron_job, "FailedDelete", "Deleted job: "))
     }
 
-    fn schedule(&mut self, zone: TimeZone) -> Option<Schedule> {
-        let text = self.cron.text("/spec/schedule").to_owned();
+    fn parse_schedule(&mut self, zone: TimeZone) -> Option<Schedule> {
+        let text = &self.cron_job.spec.schedule;
         if text.contains("TZ") {
             let page = "https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/";
-            let fault = format!(
+            let message = format!(
                 "CRON_TZ or TZ used in schedule {text:?} is not officially supported, see {page} for more details"
             );
-            self.warn("UnsupportedSchedule", fault);
+            self.warn("UnsupportedSchedule", message);
         }
-        match Schedule::parse(&text, zone) {
-            Ok(schedule) => Some(schedule),
-            Err(error) => {
-                self.warn("UnparseableSchedule", format!("unparseable schedule: {text:?} : {error}"));
-                None
-            }
-        }
+        Schedule::parse(text, zone)
+            .inspect_err(|error| self.warn("UnparseableSchedule", format!("unparseable schedule: {text:?} : {error}")))
+            .ok()
     }
 
-    fn start(&mut self, view: &dyn View) {
-        let cron = self.cron;
-        let name = cron["spec"]["timeZone"].as_str();
-        let zone = match time_zone(name) {
+    /// The scheduled time that needs a Job now, if any. Requeues the CronJob for the next one.
+    fn due_time(&mut self, schedule: &Schedule, seen: Option<&SeenSchedule>) -> Option<OffsetDateTime> {
+        let CronJob { metadata, spec, .. } = self.cron_job;
+        let changed_at = seen.and_then(|seen| {
+            let is_same = seen.schedule == spec.schedule && seen.time_zone == spec.time_zone;
+            if is_same { seen.changed_at } else { Some(self.now.into()) }
+        });
+        let time_zone = spec.time_zone.clone();
+        self.plan.set_state(SeenSchedule { schedule: spec.schedule.clone(), time_zone, changed_at });
+
+        let last = self.status.last_schedule_time.or(metadata.creation_timestamp).map_or(self.now, Time::datetime);
+        let last = changed_at.map_or(last, |changed_at| changed_at.datetime().max(last));
+        let cutoff = spec.starting_deadline_seconds.map(|seconds| self.now.saturating_sub(Duration::seconds(seconds)));
+        let (due, missed) = times::most_recent(schedule, cutoff.map_or(last, |cutoff| cutoff.max(last)), self.now);
+        if let Some(next) = schedule.next(self.now) {
+            self.plan.requeue_after((next + NEXT_SCHEDULE_DELTA - self.now).try_into().unwrap_or_default());
+        }
+        let due = due?;
+        if missed > MANY_MISSED {
+            let message =
+                "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
+            self.warn("TooManyMissedTimes", message.into());
+        }
+        if cutoff.is_some_and(|cutoff| due < cutoff) {
+            self.warn("MissSchedule", format!("Missed scheduled time to start a job: {}", times::rfc1123(due)));
+            return None;
+        }
+        (self.status.last_schedule_time.map(Time::datetime) != Some(due)).then_some(due)
+    }
+
+    fn start_job(&mut self, view: &View) {
+        let cron_job = self.cron_job;
+        let zone_name = cron_job.spec.time_zone.as_deref();
+        let zone = match time_zone(zone_name) {
             Ok(zone) => zone,
             Err(error) => {
-                let name = name.unwrap_or("");
+                let name = zone_name.unwrap_or_default();
                 return self.warn("UnknownTimeZone", format!("invalid timeZone: {name:?}: {error}"));
             }
         };
-        if cron.flag("/spec/suspend") {
+        if cron_job.spec.suspend == Some(true) {
             return;
         }
-        let Some(schedule) = self.schedule(zone.clone()) else { return };
+        let Some(schedule) = self.parse_schedule(zone.clone()) else { return };
+        let Some(due) = self.due_time(&schedule, view.state()) else { return };
+        let name = format!("{}-{}", cron_job.name(), due.unix_timestamp() / 60);
+        if view.get::<Job>(cron_job.namespace(), &name).is_some() {
+            return;
+        }
+        match cron_job.spec.concurrency_policy {
+            ConcurrencyPolicy::Forbid if !self.status.active.is_empty() => {
+                let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
+                return self.plan.events.push(Event::normal(cron_job, "JobAlreadyActive", message));
+            }
+            ConcurrencyPolicy::Replace => self.delete_active_jobs(),
+            _ => {}
+        }
+        let zone = if zone_name.is_some() { zone } else { TimeZone::UTC };
+        let create = Write::create(new_job(cron_job, &name, &times::rfc3339(due, &zone)))
+            .on_success(Event::normal(cron_job, "SuccessfulCreate", format!("Created job {name}")))
+            .on_failure(Event::warning(cron_job, "FailedCreate", "Error creating job: "));
+        self.plan.write(create);
+    }
 
-        // With a new schedule, times before the change were not missed.
-        let text = json!([cron["spec"]["schedule"], cron["spec"]["timeZone"]]);
-        let memory = view.memory();
-        let is_changed = !memory.is_null() && memory["schedule"] != text;
-        let since = if is_changed { format(self.now).into() } else { memory["since"].clone() };
-        self.plan.memory = json!({"schedule": text, "since": since});
-
-        let created = time_at(cron, "/metadata/creationTimestamp").unwrap_or(self.now);
-        let last = time_at(&self.status, "/lastScheduleTime").unwrap_or(created);
-        let last = time_at(&self.plan.memory, "/since").map_or(last, |since| since.max(last));
-        let deadline = cron.int("/spec/startingDeadlineSeconds").map(Span::seconds);
-        let earliest = deadline.map_or(last, |deadline| last.max(self.now - deadline));
-        let (due, missed) = latest(&schedule, earliest, self.now);
-        let next = schedule.next(self.now);
-        if let Some(next) = next {
-            self.plan.again_in(Duration::try_from(next + DELAY - self.now).unwrap_or_default());
-        }
-        let Some(due) = due else { return };
-        if missed > MISSED_MAX {
-            let text = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-            self.warn("TooManyMissedTimes", text.into());
-        }
-        if deadline.is_some_and(|deadline| due + deadline < self.now) {
-            let text = format!("Missed scheduled time to start a job: {}", rfc1123(due));
-            return self.warn("MissSchedule", text);
-        }
-        let name = format!("{}-{}", cron.name(), due.unix_timestamp() / 60);
-        if time_at(&self.status, "/lastScheduleTime") == Some(due) || view.get(&JOBS, cron.namespace(), &name).is_some()
-        {
-            return;
-        }
-        let policy = cron.text("/spec/concurrencyPolicy");
-        if policy == "Forbid" && !self.active().is_empty() {
-            let text = "Not starting job because prior execution is running and concurrency policy is Forbid";
-            self.plan.events.push(Event::normal(cron, "JobAlreadyActive", text));
-            return;
-        }
-        if policy == "Replace" {
-            // The status forgets a Job only after it is deleted, so that a failure in between never leaves two running.
-            let deletes = self.active().iter().map(|known| {
-                self.delete(
-                    &json!({"metadata": {"namespace": cron.namespace(), "name": known["name"], "uid": known["uid"]}}),
-                )
-            });
-            let deletes = Step::Together(deletes.collect());
-            self.plan.steps.insert(0, deletes);
-            self.status_step = 1;
-            self.set_active(Vec::new());
-        }
-        let zone = if cron["spec"]["timeZone"].is_string() { zone } else { TimeZone::UTC };
-        let job = new_job(cron, &name, due, &zone);
-        let write = Write::create(&JOBS, job)
-            .done(Event::normal(cron, "SuccessfulCreate", format!("Created job {name}")))
-            .failed(Event::warning(cron, "FailedCreate", "Error creating job: "));
-        self.plan.write(write);
+    /// The Jobs leave the status only after they are deleted, so that a failure in between never leaves two running.
+    fn delete_active_jobs(&mut self) {
+        let deletes = self.status.active.iter().map(|active| {
+            let named = ObjectMeta::named(self.cron_job.namespace(), &active.name);
+            self.delete(&Job { metadata: ObjectMeta { uid: active.uid.clone(), ..named }, ..Job::default() })
+        });
+        let deletes = Step::Parallel(deletes.collect());
+        self.plan.steps.insert(0, deletes);
+        self.steps_before_status = 1;
+        self.status.active = List::new();
     }
 
     fn finish(self) -> Plan {
-        let Self { cron, status, mut plan, told, status_step, .. } = self;
-        if status != cron["status"] {
-            let mut cron = (**cron).clone();
-            cron["status"] = status;
-            let mut write = Write::update_status(&CRON_JOBS, cron);
-            write.done = told;
-            // Before old Jobs are deleted and the new one is created, so that neither is taken for news.
-            plan.steps.insert(status_step, Step::One(write));
+        let Self { cron_job, status, mut plan, status_events, steps_before_status, .. } = self;
+        if status != cron_job.status {
+            let update = Write::update_status(CronJob { status, ..cron_job.clone() });
+            let update = status_events.into_iter().fold(update, Write::on_success);
+            // The status is written before the history is trimmed and the new Job is created, so that the next sync
+            // does not report either as unexpected.
+            plan.steps.insert(steps_before_status, Step::One(update));
         }
         plan
     }
 }
 
-/// The last time of the schedule up to now, and about how many there were since `earliest`.
-fn latest(schedule: &Schedule, earliest: Time, now: Time) -> (Option<Time>, i64) {
-    let Some(first) = schedule.next(earliest).filter(|first| *first <= now) else { return (None, 0) };
-    let Some(second) = schedule.next(first).filter(|second| *second <= now) else { return (Some(first), 1) };
-    let pause = (second - first).whole_seconds().max(1);
-    let missed = (now - first).whole_seconds() / pause + 1;
-    if schedule.is_constant_delay() {
-        return (Some(first + Span::seconds((missed - 1) * pause)), missed);
-    }
-    // Pauses differ, so the search goes back until it finds a time, and on from there.
-    let mut back = Span::seconds(pause);
-    while now - back > first && schedule.next(now - back).is_none_or(|time| time > now) {
-        back *= 2;
-    }
-    let mut last = None;
-    let mut next = schedule.next((now - back).max(first));
-    while let Some(time) = next.filter(|time| *time <= now) {
-        last = Some(time);
-        next = schedule.next(time);
-    }
-    (last, missed)
-}
-
-fn new_job(cron: &Object, name: &str, due: Time, zone: &TimeZone) -> Object {
-    let template = &cron["spec"]["jobTemplate"];
-    let mut metadata = json!({
-        "name": name,
-        "namespace": cron.namespace(),
-        "ownerReferences": [CRON_JOBS.owner_reference(cron, true)],
-        "annotations": template["metadata"]["annotations"],
-    });
-    if let Some(labels) = template.pointer("/metadata/labels") {
-        metadata["labels"] = labels.clone();
-    }
-    metadata["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"] = local(due, zone).into();
-    json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": template["spec"]})
-}
-
-/// RFC 3339 by the clocks of the zone.
-fn local(time: Time, zone: &TimeZone) -> String {
-    let Ok(timestamp) = jiff::Timestamp::from_second(time.unix_timestamp()) else { return format(time) };
-    let time = timestamp.to_zoned_datetime(zone.clone());
-    let offset = if time.offset().is_zero() { "Z".to_owned() } else { time.strftime("%:z").to_string() };
-    format!("{}{offset}", time.strftime("%Y-%m-%dT%H:%M:%S"))
-}
-
-/// `Mon, 02 Jan 2006 15:04:05 +0000`
-fn rfc1123(time: Time) -> String {
-    let timestamp = jiff::Timestamp::from_second(time.unix_timestamp()).unwrap_or_default();
-    timestamp.strftime("%a, %d %b %Y %H:%M:%S +0000").to_string()
-}
-
-#[cfg(test)]
-mod tests {
-    use schema::time::parse;
-
-    use super::*;
-
-    #[test]
-    fn the_last_missed_time_is_found_between_uneven_pauses() {
-        for (schedule, expected) in [("0 1,2 * * *", "2026-01-07T02:00:00Z"), ("@every 7h", "2026-01-07T08:00:00Z")] {
-            let schedule = Schedule::parse(schedule, TimeZone::UTC).unwrap();
-            let (earliest, now) = (parse("2026-01-05T00:00:00Z").unwrap(), parse("2026-01-07T12:00:00Z").unwrap());
-            assert_eq!(latest(&schedule, earliest, now).0, parse(expected));
-        }
-    }
+fn new_job(cron_job: &CronJob, name: &str, scheduled_time: &str) -> Job {
+    let template = &cron_job.spec.job_template;
+    let mut metadata = ObjectMeta {
+        labels: template.metadata.labels.clone(),
+        annotations: template.metadata.annotations.clone(),
+        owner_references: [cron_job.controller_reference()].into(),
+        ..ObjectMeta::named(cron_job.namespace(), name)
+    };
+    metadata.annotations.insert(SCHEDULED_TIMESTAMP, scheduled_time);
+    Job { metadata, spec: template.spec.clone(), ..Job::default() }
 }

@@ -1,100 +1,94 @@
-//! How long a Job waits before it replaces failed pods: 10 seconds, twice as long after each failure in a row, at most
-//! 10 minutes.
+//! The delay before failed pods are replaced: 10 seconds, doubled for each consecutive failure, at most 10 minutes
+//! (`backoff_utils.go`).
 
-use std::time::Duration;
+use std::collections::HashSet;
 
-use schema::{
-    Object, ObjectExt,
-    time::{Time, format, parse},
+use api_types::{
+    Str, Time,
+    core::{Pod, PodConditionType},
+    meta::ConditionStatus,
 };
-use serde_json::{Value, json};
-use time::Duration as Span;
+use time::{Duration, OffsetDateTime};
 
-use crate::status::time_at;
+use crate::objects::status::until;
 
-/// Failures since the last success.
+const INITIAL_SECONDS: i64 = 10;
+const MAX_SECONDS: i64 = 600;
+
+/// The failures since the last success.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Failures {
-    pub count: i64,
-    pub last: Option<Time>,
+pub struct BackoffRecord {
+    pub failures: i64,
+    pub last_failure: Option<OffsetDateTime>,
 }
 
-impl Failures {
-    pub fn read(memory: &Value) -> Self {
-        Self { count: memory.int("/failures").unwrap_or(0), last: parse(memory.text("/last")) }
-    }
+/// What one sync of a Job passes to the next.
+pub struct BackoffState {
+    pub record: BackoffRecord,
+    /// The uids of the pods that are in `record` and still have their finalizer.
+    pub recorded_pods: HashSet<Str>,
+}
 
-    pub fn write(&self) -> Value {
-        json!({"failures": self.count, "last": self.last.map(format)})
-    }
-
-    /// With pods that have just finished.
+impl BackoffRecord {
+    /// Adds pods that have just finished.
     #[must_use]
-    pub fn after<'a>(
-        self,
-        succeeded: impl Iterator<Item = &'a Object>,
-        failed: impl Iterator<Item = &'a Object>,
-    ) -> Self {
+    pub fn with<'a>(self, succeeded: impl Iterator<Item = &'a Pod>, failed: impl Iterator<Item = &'a Pod>) -> Self {
         let success = succeeded.map(finished_at).max();
         let failed: Vec<_> = failed.map(finished_at).filter(|at| success.is_none_or(|success| *at > success)).collect();
         let before = if success.is_some() { Self::default() } else { self };
-        let count = i64::try_from(failed.len()).unwrap_or(i64::MAX);
-        Self { count: before.count + count, last: failed.into_iter().max().or(before.last) }
+        let failures = before.failures + i64::try_from(failed.len()).unwrap_or(i64::MAX);
+        Self { failures, last_failure: failed.into_iter().max().or(before.last_failure) }
     }
 
-    /// What is left of the wait.
-    pub fn wait(&self, now: Time) -> Option<Duration> {
-        const FIRST: i64 = 10;
-        const LONGEST: i64 = 600;
-        let last = self.last.filter(|_| self.count > 0)?;
-        let doublings = u32::try_from(self.count - 1).unwrap_or(u32::MAX).min(6);
-        let wait = Span::seconds((FIRST << doublings).min(LONGEST));
-        Duration::try_from(last + wait - now).ok().filter(|left| !left.is_zero())
+    /// `None` if a pod may be created now.
+    pub fn remaining(&self, now: OffsetDateTime) -> Option<std::time::Duration> {
+        let last_failure = self.last_failure.filter(|_| self.failures > 0)?;
+        let doublings = (self.failures - 1).min(6);
+        until(last_failure + Duration::seconds((INITIAL_SECONDS << doublings).min(MAX_SECONDS)), now)
     }
 }
 
-pub fn finished_at(pod: &Object) -> Time {
-    let ended: Option<Vec<_>> = pod
-        .items("/status/containerStatuses")
-        .iter()
-        .map(|container| time_at(container, "/state/terminated/finishedAt"))
-        .collect();
+/// When the last container terminated. Falls back to when the pod became unready, was deleted, or was created.
+pub fn finished_at(pod: &Pod) -> OffsetDateTime {
+    let containers = pod.status.container_statuses.iter();
+    let terminated: Option<Vec<_>> =
+        containers.map(|container| container.state.terminated.as_ref()?.finished_at).collect();
     let unready = || {
-        let ready = pod.condition("Ready").filter(|ready| ready["status"] == "False")?;
-        time_at(ready, "/lastTransitionTime")
+        let ready = pod.status.conditions.find(PodConditionType::Ready);
+        ready.filter(|ready| ready.status == ConditionStatus::False)?.last_transition_time
     };
     let deleted = || {
-        let grace = Span::seconds(pod.int("/metadata/deletionGracePeriodSeconds").unwrap_or(0));
-        Some(time_at(pod, "/metadata/deletionTimestamp")? - grace)
+        let grace = Duration::seconds(pod.metadata.deletion_grace_period_seconds.unwrap_or(0));
+        Some(Time::from(pod.metadata.deletion_timestamp?.datetime().saturating_sub(grace)))
     };
-    ended
-        .and_then(|times| times.into_iter().max())
-        .or_else(unready)
-        .or_else(deleted)
-        .or_else(|| time_at(pod, "/metadata/creationTimestamp"))
-        .unwrap_or(Time::UNIX_EPOCH)
+    let finished = terminated.and_then(|times| times.into_iter().max()).or_else(unready).or_else(deleted);
+    finished.or(pod.metadata.creation_timestamp).unwrap_or_default().datetime()
 }
 
 #[cfg(test)]
 mod tests {
+    use api_types::Json;
+    use schema::time::{format, parse};
+    use serde_json::json;
+
     use super::*;
 
     #[test]
-    fn waits_double_and_a_success_ends_them() {
+    fn the_delay_doubles_and_a_success_resets_it() {
         let start = parse("2026-01-01T12:00:00Z").unwrap();
         let pod = |at: i64| {
-            let time = format(start + Span::seconds(at));
-            json!({"status": {"containerStatuses": [{"state": {"terminated": {"finishedAt": time}}}]}})
+            let state = json!({"terminated": {"finishedAt": format(start + Duration::seconds(at))}});
+            Pod::from_json(&json!({"status": {"containerStatuses": [{"state": state}]}})).unwrap()
         };
-        let wait = |failures: Failures, at: i64| failures.wait(start + Span::seconds(at)).map(|left| left.as_secs());
-        let none = Failures::default();
-        assert_eq!(wait(none, 0), None);
-        let two = none.after([].iter(), [pod(0), pod(5)].iter());
-        assert_eq!((wait(two, 10), wait(two, 25)), (Some(15), None));
-        assert_eq!(Failures::read(&two.write()), two);
-        let many = (6..20).fold(two, |failures, at| failures.after([].iter(), [pod(at)].iter()));
-        assert_eq!(wait(many, 19), Some(600));
-        let after = many.after([pod(30)].iter(), [pod(25), pod(31)].iter());
-        assert_eq!((after.count, wait(after, 31)), (1, Some(10)));
+        let delay =
+            |record: BackoffRecord, at: i64| record.remaining(start + Duration::seconds(at)).map(|left| left.as_secs());
+        let none = BackoffRecord::default();
+        assert_eq!(delay(none, 0), None);
+        let two = none.with([].iter(), [pod(0), pod(5)].iter());
+        assert_eq!((delay(two, 10), delay(two, 25)), (Some(15), None));
+        let many = (6..20).fold(two, |record, at| record.with([].iter(), [pod(at)].iter()));
+        assert_eq!(delay(many, 19), Some(600));
+        let reset = many.with([pod(30)].iter(), [pod(25), pod(31)].iter());
+        assert_eq!((reset.failures, delay(reset, 31)), (1, Some(10)));
     }
 }

@@ -1,13 +1,13 @@
-//! Sets of completion indexes, as a Job's status and policies write them: `1,3-5`.
+//! Sets of completion indexes, in the format of a Job's status and policies: `1,3-5` (upstream's `orderedIntervals`).
 
 use std::fmt;
 
-/// In order, with a gap between any two.
+/// Inclusive intervals in ascending order. No two of them touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Indexes(Vec<(i64, i64)>);
 
 impl Indexes {
-    /// What cannot be read, and indexes from `end` on, do not count.
+    /// Skips malformed intervals and indexes from `end` on.
     pub fn parse(text: &str, end: i64) -> Self {
         let mut indexes = Self::default();
         for part in text.split(',') {
@@ -21,7 +21,7 @@ impl Indexes {
         indexes
     }
 
-    /// Behind or over the last one.
+    /// The interval must not start before the last one does.
     fn push(&mut self, first: i64, last: i64) {
         match self.0.last_mut() {
             Some((_, end)) if first <= *end + 1 => *end = last.max(*end),
@@ -30,10 +30,10 @@ impl Indexes {
     }
 
     pub fn with(&self, more: impl IntoIterator<Item = i64>) -> Self {
-        self.merged(&Self(more.into_iter().map(|index| (index, index)).collect()))
+        self.union(&Self(more.into_iter().map(|index| (index, index)).collect()))
     }
 
-    pub fn merged(&self, other: &Self) -> Self {
+    pub fn union(&self, other: &Self) -> Self {
         let mut all: Vec<_> = self.0.iter().chain(&other.0).copied().collect();
         all.sort_unstable();
         let mut merged = Self::default();
@@ -49,27 +49,27 @@ impl Indexes {
         self.0.is_empty()
     }
 
-    pub fn has(&self, index: i64) -> bool {
+    pub fn contains(&self, index: i64) -> bool {
         let at = self.0.partition_point(|(_, last)| *last < index);
         self.0.get(at).is_some_and(|(first, _)| *first <= index)
     }
 
-    /// How many are in both.
+    /// The size of the intersection.
     pub fn overlap(&self, other: &Self) -> i64 {
         let (mut own, mut others) = (self.0.iter().peekable(), other.0.iter().peekable());
         let mut count = 0;
         while let (Some((a, b)), Some((c, d))) = (own.peek(), others.peek()) {
             count += (b.min(d) - a.max(c) + 1).max(0);
             if b <= d {
-                own.next().is_some()
+                own.next();
             } else {
-                others.next().is_some()
-            };
+                others.next();
+            }
         }
         count
     }
 
-    /// The first `count` indexes below `end` that are missing here.
+    /// The first `count` indexes below `end` that are not in the set.
     pub fn missing(&self, count: usize, end: i64) -> Vec<i64> {
         let mut missing = Vec::new();
         let mut next = 0;
@@ -104,7 +104,10 @@ mod tests {
     fn indexes_are_counted_by_ranges() {
         let indexes = Indexes::parse("1,3-5,7,8,20-30", 25);
         assert_eq!(indexes.to_string(), "1,3-5,7,8,20-24");
-        assert_eq!((indexes.len(), indexes.has(4), indexes.has(6), indexes.has(24)), (11, true, false, true));
+        assert_eq!(
+            (indexes.len(), indexes.contains(4), indexes.contains(6), indexes.contains(24)),
+            (11, true, false, true)
+        );
         assert_eq!(indexes.with([0, 2, 6]).to_string(), "0-8,20-24");
         assert_eq!(indexes.missing(4, 25), [0, 2, 6, 9]);
         assert_eq!(Indexes::default().missing(9, 3), [0, 1, 2]);

@@ -1,100 +1,111 @@
-//! How many pods of a Job run at the same time, and which.
+//! Chooses the pods to create and to delete (upstream's `manageJob`).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use schema::{Object, ObjectExt};
+use api_types::core::Pod;
 
-use super::{Sync, backoff::Failures, backoff::finished_at, is_indexed, is_suspended, pod};
-use crate::{Write, pods};
+use super::{
+    backoff::{BackoffRecord, finished_at},
+    index_limit, is_indexed, is_suspended, pod,
+    sync::JobSync,
+};
+use crate::{
+    objects::{deletion_order::sort_for_deletion, pods},
+    runner::Write,
+};
 
-/// Pods that one plan makes or ends.
-const BURST: usize = 500;
+const MAX_POD_CREATE_DELETE_PER_SYNC: usize = 500;
 
-impl Sync<'_> {
-    /// The active pods that end, and those that are made.
-    pub fn manage(&mut self, terminating: usize) -> (Vec<Arc<Object>>, Vec<Write>) {
+impl JobSync<'_> {
+    /// Returns the active pods to delete, and the creations.
+    pub fn manage(&mut self, terminating: usize) -> (Vec<Arc<Pod>>, Vec<Write>) {
         let job = self.job;
         if is_suspended(job) {
             return (self.active.clone(), Vec::new());
         }
         let active = self.active.len();
-        let parallelism = usize::try_from(job.int("/spec/parallelism").unwrap_or(1)).unwrap_or(0);
-        let wanted = match job.int("/spec/completions") {
-            Some(completions) => usize::try_from(completions - self.succeeded).unwrap_or(0).min(parallelism),
-            // The first success decides; those that run may end by themselves.
+        let parallelism = usize::try_from(job.spec.parallelism.unwrap_or(1)).unwrap_or(0);
+        let wanted = match job.spec.completions {
+            Some(completions) => usize::try_from(i64::from(completions) - self.succeeded).unwrap_or(0).min(parallelism),
+            // In a work queue the first success stops new pods, and the active ones may finish.
             None if self.succeeded > 0 => active,
             None => parallelism,
         };
-        let mut surplus = self.surplus(active.saturating_sub(wanted));
-        if !surplus.is_empty() {
-            surplus.truncate(BURST);
-            return (surplus, Vec::new());
+        let mut excess = self.active_pods_for_removal(active.saturating_sub(wanted));
+        if !excess.is_empty() {
+            excess.truncate(MAX_POD_CREATE_DELETE_PER_SYNC);
+            return (excess, Vec::new());
         }
-        let coming = if pod::waits_for_end(job) { terminating } else { 0 };
-        let missing = wanted.saturating_sub(active + coming).min(BURST);
+        let awaited = if pod::only_replaces_failed_pods(job) { terminating } else { 0 };
+        let missing = wanted.saturating_sub(active + awaited).min(MAX_POD_CREATE_DELETE_PER_SYNC);
+        (Vec::new(), self.pods_to_create(missing).into_iter().map(|pod| pods::create(job, pod)).collect())
+    }
+
+    /// At most `missing` new pods. Requeues the Job if the backoff holds all of them back.
+    fn pods_to_create(&mut self, missing: usize) -> Vec<Pod> {
+        let job = self.job;
         if missing == 0 {
-            return (Vec::new(), Vec::new());
+            return Vec::new();
         }
-        let by_index = self.failed_indexes.is_some();
-        if let Some(wait) = self.failures.wait(self.now).filter(|_| !by_index) {
-            self.plan.again_in(wait);
-            return (Vec::new(), Vec::new());
+        if let Some(delay) = self.backoff.remaining(self.now).filter(|_| self.failed_indexes.is_none()) {
+            self.plan.requeue_after(delay);
+            return Vec::new();
         }
         if !is_indexed(job) {
-            return (Vec::new(), (0..missing).map(|_| pods::create(job, pod::new(job, None, None))).collect());
+            return vec![pod::new(job); missing];
         }
-        let mut indexes = self.next_indexes(missing);
-        let waits: Vec<_> = indexes.iter().filter_map(|index| self.wait_of(*index)).collect();
-        indexes.retain(|index| self.wait_of(*index).is_none());
-        if let Some(wait) = waits.into_iter().min().filter(|_| indexes.is_empty()) {
-            self.plan.again_in(wait);
+        let mut indexes = self.first_pending_indexes(missing);
+        let shortest_delay = indexes.iter().filter_map(|index| self.remaining_backoff(*index)).min();
+        indexes.retain(|index| self.remaining_backoff(*index).is_none());
+        if let Some(delay) = shortest_delay.filter(|_| indexes.is_empty()) {
+            self.plan.requeue_after(delay);
         }
-        let new = |index: i64| pod::new(job, Some(index), self.delayed.get(&index).map(|pod| &**pod));
-        (Vec::new(), indexes.into_iter().map(|index| pods::create(job, new(index))).collect())
+        let replaced = |index: i64| self.delayed_deletion.get(&index).map(Arc::as_ref);
+        indexes.into_iter().map(|index| pod::new_indexed(job, index, replaced(index))).collect()
     }
 
-    fn wait_of(&self, index: i64) -> Option<std::time::Duration> {
-        let last = self.delayed.get(&index)?;
-        Failures { count: pod::all_failures_before(last) + 1, last: Some(finished_at(last)) }.wait(self.now)
+    fn remaining_backoff(&self, index: i64) -> Option<Duration> {
+        let last = self.delayed_deletion.get(&index)?;
+        let failures = pod::index_absolute_failure_count(last) + 1;
+        BackoffRecord { failures, last_failure: Some(finished_at(last)) }.remaining(self.now)
     }
 
-    /// Indexes that have no pod and need one.
-    fn next_indexes(&self, count: usize) -> Vec<i64> {
+    /// The first `count` indexes that have not finished and have no pod.
+    fn first_pending_indexes(&self, count: usize) -> Vec<i64> {
         let job = self.job;
-        let waits = pod::waits_for_end(job);
-        let busy = self.pods.iter().filter(|pod| pods::is_active(pod) || waits && pods::is_terminating(pod));
-        let mut busy: Vec<_> = busy.filter_map(|pod| pod::index(pod, job)).collect();
-        busy.sort_unstable();
-        let mut done = self.succeeded_indexes.with(busy);
+        let awaits_termination = pod::only_replaces_failed_pods(job);
+        let running =
+            self.pods.iter().filter(|pod| pods::is_active(pod) || awaits_termination && pods::is_terminating(pod));
+        let mut not_pending = self.succeeded_indexes.with(running.filter_map(|pod| pod::index(pod, job)));
         if let Some(failed) = &self.failed_indexes {
-            done = done.merged(failed);
+            not_pending = not_pending.union(failed);
         }
-        done.missing(count, job.int("/spec/completions").unwrap_or(0))
+        not_pending.missing(count, index_limit(job))
     }
 
-    /// At least `count` active pods to end: first those whose index has another pod, or is not wanted.
-    fn surplus(&self, count: usize) -> Vec<Arc<Object>> {
-        let (mut surplus, mut rest) = (Vec::new(), Vec::new());
+    /// At least `count` active pods. Pods with a duplicate or invalid index are always among them.
+    fn active_pods_for_removal(&self, count: usize) -> Vec<Arc<Pod>> {
+        let (mut excess, mut rest) = (Vec::new(), Vec::new());
         if is_indexed(self.job) {
-            let mut by_index: BTreeMap<i64, Vec<Arc<Object>>> = BTreeMap::new();
+            let mut by_index: BTreeMap<i64, Vec<Arc<Pod>>> = BTreeMap::new();
             for pod in &self.active {
                 match pod::index(pod, self.job) {
                     Some(index) => by_index.entry(index).or_default().push(pod.clone()),
-                    None => surplus.push(pod.clone()),
+                    None => excess.push(pod.clone()),
                 }
             }
             for mut pods in by_index.into_values() {
-                pods::sort_for_deletion(&mut pods, &[], self.now);
+                sort_for_deletion(&mut pods, &[], self.now);
                 rest.extend(pods.pop());
-                surplus.extend(pods);
+                excess.extend(pods);
             }
         } else {
             rest.clone_from(&self.active);
         }
-        if surplus.len() < count {
-            pods::sort_for_deletion(&mut rest, &[], self.now);
-            surplus.extend(rest.into_iter().take(count - surplus.len()));
+        if excess.len() < count {
+            sort_for_deletion(&mut rest, &[], self.now);
+            excess.extend(rest.into_iter().take(count - excess.len()));
         }
-        surplus
+        excess
     }
 }

@@ -1,98 +1,106 @@
-//! The pods of a Job, and their indexes.
+//! The pods of a Job and their completion indexes.
 
-use api_client::resource::JOBS;
-use schema::{Object, ObjectExt};
-use serde_json::{Value, json};
+use api_types::{
+    ApiObject,
+    batch::{Job, PodReplacementPolicy},
+    core::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodPhase},
+};
 
-use super::{FINALIZER, is_indexed, policy};
-use crate::pods;
+use super::{
+    TRACKING_FINALIZER, index_limit, is_indexed,
+    policy::{self, FailureAction},
+};
+use crate::objects::pods;
 
-const INDEX: &str = "batch.kubernetes.io/job-completion-index";
-const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
-const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
+const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
+const IGNORED_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+const COMPLETION_INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
+/// The longest `generateName` that leaves room for the random suffix.
+const GENERATE_NAME_MAX: usize = 248;
 
-/// The pod's index, if it has one that counts.
-pub fn index(pod: &Object, job: &Object) -> Option<i64> {
-    let index = pod.annotation(INDEX)?.parse().ok()?;
-    (0..job.int("/spec/completions").unwrap_or(0)).contains(&index).then_some(index)
+/// The pod's completion index, if it has one that is in range.
+pub fn index(pod: &Pod, job: &Job) -> Option<i64> {
+    let index = pod.annotation(COMPLETION_INDEX)?.parse().ok()?;
+    (0..index_limit(job)).contains(&index).then_some(index)
 }
 
-pub fn has_finalizer(pod: &Object) -> bool {
-    pod.items("/metadata/finalizers").iter().any(|finalizer| finalizer == FINALIZER)
+pub fn is_tracked(pod: &Pod) -> bool {
+    pod.has_finalizer(TRACKING_FINALIZER)
 }
 
-/// Terminating pods count as failed, unless the Job waits for their end.
-pub fn has_failed(pod: &Object, job: &Object) -> bool {
-    match pod.text("/status/phase") {
-        "Failed" => true,
-        "Succeeded" => false,
-        _ => pod.is_deleted() && !waits_for_end(job),
+pub fn has_succeeded(pod: &Pod) -> bool {
+    pod.status.phase == PodPhase::Succeeded
+}
+
+/// A terminating pod counts as failed, unless the Job replaces only pods in the phase `Failed`.
+pub fn has_failed(pod: &Pod, job: &Job) -> bool {
+    match pod.status.phase {
+        PodPhase::Failed => true,
+        PodPhase::Succeeded => false,
+        _ => pod.is_deleted() && !only_replaces_failed_pods(job),
     }
 }
 
-/// Whether pods are replaced only when they have ended.
-pub fn waits_for_end(job: &Object) -> bool {
-    job["spec"]["podReplacementPolicy"] == "Failed" || !job["spec"]["podFailurePolicy"].is_null()
+pub fn only_replaces_failed_pods(job: &Job) -> bool {
+    job.spec.pod_replacement_policy == Some(PodReplacementPolicy::Failed) || job.spec.pod_failure_policy.is_some()
 }
 
-fn count(pod: &Object, annotation: &str) -> i64 {
+fn annotated_count(pod: &Pod, annotation: &str) -> i64 {
     pod.annotation(annotation).and_then(|text| text.parse().ok()).filter(|count| *count >= 0).unwrap_or(0)
 }
 
-/// How often pods of this index have failed before this one, of those that count.
-pub fn failures_before(pod: &Object) -> i64 {
-    count(pod, FAILURES)
+/// How many earlier pods of this index failed, without the failures that the pod failure policy ignores.
+pub fn index_failure_count(pod: &Pod) -> i64 {
+    annotated_count(pod, FAILURE_COUNT)
 }
 
-pub fn all_failures_before(pod: &Object) -> i64 {
-    count(pod, FAILURES) + count(pod, IGNORED)
+/// Like [`index_failure_count`], with the ignored failures.
+pub fn index_absolute_failure_count(pod: &Pod) -> i64 {
+    index_failure_count(pod) + annotated_count(pod, IGNORED_FAILURE_COUNT)
 }
 
-/// A new pod. `instead_of` is the failed one of its index, where failures count by index.
-pub fn new(job: &Object, index: Option<i64>, instead_of: Option<&Object>) -> Object {
-    let mut pod = pods::from_template(&job["spec"]["template"], &JOBS, job);
-    if !has_finalizer(&pod) {
-        let finalizers = pod.items("/metadata/finalizers").iter().cloned().chain([json!(FINALIZER)]);
-        pod["metadata"]["finalizers"] = finalizers.collect();
+pub fn new(job: &Job) -> Pod {
+    let mut pod = pods::from_template(&job.spec.template, job);
+    if !is_tracked(&pod) {
+        pod.metadata.finalizers.push(TRACKING_FINALIZER.into());
     }
     if is_indexed(job) {
-        for field in ["initContainers", "containers"] {
-            pod["spec"][field].as_array_mut().into_iter().flatten().for_each(tell_index);
-        }
-        if pod["spec"]["initContainers"].is_null() {
-            crate::status::remove(&mut pod["spec"], "initContainers");
-        }
+        pod.spec.init_containers.iter_mut().chain(&mut pod.spec.containers).for_each(add_index_variable);
     }
-    let Some(index) = index else { return pod };
-    let name = job.name();
-    let end = format!("-{index}-");
-    pod["metadata"]["generateName"] = format!("{}{end}", &name[..name.len().min(248 - end.len())]).into();
-    pod["metadata"]["labels"][INDEX] = index.to_string().into();
-    pod["metadata"]["annotations"][INDEX] = index.to_string().into();
-    pod["spec"]["hostname"] = format!("{name}-{index}").into();
-    if job["spec"]["backoffLimitPerIndex"].is_i64() || job["spec"]["backoffLimitPerIndex"].is_u64() {
+    pod
+}
+
+/// With `backoffLimitPerIndex`, the new pod continues the failure counts of the `replaced` one.
+pub fn new_indexed(job: &Job, index: i64, replaced: Option<&Pod>) -> Pod {
+    let mut pod = new(job);
+    let (name, suffix) = (job.name(), format!("-{index}-"));
+    let prefix = &name[..name.len().min(GENERATE_NAME_MAX - suffix.len())];
+    pod.metadata.generate_name = format!("{prefix}{suffix}").into();
+    pod.metadata.labels.insert(COMPLETION_INDEX, index.to_string());
+    pod.metadata.annotations.insert(COMPLETION_INDEX, index.to_string());
+    pod.spec.hostname = format!("{name}-{index}").into();
+    if job.spec.backoff_limit_per_index.is_some() {
         let (mut failures, mut ignored) = (0, 0);
-        if let Some(failed) = instead_of {
-            (failures, ignored) = (count(failed, FAILURES), count(failed, IGNORED));
-            if policy::judge(job, failed) == policy::Verdict::Ignore { ignored += 1 } else { failures += 1 }
+        if let Some(replaced) = replaced {
+            (failures, ignored) = (index_failure_count(replaced), annotated_count(replaced, IGNORED_FAILURE_COUNT));
+            if policy::match_failure(job, replaced) == FailureAction::Ignore { ignored += 1 } else { failures += 1 }
         }
-        pod["metadata"]["annotations"][FAILURES] = failures.to_string().into();
+        pod.metadata.annotations.insert(FAILURE_COUNT, failures.to_string());
         if ignored > 0 {
-            pod["metadata"]["annotations"][IGNORED] = ignored.to_string().into();
+            pod.metadata.annotations.insert(IGNORED_FAILURE_COUNT, ignored.to_string());
         }
     }
     pod
 }
 
-fn tell_index(container: &mut Value) {
-    const NAME: &str = "JOB_COMPLETION_INDEX";
-    if container.items("/env").iter().any(|variable| variable["name"] == NAME) {
+fn add_index_variable(container: &mut Container) {
+    if container.env.iter().any(|variable| variable.name == COMPLETION_INDEX_VARIABLE) {
         return;
     }
-    let field = format!("metadata.labels['{INDEX}']");
-    let variable = json!({"name": NAME, "valueFrom": {"fieldRef": {"fieldPath": field}}});
-    match container["env"].as_array_mut() {
-        Some(variables) => variables.push(variable),
-        None => container["env"] = json!([variable]),
-    }
+    let field_path = format!("metadata.labels['{COMPLETION_INDEX}']").into();
+    let field = ObjectFieldSelector { field_path, ..ObjectFieldSelector::default() };
+    let source = EnvVarSource { field_ref: Some(field.into()), ..EnvVarSource::default() };
+    let name = COMPLETION_INDEX_VARIABLE.into();
+    container.env.push(EnvVar { name, value_from: Some(source.into()), ..EnvVar::default() });
 }

@@ -1,122 +1,129 @@
-//! What a Job says about pods that fail, and about when it has succeeded.
+//! A Job's pod failure policy and success policy (`pod_failure_policy.go`, `success_policy.go`).
 
-use schema::{Object, ObjectExt};
-use serde_json::Value;
+use api_types::{
+    ApiObject,
+    batch::{
+        Job, PodFailurePolicyAction, PodFailurePolicyOnExitCodesOperator, PodFailurePolicyOnExitCodesRequirement,
+        PodFailurePolicyOnPodConditionsPattern, SuccessPolicyRule,
+    },
+    core::{Pod, PodCondition},
+    meta::ConditionStatus,
+};
 
-use super::indexes::Indexes;
+use super::{index_limit, indexes::Indexes};
 
-/// What becomes of a failed pod.
+/// What a pod's failure means for its Job.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// It counts against the limits.
+pub enum FailureAction {
+    /// The failure counts against the backoff limits.
     Count,
     Ignore,
-    /// No new pod for its index.
+    /// The pod's index gets no new pod.
     FailIndex,
-    /// The whole Job fails, for this reason.
+    /// The Job fails with this message.
     FailJob(String),
 }
 
-/// The first rule that matches decides.
-pub fn judge(job: &Object, pod: &Object) -> Verdict {
-    for (at, rule) in job.items("/spec/podFailurePolicy/rules").iter().enumerate() {
-        let action = rule.text("/action");
-        let what = match rule.get("onExitCodes").filter(|codes| !codes.is_null()) {
-            Some(codes) => failed_container(pod, codes),
-            None => condition(pod, rule.items("/onPodConditions")),
+/// The action of the first rule that matches the failed pod.
+pub fn match_failure(job: &Job, pod: &Pod) -> FailureAction {
+    for (at, rule) in job.spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules).enumerate() {
+        let cause = match &rule.on_exit_codes {
+            Some(requirement) => match_exit_codes(pod, requirement),
+            None => match_conditions(pod, &rule.on_pod_conditions),
         };
-        let Some(what) = what else { continue };
-        return match action {
-            "Ignore" => Verdict::Ignore,
-            "FailIndex" => Verdict::FailIndex,
-            "FailJob" => Verdict::FailJob(format!("{what} matching {action} rule at index {at}")),
-            _ => Verdict::Count,
+        let Some(cause) = cause else { continue };
+        return match rule.action {
+            PodFailurePolicyAction::Ignore => FailureAction::Ignore,
+            PodFailurePolicyAction::FailIndex => FailureAction::FailIndex,
+            PodFailurePolicyAction::FailJob => {
+                FailureAction::FailJob(format!("{cause} matching FailJob rule at index {at}"))
+            }
+            _ => FailureAction::Count,
         };
     }
-    Verdict::Count
+    FailureAction::Count
 }
 
-fn failed_container(pod: &Object, codes: &Value) -> Option<String> {
-    let containers = pod.items("/status/containerStatuses").iter().chain(pod.items("/status/initContainerStatuses"));
-    let wanted = codes.text("/containerName");
-    containers.filter(|container| wanted.is_empty() || container["name"] == wanted).find_map(|container| {
-        let code = container.int("/state/terminated/exitCode").filter(|code| *code != 0)?;
-        let is_listed = codes.items("/values").iter().any(|value| *value == code);
-        let matches = if codes["operator"] == "NotIn" { !is_listed } else { is_listed };
-        let text = || {
-            let (name, namespace, pod) = (container.text("/name"), pod.namespace(), pod.name());
+/// Describes the first container that matches.
+fn match_exit_codes(pod: &Pod, requirement: &PodFailurePolicyOnExitCodesRequirement) -> Option<String> {
+    let containers = pod.status.container_statuses.iter().chain(&pod.status.init_container_statuses);
+    let only = requirement.container_name.as_ref().and_then(|name| name.non_empty());
+    let is_negated = requirement.operator == PodFailurePolicyOnExitCodesOperator::NotIn;
+    containers.filter(|container| only.is_none_or(|name| container.name == name)).find_map(|container| {
+        let code = container.state.terminated.as_ref()?.exit_code;
+        (code != 0 && requirement.values.contains(&code) != is_negated).then(|| {
+            let (name, namespace, pod) = (&container.name, pod.namespace(), pod.name());
             format!("Container {name} for pod {namespace}/{pod} failed with exit code {code}")
-        };
-        matches.then(text)
+        })
     })
 }
 
-fn condition(pod: &Object, patterns: &[Value]) -> Option<String> {
-    let is_wanted = |condition: &&Value| {
+/// Describes the first condition that matches.
+fn match_conditions(pod: &Pod, patterns: &[PodFailurePolicyOnPodConditionsPattern]) -> Option<String> {
+    let matches = |condition: &&PodCondition| {
         patterns.iter().any(|pattern| {
-            // `True` if the pattern does not say.
-            let status = pattern["status"].as_str().unwrap_or("True");
-            pattern["type"] == condition["type"] && condition["status"] == status
+            let status =
+                if pattern.status == ConditionStatus::Unset { &ConditionStatus::True } else { &pattern.status };
+            pattern.type_ == condition.type_ && condition.status == *status
         })
     };
-    let found = pod.items("/status/conditions").iter().find(is_wanted)?;
-    Some(format!("Pod {}/{} has condition {}", pod.namespace(), pod.name(), found.text("/type")))
+    let condition = pod.status.conditions.iter().find(matches)?;
+    Some(format!("Pod {}/{} has condition {}", pod.namespace(), pod.name(), condition.type_))
 }
 
-/// The rule by which these indexes are enough.
-pub fn succeeds(job: &Object, succeeded: &Indexes) -> Option<String> {
-    let completions = job.int("/spec/completions").unwrap_or(0);
-    let is_met = |rule: &Value| {
-        let count = rule.int("/succeededCount");
-        match rule["succeededIndexes"].as_str() {
-            None => count.is_some_and(|count| succeeded.len() >= count),
-            Some(text) => {
-                let wanted = Indexes::parse(text, completions);
-                let there = wanted.overlap(succeeded);
-                !wanted.is_empty() && (there == wanted.len() || count.is_some_and(|count| there >= count))
-            }
-        }
+/// The message for the first rule that the succeeded indexes satisfy.
+pub fn match_success(job: &Job, succeeded: &Indexes) -> Option<String> {
+    let is_met = |rule: &SuccessPolicyRule| {
+        let reaches_count = |found: i64| rule.succeeded_count.is_some_and(|count| found >= count.into());
+        let Some(text) = &rule.succeeded_indexes else { return reaches_count(succeeded.len()) };
+        let required = Indexes::parse(text, index_limit(job));
+        let found = required.overlap(succeeded);
+        !required.is_empty() && (found == required.len() || reaches_count(found))
     };
-    let at = job.items("/spec/successPolicy/rules").iter().position(is_met).filter(|_| !succeeded.is_empty())?;
+    let at = job.spec.success_policy.as_ref()?.rules.iter().position(is_met).filter(|_| !succeeded.is_empty())?;
     Some(format!("Matched rules at index {at}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use api_types::Json;
     use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn the_first_matching_rule_judges_a_failure() {
-        let job = json!({"spec": {"podFailurePolicy": {"rules": [
+    fn the_first_matching_rule_decides_about_a_failure() {
+        let job = Job::from_json(&json!({"spec": {"podFailurePolicy": {"rules": [
             {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]},
             {"action": "FailJob", "onExitCodes": {"containerName": "c", "operator": "In", "values": [42]}},
             {"action": "FailIndex", "onExitCodes": {"operator": "NotIn", "values": [1]}},
-        ]}}});
+        ]}}}))
+        .unwrap();
         let pod = |code: i64, condition: &str| {
-            json!({
+            Pod::from_json(&json!({
                 "metadata": {"name": "p", "namespace": "ns"},
                 "status": {
                     "conditions": [{"type": condition, "status": "True"}],
                     "containerStatuses": [{"name": "c", "state": {"terminated": {"exitCode": code}}}],
                 },
-            })
+            }))
+            .unwrap()
         };
-        assert_eq!(judge(&job, &pod(42, "DisruptionTarget")), Verdict::Ignore);
+        assert_eq!(match_failure(&job, &pod(42, "DisruptionTarget")), FailureAction::Ignore);
         let text = "Container c for pod ns/p failed with exit code 42 matching FailJob rule at index 1";
-        assert_eq!(judge(&job, &pod(42, "Ready")), Verdict::FailJob(text.into()));
-        assert_eq!(judge(&job, &pod(3, "Ready")), Verdict::FailIndex);
-        assert_eq!(judge(&job, &pod(1, "Ready")), Verdict::Count);
+        assert_eq!(match_failure(&job, &pod(42, "Ready")), FailureAction::FailJob(text.into()));
+        assert_eq!(match_failure(&job, &pod(3, "Ready")), FailureAction::FailIndex);
+        assert_eq!(match_failure(&job, &pod(1, "Ready")), FailureAction::Count);
     }
 
     #[test]
-    fn some_indexes_may_be_enough() {
-        let job = json!({"spec": {"completions": 10, "successPolicy": {"rules": [
+    fn a_success_rule_may_need_only_some_indexes() {
+        let job = Job::from_json(&json!({"spec": {"completions": 10, "successPolicy": {"rules": [
             {"succeededIndexes": "0-2", "succeededCount": 2},
             {"succeededCount": 5},
-        ]}}});
-        let succeeds = |text: &str| succeeds(&job, &Indexes::parse(text, 10));
+        ]}}}))
+        .unwrap();
+        let succeeds = |text: &str| match_success(&job, &Indexes::parse(text, 10));
         assert_eq!(succeeds("0,5-7"), None);
         assert_eq!(succeeds("0,2").unwrap(), "Matched rules at index 0");
         assert_eq!(succeeds("2,5-8").unwrap(), "Matched rules at index 1");

@@ -1,147 +1,122 @@
-//! Each pod of a Job is counted once, whatever happens in between: it has a finalizer, and can go only when the stored
-//! status counts it.
+//! Counts each pod exactly once, even across restarts: the tracking finalizer holds a pod until the stored status has
+//! it (upstream's `trackJobStatusAndRemoveFinalizers`).
 //!
 //! ```text
-//! pod ends ──> its uid goes into the status ──> the finalizer goes ──> the uid becomes a number
+//! pod finishes ──> uid in uncountedTerminatedPods ──> finalizer removed ──> uid replaced by a count
 //! ```
 //!
-//! One plan makes one of these steps for a pod. The completed indexes of a status serve in place of uids.
+//! A sync moves a pod by one step. For succeeded pods of an indexed Job, `completedIndexes` takes the place of the uids.
 
 use std::collections::HashSet;
 
-use api_client::{Patch, resource::PODS};
-use schema::{Object, ObjectExt};
-use serde_json::{Value, json};
+use api_client::Patch;
+use api_types::{ApiObject, List, Str, batch::Job, core::Pod};
+use serde_json::json;
 
-use super::{FINALIZER, Sync, indexes::Indexes, is_indexed, pod, policy};
-use crate::Write;
+use super::{
+    TRACKING_FINALIZER, is_indexed, pod,
+    policy::{self, FailureAction},
+    sync::JobSync,
+};
+use crate::{objects::status::count, runner::Write};
 
-/// Uids that a status may hold.
-const UNCOUNTED_MAX: usize = 500;
+/// Limits the size of the status.
+const MAX_UNCOUNTED_PODS: usize = 500;
 
-/// What is due for a pod with the finalizer.
+/// The next step for a pod with the tracking finalizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Due {
-    /// It works still, or its end is not decided.
-    Nothing,
-    Succeeded,
-    Failed,
-    /// Its index has succeeded.
-    Index(i64),
-    /// It is counted, or does not count.
-    Release,
+enum NextStep {
+    /// The pod is still active, or its replacement needs its failure count.
+    Wait,
+    RecordSucceeded,
+    RecordFailed,
+    RecordIndex(i64),
+    /// The pod is recorded, or does not count.
+    RemoveFinalizer,
 }
 
-/// The uids in a status.
-#[derive(Default)]
-pub struct Uncounted {
-    pub succeeded: Vec<String>,
-    pub failed: Vec<String>,
-}
-
-impl Uncounted {
-    pub fn read(status: &Value) -> Self {
-        let uids = |field: &str| -> Vec<String> {
-            let uids = status["uncountedTerminatedPods"][field].as_array().into_iter().flatten();
-            uids.filter_map(Value::as_str).map(str::to_owned).collect()
-        };
-        Self { succeeded: uids("succeeded"), failed: uids("failed") }
-    }
-
-    pub fn has(&self, pod: &Object) -> bool {
-        self.succeeded.iter().chain(&self.failed).any(|uid| uid == pod.uid())
-    }
-
-    pub fn len(&self) -> usize {
-        self.succeeded.len() + self.failed.len()
-    }
-
-    fn write(&self) -> Value {
-        let mut value = json!({});
-        for (field, uids) in [("succeeded", &self.succeeded), ("failed", &self.failed)] {
-            if !uids.is_empty() {
-                value[field] = uids.clone().into();
-            }
-        }
-        value
+/// The uids of the succeeded and the failed pods in the stored status.
+pub fn uncounted(job: &Job) -> (&[Str], &[Str]) {
+    match &job.status.uncounted_terminated_pods {
+        Some(uncounted) => (&uncounted.succeeded, &uncounted.failed),
+        None => (&[], &[]),
     }
 }
 
-pub fn release(pod: &Object) -> Write {
-    let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}});
-    Write::patch(&PODS, pod, Patch::Strategic(patch))
+pub fn is_uncounted(job: &Job, pod: &Pod) -> bool {
+    let (succeeded, failed) = uncounted(job);
+    succeeded.contains(&pod.metadata.uid) || failed.contains(&pod.metadata.uid)
 }
 
-impl Sync<'_> {
-    /// `completed` are the indexes that the stored status has.
-    pub fn due(&self, pod: &Object, completed: &Indexes) -> Due {
+pub fn remove_finalizer(pod: &Pod) -> Write {
+    let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [TRACKING_FINALIZER]}});
+    Write::patch(pod, Patch::Strategic(patch))
+}
+
+impl JobSync<'_> {
+    fn next_step(&self, pod: &Pod) -> NextStep {
         let job = self.job;
-        let has_failed = pod::has_failed(pod, job);
-        let is_success = pod.text("/status/phase") == "Succeeded";
-        let is_delayed = has_failed && self.delayed.values().any(|delayed| delayed.uid() == pod.uid());
-        let may_go = job.is_deleted() || self.end.is_some() || is_success || has_failed && !is_delayed;
-        if !may_go {
-            return Due::Nothing;
+        let (has_succeeded, has_failed) = (pod::has_succeeded(pod), pod::has_failed(pod, job));
+        let is_delayed = has_failed && self.delayed_deletion.values().any(|delayed| delayed.uid() == pod.uid());
+        let is_done = job.is_deleted() || self.finish.is_some() || has_succeeded || has_failed && !is_delayed;
+        if !is_done {
+            return NextStep::Wait;
         }
-        if self.uncounted.has(pod) {
-            return Due::Release;
+        if is_uncounted(job, pod) {
+            return NextStep::RemoveFinalizer;
         }
         let index = pod::index(pod, job);
-        if is_success {
+        if has_succeeded {
             return match index {
-                _ if !is_indexed(job) => Due::Succeeded,
-                Some(index) if !completed.has(index) => Due::Index(index),
-                _ => Due::Release,
+                _ if !is_indexed(job) => NextStep::RecordSucceeded,
+                Some(index) if !self.stored_indexes.contains(index) => NextStep::RecordIndex(index),
+                _ => NextStep::RemoveFinalizer,
             };
         }
-        // When the Job fails, all that still runs fails with it.
-        let counts = has_failed || self.end.as_ref().is_some_and(|end| !end.is_success());
-        let is_ignored = policy::judge(job, pod) == policy::Verdict::Ignore;
-        if counts && !is_ignored && (index.is_some() || !is_indexed(job)) { Due::Failed } else { Due::Release }
+        // When the Job fails, its active pods count as failed too.
+        let counts = (has_failed || self.is_failing())
+            && policy::match_failure(job, pod) != FailureAction::Ignore
+            && (index.is_some() || !is_indexed(job));
+        if counts { NextStep::RecordFailed } else { NextStep::RemoveFinalizer }
     }
 
-    /// Takes the pods' next steps into the status, and returns the pods whose finalizer goes now.
-    pub fn track(&mut self, completed: &Indexes) -> Vec<Write> {
-        let held: HashSet<&str> = self.pods.iter().filter(|pod| pod::has_finalizer(pod)).map(|pod| pod.uid()).collect();
-        // Those without finalizer are no longer needed by name.
-        let mut counted = |field: &str, uids: &mut Vec<String>| {
+    /// Records finished pods in the status, and returns the finalizer removals that the stored status allows.
+    pub fn track(&mut self) -> Vec<Write> {
+        let tracked: Vec<_> = self.pods.iter().filter(|pod| pod::is_tracked(pod)).collect();
+        let tracked_uids: HashSet<&str> = tracked.iter().map(|pod| pod.uid()).collect();
+        // A pod without the finalizer is never recorded again, so its uid can become a count.
+        let count_untracked = |uids: &mut List<Str>| {
             let before = uids.len();
-            uids.retain(|uid| held.contains(uid.as_str()));
-            let count = self.status[field].as_u64().unwrap_or(0) + (before - uids.len()) as u64;
-            crate::status::set_count(&mut self.status, field, usize::try_from(count).unwrap_or(usize::MAX));
+            uids.retain(|uid| tracked_uids.contains(uid.as_str()));
+            count(before - uids.len())
         };
-        let mut next = Uncounted { succeeded: self.uncounted.succeeded.clone(), failed: self.uncounted.failed.clone() };
-        counted("succeeded", &mut next.succeeded);
-        counted("failed", &mut next.failed);
+        let mut uncounted = self.status.uncounted_terminated_pods.clone().unwrap_or_default();
+        self.status.succeeded = self.status.succeeded.saturating_add(count_untracked(&mut uncounted.succeeded));
+        self.status.failed = self.status.failed.saturating_add(count_untracked(&mut uncounted.failed));
 
-        let mut indexes = Vec::new();
-        let mut released = Vec::new();
-        for pod in self.pods.iter().filter(|pod| pod::has_finalizer(pod)) {
-            match self.due(pod, completed) {
-                Due::Nothing => {}
-                Due::Release => released.push(release(pod)),
-                _ if next.len() + indexes.len() >= UNCOUNTED_MAX => self.is_behind = true,
-                Due::Succeeded => next.succeeded.push(pod.uid().to_owned()),
-                Due::Failed => next.failed.push(pod.uid().to_owned()),
-                Due::Index(index) => indexes.push(index),
+        let (mut indexes, mut removals) = (Vec::new(), Vec::new());
+        for pod in tracked {
+            let recorded = uncounted.succeeded.len() + uncounted.failed.len() + indexes.len();
+            match self.next_step(pod) {
+                NextStep::Wait => {}
+                NextStep::RemoveFinalizer => removals.push(remove_finalizer(pod)),
+                _ if recorded >= MAX_UNCOUNTED_PODS => self.has_uncounted_pods = true,
+                NextStep::RecordSucceeded => uncounted.succeeded.push(pod.metadata.uid.clone()),
+                NextStep::RecordFailed => uncounted.failed.push(pod.metadata.uid.clone()),
+                NextStep::RecordIndex(index) => indexes.push(index),
             }
         }
-        self.is_behind |= next.len() + indexes.len() + released.len() > 0;
-        self.status["uncountedTerminatedPods"] = next.write();
+        self.has_uncounted_pods |=
+            uncounted.succeeded.len() + uncounted.failed.len() + indexes.len() + removals.len() > 0;
+        self.status.uncounted_terminated_pods = Some(uncounted);
         if is_indexed(self.job) {
-            indexes.sort_unstable();
-            let completed = completed.with(indexes);
-            let count = usize::try_from(completed.len()).unwrap_or(usize::MAX);
-            crate::status::set_count(&mut self.status, "succeeded", count);
-            if completed.is_empty() {
-                crate::status::remove(&mut self.status, "completedIndexes");
-            } else {
-                self.status["completedIndexes"] = completed.to_string().into();
-            }
+            let completed = self.stored_indexes.with(indexes);
+            self.status.succeeded = completed.len().try_into().unwrap_or(i32::MAX);
+            self.status.completed_indexes = completed.to_string().into();
             if let Some(failed) = &self.failed_indexes {
-                self.status["failedIndexes"] = failed.to_string().into();
+                self.status.failed_indexes = Some(failed.to_string().into());
             }
         }
-        released
+        removals
     }
 }

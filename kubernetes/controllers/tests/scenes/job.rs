@@ -63,7 +63,7 @@ fn each_index_gets_a_pod() {
 }
 
 #[test]
-fn failures_may_count_by_index() {
+fn the_backoff_limit_can_apply_per_index() {
     play(CONTROLLERS, async |stage| {
         let more = json!({"parallelism": 2, "completions": 2, "completionMode": "Indexed", "backoffLimit": 100, "backoffLimitPerIndex": 1});
         start(stage, spec("1", more));
@@ -84,7 +84,7 @@ fn failures_may_count_by_index() {
 }
 
 #[test]
-fn some_successes_may_be_enough() {
+fn a_success_policy_completes_the_job_early() {
     play(CONTROLLERS, async |stage| {
         let policy = json!({"rules": [{"succeededCount": 1}]});
         let more = json!({"parallelism": 1, "completions": 3, "completionMode": "Indexed", "successPolicy": policy});
@@ -96,7 +96,7 @@ fn some_successes_may_be_enough() {
 }
 
 #[test]
-fn failures_are_tried_again_later_and_later() {
+fn failed_pods_are_replaced_with_exponential_backoff() {
     play(CONTROLLERS, async |stage| {
         start(stage, spec("1", json!({"backoffLimit": 2})));
         stage.wait(8).await;
@@ -127,7 +127,7 @@ fn an_exit_code_may_fail_the_job_at_once() {
 }
 
 #[test]
-fn a_job_can_be_held_and_has_a_deadline() {
+fn a_job_can_be_suspended_and_has_a_deadline() {
     play(CONTROLLERS, async |stage| {
         let mut spec = spec("0", json!({"suspend": true, "activeDeadlineSeconds": 30}));
         spec["template"]["metadata"]["annotations"] = json!({});
@@ -194,7 +194,7 @@ fn a_job_starts_within_a_minute_after_a_long_refusal() {
 }
 
 #[test]
-fn a_finalizer_that_cannot_be_removed_does_not_keep_new_pods_away() {
+fn a_finalizer_that_cannot_be_removed_does_not_block_new_pods() {
     play(CONTROLLERS, async |stage| {
         stage.api.refuse(|method, _, _| method == http::Method::PATCH);
         start(stage, spec("0", json!({"completions": 3})));
@@ -207,7 +207,7 @@ fn a_finalizer_that_cannot_be_removed_does_not_keep_new_pods_away() {
 }
 
 #[test]
-fn a_pod_that_cannot_be_deleted_stays_active_and_the_others_go() {
+fn a_pod_that_cannot_be_deleted_stays_active_and_the_others_are_deleted() {
     play(CONTROLLERS, async |stage| {
         let mut spec = spec("0", json!({"parallelism": 3, "completions": 3}));
         spec["template"]["metadata"]["annotations"] = json!({});
