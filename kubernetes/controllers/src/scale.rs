@@ -1,12 +1,26 @@
-//! The number of replicas of whatever has one, by its `scale` subresource.
+//! Reads the `scale` subresource of any kind that has one.
+
+use std::sync::Arc;
 
 use api_client::Resource;
-use schema::{Object, resource_of_kind};
+use api_types::{Str, autoscaling_v1::Scale, meta::APIResourceList};
+use schema::resource_of_kind;
 
-use crate::{Question, Stop, View, discovery};
+use crate::{
+    discovery,
+    runner::{Read, Response, Stop, View},
+};
 
-/// The resource of a kind: a built-in one, or what the API server says of its group.
-pub fn resource(view: &dyn View, api_version: &str, kind: &str) -> Result<Result<Resource, String>, Stop> {
+#[derive(Debug, thiserror::Error)]
+pub enum MappingError {
+    #[error("no matches for kind \"{kind}\" in group \"{group}\"")]
+    NoMatch { group: Str, kind: Str },
+    #[error(transparent)]
+    Discovery(Arc<api_client::Error>),
+}
+
+/// Maps a kind to its resource, as upstream's RESTMapper does. Kinds that are not built in need a discovery request.
+pub fn resource(view: &View, api_version: &str, kind: &str) -> Result<Result<Resource, MappingError>, Stop> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     if let Some(known) = resource_of_kind(group, version, kind) {
         return Ok(Ok(Resource {
@@ -17,24 +31,21 @@ pub fn resource(view: &dyn View, api_version: &str, kind: &str) -> Result<Result
             namespaced: known.namespaced,
         }));
     }
-    let unknown = format!("no matches for kind \"{kind}\" in group \"{group}\"");
-    let found = view.ask(Question::Get(discovery::path(api_version)))?;
-    Ok(match &*found {
-        Ok(list) => {
-            let found = discovery::resources(&api_types::Json::from_json(list).unwrap_or_default())
-                .find(|found| found.resource.kind == kind);
-            found.map(|found| found.resource).ok_or(unknown)
-        }
-        Err(error) if error.is_not_found() => Err(unknown),
-        Err(error) => Err(error.to_string()),
-    })
+    let found = match view.read(Read::<APIResourceList>::path(discovery::path(api_version)))? {
+        Ok(list) => discovery::resources(&list).map(|found| found.resource).find(|resource| resource.kind == kind),
+        Err(error) if error.is_not_found() => None,
+        Err(error) => return Ok(Err(MappingError::Discovery(error))),
+    };
+    Ok(found.ok_or_else(|| MappingError::NoMatch { group: group.into(), kind: kind.into() }))
 }
 
-/// The `Scale` of an object, as it is now.
-pub fn get(view: &dyn View, resource: &Resource, namespace: &str, name: &str) -> Result<Result<Object, String>, Stop> {
-    let answer = view.ask(Question::Get(format!("{}/scale", resource.path(namespace, name))))?;
-    Ok(match &*answer {
-        Ok(scale) => Ok(scale.clone()),
-        Err(error) => Err(error.to_string()),
-    })
+/// Reads an object's scale from the API server.
+pub fn get(view: &View, resource: &Resource, namespace: &str, name: &str) -> Result<Response<Scale>, Stop> {
+    view.read(Read::path(format!("{}/scale", resource.path(namespace, name))))
+}
+
+/// Upstream's `GroupResource.String`, such as `deployments.apps`.
+pub fn qualified_name(resource: &Resource) -> String {
+    let Resource { group, plural, .. } = resource;
+    if group.is_empty() { plural.to_string() } else { format!("{plural}.{group}") }
 }

@@ -1,321 +1,318 @@
-//! HorizontalPodAutoscalers: as many pods as their load needs (`pkg/controller/podautoscaler/`), looked at each 15
-//! seconds.
+//! The horizontal pod autoscaler (`pkg/controller/podautoscaler/`): scales a workload by its metrics every 15 seconds.
 //!
-//! ```text
-//! metrics   what the metrics APIs say, and how many pods that makes
-//! limits    how fast that may be followed
-//! selectors which autoscalers compete for the same pods
-//! ```
+//! | step | where |
+//! |---|---|
+//! | reading the metrics APIs | `client.rs` |
+//! | a replica count for each entry of `spec.metrics` | `metrics.rs`, `replicas.rs` |
+//! | stabilization and rate limits | `behavior.rs` |
+//! | autoscalers that control the same pods | `selectors.rs` |
 
-mod limits;
+mod behavior;
+mod client;
 mod metrics;
+mod replicas;
 mod selectors;
+#[cfg(test)]
+mod tests;
 
 use std::{sync::Arc, time::Duration};
 
-use api_client::{
-    Key, Resource,
-    resource::{HORIZONTAL_POD_AUTOSCALERS, PODS},
+use api_client::{Key, Resource};
+use api_types::{
+    ApiObject, List, Str,
+    autoscaling::{
+        HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition,
+        HorizontalPodAutoscalerConditionType::{self as ConditionType, AbleToScale, ScalingActive, ScalingLimited},
+        HorizontalPodAutoscalerStatus, MetricStatus,
+    },
+    autoscaling_v1::Scale,
+    core::Pod,
+    meta::ConditionStatus,
 };
-use schema::{
-    LabelSelector, Object, ObjectExt,
-    time::{Time, format},
-};
-use serde_json::{Value, json};
-use time::Duration as Span;
+use schema::{LabelSelector, SelectorError};
+use time::OffsetDateTime;
 
 use crate::{
-    Action, Controller, Event, Plan, Planned, Stop, View, Watch, Write, scale,
-    status::{set_count, time_at, until},
+    objects::status::until,
+    runner::{Action, Controller, Event, Plan, Planned, Stop, View, Watch, Write},
+    scale,
 };
-use limits::Past;
+use behavior::{DESIRED_WITHIN_RANGE, History, Tolerances};
+use client::MetricsClient;
+use metrics::{Evaluator, Proposal};
+use replicas::ReplicaCalculator;
 use selectors::Selectors;
 
-const PERIOD: Span = Span::seconds(15);
+const SYNC_PERIOD: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub struct Autoscaler {
     selectors: Selectors,
 }
 
+/// What one sync of an autoscaler passes to the next.
+#[derive(Clone)]
+struct LastSync {
+    at: OffsetDateTime,
+    generation: i64,
+    history: History,
+}
+
+/// Why the target's pods are not known.
+#[derive(Debug, thiserror::Error)]
+enum SelectionError {
+    #[error("selector is required")]
+    Missing,
+    #[error("couldn't convert selector into a corresponding internal selector object: {0}")]
+    Invalid(SelectorError),
+    #[error("the pods selected by {selector} are also controlled by HPA {}", others.join(", "))]
+    Ambiguous { selector: Str, others: Vec<Str> },
+}
+
 impl Controller for Autoscaler {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::each(&HORIZONTAL_POD_AUTOSCALERS), Watch::silent(&PODS)]
+        vec![Watch::each::<HorizontalPodAutoscaler>(), Watch::cache_only::<Pod>()]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, now: Time) -> Planned {
-        let Some(autoscaler) = view.get(&HORIZONTAL_POD_AUTOSCALERS, &key.namespace, &key.name) else {
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let mut plan = Plan::none();
+        let Some(hpa) = view.by_key::<HorizontalPodAutoscaler>(key) else {
             self.selectors.set(key, None);
-            return Ok(Plan::none());
+            return Ok(plan);
         };
-        // Its own status must not bring it up early.
-        let memory = view.memory();
-        let is_same = memory["generation"] == autoscaler["metadata"]["generation"];
-        if let Some(left) = time_at(memory, "/at").filter(|_| is_same).and_then(|at| until(at + PERIOD, now)) {
-            return Ok(Plan { again: Some(left), memory: memory.clone(), ..Plan::default() });
+        // The autoscaler's own status update must not cause an early sync.
+        let last = view.state::<LastSync>();
+        if let Some(last) = last.filter(|last| last.generation == hpa.metadata.generation)
+            && let Some(left) = until(last.at + SYNC_PERIOD, now)
+        {
+            plan.requeue_after(left);
+            plan.set_state(last.clone());
+            return Ok(plan);
         }
-        let plan = Plan { again: Duration::try_from(PERIOD).ok(), ..Plan::default() };
-        let status = autoscaler["status"].clone();
-        let mut sync = Sync {
-            autoscaler: &autoscaler,
-            selectors: &self.selectors,
-            view,
-            now,
-            past: Past::read(memory),
-            status,
-            plan,
-        };
-        let target = sync.target()?;
-        self.selectors.set(key, target.as_ref().map(|(_, scale)| scale.text("/status/selector")));
-        let (current, rescale) = match &target {
-            None => return Ok(sync.finish(None)),
-            Some((_, scale)) => {
-                let current = scale.int("/spec/replicas").unwrap_or(0);
-                (current, sync.decide(scale, current)?)
-            }
-        };
-        let rescale = rescale.zip(target).map(|((size, reason), (resource, mut scale))| {
-            scale["spec"]["replicas"] = size.into();
-            Rescale { resource, scale, from: current, size, reason }
-        });
-        Ok(sync.finish(rescale))
+        plan.requeue_after(SYNC_PERIOD);
+        let history = last.map(|last| last.history.clone()).unwrap_or_default();
+        let status = hpa.status.clone();
+        let mut sync = AutoscalerSync { hpa: &hpa, selectors: &self.selectors, view, now, history, status, plan };
+        let target = sync.get_scale()?;
+        self.selectors.set(key, target.as_ref().and_then(|(_, scale)| scale.status.selector.non_empty()));
+        let mut rescaled_to = None;
+        if let Some((resource, scale)) = target
+            && let Some((replicas, reason)) = sync.decide(&scale)?
+        {
+            sync.rescale(&resource, &scale, replicas, &reason);
+            rescaled_to = Some(replicas);
+        }
+        Ok(sync.finish(rescaled_to))
     }
 }
 
-struct Sync<'a> {
-    autoscaler: &'a Arc<Object>,
+struct AutoscalerSync<'a> {
+    hpa: &'a HorizontalPodAutoscaler,
     selectors: &'a Selectors,
-    view: &'a dyn View,
-    now: Time,
-    past: Past,
-    status: Value,
+    view: &'a View,
+    now: OffsetDateTime,
+    history: History,
+    /// The status to write.
+    status: HorizontalPodAutoscalerStatus,
     plan: Plan,
 }
 
-struct Rescale {
-    resource: Resource,
-    scale: Object,
-    from: i64,
-    size: i64,
-    reason: String,
-}
-
-/// The time changes with the status, the rest always.
-fn set_condition(status: &mut Value, kind: &str, is: &str, reason: &str, message: &str, now: Time) {
-    let next =
-        json!({"type": kind, "status": is, "reason": reason, "message": message, "lastTransitionTime": format(now)});
-    let Some(conditions) = status["conditions"].as_array_mut() else {
-        status["conditions"] = json!([next]);
-        return;
-    };
-    match conditions.iter_mut().find(|condition| condition["type"] == kind) {
-        None => conditions.push(next),
-        Some(there) => {
-            let since = there["lastTransitionTime"].take();
-            let is_same = there["status"] == next["status"];
-            *there = next;
-            if is_same {
-                there["lastTransitionTime"] = since;
-            }
-        }
-    }
-}
-
-impl Sync<'_> {
-    fn warn(&mut self, reason: &'static str, text: &str) {
-        self.plan.events.push(Event::warning(self.autoscaler, reason, text));
+impl AutoscalerSync<'_> {
+    fn warn(&mut self, reason: &'static str, message: &str) {
+        self.plan.events.push(Event::warning(self.hpa, reason, message));
     }
 
-    fn set(&mut self, kind: &str, is: &str, reason: &str, message: &str) {
-        set_condition(&mut self.status, kind, is, reason, message, self.now);
+    fn set_condition(&mut self, type_: ConditionType, holds: bool, reason: &str, message: &str) {
+        set_condition(&mut self.status, type_, holds, reason, message, self.now);
     }
 
-    /// What is scaled, with its scale.
-    fn target(&mut self) -> Result<Option<(Resource, Object)>, Stop> {
-        let reference = &self.autoscaler["spec"]["scaleTargetRef"];
-        let found = match scale::resource(self.view, reference.text("/apiVersion"), reference.text("/kind"))? {
-            Ok(resource) => {
-                let scale = scale::get(self.view, &resource, self.autoscaler.namespace(), reference.text("/name"))?;
-                scale.map(|scale| (resource, scale))
-            }
-            Err(error) => Err(error),
+    /// The target's resource and scale. A failure is reported in the status.
+    fn get_scale(&mut self) -> Result<Option<(Resource, Arc<Scale>)>, Stop> {
+        let target = &self.hpa.spec.scale_target_ref;
+        let error = match scale::resource(self.view, &target.api_version, &target.kind)? {
+            Ok(resource) => match scale::get(self.view, &resource, self.hpa.namespace(), &target.name)? {
+                Ok(scale) => {
+                    let message = "the HPA controller was able to get the target's current scale";
+                    self.set_condition(AbleToScale, true, "SucceededGetScale", message);
+                    return Ok(Some((resource, scale)));
+                }
+                Err(error) => error.to_string(),
+            },
+            Err(error) => error.to_string(),
         };
-        match found {
-            Ok(found) => {
-                let text = "the HPA controller was able to get the target's current scale";
-                self.set("AbleToScale", "True", "SucceededGetScale", text);
-                Ok(Some(found))
-            }
-            Err(error) => {
-                self.warn("FailedGetScale", &error);
-                let text = format!("the HPA controller was unable to get the target's current scale: {error}");
-                self.set("AbleToScale", "False", "FailedGetScale", &text);
-                Ok(None)
-            }
-        }
+        self.warn("FailedGetScale", &error);
+        let message = format!("the HPA controller was unable to get the target's current scale: {error}");
+        self.set_condition(AbleToScale, false, "FailedGetScale", &message);
+        Ok(None)
     }
 
-    /// The new size and why, if it is to change.
-    fn decide(&mut self, scale: &Object, current: i64) -> Result<Option<(i64, String)>, Stop> {
-        let min = self.autoscaler.int("/spec/minReplicas").unwrap_or(1);
-        let max = self.autoscaler.int("/spec/maxReplicas").unwrap_or(1);
-        self.past.begin(current, self.now);
-        let mut size = current;
-        let mut found = Vec::new();
-        let mut why = String::new();
-        if current == 0 {
-            let text = "scaling is disabled since the replica count of the target is zero";
-            self.set("ScalingActive", "False", "ScalingDisabled", text);
-        } else if current > max {
-            (size, why) = (max, "Current number of replicas above Spec.MaxReplicas".into());
+    /// The new replica count and the reason for it, if the count changes.
+    fn decide(&mut self, scale: &Scale) -> Result<Option<(i32, String)>, Stop> {
+        let (spec, current) = (&self.hpa.spec, scale.spec.replicas);
+        let min = spec.min_replicas.unwrap_or(1);
+        self.history.refresh(current, self.now);
+        self.status.current_replicas = current;
+        self.status.current_metrics = List::new();
+        let (desired, reason) = if current == 0 {
+            let message = "scaling is disabled since the replica count of the target is zero";
+            self.set_condition(ScalingActive, false, "ScalingDisabled", message);
+            (current, String::new())
+        } else if current > spec.max_replicas {
+            (spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".into())
         } else if current < min {
-            (size, why) = (min, "Current number of replicas below Spec.MinReplicas".into());
+            (min, "Current number of replicas below Spec.MinReplicas".into())
         } else {
-            let advice;
-            (advice, found) = self.measure(scale, current)?;
-            let Some((wanted, metric)) = advice else {
-                self.set_numbers(current, None, found);
-                return Ok(None);
+            let Some(proposal) = self.compute_replicas_for_metrics(scale)? else { return Ok(None) };
+            let normalized = self.history.normalize(spec, current, proposal.replicas, self.now);
+            let (reason, message) = normalized.stabilization;
+            self.set_condition(AbleToScale, true, reason, message);
+            let (reason, message) = normalized.limit.unwrap_or(DESIRED_WITHIN_RANGE);
+            self.set_condition(ScalingLimited, normalized.limit.is_some(), reason, message);
+            // Stabilization never moves the count against the proposal.
+            let reason = if proposal.replicas > current {
+                format!("{} above target", proposal.description)
+            } else {
+                "All metrics below target".into()
             };
-            if wanted > current {
-                why = format!("{metric} above target");
-            } else if wanted < current {
-                why = "All metrics below target".into();
-            }
-            let verdict = self.past.limit(self.autoscaler, current, wanted, min, max, self.now);
-            self.set("AbleToScale", "True", verdict.able.0, verdict.able.1);
-            let is_limited = if verdict.is_limited { "True" } else { "False" };
-            self.set("ScalingLimited", is_limited, verdict.limit.0, verdict.limit.1);
-            size = verdict.size;
-        }
-        self.set_numbers(current, Some(size), found);
-        Ok((size != current).then_some((size, why)))
+            (normalized.replicas, reason)
+        };
+        self.status.desired_replicas = desired;
+        Ok((desired != current).then_some((desired, reason)))
     }
 
-    fn set_numbers(&mut self, current: i64, desired: Option<i64>, found: Vec<Value>) {
-        set_count(&mut self.status, "currentReplicas", usize::try_from(current).unwrap_or(0));
-        let desired = desired.or(self.status.int("/desiredReplicas")).unwrap_or(0);
-        self.status["desiredReplicas"] = desired.into();
-        self.status["currentMetrics"] = if found.is_empty() { Value::Null } else { found.into() };
+    fn select_pods(&self, selector: &Str) -> Result<Vec<Arc<Pod>>, SelectionError> {
+        let text = selector.non_empty().ok_or(SelectionError::Missing)?;
+        let parsed = LabelSelector::parse(text).map_err(SelectionError::Invalid)?;
+        let mut pods = self.view.list::<Pod>(self.hpa.namespace());
+        pods.retain(|pod| pod.labels().matches(&parsed));
+        let others = self.selectors.overlapping(self.hpa, &pods, self.view);
+        if others.is_empty() { Ok(pods) } else { Err(SelectionError::Ambiguous { selector: selector.clone(), others }) }
     }
 
-    /// The highest advice of all metrics, and what they say. If one fails, nothing shrinks.
-    fn measure(&mut self, scale: &Object, current: i64) -> Result<(Option<(i64, String)>, Vec<Value>), Stop> {
-        let metrics = self.autoscaler.items("/spec/metrics");
-        let text = scale.text("/status/selector");
-        let selector = match LabelSelector::parse(text) {
-            _ if text.is_empty() => {
-                self.warn("SelectorRequired", "selector is required");
-                let text = "the HPA target's scale is missing a selector";
-                self.set("ScalingActive", "False", "InvalidSelector", text);
-                self.warn("FailedComputeMetricsReplicas", "selector is required");
-                return Ok((None, Vec::new()));
+    fn report_selection_error(&mut self, error: &SelectionError) {
+        let message = error.to_string();
+        let (event_reason, reason, explanation) = match error {
+            SelectionError::Missing => {
+                ("SelectorRequired", "InvalidSelector", "the HPA target's scale is missing a selector")
             }
-            Ok(selector) => selector,
+            SelectionError::Invalid(_) => ("InvalidSelector", "InvalidSelector", message.as_str()),
+            SelectionError::Ambiguous { .. } => ("AmbiguousSelector", "AmbiguousSelector", message.as_str()),
+        };
+        self.warn(event_reason, &message);
+        self.set_condition(ScalingActive, false, reason, explanation);
+        self.warn("FailedComputeMetricsReplicas", &message);
+    }
+
+    /// The highest proposal of all metrics. While any metric fails, the target may scale up but not down.
+    fn compute_replicas_for_metrics(&mut self, scale: &Scale) -> Result<Option<Proposal>, Stop> {
+        let pods = match self.select_pods(&scale.status.selector) {
+            Ok(pods) => pods,
             Err(error) => {
-                let text = format!("couldn't convert selector into a corresponding internal selector object: {error}");
-                self.warn("InvalidSelector", &text);
-                self.set("ScalingActive", "False", "InvalidSelector", &text);
-                self.warn("FailedComputeMetricsReplicas", &text);
-                return Ok((None, Vec::new()));
+                self.report_selection_error(&error);
+                return Ok(None);
             }
         };
-        let namespace = self.autoscaler.namespace();
-        let mut pods = self.view.list(&PODS, namespace);
-        pods.retain(|pod| selector.matches(pod));
-        let rivals = self.selectors.rivals(self.autoscaler, &pods, self.view);
-        if !rivals.is_empty() {
-            let text = format!("the pods selected by {text} are also controlled by HPA {}", rivals.join(", "));
-            self.warn("AmbiguousSelector", &text);
-            self.set("ScalingActive", "False", "AmbiguousSelector", &text);
-            self.warn("FailedComputeMetricsReplicas", &text);
-            return Ok((None, Vec::new()));
-        }
-        let meter = metrics::Meter {
-            view: self.view,
-            namespace,
-            selector: text,
-            pods: &pods,
-            current,
-            status_replicas: scale.int("/status/replicas").unwrap_or(0),
-            tolerances: limits::tolerances(self.autoscaler),
-            now: self.now,
+        let (hpa, current) = (self.hpa, scale.spec.replicas);
+        let evaluator = Evaluator {
+            client: MetricsClient { view: self.view, namespace: hpa.namespace(), pod_selector: &scale.status.selector },
+            calculator: ReplicaCalculator {
+                pods: &pods,
+                current,
+                status_replicas: scale.status.replicas,
+                tolerances: Tolerances::of(&hpa.spec),
+                now: self.now,
+            },
         };
-
-        let (mut best, mut found, mut faults) = (None::<(i64, String)>, Vec::new(), Vec::new());
-        for metric in metrics {
-            match meter.read(metric)? {
-                Ok(advice) => {
-                    found.push(advice.status);
-                    if best.as_ref().is_none_or(|(size, _)| advice.size > *size) {
-                        best = Some((advice.size, advice.name));
+        let (mut highest, mut failures) = (None::<Proposal>, Vec::new());
+        for metric in &hpa.spec.metrics {
+            match evaluator.evaluate(metric)? {
+                Ok(proposal) => {
+                    self.status.current_metrics.push(proposal.status.clone());
+                    if highest.as_ref().is_none_or(|highest| proposal.replicas > highest.replicas) {
+                        highest = Some(proposal);
                     }
                 }
-                Err(fault) => {
-                    // Its place is kept.
-                    found.push(json!({"type": ""}));
-                    self.warn(fault.reason, &fault.text);
-                    faults.push(fault);
+                Err(error) => {
+                    // An empty entry keeps the list parallel to `spec.metrics`.
+                    self.status.current_metrics.push(MetricStatus::default());
+                    let (reason, subject) = metrics::describe_failure(metric);
+                    self.warn(reason, &error.to_string());
+                    failures.push((reason, subject, error));
                 }
             }
         }
-        let Some(first) = faults.first() else {
-            let name = best.as_ref().map_or("", |(_, name)| name);
-            let text = format!("the HPA was able to successfully calculate a replica count from {name}");
-            self.set("ScalingActive", "True", "ValidMetricFound", &text);
-            return Ok((best, found));
-        };
-        if best.as_ref().is_none_or(|(size, _)| *size < current) {
-            let text = format!("the HPA was unable to compute the replica count: {}", first.text);
-            self.set("ScalingActive", "False", first.reason, &text);
-            let (bad, all) = (faults.len(), metrics.len());
-            let text = format!("invalid metrics ({bad} invalid out of {all}), first error is: {}", first.told());
-            self.warn("FailedComputeMetricsReplicas", &text);
-            return Ok((None, found));
+        if let Some((reason, subject, error)) = failures.first()
+            && highest.as_ref().is_none_or(|highest| highest.replicas < current)
+        {
+            let message = format!("the HPA was unable to compute the replica count: {error}");
+            self.set_condition(ScalingActive, false, reason, &message);
+            let (invalid, all) = (failures.len(), hpa.spec.metrics.len());
+            let message = format!(
+                "invalid metrics ({invalid} invalid out of {all}), first error is: failed to get {subject}: {error}"
+            );
+            self.warn("FailedComputeMetricsReplicas", &message);
+            return Ok(None);
         }
-        let name = best.as_ref().map_or("", |(_, name)| name);
-        let text = format!("the HPA was able to successfully calculate a replica count from {name}");
-        self.set("ScalingActive", "True", "ValidMetricFound", &text);
-        Ok((best, found))
+        let description = highest.as_ref().map_or("", |highest| &highest.description);
+        let message = format!("the HPA was able to successfully calculate a replica count from {description}");
+        self.set_condition(ScalingActive, true, "ValidMetricFound", &message);
+        Ok(highest)
     }
 
-    fn finish(mut self, rescale: Option<Rescale>) -> Plan {
-        let Self { autoscaler, now, mut status, .. } = self;
-        if let Some(Rescale { from, size, .. }) = rescale {
-            self.past.note(from, size, now);
-        }
-        self.plan.memory = self.past.write();
-        self.plan.memory["at"] = format(now).into();
-        self.plan.memory["generation"] = autoscaler["metadata"]["generation"].clone();
-        let size = rescale.as_ref().map(|rescale| rescale.size);
-        if let Some(Rescale { resource, scale, size, reason, .. }) = rescale {
-            let text = format!("New size: {size}; reason: {reason}");
-            let write = Write::new(&resource, Action::UpdateSubresource("scale", scale))
-                .done(Event::normal(autoscaler, "SuccessfulRescale", text.clone()))
-                .failed(Event::warning(autoscaler, "FailedRescale", text + "; error: "));
-            self.plan.write(write);
-        }
-        let autoscaler = autoscaler.clone();
-        self.plan.then = Some(Box::new(move |outcome| {
-            if let Some(size) = size {
-                if outcome.failed {
-                    let error = outcome.error.as_deref().unwrap_or("it has just been changed");
-                    let text = format!("the HPA controller was unable to update the target scale: {error}");
-                    set_condition(&mut status, "AbleToScale", "False", "FailedUpdateScale", &text, now);
-                    status["desiredReplicas"] = autoscaler.int("/status/desiredReplicas").unwrap_or(0).into();
-                } else {
-                    let text = format!("the HPA controller was able to update the target scale to {size}");
-                    set_condition(&mut status, "AbleToScale", "True", "SucceededRescale", &text, now);
-                    status["lastScaleTime"] = format(now).into();
+    fn rescale(&mut self, resource: &Resource, scale: &Scale, replicas: i32, reason: &str) {
+        self.history.record_scale_event(scale.spec.replicas, replicas, self.now);
+        let (key, mut scale) = (Key::from_object(scale), scale.clone());
+        scale.spec.replicas = replicas;
+        let message = format!("New size: {replicas}; reason: {reason}");
+        let update = Write::new(resource, key, Action::Update { subresource: "scale", object: Arc::new(scale) })
+            .on_success(Event::normal(self.hpa, "SuccessfulRescale", message.clone()))
+            .on_failure(Event::warning(self.hpa, "FailedRescale", message + "; error: "));
+        self.plan.write(update);
+    }
+
+    /// Writes the status after the scale, so that it can report how that update went.
+    fn finish(self, rescaled_to: Option<i32>) -> Plan {
+        let Self { hpa, now, history, mut status, mut plan, .. } = self;
+        plan.set_state(LastSync { at: now, generation: hpa.metadata.generation, history });
+        let hpa = hpa.clone();
+        plan.then(move |outcome| {
+            match rescaled_to {
+                Some(_) if outcome.failed => {
+                    let error = outcome.error.as_ref().map_or("it has just been changed".into(), ToString::to_string);
+                    let message = format!("the HPA controller was unable to update the target scale: {error}");
+                    set_condition(&mut status, AbleToScale, false, "FailedUpdateScale", &message, now);
+                    status.desired_replicas = hpa.status.desired_replicas;
                 }
+                Some(replicas) => {
+                    let message = format!("the HPA controller was able to update the target scale to {replicas}");
+                    set_condition(&mut status, AbleToScale, true, "SucceededRescale", &message, now);
+                    status.last_scale_time = Some(now.into());
+                }
+                None => {}
             }
-            if status == autoscaler["status"] {
+            if status == hpa.status {
                 return Vec::new();
             }
-            let mut autoscaler = (*autoscaler).clone();
-            autoscaler["status"] = status;
-            vec![Write::update_status(&HORIZONTAL_POD_AUTOSCALERS, autoscaler)]
-        }));
-        self.plan
+            vec![Write::update_status(HorizontalPodAutoscaler { status, ..hpa })]
+        });
+        plan
     }
+}
+
+/// The transition time changes only with the status.
+fn set_condition(
+    status: &mut HorizontalPodAutoscalerStatus,
+    type_: ConditionType,
+    holds: bool,
+    reason: &str,
+    message: &str,
+    now: OffsetDateTime,
+) {
+    let holds = ConditionStatus::from(holds);
+    let base = match status.conditions.find(&type_) {
+        Some(current) if current.status == holds => current.clone(),
+        _ => HorizontalPodAutoscalerCondition { last_transition_time: Some(now.into()), ..Default::default() },
+    };
+    let (reason, message) = (reason.into(), message.into());
+    status.conditions.set(HorizontalPodAutoscalerCondition { type_, status: holds, reason, message, ..base });
 }

@@ -42,7 +42,7 @@ fn replicas_follow_the_load() {
             json!({"averageUtilization": 150, "averageValue": "150m"})
         );
 
-        // Without metrics nothing changes; with little load, the highest advice of five minutes counts.
+        // Without metrics nothing changes. With little load, the highest recommendation of five minutes applies.
         stage.api.set_load("cpu", None);
         stage.wait(40).await;
         let autoscaler = stage.get(&HORIZONTAL_POD_AUTOSCALERS, "web");

@@ -10,7 +10,7 @@ fn budget(spec: Value) -> Value {
 }
 
 #[test]
-fn a_budget_knows_how_many_pods_may_go() {
+fn a_budget_reports_the_allowed_disruptions() {
     play(CONTROLLERS, async |stage| {
         stage.api.create(&REPLICA_SETS, json!({
             "apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"name": "x"},
@@ -33,7 +33,7 @@ fn a_budget_knows_how_many_pods_may_go() {
         assert_eq!(numbers(&status), [3, 1, 3, 2].map(Value::from));
         assert_eq!(status["conditions"][0]["reason"], "SufficientPods");
 
-        // The API server let a pod go that then stayed: it counts again after two minutes.
+        // A pod that was evicted but never deleted counts as healthy again after two minutes.
         let pod = stage.api.list(&PODS)[0]["metadata"]["name"].as_str().unwrap().to_owned();
         let time = schema::time::format(crate::stage::now());
         stage.api.change(&POD_DISRUPTION_BUDGETS, "b", |budget| budget["status"]["disruptedPods"] = json!({pod: time}));

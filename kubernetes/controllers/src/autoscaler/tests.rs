@@ -1,0 +1,86 @@
+//! Evaluates each type of metric against fixed responses of the metrics APIs.
+
+use api_types::{Json, autoscaling::MetricSpec};
+use serde_json::{Value, json};
+
+use super::{metrics::MetricError, *};
+use crate::runner::Read;
+
+const RESOURCE_PATH: &str = "/apis/metrics.k8s.io/v1beta1/namespaces/ns/pods?labelSelector=app%3Dweb";
+
+/// The target has the ready pods `a` and `b`, which request 100Mi each.
+fn evaluate(metric: &Value, path: &str, items: &Value) -> Result<Proposal, Box<MetricError>> {
+    let pods = ["a", "b"].map(|name| {
+        let pod = json!({
+            "metadata": {"name": name},
+            "spec": {"containers": [{"name": "main", "resources": {"requests": {"memory": "100Mi"}}}]},
+            "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
+        });
+        Arc::new(Pod::from_json(&pod).unwrap())
+    });
+    let view = View::fixed().with_response(Read::json(path.into()), Ok(json!({"items": items})));
+    let tolerances = Tolerances::of(&HorizontalPodAutoscaler::default().spec);
+    let now = OffsetDateTime::UNIX_EPOCH;
+    let evaluator = Evaluator {
+        client: MetricsClient { view: &view, namespace: "ns", pod_selector: "app=web" },
+        calculator: ReplicaCalculator { pods: &pods, current: 2, status_replicas: 2, tolerances, now },
+    };
+    evaluator.evaluate(&MetricSpec::from_json(metric).unwrap()).unwrap().map_err(Box::new)
+}
+
+fn memory_usage(pod: &str, usage: &str) -> Value {
+    let containers =
+        json!([{"name": "main", "usage": {"memory": usage}}, {"name": "other", "usage": {"memory": "1Gi"}}]);
+    json!({"metadata": {"name": pod}, "timestamp": null, "window": "15s", "containers": containers})
+}
+
+#[test]
+fn a_pod_without_metrics_dampens_a_change_in_both_directions() {
+    let source = json!({"name": "memory", "container": "main", "target": {"averageUtilization": 50}});
+    let metric = json!({"type": "ContainerResource", "containerResource": source});
+    let with_usage =
+        |a, b| evaluate(&metric, RESOURCE_PATH, &json!([memory_usage("a", a), memory_usage("b", b)])).unwrap();
+    let proposal = with_usage("100Mi", "100Mi");
+    assert_eq!(proposal.replicas, 4);
+    assert_eq!(proposal.description, "memory container resource utilization (percentage of request)");
+    let current = &proposal.status.to_json()["containerResource"]["current"];
+    assert_eq!(*current, json!({"averageUtilization": 100, "averageValue": "100Mi"}));
+    assert_eq!(with_usage("10Mi", "10Mi").replicas, 1);
+    assert_eq!((with_usage("100Mi", "malformed").replicas, with_usage("10Mi", "malformed").replicas), (2, 2));
+}
+
+#[test]
+fn a_pods_metric_is_averaged() {
+    let metric = json!({"type": "Pods", "pods": {"metric": {"name": "qps"}, "target": {"averageValue": "10"}}});
+    let path = "/apis/custom.metrics.k8s.io/v1beta2/namespaces/ns/pods/*/qps?labelSelector=app%3Dweb";
+    let item = |pod, value| json!({"describedObject": {"name": pod}, "value": value});
+    let proposal = evaluate(&metric, path, &json!([item("a", "10"), item("b", "20")])).unwrap();
+    assert_eq!(proposal.replicas, 3);
+    assert_eq!(
+        proposal.status.to_json()["pods"],
+        json!({"metric": {"name": "qps"}, "current": {"averageValue": "15"}})
+    );
+}
+
+#[test]
+fn an_object_metric_scales_the_ready_pods() {
+    let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "queue"});
+    let source = json!({"describedObject": object, "metric": {"name": "depth"}, "target": {"value": "10"}});
+    let metric = json!({"type": "Object", "object": source});
+    let path = "/apis/custom.metrics.k8s.io/v1beta2/namespaces/ns/deployments.apps/queue/depth?";
+    assert_eq!(evaluate(&metric, path, &json!([{"value": "25"}])).unwrap().replicas, 5);
+    assert_eq!(
+        evaluate(&metric, path, &Value::Null).err().unwrap().to_string(),
+        "unable to get metric depth: no metrics returned from custom metrics API on Deployment ns/queue"
+    );
+}
+
+#[test]
+fn the_series_of_an_external_metric_are_summed() {
+    let identifier = json!({"name": "lag", "selector": {"matchLabels": {"topic": "x"}}});
+    let metric = json!({"type": "External", "external": {"metric": identifier, "target": {"averageValue": "10"}}});
+    let path = "/apis/external.metrics.k8s.io/v1beta1/namespaces/ns/lag?labelSelector=topic%3Dx";
+    let proposal = evaluate(&metric, path, &json!([{"value": "30"}, {"value": "31"}])).unwrap();
+    assert_eq!(proposal.replicas, 7);
+    assert_eq!(proposal.status.to_json()["external"]["current"], json!({"averageValue": "30500m"}));
+}
