@@ -130,7 +130,7 @@ impl Options {
             }
         }
         if self.allocate_node_cidrs && self.wants("node-ipam-controller", true) {
-            nodes::PodCidrs::new(&self.cluster_cidrs, &self.nodes).map_err(Error::Cidr)?;
+            nodes::NodeIpam::new(&self.cluster_cidrs, &self.nodes).map_err(Error::Cidr)?;
         }
         if let Some((certificate, key)) = &self.signer {
             pki::Issuer::new(certificate, key).map_err(Error::Signer)?;

@@ -15,7 +15,7 @@ use crate::{
     garbage::GarbageCollector,
     job::Jobs,
     namespace::Namespaces,
-    nodes::{NodeHealth, PodCidrs, PodCleanup, SecretTtl, TaintEviction},
+    nodes::{NodeIpam, NodeLifecycle, NodeTtl, PodGc, TaintEviction},
     policy_status::PolicyStatus,
     quota::ResourceQuotas,
     replica_set::ReplicaSets,
@@ -26,7 +26,7 @@ use crate::{
     tokens::{BootstrapSigner, LegacyTokenCleaner, TokenCleaner, TokenSecrets},
     ttl_after_finished::TtlAfterFinished,
     volumes::{
-        Attachments, AttributesClassProtection, ClaimProtection, EphemeralVolumes, VolumeBinder, VolumeExpansion,
+        AttachDetach, AttributesClassProtection, ClaimProtection, EphemeralVolumes, VolumeBinder, VolumeExpansion,
         VolumeProtection,
     },
 };
@@ -102,15 +102,15 @@ pub const ALL: &[Entry] = &[
     }),
     entry("namespace-controller", "namespace-controller", |_| Some(made(Namespaces))),
     entry("garbage-collector-controller", "generic-garbage-collector", |_| Some(made(GarbageCollector))),
-    entry("node-lifecycle-controller", "node-controller", |options| Some(made(NodeHealth::new(&options.nodes)))),
+    entry("node-lifecycle-controller", "node-controller", |options| Some(made(NodeLifecycle::new(&options.nodes)))),
     entry("taint-eviction-controller", "node-controller", |_| Some(made(TaintEviction))),
     entry("node-ipam-controller", "node-controller", |options| {
         let ranges =
-            options.allocate_node_cidrs.then(|| PodCidrs::new(&options.cluster_cidrs, &options.nodes).ok()).flatten();
+            options.allocate_node_cidrs.then(|| NodeIpam::new(&options.cluster_cidrs, &options.nodes).ok()).flatten();
         Some(made(ranges?))
     }),
     entry("persistentvolume-binder-controller", "persistent-volume-binder", |_| Some(made(VolumeBinder))),
-    entry("persistentvolume-attach-detach-controller", "attachdetach-controller", |_| Some(made(Attachments))),
+    entry("persistentvolume-attach-detach-controller", "attachdetach-controller", |_| Some(made(AttachDetach))),
     entry("persistentvolume-expander-controller", "expand-controller", |_| Some(made(VolumeExpansion))),
     entry("volumeattributesclass-protection-controller", "volumeattributesclass-protection-controller", |_| {
         Some(made(AttributesClassProtection))
@@ -146,9 +146,9 @@ pub const ALL: &[Entry] = &[
     on_request("bootstrap-signer-controller", "bootstrap-signer", |_| Some(made(BootstrapSigner))),
     on_request("token-cleaner-controller", "token-cleaner", |_| Some(made(TokenCleaner))),
     entry("resourcequota-controller", "resourcequota-controller", |_| Some(made(ResourceQuotas))),
-    entry("ttl-controller", "ttl-controller", |_| Some(made(SecretTtl))),
+    entry("ttl-controller", "ttl-controller", |_| Some(made(NodeTtl))),
     entry("pod-garbage-collector-controller", "pod-garbage-collector", |options| {
-        Some(made(PodCleanup { finished_max: options.nodes.terminated_pod_threshold }))
+        Some(made(PodGc { terminated_pod_threshold: options.nodes.terminated_pod_threshold }))
     }),
     entry("serviceaccount-controller", "service-account-controller", |_| Some(made(ServiceAccounts))),
     entry("root-ca-certificate-publisher-controller", "root-ca-cert-publisher", |options| {

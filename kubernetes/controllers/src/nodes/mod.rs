@@ -1,24 +1,60 @@
-//! Nodes: whether they are alive, what follows for their pods if not, and what each needs written about it.
+//! The node controllers.
+//!
+//! | controller | where |
+//! |---|---|
+//! | node-lifecycle | `lifecycle.rs`, with `taints.rs` and `zones.rs` |
+//! | taint-eviction | `taint_eviction.rs` |
+//! | node-ipam | `ipam.rs` |
+//! | pod-garbage-collector | `pod_gc.rs` |
+//! | ttl | `ttl.rs` |
 
-mod health;
+mod ipam;
+mod lifecycle;
 mod options;
-mod pod_cidrs;
-mod pod_cleanup;
+mod pod_gc;
 mod taint_eviction;
 mod taints;
 mod ttl;
 mod zones;
 
-use schema::{Object, ObjectExt};
+use api_client::Patch;
+use api_types::{
+    Json,
+    core::{Node, NodeConditionType, Pod, PodCondition, PodConditionType, PodStatus},
+    meta::ConditionStatus,
+};
+use serde_json::json;
+use time::OffsetDateTime;
 
-pub use health::NodeHealth;
+use crate::runner::Write;
+pub use ipam::{CidrError, NodeIpam};
+pub use lifecycle::NodeLifecycle;
 pub use options::NodeOptions;
-pub use pod_cidrs::{CidrError, PodCidrs};
-pub use pod_cleanup::PodCleanup;
+pub use pod_gc::PodGc;
 pub use taint_eviction::TaintEviction;
-pub use ttl::SecretTtl;
+pub use ttl::NodeTtl;
 
-/// An index: pods by their node.
-fn by_node(pod: &Object) -> Vec<String> {
-    vec![pod.text("/spec/nodeName").to_owned()]
+/// Whether an administrator has declared that the node is shut down.
+pub fn is_out_of_service(node: &Node) -> bool {
+    node.spec.taints.iter().any(|taint| taint.key == taints::OUT_OF_SERVICE)
+}
+
+pub fn is_ready(node: &Node) -> bool {
+    node.status.conditions.is_true(NodeConditionType::Ready)
+}
+
+fn disruption_target(reason: &str, message: &str, now: OffsetDateTime) -> PodCondition {
+    PodCondition {
+        type_: PodConditionType::DisruptionTarget,
+        status: ConditionStatus::True,
+        reason: reason.into(),
+        message: message.into(),
+        last_transition_time: Some(now.into()),
+        ..PodCondition::default()
+    }
+}
+
+/// Merges the fields that are set in `changes` into the pod's status.
+fn patch_pod_status(pod: &Pod, changes: &PodStatus) -> Write {
+    Write::patch_status(pod, Patch::Strategic(json!({"status": changes.to_json()})))
 }

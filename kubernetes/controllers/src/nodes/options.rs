@@ -10,11 +10,11 @@ pub struct NodeOptions {
     pub cidr_mask_size_ipv6: u8,
     /// No node's pod CIDR overlaps these.
     pub service_cidrs: Vec<String>,
-    /// How long a node may be silent before its conditions become `Unknown`.
+    /// How long a node may send no heartbeat before its conditions become `Unknown`.
     pub monitor_grace_period: Duration,
     /// The same for a node that has never reported a status.
     pub startup_grace_period: Duration,
-    /// How many finished pods are kept. `None` keeps all.
+    /// How many terminated pods are kept. `None` keeps all.
     pub terminated_pod_threshold: Option<usize>,
 }
 

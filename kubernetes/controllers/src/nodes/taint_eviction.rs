@@ -1,76 +1,71 @@
-//! Pods leave a node whose taint they do not tolerate, or not for longer (`tainteviction/taint_eviction.go`).
+//! The taint eviction controller (`tainteviction/taint_eviction.go`): deletes pods from a node with a `NoExecute` taint
+//! that they do not tolerate, or whose `tolerationSeconds` have passed.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
-use api_client::{
-    Change, Key, Patch,
-    resource::{NODES, PODS},
+use api_client::{Delta, Key};
+use api_types::{
+    ApiObject, Str,
+    core::{Node, Pod, PodConditionType, PodStatus, Taint, TaintEffect},
+    meta::ConditionStatus,
 };
-use schema::{Object, ObjectExt, Taint, Toleration, taints::NO_EXECUTE};
-use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use super::{
-    by_node,
-    health::milliseconds,
+    disruption_target, patch_pod_status,
     taints::{NOT_READY, UNREACHABLE},
 };
-use crate::{Controller, Event, Plan, Planned, View, Watch, Write};
+use crate::{
+    objects::pods,
+    runner::{Controller, Event, Plan, Planned, View, Watch, Write},
+};
 
-const REASON: &str = "DeletionByTaintManager";
-/// Any `tolerationSeconds` must fit a timer.
-const LONGEST_TIMER: Duration = Duration::from_secs(86_400);
+const CONDITION_REASON: &str = "DeletionByTaintManager";
+const EVENT_REASON: &str = "TaintManagerEviction";
+/// `tolerationSeconds` can be longer than a timer can run.
+const MAX_REQUEUE_DELAY: Duration = Duration::from_secs(86_400);
 
 pub struct TaintEviction;
 
+/// When each taint was first seen, by its key.
+type FirstSeen = HashMap<Str, OffsetDateTime>;
+
+struct ScheduledEviction {
+    pod_uid: Str,
+    first_seen: FirstSeen,
+}
+
 impl Controller for TaintEviction {
     fn watches(&self) -> Vec<Watch> {
-        let pods = Watch::new(&PODS, |change, _| {
-            let pod = change.object();
-            // A deleted pod is planned too, which drops its memory.
-            let is_placed = !pod.text("/spec/nodeName").is_empty();
-            if is_placed { vec![change.key()] } else { Vec::new() }
-        });
-        vec![pods, Watch::new(&NODES, pods_of_tainted)]
+        vec![Watch::new(pod_changed), Watch::new(node_changed)]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, now: OffsetDateTime) -> Planned {
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
         let mut plan = Plan::none();
-        let Some(pod) = view.get(&PODS, &key.namespace, &key.name).filter(|pod| !pod.is_deleted()) else {
-            return Ok(plan);
-        };
-        let Some(node) = view.get(&NODES, "", pod.text("/spec/nodeName")) else { return Ok(plan) };
-        let memory = view.memory();
-        let seen = if memory["uid"] == pod.uid() { &memory["seen"] } else { &Value::Null };
-        let Some((left, seen)) = time_left(&pod, &node, seen, now) else {
-            if !seen.is_null() {
-                plan.events.push(Event::normal(
-                    &pod,
-                    "TaintManagerEviction",
-                    format!("Cancelling deletion of Pod {key}"),
-                ));
+        let Some(pod) = view.by_key::<Pod>(key).filter(|pod| !pod.is_deleted()) else { return Ok(plan) };
+        let pod = &*pod;
+        let Some(node) = view.get::<Node>("", &pod.spec.node_name) else { return Ok(plan) };
+        let scheduled = view.state::<ScheduledEviction>().filter(|scheduled| scheduled.pod_uid == pod.uid());
+        let Some((left, first_seen)) = time_left(pod, &node, scheduled.map(|scheduled| &scheduled.first_seen), now)
+        else {
+            if scheduled.is_some() {
+                plan.events.push(Event::normal(pod, EVENT_REASON, format!("Cancelling deletion of Pod {key}")));
             }
             return Ok(plan);
         };
-        plan.memory = json!({"uid": pod.uid(), "seen": seen});
+        plan.set_state(ScheduledEviction { pod_uid: pod.metadata.uid.clone(), first_seen });
         // An eviction that a restart interrupted after its first write does not wait again.
-        let target = pod.condition("DisruptionTarget");
-        let has_begun = target.is_some_and(|target| target["status"] == "True" && target["reason"] == REASON);
+        let target = pod.status.conditions.find(PodConditionType::DisruptionTarget);
+        let has_begun =
+            target.is_some_and(|target| target.status == ConditionStatus::True && target.reason == CONDITION_REASON);
         if !left.is_zero() && !has_begun {
-            plan.again_in(left.min(LONGEST_TIMER));
+            plan.requeue_after(left.min(MAX_REQUEUE_DELAY));
             return Ok(plan);
         }
-        let condition = json!({
-            "type": "DisruptionTarget",
-            "status": "True",
-            "reason": REASON,
-            "message": "Taint manager: deleting due to NoExecute taint",
-            "lastTransitionTime": schema::time::format(now),
-        });
-        let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
-        plan.events.push(Event::normal(&pod, "TaintManagerEviction", format!("Marking for deletion Pod {key}")));
-        plan.write(Write::patch_status(&PODS, &pod, patch));
-        plan.write(Write::delete(&PODS, &pod));
+        let condition = disruption_target(CONDITION_REASON, "Taint manager: deleting due to NoExecute taint", now);
+        plan.events.push(Event::normal(pod, EVENT_REASON, format!("Marking for deletion Pod {key}")));
+        plan.write(patch_pod_status(pod, &PodStatus { conditions: [condition].into(), ..PodStatus::default() }));
+        plan.write(Write::delete(pod));
         Ok(plan)
     }
 
@@ -79,64 +74,73 @@ impl Controller for TaintEviction {
     }
 }
 
-fn pods_of_tainted(change: &Change, view: &dyn View) -> Vec<Key> {
-    let taints = |node: &Object| -> Vec<Value> {
-        node.items("/spec/taints").iter().filter(|taint| taint["effect"] == NO_EXECUTE).cloned().collect()
-    };
-    let before = change.old.as_deref().map(taints).unwrap_or_default();
-    if change.new.as_deref().map(taints).unwrap_or_default() == before {
-        return Vec::new();
-    }
-    view.find(&PODS, by_node, change.object().name()).iter().map(|pod| Key::of(pod)).collect()
+fn no_execute_taints(node: &Node) -> impl Iterator<Item = &Taint> {
+    node.spec.taints.iter().filter(|taint| taint.effect == TaintEffect::NoExecute)
 }
 
-/// How long the pod may stay, if not for ever, and the next `seen`: when each taint was first seen, in milliseconds.
-/// A taint's `timeAdded` does not count, because kubectl sets none and a copied one may be of any age.
-fn time_left(pod: &Object, node: &Object, seen: &Value, now: OffsetDateTime) -> Option<(Duration, Value)> {
-    let tolerations = Toleration::of_pod(pod);
-    let now = milliseconds(now);
-    let mut next = json!({});
-    let taints = node.items("/spec/taints").iter().filter(|taint| taint["effect"] == NO_EXECUTE);
-    let lefts = taints.filter_map(|object| {
-        let key = object.text("/key");
-        let taint = Taint::new(key, object.text("/value"), NO_EXECUTE);
-        let Some(toleration) = tolerations.iter().find(|toleration| toleration.tolerates(&taint)) else {
-            return Some(0);
+/// Pods on untainted nodes are skipped: [`node_changed`] queues them when the taints change.
+fn pod_changed(delta: &Delta<Pod>, view: &View) -> Vec<Key> {
+    let Some(node) = delta.object().spec.node_name.non_empty() else { return Vec::new() };
+    // A deleted pod is planned once more, which drops its state.
+    let matters =
+        delta.new.is_none() || view.get::<Node>("", node).is_some_and(|node| no_execute_taints(&node).next().is_some());
+    if matters { vec![delta.key()] } else { Vec::new() }
+}
+
+fn node_changed(delta: &Delta<Node>, view: &View) -> Vec<Key> {
+    let [old, new] = [&delta.old, &delta.new].map(|node| node.as_deref().into_iter().flat_map(no_execute_taints));
+    if old.eq(new) {
+        return Vec::new();
+    }
+    view.by_index(pods::by_node, delta.object().name()).iter().map(|pod| Key::from_object(&**pod)).collect()
+}
+
+/// How long the pod may stay, or `None` if it may stay forever, and the next value of `seen`.
+/// A taint's `timeAdded` is not used, because kubectl sets none and a copied one may be of any age.
+fn time_left(pod: &Pod, node: &Node, seen: Option<&FirstSeen>, now: OffsetDateTime) -> Option<(Duration, FirstSeen)> {
+    let mut next = FirstSeen::new();
+    let remaining = no_execute_taints(node).filter_map(|taint| {
+        let Some(toleration) = pod.spec.tolerations.iter().find(|toleration| toleration.tolerates(taint)) else {
+            return Some(Duration::ZERO);
         };
-        let seconds = toleration.seconds?;
-        // A node that alternates between the two has been down since the first.
-        let key = if key == UNREACHABLE { NOT_READY } else { key };
-        let since = seen[key].as_i64().unwrap_or(now).min(now);
-        next[key] = since.into();
-        Some(seconds.saturating_mul(1000).saturating_sub(now - since))
+        let tolerated = Duration::from_secs(toleration.toleration_seconds?.try_into().unwrap_or(0));
+        // A node that alternates between the two taints has been down since the first.
+        let key = if taint.key == UNREACHABLE { NOT_READY } else { &taint.key };
+        let since = seen.and_then(|seen| seen.get(key)).map_or(now, |since| now.min(*since));
+        next.insert(key.into(), since);
+        Some(tolerated.saturating_sub((now - since).unsigned_abs()))
     });
-    let left = lefts.min()?;
-    Some((Duration::from_millis(u64::try_from(left).unwrap_or(0)), next))
+    remaining.min().map(|left| (left, next))
 }
 
 #[cfg(test)]
 mod tests {
+    use api_types::Json;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn the_shortest_toleration_counts_from_when_its_taint_was_seen() {
-        let pod = json!({"spec": {"tolerations": [
+        let pod = Pod::from_json(&json!({"spec": {"tolerations": [
             {"key": "a", "operator": "Exists", "tolerationSeconds": 300},
             {"key": "b", "operator": "Exists", "tolerationSeconds": 10},
             {"key": "c", "operator": "Exists"},
             {"key": "long", "operator": "Exists", "tolerationSeconds": i64::MAX},
             {"key": NOT_READY, "operator": "Exists", "tolerationSeconds": 300},
             {"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": 300},
-        ]}});
+        ]}}))
+        .unwrap();
         let node = |keys: &[&str]| {
-            let taint = |key: &&str| json!({"key": key, "effect": NO_EXECUTE, "timeAdded": "2020-01-01T00:00:00Z"});
-            json!({"spec": {"taints": keys.iter().map(taint).collect::<Vec<_>>()}})
+            let taint = |key: &&str| json!({"key": key, "effect": "NoExecute", "timeAdded": "2020-01-01T00:00:00Z"});
+            Node::from_json(&json!({"spec": {"taints": keys.iter().map(taint).collect::<Vec<_>>()}})).unwrap()
         };
         let start = schema::time::parse("2026-01-01T00:00:00Z").unwrap();
         // The seconds left when the node has had the `first` taints for 100 s and then gets the `second`.
         let left = |first: &[&str], second: &[&str]| {
-            let seen = time_left(&pod, &node(first), &Value::Null, start).unwrap_or_default().1;
-            time_left(&pod, &node(second), &seen, start + Duration::from_secs(100)).map(|(left, _)| left.as_secs())
+            let seen = time_left(&pod, &node(first), None, start).unwrap_or_default().1;
+            time_left(&pod, &node(second), Some(&seen), start + Duration::from_secs(100))
+                .map(|(left, _)| left.as_secs())
         };
         assert_eq!(left(&[], &["a"]), Some(300));
         assert_eq!(left(&["a"], &["a"]), Some(200));

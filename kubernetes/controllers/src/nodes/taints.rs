@@ -2,89 +2,85 @@
 
 use std::time::Duration;
 
-use schema::{Object, ObjectExt, taints::NO_EXECUTE, taints::NO_SCHEDULE};
-use serde_json::{Value, json};
+use api_types::{
+    List,
+    core::{Node, NodeConditionType, Taint, TaintEffect},
+    meta::ConditionStatus,
+};
 use time::OffsetDateTime;
 
-use super::zones::{May, Zones};
-use crate::View;
+use super::zones::{Eviction, Zones};
+use crate::{objects::status::until, runner::View};
 
-/// Condition, status, taint.
-const BY_CONDITION: [(&str, &str, &str); 6] = [
-    ("Ready", "False", NOT_READY),
-    ("Ready", "Unknown", UNREACHABLE),
-    ("MemoryPressure", "True", "node.kubernetes.io/memory-pressure"),
-    ("DiskPressure", "True", "node.kubernetes.io/disk-pressure"),
-    ("PIDPressure", "True", "node.kubernetes.io/pid-pressure"),
-    ("NetworkUnavailable", "True", "node.kubernetes.io/network-unavailable"),
-];
-/// Each node is looked at every 5 seconds.
-const CERTAIN_AFTER: Duration = Duration::from_secs(6);
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
-/// All taints that the node should have, if it has others; and when there may be more to do.
-pub fn wanted(
-    node: &Object,
-    zones: &Zones,
-    view: &dyn View,
-    now: OffsetDateTime,
-) -> (Option<Vec<Value>>, Option<Duration>) {
-    let holds = |kind: &str, status: &str| node.condition(kind).is_some_and(|condition| condition["status"] == status);
-    let mut keys: Vec<(&str, &str)> = BY_CONDITION
-        .iter()
-        .filter(|(kind, status, _)| holds(kind, status))
-        .map(|(_, _, key)| (*key, NO_SCHEDULE))
-        .collect();
-    if node.flag("/spec/unschedulable") {
-        keys.push((UNSCHEDULABLE, NO_SCHEDULE));
+/// The `NoSchedule` taint for each status of a condition.
+static BY_CONDITION: [(NodeConditionType, ConditionStatus, &str); 6] = [
+    (NodeConditionType::Ready, ConditionStatus::False, NOT_READY),
+    (NodeConditionType::Ready, ConditionStatus::Unknown, UNREACHABLE),
+    (NodeConditionType::MemoryPressure, ConditionStatus::True, "node.kubernetes.io/memory-pressure"),
+    (NodeConditionType::DiskPressure, ConditionStatus::True, "node.kubernetes.io/disk-pressure"),
+    (NodeConditionType::PIDPressure, ConditionStatus::True, "node.kubernetes.io/pid-pressure"),
+    (NodeConditionType::NetworkUnavailable, ConditionStatus::True, "node.kubernetes.io/network-unavailable"),
+];
+
+/// A `NoExecute` taint waits for longer than the monitor period. If all heartbeats stopped together, the other nodes
+/// are `Unknown` by then and the full disruption is detected.
+const NO_EXECUTE_DELAY: Duration = Duration::from_secs(6);
+
+/// All taints that the node should have, and when to check again if a `NoExecute` taint is held back.
+pub fn desired(node: &Node, zones: &Zones, view: &View, now: OffsetDateTime) -> (List<Taint>, Option<Duration>) {
+    let mut managed = Vec::new();
+    for (type_, status, key) in &BY_CONDITION {
+        if node.status.conditions.find(type_).is_some_and(|condition| condition.status == *status) {
+            managed.push((*key, TaintEffect::NoSchedule));
+        }
+    }
+    if node.spec.unschedulable {
+        managed.push((UNSCHEDULABLE, TaintEffect::NoSchedule));
+    }
+    let mut recheck = None;
+    match no_execute(node, zones, view, now) {
+        Some((key, Eviction::Allowed)) => managed.push((key, TaintEffect::NoExecute)),
+        Some((_, Eviction::RetryAfter(delay))) => recheck = Some(delay),
+        Some((_, Eviction::FullDisruption)) | None => {}
     }
 
-    // These drive pods off, so there are never many at a time.
-    let has =
-        |key: &str| node.items("/spec/taints").iter().any(|taint| taint["key"] == key && taint["effect"] == NO_EXECUTE);
-    let driving = if holds("Ready", "False") {
-        Some(NOT_READY)
-    } else if holds("Ready", "Unknown") {
-        Some(UNREACHABLE)
-    } else {
-        None
-    };
-    let mut wait = None;
-    let is_driving = has(NOT_READY) || has(UNREACHABLE);
-    // If all nodes went silent together, the others must have been looked at, too.
-    let since = node.condition("Ready").and_then(|ready| schema::time::parse(ready.text("/lastTransitionTime")));
-    let left = since.map(|since| since + CERTAIN_AFTER - now).and_then(|left| Duration::try_from(left).ok());
-    let left = left.filter(|left| !left.is_zero() && !is_driving);
-    if let Some(key) = driving {
-        match left {
-            Some(left) => wait = Some(left),
-            None => match zones.may_drive_off(node, is_driving, view, now) {
-                May::Now => keys.push((key, NO_EXECUTE)),
-                May::Later(delay) => wait = Some(delay),
-                May::Never => {}
-            },
+    let is = |taint: &Taint, key: &str, effect: &TaintEffect| taint.key == key && taint.effect == *effect;
+    let mut taints = node.spec.taints.clone();
+    taints.retain(|taint| !is_managed(taint) || managed.iter().any(|(key, effect)| is(taint, key, effect)));
+    for (key, effect) in managed {
+        if !taints.iter().any(|taint| is(taint, key, &effect)) {
+            taints.push(Taint { key: key.into(), effect, time_added: Some(now.into()), ..Taint::default() });
         }
     }
+    (taints, recheck)
+}
 
-    let is_ours = |taint: &&Value| {
-        let key = taint.text("/key");
-        let of_condition = BY_CONDITION.iter().any(|(_, _, own)| *own == key) || key == UNSCHEDULABLE;
-        match taint.text("/effect") {
-            NO_SCHEDULE => of_condition,
-            NO_EXECUTE => key == NOT_READY || key == UNREACHABLE,
-            _ => false,
-        }
+/// The key of the `NoExecute` taint for a node that is not ready, and whether the node may have it now.
+fn no_execute(node: &Node, zones: &Zones, view: &View, now: OffsetDateTime) -> Option<(&'static str, Eviction)> {
+    let ready = node.status.conditions.find(NodeConditionType::Ready)?;
+    let key = match ready.status {
+        ConditionStatus::False => NOT_READY,
+        ConditionStatus::Unknown => UNREACHABLE,
+        _ => return None,
     };
-    let before = node.items("/spec/taints");
-    let is = |taint: &Value, key: &str, effect: &str| taint["key"] == key && taint["effect"] == effect;
-    let stays = |taint: &&Value| !is_ours(taint) || keys.iter().any(|(key, effect)| is(taint, key, effect));
-    let mut after: Vec<Value> = before.iter().filter(stays).cloned().collect();
-    for (key, effect) in keys {
-        if !after.iter().any(|taint| is(taint, key, effect)) {
-            after.push(json!({"key": key, "effect": effect, "timeAdded": schema::time::format(now)}));
-        }
+    let is_tainted = node.spec.taints.iter().any(|taint| taint.effect == TaintEffect::NoExecute && is_managed(taint));
+    let eviction = match ready.last_transition_time.and_then(|since| until(since.datetime() + NO_EXECUTE_DELAY, now)) {
+        Some(delay) if !is_tainted => Eviction::RetryAfter(delay),
+        _ => zones.try_evict(node, is_tainted, view, now),
+    };
+    Some((key, eviction))
+}
+
+/// Whether this controller adds and removes the taint.
+fn is_managed(taint: &Taint) -> bool {
+    match taint.effect {
+        TaintEffect::NoSchedule => taint.key == UNSCHEDULABLE || BY_CONDITION.iter().any(|(.., key)| taint.key == *key),
+        TaintEffect::NoExecute => taint.key == NOT_READY || taint.key == UNREACHABLE,
+        _ => false,
     }
-    ((after != before).then_some(after), wait)
 }

@@ -1,31 +1,35 @@
-//! How fast pods are driven off nodes: slower where much is down, as then the fault may be on this side.
+//! Rate limits for `NoExecute` taints, by zone (upstream's `handleDisruption`). Evictions slow down or stop when many
+//! nodes are not ready, because then the control plane may be the one that is cut off.
 
 use std::{collections::HashMap, time::Duration};
 
-use api_client::resource::NODES;
+use api_types::{ApiObject, Str, core::Node};
 use parking_lot::Mutex;
-use schema::{Object, ObjectExt};
 use time::OffsetDateTime;
 
-use crate::View;
+use super::is_ready;
+use crate::{objects::status::until, runner::View};
 
-/// A node each.
-const NORMAL: Duration = Duration::from_secs(10);
-const CAREFUL: Duration = Duration::from_secs(100);
-/// From this share of nodes down, in hundredths, a zone is in trouble.
-const TROUBLE: usize = 55;
-/// Zones up to this size are left alone then.
-const SMALL: usize = 50;
-/// The label of nodes whose state says nothing about their zone.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
-/// How long a count of all nodes is good for.
-const COUNTED_EVERY: Duration = Duration::from_secs(1);
+/// The time between two nodes of a zone (`--node-eviction-rate`).
+const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
+/// The same in a partially disrupted zone (`--secondary-node-eviction-rate`).
+const SECONDARY_EVICTION_INTERVAL: Duration = Duration::from_secs(100);
+/// From this percentage of unready nodes on, a zone is partially disrupted.
+const UNHEALTHY_ZONE_PERCENT: usize = 55;
+/// In a partially disrupted zone of up to this many nodes, evictions stop.
+const LARGE_CLUSTER_THRESHOLD: usize = 50;
+/// Nodes with this label do not count towards the state of their zone.
+const EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
+/// How long the counts of all nodes are reused.
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Whether a node may have a `NoExecute` taint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum May {
-    Now,
-    Later(Duration),
-    Never,
+pub enum Eviction {
+    Allowed,
+    RetryAfter(Duration),
+    /// No node is ready, so existing taints are removed too.
+    FullDisruption,
 }
 
 #[derive(Default)]
@@ -35,113 +39,112 @@ pub struct Zones {
 
 #[derive(Default)]
 struct State {
-    counted: Option<OffsetDateTime>,
-    /// Nodes, and those that are not ready.
-    sizes: HashMap<String, (usize, usize)>,
-    /// When the next node's turn is.
-    next: HashMap<String, OffsetDateTime>,
+    counted_at: Option<OffsetDateTime>,
+    counts: HashMap<Zone, Counts>,
+    next_eviction: HashMap<Zone, OffsetDateTime>,
 }
 
-fn zone(node: &Object) -> String {
-    let label = |name: &str| {
-        let beta = node.label(&format!("failure-domain.beta.kubernetes.io/{name}"));
-        beta.or_else(|| node.label(&format!("topology.kubernetes.io/{name}"))).unwrap_or_default()
-    };
-    format!("{}\0{}", label("region"), label("zone"))
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Zone {
+    region: Str,
+    name: Str,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    nodes: usize,
+    not_ready: usize,
+}
+
+impl Zone {
+    fn of(node: &Node) -> Self {
+        let label = |beta, stable| node.labels().get(beta).or(node.labels().get(stable)).cloned().unwrap_or_default();
+        Self {
+            region: label("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
+            name: label("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
+        }
+    }
 }
 
 impl Zones {
-    /// `is_driving`: whether the node drives its pods off already.
-    pub fn may_drive_off(&self, node: &Object, is_driving: bool, view: &dyn View, now: OffsetDateTime) -> May {
+    /// Takes the zone's next slot if it is due. A node that `is_tainted` already needs none.
+    pub fn try_evict(&self, node: &Node, is_tainted: bool, view: &View, now: OffsetDateTime) -> Eviction {
         let mut state = self.state.lock();
-        if state.counted.is_none_or(|counted| now - counted > COUNTED_EVERY || now < counted) {
-            state.sizes.clear();
-            for node in view.list(&NODES, "").iter().filter(|node| node.label(EXCLUDED).is_none()) {
-                let (nodes, down) = state.sizes.entry(zone(node)).or_default();
-                *nodes += 1;
-                *down += usize::from(!node.is_condition_true("Ready"));
+        if state.counted_at.is_none_or(|counted_at| now - counted_at > RECOUNT_INTERVAL || now < counted_at) {
+            state.counts.clear();
+            for node in view.list::<Node>("").iter().filter(|node| node.label(EXCLUDE_DISRUPTION).is_none()) {
+                let counts = state.counts.entry(Zone::of(node)).or_default();
+                counts.nodes += 1;
+                counts.not_ready += usize::from(!is_ready(node));
             }
-            state.counted = Some(now);
+            state.counted_at = Some(now);
         }
-        if state.sizes.values().all(|(nodes, down)| nodes == down) {
-            return May::Never;
+        if state.counts.values().all(|counts| counts.not_ready == counts.nodes) {
+            return Eviction::FullDisruption;
         }
-        if is_driving {
-            return May::Now;
+        if is_tainted {
+            return Eviction::Allowed;
         }
-        let zone = zone(node);
-        let (nodes, down) = state.sizes.get(&zone).copied().unwrap_or_default();
-        let in_trouble = down < nodes && down > 2 && down * 100 >= nodes * TROUBLE;
-        let pace = match in_trouble {
-            false => NORMAL,
-            true if nodes > SMALL => CAREFUL,
-            true => return May::Later(NORMAL),
+        let zone = Zone::of(node);
+        let Counts { nodes, not_ready } = state.counts.get(&zone).copied().unwrap_or_default();
+        let is_partially_disrupted =
+            not_ready < nodes && not_ready > 2 && not_ready * 100 >= nodes * UNHEALTHY_ZONE_PERCENT;
+        let interval = match is_partially_disrupted {
+            false => EVICTION_INTERVAL,
+            true if nodes > LARGE_CLUSTER_THRESHOLD => SECONDARY_EVICTION_INTERVAL,
+            true => return Eviction::RetryAfter(EVICTION_INTERVAL),
         };
-        let next = state.next.entry(zone).or_insert(now);
-        if let Ok(wait) = Duration::try_from(*next - now)
-            && !wait.is_zero()
-        {
-            return May::Later(wait);
+        let next = state.next_eviction.entry(zone).or_insert(now);
+        if let Some(delay) = until(*next, now) {
+            return Eviction::RetryAfter(delay);
         }
-        *next = now + pace;
-        May::Now
+        *next = now + interval;
+        Eviction::Allowed
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use api_client::Resource;
-    use serde_json::{Value, json};
+    use api_types::Json;
+    use serde_json::json;
 
     use super::*;
-    use crate::{Question, Stop};
 
-    struct Nodes(Vec<Arc<Object>>);
-
-    impl View for Nodes {
-        fn get(&self, _: &Resource, _: &str, _: &str) -> Option<Arc<Object>> {
-            None
-        }
-        fn list(&self, _: &Resource, _: &str) -> Vec<Arc<Object>> {
-            self.0.clone()
-        }
-        fn find(&self, _: &Resource, _: fn(&Object) -> Vec<String>, _: &str) -> Vec<Arc<Object>> {
-            Vec::new()
-        }
-        fn ask(&self, question: Question) -> Result<Arc<Result<Value, api_client::Error>>, Stop> {
-            Err(Stop::Ask(question))
-        }
+    fn node(ready: &str) -> Node {
+        Node::from_json(&json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}})).unwrap()
     }
 
-    fn nodes(up: usize, down: usize) -> Nodes {
-        let node = |ready: &str| Arc::new(json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}}));
-        Nodes((0..up).map(|_| node("True")).chain((0..down).map(|_| node("Unknown"))).collect())
+    fn nodes(ready: usize, not_ready: usize) -> View {
+        let nodes = (0..ready).map(|_| node("True")).chain((0..not_ready).map(|_| node("Unknown")));
+        nodes.fold(View::fixed(), View::with)
     }
 
     #[test]
-    fn the_more_is_down_the_slower_pods_are_driven_off() {
+    fn evictions_slow_down_with_the_share_of_unready_nodes() {
         let now = OffsetDateTime::UNIX_EPOCH;
-        let ask = |zones: &Zones, view: &Nodes, now| zones.may_drive_off(&view.0[0], false, view, now);
+        let evict = |zones: &Zones, view: &View, now| zones.try_evict(&node("Unknown"), false, view, now);
         let zones = Zones::default();
-        assert_eq!(ask(&zones, &nodes(8, 2), now), May::Now);
-        assert_eq!(ask(&zones, &nodes(8, 2), now), May::Later(NORMAL));
-        assert_eq!(ask(&zones, &nodes(8, 2), now + NORMAL), May::Now);
-        assert_eq!(ask(&Zones::default(), &nodes(1, 9), now), May::Later(NORMAL));
+        assert_eq!(evict(&zones, &nodes(8, 2), now), Eviction::Allowed);
+        assert_eq!(evict(&zones, &nodes(8, 2), now), Eviction::RetryAfter(EVICTION_INTERVAL));
+        assert_eq!(evict(&zones, &nodes(8, 2), now + EVICTION_INTERVAL), Eviction::Allowed);
+        assert_eq!(evict(&Zones::default(), &nodes(1, 9), now), Eviction::RetryAfter(EVICTION_INTERVAL));
         let zones = Zones::default();
-        assert_eq!(ask(&zones, &nodes(10, 90), now), May::Now);
-        assert_eq!(ask(&zones, &nodes(10, 90), now), May::Later(CAREFUL));
-        assert_eq!(ask(&Zones::default(), &nodes(0, 3), now), May::Never);
+        assert_eq!(evict(&zones, &nodes(10, 90), now), Eviction::Allowed);
+        assert_eq!(evict(&zones, &nodes(10, 90), now), Eviction::RetryAfter(SECONDARY_EVICTION_INTERVAL));
+        assert_eq!(evict(&Zones::default(), &nodes(0, 3), now), Eviction::FullDisruption);
     }
 
     #[test]
     fn excluded_nodes_do_not_count_and_beta_labels_name_zones() {
-        let mut view = nodes(1, 3);
-        Arc::make_mut(&mut view.0[0])["metadata"]["labels"][EXCLUDED] = "".into();
-        let may = Zones::default().may_drive_off(&view.0[1], false, &view, OffsetDateTime::UNIX_EPOCH);
-        assert_eq!(may, May::Never);
-        let in_zone = |label: &str| zone(&json!({"metadata": {"labels": {label: "a"}}}));
-        assert_eq!(in_zone("failure-domain.beta.kubernetes.io/zone"), in_zone("topology.kubernetes.io/zone"));
+        let with_label = |label: &str| {
+            let mut node = node("True");
+            node.metadata.labels.insert(label, "a");
+            node
+        };
+        let view = nodes(0, 3).with(with_label(EXCLUDE_DISRUPTION));
+        let eviction = Zones::default().try_evict(&node("Unknown"), false, &view, OffsetDateTime::UNIX_EPOCH);
+        assert_eq!(eviction, Eviction::FullDisruption);
+        let zone = |label: &str| Zone::of(&with_label(label));
+        assert_eq!(zone("failure-domain.beta.kubernetes.io/zone"), zone("topology.kubernetes.io/zone"));
     }
 }

@@ -1,96 +1,104 @@
-//! The controller of claims and volumes (`volume/persistentvolume/pv_controller.go`). Each write leaves a state that the
-//! next plan goes on from.
+//! The PersistentVolume controller (`volume/persistentvolume/pv_controller.go`): binds claims to volumes, provisions
+//! and reclaims. Each write leaves a state from which the next plan can continue.
 
-use api_client::{
-    Change, Key,
-    resource::{NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, STORAGE_CLASSES},
+use api_client::{Delta, Key};
+use api_types::{
+    ApiObject, Str,
+    core::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase, Pod},
+    storage::StorageClass,
 };
-use schema::{Object, ObjectExt};
 use time::OffsetDateTime;
 
-use super::{SELECTED_NODE, claims, local_path, persistent_volumes, remover};
-use crate::{Controller, Plan, Planned, View, Watch};
+use super::{SELECTED_NODE, claim_uid, class, local_path, remover, sync_claim, sync_volume};
+use crate::runner::{Controller, Plan, Planned, View, Watch};
 
 pub struct VolumeBinder;
 
 impl Controller for VolumeBinder {
-    /// A key without namespace is a volume, the others are claims.
+    /// A key without a namespace is a volume, any other a claim.
     fn watches(&self) -> Vec<Watch> {
-        let claims = Watch::new(&PERSISTENT_VOLUME_CLAIMS, |change, view| {
-            let mut keys = vec![change.key()];
-            let volume = change.object().text("/spec/volumeName");
-            if !volume.is_empty() {
-                keys.push(Key::new("", volume));
-            }
-            // A claim that went may have been about to be bound.
-            if change.new.is_none() {
-                let uid = change.object().uid();
-                keys.extend(view.find(&PERSISTENT_VOLUMES, by_claim, uid).iter().map(|volume| Key::of(volume)));
-            }
-            keys
-        });
         vec![
-            claims,
-            Watch::new(&PERSISTENT_VOLUMES, of_volume),
-            Watch::new(&STORAGE_CLASSES, |_, view| pending(view, |_| true)),
-            Watch::new(&NODES, of_node),
-            Watch::new(&PODS, |change, view| {
-                let Some(volume) = remover::volume_of(change.object()) else { return Vec::new() };
-                // Claims wait for the remover of their volume to be gone.
-                let mut keys = if change.new.is_none() { pending(view, |_| true) } else { Vec::new() };
-                keys.push(Key::new("", volume));
-                keys
-            }),
+            Watch::new(claim_changed),
+            Watch::new(volume_changed),
+            Watch::new(|_: &Delta<StorageClass>, view: &View| unbound_claims(view, |_| true)),
+            Watch::new(node_changed),
+            Watch::new(pod_changed),
         ]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, now: OffsetDateTime) -> Planned {
-        if key.namespace.is_empty() {
-            let volume = view.get(&PERSISTENT_VOLUMES, "", &key.name);
-            let Some(volume) = volume else {
-                let cancel = remover::find(&key.name, view).and_then(|pod| remover::cancel(&pod, view));
-                return Ok(cancel.map_or_else(Plan::none, Plan::from));
-            };
-            return persistent_volumes::plan(&volume, view, now);
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        if !key.namespace.is_empty() {
+            let claim = view.by_key::<PersistentVolumeClaim>(key);
+            return Ok(claim.map_or_else(Plan::none, |claim| sync_claim::plan(&claim, view)));
         }
-        let claim = view.get(&PERSISTENT_VOLUME_CLAIMS, &key.namespace, &key.name);
-        Ok(claim.map_or_else(Plan::none, |claim| claims::plan(&claim, view)))
+        let Some(volume) = view.by_key::<PersistentVolume>(key) else {
+            let cancel = remover::find(&key.name, view).and_then(|pod| remover::cancel(&pod, view));
+            return Ok(cancel.map_or_else(Plan::none, Plan::from));
+        };
+        sync_volume::plan(&volume, view, now)
     }
 }
 
-/// An index: volumes by the uid of their claim.
-fn by_claim(volume: &Object) -> Vec<String> {
-    vec![volume.text("/spec/claimRef/uid").to_owned()]
-}
-
-fn of_volume(change: &Change, view: &dyn View) -> Vec<Key> {
-    let volume = change.object();
-    let mut keys = vec![change.key()];
-    // The local-path volume whose directory this one shares.
-    keys.extend(local_path::by_directory(volume).into_iter().map(|name| Key::new("", name)));
-    let claim = &volume["spec"]["claimRef"];
-    if claim.is_object() {
-        keys.push(Key::new(claim.text("/namespace"), claim.text("/name")));
-    } else if change.new.is_some() {
-        keys.extend(pending(view, |claim| super::class::of(claim) == super::class::of(volume)));
+fn claim_changed(delta: &Delta<PersistentVolumeClaim>, view: &View) -> Vec<Key> {
+    let claim = delta.object();
+    let mut keys = vec![delta.key()];
+    keys.extend(claim.spec.volume_name.non_empty().map(|volume| Key::new("", volume)));
+    // A claim may be deleted halfway through binding, when only the volume refers to it.
+    if delta.new.is_none() {
+        keys.extend(view.by_index(volumes_by_claim_uid, claim.uid()).iter().map(|volume| Key::from_object(&**volume)));
     }
     keys
 }
 
-/// Local-path volumes are created for a node and removed on it.
-fn of_node(change: &Change, view: &dyn View) -> Vec<Key> {
-    if change.old.as_deref().map(local_path::is_down) == change.new.as_deref().map(local_path::is_down) {
-        return Vec::new();
+fn volume_changed(delta: &Delta<PersistentVolume>, view: &View) -> Vec<Key> {
+    let volume = delta.object();
+    let mut keys = vec![delta.key()];
+    // This volume may share the directory of a local-path volume, which then must not be removed.
+    keys.extend(local_path::by_directory(volume).into_iter().map(|name| Key::new("", name)));
+    if let Some(claim) = &volume.spec.claim_ref {
+        keys.push(Key::new(&claim.namespace, &claim.name));
+    } else if delta.new.is_some() {
+        keys.extend(unbound_claims(view, |claim| class::of_claim(claim) == class::of_volume(volume)));
     }
-    let name = change.object().name();
-    let volumes = view.find(&PERSISTENT_VOLUMES, |volume| vec![local_path::node(volume).to_owned()], name);
-    let selected = |claim: &Object| claim.annotation(SELECTED_NODE).map(str::to_owned).into_iter().collect();
-    let claims = view.find(&PERSISTENT_VOLUME_CLAIMS, selected, name);
-    volumes.iter().chain(&claims).map(|object| Key::of(object)).collect()
+    keys
 }
 
-fn pending(view: &dyn View, concerns: impl Fn(&Object) -> bool) -> Vec<Key> {
-    let claims = view.list(&PERSISTENT_VOLUME_CLAIMS, "");
-    let waits = |claim: &&std::sync::Arc<Object>| claim["status"]["phase"] != "Bound" && concerns(claim);
-    claims.iter().filter(waits).map(|claim| Key::of(claim)).collect()
+/// Local-path volumes are provisioned for a node and removed on it.
+fn node_changed(delta: &Delta<Node>, view: &View) -> Vec<Key> {
+    if delta.old.as_deref().map(local_path::is_down) == delta.new.as_deref().map(local_path::is_down) {
+        return Vec::new();
+    }
+    let name = delta.object().name();
+    let (volumes, claims) = (view.by_index(volumes_by_node, name), view.by_index(claims_by_selected_node, name));
+    let volumes = volumes.iter().map(|volume| Key::from_object(&**volume));
+    volumes.chain(claims.iter().map(|claim| Key::from_object(&**claim))).collect()
+}
+
+fn pod_changed(delta: &Delta<Pod>, view: &View) -> Vec<Key> {
+    let Some(volume) = remover::volume_of(delta.object()) else { return Vec::new() };
+    // A claim is not bound to a volume until its remover is gone.
+    let mut keys = if delta.new.is_none() { unbound_claims(view, |_| true) } else { Vec::new() };
+    keys.push(Key::new("", volume));
+    keys
+}
+
+fn unbound_claims(view: &View, include: impl Fn(&PersistentVolumeClaim) -> bool) -> Vec<Key> {
+    let claims = view.list::<PersistentVolumeClaim>("");
+    let unbound = claims.iter().filter(|claim| claim.status.phase != PersistentVolumeClaimPhase::Bound);
+    unbound.filter(|claim| include(claim)).map(|claim| Key::from_object(&**claim)).collect()
+}
+
+#[inline(never)]
+fn volumes_by_claim_uid(volume: &PersistentVolume) -> Vec<Str> {
+    vec![claim_uid(volume).into()]
+}
+
+#[inline(never)]
+fn volumes_by_node(volume: &PersistentVolume) -> Vec<Str> {
+    vec![local_path::node_name(volume).into()]
+}
+
+#[inline(never)]
+fn claims_by_selected_node(claim: &PersistentVolumeClaim) -> Vec<Str> {
+    claim.metadata.annotations.get(SELECTED_NODE).cloned().into_iter().collect()
 }

@@ -1,39 +1,38 @@
-//! Storage classes of claims and volumes.
+//! The storage classes of claims and volumes.
 
 use std::{cmp::Reverse, sync::Arc};
 
-use api_client::resource::STORAGE_CLASSES;
-use schema::{Object, ObjectExt};
+use api_types::{
+    ApiObject,
+    core::{PersistentVolume, PersistentVolumeClaim},
+    storage::StorageClass,
+};
 
-use crate::View;
+use crate::runner::View;
 
-const OLD: &str = "volume.beta.kubernetes.io/storage-class";
+pub const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
+const BETA_IS_DEFAULT: &str = "storageclass.beta.kubernetes.io/is-default-class";
+/// Takes precedence over `spec.storageClassName`.
+const BETA_STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// The class that a claim or volume names, `""` if it wants none.
-pub fn of(object: &Object) -> &str {
-    object.annotation(OLD).unwrap_or_else(|| object.text("/spec/storageClassName"))
+/// Empty if the claim has no class.
+pub fn of_claim(claim: &PersistentVolumeClaim) -> &str {
+    claim.annotation(BETA_STORAGE_CLASS).or(claim.spec.storage_class_name.as_deref()).unwrap_or_default()
 }
 
-/// Whether a claim leaves the choice to the cluster.
-pub fn is_open(claim: &Object) -> bool {
-    claim.annotation(OLD).is_none() && claim["spec"]["storageClassName"].is_null()
+/// Empty if the volume has no class.
+pub fn of_volume(volume: &PersistentVolume) -> &str {
+    volume.annotation(BETA_STORAGE_CLASS).unwrap_or(&volume.spec.storage_class_name)
 }
 
-pub fn get(claim: &Object, view: &dyn View) -> Option<Arc<Object>> {
-    view.get(&STORAGE_CLASSES, "", of(claim))
+/// Whether the claim gets the default class. An empty class name is set, and requests a volume without a class.
+pub fn is_unset(claim: &PersistentVolumeClaim) -> bool {
+    claim.annotation(BETA_STORAGE_CLASS).is_none() && claim.spec.storage_class_name.is_none()
 }
 
-/// The newest of those that are marked as default.
-pub fn default(view: &dyn View) -> Option<Arc<Object>> {
-    let mut classes = view.list(&STORAGE_CLASSES, "");
-    let marks = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
-    classes.retain(|class| marks.iter().any(|mark| class.annotation(mark) == Some("true")));
-    let age =
-        |class: &Arc<Object>| (Reverse(class.text("/metadata/creationTimestamp").to_owned()), class.name().to_owned());
-    classes.into_iter().min_by_key(age)
-}
-
-/// Whether a volume is only looked for when a pod that uses it has a node.
-pub fn waits_for_consumer(class: Option<&Object>) -> bool {
-    class.is_some_and(|class| class["volumeBindingMode"] == "WaitForFirstConsumer")
+/// The newest class that is marked as the default.
+pub fn default(view: &View) -> Option<Arc<StorageClass>> {
+    let mut classes = view.list::<StorageClass>("");
+    classes.retain(|class| [IS_DEFAULT, BETA_IS_DEFAULT].iter().any(|key| class.annotation(key) == Some("true")));
+    classes.into_iter().min_by_key(|class| (Reverse(class.metadata.creation_timestamp), class.metadata.name.clone()))
 }

@@ -1,62 +1,56 @@
-//! Claims for the volumes that a pod wants to have for itself (`volume/ephemeral/controller.go`).
+//! Creates the claims for a pod's generic ephemeral volumes (`volume/ephemeral/controller.go`).
 
-use api_client::{
-    Key,
-    resource::{PERSISTENT_VOLUME_CLAIMS, PODS},
+use api_client::{Delta, Key};
+use api_types::{
+    ApiObject,
+    core::{PersistentVolumeClaim, Pod},
+    meta::ObjectMeta,
 };
-use schema::{Object, ObjectExt};
-use serde_json::json;
 use time::OffsetDateTime;
 
-use crate::{Controller, Event, Plan, Planned, View, Watch, Write};
+use super::ephemeral_claim_name;
+use crate::runner::{Controller, Event, Plan, Planned, View, Watch, Write};
 
 pub struct EphemeralVolumes;
 
-fn own(pod: &Object) -> impl Iterator<Item = &Object> {
-    pod.items("/spec/volumes").iter().filter(|volume| volume["ephemeral"].is_object())
+#[derive(Debug, thiserror::Error)]
+#[error("PVC {claim} was not created for pod {pod} (pod is not owner)")]
+struct NotOwner {
+    claim: Key,
+    pod: Key,
 }
 
 impl Controller for EphemeralVolumes {
     fn watches(&self) -> Vec<Watch> {
-        let pods = Watch::new(&PODS, |change, _| {
-            let has_own = change.new.as_ref().is_some_and(|pod| own(pod).next().is_some());
-            if has_own { vec![change.key()] } else { Vec::new() }
+        let pods = Watch::new(|delta: &Delta<Pod>, _: &View| {
+            let mut volumes = delta.new.iter().flat_map(|pod| &pod.spec.volumes);
+            if volumes.any(|volume| volume.ephemeral.is_some()) { vec![delta.key()] } else { Vec::new() }
         });
-        vec![pods, Watch::owned(&PERSISTENT_VOLUME_CLAIMS, "Pod")]
+        vec![pods, Watch::owned::<PersistentVolumeClaim, Pod>()]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, _now: OffsetDateTime) -> Planned {
+    fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
         let mut plan = Plan::none();
-        let Some(pod) = view.get(&PODS, &key.namespace, &key.name).filter(|pod| !pod.is_deleted()) else {
-            return Ok(plan);
-        };
-        for volume in own(&pod) {
-            let name = format!("{}-{}", key.name, volume.text("/name"));
-            if let Some(claim) = view.get(&PERSISTENT_VOLUME_CLAIMS, &key.namespace, &name) {
-                if claim.controller().is_none_or(|owner| owner["uid"] != pod.uid()) {
-                    let text = format!("PVC {}/{name} was not created for pod {key} (pod is not owner)", key.namespace);
-                    plan.error = Some(text);
+        let Some(pod) = view.by_key::<Pod>(key).filter(|pod| !pod.is_deleted()) else { return Ok(plan) };
+        for volume in &pod.spec.volumes {
+            let Some(source) = &volume.ephemeral else { continue };
+            let name = ephemeral_claim_name(&pod, volume);
+            if let Some(claim) = view.get::<PersistentVolumeClaim>(&key.namespace, &name) {
+                if claim.controller().is_none_or(|owner| owner.uid != pod.uid()) {
+                    plan.fail(NotOwner { claim: Key::from_object(&*claim), pod: key.clone() });
                 }
                 continue;
             }
-            let template = &volume["ephemeral"]["volumeClaimTemplate"];
-            let mut claim = json!({
-                "apiVersion": "v1",
-                "kind": "PersistentVolumeClaim",
-                "metadata": {
-                    "name": name,
-                    "namespace": key.namespace,
-                    "ownerReferences": [PODS.owner_reference(&pod, true)],
-                },
-                "spec": template["spec"],
-            });
-            for field in ["labels", "annotations"] {
-                if template["metadata"][field].is_object() {
-                    claim["metadata"][field] = template["metadata"][field].clone();
-                }
-            }
-            let failed = Event::warning(&pod, "FailedBinding", format!("ephemeral volume {}: ", volume.text("/name")));
-            plan.write(Write::create(&PERSISTENT_VOLUME_CLAIMS, claim).failed(failed));
+            let template = source.volume_claim_template.clone().unwrap_or_default();
+            let metadata = ObjectMeta {
+                labels: template.metadata.labels.clone(),
+                annotations: template.metadata.annotations.clone(),
+                owner_references: [pod.controller_reference()].into(),
+                ..ObjectMeta::named(&key.namespace, &name)
+            };
+            let claim = PersistentVolumeClaim { metadata, spec: template.spec.clone(), ..Default::default() };
+            let failed = Event::warning(&*pod, "FailedBinding", format!("ephemeral volume {}: ", volume.name));
+            plan.write(Write::create(claim).on_failure(failed));
         }
         Ok(plan)
     }

@@ -1,55 +1,58 @@
-//! Bound claims that request more than they have (`volume/expand`).
+//! Expands bound claims that request more than their capacity (`volume/expand`).
 
-use api_client::{
-    Key,
-    resource::{PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES},
+use api_client::Key;
+use api_types::{
+    ApiObject,
+    core::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase},
 };
-use schema::ObjectExt;
-use serde_json::json;
 use time::OffsetDateTime;
 
 use super::{
-    PROVISIONED_BY, local_path,
-    matching::{quantity, size},
-    write_status,
+    PROVISIONED_BY, claim_uid, local_path,
+    matching::{STORAGE, capacity, requested},
 };
-use crate::{Controller, Event, Plan, Planned, Stop, View, Watch, Write};
+use crate::runner::{Controller, Event, Plan, Planned, Stop, View, Watch, Write};
 
 pub struct VolumeExpansion;
 
+#[derive(Debug, thiserror::Error)]
+#[error("the claim's volume is not bound to it")]
+struct VolumeNotBound;
+
 impl Controller for VolumeExpansion {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::each(&PERSISTENT_VOLUME_CLAIMS), Watch::silent(&PERSISTENT_VOLUMES)]
+        vec![Watch::each::<PersistentVolumeClaim>(), Watch::cache_only::<PersistentVolume>()]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, _now: OffsetDateTime) -> Planned {
+    fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
         let mut plan = Plan::none();
-        let Some(claim) = view.get(&PERSISTENT_VOLUME_CLAIMS, &key.namespace, &key.name) else { return Ok(plan) };
-        let request = &claim["spec"]["resources"]["requests"]["storage"];
-        if claim["status"]["phase"] != "Bound" || quantity(request) <= quantity(&claim["status"]["capacity"]["storage"])
+        let Some(claim) = view.by_key::<PersistentVolumeClaim>(key) else { return Ok(plan) };
+        let (claim, request) = (&*claim, requested(&claim));
+        if claim.status.phase != PersistentVolumeClaimPhase::Bound || *request <= claim.status.capacity.amount(STORAGE)
         {
             return Ok(plan);
         }
-        let volume = view.get(&PERSISTENT_VOLUMES, "", claim.text("/spec/volumeName"));
-        let Some(volume) = volume.filter(|volume| volume["spec"]["claimRef"]["uid"] == claim.uid()) else {
-            return Err(Stop::Retry("the claim's volume is not bound to it".into()));
+        let volume = view.get::<PersistentVolume>("", &claim.spec.volume_name);
+        let Some(volume) = volume.filter(|volume| claim_uid(volume) == claim.uid()) else {
+            return Err(Stop::retry(VolumeNotBound));
         };
         if volume.annotation(PROVISIONED_BY) == Some(local_path::PROVISIONER) {
             // A directory has no size limit, so only the numbers change.
-            if size(&volume) < quantity(request) {
-                let mut next = (*volume).clone();
-                next["spec"]["capacity"]["storage"] = request.clone();
-                plan.write(Write::update(&PERSISTENT_VOLUMES, next));
+            if capacity(&volume) < *request {
+                let mut expanded = (*volume).clone();
+                expanded.spec.capacity.insert(STORAGE, &request);
+                plan.write(Write::update(expanded));
             }
-            let status = json!({"capacity": {"storage": request}});
-            let done = Event::normal(&claim, "VolumeResizeSuccessful", format!("Resized volume {}", volume.name()));
-            plan.write(write_status(&PERSISTENT_VOLUME_CLAIMS, &claim, status, true).done(done));
-        } else if volume["spec"]["csi"].is_object() {
-            let text = format!("waiting for the resizer of CSI driver {}", volume.text("/spec/csi/driver"));
-            plan.events.push(Event::normal(&claim, "ExternalExpanding", text));
+            let mut expanded = claim.clone();
+            expanded.status.capacity = [(STORAGE, request)].into();
+            let event = Event::normal(claim, "VolumeResizeSuccessful", format!("Resized volume {}", volume.name()));
+            plan.write(Write::update_status(expanded).on_success(event));
+        } else if let Some(csi) = &volume.spec.csi {
+            let message = format!("waiting for the resizer of CSI driver {}", csi.driver);
+            plan.events.push(Event::normal(claim, "ExternalExpanding", message));
         } else {
-            let text = "expansion is not supported for this type of volume, unless an external controller does it";
-            plan.events.push(Event::warning(&claim, "ExternalExpanding", text));
+            let message = "expansion is not supported for this type of volume, unless an external controller does it";
+            plan.events.push(Event::warning(claim, "ExternalExpanding", message));
         }
         Ok(plan)
     }

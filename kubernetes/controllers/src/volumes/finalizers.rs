@@ -1,22 +1,21 @@
-//! Finalizers of claims, volumes and classes.
+//! Adds and removes finalizers with an update, which conflicts if the object has changed since it was cached.
 
-use api_client::Resource;
-use schema::{Object, ObjectExt};
-use serde_json::Value;
+use api_types::BuiltIn;
 
-use crate::Write;
+use crate::runner::Write;
 
-pub fn has(object: &Object, finalizer: &str) -> bool {
-    object.items("/metadata/finalizers").iter().any(|own| own == finalizer)
+pub fn add<K: BuiltIn>(object: &K, finalizer: &str) -> Write {
+    let mut object = without(object, finalizer);
+    object.metadata_mut().finalizers.push(finalizer.into());
+    Write::update(object)
 }
 
-pub fn set(resource: &Resource, object: &Object, finalizer: &str, is_set: bool) -> Write {
-    let mut finalizers: Vec<Value> =
-        object.items("/metadata/finalizers").iter().filter(|own| *own != finalizer).cloned().collect();
-    if is_set {
-        finalizers.push(finalizer.into());
-    }
-    let mut next = object.clone();
-    next["metadata"]["finalizers"] = finalizers.into();
-    Write::update(resource, next)
+pub fn remove<K: BuiltIn>(object: &K, finalizer: &str) -> Write {
+    Write::update(without(object, finalizer))
+}
+
+fn without<K: BuiltIn>(object: &K, finalizer: &str) -> K {
+    let mut object = object.clone();
+    object.metadata_mut().finalizers.retain(|own| own != finalizer);
+    object
 }

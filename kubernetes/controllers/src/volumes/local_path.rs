@@ -1,144 +1,196 @@
-//! Volumes that are directories of a node, for clusters without other storage. The kubelet creates the directory when a
-//! pod first uses it; a [remover](super::remover) removes it.
+//! The local-path provisioner: volumes that are directories on a node, for clusters without other storage. The kubelet
+//! creates the directory when a pod first uses it, and a [remover](super::remover) pod removes it.
 
 use std::{path::Path, sync::Arc};
 
-use api_client::resource::PERSISTENT_VOLUMES;
-use schema::{Object, ObjectExt};
-use serde_json::json;
+use api_types::{
+    ApiObject, Json, Str,
+    core::{
+        HostPathType, HostPathVolumeSource, Node, NodeConditionType, NodeSelector, NodeSelectorOperator,
+        NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim, PersistentVolumeMode,
+        PersistentVolumeReclaimPolicy, PersistentVolumeSpec, VolumeNodeAffinity,
+    },
+    meta::{ConditionStatus, ObjectMeta},
+    storage::{StorageClass, VolumeBindingMode},
+};
+use schema::Object;
 
-use super::{BOUND_BY_CONTROLLER, PROVISIONED_BY, claims::reference, class};
-use crate::View;
+use super::{BOUND_BY_CONTROLLER, PROVISIONED_BY, claim_uid, class, matching};
+use crate::runner::View;
 
 pub const PROVISIONER: &str = "rudder.io/local-path";
 /// Holds a volume with the reclaim policy Delete until its directory is removed.
 pub const FINALIZER: &str = "rudder.io/local-path-cleanup";
-const PATH: &str = "/var/lib/rudder/volumes";
-const HOST: &str = "kubernetes.io/hostname";
+const PATH_PARAMETER: &str = "path";
+const DEFAULT_ROOT: &str = "/var/lib/rudder/volumes";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
-/// On which node the directory is.
+/// The annotation with the name of the node that has the directory.
 const NODE: &str = "rudder.io/node";
-/// The path that was provisioned, which tells a volume from an edited copy. Older volumes lack it.
+/// The annotation with the provisioned path, which distinguishes a volume from an edited copy. Older volumes lack it.
 const PROVISIONED_PATH: &str = "rudder.io/provisioned-path";
 
-/// The storage class, for a cluster that has no other.
-pub fn storage_class() -> Object {
-    json!({
-        "apiVersion": "storage.k8s.io/v1",
-        "kind": "StorageClass",
-        "metadata": {
-            "name": "local-path",
-            "annotations": {"storageclass.kubernetes.io/is-default-class": "true"},
-        },
-        "provisioner": PROVISIONER,
-        "parameters": {"path": PATH},
-        "reclaimPolicy": "Delete",
-        "volumeBindingMode": "WaitForFirstConsumer",
-    })
+#[derive(Debug, thiserror::Error)]
+pub enum ProvisionError {
+    #[error("no node is chosen; use volumeBindingMode WaitForFirstConsumer")]
+    NoSelectedNode,
+    #[error("only volumeMode Filesystem is supported")]
+    BlockMode,
+    #[error("data sources are not supported")]
+    DataSource,
+    #[error("only the access modes ReadWriteOnce and ReadWriteOncePod are supported")]
+    AccessMode,
+    #[error("spec.selector is not supported")]
+    Selector,
+    #[error("spec.volumeAttributesClassName is not supported")]
+    AttributesClass,
+    #[error("mountOptions are not supported")]
+    MountOptions,
+    #[error("unknown parameter {0:?}; the only one is \"path\"")]
+    UnknownParameter(Str),
+    #[error("parameter path {0:?} must be an absolute path below / without \"..\"")]
+    InvalidPath(Str),
 }
 
-/// The volume for a claim, on the node that the scheduler chose.
-pub fn volume(claim: &Object, class: &Object, node: &Object) -> Result<Object, String> {
-    if claim["spec"]["volumeMode"] == "Block" {
-        return Err("only volumeMode Filesystem is supported".into());
-    }
-    if !claim["spec"]["dataSource"].is_null() || !claim["spec"]["dataSourceRef"].is_null() {
-        return Err("data sources are not supported".into());
-    }
-    let shared = ["ReadWriteMany", "ReadOnlyMany"];
-    if claim.items("/spec/accessModes").iter().any(|mode| shared.iter().any(|shared| mode == shared)) {
-        return Err("only the access modes ReadWriteOnce and ReadWriteOncePod are supported".into());
-    }
-    if claim["spec"]["selector"].is_object() {
-        return Err("spec.selector is not supported".into());
-    }
-    if !claim.text("/spec/volumeAttributesClassName").is_empty() {
-        return Err("spec.volumeAttributesClassName is not supported".into());
-    }
-    if !class.items("/mountOptions").is_empty() {
-        return Err("mountOptions are not supported".into());
-    }
-    if let Some((name, _)) = class.map("/parameters").into_iter().flatten().find(|(name, _)| *name != "path") {
-        return Err(format!("unknown parameter {name:?}; the only one is \"path\""));
-    }
-    let root = match class.text("/parameters/path") {
-        "" => PATH,
-        path if is_root(path) => path.trim_end_matches('/'),
-        path => return Err(format!("parameter path {path:?} must be an absolute path below / without \"..\"")),
+/// The default StorageClass for a cluster that has no other.
+pub fn storage_class() -> Object {
+    let class = StorageClass {
+        metadata: ObjectMeta {
+            annotations: [(class::IS_DEFAULT, "true")].into(),
+            ..ObjectMeta::named("", "local-path")
+        },
+        provisioner: PROVISIONER.into(),
+        parameters: [(PATH_PARAMETER, DEFAULT_ROOT)].into(),
+        reclaim_policy: Some(PersistentVolumeReclaimPolicy::Delete),
+        volume_binding_mode: Some(VolumeBindingMode::WaitForFirstConsumer),
+        ..StorageClass::default()
+    };
+    class.to_json()
+}
+
+/// The volume for a claim, on the node that the scheduler selected.
+pub fn provision(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: &Node,
+) -> Result<PersistentVolume, ProvisionError> {
+    check_supported(claim, class)?;
+    let root = match class.parameters.get_str(PATH_PARAMETER).unwrap_or_default() {
+        "" => DEFAULT_ROOT,
+        path if is_valid_root(path) => path.trim_end_matches('/'),
+        path => return Err(ProvisionError::InvalidPath(path.into())),
     };
     let name = format!("pvc-{}", claim.uid());
     let path = format!("{root}/{name}");
-    let host = node.label(HOST).unwrap_or_else(|| node.name());
-    let here = json!({"key": HOST, "operator": "In", "values": [host]});
-    let policy = match class.text("/reclaimPolicy") {
-        "" => "Delete",
-        policy => policy,
+    let policy = match &class.reclaim_policy {
+        None | Some(PersistentVolumeReclaimPolicy::Unset) => PersistentVolumeReclaimPolicy::Delete,
+        Some(policy) => policy.clone(),
     };
-    Ok(json!({
-        "apiVersion": "v1",
-        "kind": "PersistentVolume",
-        "metadata": {
-            "name": name,
-            "annotations": {
-                PROVISIONED_BY: PROVISIONER,
-                BOUND_BY_CONTROLLER: "yes",
-                NODE: node.name(),
-                PROVISIONED_PATH: path,
-            },
-            "finalizers": if policy == "Delete" { vec![FINALIZER] } else { Vec::new() },
-        },
-        "spec": {
-            "accessModes": claim["spec"]["accessModes"],
-            "capacity": {"storage": claim["spec"]["resources"]["requests"]["storage"]},
-            "claimRef": reference(claim),
-            "hostPath": {"path": path, "type": "DirectoryOrCreate"},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}},
-            "persistentVolumeReclaimPolicy": policy,
-            "storageClassName": class::of(claim),
-            "volumeMode": "Filesystem",
-        },
-    }))
+    let mut metadata = ObjectMeta::named("", &name);
+    metadata.annotations.extend([
+        (PROVISIONED_BY, PROVISIONER),
+        (BOUND_BY_CONTROLLER, "yes"),
+        (NODE, node.name()),
+        (PROVISIONED_PATH, &path),
+    ]);
+    if policy == PersistentVolumeReclaimPolicy::Delete {
+        metadata.finalizers.push(FINALIZER.into());
+    }
+    let source =
+        HostPathVolumeSource { path: path.into(), type_: Some(HostPathType::DirectoryOrCreate), ..Default::default() };
+    let spec = PersistentVolumeSpec {
+        access_modes: claim.spec.access_modes.clone(),
+        capacity: [(matching::STORAGE, matching::requested(claim))].into(),
+        claim_ref: Some(claim.object_reference().into()),
+        host_path: Some(source.into()),
+        node_affinity: Some(affinity_to(node).into()),
+        persistent_volume_reclaim_policy: policy,
+        storage_class_name: class::of_claim(claim).into(),
+        volume_mode: Some(PersistentVolumeMode::Filesystem),
+        ..PersistentVolumeSpec::default()
+    };
+    Ok(PersistentVolume { metadata, spec, ..PersistentVolume::default() })
 }
 
-fn is_root(path: &str) -> bool {
+fn check_supported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), ProvisionError> {
+    let spec = &claim.spec;
+    if spec.volume_mode == Some(PersistentVolumeMode::Block) {
+        Err(ProvisionError::BlockMode)
+    } else if spec.data_source.is_some() || spec.data_source_ref.is_some() {
+        Err(ProvisionError::DataSource)
+    } else if matching::allows_many_nodes(&spec.access_modes) {
+        Err(ProvisionError::AccessMode)
+    } else if spec.selector.is_some() {
+        Err(ProvisionError::Selector)
+    } else if spec.volume_attributes_class_name.as_ref().is_some_and(|name| !name.is_empty()) {
+        Err(ProvisionError::AttributesClass)
+    } else if !class.mount_options.is_empty() {
+        Err(ProvisionError::MountOptions)
+    } else if let Some(name) = class.parameters.keys().find(|name| *name != PATH_PARAMETER) {
+        Err(ProvisionError::UnknownParameter(name.clone()))
+    } else {
+        Ok(())
+    }
+}
+
+fn affinity_to(node: &Node) -> VolumeNodeAffinity {
+    let hostname = NodeSelectorRequirement {
+        key: HOSTNAME_LABEL.into(),
+        operator: NodeSelectorOperator::In,
+        values: [node.label(HOSTNAME_LABEL).unwrap_or(node.name()).into()].into(),
+        ..NodeSelectorRequirement::default()
+    };
+    let term = NodeSelectorTerm { match_expressions: [hostname].into(), ..NodeSelectorTerm::default() };
+    let required = NodeSelector { node_selector_terms: [term].into(), ..NodeSelector::default() };
+    VolumeNodeAffinity { required: Some(required.into()), ..VolumeNodeAffinity::default() }
+}
+
+fn is_valid_root(path: &str) -> bool {
     let path = Path::new(path);
     path.is_absolute() && path.parent().is_some() && path.iter().all(|part| part != "..")
 }
 
-/// The directory that holds the volume's own. `None` unless the volume is one that [`volume`] made.
-pub fn root(volume: &Object) -> Option<&str> {
-    let path = volume.text("/spec/hostPath/path");
+/// The parent of the volume's directory. `None` unless [`provision`] created the volume.
+pub fn root(volume: &PersistentVolume) -> Option<&str> {
+    let path = host_path(volume);
     let (root, directory) = path.rsplit_once('/')?;
     let uid = volume.name().strip_prefix("pvc-")?;
     // A retained volume may have been bound to another claim since.
-    let is_uid = uid == volume.text("/spec/claimRef/uid")
+    let is_uid = uid == claim_uid(volume)
         || uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && uid.bytes().all(|b| b == b'-' || b.is_ascii_hexdigit());
     let is_own = volume.annotation(PROVISIONED_BY) == Some(PROVISIONER)
         && volume.annotation(PROVISIONED_PATH).is_none_or(|provisioned| provisioned == path)
-        && !node(volume).is_empty();
-    (is_own && is_uid && directory == volume.name() && is_root(root)).then_some(root)
+        && !node_name(volume).is_empty();
+    (is_own && is_uid && directory == volume.name() && is_valid_root(root)).then_some(root)
 }
 
 /// Whether the directory is removed when the volume is released.
-pub fn deletes_data(volume: &Object) -> bool {
-    volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete" && root(volume).is_some()
+pub fn deletes_data(volume: &PersistentVolume) -> bool {
+    volume.spec.persistent_volume_reclaim_policy == PersistentVolumeReclaimPolicy::Delete && root(volume).is_some()
 }
 
-pub fn node(volume: &Object) -> &str {
+/// Empty for a volume of another type.
+pub fn host_path(volume: &PersistentVolume) -> &str {
+    volume.spec.host_path.as_ref().map_or("", |source| &source.path)
+}
+
+pub fn node_name(volume: &PersistentVolume) -> &str {
     volume.annotation(NODE).unwrap_or_default()
 }
 
-pub fn is_down(node: &Object) -> bool {
-    node.condition("Ready").is_some_and(|ready| ready["status"] != "True")
+pub fn is_down(node: &Node) -> bool {
+    node.status.conditions.find(NodeConditionType::Ready).is_some_and(|ready| ready.status != ConditionStatus::True)
 }
 
-/// An index: volumes by the names of local-path directories on their path.
-pub fn by_directory(volume: &Object) -> Vec<String> {
-    let parts = ["/spec/hostPath/path", "/spec/local/path"].into_iter().flat_map(|at| volume.text(at).split('/'));
-    parts.filter(|part| part.starts_with("pvc-")).map(str::to_owned).collect()
+/// Indexes volumes by the names of the local-path directories in their path.
+#[inline(never)]
+pub fn by_directory(volume: &PersistentVolume) -> Vec<Str> {
+    let local = volume.spec.local.as_ref().map_or("", |source| &source.path);
+    let parts = host_path(volume).split('/').chain(local.split('/'));
+    parts.filter(|part| part.starts_with("pvc-")).map(Str::from).collect()
 }
 
-/// Another volume in this one's directory, as someone creates it to rescue the data.
-pub fn sharer(volume: &Object, view: &dyn View) -> Option<Arc<Object>> {
-    view.find(&PERSISTENT_VOLUMES, by_directory, volume.name()).into_iter().find(|other| other.name() != volume.name())
+/// Users create such a volume to rescue the data.
+pub fn other_volume_in_directory(volume: &PersistentVolume, view: &View) -> Option<Arc<PersistentVolume>> {
+    view.by_index(by_directory, volume.name()).into_iter().find(|other| other.name() != volume.name())
 }

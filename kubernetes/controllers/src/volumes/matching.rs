@@ -1,112 +1,142 @@
-//! Which volume suits a claim (component-helpers' `storage/volume/pv_helpers.go`).
+//! Matches volumes to claims (component-helpers' `storage/volume/pv_helpers.go`).
 
 use std::sync::Arc;
 
-use schema::{LabelSelector, Object, ObjectExt, Quantity};
-use serde_json::Value;
+use api_types::{
+    ApiObject, Quantity, Str,
+    core::{
+        PersistentVolume, PersistentVolumeAccessMode, PersistentVolumeClaim, PersistentVolumeMode,
+        PersistentVolumePhase,
+    },
+};
 
 use super::class;
+use crate::objects::selectors;
 
-pub fn quantity(value: &Value) -> Quantity {
-    value.as_str().and_then(|text| text.parse().ok()).unwrap_or_default()
+pub const STORAGE: &str = "storage";
+
+/// Why a claim cannot bind to the volume that it names.
+#[derive(Debug, thiserror::Error)]
+pub enum Mismatch {
+    #[error("the volume is marked for deletion {0:?}")]
+    Deleted(Str),
+    #[error("requested PV is too small")]
+    TooSmall,
+    #[error("storageClassName does not match")]
+    StorageClass,
+    #[error("volumeAttributesClassName does not match")]
+    AttributesClass,
+    #[error("incompatible volumeMode")]
+    VolumeMode,
+    #[error("incompatible accessMode")]
+    AccessMode,
 }
 
-pub fn size(volume: &Object) -> Quantity {
-    quantity(&volume["spec"]["capacity"]["storage"])
+pub fn capacity(volume: &PersistentVolume) -> schema::Quantity {
+    volume.spec.capacity.amount(STORAGE)
 }
 
-fn mode(object: &Object) -> &str {
-    match object.text("/spec/volumeMode") {
-        "" => "Filesystem",
-        mode => mode,
-    }
+pub fn requested(claim: &PersistentVolumeClaim) -> Quantity {
+    claim.spec.resources.requests.get(STORAGE).cloned().unwrap_or_default()
 }
 
-pub fn has_same_mode(volume: &Object, claim: &Object) -> bool {
-    mode(volume) == mode(claim)
+pub fn allows_many_nodes(modes: &[PersistentVolumeAccessMode]) -> bool {
+    use PersistentVolumeAccessMode::{ReadOnlyMany, ReadWriteMany};
+    modes.iter().any(|mode| matches!(mode, ReadWriteMany | ReadOnlyMany))
 }
 
-fn has_access(volume: &Object, claim: &Object) -> bool {
-    let modes = volume.items("/spec/accessModes");
-    claim.items("/spec/accessModes").iter().all(|wanted| modes.contains(wanted))
-}
-
-/// Whether the volume names this claim, be it from before the claim existed.
-pub fn is_for(volume: &Object, claim: &Object) -> bool {
-    let reference = &volume["spec"]["claimRef"];
-    reference["name"] == claim.name()
-        && reference["namespace"] == claim.namespace()
-        && (reference.text("/uid").is_empty() || reference["uid"] == claim.uid())
-}
-
-/// Why a volume that a claim asks for by name will not do.
-pub fn mismatch(volume: &Object, claim: &Object) -> Option<String> {
-    let wanted = quantity(&claim["spec"]["resources"]["requests"]["storage"]);
-    Some(match () {
-        () if volume.is_deleted() => format!("the volume is marked for deletion {:?}", volume.name()),
-        () if size(volume) < wanted => "requested PV is too small".into(),
-        () if class::of(volume) != class::of(claim) => "storageClassName does not match".into(),
-        () if !has_same_attributes(volume, claim) => "volumeAttributesClassName does not match".into(),
-        () if !has_same_mode(volume, claim) => "incompatible volumeMode".into(),
-        () if !has_access(volume, claim) => "incompatible accessMode".into(),
-        () => return None,
-    })
-}
-
-fn has_same_attributes(volume: &Object, claim: &Object) -> bool {
-    volume.text("/spec/volumeAttributesClassName") == claim.text("/spec/volumeAttributesClassName")
-}
-
-/// The volume that names the claim, else the one with the fewest access modes to spare and then the smallest.
-/// `only_named`: others are left to the scheduler.
-pub fn best(claim: &Object, volumes: Vec<Arc<Object>>, only_named: bool) -> Option<Arc<Object>> {
-    let wanted = quantity(&claim["spec"]["resources"]["requests"]["storage"]);
-    let labels = &claim["spec"]["selector"];
-    let selector = labels.is_object().then(|| LabelSelector::from_object(labels));
-    let suits = |volume: &Arc<Object>| {
-        size(volume) >= wanted
-            && has_same_mode(volume, claim)
-            && has_same_attributes(volume, claim)
-            && has_access(volume, claim)
-            && !volume.is_deleted()
+pub fn has_same_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    let mode = |mode: &Option<PersistentVolumeMode>| match mode {
+        None | Some(PersistentVolumeMode::Unset) => PersistentVolumeMode::Filesystem,
+        Some(mode) => mode.clone(),
     };
-    let mut found: Vec<_> = volumes.into_iter().filter(suits).collect();
-    if let Some(place) = found.iter().position(|volume| is_for(volume, claim)) {
-        return Some(found.swap_remove(place));
-    }
-    found.retain(|volume| {
-        let is_selected = match &selector {
-            None => true,
-            Some(selector) => selector.as_ref().is_ok_and(|selector| selector.matches(volume)),
-        };
-        !only_named
-            && volume["spec"]["claimRef"].is_null()
-            && volume["status"]["phase"] == "Available"
-            && class::of(volume) == class::of(claim)
-            && is_selected
-    });
-    found.into_iter().min_by(|one, other| {
-        let modes = |volume: &Object| volume.items("/spec/accessModes").len();
-        modes(one).cmp(&modes(other)).then_with(|| size(one).cmp(&size(other)))
+    mode(&volume.spec.volume_mode) == mode(&claim.spec.volume_mode)
+}
+
+fn has_access_modes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    claim.spec.access_modes.iter().all(|mode| volume.spec.access_modes.contains(mode))
+}
+
+fn has_same_attributes_class(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    volume.spec.volume_attributes_class_name.as_deref().unwrap_or_default()
+        == claim.spec.volume_attributes_class_name.as_deref().unwrap_or_default()
+}
+
+/// Whether the volume is bound or pre-bound to the claim (upstream's `IsVolumeBoundToClaim`).
+pub fn is_bound_to(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    volume.spec.claim_ref.as_ref().is_some_and(|reference| {
+        reference.name == claim.name()
+            && reference.namespace == claim.namespace()
+            && (reference.uid.is_empty() || reference.uid == claim.uid())
     })
+}
+
+/// Upstream's `checkVolumeSatisfyClaim`.
+pub fn check_satisfies(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), Mismatch> {
+    if volume.is_deleted() {
+        Err(Mismatch::Deleted(volume.metadata.name.clone()))
+    } else if capacity(volume) < *requested(claim) {
+        Err(Mismatch::TooSmall)
+    } else if class::of_volume(volume) != class::of_claim(claim) {
+        Err(Mismatch::StorageClass)
+    } else if !has_same_attributes_class(volume, claim) {
+        Err(Mismatch::AttributesClass)
+    } else if !has_same_mode(volume, claim) {
+        Err(Mismatch::VolumeMode)
+    } else if !has_access_modes(volume, claim) {
+        Err(Mismatch::AccessMode)
+    } else {
+        Ok(())
+    }
+}
+
+/// A volume that is pre-bound to the claim, else the smallest of the available ones with the fewest access modes.
+/// With `only_pre_bound` the choice among available volumes is left to the scheduler.
+pub fn find_best_match(
+    claim: &PersistentVolumeClaim,
+    mut volumes: Vec<Arc<PersistentVolume>>,
+    only_pre_bound: bool,
+) -> Option<Arc<PersistentVolume>> {
+    let request = *requested(claim);
+    volumes.retain(|volume| {
+        capacity(volume) >= request
+            && has_same_mode(volume, claim)
+            && has_same_attributes_class(volume, claim)
+            && has_access_modes(volume, claim)
+            && !volume.is_deleted()
+    });
+    let pre_bound = volumes.iter().find(|volume| is_bound_to(volume, claim));
+    if pre_bound.is_some() || only_pre_bound {
+        return pre_bound.cloned();
+    }
+    let selector = claim.spec.selector.as_deref().map(|selector| selectors::parse(Some(selector)));
+    volumes.retain(|volume| {
+        volume.spec.claim_ref.is_none()
+            && volume.status.phase == PersistentVolumePhase::Available
+            && class::of_volume(volume) == class::of_claim(claim)
+            && selector.as_ref().is_none_or(|selector| volume.labels().matches(selector))
+    });
+    volumes.into_iter().min_by_key(|volume| (volume.spec.access_modes.len(), capacity(volume)))
 }
 
 #[cfg(test)]
 mod tests {
+    use api_types::Json;
     use serde_json::json;
 
     use super::*;
 
-    fn volume(name: &str, size: &str, modes: &[&str]) -> Arc<Object> {
-        Arc::new(json!({
+    fn volume(name: &str, size: &str, modes: &[&str]) -> Arc<PersistentVolume> {
+        let volume = json!({
             "metadata": {"name": name},
             "spec": {"capacity": {"storage": size}, "accessModes": modes, "storageClassName": "a"},
             "status": {"phase": "Available"},
-        }))
+        });
+        Arc::new(PersistentVolume::from_json(&volume).unwrap())
     }
 
     #[test]
-    fn the_tightest_fit_wins_unless_one_names_the_claim() {
+    fn the_tightest_fit_wins_unless_a_volume_is_pre_bound() {
         let claim = json!({
             "metadata": {"name": "c", "namespace": "n", "uid": "1"},
             "spec": {
@@ -115,21 +145,22 @@ mod tests {
                 "storageClassName": "a",
             },
         });
+        let claim = PersistentVolumeClaim::from_json(&claim).unwrap();
         let mut volumes = vec![
             volume("small", "1Gi", &["ReadWriteOnce"]),
             volume("large", "20Gi", &["ReadWriteOnce"]),
             volume("fit", "5Gi", &["ReadWriteOnce", "ReadOnlyMany"]),
             volume("other", "9Gi", &["ReadWriteOnce"]),
         ];
-        let name = |volumes: &[Arc<Object>], only_named| {
-            best(&claim, volumes.to_vec(), only_named).map(|volume| volume.name().to_owned())
+        let name = |volumes: &[Arc<PersistentVolume>], only_pre_bound| {
+            find_best_match(&claim, volumes.to_vec(), only_pre_bound).map(|volume| volume.name().to_owned())
         };
         assert_eq!(name(&volumes, false).as_deref(), Some("other"));
         assert_eq!(name(&volumes, true), None);
-        let mut named = (*volumes[1]).clone();
-        named["spec"]["claimRef"] = json!({"name": "c", "namespace": "n"});
-        volumes[1] = Arc::new(named);
+        let mut pre_bound = (*volumes[1]).clone();
+        pre_bound.spec.claim_ref = Some(Json::from_json(&json!({"name": "c", "namespace": "n"})).unwrap());
+        volumes[1] = Arc::new(pre_bound);
         assert_eq!(name(&volumes, true).as_deref(), Some("large"));
-        assert_eq!(mismatch(&volumes[0], &claim).as_deref(), Some("requested PV is too small"));
+        assert_eq!(check_satisfies(&volumes[0], &claim).unwrap_err().to_string(), "requested PV is too small");
     }
 }

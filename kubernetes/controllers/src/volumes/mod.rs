@@ -1,59 +1,70 @@
-//! Claims get their volumes, and volumes go when nobody claims them any more.
+//! The volume controllers (`pkg/controller/volume/`) and the local-path provisioner.
+//!
+//! | controller | where |
+//! |---|---|
+//! | persistentvolume-binder | `binder.rs`, which calls `sync_claim.rs`, `sync_volume.rs` and `reclaim.rs` |
+//! | local-path provisioning and deletion, as part of the binder | `local_path.rs`, `remover.rs` |
+//! | attach-detach | `attach_detach.rs` |
+//! | expander | `expansion.rs` |
+//! | ephemeral volumes | `ephemeral.rs` |
+//! | protection of claims, volumes and attributes classes | `protection.rs` |
 
-mod attachment;
+mod attach_detach;
 mod binder;
-mod claims;
 mod class;
 mod ephemeral;
 mod expansion;
 mod finalizers;
 mod local_path;
 mod matching;
-mod persistent_volumes;
 mod protection;
 mod reclaim;
 mod remover;
+mod sync_claim;
+mod sync_volume;
 
-pub use attachment::Attachments;
+use api_types::{
+    ApiObject, Str,
+    core::{PersistentVolume, PersistentVolumePhase, Pod, Volume},
+};
+
+pub use attach_detach::AttachDetach;
 pub use binder::VolumeBinder;
 pub use ephemeral::EphemeralVolumes;
 pub use expansion::VolumeExpansion;
 pub use local_path::storage_class as local_path_class;
 pub use protection::{AttributesClassProtection, ClaimProtection, VolumeProtection};
 
-use api_client::Resource;
-use schema::{Object, ObjectExt};
-use serde_json::Value;
-
-use crate::Write;
-
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
-/// The names of the claims that a pod names, and of those that are made for it.
-fn claims_of(pod: &Object) -> impl Iterator<Item = String> {
-    pod.items("/spec/volumes").iter().filter_map(|volume| match volume["persistentVolumeClaim"]["claimName"].as_str() {
-        Some(claim) => Some(claim.to_owned()),
-        None => volume["ephemeral"].is_object().then(|| format!("{}-{}", pod.name(), volume.text("/name"))),
+/// The names of a pod's claims, including those of its ephemeral volumes.
+fn claim_names(pod: &Pod) -> impl Iterator<Item = Str> {
+    pod.spec.volumes.iter().filter_map(|volume| match &volume.persistent_volume_claim {
+        Some(source) => Some(source.claim_name.clone()),
+        None => volume.ephemeral.is_some().then(|| ephemeral_claim_name(pod, volume)),
     })
 }
 
-/// Changes fields of the status; null takes one away. `is_fresh`: whether the object is as it was read, so that a change
-/// by others in the meantime must be noticed.
-fn write_status(resource: &Resource, object: &Object, fields: Value, is_fresh: bool) -> Write {
-    let mut next = object.clone();
-    for (field, value) in fields.as_object().into_iter().flatten() {
-        next["status"][field] = value.clone();
-    }
-    if let Some(status) = next["status"].as_object_mut() {
-        status.retain(|_, value| !value.is_null());
-    }
-    if let Some(metadata) = next["metadata"].as_object_mut()
-        && !is_fresh
-    {
-        metadata.remove("resourceVersion");
-    }
-    Write::update_status(resource, next)
+fn ephemeral_claim_name(pod: &Pod, volume: &Volume) -> Str {
+    format!("{}-{}", pod.name(), volume.name).into()
+}
+
+/// Whether the pod has a `persistentVolumeClaim` volume with this claim name.
+fn references_claim(pod: &Pod, name: &str) -> bool {
+    let mut sources = pod.spec.volumes.iter().filter_map(|volume| volume.persistent_volume_claim.as_ref());
+    sources.any(|source| source.claim_name == name)
+}
+
+/// The uid in `spec.claimRef`. It is empty if the volume is unbound or only pre-bound.
+fn claim_uid(volume: &PersistentVolume) -> &str {
+    volume.spec.claim_ref.as_ref().map_or("", |reference| &reference.uid)
+}
+
+fn with_phase(volume: &PersistentVolume, phase: PersistentVolumePhase, message: &str) -> PersistentVolume {
+    let mut volume = volume.clone();
+    (volume.status.phase, volume.status.message, volume.status.reason) = (phase, message.into(), Str::default());
+    volume
 }

@@ -1,120 +1,114 @@
-//! A claim stays while a pod uses it, a volume while it is bound, an attributes class while either names it
-//! (`volume/pvcprotection`, `volume/pvprotection`, `volume/vacprotection`).
+//! Finalizers that hold a claim while a pod uses it, a volume while it is bound, and an attributes class while either
+//! refers to it (`volume/pvcprotection`, `volume/pvprotection`, `volume/vacprotection`).
 
-use api_client::{
-    Change, Key, Resource,
-    resource::{PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, VOLUME_ATTRIBUTES_CLASSES},
+use std::sync::Arc;
+
+use api_client::{Delta, Key};
+use api_types::{
+    ApiObject, BuiltIn, Str,
+    core::{PersistentVolume, PersistentVolumeClaim, PersistentVolumePhase, Pod},
+    storage::VolumeAttributesClass,
 };
-use schema::{Object, ObjectExt};
 use time::OffsetDateTime;
 
-use super::{claims_of, finalizers};
-use crate::{Controller, Plan, Planned, Question, Stop, View, Watch, pods::is_finished};
+use super::{claim_names, finalizers, references_claim};
+use crate::runner::{Controller, Plan, Planned, Stop, View, Watch};
 
 pub struct ClaimProtection;
 pub struct VolumeProtection;
 pub struct AttributesClassProtection;
 
 /// Adds the finalizer to a live object, and removes it from a deleted one that is not in use.
-fn protect(
-    resource: &Resource,
-    object: &Object,
+fn protect<K: BuiltIn>(
+    object: Option<Arc<K>>,
     finalizer: &str,
-    is_used: impl FnOnce() -> Result<bool, Stop>,
+    is_used: impl FnOnce(&K) -> Result<bool, Stop>,
 ) -> Planned {
-    Ok(match (object.is_deleted(), finalizers::has(object, finalizer)) {
-        (false, false) => finalizers::set(resource, object, finalizer, true).into(),
-        (true, true) if !is_used()? => finalizers::set(resource, object, finalizer, false).into(),
+    let Some(object) = object.as_deref() else { return Ok(Plan::none()) };
+    Ok(match (object.is_deleted(), object.has_finalizer(finalizer)) {
+        (false, false) => finalizers::add(object, finalizer).into(),
+        (true, true) if !is_used(object)? => finalizers::remove(object, finalizer).into(),
         _ => Plan::none(),
     })
 }
 
 impl Controller for ClaimProtection {
     fn watches(&self) -> Vec<Watch> {
-        let pods = Watch::new(&PODS, |change, view| {
-            let pods = [&change.old, &change.new].into_iter().flatten();
-            let claims = pods.flat_map(|pod| claims_of(pod).map(|name| Key::new(pod.namespace(), name)));
-            // Only those that want to go.
-            let is_waiting = |key: &Key| {
-                view.get(&PERSISTENT_VOLUME_CLAIMS, &key.namespace, &key.name).is_some_and(|claim| claim.is_deleted())
-            };
-            claims.filter(is_waiting).collect()
+        let pods = Watch::new(|delta: &Delta<Pod>, view: &View| {
+            let namespace = delta.object().namespace();
+            let names = delta.states().flat_map(claim_names);
+            let claims = names.filter_map(|name| view.get::<PersistentVolumeClaim>(namespace, &name));
+            claims.filter(|claim| claim.is_deleted()).map(|claim| Key::from_object(&*claim)).collect()
         });
-        vec![Watch::each(&PERSISTENT_VOLUME_CLAIMS), pods]
+        vec![Watch::each::<PersistentVolumeClaim>(), pods]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, _now: OffsetDateTime) -> Planned {
-        let Some(claim) = view.get(&PERSISTENT_VOLUME_CLAIMS, &key.namespace, &key.name) else {
-            return Ok(Plan::none());
-        };
-        protect(&PERSISTENT_VOLUME_CLAIMS, &claim, "kubernetes.io/pvc-protection", || {
-            if view.list(&PODS, &key.namespace).iter().any(|pod| uses(pod, &claim)) {
+    fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
+        protect(view.by_key::<PersistentVolumeClaim>(key), "kubernetes.io/pvc-protection", |claim| {
+            if view.list::<Pod>(&key.namespace).iter().any(|pod| uses(pod, claim)) {
                 return Ok(true);
             }
-            // The cache may be behind, and data is at stake.
-            match &*view.ask(Question::list(&PODS, &key.namespace))? {
-                Ok(pods) => Ok(pods.items("/items").iter().any(|pod| uses(pod, &claim))),
-                Err(error) => Err(Stop::Retry(error.to_string())),
-            }
+            // The cache may be stale, and data is at stake.
+            Ok(view.list_live::<Pod>(&key.namespace)?.iter().any(|pod| uses(pod, claim)))
         })
     }
 }
 
-/// A pod without a node cannot start any more with a claim that ends. A pod that has stopped does not hold its own
-/// ephemeral claims, because a foreground deletion keeps the pod until they are gone.
-fn uses(pod: &Object, claim: &Object) -> bool {
-    let has_stopped =
-        is_finished(pod) || pod.is_deleted() && pod.int("/metadata/deletionGracePeriodSeconds") == Some(0);
-    let is_owner = claim.controller().is_some_and(|owner| owner["uid"] == pod.uid());
-    let is_named = |volume: &Object| volume["persistentVolumeClaim"]["claimName"] == claim.name();
-    !pod.text("/spec/nodeName").is_empty()
-        && (pod.items("/spec/volumes").iter().any(is_named)
-            || is_owner && !has_stopped && claims_of(pod).any(|name| name == claim.name()))
+/// An unscheduled pod does not count, because it cannot start with a terminating claim. A pod that has stopped does not
+/// hold its own ephemeral claims, because a foreground deletion keeps the pod until they are gone.
+fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    let has_stopped = pod.is_terminal() || pod.is_deleted() && pod.metadata.deletion_grace_period_seconds == Some(0);
+    let is_owner = claim.controller().is_some_and(|owner| owner.uid == pod.uid());
+    !pod.spec.node_name.is_empty()
+        && (references_claim(pod, claim.name())
+            || is_owner && !has_stopped && claim_names(pod).any(|name| name == claim.name()))
 }
 
 impl Controller for VolumeProtection {
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::each(&PERSISTENT_VOLUMES)]
+        vec![Watch::each::<PersistentVolume>()]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, _now: OffsetDateTime) -> Planned {
-        let Some(volume) = view.get(&PERSISTENT_VOLUMES, "", &key.name) else { return Ok(Plan::none()) };
-        protect(
-            &PERSISTENT_VOLUMES,
-            &volume,
-            "kubernetes.io/pv-protection",
-            || Ok(volume["status"]["phase"] == "Bound"),
-        )
+    fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
+        protect(view.by_key::<PersistentVolume>(key), "kubernetes.io/pv-protection", |volume| {
+            Ok(volume.status.phase == PersistentVolumePhase::Bound)
+        })
     }
 }
 
 impl Controller for AttributesClassProtection {
     fn watches(&self) -> Vec<Watch> {
-        let named_before = |change: &Change, _: &dyn View| {
-            change.old.iter().flat_map(|old| attributes_classes(old)).map(|name| Key::new("", name)).collect()
-        };
+        let keys = |names: Option<Vec<Str>>| names.into_iter().flatten().map(|name| Key::new("", name)).collect();
         vec![
-            Watch::each(&VOLUME_ATTRIBUTES_CLASSES),
-            Watch::new(&PERSISTENT_VOLUME_CLAIMS, named_before),
-            Watch::new(&PERSISTENT_VOLUMES, named_before),
+            Watch::each::<VolumeAttributesClass>(),
+            Watch::new(move |delta: &Delta<PersistentVolumeClaim>, _: &View| {
+                keys(delta.old.as_deref().map(claims_by_attributes_class))
+            }),
+            Watch::new(move |delta: &Delta<PersistentVolume>, _: &View| {
+                keys(delta.old.as_deref().map(volumes_by_attributes_class))
+            }),
         ]
     }
 
-    fn plan(&self, key: &Key, view: &dyn View, _now: OffsetDateTime) -> Planned {
-        let Some(class) = view.get(&VOLUME_ATTRIBUTES_CLASSES, "", &key.name) else { return Ok(Plan::none()) };
-        protect(&VOLUME_ATTRIBUTES_CLASSES, &class, "kubernetes.io/vac-protection", || {
-            let is_named_by = |resource: &Resource| !view.find(resource, attributes_classes, &key.name).is_empty();
-            Ok(is_named_by(&PERSISTENT_VOLUME_CLAIMS) || is_named_by(&PERSISTENT_VOLUMES))
+    fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
+        protect(view.by_key::<VolumeAttributesClass>(key), "kubernetes.io/vac-protection", |class| {
+            Ok(!view.by_index(claims_by_attributes_class, class.name()).is_empty()
+                || !view.by_index(volumes_by_attributes_class, class.name()).is_empty())
         })
     }
 }
 
-/// An index: claims and volumes by the attributes classes that they name.
-fn attributes_classes(object: &Object) -> Vec<String> {
-    let fields = [
-        "/spec/volumeAttributesClassName",
-        "/status/currentVolumeAttributesClassName",
-        "/status/modifyVolumeStatus/targetVolumeAttributesClassName",
+#[inline(never)]
+fn claims_by_attributes_class(claim: &PersistentVolumeClaim) -> Vec<Str> {
+    let names = [
+        claim.spec.volume_attributes_class_name.as_ref(),
+        claim.status.current_volume_attributes_class_name.as_ref(),
+        claim.status.modify_volume_status.as_ref().map(|status| &status.target_volume_attributes_class_name),
     ];
-    fields.into_iter().map(|field| object.text(field)).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    names.into_iter().flatten().filter(|name| !name.is_empty()).cloned().collect()
+}
+
+#[inline(never)]
+fn volumes_by_attributes_class(volume: &PersistentVolume) -> Vec<Str> {
+    volume.spec.volume_attributes_class_name.iter().filter(|name| !name.is_empty()).cloned().collect()
 }

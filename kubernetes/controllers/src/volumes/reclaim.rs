@@ -1,110 +1,103 @@
-//! What becomes of a volume whose claim is gone.
+//! Applies the reclaim policy to a volume whose claim is gone (upstream's `reclaimVolume`).
 
-use std::sync::Arc;
-
-use api_client::resource::{NODES, PERSISTENT_VOLUMES, PODS};
-use schema::{Object, ObjectExt};
-use serde_json::json;
+use api_types::{
+    ApiObject,
+    core::{Node, PersistentVolume, PersistentVolumePhase as Phase, PersistentVolumeReclaimPolicy as Policy, PodPhase},
+};
 use time::{Duration, OffsetDateTime};
 
-use super::{PROVISIONED_BY, finalizers, local_path, remover, write_status};
+use super::{PROVISIONED_BY, finalizers, local_path, remover, with_phase};
 use crate::{
-    Event, Plan, Planned, Question, Stop, View, Write,
-    status::{time_at, until},
+    objects::status::until,
+    runner::{Event, Plan, Planned, View, Write},
 };
 
-/// From the creation of a remover that failed to the next one.
-const RETRY: Duration = Duration::seconds(60);
+/// The time from the creation of a remover that failed to the next one.
+const RETRY_INTERVAL: Duration = Duration::seconds(60);
 const FAILED_DELETE: &str = "VolumeFailedDelete";
 
-pub fn plan(volume: &Arc<Object>, view: &dyn View, now: OffsetDateTime) -> Planned {
-    if local_path::deletes_data(volume) && finalizers::has(volume, local_path::FINALIZER) {
-        return remove(volume, view, now);
+pub fn plan(volume: &PersistentVolume, view: &View, now: OffsetDateTime) -> Planned {
+    if local_path::deletes_data(volume) && volume.has_finalizer(local_path::FINALIZER) {
+        return delete_local_path(volume, view, now);
     }
-    if let Some(plan) = keep_data(volume, view) {
+    if let Some(plan) = cancel_removal(volume, view) {
         return Ok(plan);
     }
     let provisioner = volume.annotation(PROVISIONED_BY);
-    let is_external = volume["spec"]["csi"].is_object()
+    let is_external = volume.spec.csi.is_some()
         || volume.annotation("pv.kubernetes.io/migrated-to").is_some()
         || provisioner.is_some_and(|name| !name.starts_with("kubernetes.io/"));
-    Ok(match volume.text("/spec/persistentVolumeReclaimPolicy") {
-        "Recycle" => {
-            let text = "the reclaim policy Recycle is not supported; the data is kept";
-            report(volume, "Failed", "VolumeFailedRecycle", text)
+    Ok(match volume.spec.persistent_volume_reclaim_policy {
+        Policy::Recycle => {
+            let message = "the reclaim policy Recycle is not supported; the data is kept";
+            report(volume, Phase::Failed, "VolumeFailedRecycle", message)
         }
-        "Delete" if provisioner == Some(local_path::PROVISIONER) && local_path::root(volume).is_none() => {
-            let text = format!("{} did not create this directory; the data is kept", local_path::PROVISIONER);
-            report(volume, "Failed", FAILED_DELETE, &text)
+        Policy::Delete if provisioner == Some(local_path::PROVISIONER) && local_path::root(volume).is_none() => {
+            let message = format!("{} did not create this directory; the data is kept", local_path::PROVISIONER);
+            report(volume, Phase::Failed, FAILED_DELETE, &message)
         }
-        "Delete" if !is_external => {
-            report(volume, "Failed", FAILED_DELETE, "no provisioner can delete this volume; the data is kept")
+        Policy::Delete if !is_external => {
+            report(volume, Phase::Failed, FAILED_DELETE, "no provisioner can delete this volume; the data is kept")
         }
         // The external provisioner reports its own failures.
-        "Delete" if volume["status"]["phase"] == "Failed" => Plan::none(),
-        _ => report(volume, "Released", "", ""),
+        Policy::Delete if volume.status.phase == Phase::Failed => Plan::none(),
+        _ => report(volume, Phase::Released, "", ""),
     })
 }
 
-/// For a volume whose data must stay: cancels its remover. `None` when there is none any more.
-pub fn keep_data(volume: &Arc<Object>, view: &dyn View) -> Option<Plan> {
+/// Cancels the remover of a volume whose data must stay. `None` once there is no remover.
+pub fn cancel_removal(volume: &PersistentVolume, view: &View) -> Option<Plan> {
     let pod = remover::find(volume.name(), view)?;
-    let text = "Cancelled the removal of the volume's data, which may have begun; files may be missing";
-    let cancel =
-        remover::cancel(&pod, view).map(|write| write.done(Event::warning(volume, "VolumeDeleteCancelled", text)));
-    Some(cancel.map_or_else(Plan::none, Plan::from))
+    let message = "Cancelled the removal of the volume's data, which may have begun; files may be missing";
+    let event = Event::warning(volume, "VolumeDeleteCancelled", message);
+    Some(remover::cancel(&pod, view).map_or_else(Plan::none, |write| write.on_success(event).into()))
 }
 
-/// Sets the phase and the message, which is also sent as a warning unless it is empty.
-fn report(volume: &Arc<Object>, phase: &str, reason: &'static str, message: &str) -> Plan {
-    if volume["status"]["phase"] == phase && volume.text("/status/message") == message {
+/// Sets the phase and the message. A message that is not empty is also recorded as a warning.
+fn report(volume: &PersistentVolume, phase: Phase, reason: &'static str, message: &str) -> Plan {
+    if volume.status.phase == phase && volume.status.message == message {
         return Plan::none();
     }
-    let status = json!({"phase": phase, "message": (!message.is_empty()).then_some(message), "reason": null});
-    let write = write_status(&PERSISTENT_VOLUMES, volume, status, true);
-    if message.is_empty() { write } else { write.done(Event::warning(volume, reason, message)) }.into()
+    let write = Write::update_status(with_phase(volume, phase, message));
+    if message.is_empty() { write } else { write.on_success(Event::warning(volume, reason, message)) }.into()
 }
 
-/// One step from a released local-path volume to none: the remover pod, then the volume, then its finalizer.
-fn remove(volume: &Arc<Object>, view: &dyn View, now: OffsetDateTime) -> Planned {
-    let unprotect = || Ok(finalizers::set(&PERSISTENT_VOLUMES, volume, local_path::FINALIZER, false).into());
+/// The next step in deleting a released local-path volume: run the remover, delete the volume, remove its finalizer.
+fn delete_local_path(volume: &PersistentVolume, view: &View, now: OffsetDateTime) -> Planned {
+    let remove_finalizer = || Ok(finalizers::remove(volume, local_path::FINALIZER).into());
     let pod = remover::find(volume.name(), view);
     match &pod {
-        Some(pod) if !remover::is_for(pod, volume) => return Ok(keep_data(volume, view).unwrap_or_default()),
-        Some(pod) if pod["status"]["phase"] == "Succeeded" => {
-            return if volume.is_deleted() {
-                unprotect()
-            } else {
-                Ok(Write::delete(&PERSISTENT_VOLUMES, volume).into())
-            };
+        Some(pod) if !remover::is_for(pod, volume) => return Ok(cancel_removal(volume, view).unwrap_or_default()),
+        Some(pod) if pod.status.phase == PodPhase::Succeeded => {
+            return if volume.is_deleted() { remove_finalizer() } else { Ok(Write::delete(volume).into()) };
         }
         _ => {}
     }
 
-    let name = local_path::node(volume);
-    let node = view.get(&NODES, "", name);
-    let obstacle = match (&node, local_path::sharer(volume, view)) {
+    let name = local_path::node_name(volume);
+    let node = view.get::<Node>("", name);
+    let obstacle = match (&node, local_path::other_volume_in_directory(volume, view)) {
         (_, Some(other)) => Some(format!("volume {} uses the same directory; the data is kept", other.name())),
         // The node may register again with its data, so only the user can give the volume up.
         (None, None) => Some(format!("waiting for node {name} to register again; delete the volume if it never will")),
         (Some(_), None) => None,
     };
-    if let Some(text) = obstacle {
-        return match keep_data(volume, view) {
+    if let Some(message) = obstacle {
+        return match cancel_removal(volume, view) {
             Some(plan) => Ok(plan),
-            None if volume.is_deleted() => unprotect(),
-            None => Ok(report(volume, "Released", FAILED_DELETE, &text)),
+            None if volume.is_deleted() => remove_finalizer(),
+            None => Ok(report(volume, Phase::Released, FAILED_DELETE, &message)),
         };
     }
 
     match pod {
-        Some(pod) if pod["status"]["phase"] == "Failed" && !pod.is_deleted() => {
-            let path = volume.text("/spec/hostPath/path");
-            let text = format!("could not remove {path} on node {name}: {}", remover::failure(&pod));
-            let mut plan = report(volume, "Failed", FAILED_DELETE, &text);
-            match time_at(&pod, "/metadata/creationTimestamp").and_then(|created| until(created + RETRY, now)) {
-                Some(left) => plan.again_in(left),
-                None => plan.write(Write::delete(&PODS, &pod)),
+        Some(pod) if pod.status.phase == PodPhase::Failed && !pod.is_deleted() => {
+            let path = local_path::host_path(volume);
+            let message = format!("could not remove {path} on node {name}: {}", remover::failure_message(&pod));
+            let mut plan = report(volume, Phase::Failed, FAILED_DELETE, &message);
+            match pod.metadata.creation_timestamp.and_then(|created| until(created.datetime() + RETRY_INTERVAL, now)) {
+                Some(left) => plan.requeue_after(left),
+                None => plan.write(Write::delete(&*pod)),
             }
             Ok(plan)
         }
@@ -113,25 +106,22 @@ fn remove(volume: &Arc<Object>, view: &dyn View, now: OffsetDateTime) -> Planned
     }
 }
 
-fn start_remover(volume: &Arc<Object>, node: &Object, view: &dyn View) -> Planned {
+fn start_remover(volume: &PersistentVolume, node: &Node, view: &View) -> Planned {
     if local_path::is_down(node) {
-        let text = format!("waiting for node {} to become ready", node.name());
-        return Ok(report(volume, "Released", FAILED_DELETE, &text));
+        let message = format!("waiting for node {} to become ready", node.name());
+        return Ok(report(volume, Phase::Released, FAILED_DELETE, &message));
     }
-    // After a failed attempt its message stays until the next one ends.
-    if volume["status"]["phase"] != "Failed" {
-        let plan = report(volume, "Released", "", "");
+    // The message of a failed attempt stays until the next attempt ends.
+    if volume.status.phase != Phase::Failed {
+        let plan = report(volume, Phase::Released, "", "");
         if !plan.steps.is_empty() {
             return Ok(plan);
         }
     }
     // The cache may not show yet that the policy was changed to Retain. A newer version is planned when it arrives.
-    let is_current = match &*view.ask(Question::object(&PERSISTENT_VOLUMES, "", volume.name()))? {
-        Ok(live) => live.resource_version() == volume.resource_version(),
-        Err(error) if error.is_not_found() => false,
-        Err(error) => return Err(Stop::Retry(error.to_string())),
-    };
+    let live = view.get_live::<PersistentVolume>("", volume.name())?;
+    let is_current = live.is_some_and(|live| live.resource_version() == volume.resource_version());
     let Some(root) = local_path::root(volume).filter(|_| is_current) else { return Ok(Plan::none()) };
     let failed = Event::warning(volume, FAILED_DELETE, "could not create the pod that removes the data: ");
-    Ok(Write::create(&PODS, remover::pod(volume, root, node)).failed(failed).into())
+    Ok(Write::create(remover::pod(volume, root, node)).on_failure(failed).into())
 }

@@ -3,15 +3,19 @@
 
 use std::sync::Arc;
 
-use api_client::{
-    DeleteOptions,
-    resource::{NODES, PERSISTENT_VOLUMES, PODS},
+use api_client::DeleteOptions;
+use api_types::{
+    ApiObject, BuiltIn, Str,
+    core::{
+        Capabilities, Container, HostPathType, HostPathVolumeSource, Node, PersistentVolume, Pod, PodPhase, PodSpec,
+        PullPolicy, RestartPolicy, SecurityContext, TerminationMessagePolicy, Toleration, TolerationOperator, Volume,
+        VolumeMount,
+    },
+    meta::ObjectMeta,
 };
-use schema::{Object, ObjectExt};
-use serde_json::{Value, json};
 
 use super::local_path;
-use crate::{View, Write};
+use crate::runner::{View, Write};
 
 const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "remove-";
@@ -29,98 +33,115 @@ const SCRIPT: &str = r#"while read -r _ _ _ _ mount _; do
 done </proc/self/mountinfo && exec /bin/rm -rf -- "$1""#;
 
 /// The name of the volume that this pod removes, if it is a remover.
-pub fn volume_of(pod: &Object) -> Option<&str> {
+pub fn volume_of(pod: &Pod) -> Option<&str> {
     let name = pod.name().strip_prefix(PREFIX).filter(|_| pod.namespace() == NAMESPACE)?;
-    let mut owners = pod.items("/metadata/ownerReferences").iter();
-    owners.any(|owner| owner["kind"] == "PersistentVolume" && owner["name"] == name).then_some(name)
+    let mut owners = pod.metadata.owner_references.iter();
+    owners.any(|owner| owner.kind == PersistentVolume::KIND && owner.name == name).then_some(name)
 }
 
 /// The remover of the volume with this name, or of an earlier one that had the name.
-pub fn find(volume: &str, view: &dyn View) -> Option<Arc<Object>> {
-    view.get(&PODS, NAMESPACE, &format!("{PREFIX}{volume}")).filter(|pod| volume_of(pod).is_some())
+pub fn find(volume: &str, view: &View) -> Option<Arc<Pod>> {
+    view.get::<Pod>(NAMESPACE, &format!("{PREFIX}{volume}")).filter(|pod| volume_of(pod).is_some())
 }
 
-pub fn is_for(pod: &Object, volume: &Object) -> bool {
-    pod.items("/metadata/ownerReferences").iter().any(|owner| owner["uid"] == volume.uid())
+pub fn is_for(pod: &Pod, volume: &PersistentVolume) -> bool {
+    pod.metadata.owner_references.iter().any(|owner| owner.uid == volume.uid())
 }
 
 /// A remover stays in the API until its kubelet has stopped it, which keeps new claims off the volume. That includes a
 /// Pending one, since the status lags behind the container, unless its node is down or gone.
-pub fn cancel(pod: &Object, view: &dyn View) -> Option<Write> {
-    let is_forced = match pod.text("/status/phase") {
-        "Succeeded" | "Failed" => true,
-        "Running" => false,
-        _ => view.get(&NODES, "", pod.text("/spec/nodeName")).is_none_or(|node| local_path::is_down(&node)),
+pub fn cancel(pod: &Pod, view: &View) -> Option<Write> {
+    let is_forced = match pod.status.phase {
+        PodPhase::Succeeded | PodPhase::Failed => true,
+        PodPhase::Running => false,
+        _ => view.get::<Node>("", &pod.spec.node_name).is_none_or(|node| local_path::is_down(&node)),
     };
     let grace_period_seconds = is_forced.then_some(0);
     let options = DeleteOptions { grace_period_seconds, ..DeleteOptions::default() };
-    (!pod.is_deleted()).then(|| Write::delete_with(&PODS, pod, options))
+    (!pod.is_deleted()).then(|| Write::delete_with(pod, options))
 }
 
-/// Why a failed remover failed.
-pub fn failure(pod: &Object) -> &str {
-    let texts = ["/status/containerStatuses/0/state/terminated/message", "/status/message"];
-    texts.into_iter().map(|at| pod.text(at).trim()).find(|text| !text.is_empty()).unwrap_or("see its log")
+pub fn failure_message(pod: &Pod) -> &str {
+    let terminated = pod.status.container_statuses.first().and_then(|container| container.state.terminated.as_ref());
+    let messages = terminated.map(|terminated| &terminated.message).into_iter().chain([&pod.status.message]);
+    messages.map(|message| message.trim()).find(|message| !message.is_empty()).unwrap_or("see its log")
 }
 
 /// The image's files and environment could inject code into `rm`, so an image is never chosen by a name that any pod
 /// could have pulled onto the node.
-fn image(node: &Object) -> &str {
-    let names = node.items("/status/images").iter().flat_map(|image| image.items("/names"));
-    let is_trusted = |name: &&str| TRUSTED_IMAGES.iter().any(|prefix| name.starts_with(prefix));
-    let present = names.filter_map(Value::as_str).find(is_trusted);
+fn image(node: &Node) -> &str {
+    let mut names = node.status.images.iter().flat_map(|image| &image.names).map(Str::as_str);
+    let present = names.find(|name| TRUSTED_IMAGES.iter().any(|prefix| name.starts_with(prefix)));
     node.annotation(SANDBOX_IMAGE).filter(|name| !name.is_empty()).or(present).unwrap_or(DEFAULT_IMAGE)
 }
 
-/// `root` is the node's directory that holds the volume's.
-pub fn pod(volume: &Object, root: &str, node: &Object) -> Object {
+/// `root` is the parent of the volume's directory on the node.
+pub fn pod(volume: &PersistentVolume, root: &str, node: &Node) -> Pod {
     let mut system = vec!["usr", "bin", "lib"];
     // The runtime creates a missing host path, and these architectures need no /lib64.
     if !matches!(node.label("kubernetes.io/arch"), Some("arm" | "arm64" | "riscv64")) {
         system.push("lib64");
     }
-    let mut mounts = vec![json!({"name": "volumes", "mountPath": "/volumes"})];
-    let mut volumes = vec![json!({"name": "volumes", "hostPath": {"path": root, "type": "DirectoryOrCreate"}})];
+    let mut mounts = vec![mount("volumes", false)];
+    let mut volumes = vec![host_path("volumes", root, Some(HostPathType::DirectoryOrCreate))];
     for name in system {
-        mounts.push(json!({"name": name, "mountPath": format!("/{name}"), "readOnly": true}));
-        volumes.push(json!({"name": name, "hostPath": {"path": format!("/{name}")}}));
+        mounts.push(mount(name, true));
+        volumes.push(host_path(name, &format!("/{name}"), None));
     }
-    json!({
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {
-            "name": format!("{PREFIX}{}", volume.name()),
-            "namespace": NAMESPACE,
-            "ownerReferences": [PERSISTENT_VOLUMES.owner_reference(volume, false)],
-        },
-        "spec": {
-            "nodeName": node.name(),
-            "restartPolicy": "Never",
-            "terminationGracePeriodSeconds": 1,
-            "automountServiceAccountToken": false,
-            "enableServiceLinks": false,
-            // It frees disk space, so it must run under disk pressure, any taint, and without a free pod address.
-            "priorityClassName": "system-cluster-critical",
-            "tolerations": [{"operator": "Exists"}],
-            "hostNetwork": true,
-            "containers": [{
-                "name": "remove",
-                "image": image(node),
-                "imagePullPolicy": "IfNotPresent",
-                "command": ["/bin/sh", "-c", SCRIPT, "remove", format!("/volumes/{}", volume.name())],
-                "terminationMessagePolicy": "FallbackToLogsOnError",
-                // The image's own user could not remove what others wrote.
-                "securityContext": {"runAsUser": 0, "capabilities": {"drop": ["ALL"], "add": ["DAC_OVERRIDE", "FOWNER"]}},
-                "volumeMounts": mounts,
-            }],
-            "volumes": volumes,
-        },
-    })
+    let capabilities = Capabilities {
+        drop: ["ALL".into()].into(),
+        add: ["DAC_OVERRIDE".into(), "FOWNER".into()].into(),
+        ..Capabilities::default()
+    };
+    // The image's own user could not remove what others wrote.
+    let as_root =
+        SecurityContext { run_as_user: Some(0), capabilities: Some(capabilities.into()), ..SecurityContext::default() };
+    let directory = format!("/volumes/{}", volume.name());
+    let container = Container {
+        name: "remove".into(),
+        image: image(node).into(),
+        image_pull_policy: PullPolicy::IfNotPresent,
+        command: ["/bin/sh", "-c", SCRIPT, "remove", &directory].map(Str::from).into(),
+        termination_message_policy: TerminationMessagePolicy::FallbackToLogsOnError,
+        security_context: Some(as_root.into()),
+        volume_mounts: mounts.into(),
+        ..Container::default()
+    };
+    let spec = PodSpec {
+        node_name: node.metadata.name.clone(),
+        restart_policy: RestartPolicy::Never,
+        termination_grace_period_seconds: Some(1),
+        automount_service_account_token: Some(false),
+        enable_service_links: Some(false),
+        // The pod frees disk space, so it must run under disk pressure, any taint, and without a free pod address.
+        priority_class_name: "system-cluster-critical".into(),
+        tolerations: [Toleration { operator: TolerationOperator::Exists, ..Toleration::default() }].into(),
+        host_network: true,
+        containers: [container].into(),
+        volumes: volumes.into(),
+        ..PodSpec::default()
+    };
+    let mut metadata = ObjectMeta::named(NAMESPACE, &format!("{PREFIX}{}", volume.name()));
+    metadata.owner_references.push(volume.owner_reference());
+    Pod { metadata, spec, ..Pod::default() }
+}
+
+/// Mounts the volume `name` at `/name`.
+fn mount(name: &str, read_only: bool) -> VolumeMount {
+    VolumeMount { name: name.into(), mount_path: format!("/{name}").into(), read_only, ..VolumeMount::default() }
+}
+
+fn host_path(name: &str, path: &str, type_: Option<HostPathType>) -> Volume {
+    let source = HostPathVolumeSource { path: path.into(), type_, ..HostPathVolumeSource::default() };
+    Volume { name: name.into(), host_path: Some(source.into()), ..Volume::default() }
 }
 
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::symlink, process::Command};
+
+    use api_types::Json;
+    use serde_json::json;
 
     use super::*;
 
@@ -157,11 +178,12 @@ mod tests {
 
     #[test]
     fn an_image_that_a_user_pulled_is_not_used() {
-        let mut node = json!({"status": {"images": [{"names": ["example.com/user/pause:1"]}]}});
+        let mut node =
+            Node::from_json(&json!({"status": {"images": [{"names": ["example.com/user/pause:1"]}]}})).unwrap();
         assert_eq!(image(&node), DEFAULT_IMAGE);
-        node["status"]["images"][0]["names"] = json!(["example.com/user/pause:1", "registry.k8s.io/pause:3.8"]);
+        node.status.images[0].names.push("registry.k8s.io/pause:3.8".into());
         assert_eq!(image(&node), "registry.k8s.io/pause:3.8");
-        node["metadata"]["annotations"][SANDBOX_IMAGE] = "mirror.example.com/pause:3.9".into();
+        node.metadata.annotations.insert(SANDBOX_IMAGE, "mirror.example.com/pause:3.9");
         assert_eq!(image(&node), "mirror.example.com/pause:3.9");
     }
 }

@@ -32,7 +32,7 @@ fn a_csi_volume_follows_its_pod() {
         let name = "kubernetes.io/csi/disk.example.com^7";
         assert_eq!(stage.get(&NODES, "n1")["status"]["volumesAttached"][0]["name"], name);
 
-        // It stays as long as the kubelet uses it.
+        // The volume stays attached while the node reports it in use.
         stage.api.change(&NODES, "n1", |node| node["status"]["volumesInUse"] = json!([name]));
         stage.api.delete(&PODS, "p", &Value::Null);
         stage.wait(10).await;
@@ -83,7 +83,7 @@ fn an_exclusive_volume_that_is_bound_late_is_attached_once() {
 }
 
 #[test]
-fn a_volume_leaves_a_node_that_is_deleted_or_out_of_service() {
+fn a_volume_is_detached_from_a_node_that_is_deleted_or_out_of_service() {
     for is_deleted in [true, false] {
         play(CONTROLLERS, async |stage| {
             set_up(stage);

@@ -1,4 +1,4 @@
-//! The default class: when a directory is removed, and when it must stay.
+//! The local-path provisioner: when a directory is removed, and when it must stay.
 
 use api_client::resource::{EVENTS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, STORAGE_CLASSES};
 use schema::{Object, ObjectExt};
@@ -16,7 +16,7 @@ fn add_node(stage: &Stage) {
     stage.api.create(&NODES, json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}}));
 }
 
-/// A volume of the last release, without finalizer, whose claim is gone.
+/// A released volume as an older version provisioned it, without the finalizer.
 fn released(name: &str, path: &str) -> Object {
     let annotations = json!({"rudder.io/node": "n1", "pv.kubernetes.io/provisioned-by": "rudder.io/local-path"});
     json!({
@@ -62,7 +62,7 @@ fn retain(stage: &Stage, name: &str) {
 }
 
 #[test]
-fn data_that_cannot_be_removed_is_tried_again_after_a_minute() {
+fn data_that_cannot_be_removed_is_retried_after_a_minute() {
     play(CONTROLLERS, async |stage| {
         let first = start_removal(stage).await;
         assert_eq!(first["spec"]["priorityClassName"], "system-cluster-critical");
@@ -101,7 +101,7 @@ fn a_removal_can_be_cancelled() {
 fn a_new_claim_waits_until_the_remover_has_stopped() {
     play(CONTROLLERS, async |stage| {
         let pod = start_removal(stage).await;
-        // As with a kubelet that is slow to stop it.
+        // This simulates a kubelet that is slow to stop the remover.
         stage.api.change(&PODS, pod.name(), |pod| pod["metadata"]["finalizers"] = json!(["example.com/slow"]));
         stage.api.change(&PERSISTENT_VOLUMES, NAME, |volume| volume["spec"]["claimRef"] = Value::Null);
         let mut claim = claim("data", json!(""));

@@ -7,7 +7,7 @@ use crate::stage::{Stage, now, play};
 const CONTROLLERS: &[&str] =
     &["node-lifecycle-controller", "taint-eviction-controller", "pod-garbage-collector-controller"];
 
-fn beat(stage: &Stage, node: &str) {
+fn send_heartbeat(stage: &Stage, node: &str) {
     stage.api.change(&NODES, node, |node| {
         let time = schema::time::format(now());
         let since = node.condition("Ready").map_or(json!(time), |ready| ready["lastTransitionTime"].clone());
@@ -17,13 +17,13 @@ fn beat(stage: &Stage, node: &str) {
 }
 
 #[test]
-fn pods_leave_a_node_that_is_silent() {
+fn pods_are_evicted_from_a_node_without_heartbeats() {
     play(CONTROLLERS, async |stage| {
         for name in ["n1", "n2"] {
             stage
                 .api
                 .create(&NODES, json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "spec": {}}));
-            beat(stage, name);
+            send_heartbeat(stage, name);
             let toleration = json!({
                 "key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300,
             });
@@ -36,10 +36,10 @@ fn pods_leave_a_node_that_is_silent() {
             stage.api.create(&PODS, json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}));
         }
         for round in 0..50 {
-            beat(stage, "n2");
+            send_heartbeat(stage, "n2");
             stage.wait(10).await;
             if round == 20 {
-                // Some 200 s: unknown and tainted, but the pod may stay for 300 s.
+                // After about 200 s the node is Unknown and tainted, but the pod tolerates that for 300 s.
                 assert_eq!(stage.get(&NODES, "n1").condition("Ready").unwrap()["status"], "Unknown");
                 assert_eq!(stage.api.list(&PODS).len(), 2);
             }
@@ -52,7 +52,7 @@ fn pods_leave_a_node_that_is_silent() {
         let left = stage.api.list(&PODS);
         assert_eq!(left.iter().map(|pod| pod.name()).collect::<Vec<_>>(), ["on-n2"]);
 
-        // Its last pod goes when the node itself is removed.
+        // The pod garbage collector removes the last pod once the node is deleted.
         stage.api.delete(&NODES, "n2", &json!(null));
         stage.wait(200).await;
         assert!(stage.api.list(&PODS).is_empty());
@@ -60,11 +60,11 @@ fn pods_leave_a_node_that_is_silent() {
 }
 
 #[test]
-fn a_clock_that_jumps_makes_no_node_silent() {
+fn a_clock_jump_does_not_make_nodes_unknown() {
     play(CONTROLLERS, async |stage| {
         stage.api.create(&NODES, json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {}}));
         for _ in 0..3 {
-            beat(stage, "n1");
+            send_heartbeat(stage, "n1");
             stage.wait(8).await;
             stage.jump(3600);
             stage.wait(8).await;
@@ -85,7 +85,7 @@ fn taint(stage: &Stage) {
 }
 
 #[test]
-fn a_toleration_runs_from_the_taint() {
+fn toleration_seconds_count_from_the_taint() {
     play(&["taint-eviction-controller"], async |stage| {
         stage.api.create(&NODES, json!({"metadata": {"name": "n1"}}));
         add_pod(stage, "n1", json!([{"key": "k", "operator": "Exists", "tolerationSeconds": 60}]));
@@ -93,7 +93,7 @@ fn a_toleration_runs_from_the_taint() {
         taint(stage);
         stage.wait(55).await;
         assert!(!stage.get(&PODS, "p").is_deleted());
-        // A change of the pod does not start the time again.
+        // A change of the pod does not restart the timer.
         stage.api.change(&PODS, "p", |pod| pod["metadata"]["labels"] = json!({"a": "b"}));
         stage.wait(80).await;
         assert!(stage.api.list(&PODS).is_empty());
@@ -101,7 +101,7 @@ fn a_toleration_runs_from_the_taint() {
 }
 
 #[test]
-fn a_successor_is_not_marked_in_place_of_its_predecessor() {
+fn an_eviction_does_not_hit_a_new_pod_with_the_same_name() {
     play(&["taint-eviction-controller", "pod-garbage-collector-controller", "ttl-controller"], async |stage| {
         for name in ["n1", "n2"] {
             stage.api.create(&NODES, json!({"metadata": {"name": name}}));
@@ -125,11 +125,11 @@ fn a_successor_is_not_marked_in_place_of_its_predecessor() {
 fn a_node_that_reports_is_not_overwritten_from_a_stale_cache() {
     play(CONTROLLERS, async |stage| {
         stage.api.create(&NODES, json!({"metadata": {"name": "n1"}, "spec": {"unschedulable": true}}));
-        beat(stage, "n1");
+        send_heartbeat(stage, "n1");
         stage.wait(5).await;
         stage.api.set_lagging(&NODES, true);
         for _ in 0..10 {
-            beat(stage, "n1");
+            send_heartbeat(stage, "n1");
             stage.wait(10).await;
             assert!(stage.get(&NODES, "n1").is_condition_true("Ready"));
         }
@@ -140,7 +140,7 @@ fn a_node_that_reports_is_not_overwritten_from_a_stale_cache() {
 fn a_refused_pod_update_does_not_keep_a_node_from_being_tainted() {
     play(&["node-lifecycle-controller"], async |stage| {
         stage.api.create(&NODES, json!({"metadata": {"name": "n1"}, "spec": {}}));
-        beat(stage, "n1");
+        send_heartbeat(stage, "n1");
         add_pod(stage, "n1", json!([]));
         stage.api.refuse(|_, path, _| path.contains("/pods/"));
         stage.wait(80).await;

@@ -23,7 +23,7 @@ pub fn claim(name: &str, class: Value) -> Object {
 }
 
 #[test]
-fn a_claim_gets_a_volume_that_suits_it_and_leaves_it_behind() {
+fn a_claim_binds_a_matching_volume_and_releases_it() {
     play(CONTROLLERS, async |stage| {
         for (name, size) in [("large", "9Gi"), ("small", "2Gi")] {
             stage.api.create(
@@ -58,7 +58,7 @@ fn a_claim_gets_a_volume_that_suits_it_and_leaves_it_behind() {
 }
 
 #[test]
-fn a_local_volume_is_made_on_the_chosen_node() {
+fn a_local_volume_is_provisioned_on_the_selected_node() {
     play(CONTROLLERS, async |stage| {
         let mut class = controllers::local_path_class();
         class["reclaimPolicy"] = "Retain".into();
@@ -79,7 +79,7 @@ fn a_local_volume_is_made_on_the_chosen_node() {
         let volume = stage.get(&PERSISTENT_VOLUMES, claim.text("/spec/volumeName"));
         assert_eq!(volume.text("/spec/hostPath/path"), format!("/var/lib/rudder/volumes/{}", volume.name()));
 
-        // A pod that uses it holds it.
+        // The claim is protected while a pod uses it.
         let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
         let spec = json!({"nodeName": "n1", "volumes": volumes, "containers": [{"name": "c", "image": "a"}]});
         stage.api.create(&PODS, json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec}));
@@ -99,7 +99,7 @@ fn has_event(stage: &Stage, reason: &str) -> bool {
 }
 
 #[test]
-fn a_stopped_pod_lets_its_ephemeral_claim_go() {
+fn a_stopped_pod_does_not_protect_its_ephemeral_claim() {
     play(CONTROLLERS, async |stage| {
         let spec =
             json!({"nodeName": "n1", "volumes": [{"name": "v", "ephemeral": {}}], "containers": [{"name": "c"}]});
@@ -119,7 +119,7 @@ fn a_stopped_pod_lets_its_ephemeral_claim_go() {
 }
 
 #[test]
-fn an_attributes_class_goes_when_nothing_names_it() {
+fn an_attributes_class_is_protected_while_it_is_referenced() {
     play(&["volumeattributesclass-protection-controller", "persistentvolume-binder-controller"], async |stage| {
         for name in ["fast", "unused"] {
             stage.api.create(&VOLUME_ATTRIBUTES_CLASSES, json!({"metadata": {"name": name}}));
@@ -148,7 +148,7 @@ fn an_attributes_class_goes_when_nothing_names_it() {
 }
 
 #[test]
-fn a_reclaim_policy_that_nothing_carries_out_fails_the_volume() {
+fn an_unsupported_reclaim_policy_fails_the_volume() {
     play(CONTROLLERS, async |stage| {
         let cases = [
             ("a", "Recycle", "nfs", "Failed"),
@@ -170,7 +170,7 @@ fn a_reclaim_policy_that_nothing_carries_out_fails_the_volume() {
 }
 
 #[test]
-fn a_claim_grows_or_hears_why_not() {
+fn a_claim_is_expanded_or_gets_a_warning() {
     let is_told = std::cell::Cell::new(false);
     play(&["persistentvolume-expander-controller"], async |stage| {
         for (name, provisioner) in [("shared", "example.com/nfs"), ("local", "rudder.io/local-path")] {
@@ -188,7 +188,7 @@ fn a_claim_grows_or_hears_why_not() {
             assert_eq!(stage.get(&PERSISTENT_VOLUME_CLAIMS, name)["status"]["capacity"]["storage"], size);
             assert_eq!(stage.get(&PERSISTENT_VOLUMES, name)["spec"]["capacity"]["storage"], size);
         }
-        // Only the run without a death records events.
+        // Only the run without a controller restart records events.
         is_told.set(is_told.get() || has_event(stage, "ExternalExpanding"));
     });
     assert!(is_told.get());

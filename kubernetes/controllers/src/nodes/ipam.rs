@@ -1,15 +1,22 @@
-//! Each node gets a part of the cluster's pod addresses (`nodeipam/ipam/range_allocator.go`).
+//! The node IPAM controller (`nodeipam/ipam/range_allocator.go`): allocates each node's pod CIDRs from the cluster's.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use api_client::{Key, Patch, resource::NODES};
+use api_client::{Delta, Key, Patch};
+use api_types::{
+    ApiObject, Cidr, Json, List,
+    core::{Node, NodeSpec},
+};
 use ipnet::IpNet;
-use schema::{Object, ObjectExt};
-use serde_json::{Value, json};
+use serde_json::json;
 use time::OffsetDateTime;
 
 use super::NodeOptions;
-use crate::{Controller, Event, Plan, Planned, Step, View, Watch, Write};
+use crate::runner::{Controller, Event, Plan, Planned, Step, View, Watch, Write};
+
+#[derive(Debug, thiserror::Error)]
+#[error("no pod addresses are left for a node")]
+struct RangeExhausted;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CidrError {
@@ -23,13 +30,14 @@ pub enum CidrError {
     MaskSize { range: IpNet, size: u8 },
 }
 
-pub struct PodCidrs {
-    /// The cluster's ranges, one for each address family, with the prefix length of a node's part.
+pub struct NodeIpam {
+    /// The cluster's ranges, one for each address family, with the prefix length of a node's CIDR.
     ranges: Vec<(IpNet, u8)>,
+    /// The service CIDRs.
     reserved: BTreeSet<IpNet>,
 }
 
-impl PodCidrs {
+impl NodeIpam {
     pub fn new(ranges: &[String], options: &NodeOptions) -> Result<Self, CidrError> {
         let read = |text: &String| {
             let range = parse(text).ok_or_else(|| CidrError::ClusterRange(text.clone()))?;
@@ -53,80 +61,76 @@ fn parse(text: &str) -> Option<IpNet> {
     text.trim().parse::<IpNet>().ok().map(|net| net.trunc())
 }
 
-/// The first part of `range` that overlaps nothing in `taken`, whose parts may have been given out with other sizes.
-fn free(range: IpNet, size: u8, taken: &BTreeSet<IpNet>) -> Option<IpNet> {
-    let mut part = IpNet::new(range.network(), size).ok()?;
+/// The first subnet of `range` that overlaps nothing in `used`, whose CIDRs may have other sizes.
+fn next_free(range: IpNet, size: u8, used: &BTreeSet<IpNet>) -> Option<IpNet> {
+    let mut subnet = IpNet::new(range.network(), size).ok()?;
     // One pass is enough, since the set is ordered by first address.
-    for other in taken {
-        if other.contains(&part) || part.contains(other) {
-            let next = match other.broadcast().max(part.broadcast()) {
+    for other in used {
+        if other.contains(&subnet) || subnet.contains(other) {
+            let next = match other.broadcast().max(subnet.broadcast()) {
                 IpAddr::V4(last) => IpAddr::V4(last.to_bits().checked_add(1)?.into()),
                 IpAddr::V6(last) => IpAddr::V6(last.to_bits().checked_add(1)?.into()),
             };
-            part = IpNet::new(next, size).ok()?;
+            subnet = IpNet::new(next, size).ok()?;
         }
     }
-    range.contains(&part).then_some(part)
+    range.contains(&subnet).then_some(subnet)
 }
 
-impl Controller for PodCidrs {
-    /// One plan for all nodes, so that no two get the same part.
+impl Controller for NodeIpam {
+    /// All nodes share one key, so that no CIDR is allocated twice.
     fn watches(&self) -> Vec<Watch> {
-        vec![Watch::new(&NODES, |change, _| {
-            // A deleted node frees a part that another may be waiting for.
-            let matters = change.new.as_ref().is_none_or(|node| parts(node).is_empty());
+        vec![Watch::new(|delta: &Delta<Node>, _: &View| {
+            // A deleted node frees a CIDR that another may be waiting for.
+            let matters = delta.new.as_ref().is_none_or(|node| node.spec.pod_cidrs.is_empty());
             if matters { vec![Key::new("", "nodes")] } else { Vec::new() }
         })]
     }
 
-    fn plan(&self, _key: &Key, view: &dyn View, _now: OffsetDateTime) -> Planned {
-        let nodes = view.list(&NODES, "");
-        let mut taken = self.reserved.clone();
-        taken.extend(nodes.iter().flat_map(|node| parts(node)).filter_map(|part| parse(part.as_str()?)));
-        let mut plan = Plan::none();
-        let mut writes = Vec::new();
-        for node in nodes.iter().filter(|node| parts(node).is_empty() && !node.is_deleted()) {
-            let own: Option<Vec<_>> = self.ranges.iter().map(|(range, size)| free(*range, *size, &taken)).collect();
-            let Some(own) = own else {
-                let text = format!("Node {} status is now: CIDRNotAvailable", node.name());
-                plan.events.push(Event::normal(node, "CIDRNotAvailable", text));
-                plan.error = Some("no pod addresses are left for a node".into());
+    fn plan(&self, _key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
+        let nodes = view.list::<Node>("");
+        let mut used = self.reserved.clone();
+        used.extend(nodes.iter().flat_map(|node| &node.spec.pod_cidrs).filter_map(Cidr::net).map(|net| net.trunc()));
+        let (mut plan, mut patches) = (Plan::none(), Vec::new());
+        for node in nodes.iter().filter(|node| node.spec.pod_cidrs.is_empty() && !node.is_deleted()) {
+            let free = self.ranges.iter().map(|(range, size)| next_free(*range, *size, &used));
+            let Some(cidrs) = free.collect::<Option<Vec<_>>>() else {
+                let message = format!("Node {} status is now: CIDRNotAvailable", node.name());
+                plan.events.push(Event::normal(&**node, "CIDRNotAvailable", message));
+                plan.fail(RangeExhausted);
                 break;
             };
-            taken.extend(&own);
-            let own: Vec<String> = own.iter().map(IpNet::to_string).collect();
-            let patch = Patch::Strategic(json!({"spec": {"podCIDR": own[0], "podCIDRs": own}}));
-            writes.push(Write::patch(&NODES, node, patch));
+            used.extend(&cidrs);
+            let pod_cidrs: List<Cidr> = cidrs.into_iter().map(Cidr::from).collect();
+            let changes = NodeSpec { pod_cidr: pod_cidrs[0].clone(), pod_cidrs, ..NodeSpec::default() };
+            patches.push(Write::patch(&**node, Patch::Strategic(json!({"spec": changes.to_json()}))));
         }
-        plan.steps.push(Step::Together(writes));
+        plan.steps.push(Step::Parallel(patches));
         Ok(plan)
     }
-}
-
-fn parts(node: &Object) -> &[Value] {
-    node.items("/spec/podCIDRs")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The parts that are given out next, at most four.
-    fn next(range: &str, size: u8, taken: &[&str]) -> Vec<String> {
-        let mut taken: BTreeSet<_> = taken.iter().map(|part| parse(part).unwrap()).collect();
-        let parts = std::iter::from_fn(|| free(parse(range).unwrap(), size, &taken).filter(|part| taken.insert(*part)));
-        parts.take(4).map(|part| part.to_string()).collect()
+    /// The CIDRs that are allocated next, at most four.
+    fn next(range: &str, size: u8, used: &[&str]) -> Vec<String> {
+        let mut used: BTreeSet<_> = used.iter().map(|subnet| parse(subnet).unwrap()).collect();
+        let subnets =
+            std::iter::from_fn(|| next_free(parse(range).unwrap(), size, &used).filter(|subnet| used.insert(*subnet)));
+        subnets.take(4).map(|subnet| subnet.to_string()).collect()
     }
 
     #[test]
-    fn parts_are_given_out_once() {
+    fn a_cidr_is_allocated_once() {
         assert_eq!(next("10.244.0.0/22", 24, &["10.244.1.0/24"]), ["10.244.0.0/24", "10.244.2.0/24", "10.244.3.0/24"]);
         assert_eq!(next("fd00::/63", 64, &["10.0.0.0/8", "fd00::/64"]), ["fd00:0:0:1::/64"]);
         assert_eq!(next("255.255.255.7/24", 24, &[]), ["255.255.255.0/24"]);
     }
 
     #[test]
-    fn parts_of_other_sizes_are_not_overlapped() {
+    fn cidrs_of_other_sizes_are_not_overlapped() {
         assert_eq!(next("10.0.0.0/23", 25, &["10.0.0.0/24"]), ["10.0.1.0/25", "10.0.1.128/25"]);
         assert_eq!(next("10.0.0.0/22", 24, &["10.0.0.64/26", "10.0.0.128/26", "10.0.2.0/23"]), ["10.0.1.0/24"]);
         assert!(next("10.0.0.0/22", 24, &["10.0.0.0/8"]).is_empty());
@@ -136,7 +140,7 @@ mod tests {
     fn impossible_ranges_are_refused() {
         let new = |ranges: &str| {
             let ranges: Vec<_> = ranges.split_terminator(',').map(str::to_owned).collect();
-            PodCidrs::new(&ranges, &NodeOptions::default()).map(drop)
+            NodeIpam::new(&ranges, &NodeOptions::default()).map(drop)
         };
         assert!(new("10.0.0.0/16,fd00::/48").is_ok());
         assert!(matches!(new("10.0.0.0/28"), Err(CidrError::MaskSize { .. })));

@@ -1,0 +1,170 @@
+//! The node lifecycle controller (`nodelifecycle/node_lifecycle_controller.go`). When a node's heartbeats stop, its
+//! conditions become `Unknown` and its pods not ready. Taints follow from the conditions.
+
+use api_client::{Key, Patch};
+use api_types::{
+    ApiObject, BuiltIn, Json, Labels, List, MicroTime, Time,
+    coordination::Lease,
+    core::{Node, NodeCondition, NodeConditionType, Pod, PodCondition, PodConditionType},
+    meta::ConditionStatus,
+};
+use serde_json::json;
+use time::{Duration, OffsetDateTime};
+
+use super::{NodeOptions, is_ready, taints, zones::Zones};
+use crate::{
+    objects::pods,
+    runner::{Controller, Event, Plan, Planned, Step, View, Watch, Write},
+};
+
+const MONITOR_PERIOD: std::time::Duration = std::time::Duration::from_secs(5);
+/// The most that one check adds to a heartbeat's age. If more time has passed since the last, the clock has jumped.
+const MAX_AGE_STEP: Duration = Duration::seconds(10);
+const LEASE_NAMESPACE: &str = "kube-node-lease";
+/// The conditions that the kubelet reports.
+const KUBELET_CONDITIONS: [NodeConditionType; 4] = [
+    NodeConditionType::Ready,
+    NodeConditionType::MemoryPressure,
+    NodeConditionType::DiskPressure,
+    NodeConditionType::PIDPressure,
+];
+/// Stable labels, and the beta labels that mirror them.
+const MIRRORED_LABELS: [(&str, &str); 2] =
+    [("kubernetes.io/os", "beta.kubernetes.io/os"), ("kubernetes.io/arch", "beta.kubernetes.io/arch")];
+
+pub struct NodeLifecycle {
+    zones: Zones,
+    options: NodeOptions,
+}
+
+impl NodeLifecycle {
+    pub fn new(options: &NodeOptions) -> Self {
+        Self { zones: Zones::default(), options: options.clone() }
+    }
+}
+
+/// The timestamps that a kubelet updates.
+#[derive(Default, PartialEq)]
+struct Heartbeat {
+    lease: Option<MicroTime>,
+    status: Option<Time>,
+}
+
+/// Upstream's `nodeHealthData`. The node's clock may be wrong, so a heartbeat ages from when it was first seen here.
+struct NodeHealth {
+    heartbeat: Heartbeat,
+    age: Duration,
+    checked_at: OffsetDateTime,
+}
+
+impl NodeHealth {
+    fn probe(node: &Node, view: &View, now: OffsetDateTime) -> Self {
+        let heartbeat = Heartbeat {
+            lease: view.get::<Lease>(LEASE_NAMESPACE, node.name()).and_then(|lease| lease.spec.renew_time),
+            status: node.status.conditions.find(NodeConditionType::Ready).and_then(|ready| ready.last_heartbeat_time),
+        };
+        let age = match view.state::<Self>() {
+            Some(last) if last.heartbeat == heartbeat => {
+                last.age + (now - last.checked_at).clamp(Duration::ZERO, MAX_AGE_STEP)
+            }
+            // The node has never sent a heartbeat.
+            _ if heartbeat == Heartbeat::default() => {
+                node.metadata.creation_timestamp.map_or(Duration::ZERO, |created| now - created.datetime())
+            }
+            _ => Duration::ZERO,
+        };
+        Self { heartbeat, age, checked_at: now }
+    }
+}
+
+impl Controller for NodeLifecycle {
+    fn watches(&self) -> Vec<Watch> {
+        vec![Watch::each::<Node>(), Watch::cache_only::<Lease>(), Watch::cache_only::<Pod>()]
+    }
+
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let mut plan = Plan::none();
+        let Some(node) = view.by_key::<Node>(key) else { return Ok(plan) };
+        let node = &*node;
+        plan.requeue_after(MONITOR_PERIOD);
+
+        let ready = node.status.conditions.find(NodeConditionType::Ready);
+        let grace = if ready.is_some() { self.options.monitor_grace_period } else { self.options.startup_grace_period };
+        let health = NodeHealth::probe(node, view, now);
+        let unknown = if health.age > grace { unknown_conditions(node, now) } else { List::new() };
+        plan.set_state(health);
+        if !unknown.is_empty() {
+            if is_ready(node) {
+                let message = format!("Node {} status is now: NodeNotReady", key.name);
+                plan.events.push(Event::normal(node, "NodeNotReady", message));
+            }
+            plan.write(patch_conditions(node, &unknown));
+            // Pods and taints are handled when the cache shows the new conditions.
+            return Ok(plan);
+        }
+
+        if ready.is_some_and(|ready| ready.status == ConditionStatus::Unknown) {
+            let pods = view.by_index(pods::by_node, &key.name);
+            let ready_pods = pods.iter().filter(|pod| pod.is_ready());
+            plan.attempt(Step::Parallel(ready_pods.map(|pod| mark_not_ready(pod, now)).collect()));
+        }
+        let (taints, recheck) = taints::desired(node, &self.zones, view, now);
+        if let Some(delay) = recheck {
+            plan.requeue_after(delay);
+        }
+        let labels = with_beta_labels(node.labels());
+        if taints != node.spec.taints || labels != *node.labels() {
+            let mut node = node.clone();
+            (node.spec.taints, node.metadata.labels) = (taints, labels);
+            plan.write(Write::update(node));
+        }
+        Ok(plan)
+    }
+}
+
+/// New values for the kubelet's conditions that are not `Unknown` yet.
+fn unknown_conditions(node: &Node, now: OffsetDateTime) -> List<NodeCondition> {
+    let unknown = |type_: NodeConditionType| {
+        let (reason, message, last_heartbeat_time) = match node.status.conditions.find(&type_) {
+            Some(current) if current.status == ConditionStatus::Unknown => return None,
+            Some(current) => ("NodeStatusUnknown", "Kubelet stopped posting node status.", current.last_heartbeat_time),
+            None => ("NodeStatusNeverUpdated", "Kubelet never posted node status.", node.metadata.creation_timestamp),
+        };
+        Some(NodeCondition {
+            type_,
+            status: ConditionStatus::Unknown,
+            reason: reason.into(),
+            message: message.into(),
+            last_heartbeat_time,
+            last_transition_time: Some(now.into()),
+            ..NodeCondition::default()
+        })
+    };
+    KUBELET_CONDITIONS.into_iter().filter_map(unknown).collect()
+}
+
+fn mark_not_ready(pod: &Pod, now: OffsetDateTime) -> Write {
+    let condition = PodCondition {
+        type_: PodConditionType::Ready,
+        status: ConditionStatus::False,
+        last_transition_time: Some(now.into()),
+        ..PodCondition::default()
+    };
+    patch_conditions(pod, &List::from([condition])).on_success(Event::warning(pod, "NodeNotReady", "Node is not ready"))
+}
+
+/// The patch conflicts if the kubelet has reported since `object` was cached.
+fn patch_conditions<K: BuiltIn>(object: &K, conditions: &dyn Json) -> Write {
+    let patch = Patch::Strategic(json!({"status": {"conditions": conditions.to_json()}}));
+    Write::patch_status(object, patch.with_resource_version(object.resource_version()))
+}
+
+fn with_beta_labels(labels: &Labels) -> Labels {
+    let mut mirrored = labels.clone();
+    for (stable, beta) in MIRRORED_LABELS {
+        if let Some(value) = labels.get(stable).filter(|value| labels.get(beta) != Some(value)) {
+            mirrored.insert(beta, value);
+        }
+    }
+    mirrored
+}

@@ -1,0 +1,86 @@
+//! The pod garbage collector (`podgc/gc_controller.go`): force-deletes pods that no kubelet will remove, and the oldest
+//! terminated pods above a threshold.
+
+use std::{collections::HashMap, time::Duration};
+
+use api_client::{DeleteOptions, Key};
+use api_types::{
+    ApiObject, Str,
+    core::{Node, Pod, PodCondition, PodPhase, PodStatus},
+};
+use time::OffsetDateTime;
+
+use super::{disruption_target, is_out_of_service, is_ready, patch_pod_status};
+use crate::runner::{Controller, Plan, Planned, Read, Step, View, Watch, Write};
+
+const CHECK_PERIOD: Duration = Duration::from_secs(20);
+/// Pods outlive their deleted node by this time, because it may register again under the same name.
+const QUARANTINE_SECONDS: i64 = 40;
+
+pub struct PodGc {
+    /// How many terminated pods are kept. `None` keeps all.
+    pub terminated_pod_threshold: Option<usize>,
+}
+
+/// The Unix time since which each node that has pods is missing from the cache.
+type MissingNodes = HashMap<Str, i64>;
+
+impl Controller for PodGc {
+    fn watches(&self) -> Vec<Watch> {
+        vec![Watch::cache_only::<Pod>(), Watch::cache_only::<Node>()]
+    }
+
+    fn initial_keys(&self) -> Vec<Key> {
+        vec![Key::new("", "pods")]
+    }
+
+    fn workers(&self) -> usize {
+        1
+    }
+
+    fn plan(&self, _key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let mut pods = view.list::<Pod>("");
+        let (mut deletes, mut missing) = (Vec::new(), MissingNodes::new());
+        for pod in &pods {
+            let node_name = &pod.spec.node_name;
+            if node_name.is_empty() {
+                deletes.extend(pod.is_deleted().then(|| force_delete(pod, None)));
+            } else if let Some(node) = view.get::<Node>("", node_name) {
+                let is_stuck = pod.is_deleted() && is_out_of_service(&node) && !is_ready(&node);
+                deletes.extend(is_stuck.then(|| force_delete(pod, None)));
+            } else {
+                let since = view.state::<MissingNodes>().and_then(|missing| missing.get(node_name).copied());
+                let since = since.unwrap_or(now.unix_timestamp());
+                missing.insert(node_name.clone(), since);
+                // The cache may be stale, so the API server must confirm that the node is gone.
+                if now.unix_timestamp() - since >= QUARANTINE_SECONDS
+                    && view.read(Read::<Node>::object("", node_name))?.is_err_and(|error| error.is_not_found())
+                {
+                    let condition = disruption_target("DeletionByPodGC", "PodGC: node no longer exists", now);
+                    deletes.push(force_delete(pod, Some(condition)));
+                }
+            }
+        }
+        pods.retain(|pod| pod.is_terminal());
+        let excess = self.terminated_pod_threshold.map_or(0, |threshold| pods.len().saturating_sub(threshold));
+        if excess > 0 {
+            pods.sort_by_key(|pod| pod.metadata.creation_timestamp);
+            deletes.extend(pods.iter().take(excess).map(|pod| force_delete(pod, None)));
+        }
+        let mut plan = Plan::none();
+        plan.steps.push(Step::ParallelChains(deletes));
+        plan.requeue_after(CHECK_PERIOD);
+        plan.set_state(missing);
+        Ok(plan)
+    }
+}
+
+/// Marks the pod as failed before it is deleted, so that its owner can count it.
+fn force_delete(pod: &Pod, condition: Option<PodCondition>) -> Vec<Write> {
+    let mark_failed = (!pod.is_terminal()).then(|| {
+        let conditions = condition.into_iter().collect();
+        patch_pod_status(pod, &PodStatus { phase: PodPhase::Failed, conditions, ..PodStatus::default() })
+    });
+    let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
+    mark_failed.into_iter().chain([Write::delete_with(pod, options)]).collect()
+}

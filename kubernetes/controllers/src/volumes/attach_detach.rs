@@ -1,0 +1,274 @@
+//! The attach-detach controller (`volume/attachdetach`): attaches CSI volumes to the nodes of their pods, and detaches
+//! them once the kubelet has unmounted them.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use api_client::{Delta, Key, Patch};
+use api_types::{
+    ApiObject, Json, List, Str,
+    core::{AttachedVolume, Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    meta::ObjectMeta,
+    storage::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec},
+};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use time::OffsetDateTime;
+
+use super::{claim_names, matching::allows_many_nodes};
+use crate::{
+    nodes::{self, is_out_of_service},
+    objects::pods,
+    runner::{Controller, Event, Plan, Planned, Step, Stop, View, Watch, Write},
+};
+
+/// A node that is not ready may never report the unmount, so its volumes are detached by force after this time.
+const MAX_WAIT_FOR_UNMOUNT_SECONDS: i64 = 360;
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The start of a CSI volume's name in a node's status.
+const UNIQUE_NAME_PREFIX: &str = "kubernetes.io/csi/";
+
+pub struct AttachDetach;
+
+/// What one sync of a node passes to the next.
+#[derive(Default)]
+struct NodeState {
+    /// The Unix time since which each attachment waits for its unmount.
+    detach_requested_at: HashMap<Str, i64>,
+    /// The last `status.volumesInUse`. A deleted node may still be running, so that report stays valid.
+    /// `None` if the node was never seen, and then every volume counts as in use.
+    volumes_in_use: Option<List<Str>>,
+}
+
+impl Controller for AttachDetach {
+    /// The keys are nodes.
+    fn watches(&self) -> Vec<Watch> {
+        vec![
+            Watch::new(|delta: &Delta<Pod>, _: &View| {
+                let with_claims = delta.states().filter(|pod| claim_names(pod).next().is_some());
+                with_claims.filter_map(|pod| node_key(&pod.spec.node_name)).collect()
+            }),
+            Watch::new(|delta: &Delta<VolumeAttachment>, view: &View| {
+                let volume = view.get::<PersistentVolume>("", volume_name(delta.object()));
+                let mut keys = volume.map(|volume| nodes_of_volume(&volume, view)).unwrap_or_default();
+                keys.extend(node_key(&delta.object().spec.node_name));
+                keys
+            }),
+            Watch::new(|delta: &Delta<Node>, _: &View| {
+                let state = |node: &Node| (node.status.volumes_in_use.clone(), is_out_of_service(node));
+                let is_same = delta.old.as_deref().map(state) == delta.new.as_deref().map(state);
+                if is_same { Vec::new() } else { vec![delta.key()] }
+            }),
+            Watch::new(|delta: &Delta<PersistentVolume>, view: &View| nodes_of_volume(delta.object(), view)),
+            Watch::new(|delta: &Delta<PersistentVolumeClaim>, view: &View| {
+                nodes_of_claim(delta.object().namespace(), delta.object().name(), view)
+            }),
+            Watch::new(|_: &Delta<CSIDriver>, view: &View| {
+                view.list::<Node>("").iter().map(|node| Key::from_object(&**node)).collect()
+            }),
+        ]
+    }
+
+    /// Two workers could attach an exclusive volume to two nodes at the same moment.
+    fn workers(&self) -> usize {
+        1
+    }
+
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let node = view.by_key::<Node>(key);
+        let (node, now, previous) = (node.as_deref(), now.unix_timestamp(), view.state::<NodeState>());
+        let volumes_in_use = match node {
+            Some(node) => Some(node.status.volumes_in_use.clone()),
+            None => previous.and_then(|previous| previous.volumes_in_use.clone()),
+        };
+        let mut state = NodeState { volumes_in_use, ..NodeState::default() };
+        let is_ready = node.is_some_and(nodes::is_ready);
+        let mut desired = desired_volumes(&key.name, view);
+        let (mut plan, mut attached, mut detaches) = (Plan::none(), Vec::new(), Vec::new());
+        let attachments = view.by_index(attachments_by_node, &key.name);
+        for attachment in &attachments {
+            if let Some(volume) = desired.remove(attachment.name()) {
+                attached.extend(observe(attachment, &volume, node, &mut plan));
+                continue;
+            }
+            if attachment.is_deleted() || !is_managed(attachment, view) {
+                continue;
+            }
+            let since = previous.and_then(|previous| previous.detach_requested_at.get(attachment.name()).copied());
+            let since = since.unwrap_or(now);
+            let is_forced =
+                !is_ready && now - since > MAX_WAIT_FOR_UNMOUNT_SECONDS || node.is_some_and(is_out_of_service);
+            if !is_forced && state.volumes_in_use.as_ref().is_none_or(|names| is_in_use(attachment, names)) {
+                state.detach_requested_at.insert(attachment.metadata.name.clone(), since);
+                plan.requeue_after(RECHECK_INTERVAL);
+            } else {
+                detaches.push(Write::delete(&**attachment));
+            }
+        }
+
+        // The kubelet may mount whatever the node's status lists, so a volume leaves the list before it is detached.
+        attached.sort_by(|one, other| one.name.cmp(&other.name));
+        if let Some(node) = node.filter(|node| *node.status.volumes_attached != attached) {
+            let patch = json!({"status": {"volumesAttached": List::from(attached).to_json()}});
+            plan.write(Write::patch_status(node, Patch::Merge(patch)));
+        }
+        plan.attempt(Step::Parallel(detaches));
+        if node.is_some() {
+            attach(&key.name, desired, view, &mut plan)?;
+        }
+        if !attachments.is_empty() {
+            plan.set_state(state);
+        }
+        Ok(plan)
+    }
+}
+
+/// A volume that pods on the node need.
+struct DesiredVolume {
+    /// The name of the PersistentVolume.
+    name: Str,
+    driver: Str,
+    /// The name in the node's status.
+    unique_name: Str,
+    allows_many_nodes: bool,
+    pods: Vec<Arc<Pod>>,
+}
+
+impl DesiredVolume {
+    fn report_failure(&self, message: &str, plan: &mut Plan) {
+        plan.events.extend(self.pods.iter().map(|pod| Event::warning(&**pod, "FailedAttachVolume", message)));
+    }
+}
+
+/// The node's desired volumes by the name of their attachment.
+fn desired_volumes(node: &str, view: &View) -> BTreeMap<String, DesiredVolume> {
+    let mut desired = BTreeMap::new();
+    for pod in view.by_index(pods::by_node, node).iter().filter(|pod| !pod.is_terminal()) {
+        for claim in claim_names(pod) {
+            let Some(claim) = view.get::<PersistentVolumeClaim>(pod.namespace(), &claim) else { continue };
+            let Some(volume) = view.get::<PersistentVolume>("", &claim.spec.volume_name) else { continue };
+            let Some(csi) = volume.spec.csi.as_ref().filter(|csi| !csi.driver.is_empty()) else { continue };
+            let (driver, handle) = (&csi.driver, &csi.volume_handle);
+            if view.get::<CSIDriver>("", driver).is_some_and(|driver| driver.spec.attach_required == Some(false)) {
+                continue;
+            }
+            let entry = desired.entry(attachment_name(driver, handle, node)).or_insert_with(|| DesiredVolume {
+                name: volume.metadata.name.clone(),
+                driver: driver.clone(),
+                unique_name: format!("{UNIQUE_NAME_PREFIX}{driver}^{handle}").into(),
+                allows_many_nodes: allows_many_nodes(&volume.spec.access_modes),
+                pods: Vec::new(),
+            });
+            entry.pods.push(pod.clone());
+        }
+    }
+    desired
+}
+
+/// Reports the attacher's result to the pods. Returns the entry for the node's status if the volume is attached.
+fn observe(
+    attachment: &VolumeAttachment,
+    volume: &DesiredVolume,
+    node: Option<&Node>,
+    plan: &mut Plan,
+) -> Option<AttachedVolume> {
+    let DesiredVolume { name, unique_name, pods, .. } = volume;
+    if !attachment.status.attached || attachment.is_deleted() {
+        if let Some(error) = attachment.status.attach_error.as_ref().and_then(|error| error.message.non_empty()) {
+            volume.report_failure(&format!("AttachVolume.Attach failed for volume {name:?} : {error}"), plan);
+        }
+        return None;
+    }
+    if node.is_some_and(|node| node.status.volumes_attached.iter().all(|listed| listed.name != *unique_name)) {
+        // Upstream's message ends with a space.
+        let message = format!("AttachVolume.Attach succeeded for volume {name:?} ");
+        plan.events.extend(pods.iter().map(|pod| Event::normal(&**pod, "SuccessfulAttachVolume", message.clone())));
+    }
+    let device_path = attachment.metadata.name.clone();
+    Some(AttachedVolume { name: unique_name.clone(), device_path, ..AttachedVolume::default() })
+}
+
+fn attach(node: &str, desired: BTreeMap<String, DesiredVolume>, view: &View, plan: &mut Plan) -> Result<(), Stop> {
+    let mut creates = Vec::new();
+    for (name, volume) in desired {
+        if !volume.allows_many_nodes && is_attached_elsewhere(&volume.name, node, view)? {
+            let message = format!(
+                "Multi-Attach error for volume {:?} Volume is already exclusively attached to one node and can't be \
+                 attached to another",
+                volume.name
+            );
+            volume.report_failure(&message, plan);
+            plan.requeue_after(RECHECK_INTERVAL);
+            continue;
+        }
+        let source = VolumeAttachmentSource { persistent_volume_name: Some(volume.name), ..Default::default() };
+        let spec =
+            VolumeAttachmentSpec { attacher: volume.driver, node_name: node.into(), source, ..Default::default() };
+        let metadata = ObjectMeta::named("", &name);
+        creates.push(Write::create(VolumeAttachment { metadata, spec, ..VolumeAttachment::default() }));
+    }
+    plan.steps.push(Step::Parallel(creates));
+    Ok(())
+}
+
+/// Reads from the API server, because the cache may not have an attachment that was just created for another node.
+fn is_attached_elsewhere(volume: &str, node: &str, view: &View) -> Result<bool, Stop> {
+    let attachments = view.list_live::<VolumeAttachment>("")?;
+    Ok(attachments.iter().any(|other| volume_name(other) == volume && other.spec.node_name != node))
+}
+
+#[inline(never)]
+fn attachments_by_node(attachment: &VolumeAttachment) -> Vec<Str> {
+    vec![attachment.spec.node_name.clone()]
+}
+
+#[inline(never)]
+fn pods_by_claim(pod: &Pod) -> Vec<Str> {
+    claim_names(pod).map(|name| format!("{}/{name}", pod.namespace()).into()).collect()
+}
+
+fn node_key(name: &Str) -> Option<Key> {
+    name.non_empty().map(|name| Key::new("", name))
+}
+
+/// The nodes of the pods that use a claim.
+fn nodes_of_claim(namespace: &str, name: &str, view: &View) -> Vec<Key> {
+    let pods = view.by_index(pods_by_claim, &format!("{namespace}/{name}"));
+    pods.iter().filter_map(|pod| node_key(&pod.spec.node_name)).collect()
+}
+
+fn nodes_of_volume(volume: &PersistentVolume, view: &View) -> Vec<Key> {
+    volume.spec.claim_ref.as_ref().map(|claim| nodes_of_claim(&claim.namespace, &claim.name, view)).unwrap_or_default()
+}
+
+/// The name of the attachment's PersistentVolume. It is empty for an inline volume.
+fn volume_name(attachment: &VolumeAttachment) -> &str {
+    attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default()
+}
+
+/// The kubelet looks an attachment up by this name.
+fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
+    let digest = Sha256::digest(format!("{handle}{driver}{node}"));
+    digest.iter().fold("csi-".to_owned(), |name, byte| name + &format!("{byte:02x}"))
+}
+
+/// Whether the attachment has a name that this controller gives. It leaves other attachments alone.
+fn is_managed(attachment: &VolumeAttachment, view: &View) -> bool {
+    let source = volume_name(attachment);
+    let Some(volume) = view.get::<PersistentVolume>("", source) else {
+        let is_digest = |digest: &str| digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
+        return !source.is_empty() && attachment.name().strip_prefix("csi-").is_some_and(is_digest);
+    };
+    volume.spec.csi.as_ref().is_some_and(|csi| {
+        attachment.name() == attachment_name(&csi.driver, &csi.volume_handle, &attachment.spec.node_name)
+    })
+}
+
+/// Compares attachment names, because the PersistentVolume may already be deleted.
+fn is_in_use(attachment: &VolumeAttachment, volumes_in_use: &[Str]) -> bool {
+    let mut volumes = volumes_in_use.iter().filter_map(|name| name.strip_prefix(UNIQUE_NAME_PREFIX)?.split_once('^'));
+    volumes.any(|(driver, handle)| attachment.name() == attachment_name(driver, handle, &attachment.spec.node_name))
+}
