@@ -1,5 +1,5 @@
-//! Computes a replica count from metric values (`podautoscaler/replica_calculator.go`). Pods that are unready or have no
-//! metrics are counted so that they can dampen a change but never cause one.
+//! Computes a replica count from metric values (`podautoscaler/replica_calculator.go`). Pods that are unready or have
+//! no metrics are counted so that they can dampen a change but never cause one.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -5,7 +5,7 @@
 //! pod finishes ──> uid in uncountedTerminatedPods ──> finalizer removed ──> uid replaced by a count
 //! ```
 //!
-//! A sync moves a pod by one step. For succeeded pods of an indexed Job, `completedIndexes` takes the place of the uids.
+//! A sync moves a pod by one step. An indexed Job records successes in `completedIndexes` instead of by uid.
 
 use std::collections::HashSet;
 

@@ -25,15 +25,21 @@ fn replicas_follow_the_load() {
         );
         stage.wait(10).await;
         stage.api.set_load("cpu", Some("150m"));
-        stage.api.create(&HORIZONTAL_POD_AUTOSCALERS, json!({
-            "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web"},
-            "spec": {
-                "minReplicas": 1,
-                "maxReplicas": 5,
-                "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
-                "metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 75}}}],
-            },
-        }));
+        stage.api.create(
+            &HORIZONTAL_POD_AUTOSCALERS,
+            json!({
+                "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web"},
+                "spec": {
+                    "minReplicas": 1,
+                    "maxReplicas": 5,
+                    "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
+                    "metrics": [{
+                        "type": "Resource",
+                        "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 75}},
+                    }],
+                },
+            }),
+        );
         stage.wait(10).await;
         assert_eq!(stage.get(&DEPLOYMENTS, "web")["spec"]["replicas"], 4);
         let status = stage.get(&HORIZONTAL_POD_AUTOSCALERS, "web")["status"].clone();

@@ -12,14 +12,20 @@ fn budget(spec: Value) -> Value {
 #[test]
 fn a_budget_reports_the_allowed_disruptions() {
     play(CONTROLLERS, async |stage| {
-        stage.api.create(&REPLICA_SETS, json!({
-            "apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"name": "x"},
-            "spec": {
-                "replicas": 3,
-                "selector": {"matchLabels": {"app": "x"}},
-                "template": {"metadata": {"labels": {"app": "x"}}, "spec": {"containers": [{"name": "c", "image": "a"}]}},
-            },
-        }));
+        stage.api.create(
+            &REPLICA_SETS,
+            json!({
+                "apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"name": "x"},
+                "spec": {
+                    "replicas": 3,
+                    "selector": {"matchLabels": {"app": "x"}},
+                    "template": {
+                        "metadata": {"labels": {"app": "x"}},
+                        "spec": {"containers": [{"name": "c", "image": "a"}]},
+                    },
+                },
+            }),
+        );
         stage.api.create(
             &POD_DISRUPTION_BUDGETS,
             budget(json!({"maxUnavailable": "50%", "selector": {"matchLabels": {"app": "x"}}})),

@@ -65,7 +65,13 @@ fn each_index_gets_a_pod() {
 #[test]
 fn the_backoff_limit_can_apply_per_index() {
     play(CONTROLLERS, async |stage| {
-        let more = json!({"parallelism": 2, "completions": 2, "completionMode": "Indexed", "backoffLimit": 100, "backoffLimitPerIndex": 1});
+        let more = json!({
+            "parallelism": 2,
+            "completions": 2,
+            "completionMode": "Indexed",
+            "backoffLimit": 100,
+            "backoffLimitPerIndex": 1,
+        });
         start(stage, spec("1", more));
         stage.wait(60).await;
         let job = stage.get(&JOBS, "j");

@@ -25,7 +25,10 @@ fn pods_are_evicted_from_a_node_without_heartbeats() {
                 .create(&NODES, json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "spec": {}}));
             send_heartbeat(stage, name);
             let toleration = json!({
-                "key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300,
+                "key": "node.kubernetes.io/unreachable",
+                "operator": "Exists",
+                "effect": "NoExecute",
+                "tolerationSeconds": 300,
             });
             let spec = json!({
                 "nodeName": name,
