@@ -45,6 +45,11 @@ impl Caches {
         Self { client, caches: Mutex::default() }
     }
 
+    /// The client that lists and watches for these caches.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub fn of(&self, resource: &Resource) -> Arc<Cache> {
         let mut caches = self.caches.lock();
         if let Some(cache) = caches.get(resource) {
