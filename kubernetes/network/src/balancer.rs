@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::{nft::Family, routes::VXLAN_PORT, services::service_of};
+use crate::{kernel::Family, routes::VXLAN_PORT, services::service_of};
 
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Events expire after an hour, so a warning that still applies is repeated.

@@ -12,10 +12,10 @@ use tracing::info;
 use crate::{
     Error,
     kernel::{
+        Family,
         iptables::{self, Iptables},
         ruleset::{self, BaseChain, Generation},
     },
-    nft::Family,
     retry::Warnings,
     routes::VXLAN_PORT,
     services::CONNECTION_MARK,
@@ -28,20 +28,20 @@ const KUBELET_PORT: u16 = 10250;
 /// The legacy backend has no change counter, so it is listed at this interval where it is in use.
 const LEGACY_EVERY: Duration = Duration::from_secs(3);
 
-/// What counts as cluster traffic.
+/// The definition of cluster traffic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Openings {
-    /// The pods of this node.
+    /// The pod CIDRs of this node.
     pub own_ranges: Vec<IpNet>,
-    /// All pods, those of this node included.
+    /// The pod CIDRs of the cluster, including this node's.
     pub cluster_ranges: Vec<IpNet>,
     pub service_ranges: Vec<IpNet>,
-    /// The interfaces of this node's pods, as an iptables pattern. Unknown with another pod network.
+    /// The interfaces of this node's pods, as an iptables pattern. They are unknown with another pod network.
     pub pod_interface: Option<&'static str>,
-    /// The other nodes.
+    /// The addresses of the other nodes.
     pub peers: Vec<IpAddr>,
     pub tunnels: Vec<Family>,
-    /// Docker's bridges. The policy is what protects their containers' unpublished ports, also from pods.
+    /// Docker's bridges. Only the default policy protects their containers' unpublished ports, also from pods.
     pub docker_bridges: Vec<String>,
 }
 
@@ -50,7 +50,7 @@ impl Openings {
         self.peers.iter().filter(move |peer| Family::of(**peer) == family)
     }
 
-    /// Service traffic, whatever its endpoint is, and responses of pods.
+    /// The rules for both chains: they accept Service traffic, whatever its endpoint is, and responses of pods.
     fn common(&self, family: Family) -> Vec<String> {
         let mut rules = vec![format!("-m connmark --mark {CONNECTION_MARK:#x}/{CONNECTION_MARK:#x} -j ACCEPT")];
         for pods in family.ranges(&self.cluster_ranges) {
@@ -65,7 +65,7 @@ impl Openings {
         let from_pods = self.pod_interface.map_or_else(String::new, |name| format!(" -i {name}"));
         for own in family.ranges(&self.own_ranges) {
             rules.push(format!("-s {own}{from_pods} -j ACCEPT"));
-            // DNAT stands for host ports here.
+            // The state DNAT matches connections to host ports.
             rules.push(format!("-d {own} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT -j ACCEPT"));
             rules
                 .extend(family.ranges(&self.cluster_ranges).iter().map(|pods| format!("-s {pods} -d {own} -j ACCEPT")));
@@ -92,7 +92,7 @@ impl Openings {
                 rules.push(format!("-s {peer} -p udp --dport {VXLAN_PORT} -j ACCEPT"));
             }
         }
-        // Neighbour discovery.
+        // IPv6 needs neighbor discovery.
         if let (Family::V6, Some(name)) = (family, self.pod_interface) {
             rules.push(format!("-i {name} -p ipv6-icmp -j ACCEPT"));
         }
@@ -105,8 +105,8 @@ pub struct Firewall {
     generation: Generation,
     /// The openings, the ruleset's generation and the time of the last complete check.
     checked: Option<(Openings, Option<u32>, Instant)>,
-    /// Our chains as each backend listed them after the last write. iptables rewords rules, so the text that was written
-    /// cannot be compared.
+    /// Our chains as each backend listed them after the last write. iptables normalizes rules, so the text that was
+    /// written cannot be compared.
     listed: BTreeMap<Iptables, String>,
     warnings: Warnings,
 }
@@ -136,7 +136,7 @@ impl Firewall {
                 Err(error) => result = Err(error),
             }
         }
-        self.warnings.set(closed(&chains, &families, &opened));
+        self.warnings.set(closed_chain_warnings(&chains, &families, &opened));
         self.checked = result.is_ok().then(|| (openings.clone(), generation, Instant::now()));
         result
     }
@@ -154,21 +154,21 @@ impl Firewall {
             let jumps: Vec<usize> = (0..present.len()).filter(|at| present[*at] == jump).collect();
             let others: Vec<&str> = present.into_iter().filter(|rule| *rule != jump).collect();
             let policy_drops = listing.lines().any(|line| line == format!("-P {built_in} DROP"));
-            let Some(place) = place(&listing, &others, policy_drops) else {
+            let Some(position) = jump_position(&listing, &others, policy_drops) else {
                 commands += &iptables::delete_chains(&listing, |chain| chain == ours);
                 continue;
             };
-            if unchanged && jumps == [place] {
+            if unchanged && jumps == [position] {
                 continue;
             }
             info!(program = iptables.programs().0, chain = built_in, "opening the firewall for cluster traffic");
             commands += &format!(":{ours} - [0:0]\n");
             commands.extend(rules.iter().map(|rule| format!("-A {ours} {rule}\n")));
             commands += &format!("-D {built_in} {jump}\n").repeat(jumps.len());
-            commands += &if place == others.len() {
+            commands += &if position == others.len() {
                 format!("-A {built_in} {jump}\n")
             } else {
-                format!("-I {built_in} {} {jump}\n", place + 1)
+                format!("-I {built_in} {} {jump}\n", position + 1)
             };
         }
         if !commands.is_empty() {
@@ -190,9 +190,9 @@ fn own_lines(listing: &str) -> String {
     [FORWARD, INPUT].map(|chain| rules_of(listing, chain).join("\n")).join("\n\n")
 }
 
-/// Where the jump to our chain belongs: after the administrator's specific rules, which keep their effect, and before
-/// the default verdict. None if the default is to accept.
-fn place(listing: &str, rules: &[&str], policy_drops: bool) -> Option<usize> {
+/// Returns the position for the jump to our chain: after the administrator's specific rules, which keep their effect,
+/// and before the default verdict. Returns `None` if the default is to accept.
+fn jump_position(listing: &str, rules: &[&str], policy_drops: bool) -> Option<usize> {
     // ufw logs what is left as blocked, and then rejects it or leaves it to the policy.
     let is_ufw = |target: &str| target.starts_with("ufw") && target.contains("-after-logging-");
     let is_default = |at: &usize| {
@@ -208,8 +208,8 @@ fn unconditional_target(rule: &str) -> Option<&str> {
     (matches.is_empty() || only_comment).then_some(target)
 }
 
-/// Whether the target is DROP, REJECT or a chain that ends in one. A chain that returns some packets to later rules, such
-/// as a rate limit, is a specific rule and does not count. iptables refuses loops, so the recursion ends.
+/// Whether the target is DROP, REJECT or a chain that ends in one. A chain that returns some packets to later rules,
+/// such as a rate limit, is a specific rule and does not count. iptables refuses loops, so the recursion ends.
 fn drops(listing: &str, target: &str, is_last: bool) -> bool {
     if target == "DROP" || target.split(' ').next() == Some("REJECT") {
         return true;
@@ -227,7 +227,7 @@ fn drops(listing: &str, target: &str, is_last: bool) -> bool {
 }
 
 /// Warnings about the chains that may drop cluster traffic and have no openings.
-fn closed(chains: &[BaseChain], families: &[Family], opened: &[Family]) -> Vec<String> {
+fn closed_chain_warnings(chains: &[BaseChain], families: &[Family], opened: &[Family]) -> Vec<String> {
     let mut warnings = Vec::new();
     for chain in chains.iter().filter(|chain| chain.filters) {
         let BaseChain { family, table, name, .. } = chain;
@@ -245,11 +245,6 @@ fn closed(chains: &[BaseChain], families: &[Family], opened: &[Family]) -> Vec<S
     warnings
 }
 
-pub fn is_docker_bridge(name: &str) -> bool {
-    let is_network_id = |id: &str| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
-    name == "docker0" || name.strip_prefix("br-").is_some_and(is_network_id)
-}
-
 pub async fn remove() -> Result<(), Error> {
     iptables::remove_chains(&[TABLE], |chain| chain == FORWARD || chain == INPUT).await
 }
@@ -261,12 +256,12 @@ mod tests {
     #[test]
     fn openings_come_after_specific_rules_and_before_the_default_verdict() {
         let specific = "-d 192.0.2.1/32 -j DROP";
-        assert_eq!(place("", &[specific], false), None);
-        assert_eq!(place("", &["-j DOCKER-USER", specific], true), Some(2));
-        assert_eq!(place("", &[specific, "-j REJECT --reject-with icmp-host-prohibited"], false), Some(1));
-        assert_eq!(place("", &["-m comment --comment \"the rest\" -j DROP"], false), Some(0));
+        assert_eq!(jump_position("", &[specific], false), None);
+        assert_eq!(jump_position("", &["-j DOCKER-USER", specific], true), Some(2));
+        assert_eq!(jump_position("", &[specific, "-j REJECT --reject-with icmp-host-prohibited"], false), Some(1));
+        assert_eq!(jump_position("", &["-m comment --comment \"the rest\" -j DROP"], false), Some(0));
         let ufw = ["-j ufw-before-input", "-j ufw-after-input", "-j ufw-after-logging-input", "-j ufw-reject-input"];
-        assert_eq!(place("", &ufw, true), Some(2));
+        assert_eq!(jump_position("", &ufw, true), Some(2));
     }
 
     #[test]
@@ -286,10 +281,13 @@ mod tests {
         .join("\n");
         let specific = "-d 192.0.2.1/32 -j LOGDROP";
         for last in ["-j LOGDROP", "-g LOGDROP", "-j OUTER", "-j LIMIT", "-j NESTED"] {
-            assert_eq!(place(&listing, &[specific, last], false), Some(1), "{last}");
+            assert_eq!(jump_position(&listing, &[specific, last], false), Some(1), "{last}");
         }
-        assert_eq!(place(&listing, &["-j OUTER", specific], true), Some(0));
-        assert_eq!(place(&listing, &["-j LIMIT", "-j NESTED", "-j REJECTED", specific, "-j OPEN"], false), None);
+        assert_eq!(jump_position(&listing, &["-j OUTER", specific], true), Some(0));
+        assert_eq!(
+            jump_position(&listing, &["-j LIMIT", "-j NESTED", "-j REJECTED", specific, "-j OPEN"], false),
+            None
+        );
     }
 
     #[test]
@@ -302,8 +300,8 @@ mod tests {
             drops: true,
         };
         let chains = [chain("ip", "FORWARD"), chain("ip6", "FORWARD"), chain("inet", "forward")];
-        let warnings = closed(&chains, &[Family::V4], &[Family::V4]);
+        let warnings = closed_chain_warnings(&chains, &[Family::V4], &[Family::V4]);
         assert!(matches!(&warnings[..], [only] if only.contains("\"inet filter forward\"")), "{warnings:?}");
-        assert!(closed(&chains, &[Family::V4], &[])[0].contains("\"ip filter FORWARD\""));
+        assert!(closed_chain_warnings(&chains, &[Family::V4], &[])[0].contains("\"ip filter FORWARD\""));
     }
 }

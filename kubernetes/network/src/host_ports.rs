@@ -9,13 +9,13 @@ use ipnet::IpNet;
 use schema::{Object, ObjectExt};
 
 use crate::{
-    nft::{self, Family},
+    kernel::{Family, nft},
     policies::pod_address,
 };
 
 pub const TABLE: &str = "rudder-host-ports";
 
-/// The table's definition for the pods of this node; empty if none has a host port.
+/// Returns the table's definition for the pods of this node. It is empty if no pod has a host port.
 pub fn definition(pods: &[Arc<Object>], own_ranges: &[IpNet], service_ranges: &[IpNet]) -> String {
     let mut text = String::new();
     for family in Family::available() {
@@ -30,7 +30,7 @@ pub fn definition(pods: &[Arc<Object>], own_ranges: &[IpNet], service_ranges: &[
                 containers.flat_map(|it| it.items("/ports")).filter_map(|it| rule(it, address)).collect();
             if !rules.is_empty() {
                 ports += &rules;
-                // The pod could not answer to a loopback address or to its own.
+                // The pod could not respond to a loopback address or to its own address.
                 let sources = format!("{ip} saddr {{ {loopback}, {address} }}");
                 let _ = writeln!(masquerade, "ct status dnat {sources} {ip} daddr {address} masquerade");
             }

@@ -19,7 +19,6 @@ mod firewall;
 mod host_ports;
 mod http;
 mod kernel;
-mod nft;
 mod node;
 mod pod_network;
 pub mod policies;

@@ -1,4 +1,4 @@
-//! The loop that keeps one node's pod network, host ports, firewall openings and routes.
+//! The loop that reconciles one node's pod network, host ports, firewall openings and routes.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -7,11 +7,11 @@ use ipnet::IpNet;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Configuration, Error, PodNetwork,
-    firewall::{self, Firewall, Openings},
+    Error,
+    firewall::{Firewall, Openings},
     host_ports,
-    kernel::{self, Table},
-    pod_network::{BRIDGE, Configurator, bridge},
+    kernel::{self, Table, links},
+    pod_network::{BRIDGE, Configuration, Configurator, PodNetwork, bridge},
     retry::Retry,
     routes::{Router, Settings},
 };
@@ -20,15 +20,15 @@ use crate::{
 pub struct NodeNetwork {
     /// The node's name.
     pub node: String,
-    /// The addresses of all pods. Other nodes' ranges get a route only if they are inside.
+    /// The cluster's pod CIDRs. Another node's range gets a route only if it is inside them.
     pub cluster_ranges: Vec<IpNet>,
     pub service_ranges: Vec<IpNet>,
-    /// Where the container runtime looks for CNI configurations, and for plugins.
+    /// The directories in which the container runtime looks for CNI configurations and for plugins.
     pub conf_dir: PathBuf,
     pub plugin_dirs: Vec<PathBuf>,
-    /// Use the tunnel for nodes on the same link too, for networks that drop packets with pod addresses.
+    /// Whether nodes on the same link use the tunnel too, for networks that drop packets with pod addresses.
     pub force_vxlan: bool,
-    /// The MTU of pods and of the tunnel. None: that of the node's interface, less the tunnel's header if one is in use.
+    /// The MTU of pods and of the tunnel. The default is the uplink's, less the tunnel's header if a tunnel is in use.
     pub mtu: Option<u32>,
 }
 
@@ -46,20 +46,22 @@ impl NodeNetwork {
         }
     }
 
-    /// Refuses options that cannot work.
+    /// Rejects invalid options.
     pub fn check(&self) -> Result<(), Error> {
-        let least = if self.cluster_ranges.iter().any(|range| range.addr().is_ipv6()) { 1280 } else { 576 };
+        let minimum = if self.cluster_ranges.iter().any(|range| range.addr().is_ipv6()) { 1280 } else { 576 };
         match self.mtu {
-            Some(mtu) if !(least..=65_000).contains(&mtu) => {
-                Err(Error::Option(format!("the MTU {mtu} is not between {least} and 65000")))
+            Some(mtu) if !(minimum..=65_000).contains(&mtu) => {
+                Err(Error::Option(format!("the MTU {mtu} is not between {minimum} and 65000")))
             }
             _ => Ok(()),
         }
     }
 }
 
-/// Pod network, masquerade, firewall openings and routes of one node until `stop`; follows changes of the Node. All of it
-/// stays in place after `stop`. The client is the node's own: it watches the node's pods and annotates the Node.
+/// Maintains one node's pod network, masquerading, firewall openings and routes until `stop`, and leaves them in place.
+///
+/// The client has the node's identity: it watches the node's pods and annotates the Node. Its shared informers must be
+/// allowed to watch all Nodes.
 pub async fn node_network(
     client: Client,
     caches: Arc<Caches>,
@@ -71,14 +73,14 @@ pub async fn node_network(
     let settings = Settings { cluster_ranges: options.cluster_ranges.clone(), force_vxlan, mtu };
     let router = Router::new(client.clone(), &caches, options.node.clone(), settings)?;
     let pods = Cache::start(client, resource::PODS, Selection::all().fields(format!("spec.nodeName={}", options.node)));
-    stop.run_until_cancelled(keep(router, &pods, &options)).await;
+    stop.run_until_cancelled(reconcile(router, &pods, &options)).await;
     Ok(())
 }
 
-async fn keep(mut router: Router, pods: &Cache, options: &NodeNetwork) {
+async fn reconcile(mut router: Router, pods: &Cache, options: &NodeNetwork) {
     let (mut configurator, mut firewall) = (Configurator::default(), Firewall::default());
     let mut ports = Table::new(host_ports::TABLE);
-    // None: it has to be computed again.
+    // `None` means that the definition must be computed again.
     let mut ports_definition = None;
     let mut pod_changes = pods.subscribe();
     let mut configuration = None;
@@ -109,7 +111,7 @@ async fn keep(mut router: Router, pods: &Cache, options: &NodeNetwork) {
                 let sync = bridge::sync(&router.links, &network.ranges, router.mtu());
                 bridge_is_synced = bridging.run("running pods may have a wrong gateway or MTU", sync).await.is_some();
             }
-            // Until the pods are listed, the table of an earlier process stays.
+            // The table of an earlier process stays until the pods have been listed.
             if pods.revision() > 0 && configuration.is_some() {
                 let compute = || host_ports::definition(&pods.list(""), &network.ranges, &options.service_ranges);
                 let definition = if is_ours { ports_definition.get_or_insert_with(compute).as_str() } else { "" };
@@ -144,6 +146,6 @@ fn openings(options: &NodeNetwork, router: &Router, pod_interface: Option<&'stat
         pod_interface,
         peers: plan.peers.iter().copied().collect(),
         tunnels: plan.tunnels.iter().copied().collect(),
-        docker_bridges: names.filter(|name| firewall::is_docker_bridge(name)).cloned().collect(),
+        docker_bridges: names.filter(|name| links::is_docker_bridge(name)).cloned().collect(),
     }
 }

@@ -1,17 +1,18 @@
-//! Takes away all that this crate left on a node.
+//! Removes everything that this crate has put on a node.
 
 use std::{fs, io::ErrorKind, path::Path};
 
 use crate::{
     Error, dns, firewall, host_ports,
-    kernel::links,
-    nft,
+    kernel::{exec, links, nft},
     pod_network::{self, BRIDGE, cni},
     policies, routes, services,
 };
 
-/// Pods must be gone before. What is missing already is no error; the first thing that cannot be removed is. Kernel
-/// settings stay, since other programs may rely on them by now.
+/// Removes all tables, chains, routes, devices and CNI files of this crate. The pods must have been removed before.
+///
+/// Anything that is already missing is skipped, and the first failure is returned. Sysctls stay, since other programs
+/// may rely on them by now.
 pub async fn remove_all(conf_dir: &Path) -> Result<(), Error> {
     nft::apply(&[pod_network::TABLE, host_ports::TABLE, policies::TABLE].map(nft::delete_table).concat()).await?;
     services::remove_services().await?;
@@ -19,12 +20,12 @@ pub async fn remove_all(conf_dir: &Path) -> Result<(), Error> {
     firewall::remove().await?;
     let links = links::all().await?;
     routes::remove(&links).await?;
-    // The bridge and the addresses given to pods are ours only if the configuration is.
+    // The bridge and the IPAM leases are ours only if the CNI configuration is.
     if !cni::FILES.iter().any(|name| conf_dir.join(name).exists()) {
         return Ok(());
     }
     if links::named(&links, BRIDGE).is_some() {
-        nft::run("ip", &["link", "delete", BRIDGE], "").await?;
+        exec::run("ip", &["link", "delete", BRIDGE], "").await?;
     }
     let path = Path::new("/var/lib/cni/networks").join(pod_network::NAME);
     // host-local keeps one file for each address and no directories.

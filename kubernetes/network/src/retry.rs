@@ -22,10 +22,10 @@ impl Retry {
             return None;
         }
         let result = step.await;
-        let before = self.failure.take();
+        let previous = self.failure.take();
         if let Err(error) = &result {
             let error = error.to_string();
-            if before.is_none_or(|(before, _)| before != error) {
+            if previous.is_none_or(|(previous, _)| previous != error) {
                 warn!(error, "{consequence}, trying again");
             }
             self.failure = Some((error, Instant::now()));

@@ -166,12 +166,12 @@ fn find(cluster: &impl Cluster, zone: &Zone, labels: &[&str]) -> Known {
 
 fn pod(cluster: &impl Cluster, zone: &Zone, namespace: &str, name: &str) -> Known {
     let Some(address) = dashed_address(name) else { return Known::Unknown };
-    let is_there = match zone.pods {
+    let is_available = match zone.pods {
         PodNames::Off => false,
         PodNames::Unverified => true,
         PodNames::Verified => cluster.pods_at(address).iter().any(|pod| pod.namespace() == namespace),
     };
-    if !is_there {
+    if !is_available {
         return Known::Unknown;
     }
     Known::Places(vec![Place { address, port: None, name: zone.domain.clone() }])

@@ -1,4 +1,4 @@
-//! Names of the world outside, by the resolvers that the node itself asks.
+//! Forwards queries for names outside the cluster to the node's upstream resolvers.
 
 use std::{
     collections::HashMap,
@@ -23,90 +23,93 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::memory::{Dnssec, Memory};
+use super::cache::{Dnssec, ResponseCache};
 
-/// Questions to resolvers at once; more are refused.
-const AT_ONCE: usize = 1000;
-/// How long one resolver may take, and all together.
-const ONE: Duration = Duration::from_secs(2);
-const ALL: Duration = Duration::from_secs(5);
+/// The number of concurrent upstream queries. Further ones are refused.
+const MAX_CONCURRENT: usize = 1000;
+/// The timeouts for one resolver, and for all attempts together.
+const RESOLVER_TIMEOUT: Duration = Duration::from_secs(2);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a resolver that has stopped responding is probed.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
-/// How often the node's list of resolvers is looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How often the resolver file is checked for changes.
+const RELOAD_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub enum Resolvers {
-    /// The `nameserver` lines of such a file, `/etc/resolv.conf`.
+    /// The `nameserver` lines of a file such as `/etc/resolv.conf`.
     File(PathBuf),
     These(Vec<SocketAddr>),
 }
 
 pub struct Forwarder {
     resolvers: Resolvers,
-    /// Addresses that lead back here.
+    /// This server's own addresses. Forwarding to them would loop.
     own: Vec<IpAddr>,
-    listed: Mutex<Listed>,
-    memory: Mutex<Memory>,
-    questions: Semaphore,
+    resolver_file: Mutex<ResolverFile>,
+    cache: Mutex<ResponseCache>,
+    in_flight: Semaphore,
     /// The resolvers whose last query failed, with the time of that failure or of the last probe.
     failed: Arc<Mutex<HashMap<SocketAddr, Instant>>>,
 }
 
 #[derive(Default)]
-struct Listed {
-    looked: Option<Instant>,
+struct ResolverFile {
+    checked_at: Option<Instant>,
     modified: Option<SystemTime>,
     resolvers: Vec<SocketAddr>,
 }
 
 impl Forwarder {
     pub fn new(resolvers: Resolvers, own: Vec<IpAddr>) -> Self {
-        let (listed, memory, failed) = Default::default();
-        Self { resolvers, own, listed, memory, questions: Semaphore::new(AT_ONCE), failed }
+        let (resolver_file, cache, failed) = Default::default();
+        Self { resolvers, own, resolver_file, cache, in_flight: Semaphore::new(MAX_CONCURRENT), failed }
     }
 
-    /// What is known already.
-    pub fn recall(&self, asked: &Message) -> Option<Message> {
-        let query = asked.queries.first()?;
-        self.memory.lock().recall(query, Dnssec::of(asked), Instant::now())
+    /// Returns the cached response to this request.
+    pub fn cached(&self, request: &Message) -> Option<Message> {
+        let query = request.queries.first()?;
+        self.cache.lock().get(query, Dnssec::of(request), Instant::now())
     }
 
-    /// The resolvers' answer to this query, asked as the client asked it; or the code that says why there is none.
-    pub async fn ask(&self, asked: &Message, query: &Query, by_tcp: bool) -> Result<Message, ResponseCode> {
-        if let Some(answer) = self.memory.lock().recall(query, Dnssec::of(asked), Instant::now()) {
-            return Ok(answer);
+    /// Resolves `query` upstream, with the flags of the client's request. An error is the response code for the client.
+    pub async fn forward(&self, request: &Message, query: &Query, is_tcp: bool) -> Result<Message, ResponseCode> {
+        if let Some(response) = self.cache.lock().get(query, Dnssec::of(request), Instant::now()) {
+            return Ok(response);
         }
-        let _permit = self.questions.try_acquire().map_err(|_| ResponseCode::Refused)?;
-        let resolvers = self.in_order();
-        let mut question = Message::new(rand::random(), MessageType::Query, OpCode::Query);
-        question.metadata.recursion_desired = asked.metadata.recursion_desired;
-        question.metadata.checking_disabled = asked.metadata.checking_disabled;
-        question.metadata.authentic_data = asked.metadata.authentic_data;
-        question.edns.clone_from(&asked.edns);
-        question.add_query(query.clone());
+        let _permit = self.in_flight.try_acquire().map_err(|_| ResponseCode::Refused)?;
+        let resolvers = self.ordered_resolvers();
+        let mut upstream_query = Message::new(rand::random(), MessageType::Query, OpCode::Query);
+        upstream_query.metadata.recursion_desired = request.metadata.recursion_desired;
+        upstream_query.metadata.checking_disabled = request.metadata.checking_disabled;
+        upstream_query.metadata.authentic_data = request.metadata.authentic_data;
+        upstream_query.edns.clone_from(&request.edns);
+        upstream_query.add_query(query.clone());
 
-        let one_after_another = async {
+        let attempts = async {
             for resolver in resolvers.iter().cycle().take(resolvers.len() * 2) {
-                let answer =
-                    if by_tcp { by_stream(*resolver, &question).await } else { by_packet(*resolver, &question).await };
-                if answer.is_some() {
+                let response = if is_tcp {
+                    exchange_tcp(*resolver, &upstream_query).await
+                } else {
+                    exchange_udp(*resolver, &upstream_query).await
+                };
+                if response.is_some() {
                     self.failed.lock().remove(resolver);
-                    return answer;
+                    return response;
                 }
                 self.failed.lock().insert(*resolver, Instant::now());
             }
             None
         };
-        let answer = timeout(ALL, one_after_another).await.ok().flatten();
-        let mut answer = answer.ok_or(ResponseCode::ServFail)?;
-        self.memory.lock().remember(query, Dnssec::of(asked), &mut answer, Instant::now());
-        Ok(answer)
+        let response = timeout(TOTAL_TIMEOUT, attempts).await.ok().flatten();
+        let mut response = response.ok_or(ResponseCode::ServFail)?;
+        self.cache.lock().insert(query, Dnssec::of(request), &mut response, Instant::now());
+        Ok(response)
     }
 
-    /// The resolvers in random order, those that failed last. These are probed apart from clients' queries, so that no
-    /// client waits for a dead resolver while another responds.
-    fn in_order(&self) -> Vec<SocketAddr> {
+    /// Returns the resolvers in random order, with those that have failed at the end. Failed ones are probed in the
+    /// background, so that no client waits for a dead resolver while another one responds.
+    fn ordered_resolvers(&self) -> Vec<SocketAddr> {
         let mut resolvers = self.resolvers();
         resolvers.shuffle(&mut rand::rng());
         let mut failed = self.failed.lock();
@@ -118,7 +121,7 @@ impl Forwarder {
             tokio::spawn(async move {
                 let mut probe = Message::new(rand::random(), MessageType::Query, OpCode::Query);
                 probe.add_query(Query::query(Name::root(), RecordType::NS));
-                if by_packet(resolver, &probe).await.is_some() {
+                if exchange_udp(resolver, &probe).await.is_some() {
                     failed.lock().remove(&resolver);
                 }
             });
@@ -131,74 +134,74 @@ impl Forwarder {
             Resolvers::These(resolvers) => return resolvers.clone(),
             Resolvers::File(file) => file,
         };
-        let mut listed = self.listed.lock();
-        if listed.looked.is_some_and(|looked| looked.elapsed() < LOOK_EVERY) {
-            return listed.resolvers.clone();
+        let mut resolver_file = self.resolver_file.lock();
+        if resolver_file.checked_at.is_some_and(|checked_at| checked_at.elapsed() < RELOAD_EVERY) {
+            return resolver_file.resolvers.clone();
         }
-        listed.looked = Some(Instant::now());
+        resolver_file.checked_at = Some(Instant::now());
         let modified = fs::metadata(file).and_then(|data| data.modified()).ok();
-        if modified.is_none() || modified != listed.modified {
+        if modified.is_none() || modified != resolver_file.modified {
             match fs::read_to_string(file) {
                 Ok(text) => {
-                    listed.resolvers = name_servers(&text);
-                    listed.resolvers.retain(|resolver| !self.own.contains(&resolver.ip()));
-                    if listed.resolvers.is_empty() {
+                    resolver_file.resolvers = name_servers(&text);
+                    resolver_file.resolvers.retain(|resolver| !self.own.contains(&resolver.ip()));
+                    if resolver_file.resolvers.is_empty() {
                         warn!(file = %file.display(), "no resolver for names outside the cluster");
                     }
                 }
                 Err(error) => warn!(file = %file.display(), %error, "the node's resolvers cannot be read"),
             }
-            listed.modified = modified;
+            resolver_file.modified = modified;
         }
-        listed.resolvers.clone()
+        resolver_file.resolvers.clone()
     }
 }
 
 fn name_servers(text: &str) -> Vec<SocketAddr> {
     let servers = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.split_whitespace().next());
-    // A link-local address may name its interface, which the system's own resolver understands alone.
+    // A link-local address with a zone, such as `fe80::1%eth0`, does not parse and is skipped.
     servers.filter_map(|server| Some(SocketAddr::new(server.parse().ok()?, 53))).collect()
 }
 
-async fn by_packet(resolver: SocketAddr, question: &Message) -> Option<Message> {
+async fn exchange_udp(resolver: SocketAddr, upstream_query: &Message) -> Option<Message> {
     let any: SocketAddr = if resolver.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
-    // A port of its own for each question makes answers hard to forge.
+    // A new source port for each query makes responses hard to forge.
     let socket = UdpSocket::bind(any).await.ok()?;
     socket.connect(resolver).await.ok()?;
-    socket.send(&question.to_vec().ok()?).await.ok()?;
+    socket.send(&upstream_query.to_vec().ok()?).await.ok()?;
     let mut buffer = vec![0; 65535];
-    let answer = async {
+    let response = async {
         loop {
             let length = socket.recv(&mut buffer).await.ok()?;
-            if let Some(answer) = fitting(&buffer[..length], question) {
-                return Some(answer);
+            if let Some(response) = matching_response(&buffer[..length], upstream_query) {
+                return Some(response);
             }
         }
     };
-    timeout(ONE, answer).await.ok().flatten()
+    timeout(RESOLVER_TIMEOUT, response).await.ok().flatten()
 }
 
-async fn by_stream(resolver: SocketAddr, question: &Message) -> Option<Message> {
+async fn exchange_tcp(resolver: SocketAddr, upstream_query: &Message) -> Option<Message> {
     let exchange = async {
         let mut stream = TcpStream::connect(resolver).await.ok()?;
-        let question = question.to_vec().ok()?;
-        let mut framed = u16::try_from(question.len()).ok()?.to_be_bytes().to_vec();
-        framed.extend(question);
+        let upstream_query = upstream_query.to_vec().ok()?;
+        let mut framed = u16::try_from(upstream_query.len()).ok()?.to_be_bytes().to_vec();
+        framed.extend(upstream_query);
         stream.write_all(&framed).await.ok()?;
         let length = stream.read_u16().await.ok()?;
-        let mut answer = vec![0; length.into()];
-        stream.read_exact(&mut answer).await.ok()?;
-        Some(answer)
+        let mut response = vec![0; length.into()];
+        stream.read_exact(&mut response).await.ok()?;
+        Some(response)
     };
-    fitting(&timeout(ONE, exchange).await.ok().flatten()?, question)
+    matching_response(&timeout(RESOLVER_TIMEOUT, exchange).await.ok().flatten()?, upstream_query)
 }
 
-fn fitting(answer: &[u8], question: &Message) -> Option<Message> {
-    let answer = Message::from_vec(answer).ok()?;
-    let fits = answer.metadata.id == question.metadata.id
-        && answer.metadata.message_type == MessageType::Response
-        && answer.queries == question.queries;
-    fits.then_some(answer)
+fn matching_response(response: &[u8], upstream_query: &Message) -> Option<Message> {
+    let response = Message::from_vec(response).ok()?;
+    let matches = response.metadata.id == upstream_query.metadata.id
+        && response.metadata.message_type == MessageType::Response
+        && response.queries == upstream_query.queries;
+    matches.then_some(response)
 }
 
 #[cfg(test)]

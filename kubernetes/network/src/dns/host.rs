@@ -1,5 +1,5 @@
-//! What the name server needs of the node: its addresses on the loopback interface, and a redirect where another program
-//! has its port.
+//! The DNS server's kernel state: its addresses on the loopback interface, and a redirect if another program has its
+//! port.
 
 use std::{fmt::Write as _, net::IpAddr};
 
@@ -8,15 +8,14 @@ use schema::ObjectExt;
 
 use crate::{
     Error,
-    kernel::{self, RouteEvents, Table, links},
-    nft::{self, Family},
+    kernel::{self, Family, RouteEvents, Table, links, nft},
     retry::Retry,
 };
 
 const TABLE: &str = "rudder-dns";
-/// What marks an address as ours. Labels exist only for IPv4.
+/// The metric that marks an address as ours. Address labels exist only for IPv4.
 const METRIC: i64 = 177;
-/// Where the server listens if a program of the host listens on its port of all addresses.
+/// The port that the server uses if another program listens on its port on all addresses.
 pub const FALLBACK_PORT: u16 = 10053;
 
 pub struct Host {
@@ -28,7 +27,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// Puts addresses that the node lacks on its loopback interface. One that an earlier process left is taken over.
+    /// Adds the addresses that the node lacks to its loopback interface. One that an earlier process left is adopted.
     pub async fn new(wanted: &[IpAddr]) -> Result<Self, Error> {
         let events = RouteEvents::subscribe()?;
         let links = links::all().await?;
@@ -39,11 +38,11 @@ impl Host {
         Ok(Self { addresses, events, table: Table::new(TABLE), redirects: String::new() })
     }
 
-    /// Has queries to this address and port arrive at [`FALLBACK_PORT`].
+    /// Redirects queries for this address and port to [`FALLBACK_PORT`].
     pub fn redirect(&mut self, address: IpAddr, port: u16) {
         let (ip, target) = (Family::of(address).name(), std::net::SocketAddr::new(address, FALLBACK_PORT));
         for hook in ["prerouting", "output"] {
-            // After the service proxy, so that a Service with this address still comes first.
+            // The chain runs after the service proxy's, so that a Service with this address takes precedence.
             let _ = writeln!(
                 self.redirects,
                 "table {ip} {TABLE} {{
@@ -56,8 +55,8 @@ impl Host {
         }
     }
 
-    /// Restores what others remove. Never returns.
-    pub async fn keep(&mut self) {
+    /// Restores the addresses and the redirect whenever another program removes them. Never returns.
+    pub async fn maintain(&mut self) {
         let (mut checks, mut adding, mut redirecting) = (kernel::checks(), Retry::default(), Retry::default());
         let mut is_stale = false;
         loop {
@@ -74,19 +73,19 @@ impl Host {
         if !self.redirects.is_empty() {
             nft::apply(&nft::delete_table(TABLE)).await?;
         }
-        delete(marked().await?.into_iter().filter(|address| self.addresses.contains(address))).await
+        delete(marked_addresses().await?.into_iter().filter(|address| self.addresses.contains(address))).await
     }
 }
 
-/// Our addresses on the loopback interface.
-async fn marked() -> Result<Vec<IpAddr>, Error> {
+/// Returns our addresses on the loopback interface.
+async fn marked_addresses() -> Result<Vec<IpAddr>, Error> {
     let listing = links::listing("ip", &["address", "show", "dev", "lo"]).await?;
     let addresses = listing.iter().flat_map(|link| link.items("/addr_info")).filter(|info| info["metric"] == METRIC);
     Ok(addresses.filter_map(links::address).map(|address| address.addr()).collect())
 }
 
 async fn add(addresses: &[IpAddr]) -> Result<(), Error> {
-    let present = marked().await?;
+    let present = marked_addresses().await?;
     let command = |address: &IpAddr| {
         let usable_at_once = if address.is_ipv6() { " nodad" } else { "" };
         format!("address replace {} dev lo metric {METRIC}{usable_at_once}", IpNet::from(*address))
@@ -100,8 +99,8 @@ async fn delete(addresses: impl IntoIterator<Item = IpAddr>) -> Result<(), Error
     links::batch("ip", &commands).await
 }
 
-/// Removes what a name server that was killed has left.
+/// Removes what a killed DNS server has left behind.
 pub async fn remove() -> Result<(), Error> {
     nft::apply(&nft::delete_table(TABLE)).await?;
-    delete(marked().await?).await
+    delete(marked_addresses().await?).await
 }

@@ -1,15 +1,15 @@
-//! The cluster's name server. Each node has one, at the same address: the one that kubelets write into pods'
-//! `resolv.conf`. The address stands on the node's loopback interface, so a question is answered where it is asked,
-//! without a proxy, a pod, or an entry in the kernel's table of connections.
+//! The cluster's DNS server. Every node runs one at the same address, which the kubelet writes into the pods'
+//! `resolv.conf`. The address is on the node's loopback interface, so a query is answered on the client's own node,
+//! without a proxy, a pod or a conntrack entry.
 //!
-//! Where a Service `kube-dns` has that address and endpoints, as with CoreDNS installed, the service proxy takes the
-//! questions before they arrive here.
+//! If a Service `kube-dns` has that address and has endpoints, as when CoreDNS is installed, the service proxy
+//! redirects the queries before they arrive here.
 
 mod answer;
+mod cache;
 mod cluster;
 mod forward;
 mod host;
-mod memory;
 mod server;
 
 use futures::future::BoxFuture;
@@ -43,15 +43,15 @@ use crate::Error;
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where to listen. Addresses that no interface has are put on the loopback interface.
+    /// The addresses to listen on. Those that no interface has are added to the loopback interface.
     pub addresses: Vec<IpAddr>,
     pub port: u16,
-    /// `cluster.local`
+    /// The cluster domain, such as `cluster.local`.
     pub domain: String,
-    /// How many seconds clients may remember an answer.
+    /// The TTL of the cluster's records, in seconds.
     pub ttl: u32,
     pub pods: PodNames,
-    /// Who knows the names outside the cluster.
+    /// The upstream resolvers for names outside the cluster.
     pub resolvers: Resolvers,
 }
 
@@ -68,11 +68,11 @@ impl Options {
     }
 }
 
-/// Answers until `stop`.
+/// Serves DNS until `stop`, from the client's shared informers.
 pub fn dns(caches: Arc<Caches>, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let mut domain = Name::from_ascii(&options.domain)
-            .map_err(|error| Error::Option(format!("cluster domain {:?}: {error}", options.domain)))?;
+            .map_err(|error| Error::ClusterDomain { domain: options.domain.clone(), cause: error.into() })?;
         domain.set_fqdn(true);
         let zone = Zone {
             domain: domain.to_lowercase(),
@@ -95,11 +95,11 @@ pub fn dns(caches: Arc<Caches>, options: Options, stop: CancellationToken) -> Bo
                 }
                 other => other?,
             };
-            tasks.spawn(server.clone().packets(socket));
-            tasks.spawn(server.clone().connections(listener));
-            info!(address = %at, domain = %options.domain, "answering DNS");
+            tasks.spawn(server.clone().serve_udp(socket));
+            tasks.spawn(server.clone().serve_tcp(listener));
+            info!(address = %at, domain = %options.domain, "serving DNS");
         }
-        stop.run_until_cancelled(host.keep()).await;
+        stop.run_until_cancelled(host.maintain()).await;
         tasks.shutdown().await;
         host.remove().await
     })
@@ -110,7 +110,7 @@ async fn listen(at: SocketAddr) -> Result<(UdpSocket, TcpListener), Error> {
     Ok((UdpSocket::bind(at).await.map_err(failed)?, TcpListener::bind(at).await.map_err(failed)?))
 }
 
-/// The Service that shows the name server to users. Its label keeps service proxies away.
+/// Returns the Service that makes the DNS server visible to users. Its label makes service proxies ignore it.
 pub fn dns_service(options: &Options) -> Object {
     json!({
         "apiVersion": "v1",

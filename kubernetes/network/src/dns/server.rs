@@ -1,4 +1,4 @@
-//! The name server: questions in by UDP and TCP, answers out.
+//! Receives DNS queries over UDP and TCP, and responds from the cluster's zone or through the forwarder.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,15 +21,15 @@ use super::{
     forward::Forwarder,
 };
 
-/// The most that a client without EDNS takes in a packet, and the most that one with it gets.
-const PLAIN: u16 = 512;
-const PACKET: u16 = 4096;
-const CONNECTIONS: usize = 1000;
-const IDLE: Duration = Duration::from_secs(10);
-/// An answer with more endpoints is built on a thread of its own, so that other queries do not wait for it.
-const LARGE: usize = 100;
-/// Queries for large answers that wait for that thread; more are dropped.
-const LARGE_WAITING: usize = 256;
+/// The maximum size of a UDP response without EDNS, and with it.
+const MAX_UDP_SIZE: u16 = 512;
+const MAX_EDNS_SIZE: u16 = 4096;
+const MAX_CONNECTIONS: usize = 1000;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// An answer with more endpoints is built on a separate thread, so that other queries do not wait for it.
+const LARGE_ANSWER_ENDPOINTS: usize = 100;
+/// The number of queries that may wait for that thread. Further ones are dropped.
+const MAX_LARGE_WAITING: usize = 256;
 /// A record has at least a name, a type, a class, a TTL and a length.
 const SMALLEST_RECORD: usize = 11;
 
@@ -41,44 +41,50 @@ pub struct Server {
     large_thread: Semaphore,
 }
 
-/// An answer, or the question that others must answer.
-enum Next {
-    Say(Message),
-    Ask(Message, Answer),
+/// The result of a lookup: a response, or a query for the upstream resolvers.
+enum Lookup {
+    Response(Message),
+    Forward(Message, Answer),
 }
 
-/// What became of a query without waiting.
-enum Begun {
+/// The state of a query after the work that needs no waiting.
+enum Progress {
     Response(Vec<u8>),
-    Ask(Message, Answer),
+    Forward(Message, Answer),
     Large(Message),
-    /// Nothing that deserves an answer.
-    Silence,
+    /// The message gets no response.
+    Ignored,
 }
 
 impl Server {
     pub fn new(zone: Zone, cluster: Cached, forwarder: Forwarder) -> Self {
-        Self { zone, cluster, forwarder, large_waiting: Semaphore::new(LARGE_WAITING), large_thread: Semaphore::new(1) }
+        Self {
+            zone,
+            cluster,
+            forwarder,
+            large_waiting: Semaphore::new(MAX_LARGE_WAITING),
+            large_thread: Semaphore::new(1),
+        }
     }
 
-    pub async fn packets(self: Arc<Self>, socket: UdpSocket) {
+    pub async fn serve_udp(self: Arc<Self>, socket: UdpSocket) {
         let socket = Arc::new(socket);
         let mut buffer = vec![0; 65535];
         loop {
             let (length, client) = match socket.recv_from(&mut buffer).await {
                 Ok(received) => received,
-                // An earlier answer found nobody; that is no fault of this socket.
+                // The error reports that an earlier response was undeliverable. The socket still works.
                 Err(_) => continue,
             };
             match self.begin(&buffer[..length], false) {
-                // A client that is gone misses nothing.
-                Begun::Response(response) => drop(socket.send_to(&response, client).await),
-                Begun::Silence => {}
-                begun => {
+                // A failed send is like a lost datagram: the client retries.
+                Progress::Response(response) => drop(socket.send_to(&response, client).await),
+                Progress::Ignored => {}
+                progress => {
                     let (server, socket) = (self.clone(), socket.clone());
-                    // The forwarder and `large_waiting` bound how many wait.
+                    // The forwarder and `large_waiting` bound the number of these tasks.
                     tokio::spawn(async move {
-                        if let Some(response) = server.complete(begun, false).await {
+                        if let Some(response) = server.complete(progress, false).await {
                             let _ = socket.send_to(&response, client).await;
                         }
                     });
@@ -87,102 +93,105 @@ impl Server {
         }
     }
 
-    pub async fn connections(self: Arc<Self>, listener: TcpListener) {
-        let connections = Arc::new(Semaphore::new(CONNECTIONS));
+    pub async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
+        let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         loop {
             let Ok(permit) = connections.clone().acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let server = self.clone();
                     tokio::spawn(async move {
-                        server.connection(stream).await;
+                        server.serve_connection(stream).await;
                         drop(permit);
                     });
                 }
                 Err(error) => {
-                    // Out of descriptors, most likely: others must close first.
-                    warn!(%error, "a DNS client by TCP was not served");
+                    // The process is most likely out of file descriptors, so other connections must close first.
+                    warn!(%error, "cannot accept a DNS connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }
         }
     }
 
-    async fn connection(self: &Arc<Self>, mut stream: TcpStream) {
-        while let Ok(Ok(length)) = timeout(IDLE, stream.read_u16()).await {
-            let mut question = vec![0; length.into()];
-            if !matches!(timeout(IDLE, stream.read_exact(&mut question)).await, Ok(Ok(_))) {
+    async fn serve_connection(self: &Arc<Self>, mut stream: TcpStream) {
+        while let Ok(Ok(length)) = timeout(IDLE_TIMEOUT, stream.read_u16()).await {
+            let mut request = vec![0; length.into()];
+            if !matches!(timeout(IDLE_TIMEOUT, stream.read_exact(&mut request)).await, Ok(Ok(_))) {
                 return;
             }
-            let Some(reply) = self.complete(self.begin(&question, true), true).await else { return };
-            let mut framed = u16::try_from(reply.len()).unwrap_or(0).to_be_bytes().to_vec();
-            framed.extend(reply);
-            if !matches!(timeout(IDLE, stream.write_all(&framed)).await, Ok(Ok(()))) {
+            let Some(response) = self.complete(self.begin(&request, true), true).await else { return };
+            let mut framed = u16::try_from(response.len()).unwrap_or(0).to_be_bytes().to_vec();
+            framed.extend(response);
+            if !matches!(timeout(IDLE_TIMEOUT, stream.write_all(&framed)).await, Ok(Ok(()))) {
                 return;
             }
         }
     }
 
-    /// Answers at once what is quick and needs no one else.
-    fn begin(&self, bytes: &[u8], by_tcp: bool) -> Begun {
-        let question = match Message::from_vec(bytes) {
-            Ok(question) => question,
-            // With its number the client learns at least that it was not understood.
+    /// Responds at once to a query that is cheap and needs no upstream resolver.
+    fn begin(&self, bytes: &[u8], is_tcp: bool) -> Progress {
+        let request = match Message::from_vec(bytes) {
+            Ok(request) => request,
+            // If the header is that of a query, its ID is enough for a FORMERR response.
             Err(_) => match bytes {
                 [high, low, flags, ..] if bytes.len() >= 12 && flags & 0x80 == 0 => {
                     let id = u16::from_be_bytes([*high, *low]);
-                    return Begun::Response(fitted(
+                    return Progress::Response(encode_truncated(
                         Message::error_msg(id, OpCode::Query, ResponseCode::FormErr),
-                        PLAIN,
+                        MAX_UDP_SIZE,
                     ));
                 }
-                _ => return Begun::Silence,
+                _ => return Progress::Ignored,
             },
         };
-        if question.metadata.message_type == MessageType::Response {
-            return Begun::Silence;
+        if request.metadata.message_type == MessageType::Response {
+            return Progress::Ignored;
         }
-        if question.queries.first().is_some_and(|query| endpoint_count(&self.cluster, &self.zone, query.name()) > LARGE)
+        if request
+            .queries
+            .first()
+            .is_some_and(|query| endpoint_count(&self.cluster, &self.zone, query.name()) > LARGE_ANSWER_ENDPOINTS)
         {
-            return Begun::Large(question);
+            return Progress::Large(request);
         }
-        self.respond(question, by_tcp)
+        self.respond(request, is_tcp)
     }
 
-    fn respond(&self, question: Message, by_tcp: bool) -> Begun {
-        let limit = limit(&question, by_tcp);
-        match self.look_up(question) {
-            Next::Say(reply) => Begun::Response(fitted(reply, limit)),
-            Next::Ask(question, known) => Begun::Ask(question, known),
+    fn respond(&self, request: Message, is_tcp: bool) -> Progress {
+        let limit = limit(&request, is_tcp);
+        match self.look_up(request) {
+            Lookup::Response(response) => Progress::Response(encode_truncated(response, limit)),
+            Lookup::Forward(request, partial) => Progress::Forward(request, partial),
         }
     }
 
-    async fn complete(self: &Arc<Self>, mut begun: Begun, by_tcp: bool) -> Option<Vec<u8>> {
+    async fn complete(self: &Arc<Self>, mut progress: Progress, is_tcp: bool) -> Option<Vec<u8>> {
         loop {
-            match begun {
-                Begun::Response(response) => return Some(response),
-                Begun::Silence => return None,
-                Begun::Ask(question, known) => {
-                    let limit = limit(&question, by_tcp);
-                    return Some(fitted(self.finish(question, known, by_tcp).await, limit));
+            match progress {
+                Progress::Response(response) => return Some(response),
+                Progress::Ignored => return None,
+                Progress::Forward(request, partial) => {
+                    let limit = limit(&request, is_tcp);
+                    return Some(encode_truncated(self.resolve_upstream(request, partial, is_tcp).await, limit));
                 }
-                Begun::Large(question) => {
+                Progress::Large(request) => {
                     let _waiting = self.large_waiting.try_acquire().ok()?;
                     let _thread = self.large_thread.acquire().await.ok()?;
                     let server = self.clone();
-                    begun = tokio::task::spawn_blocking(move || server.respond(question, by_tcp)).await.ok()?;
+                    progress = tokio::task::spawn_blocking(move || server.respond(request, is_tcp)).await.ok()?;
                 }
             }
         }
     }
 
-    fn look_up(&self, question: Message) -> Next {
-        let refuse = |code| Next::Say(reply(&question, code));
-        if question.metadata.op_code != OpCode::Query {
+    fn look_up(&self, request: Message) -> Lookup {
+        let refuse = |code| Lookup::Response(response(&request, code));
+        if request.metadata.op_code != OpCode::Query {
             return refuse(ResponseCode::NotImp);
         }
-        let [query] = &question.queries[..] else { return refuse(ResponseCode::FormErr) };
-        if question.edns.as_ref().is_some_and(|edns| edns.version() != 0) {
+        let [query] = &request.queries[..] else { return refuse(ResponseCode::FormErr) };
+        if request.edns.as_ref().is_some_and(|edns| edns.version() != 0) {
             return refuse(ResponseCode::BADVERS);
         }
         if query.query_class() != DNSClass::IN || matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR) {
@@ -195,120 +204,124 @@ impl Server {
         }
         match found {
             Answer::Found { answers, additionals } => {
-                let mut reply = reply(&question, ResponseCode::NoError);
-                reply.metadata.authoritative = true;
+                let mut response = response(&request, ResponseCode::NoError);
+                response.metadata.authoritative = true;
                 if answers.is_empty() {
-                    reply.add_authority(authority(&self.cluster, &self.zone));
+                    response.add_authority(authority(&self.cluster, &self.zone));
                 }
-                reply.answers = answers;
-                reply.additionals = additionals;
-                spread(&mut reply);
-                Next::Say(reply)
+                response.answers = answers;
+                response.additionals = additionals;
+                shuffle_addresses(&mut response);
+                Lookup::Response(response)
             }
             Answer::Unknown => {
-                let mut reply = reply(&question, ResponseCode::NXDomain);
-                reply.metadata.authoritative = true;
-                reply.add_authority(authority(&self.cluster, &self.zone));
-                Next::Say(reply)
+                let mut response = response(&request, ResponseCode::NXDomain);
+                response.metadata.authoritative = true;
+                response.add_authority(authority(&self.cluster, &self.zone));
+                Lookup::Response(response)
             }
-            Answer::NotOurs => match self.forwarder.recall(&question) {
-                Some(known) => Next::Say(passed_on(&question, known)),
-                None => Next::Ask(question, Answer::NotOurs),
+            Answer::NotOurs => match self.forwarder.cached(&request) {
+                Some(partial) => Lookup::Response(from_upstream(&request, partial)),
+                None => Lookup::Forward(request, Answer::NotOurs),
             },
-            elsewhere @ Answer::Elsewhere { .. } => Next::Ask(question, elsewhere),
+            elsewhere @ Answer::Elsewhere { .. } => Lookup::Forward(request, elsewhere),
         }
     }
 
-    async fn finish(&self, question: Message, known: Answer, by_tcp: bool) -> Message {
-        let Some(query) = question.queries.first() else { return reply(&question, ResponseCode::FormErr) };
-        let (answers, target) = match known {
+    async fn resolve_upstream(&self, request: Message, partial: Answer, is_tcp: bool) -> Message {
+        let Some(query) = request.queries.first() else { return response(&request, ResponseCode::FormErr) };
+        let (answers, target) = match partial {
             Answer::Elsewhere { answers, target } => (answers, target),
             _ => (Vec::new(), query.name().clone()),
         };
         let mut next = query.clone();
         next.set_name(target);
-        match self.forwarder.ask(&question, &next, by_tcp).await {
-            Ok(found) if answers.is_empty() => passed_on(&question, found),
-            // The alias is the cluster's, whatever others say of where it leads.
+        match self.forwarder.forward(&request, &next, is_tcp).await {
+            Ok(found) if answers.is_empty() => from_upstream(&request, found),
+            // The cluster is authoritative for the CNAME, whatever the upstream response code for its target is.
             Ok(found) => {
-                let mut reply = reply(&question, ResponseCode::NoError);
-                reply.metadata.authoritative = true;
-                reply.metadata.truncation = found.metadata.truncation;
-                reply.answers = answers;
-                reply.answers.extend(found.answers);
-                reply
+                let mut response = response(&request, ResponseCode::NoError);
+                response.metadata.authoritative = true;
+                response.metadata.truncation = found.metadata.truncation;
+                response.answers = answers;
+                response.answers.extend(found.answers);
+                response
             }
-            Err(code) => reply(&question, code),
+            Err(code) => response(&request, code),
         }
     }
 }
 
-fn reply(question: &Message, code: ResponseCode) -> Message {
-    let mut reply = Message::response(question.metadata.id, question.metadata.op_code);
-    reply.metadata.recursion_desired = question.metadata.recursion_desired;
-    reply.metadata.recursion_available = true;
-    reply.metadata.checking_disabled = question.metadata.checking_disabled;
-    reply.metadata.response_code = code;
-    reply.queries.clone_from(&question.queries);
-    reply.edns = question.edns.as_ref().map(|asked| {
+fn response(request: &Message, code: ResponseCode) -> Message {
+    let mut response = Message::response(request.metadata.id, request.metadata.op_code);
+    response.metadata.recursion_desired = request.metadata.recursion_desired;
+    response.metadata.recursion_available = true;
+    response.metadata.checking_disabled = request.metadata.checking_disabled;
+    response.metadata.response_code = code;
+    response.queries.clone_from(&request.queries);
+    response.edns = request.edns.as_ref().map(|requested| {
         let mut edns = Edns::new();
-        edns.set_max_payload(PACKET).set_dnssec_ok(asked.flags().dnssec_ok);
+        edns.set_max_payload(MAX_EDNS_SIZE).set_dnssec_ok(requested.flags().dnssec_ok);
         edns.set_rcode_high(code.high());
         edns
     });
-    reply
+    response
 }
 
-/// Another server's answer, for this client.
-fn passed_on(question: &Message, found: Message) -> Message {
-    let mut reply = reply(question, found.metadata.response_code);
-    reply.metadata.truncation = found.metadata.truncation;
-    reply.metadata.authentic_data = found.metadata.authentic_data;
-    reply.answers = found.answers;
-    reply.authorities = found.authorities;
-    reply.additionals = found.additionals;
-    spread(&mut reply);
-    reply
+/// Turns an upstream response into the response to this query.
+fn from_upstream(request: &Message, found: Message) -> Message {
+    let mut response = response(request, found.metadata.response_code);
+    response.metadata.truncation = found.metadata.truncation;
+    response.metadata.authentic_data = found.metadata.authentic_data;
+    response.answers = found.answers;
+    response.authorities = found.authorities;
+    response.additionals = found.additionals;
+    shuffle_addresses(&mut response);
+    response
 }
 
-/// Clients take the first address, so each gets another order.
-fn spread(reply: &mut Message) {
+/// Shuffles the address records, because most clients use only the first one.
+fn shuffle_addresses(response: &mut Message) {
     let address = |kind: RecordType| matches!(kind, RecordType::A | RecordType::AAAA);
-    let first = reply.answers.iter().position(|record| address(record.record_type()));
+    let first = response.answers.iter().position(|record| address(record.record_type()));
     if let Some(first) = first
-        && reply.answers[first..].iter().all(|record| address(record.record_type()))
+        && response.answers[first..].iter().all(|record| address(record.record_type()))
     {
-        reply.answers[first..].shuffle(&mut rand::rng());
+        response.answers[first..].shuffle(&mut rand::rng());
     }
 }
 
-/// The largest response that the client takes (RFC 6891, 6.2.3).
-fn limit(question: &Message, by_tcp: bool) -> u16 {
-    if by_tcp { u16::MAX } else { question.edns.as_ref().map_or(PLAIN, |edns| edns.max_payload().clamp(PLAIN, PACKET)) }
+/// The size of the largest response that the client accepts (RFC 6891, 6.2.3).
+fn limit(request: &Message, is_tcp: bool) -> u16 {
+    if is_tcp {
+        u16::MAX
+    } else {
+        request.edns.as_ref().map_or(MAX_UDP_SIZE, |edns| edns.max_payload().clamp(MAX_UDP_SIZE, MAX_EDNS_SIZE))
+    }
 }
 
-/// As many records as fit. A client that misses some asks again by TCP.
-fn fitted(mut reply: Message, limit: u16) -> Vec<u8> {
-    let encode = |reply: &Message| reply.to_vec().unwrap_or_default();
+/// Encodes as many records as fit. A client that gets a truncated response retries over TCP.
+fn encode_truncated(mut response: Message, limit: u16) -> Vec<u8> {
+    let encode = |response: &Message| response.to_vec().unwrap_or_default();
     // Records that cannot fit are not encoded at all.
-    let most = usize::from(limit) / SMALLEST_RECORD;
-    if reply.answers.len() + reply.additionals.len() > most {
-        reply.additionals.clear();
-        reply.metadata.truncation |= reply.answers.len() > most;
-        reply.answers.truncate(most);
+    let max_records = usize::from(limit) / SMALLEST_RECORD;
+    if response.answers.len() + response.additionals.len() > max_records {
+        response.additionals.clear();
+        response.metadata.truncation |= response.answers.len() > max_records;
+        response.answers.truncate(max_records);
     }
-    let mut bytes = encode(&reply);
+    let mut bytes = encode(&response);
     if bytes.len() > limit.into() {
-        reply.additionals.clear();
-        bytes = encode(&reply);
+        response.additionals.clear();
+        bytes = encode(&response);
     }
-    while bytes.len() > limit.into() && !(reply.answers.is_empty() && reply.authorities.is_empty()) {
-        reply.metadata.truncation = true;
-        reply.authorities.clear();
-        // In steps, as names are compressed and a record's size is not known before.
-        let keep = reply.answers.len() * usize::from(limit) / bytes.len();
-        reply.answers.truncate(keep.min(reply.answers.len().saturating_sub(1)));
-        bytes = encode(&reply);
+    while bytes.len() > limit.into() && !(response.answers.is_empty() && response.authorities.is_empty()) {
+        response.metadata.truncation = true;
+        response.authorities.clear();
+        // Names are compressed, so a record's size is unknown before encoding. The loop converges in a few steps.
+        let keep = response.answers.len() * usize::from(limit) / bytes.len();
+        response.answers.truncate(keep.min(response.answers.len().saturating_sub(1)));
+        bytes = encode(&response);
     }
     bytes
 }

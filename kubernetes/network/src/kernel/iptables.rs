@@ -1,12 +1,9 @@
-//! Tables of iptables, in both of its backends. A machine can use both at once, and a packet must pass both.
+//! Reads and writes iptables tables in both backends. A machine can use both at once, and a packet must pass both.
 
 use std::fs;
 
-use super::ruleset::BaseChain;
-use crate::{
-    Error,
-    nft::{self, Family},
-};
+use super::{Family, exec, ruleset::BaseChain};
+use crate::Error;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Iptables {
@@ -19,7 +16,7 @@ impl Iptables {
         Family::ALL.into_iter().flat_map(|family| [false, true].map(|legacy| Self { family, legacy }))
     }
 
-    /// The programs that list and that write.
+    /// The names of the programs that list and that restore tables.
     pub fn programs(self) -> (&'static str, &'static str) {
         match (self.family, self.legacy) {
             (Family::V4, false) => ("iptables-nft", "iptables-nft-restore"),
@@ -40,15 +37,15 @@ impl Iptables {
         chains.iter().any(|chain| chain.family == self.family.name() && chain.table == table && built_in(&chain.name))
     }
 
-    /// The table as the commands that would create it.
+    /// Lists the table as the commands that would create it.
     pub async fn list(self, table: &str) -> Result<String, Error> {
-        nft::run(self.programs().0, &["-w", "5", "-t", table, "-S"], "").await
+        exec::run(self.programs().0, &["-w", "5", "-t", table, "-S"], "").await
     }
 
     /// Applies the commands as one transaction, and leaves the rest of the table as it is.
     pub async fn apply(self, table: &str, commands: &str) -> Result<(), Error> {
         let input = format!("*{table}\n{commands}COMMIT\n");
-        nft::run(self.programs().1, &["-w", "5", "--noflush"], &input).await.map(drop)
+        exec::run(self.programs().1, &["-w", "5", "--noflush"], &input).await.map(drop)
     }
 }
 
@@ -78,7 +75,8 @@ pub async fn remove_chains(tables: &[&str], selected: impl Fn(&str) -> bool) -> 
         for table in tables.iter().filter(|table| iptables.has(table, &chains)) {
             let commands = match iptables.list(table).await {
                 Ok(listing) => delete_chains(&listing, &selected),
-                // Without the program, or in a table that only `nft` can read, iptables made no chains.
+                // iptables has made no chains if it is not installed, or in a table that only `nft` can read.
+                // It reports the latter only on its standard error: the exit status is that of any failure.
                 Err(Error::Program { .. }) => continue,
                 Err(Error::Refused { message, .. }) if message.contains("incompatible") => continue,
                 Err(error) => return Err(error),

@@ -6,7 +6,8 @@ use ipnet::IpNet;
 use schema::ObjectExt;
 use serde_json::Value;
 
-use crate::{Error, nft};
+use super::exec;
+use crate::Error;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Link {
@@ -15,7 +16,7 @@ pub struct Link {
     pub mtu: u32,
     pub mac: String,
     pub is_up: bool,
-    /// The bridge that it is a port of.
+    /// The bridge that this link is a port of.
     pub master: String,
     /// The id of the network namespace that the other end of a veth is in.
     pub peer_namespace: Option<i64>,
@@ -44,7 +45,7 @@ pub async fn all() -> Result<Vec<Link>, Error> {
     Ok(listing("ip", &["address", "show"]).await?.iter().map(link).collect())
 }
 
-/// An entry of `addr_info`.
+/// Parses an entry of `addr_info`.
 pub fn address(info: &Value) -> Option<IpNet> {
     IpNet::new(info.text("/local").parse().ok()?, info.int("/prefixlen")?.try_into().ok()?).ok()
 }
@@ -60,13 +61,13 @@ pub fn index(name: &str) -> Option<u32> {
     Some(unsafe { libc::if_nametoindex(name.as_ptr()) }).filter(|index| *index != 0)
 }
 
-/// The entries of a listing.
+/// Runs a `show` command, and returns the entries of its JSON output.
 pub async fn listing(program: &'static str, arguments: &[&str]) -> Result<Vec<Value>, Error> {
-    let output = nft::run(program, &[&["-json"], arguments].concat(), "").await?;
+    let output = exec::run(program, &[&["-json"], arguments].concat(), "").await?;
     if output.trim().is_empty() {
         return Ok(Vec::new());
     }
-    serde_json::from_str(&output).map_err(|error| Error::Refused { program, message: format!("invalid JSON: {error}") })
+    serde_json::from_str(&output).map_err(|cause| Error::InvalidOutput { program, cause })
 }
 
 /// Runs all commands, also those after one that fails.
@@ -74,5 +75,11 @@ pub async fn batch(program: &'static str, commands: &[String]) -> Result<(), Err
     if commands.is_empty() {
         return Ok(());
     }
-    nft::run(program, &["-force", "-batch", "-"], &(commands.join("\n") + "\n")).await.map(drop)
+    exec::run(program, &["-force", "-batch", "-"], &(commands.join("\n") + "\n")).await.map(drop)
+}
+
+/// Whether an interface with this name is one of Docker's bridges.
+pub fn is_docker_bridge(name: &str) -> bool {
+    let is_network_id = |id: &str| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+    name == "docker0" || name.strip_prefix("br-").is_some_and(is_network_id)
 }

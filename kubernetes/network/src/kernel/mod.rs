@@ -1,8 +1,12 @@
-//! Reads the kernel's network state, and notices when another program changes it.
+//! Reads and writes the kernel's network state, and notices when another program changes it.
 
+pub mod conntrack;
+pub mod exec;
+mod family;
 pub mod iptables;
 pub mod links;
 mod netlink;
+pub mod nft;
 pub mod ruleset;
 pub mod sysctl;
 mod table;
@@ -11,7 +15,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-pub use self::{netlink::RouteEvents, table::Table};
+pub use self::{family::Family, netlink::RouteEvents, table::Table};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 

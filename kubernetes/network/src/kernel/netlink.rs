@@ -22,7 +22,7 @@ pub fn open(protocol: i32) -> io::Result<Socket> {
 }
 
 /// Sends a request and passes each response to `take`, until that returns false. Returns whether the response was read
-/// to its end; if not, the socket is of no further use. A dump that raced with a change fails as `Interrupted`.
+/// to its end. If not, the socket cannot be used again. A dump that raced with a change fails as `Interrupted`.
 pub fn request(
     mut socket: &Socket,
     kind: u16,
@@ -116,7 +116,7 @@ impl RouteEvents {
                 _ => Err(io::Error::last_os_error()),
             }
         });
-        subscribed.map_err(|error| Error::Refused { program: "netlink", message: error.to_string() })
+        subscribed.map_err(Error::Netlink)
     }
 
     /// Whether anything changed since the last call. ARP changes neighbours all the time, so they count only on the

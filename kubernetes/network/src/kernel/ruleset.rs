@@ -8,8 +8,11 @@ use std::{
 
 use socket2::Socket;
 
-use super::netlink::{self, attributes, bytes};
-use crate::{Error, nft::Family};
+use super::{
+    Family,
+    netlink::{self, attributes, bytes},
+};
+use crate::Error;
 
 // Message and attribute types of linux/netfilter/nf_tables.h.
 const GET_CHAIN: u16 = 0x0a04;
@@ -31,7 +34,7 @@ const ELEMENTS: u16 = 3;
 /// Anonymous sets are part of a rule, and packets change those with a timeout.
 const ANONYMOUS_OR_TIMEOUT: u32 = 0x1 | 0x10;
 
-/// Of a larger set, a fingerprint only says that it is larger, so that its cost does not grow with the cluster.
+/// The elements of larger sets are left out of a fingerprint, so that its cost does not grow with the cluster.
 const COMPARED_ELEMENTS: usize = 256;
 const ATTEMPTS: usize = 5;
 
@@ -40,7 +43,7 @@ const ATTEMPTS: usize = 5;
 pub struct Generation(Option<Socket>);
 
 impl Generation {
-    /// None if it cannot be read.
+    /// Returns `None` if the counter cannot be read.
     pub fn read(&mut self) -> Option<u32> {
         let socket = self.0.take().or_else(|| netlink::open(libc::NETLINK_NETFILTER).ok())?;
         let mut generation = None;
@@ -54,7 +57,7 @@ impl Generation {
     }
 }
 
-/// A hash of a table's rules and sets in both families. None if it has no rules.
+/// Returns a hash of a table's rules and sets in both families, or `None` if it has no rules.
 pub async fn fingerprint(table: &'static str) -> Result<Option<u64>, Error> {
     read(move |reader| {
         let (mut hasher, mut has_rules) = (DefaultHasher::new(), false);
@@ -143,7 +146,7 @@ async fn read<T: Send + 'static>(read: impl Fn(&mut Reader) -> io::Result<T> + S
     let attempts = tokio::task::spawn_blocking(move || {
         for _ in 1..ATTEMPTS {
             match read(&mut Reader(None)) {
-                // A transaction came in between.
+                // Another transaction changed the ruleset during the read.
                 Err(error) if matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::NotFound) => {}
                 other => return other,
             }
@@ -151,7 +154,7 @@ async fn read<T: Send + 'static>(read: impl Fn(&mut Reader) -> io::Result<T> + S
         read(&mut Reader(None))
     });
     let result = attempts.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-    result.map_err(|error| Error::Refused { program: "netlink", message: error.to_string() })
+    result.map_err(Error::Netlink)
 }
 
 struct Reader(Option<Socket>);

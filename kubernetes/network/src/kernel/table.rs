@@ -2,15 +2,18 @@
 
 use tracing::{debug, warn};
 
-use super::ruleset::{Generation, fingerprint};
-use crate::{Error, nft};
+use super::{
+    nft,
+    ruleset::{Generation, fingerprint},
+};
+use crate::Error;
 
 pub struct Table {
     name: &'static str,
     generation: Generation,
-    /// None: the kernel's table is not known to be what was written.
+    /// `None` if the kernel's table may differ from what was written.
     written: Option<Written>,
-    /// The argument of `ensure`, if that wrote last.
+    /// The argument of `ensure`, if that made the last write.
     definition: Option<String>,
 }
 
@@ -25,7 +28,7 @@ impl Table {
         Self { name, generation: Generation::default(), written: None, definition: None }
     }
 
-    /// Applies commands that leave rules in the table. Ask `is_intact` before commands that build on earlier ones.
+    /// Applies commands that leave rules in the table. Check `is_intact` before commands that build on earlier ones.
     pub async fn apply(&mut self, commands: &str) -> Result<(), Error> {
         self.write(commands, true).await
     }

@@ -8,13 +8,13 @@ use super::BRIDGE;
 use crate::{
     Error,
     kernel::{
+        exec,
         links::{self, Link},
         sysctl,
     },
-    nft,
 };
 
-/// What container runtimes call a pod's interface.
+/// The name that container runtimes give a pod's interface.
 const POD_INTERFACE: &str = "eth0";
 
 /// Gives the bridge the gateway address of each range and no other, and gives it and its pods this MTU.
@@ -40,7 +40,7 @@ pub async fn sync(links: &[Link], ranges: &[IpNet], mtu: u32) -> Result<(), Erro
         let namespace = namespaces.iter().find(|it| port.peer_namespace.is_some_and(|id| it["id"] == id));
         let Some(namespace) = namespace.map(|namespace| namespace.text("/name")) else { continue };
         info!(interface = port.name, from = port.mtu, to = mtu, "changing the MTU of a running pod");
-        match nft::run("ip", &["-netns", namespace, "link", "set", POD_INTERFACE, "mtu", &mtu.to_string()], "").await {
+        match exec::run("ip", &["-netns", namespace, "link", "set", POD_INTERFACE, "mtu", &mtu.to_string()], "").await {
             Ok(_) => commands.push(format!("link set {} mtu {mtu}", port.name)),
             Err(error) => result = Err(error),
         }
@@ -53,12 +53,12 @@ pub async fn sync(links: &[Link], ranges: &[IpNet], mtu: u32) -> Result<(), Erro
 
 pub async fn load_netfilter() -> Result<(), Error> {
     if !sysctl::exists("net/bridge") {
-        nft::run("modprobe", &["br_netfilter"], "").await?;
+        exec::run("modprobe", &["br_netfilter"], "").await?;
     }
     Ok(())
 }
 
-/// Has the kernel show this bridge's packets of both families to the packet filter, whatever the sysctls say.
+/// Makes this bridge's packets of both families pass through netfilter, whatever the sysctls say.
 pub async fn filter() -> Result<(), Error> {
     let command = format!("link set {BRIDGE} type bridge nf_call_iptables 1 nf_call_ip6tables 1");
     links::batch("ip", &[command]).await

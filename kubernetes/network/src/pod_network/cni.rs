@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::ErrorKind,
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
 };
 
@@ -11,20 +11,17 @@ use schema::ObjectExt;
 use serde_json::{Value, json};
 
 use super::{BRIDGE, NAME, PodNetwork};
-use crate::{
-    Error,
-    nft::{self, Family},
-};
+use crate::{Error, error::join_paths, kernel::Family};
 
 const FILE: &str = "10-rudder.conflist";
 /// The runtime uses the first file by name. Ours has this name where an unused file would come before it.
 const FIRST_FILE: &str = "00-0-rudder.conflist";
 pub const FILES: [&str; 2] = [FILE, FIRST_FILE];
-/// What container tools install for themselves; a cluster's pods do not use it.
-const OF_OTHER_TOOLS: [&str; 4] = ["podman", "crio", "nerdctl", "loopback"];
+/// Container tools install these configurations for themselves. A cluster's pods do not use them.
+const OTHER_TOOLS: [&str; 4] = ["podman", "crio", "nerdctl", "loopback"];
 const OWN_PLUGINS: [&str; 4] = ["bridge", "ptp", "portmap", "bandwidth"];
 
-/// What others have put into the directory.
+/// The result of scanning the directory for other programs' configurations.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Directory {
     /// Another pod network that the runtime can use.
@@ -52,9 +49,9 @@ pub fn scan(network: &PodNetwork) -> Result<Directory, Error> {
     let mut directory = Directory { foreign: None, file: FILE, warnings: Vec::new() };
     for name in names {
         let path = network.conf_dir.join(&name);
-        if !OF_OTHER_TOOLS.iter().any(|tool| name.contains(tool)) {
+        if !OTHER_TOOLS.iter().any(|tool| name.contains(tool)) {
             match first_plugin(&path, network) {
-                // Multus is no network of its own: it calls the next configuration.
+                // Multus is not a network itself: it delegates to the next configuration.
                 Ok(plugin) if plugin.starts_with("multus") => continue,
                 Ok(_) => {
                     directory.warnings.push(format!(
@@ -65,8 +62,8 @@ pub fn scan(network: &PodNetwork) -> Result<Directory, Error> {
                     directory.foreign = Some(path);
                     break;
                 }
-                Err(why) => {
-                    directory.warnings.push(format!("ignoring the CNI configuration {}: {why}", path.display()))
+                Err(error) => {
+                    directory.warnings.push(format!("ignoring the CNI configuration {}: {error}", path.display()))
                 }
             }
         }
@@ -77,19 +74,35 @@ pub fn scan(network: &PodNetwork) -> Result<Directory, Error> {
     Ok(directory)
 }
 
-/// The plugin that a configuration starts with, or why the runtime cannot use it.
-fn first_plugin(path: &Path, network: &PodNetwork) -> Result<String, String> {
+/// The reason why the runtime cannot use a configuration file. The caller's warning names the file.
+#[derive(Debug, thiserror::Error)]
+enum UnusableConfiguration {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Parse(#[from] serde_json::Error),
+    #[error("it names no plugin")]
+    NoPlugin,
+    #[error("its plugin {plugin} is not in {}", join_paths(directories))]
+    MissingPlugin { plugin: String, directories: Vec<PathBuf> },
+}
+
+/// Returns the first plugin of a configuration that the runtime can use.
+fn first_plugin(path: &Path, network: &PodNetwork) -> Result<String, UnusableConfiguration> {
     let configuration = read(path)?;
     let first = configuration.items("/plugins").first().unwrap_or(&configuration);
     match first.text("/type") {
-        "" => Err("it names no plugin".into()),
+        "" => Err(UnusableConfiguration::NoPlugin),
         plugin if has_plugin(network, plugin) => Ok(plugin.into()),
-        plugin => Err(format!("its plugin {plugin} is not in {}", plugin_dirs(network))),
+        plugin => Err(UnusableConfiguration::MissingPlugin {
+            plugin: plugin.into(),
+            directories: network.plugin_dirs.clone(),
+        }),
     }
 }
 
-fn read(path: &Path) -> Result<Value, String> {
-    serde_json::from_slice(&fs::read(path).map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+fn read(path: &Path) -> Result<Value, UnusableConfiguration> {
+    Ok(serde_json::from_slice(&fs::read(path)?)?)
 }
 
 fn has_plugin(network: &PodNetwork, name: &str) -> bool {
@@ -101,26 +114,17 @@ fn has_iptables() -> bool {
     std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join("iptables").exists()))
 }
 
-fn plugin_dirs(network: &PodNetwork) -> String {
-    nft::list(network.plugin_dirs.iter().map(|dir| dir.display()))
-}
-
-/// Fails if a plugin is missing: with a configuration, the node would be Ready and start no pod.
+/// Returns our configuration. Fails if a plugin is missing, since the node would then be Ready and start no pod.
 pub fn conflist(network: &PodNetwork, service_ranges: &[IpNet], bridged: bool) -> Result<Value, Error> {
     let needed = [if bridged { "bridge" } else { "ptp" }, "host-local", "portmap", "loopback"];
     let missing: Vec<&str> = needed.into_iter().filter(|plugin| !has_plugin(network, plugin)).collect();
     if !missing.is_empty() {
-        return Err(Error::Option(format!(
-            "no CNI plugins {} in {}, where the container runtime looks; Debian's package containernetworking-plugins \
-             installs them in /usr/lib/cni",
-            missing.join(", "),
-            plugin_dirs(network)
-        )));
+        return Err(Error::MissingPlugins { plugins: missing, directories: network.plugin_dirs.clone() });
     }
     let ranges: Vec<Value> =
         network.ranges.iter().map(|range| json!([{"subnet": range.trunc().to_string()}])).collect();
-    let everywhere = |range: &IpNet| json!({"dst": if range.addr().is_ipv4() { "0.0.0.0/0" } else { "::/0" }});
-    let routes: Vec<Value> = network.ranges.iter().map(everywhere).collect();
+    let default_route = |range: &IpNet| json!({"dst": if range.addr().is_ipv4() { "0.0.0.0/0" } else { "::/0" }});
+    let routes: Vec<Value> = network.ranges.iter().map(default_route).collect();
     let mut link = if bridged {
         json!({"type": "bridge", "bridge": BRIDGE, "isGateway": true, "hairpinMode": true, "forceAddress": true})
     } else {
@@ -144,7 +148,7 @@ pub fn conflist(network: &PodNetwork, service_ranges: &[IpNet], bridged: bool) -
     Ok(json!({"cniVersion": "0.4.0", "name": NAME, "plugins": plugins}))
 }
 
-/// Returns whether the file had to change. The runtime never sees half of it.
+/// Replaces the file atomically if its content differs. Returns whether it did.
 pub fn write(conf_dir: &Path, name: &str, mut conflist: Value) -> Result<bool, Error> {
     let file = conf_dir.join(name);
     let present = read(&file).ok();

@@ -1,8 +1,7 @@
-//! The network of a node's pods, by the CNI plugins that the container runtime calls.
+//! Configures the pod network of a node, through the CNI plugins that the container runtime calls.
 //!
-//! Pods hang on one bridge that holds the gateway's address. Where the kernel does not show bridged packets to its
-//! packet filter, answers of a service behind the same bridge would come back from the wrong address, so there each pod
-//! has a routed link of its own.
+//! Pods are attached to one bridge, which has the gateway address. Without `br_netfilter`, the response of a Service's
+//! endpoint on the same bridge would not be translated back, so each pod then gets a routed link instead.
 
 pub mod bridge;
 pub mod cni;
@@ -15,12 +14,11 @@ use tracing::{info, warn};
 
 use crate::{
     Error,
-    kernel::{Table, sysctl},
-    nft::{self, Family},
+    kernel::{Family, Table, links, nft, sysctl},
     retry::Warnings,
 };
 
-/// What the plugins call the network, and the bridge of its pods.
+/// The name of the CNI network.
 pub const NAME: &str = "rudder";
 pub const BRIDGE: &str = "cni0";
 pub const TABLE: &str = "rudder-pods";
@@ -29,17 +27,17 @@ const FOREIGN_GRACE: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug)]
 pub struct PodNetwork {
-    /// The node's `spec.podCIDRs`, one range an address family.
+    /// The Node's `spec.podCIDRs`, with one range for each address family.
     pub ranges: Vec<IpNet>,
-    /// The addresses of all nodes' pods: traffic to them keeps the pod's address.
+    /// The cluster's pod CIDRs. Traffic to them is not masqueraded.
     pub cluster_ranges: Vec<IpNet>,
-    /// Where the container runtime looks, `/etc/cni/net.d`.
+    /// The directory in which the container runtime looks for CNI configurations, such as `/etc/cni/net.d`.
     pub conf_dir: PathBuf,
     /// The directories in which the container runtime looks for plugins.
     pub plugin_dirs: Vec<PathBuf>,
-    /// The largest packet of a pod; the plugins' choice if there is none.
+    /// The pods' MTU. `None` leaves it to the plugins.
     pub mtu: Option<u32>,
-    /// Whether pods reach the world outside by the node's address.
+    /// Whether traffic that leaves the cluster is masqueraded with the node's address.
     pub masquerade: bool,
 }
 
@@ -56,15 +54,15 @@ impl PodNetwork {
     }
 }
 
-/// Who configures the pod network.
+/// The CNI configuration file that is in effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Configuration {
     Ours(PathBuf),
-    /// Another network is installed; ours keeps out of its way.
+    /// Another pod network is installed, so the built-in one is off.
     Foreign(PathBuf),
 }
 
-/// Sets the node's pod network up, or takes ours away where another one is installed. Doing it again changes nothing.
+/// Sets up the node's pod network, or removes it if another one is installed. The call is idempotent.
 pub async fn pods(network: &PodNetwork) -> Result<Configuration, Error> {
     Configurator::default().sync(network, &[]).await
 }
@@ -72,7 +70,7 @@ pub async fn pods(network: &PodNetwork) -> Result<Configuration, Error> {
 /// Does what [`pods`] does, cheaply enough to be repeated every second.
 pub struct Configurator {
     table: Table,
-    /// Whether pods are on the bridge. Decided once, since running pods cannot move.
+    /// Whether pods are on the bridge. It is decided once, since running pods cannot move.
     bridged: Option<bool>,
     /// Another network's configuration, and when it was last usable.
     foreign: Option<(PathBuf, Instant)>,
@@ -100,9 +98,9 @@ impl Configurator {
             return Ok(Configuration::Foreign(foreign));
         }
         if network.ranges.is_empty() {
-            return Err(Error::Option("the node has no range of pod addresses".into()));
+            return Err(Error::NoPodRange);
         }
-        forward(&network.ranges)?;
+        enable_forwarding(&network.ranges)?;
         match self.bridged {
             Some(true) => filter_bridges(&network.ranges).await?,
             Some(false) => {}
@@ -138,8 +136,8 @@ impl Configurator {
     }
 }
 
-/// Lets packets pass from one interface to another.
-fn forward(ranges: &[IpNet]) -> Result<(), Error> {
+/// Enables IP forwarding for the families of these ranges.
+fn enable_forwarding(ranges: &[IpNet]) -> Result<(), Error> {
     const IPV6: &str = "net/ipv6/conf/all/forwarding";
     for range in ranges {
         if range.addr().is_ipv4() {
@@ -156,20 +154,21 @@ fn forward(ranges: &[IpNet]) -> Result<(), Error> {
 /// from them. Interfaces of containers are left out: a pod must not become the host's router.
 fn keep_router_advertisements() -> Result<(), Error> {
     for interface in sysctl::list("net/ipv6/conf") {
-        let of_containers = [BRIDGE, "veth", "flannel", "docker"].iter().any(|prefix| interface.starts_with(prefix))
-            || crate::firewall::is_docker_bridge(&interface);
+        let is_container_interface =
+            [BRIDGE, "veth", "flannel", "docker"].iter().any(|prefix| interface.starts_with(prefix))
+                || links::is_docker_bridge(&interface);
         let setting = |name: &str| format!("net/ipv6/conf/{interface}/{name}");
         let accepts =
             matches!((sysctl::get(&setting("accept_ra")), sysctl::get(&setting("forwarding"))), (Ok(1), Ok(0)));
-        if accepts && !of_containers && !matches!(interface.as_str(), "all" | "default" | "lo") {
+        if accepts && !is_container_interface && !matches!(interface.as_str(), "all" | "default" | "lo") {
             sysctl::set(&setting("accept_ra"), 2)?;
         }
     }
     Ok(())
 }
 
-/// Has the kernel show bridged packets to the packet filter. The sysctls apply to all bridges of the host, such as those
-/// of virtual machines, so only the families of these ranges are turned on.
+/// Makes bridged packets pass through netfilter. The sysctls apply to all bridges of the host, such as those of
+/// virtual machines, so only the families of these ranges are turned on.
 async fn filter_bridges(ranges: &[IpNet]) -> Result<(), Error> {
     bridge::load_netfilter().await?;
     ranges.iter().try_for_each(|range| {
@@ -178,7 +177,7 @@ async fn filter_bridges(ranges: &[IpNet]) -> Result<(), Error> {
     })
 }
 
-/// The table that gives the pods' traffic to outside the node's address, and keeps pods from the node's loopback.
+/// Returns the table that masquerades traffic that leaves the cluster, and keeps pods from the node's loopback address.
 fn definition(network: &PodNetwork) -> String {
     let mut text = String::new();
     for family in Family::available().filter(|family| !family.ranges(&network.ranges).is_empty()) {

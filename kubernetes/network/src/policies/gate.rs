@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::plan::{has_ended, pod_address};
-use crate::nft::Family;
+use crate::kernel::Family;
 
 /// A claim that the API never confirms, as for a pod that was deleted at once, ends after this time.
 const CLAIM_LIFE: Duration = Duration::from_secs(300);

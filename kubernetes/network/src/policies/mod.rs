@@ -24,8 +24,7 @@ use self::{
 };
 use crate::{
     Error,
-    kernel::{self, Table, links},
-    nft::{self, Family},
+    kernel::{self, Family, Table, conntrack, links},
     pod_network::{BRIDGE, bridge},
     retry::Retry,
 };
@@ -163,7 +162,7 @@ impl Applied {
         let commands: String = next
             .iter()
             .map(|(family, next)| match self.rulesets.get(family) {
-                Some(now) if !anew => now.to(next, *family, TABLE),
+                Some(now) if !anew => now.diff(next, *family, TABLE),
                 _ => next.create(*family, TABLE, &base(*family)),
             })
             .collect();
@@ -188,7 +187,7 @@ impl Applied {
             let Some(ruleset) = self.rulesets.get(&family) else { continue };
             for (direction, end) in [("egress", "--orig-src"), ("ingress", "--reply-src")] {
                 if ruleset.sets[direction].elements.contains_key(&address)
-                    && let Err(error) = nft::delete_connections(&[end, &address]).await
+                    && let Err(error) = conntrack::delete(&[end, &address]).await
                 {
                     warn!(%error, address, "a new pod may continue connections of an earlier pod");
                 }

@@ -12,7 +12,7 @@ use schema::{LabelSelector, Object, ObjectExt};
 use serde_json::{Value, json};
 
 use super::ruleset::{Ruleset, Set};
-use crate::nft::Family;
+use crate::kernel::Family;
 
 /// The chain for packets onto the pods' bridge whose destination is no pod.
 pub const UNKNOWN_DESTINATION: &str = "unknown-destination";
@@ -78,7 +78,9 @@ pub fn plan(cluster: &Cluster, family: Family) -> Ruleset {
     let own: Vec<&Pod<'_>> = by_address.values().filter(|(_, is_own)| *is_own).map(|(pod, _)| pod).collect();
     let mut ruleset = Ruleset::default();
     let elements = own.iter().map(|pod| (pod.address.to_string(), String::new())).collect();
-    ruleset.sets.insert("pods".into(), Set { what: "set", kind: format!("type {}", family.address_type()), elements });
+    ruleset
+        .sets
+        .insert("pods".into(), Set { keyword: "set", kind: format!("type {}", family.address_type()), elements });
     for direction in [Direction::Ingress, Direction::Egress] {
         // The policies of each pod, by the names of their chains.
         let mut of_pods: BTreeMap<IpAddr, BTreeSet<String>> = BTreeMap::new();
@@ -109,7 +111,7 @@ pub fn plan(cluster: &Cluster, family: Family) -> Ruleset {
             ruleset.chains.insert(name, rules);
         }
         let kind = format!("type {} : verdict", family.address_type());
-        ruleset.sets.insert(direction.name().into(), Set { what: "map", kind, elements: pods });
+        ruleset.sets.insert(direction.name().into(), Set { keyword: "map", kind, elements: pods });
     }
     // A broadcast would reach isolated pods too.
     let mut unknown = vec!["drop".to_owned()];
@@ -185,7 +187,7 @@ fn add_policy(
             condition = format!("{ip} {side} @{set} ");
             let elements = ranges.iter().map(|range| (element(range), String::new())).collect();
             let kind = format!("type {address}; flags interval");
-            ruleset.sets.insert(set, Set { what: "set", kind, elements });
+            ruleset.sets.insert(set, Set { keyword: "set", kind, elements });
             targets.extend(matching);
         }
         let ports = rule.items("/ports");
@@ -205,7 +207,7 @@ fn add_policy(
             rules.push(format!("{condition}{ip} daddr . meta l4proto . th dport @{set} accept"));
             let kind = format!("type {address} . inet_proto . inet_service");
             let elements = named.into_iter().map(|port| (port, String::new())).collect();
-            ruleset.sets.insert(set, Set { what: "set", kind, elements });
+            ruleset.sets.insert(set, Set { keyword: "set", kind, elements });
         }
     }
     ruleset.chains.insert(name.to_owned(), rules);

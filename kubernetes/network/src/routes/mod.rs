@@ -1,5 +1,5 @@
-//! The way from this node's pods to those of other nodes: a plain route where the other node is on the same link, else
-//! a VXLAN tunnel in flannel's own format, so that nodes which run flannel are reached alike.
+//! Routes to the pods of other nodes: a direct route if the other node is on the same link, otherwise a VXLAN tunnel.
+//! The tunnel uses flannel's format, so nodes that run flannel are reachable too.
 
 mod plan;
 mod tunnel;
@@ -15,33 +15,33 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use self::plan::{DIRECT_NETWORKS, Plan, Route, of_family, plan};
+use self::plan::{DIRECT_NETWORKS, Plan, Route, first_of_family, plan};
 pub use self::tunnel::PORT as VXLAN_PORT;
 use crate::{
     Error,
     kernel::{
-        self, RouteEvents, Table,
+        self, Family, RouteEvents, Table, exec,
         links::{self, Link},
+        nft,
     },
-    nft::{self, Family},
     retry::{Retry, Warnings},
 };
 
-/// What marks routes as ours; a number that no routing daemon uses.
+/// The protocol number that marks routes as ours. No routing daemon uses it.
 const PROTOCOL: &str = "177";
 const DEFAULT_MTU: u32 = 1500;
-/// Restoring kernel state must not wait for an API server that is away.
+/// Restoring kernel state must not wait for an unreachable API server.
 const PATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// Pod ranges outside these get no route. Empty: no restriction.
+    /// Pod ranges outside these get no route. An empty list allows all.
     pub cluster_ranges: Vec<IpNet>,
     pub force_vxlan: bool,
     pub mtu: Option<u32>,
 }
 
-/// Keeps the routes until `stop`; they stay then. The client may change its own Node.
+/// Maintains the routes until `stop`, and leaves them in place. The client must be allowed to patch the Node `node`.
 pub fn routes(
     client: Client,
     caches: Arc<Caches>,
@@ -50,7 +50,7 @@ pub fn routes(
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let mut router = Router::new(client, &caches, node, Settings::default())?;
-        let keep = async {
+        let reconcile = async {
             let (mut checks, mut retry) = (kernel::checks(), Retry::default());
             loop {
                 let sync = async {
@@ -64,7 +64,7 @@ pub fn routes(
                 }
             }
         };
-        stop.run_until_cancelled(keep).await;
+        stop.run_until_cancelled(reconcile).await;
         Ok(())
     })
 }
@@ -80,7 +80,7 @@ pub struct Router {
     plan_is_stale: bool,
     /// The argument of the last `sync` that succeeded, unless something has changed since.
     synced: Option<bool>,
-    /// The last known state: a deleted Node's pods keep their network.
+    /// The last known state of this node's Node, so that its pods keep their network if it is deleted.
     own: Option<Arc<Object>>,
     pub links: Vec<Link>,
     pub plan: Plan,
@@ -114,7 +114,6 @@ impl Router {
     }
 
     pub async fn node_changed(&mut self) {
-        // The cache, and with it the sender, lives as long as `self`.
         self.node_changes.recv().await;
         self.plan_is_stale = true;
     }
@@ -154,8 +153,8 @@ impl Router {
         Ok(changed)
     }
 
-    /// Brings the kernel and the Node's annotations to the plan. `shared` says that another pod network may manage routes
-    /// and the tunnel too: nothing of its is then replaced or removed.
+    /// Applies the plan to the kernel and to the Node's annotations. `shared` means that another pod network may manage
+    /// routes and the tunnel too. Its routes and devices are then neither replaced nor removed.
     pub async fn sync(&mut self, shared: bool) -> Result<(), Error> {
         let Some(own) = self.own.clone() else { return Ok(()) };
         if self.synced != Some(shared) {
@@ -186,7 +185,7 @@ impl Router {
         Ok(())
     }
 
-    /// The families in which a device of ours is open after `sync`. Beside another network, an unused one stays.
+    /// Returns the families that have a tunnel device of ours after `sync`. With `shared`, an unused device stays.
     async fn own_tunnels(&self, shared: bool) -> Result<Vec<Family>, Error> {
         let mut families = Vec::new();
         for family in Family::available() {
@@ -211,7 +210,7 @@ impl Router {
         if !self.plan.tunnels.contains(&family) {
             if !shared && !is_foreign {
                 if device.is_some() {
-                    nft::run("ip", &["link", "delete", tunnel::name(family)], "").await?;
+                    exec::run("ip", &["link", "delete", tunnel::name(family)], "").await?;
                 }
                 tunnel::annotate(annotations, family, None);
             }
@@ -221,7 +220,7 @@ impl Router {
             return Ok(false);
         }
         let mac = tunnel::open(family, device, own, &self.plan, self.mtu()).await?;
-        let address = of_family(&self.plan.own_addresses, family);
+        let address = first_of_family(&self.plan.own_addresses, family);
         tunnel::annotate(annotations, family, address.map(|address| (mac.as_str(), address)));
         tunnel::sync_entries(family, &self.plan, !shared).await?;
         Ok(true)
@@ -235,8 +234,8 @@ impl Router {
         let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
         let written =
             tokio::time::timeout(PATCH_TIMEOUT, self.client.patch(&resource::NODES, "", own.name(), &patch)).await;
-        let failed = |why: String| Error::Option(format!("cannot annotate the Node: {why}"));
-        written.map_err(|error| failed(error.to_string()))?.map(drop).map_err(|error| failed(error.to_string()))
+        let written = written.map_err(|elapsed| Error::AnnotateNode(elapsed.into()))?;
+        written.map(drop).map_err(|error| Error::AnnotateNode(error.into()))
     }
 }
 
@@ -272,7 +271,7 @@ async fn foreign_routes(ranges: &[IpNet]) -> Result<BTreeSet<IpNet>, Error> {
     Ok(foreign)
 }
 
-/// Brings the kernel's routes to these, whatever was there of ours.
+/// Makes these the only routes with our protocol number.
 async fn apply(routes: &BTreeSet<Route>) -> Result<(), Error> {
     let mut present = BTreeSet::new();
     for family in Family::available() {
@@ -299,12 +298,12 @@ async fn apply(routes: &BTreeSet<Route>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Takes our routes and the tunnel away.
+/// Removes our routes and the tunnel.
 pub async fn remove(links: &[Link]) -> Result<(), Error> {
     apply(&BTreeSet::new()).await?;
     for family in Family::ALL {
         if tunnel::device(links, family).await?.is_some_and(|device| device.is_ours) {
-            nft::run("ip", &["link", "delete", tunnel::name(family)], "").await?;
+            exec::run("ip", &["link", "delete", tunnel::name(family)], "").await?;
         }
     }
     nft::apply(&nft::delete_table(tunnel::TABLE)).await

@@ -1,4 +1,4 @@
-//! Which routes this node needs, as a function of the Nodes and its interfaces.
+//! Computes the routes that this node needs, from the Nodes and its own interfaces.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,17 +10,20 @@ use ipnet::IpNet;
 use schema::{Object, ObjectExt};
 
 use super::{Settings, tunnel};
-use crate::{kernel::links::Link, nft::Family, pod_network::BRIDGE};
+use crate::{
+    kernel::{Family, links::Link},
+    pod_network::BRIDGE,
+};
 
-/// The networks in which a node sends pod traffic without a tunnel, separated by commas. Two nodes route directly only
-/// if each one's address is in the other's list, so both ends come to the same decision.
+/// The annotation that lists the networks in which a node sends pod traffic without a tunnel, separated by commas. Two
+/// nodes route directly only if each one's address is in the other's list, so both ends come to the same decision.
 pub const DIRECT_NETWORKS: &str = "rudder.io/direct-networks";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
     pub range: IpNet,
     pub node: IpAddr,
-    /// The MAC address of the tunnel's other end. None for a direct route.
+    /// The MAC address of the tunnel's other end, or `None` for a direct route.
     pub mac: Option<String>,
 }
 
@@ -57,7 +60,7 @@ pub fn plan(own: &Object, nodes: &[Arc<Object>], links: &[Link], settings: &Sett
     for range in plan.own_ranges.iter().filter(|range| !in_cluster(range)) {
         plan.warnings.push(format!("this node's podCIDR {range} is outside the cluster's range: no node routes to it"));
     }
-    // A node writes its own object. Where two claim the same range or MAC address, the older one keeps it.
+    // A node can write its own Node. If two claim the same range or MAC address, the older one keeps it.
     let mut others: Vec<&Arc<Object>> = nodes.iter().filter(|node| node.name() != own.name()).collect();
     others.sort_by_key(|node| (node.text("/metadata/creationTimestamp"), node.name()));
     let mut taken: BTreeMap<IpAddr, IpNet> = plan.own_ranges.iter().map(|range| (range.network(), *range)).collect();
@@ -69,7 +72,7 @@ pub fn plan(own: &Object, nodes: &[Arc<Object>], links: &[Link], settings: &Sett
         plan.peers.extend(&addresses);
         for range in ranges(node) {
             let family = Family::of(range.addr());
-            let mut refuse = |why: &str| plan.warnings.push(format!("no route to {range} of node {name}: {why}"));
+            let mut refuse = |reason: &str| plan.warnings.push(format!("no route to {range} of node {name}: {reason}"));
             if !in_cluster(&range) {
                 refuse("it is outside the cluster's range");
                 continue;
@@ -80,11 +83,11 @@ pub fn plan(own: &Object, nodes: &[Arc<Object>], links: &[Link], settings: &Sett
                 continue;
             }
             taken.insert(range.network(), range);
-            let Some(address) = of_family(&addresses, family) else {
+            let Some(address) = first_of_family(&addresses, family) else {
                 refuse("the node has no usable InternalIP of that family");
                 continue;
             };
-            let own_address = of_family(&plan.own_addresses, family);
+            let own_address = first_of_family(&plan.own_addresses, family);
             let mac = tunnel::announced_mac(node, family);
             let is_direct = match node.annotation(DIRECT_NETWORKS) {
                 Some(theirs) => {
@@ -92,7 +95,7 @@ pub fn plan(own: &Object, nodes: &[Arc<Object>], links: &[Link], settings: &Sett
                     direct.iter().any(|network| network.contains(&address))
                         && theirs.any(|network| own_address.is_some_and(|own| network.contains(&own)))
                 }
-                // An older release, or flannel, which sends only through the tunnel.
+                // The node runs an older release, or flannel, which sends only through the tunnel.
                 None => {
                     if mac.is_some() {
                         plan.tunnels.insert(family);
@@ -110,7 +113,7 @@ pub fn plan(own: &Object, nodes: &[Arc<Object>], links: &[Link], settings: &Sett
                     plan.routes.insert(Route { range, node: address, mac: Some(mac) });
                 }
                 Some(_) => refuse("its tunnel has the MAC address of another node's"),
-                // The node announces its end as soon as it sees this one.
+                // The other node announces its tunnel endpoint as soon as it sees this node.
                 None => {}
             }
         }
@@ -118,7 +121,7 @@ pub fn plan(own: &Object, nodes: &[Arc<Object>], links: &[Link], settings: &Sett
     plan
 }
 
-pub fn of_family(addresses: &[IpAddr], family: Family) -> Option<IpAddr> {
+pub fn first_of_family(addresses: &[IpAddr], family: Family) -> Option<IpAddr> {
     addresses.iter().copied().find(|address| Family::of(*address) == family)
 }
 

@@ -6,11 +6,14 @@ use ipnet::IpNet;
 use schema::{Object, ObjectExt};
 use serde_json::{Map, Value, json};
 
-use super::plan::{Plan, of_family};
+use super::plan::{Plan, first_of_family};
 use crate::{
     Error,
-    kernel::links::{self, Link},
-    nft::{self, Family},
+    kernel::{
+        Family, exec,
+        links::{self, Link},
+        nft,
+    },
     pod_network::BRIDGE,
 };
 
@@ -37,7 +40,7 @@ pub fn overhead(family: Family) -> u32 {
 pub fn announced_mac(node: &Object, family: Family) -> Option<String> {
     let data: Value = serde_json::from_str(node.annotation(DATA[family as usize])?).ok()?;
     let mac = data["VtepMAC"].as_str()?.to_ascii_lowercase();
-    // An annotation is arbitrary text, and this one becomes a word of a command.
+    // An annotation is arbitrary text, and this one becomes an argument of a command.
     let is_byte = |byte: &str| byte.len() == 2 && byte.bytes().all(|digit| digit.is_ascii_hexdigit());
     let is_unicast = || u8::from_str_radix(&mac[..2], 16).is_ok_and(|first| first & 1 == 0);
     (mac.len() == 17 && mac.split(':').all(is_byte) && is_unicast() && mac != "00:00:00:00:00:00").then_some(mac)
@@ -47,14 +50,14 @@ pub fn announced_mac(node: &Object, family: Family) -> Option<String> {
 pub struct Device<'a> {
     link: &'a Link,
     local: Option<IpAddr>,
-    /// Flannel binds its device to an interface; we never do.
+    /// Flannel binds its device to an interface, which this crate never does.
     pub is_ours: bool,
 }
 
 pub async fn device(links: &[Link], family: Family) -> Result<Option<Device<'_>>, Error> {
     let Some(link) = links::named(links, name(family)) else { return Ok(None) };
-    // As text, because some versions of `ip` print invalid JSON for VXLAN.
-    let details = nft::run("ip", &["-details", "link", "show", &link.name], "").await?;
+    // The text format is parsed, because some versions of `ip` print invalid JSON for VXLAN.
+    let details = exec::run("ip", &["-details", "link", "show", &link.name], "").await?;
     let vxlan = details.lines().map(str::trim).find(|line| line.starts_with("vxlan ")).unwrap_or_default();
     let after = |key: &str| vxlan.split(' ').skip_while(|word| *word != key).nth(1);
     let local = after("local").and_then(|local| local.parse().ok());
@@ -70,8 +73,8 @@ pub async fn open(
     mtu: u32,
 ) -> Result<String, Error> {
     let name = name(family);
-    let missing = |what: &str| Error::Option(format!("the node has no {what} for the tunnel {name}"));
-    let local = of_family(&plan.own_addresses, family).ok_or_else(|| missing("InternalIP"))?;
+    let missing = |field| Error::IncompleteNode { field, tunnel: name };
+    let local = first_of_family(&plan.own_addresses, family).ok_or_else(|| missing("InternalIP"))?;
     let range = family.ranges(&plan.own_ranges).first().copied().ok_or_else(|| missing("podCIDR"))?;
     let mut commands = Vec::new();
     let link = match device {
@@ -139,7 +142,7 @@ pub async fn sync_entries(family: Family, plan: &Plan, prune: bool) -> Result<()
     links::batch("bridge", &forwarding).await.and(links::batch("ip", &neighbours).await)
 }
 
-/// Adds the annotations that announce this end to a merge patch; without an end, those that withdraw it.
+/// Adds the annotations that announce this end to a merge patch. With `None`, it adds those that withdraw it.
 pub fn annotate(annotations: &mut Map<String, Value>, family: Family, end: Option<(&str, IpAddr)>) {
     let data = end.map(|(mac, _)| json!({"VNI": 1, "VtepMAC": mac}).to_string());
     annotations.insert(DATA[family as usize].into(), data.into());
@@ -150,8 +153,9 @@ pub fn annotate(annotations: &mut Map<String, Value>, family: Family, end: Optio
     }
 }
 
-/// The table that admits tunnel packets from nodes only. VXLAN has no authentication, and the sender chooses the inner
-/// source address, which NetworkPolicies rely on. A pod's packet to another node would be masqueraded as this node's.
+/// Returns the table that admits tunnel packets only from nodes. VXLAN has no authentication, and the sender chooses
+/// the inner source address, which NetworkPolicies rely on. Pods are blocked separately, because their packets to
+/// another node would be masqueraded as this node's.
 pub fn definition(plan: &Plan, families: &[Family]) -> String {
     let mut text = String::new();
     for family in families {

@@ -1,4 +1,4 @@
-//! What the table holds now, and the commands from there to what it should hold.
+//! Tracks what the table holds, and computes the `nft` commands for a change of Services.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -9,154 +9,158 @@ use api_client::Key;
 
 use super::{
     element::{Elements, Set, Value, commands, elements},
-    endpoint::arranged,
+    endpoint::keep_indexes,
     port::{Frontend, Protocol, ServicePort},
-    table::{Chain, Surroundings, TABLE, foundation},
+    table::{Chain, TABLE, TableSettings, base_table},
 };
-use crate::nft::Family;
+use crate::kernel::Family;
 
-/// So many services at a time become text, so that a big cluster needs no second copy of itself.
-const AT_ONCE: usize = 256;
+/// A full sync renders this many Services at a time, which bounds the memory for intermediate elements.
+const SERVICES_PER_BATCH: usize = 256;
 
 #[derive(Default)]
-pub struct Applied {
+pub struct AppliedServices {
     services: BTreeMap<Key, Vec<ServicePort>>,
-    /// Of two services that claim one address and port, the first one has it.
+    /// The Service that owns each frontend. If two claim the same address and port, the first one keeps it.
     owners: HashMap<Frontend, Key>,
     waiting: BTreeSet<Key>,
-    /// How many services use an endpoint of this node.
+    /// The number of Services that use each local endpoint address.
     hairpins: HashMap<IpAddr, usize>,
     chains: HashSet<(Family, Chain)>,
-    /// Ports whose policy keeps traffic on this node, where no endpoint is: for traffic from inside, and from outside.
-    lacking: HashMap<Family, (usize, usize)>,
+    /// The numbers of ports with a `Local` internal and external traffic policy that have no local endpoint.
+    no_local_endpoints: HashMap<Family, (usize, usize)>,
 }
 
-/// What follows from a change of services.
+/// The kernel updates that one sync needs.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Step {
-    /// For `nft`, in this order, as one batch.
+pub struct Update {
+    /// The commands for `nft`, to be applied as one transaction.
     pub commands: String,
-    /// Services that may get now what another one had.
-    pub again: Vec<Key>,
-    /// UDP flows to these end unless they go to one of the endpoints.
-    pub flows: BTreeMap<Frontend, Vec<SocketAddr>>,
-    /// Clients of these forget all other endpoints.
-    pub sessions: BTreeMap<Frontend, Vec<SocketAddr>>,
+    /// Services to sync again, because a frontend that they may be waiting for has become free.
+    pub requeue: Vec<Key>,
+    /// UDP conntrack entries of these frontends are stale unless they lead to one of the listed endpoints.
+    pub stale_flows: BTreeMap<Frontend, Vec<SocketAddr>>,
+    /// Session affinity entries of these frontends are stale unless they lead to one of the listed endpoints.
+    pub stale_sessions: BTreeMap<Frontend, Vec<SocketAddr>>,
 }
 
-impl Applied {
-    /// What each changed service asks for now; nothing if it is gone.
-    pub fn change(&mut self, changes: BTreeMap<Key, Vec<ServicePort>>) -> Step {
-        let mut step = Step::default();
-        let (mut gone, mut new) = (Elements::new(), Elements::new());
+impl AppliedServices {
+    /// Records the new ports of each changed Service. A deleted Service has none.
+    pub fn change(&mut self, changes: BTreeMap<Key, Vec<ServicePort>>) -> Update {
+        let mut update = Update::default();
+        let (mut removed, mut new) = (Elements::new(), Elements::new());
         let (leaving, others): (Vec<_>, Vec<_>) = changes.into_iter().partition(|(_, ports)| ports.is_empty());
         for (key, ports) in leaving.into_iter().chain(others) {
             let old = self.services.remove(&key).unwrap_or_default();
-            let ports = self.own(&key, &old, ports, &mut step);
+            let ports = self.claim_frontends(&key, &old, ports, &mut update);
             let before = elements(&old);
             let after = elements(&ports);
             for (element, value) in &before {
-                if after.get(element) != Some(value) && self.leaves(element, &old) {
-                    gone.insert(element.clone(), *value);
+                if after.get(element) != Some(value) && self.release(element, &old) {
+                    removed.insert(element.clone(), *value);
                 }
             }
             for (element, value) in after {
-                if before.get(&element) != Some(&value) && self.comes(&element, &ports) {
+                if before.get(&element) != Some(&value) && self.acquire(&element, &ports) {
                     new.insert(element, value);
                 }
             }
-            self.count(&old, &ports);
+            self.count_no_local(&old, &ports);
             if !ports.is_empty() {
                 self.services.insert(key, ports);
             }
         }
-        step.commands = commands("delete", TABLE, &gone) + &self.missing_chains(&new) + &commands("add", TABLE, &new);
-        step
+        update.commands =
+            commands("delete", TABLE, &removed) + &self.missing_chains(&new) + &commands("add", TABLE, &new);
+        update
     }
 
-    /// The whole table, whatever the kernel has.
-    pub fn whole(&mut self, families: &[Family], around: &Surroundings) -> Step {
-        let mut step = Step::default();
+    /// Returns the commands that rewrite the whole table, whatever the kernel has.
+    pub fn full_sync(&mut self, families: &[Family], settings: &TableSettings) -> Update {
+        let mut update = Update::default();
         self.chains.clear();
         for family in families {
-            step.commands += &foundation(*family, around);
+            update.commands += &base_table(*family, settings);
         }
         let services: Vec<_> = self.services.values().cloned().collect();
-        for some in services.chunks(AT_ONCE) {
-            let mut together = Elements::new();
-            for ports in some {
-                together.extend(elements(ports));
-                ports.iter().for_each(|port| follow(None, port, &mut step));
+        for batch in services.chunks(SERVICES_PER_BATCH) {
+            let mut batch_elements = Elements::new();
+            for ports in batch {
+                batch_elements.extend(elements(ports));
+                ports.iter().for_each(|port| record_stale_entries(None, port, &mut update));
             }
-            together.retain(|(family, _, _), _| families.contains(family));
-            step.commands += &self.missing_chains(&together);
-            step.commands += &commands("add", TABLE, &together);
+            batch_elements.retain(|(family, _, _), _| families.contains(family));
+            update.commands += &self.missing_chains(&batch_elements);
+            update.commands += &commands("add", TABLE, &batch_elements);
         }
-        step
+        update
     }
 
-    pub fn lacking(&self, family: Family) -> (usize, usize) {
-        self.lacking.get(&family).copied().unwrap_or_default()
+    pub fn no_local_endpoints(&self, family: Family) -> (usize, usize) {
+        self.no_local_endpoints.get(&family).copied().unwrap_or_default()
     }
 
-    fn count(&mut self, old: &[ServicePort], new: &[ServicePort]) {
+    fn count_no_local(&mut self, old: &[ServicePort], new: &[ServicePort]) {
         let lacks = |port: &ServicePort| {
-            let lacks = port.served && port.here.is_empty();
-            (usize::from(lacks && port.internal_here), usize::from(lacks && port.external_here))
+            let lacks = port.has_endpoints && port.local_endpoints.is_empty();
+            (usize::from(lacks && port.internal_policy_local), usize::from(lacks && port.external_policy_local))
         };
         for port in new {
-            let (count, lacks) = (self.lacking.entry(Family::of(port.cluster.address)).or_default(), lacks(port));
+            let (count, lacks) =
+                (self.no_local_endpoints.entry(Family::of(port.cluster.address)).or_default(), lacks(port));
             *count = (count.0 + lacks.0, count.1 + lacks.1);
         }
         for port in old {
-            let (count, lacks) = (self.lacking.entry(Family::of(port.cluster.address)).or_default(), lacks(port));
+            let (count, lacks) =
+                (self.no_local_endpoints.entry(Family::of(port.cluster.address)).or_default(), lacks(port));
             *count = (count.0 - lacks.0, count.1 - lacks.1);
         }
     }
 
-    /// Takes what no other service has, and keeps endpoints at their places.
-    fn own(
+    /// Claims the frontends that no other Service owns, and keeps each remaining endpoint at its index.
+    fn claim_frontends(
         &mut self,
         key: &Key,
         old: &[ServicePort],
         mut ports: Vec<ServicePort>,
-        step: &mut Step,
+        update: &mut Update,
     ) -> Vec<ServicePort> {
         for frontend in old.iter().flat_map(ServicePort::frontends) {
             self.owners.remove(frontend);
         }
         self.waiting.remove(key);
-        let mut refused = false;
+        let mut has_conflict = false;
         let mut take = |frontend: &Frontend| {
             let owner = self.owners.entry(*frontend).or_insert_with(|| key.clone());
-            refused |= owner != key;
+            has_conflict |= owner != key;
             owner == key
         };
         ports.retain_mut(|port| {
             port.external.retain(&mut take);
-            port.guarded.retain(|frontend| port.external.contains(frontend));
+            port.firewalled.retain(|frontend| port.external.contains(frontend));
             take(&port.cluster)
         });
-        if refused {
+        if has_conflict {
             self.waiting.insert(key.clone());
         }
-        let given_up = |frontend: &Frontend| !self.owners.contains_key(frontend);
-        if !self.waiting.is_empty() && old.iter().flat_map(ServicePort::frontends).any(given_up) {
-            step.again.extend(std::mem::take(&mut self.waiting));
+        let is_released = |frontend: &Frontend| !self.owners.contains_key(frontend);
+        if !self.waiting.is_empty() && old.iter().flat_map(ServicePort::frontends).any(is_released) {
+            update.requeue.extend(std::mem::take(&mut self.waiting));
         }
         for port in &mut ports {
             let before = old.iter().find(|old| old.cluster == port.cluster);
             if let Some(before) = before {
-                port.anywhere = arranged(&before.anywhere, std::mem::take(&mut port.anywhere));
-                port.here = arranged(&before.here, std::mem::take(&mut port.here));
+                port.cluster_endpoints =
+                    keep_indexes(&before.cluster_endpoints, std::mem::take(&mut port.cluster_endpoints));
+                port.local_endpoints = keep_indexes(&before.local_endpoints, std::mem::take(&mut port.local_endpoints));
             }
-            follow(before, port, step);
+            record_stale_entries(before, port, update);
         }
         ports
     }
 
-    fn leaves(&mut self, element: &(Family, Set, String), of: &[ServicePort]) -> bool {
-        let Some(address) = hairpin_of(element, of) else { return true };
+    fn release(&mut self, element: &(Family, Set, String), ports: &[ServicePort]) -> bool {
+        let Some(address) = hairpin_of(element, ports) else { return true };
         let Some(users) = self.hairpins.get_mut(&address) else { return true };
         *users -= 1;
         if *users > 0 {
@@ -166,8 +170,8 @@ impl Applied {
         true
     }
 
-    fn comes(&mut self, element: &(Family, Set, String), of: &[ServicePort]) -> bool {
-        let Some(address) = hairpin_of(element, of) else { return true };
+    fn acquire(&mut self, element: &(Family, Set, String), ports: &[ServicePort]) -> bool {
+        let Some(address) = hairpin_of(element, ports) else { return true };
         let users = self.hairpins.entry(address).or_default();
         *users += 1;
         *users == 1
@@ -176,8 +180,8 @@ impl Applied {
     fn missing_chains(&mut self, elements: &Elements) -> String {
         let mut text = String::new();
         for ((family, _, _), value) in elements {
-            let Value::Go(chain) = value else { continue };
-            let common = matches!(chain, Chain::Refuse | Chain::Masquerade | Chain::MasqueradeOwn);
+            let Value::Chain(chain) = value else { continue };
+            let common = matches!(chain, Chain::Reject | Chain::Masquerade | Chain::MasqueradeOwn);
             if !common && self.chains.insert((*family, *chain)) {
                 text += &chain.create(*family);
             }
@@ -186,26 +190,29 @@ impl Applied {
     }
 }
 
-fn hairpin_of(element: &(Family, Set, String), of: &[ServicePort]) -> Option<IpAddr> {
+fn hairpin_of(element: &(Family, Set, String), ports: &[ServicePort]) -> Option<IpAddr> {
     if element.1 != Set::Hairpins {
         return None;
     }
     let (address, _) = element.2.split_once(' ')?;
-    of.iter().flat_map(|port| &port.hairpins).copied().find(|of| of.to_string() == address)
+    ports.iter().flat_map(|port| &port.hairpins).copied().find(|hairpin| hairpin.to_string() == address)
 }
 
-/// What the kernel remembers of a port's connections and must forget.
-fn follow(before: Option<&ServicePort>, port: &ServicePort, step: &mut Step) {
+/// Records which conntrack and affinity entries of a port may have become stale.
+fn record_stale_entries(before: Option<&ServicePort>, port: &ServicePort, update: &mut Update) {
     let lost = |old: &[SocketAddr], new: &[SocketAddr]| old.iter().any(|address| !new.contains(address));
-    // Flows from before the first endpoint go to the service's own address.
-    let flows = before.is_none_or(|old| old.alive.is_empty() || lost(&old.alive, &port.alive));
-    if port.cluster.protocol == Protocol::Udp && !port.alive.is_empty() && flows {
-        step.flows.extend(port.frontends().map(|frontend| (*frontend, port.alive.clone())));
+    // A flow that began before the first endpoint existed was not translated, so it is stale too.
+    let stale_flows = before
+        .is_none_or(|old| old.serving_endpoints.is_empty() || lost(&old.serving_endpoints, &port.serving_endpoints));
+    if port.cluster.protocol == Protocol::Udp && !port.serving_endpoints.is_empty() && stale_flows {
+        update.stale_flows.extend(port.frontends().map(|frontend| (*frontend, port.serving_endpoints.clone())));
     }
-    let usable = || port.anywhere.iter().chain(&port.here).copied().collect::<Vec<_>>();
-    let sessions = before.is_none_or(|old| lost(&old.anywhere, &port.anywhere) || lost(&old.here, &port.here));
-    if port.affinity.is_some() && sessions {
-        step.sessions.extend(port.frontends().map(|frontend| (*frontend, usable())));
+    let usable = || port.cluster_endpoints.iter().chain(&port.local_endpoints).copied().collect::<Vec<_>>();
+    let stale_sessions = before.is_none_or(|old| {
+        lost(&old.cluster_endpoints, &port.cluster_endpoints) || lost(&old.local_endpoints, &port.local_endpoints)
+    });
+    if port.affinity.is_some() && stale_sessions {
+        update.stale_sessions.extend(port.frontends().map(|frontend| (*frontend, usable())));
     }
 }
 
@@ -215,10 +222,10 @@ mod tests {
 
     use serde_json::{Value as Json, json};
 
-    use super::{super::endpoint::NodeView, super::port::ports, *};
+    use super::{super::endpoint::NodeInfo, super::port::ports, *};
 
-    fn node() -> NodeView {
-        NodeView { name: "a".into(), zone: String::new(), port_addresses: vec!["192.168.0.1".parse().unwrap()] }
+    fn node() -> NodeInfo {
+        NodeInfo { name: "a".into(), zone: String::new(), node_port_addresses: vec!["192.168.0.1".parse().unwrap()] }
     }
 
     fn service(spec: Json, endpoints: &[u8]) -> Vec<ServicePort> {
@@ -235,26 +242,26 @@ mod tests {
         ports(&service, &[Arc::new(slice)], &node())
     }
 
-    fn change(applied: &mut Applied, name: &str, ports: Vec<ServicePort>) -> Step {
+    fn change(applied: &mut AppliedServices, name: &str, ports: Vec<ServicePort>) -> Update {
         applied.change(BTreeMap::from([(Key::new("x", name), ports)]))
     }
 
     #[test]
-    fn a_change_is_a_few_elements_whatever_else_is_there() {
-        let mut applied = Applied::default();
+    fn an_endpoint_change_updates_only_its_elements() {
+        let mut applied = AppliedServices::default();
         change(&mut applied, "web", service(json!({}), &[11, 12, 13]));
-        let step = change(&mut applied, "web", service(json!({}), &[11, 13, 14]));
+        let update = change(&mut applied, "web", service(json!({}), &[11, 13, 14]));
         let expected = "\
 delete element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1, 192.168.0.1 . 30080 . 1 }
 add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 8080, 192.168.0.1 . 30080 . 1 : 10.1.0.14 . 8080 }
 ";
-        assert_eq!(step.commands, expected);
-        assert_eq!(change(&mut applied, "web", service(json!({}), &[13, 14, 11])), Step::default());
+        assert_eq!(update.commands, expected);
+        assert_eq!(change(&mut applied, "web", service(json!({}), &[13, 14, 11])), Update::default());
     }
 
     #[test]
     fn without_endpoints_clients_are_refused_and_without_local_ones_dropped() {
-        let mut applied = Applied::default();
+        let mut applied = AppliedServices::default();
         let none = change(&mut applied, "web", service(json!({}), &[])).commands;
         assert!(none.contains("unserved { 10.96.0.1 . tcp . 80 : goto refuse"), "{none}");
         let local = json!({"internalTrafficPolicy": "Local", "externalTrafficPolicy": "Local"});
@@ -262,27 +269,30 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
         assert!(elsewhere.contains("unserved { 10.96.0.1 . tcp . 80 : drop }"), "{elsewhere}");
         assert!(elsewhere.contains("local-services { 192.168.0.1 . tcp . 30080 : drop }"), "{elsewhere}");
         assert!(elsewhere.contains(" services { 192.168.0.1 . tcp . 30080 : goto tcp-1 }"), "{elsewhere}");
-        let here = change(&mut applied, "web", service(local, &[1, 11])).commands;
-        assert!(here.contains("local-services { 192.168.0.1 . tcp . 30080 : goto local-tcp-1 }"), "{here}");
-        assert!(here.contains(" services { 10.96.0.1 . tcp . 80 : goto tcp-1"), "{here}");
-        let gone = change(&mut applied, "web", Vec::new()).commands;
-        assert!(gone.contains("delete element ip rudder-services cluster-ips { 10.96.0.1 }"), "{gone}");
-        assert!(!gone.contains("add"), "{gone}");
+        let local_endpoints = change(&mut applied, "web", service(local, &[1, 11])).commands;
+        assert!(
+            local_endpoints.contains("local-services { 192.168.0.1 . tcp . 30080 : goto local-tcp-1 }"),
+            "{local_endpoints}"
+        );
+        assert!(local_endpoints.contains(" services { 10.96.0.1 . tcp . 80 : goto tcp-1"), "{local_endpoints}");
+        let removed = change(&mut applied, "web", Vec::new()).commands;
+        assert!(removed.contains("delete element ip rudder-services cluster-ips { 10.96.0.1 }"), "{removed}");
+        assert!(!removed.contains("add"), "{removed}");
     }
 
     #[test]
     fn an_address_that_two_services_claim_goes_to_the_second_when_the_first_leaves() {
-        let shared = |own: &str| {
-            service(json!({"clusterIPs": [own], "externalIPs": ["5.5.5.5"], "ports": [{"port": 80}]}), &[1])
+        let shared = |claim_frontends: &str| {
+            service(json!({"clusterIPs": [claim_frontends], "externalIPs": ["5.5.5.5"], "ports": [{"port": 80}]}), &[1])
         };
-        let mut applied = Applied::default();
+        let mut applied = AppliedServices::default();
         assert!(change(&mut applied, "first", shared("10.96.0.1")).commands.contains("5.5.5.5"));
         let second = change(&mut applied, "second", shared("10.96.0.2")).commands;
         assert!(second.contains("10.96.0.2") && !second.contains("5.5.5.5"), "{second}");
         assert!(!second.contains("hairpins"), "the endpoint is there already: {second}");
         let left = change(&mut applied, "first", Vec::new());
         assert!(!left.commands.contains("hairpins"), "the endpoint is still used: {}", left.commands);
-        assert_eq!(left.again, [Key::new("x", "second")]);
+        assert_eq!(left.requeue, [Key::new("x", "second")]);
         assert!(change(&mut applied, "second", shared("10.96.0.2")).commands.contains("5.5.5.5"));
     }
 
@@ -290,13 +300,13 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
     fn sessions_end_with_their_endpoint() {
         let sticky =
             json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 60}}});
-        let mut applied = Applied::default();
+        let mut applied = AppliedServices::default();
         let first = change(&mut applied, "web", service(sticky.clone(), &[11, 12])).commands;
         assert!(first.contains("services { 10.96.0.1 . tcp . 80 : goto sticky-tcp-2"), "{first}");
         assert!(first.contains("timeout 60s"), "{first}");
-        assert!(change(&mut applied, "web", service(sticky.clone(), &[11, 12, 13])).sessions.is_empty());
-        let step = change(&mut applied, "web", service(sticky, &[11, 13]));
-        let left: Vec<_> = step.sessions.values().next().unwrap().iter().map(SocketAddr::to_string).collect();
+        assert!(change(&mut applied, "web", service(sticky.clone(), &[11, 12, 13])).stale_sessions.is_empty());
+        let update = change(&mut applied, "web", service(sticky, &[11, 13]));
+        let left: Vec<_> = update.stale_sessions.values().next().unwrap().iter().map(SocketAddr::to_string).collect();
         assert_eq!(left, ["10.1.0.11:8080", "10.1.0.13:8080"]);
     }
 }

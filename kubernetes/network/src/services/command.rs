@@ -16,15 +16,15 @@ use tracing::warn;
 use super::{Conntrack, NodePorts, Options};
 use crate::Error;
 
-/// A kube-proxy's command line.
+/// The parsed command line of kube-proxy.
 #[derive(Clone, Debug)]
 pub struct Command {
     pub options: Options,
-    /// For the one who makes the client.
+    /// The kubeconfig from which the caller creates the client.
     pub kubeconfig: Option<PathBuf>,
-    /// The API server's address, whatever the kubeconfig says.
+    /// The API server's address, which overrides the kubeconfig's.
     pub master: Option<String>,
-    /// Take all rules away, and end.
+    /// Whether the caller should remove all rules and exit.
     pub cleanup: bool,
 }
 
@@ -124,7 +124,7 @@ const KIND: &str = "KubeProxyConfiguration";
 const API_VERSION: &str = "kubeproxy.config.k8s.io/v1alpha1";
 
 impl Command {
-    /// With `--config`, the file says what flags would say, but for the node's name; so it is with kube-proxy.
+    /// As in kube-proxy, `--config` replaces all flags that have a field in the file, except `--hostname-override`.
     pub fn from_flags(flags: &Flags) -> Result<Self, Error> {
         if let Some(path) = flags.text("write-config-to") {
             return Err(wrong("write-config-to", path, "writing a configuration is not supported"));
@@ -174,7 +174,11 @@ fn wrong(field: &str, value: &str, why: &str) -> Error {
 fn document_of(flags: &Flags) -> Object {
     let mut document = json!({});
     for (flag, field) in FIELDS.iter().filter(|(flag, _)| flags.is_given(flag)) {
-        let value: Value = match FLAGS.iter().find(|known| known.name == *flag).map(|known| known.takes) {
+        let value: Value = match FLAGS
+            .iter()
+            .find(|affinity_endpoint| affinity_endpoint.name == *flag)
+            .map(|affinity_endpoint| affinity_endpoint.takes)
+        {
             Some(Takes::List) => flags.list(flag).into(),
             Some(Takes::Switch) => flags.switch(flag).into(),
             _ => flags.text(flag).into(),
@@ -184,7 +188,7 @@ fn document_of(flags: &Flags) -> Object {
     document
 }
 
-/// The settings that have no effect. Flags that never have one are in `Flags::without_effect`.
+/// Returns a warning for each setting without effect. Flags that never have one are in `Flags::without_effect`.
 fn warnings(flags: &Flags, document: &Object) -> Vec<String> {
     let mut warnings = Vec::new();
     if flags.text("config").is_some() {
@@ -202,7 +206,7 @@ fn warnings(flags: &Flags, document: &Object) -> Vec<String> {
     warnings
 }
 
-/// Names each field that is set and not handled. kubeadm writes all fields, the unset ones with a zero value.
+/// Adds a warning for each field that is set and not handled. kubeadm writes unset fields with their zero value.
 fn unhandled(value: &Value, pointer: &str, warnings: &mut Vec<String>) {
     if FIELDS.iter().any(|(_, field)| *field == pointer) || FURTHER_FIELDS.contains(&pointer) {
         return;
@@ -215,12 +219,12 @@ fn unhandled(value: &Value, pointer: &str, warnings: &mut Vec<String>) {
     }
 }
 
-/// The flag's name for a field, if there is a flag.
+/// Returns the name of a field's flag, or the field's path if it has no flag.
 fn name_of(field: &str) -> &str {
     FIELDS.iter().find(|(_, of)| *of == field).map_or(&field[1..], |(flag, _)| flag)
 }
 
-/// A field as text, whether a flag or the file gave it.
+/// Returns a field's value as text, since a flag gives a string where the file has a number.
 fn given(document: &Object, field: &str) -> Option<String> {
     let value = document.pointer(field).filter(|value| !value.is_null() && *value != "")?;
     Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
@@ -288,7 +292,7 @@ fn options(document: &Object, node: String) -> Result<Options, Error> {
         [] | ["primary"] => NodePorts::Primary,
         places => NodePorts::Within(ranges("nodeport-addresses", &mut places.iter().copied())?),
     };
-    // The kernel's rules are ours in every mode; the settings of each mode mean the same.
+    // Every mode uses nftables here, so the settings of all modes mean the same.
     let modes = ["nftables", "iptables", "linux"];
     options.masquerade_all = modes.iter().any(|mode| document[*mode]["masqueradeAll"] == true);
     let pause = period(document, &format!("/{mode}/minSyncPeriod"))?.filter(|pause| !pause.is_zero());
@@ -307,7 +311,7 @@ fn options(document: &Object, node: String) -> Result<Options, Error> {
     {
         match document[field].as_str() {
             None | Some("") => {}
-            // An address alone gets the usual port.
+            // An address without a port gets the default port.
             Some(text) => {
                 let alone = text.parse::<IpAddr>().map(|address| SocketAddr::new(address, port));
                 let address = alone.or_else(|_| text.parse()).map_err(|_| wrong(field, text, "it is no address"))?;

@@ -6,7 +6,7 @@ use crate::{Error, kernel::sysctl};
 
 const MAX: &str = "net/netfilter/nf_conntrack_max";
 const BUCKETS: &str = "net/netfilter/nf_conntrack_buckets";
-/// Scaling by CPUs stops here.
+/// The upper limit for the table size that is computed from the number of CPUs.
 const SCALED_MAX: u64 = 1 << 20;
 
 /// kube-proxy's `conntrack` settings. Zero leaves a setting as it is.
@@ -15,7 +15,7 @@ pub struct Conntrack {
     /// The table is enlarged to this many entries for each CPU, and at least to `min`. It is never made smaller.
     pub max_per_core: u64,
     pub min: u64,
-    /// None: kube-proxy's default, unless the machine's setting differs from the kernel's default.
+    /// `None` selects kube-proxy's default, unless the machine's setting differs from the kernel's default.
     pub tcp_established: Option<Duration>,
     pub tcp_close_wait: Option<Duration>,
     pub tcp_be_liberal: bool,
@@ -38,10 +38,10 @@ impl Default for Conntrack {
 }
 
 impl Conntrack {
-    /// Sets all that can be set, and returns the first error.
+    /// Applies every setting that can be applied, and returns the first error.
     pub(super) fn apply(&self) -> Result<(), Error> {
         let seconds = |duration: Duration| duration.as_secs();
-        // The setting, its value, and the kernel's and kube-proxy's defaults.
+        // Each row has a setting, its value, the kernel's default and kube-proxy's default.
         let settings = [
             ("tcp_timeout_established", self.tcp_established.map(seconds), 432_000, 86_400),
             ("tcp_timeout_close_wait", self.tcp_close_wait.map(seconds), 60, 3600),
@@ -65,7 +65,7 @@ impl Conntrack {
             return Ok(());
         }
         let max = self.max_per_core.saturating_mul(*CPUS).min(SCALED_MAX).max(self.min);
-        // The size is the whole machine's: in a container it is read-only, and the host's business.
+        // The size applies to the whole machine. In a container it is read-only and left to the host.
         let is_read_only = || fs::metadata(format!("/proc/sys/{MAX}")).is_ok_and(|file| file.permissions().readonly());
         if sysctl::get(MAX)? >= max || is_read_only() {
             return Ok(());

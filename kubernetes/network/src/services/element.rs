@@ -1,4 +1,4 @@
-//! The elements of the table's sets and maps that a service's port needs.
+//! The elements of the table's sets and maps for a Service port.
 
 use std::{
     collections::BTreeMap,
@@ -10,29 +10,30 @@ use super::{
     port::{Frontend, Protocol, ServicePort},
     table::Chain,
 };
-use crate::nft::Family;
+use crate::kernel::Family;
 
-/// The sets and maps, by the names that they have in the table.
+/// The table's sets and maps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Set {
-    /// Address, port and number -> endpoint.
+    /// Address, port and index -> endpoint.
     Endpoints(Protocol),
-    /// The same for outside clients of a service that keeps them on this node.
+    /// The same for external clients of a Service with `externalTrafficPolicy: Local`.
     LocalEndpoints(Protocol),
-    /// Frontend -> the chain that picks one of so many endpoints.
+    /// Frontend -> the chain that picks one of its endpoints.
     Services,
     LocalServices,
-    /// Frontend -> what becomes of traffic that no endpoint takes.
-    Unserved,
+    /// Frontend without endpoints -> reject or drop.
+    NoEndpoints,
     ClusterIps,
-    /// Frontend -> whether its clients keep their address.
+    /// External frontend -> the chain that masquerades its clients.
     External,
     Hairpins,
-    Guarded,
-    /// One for each protocol: with `meta l4proto` in a key of ranges, nft 1.0.6 makes a rule that Linux 7.3 refuses.
+    Firewalled,
+    /// The allowed source ranges, in one set for each protocol: with `meta l4proto` in a key of ranges, nft 1.0.6 makes
+    /// a rule that Linux 7.3 refuses.
     Allowed(Protocol),
-    /// Frontend -> the chain that remembers which endpoint a client got.
-    Remembered,
+    /// Frontend -> the chain that records a client's endpoint for session affinity.
+    Affinity,
 }
 
 impl Set {
@@ -45,15 +46,15 @@ impl Set {
         Self::LocalEndpoints(Protocol::Sctp),
         Self::Services,
         Self::LocalServices,
-        Self::Unserved,
+        Self::NoEndpoints,
         Self::ClusterIps,
         Self::External,
         Self::Hairpins,
-        Self::Guarded,
+        Self::Firewalled,
         Self::Allowed(Protocol::Tcp),
         Self::Allowed(Protocol::Udp),
         Self::Allowed(Protocol::Sctp),
-        Self::Remembered,
+        Self::Affinity,
     ];
 
     pub fn name(self) -> &'static str {
@@ -66,25 +67,25 @@ impl Set {
             Self::LocalEndpoints(Protocol::Sctp) => "local-sctp-endpoints",
             Self::Services => "services",
             Self::LocalServices => "local-services",
-            Self::Unserved => "unserved",
+            Self::NoEndpoints => "unserved",
             Self::ClusterIps => "cluster-ips",
             Self::External => "external",
             Self::Hairpins => "hairpins",
-            Self::Guarded => "guarded",
+            Self::Firewalled => "guarded",
             Self::Allowed(Protocol::Tcp) => "tcp-allowed",
             Self::Allowed(Protocol::Udp) => "udp-allowed",
             Self::Allowed(Protocol::Sctp) => "sctp-allowed",
-            Self::Remembered => "remembered",
+            Self::Affinity => "remembered",
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// A set's element has none.
+    /// An element of a set, which has no value.
     Member,
-    To(SocketAddr),
-    Go(Chain),
+    Endpoint(SocketAddr),
+    Chain(Chain),
     Drop,
 }
 
@@ -92,11 +93,11 @@ impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Member => Ok(()),
-            Self::To(address) => write!(f, " : {} . {}", address.ip(), address.port()),
-            Self::Go(chain @ (Chain::Remember(_) | Chain::Masquerade | Chain::MasqueradeOwn)) => {
+            Self::Endpoint(address) => write!(f, " : {} . {}", address.ip(), address.port()),
+            Self::Chain(chain @ (Chain::RecordAffinity(_) | Chain::Masquerade | Chain::MasqueradeOwn)) => {
                 write!(f, " : jump {chain}")
             }
-            Self::Go(chain) => write!(f, " : goto {chain}"),
+            Self::Chain(chain) => write!(f, " : goto {chain}"),
             Self::Drop => f.write_str(" : drop"),
         }
     }
@@ -107,12 +108,12 @@ pub type Elements = BTreeMap<(Family, Set, String), Value>;
 pub fn elements(ports: &[ServicePort]) -> Elements {
     let mut elements = Elements::new();
     for port in ports {
-        of_port(port, &mut elements);
+        add_port(port, &mut elements);
     }
     elements
 }
 
-fn of_port(port: &ServicePort, elements: &mut Elements) {
+fn add_port(port: &ServicePort, elements: &mut Elements) {
     let family = Family::of(port.cluster.address);
     let protocol = port.cluster.protocol;
     let mut put = |set: Set, key: String, value: Value| {
@@ -122,9 +123,9 @@ fn of_port(port: &ServicePort, elements: &mut Elements) {
     for address in &port.hairpins {
         put(Set::Hairpins, hairpin(*address), Value::Member);
     }
-    for frontend in &port.guarded {
-        put(Set::Guarded, frontend.to_string(), Value::Member);
-        for range in &port.sources {
+    for frontend in &port.firewalled {
+        put(Set::Firewalled, frontend.to_string(), Value::Member);
+        for range in &port.source_ranges {
             put(
                 Set::Allowed(frontend.protocol),
                 format!("{} . {} . {range}", frontend.address, frontend.port),
@@ -133,44 +134,44 @@ fn of_port(port: &ServicePort, elements: &mut Elements) {
         }
     }
 
-    let mut serve = |frontend: &Frontend, here: bool| {
-        let endpoints = if here { &port.here } else { &port.anywhere };
+    let mut serve = |frontend: &Frontend, is_local: bool| {
+        let endpoints = if is_local { &port.local_endpoints } else { &port.cluster_endpoints };
         if endpoints.is_empty() {
-            let fate = if port.served { Value::Drop } else { Value::Go(Chain::Refuse) };
-            return put(Set::Unserved, frontend.to_string(), fate);
+            let verdict = if port.has_endpoints { Value::Drop } else { Value::Chain(Chain::Reject) };
+            return put(Set::NoEndpoints, frontend.to_string(), verdict);
         }
         let sticky = port.affinity.is_some();
-        put(Set::Services, frontend.to_string(), Value::Go(Chain::pick(protocol, endpoints.len(), sticky, false)));
-        numbered(frontend, endpoints, |key, value| put(Set::Endpoints(protocol), key, value));
+        put(Set::Services, frontend.to_string(), Value::Chain(Chain::pick(protocol, endpoints.len(), sticky, false)));
+        add_indexed(frontend, endpoints, |key, value| put(Set::Endpoints(protocol), key, value));
         if let Some(seconds) = port.affinity {
-            put(Set::Remembered, frontend.to_string(), Value::Go(Chain::Remember(seconds)));
+            put(Set::Affinity, frontend.to_string(), Value::Chain(Chain::RecordAffinity(seconds)));
         }
     };
-    serve(&port.cluster, port.internal_here);
+    serve(&port.cluster, port.internal_policy_local);
     for frontend in &port.external {
-        // What comes from the cluster itself goes to all endpoints, whatever the policy.
+        // Traffic from inside the cluster goes to all endpoints, whatever the external traffic policy is.
         serve(frontend, false);
     }
 
     for frontend in &port.external {
-        let keeps_address = if port.external_here { Chain::MasqueradeOwn } else { Chain::Masquerade };
-        put(Set::External, frontend.to_string(), Value::Go(keeps_address));
-        if !port.external_here || !port.served {
+        let masquerade = if port.external_policy_local { Chain::MasqueradeOwn } else { Chain::Masquerade };
+        put(Set::External, frontend.to_string(), Value::Chain(masquerade));
+        if !port.external_policy_local || !port.has_endpoints {
             continue;
         }
-        if port.here.is_empty() {
+        if port.local_endpoints.is_empty() {
             put(Set::LocalServices, frontend.to_string(), Value::Drop);
             continue;
         }
-        let pick = Chain::pick(protocol, port.here.len(), port.affinity.is_some(), true);
-        put(Set::LocalServices, frontend.to_string(), Value::Go(pick));
-        numbered(frontend, &port.here, |key, value| put(Set::LocalEndpoints(protocol), key, value));
+        let pick = Chain::pick(protocol, port.local_endpoints.len(), port.affinity.is_some(), true);
+        put(Set::LocalServices, frontend.to_string(), Value::Chain(pick));
+        add_indexed(frontend, &port.local_endpoints, |key, value| put(Set::LocalEndpoints(protocol), key, value));
     }
 }
 
-fn numbered(frontend: &Frontend, endpoints: &[SocketAddr], mut put: impl FnMut(String, Value)) {
-    for (number, endpoint) in endpoints.iter().enumerate() {
-        put(format!("{} . {} . {number}", frontend.address, frontend.port), Value::To(*endpoint));
+fn add_indexed(frontend: &Frontend, endpoints: &[SocketAddr], mut put: impl FnMut(String, Value)) {
+    for (index, endpoint) in endpoints.iter().enumerate() {
+        put(format!("{} . {} . {index}", frontend.address, frontend.port), Value::Endpoint(*endpoint));
     }
 }
 
@@ -178,7 +179,7 @@ pub fn hairpin(address: IpAddr) -> String {
     format!("{address} . {address}")
 }
 
-/// One command for each set that has any of these elements.
+/// Renders one command for each set that has any of these elements.
 pub fn commands<'a>(
     verb: &str,
     table: &str,

@@ -1,4 +1,4 @@
-//! Which endpoints of a service this node sends to.
+//! Selects the endpoints of a Service that this node sends traffic to, as upstream's `CategorizeEndpoints` does.
 
 use std::{
     collections::BTreeMap,
@@ -9,21 +9,21 @@ use std::{
 use schema::{Object, ObjectExt};
 use serde_json::Value;
 
-use crate::nft::Family;
+use crate::kernel::Family;
 
-/// What a service's endpoints are judged by.
+/// The properties of this node that the proxy's rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeView {
+pub struct NodeInfo {
     pub name: String,
     pub zone: String,
-    /// Where node ports answer.
-    pub port_addresses: Vec<IpAddr>,
+    /// The addresses on which node ports are served.
+    pub node_port_addresses: Vec<IpAddr>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     pub address: SocketAddr,
-    /// On this node.
+    /// Whether the endpoint is on this node.
     pub local: bool,
     pub ready: bool,
     pub serving: bool,
@@ -33,19 +33,19 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Ends, but still answers: used when nothing better is left.
-    fn lingers(&self) -> bool {
+    /// Such endpoints are the fallback when none is ready.
+    fn is_serving_and_terminating(&self) -> bool {
         self.serving && self.terminating
     }
 }
 
-/// The endpoints of one port, in order of address.
+/// Returns the endpoints of one Service port, ordered by address.
 pub fn endpoints(
     slices: &[Arc<Object>],
     port_name: &str,
     protocol: &str,
     family: Family,
-    node: &NodeView,
+    node: &NodeInfo,
 ) -> Vec<Endpoint> {
     let mut found: BTreeMap<SocketAddr, Endpoint> = BTreeMap::new();
     for slice in slices {
@@ -60,7 +60,7 @@ pub fn endpoints(
                     continue;
                 }
                 let endpoint = read(endpoint, SocketAddr::new(ip, number), node);
-                // An address can stand twice, of the pod that leaves it and of the one that got it.
+                // An address can appear twice: for a terminating pod, and for the pod that has reused it.
                 if !endpoint.terminating || !found.contains_key(&endpoint.address) {
                     found.insert(endpoint.address, endpoint);
                 }
@@ -70,7 +70,7 @@ pub fn endpoints(
     found.into_values().collect()
 }
 
-fn read(endpoint: &Value, address: SocketAddr, node: &NodeView) -> Endpoint {
+fn read(endpoint: &Value, address: SocketAddr, node: &NodeInfo) -> Endpoint {
     let condition = |name: &str| endpoint["conditions"][name].as_bool();
     let hinted = |list: &str| {
         let hints = endpoint["hints"][list].as_array().map_or(&[][..], Vec::as_slice);
@@ -87,14 +87,15 @@ fn read(endpoint: &Value, address: SocketAddr, node: &NodeView) -> Endpoint {
     }
 }
 
-/// Where traffic without a policy may go: ready endpoints, near ones if the hints say so of all; else those that linger.
-pub fn anywhere(endpoints: &[Endpoint], node: &NodeView) -> Vec<SocketAddr> {
+/// Returns the endpoints for the traffic policy `Cluster`: the ready ones, narrowed by topology hints if all of them
+/// have hints. If none is ready, those that are terminating and still serving are used.
+pub fn cluster_endpoints(endpoints: &[Endpoint], node: &NodeInfo) -> Vec<SocketAddr> {
     let ready: Vec<&Endpoint> = endpoints.iter().filter(|endpoint| endpoint.ready).collect();
     if ready.is_empty() {
-        return addresses(endpoints.iter().filter(|endpoint| endpoint.lingers()));
+        return addresses(endpoints.iter().filter(|endpoint| endpoint.is_serving_and_terminating()));
     }
-    let near = |hints: fn(&Endpoint) -> &[String], place: &str| {
-        let near = addresses(ready.iter().copied().filter(|endpoint| hints(endpoint).iter().any(|hint| hint == place)));
+    let near = |hints: fn(&Endpoint) -> &[String], slot: &str| {
+        let near = addresses(ready.iter().copied().filter(|endpoint| hints(endpoint).iter().any(|hint| hint == slot)));
         (ready.iter().all(|endpoint| !hints(endpoint).is_empty()) && !near.is_empty()).then_some(near)
     };
     near(|endpoint| &endpoint.for_nodes, &node.name)
@@ -102,11 +103,11 @@ pub fn anywhere(endpoints: &[Endpoint], node: &NodeView) -> Vec<SocketAddr> {
         .unwrap_or_else(|| addresses(ready.iter().copied()))
 }
 
-/// Where traffic of the policy `Local` may go.
-pub fn on_this_node(endpoints: &[Endpoint]) -> Vec<SocketAddr> {
+/// Returns the endpoints for the traffic policy `Local`.
+pub fn local_endpoints(endpoints: &[Endpoint]) -> Vec<SocketAddr> {
     let ready = addresses(endpoints.iter().filter(|endpoint| endpoint.local && endpoint.ready));
     if ready.is_empty() {
-        return addresses(endpoints.iter().filter(|endpoint| endpoint.local && endpoint.lingers()));
+        return addresses(endpoints.iter().filter(|endpoint| endpoint.local && endpoint.is_serving_and_terminating()));
     }
     ready
 }
@@ -115,24 +116,24 @@ fn addresses<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> Vec<SocketAdd
     endpoints.map(|endpoint| endpoint.address).collect()
 }
 
-/// `wanted` in an order that leaves most of `old` at its place, so that few elements of the table change.
-pub fn arranged(old: &[SocketAddr], wanted: Vec<SocketAddr>) -> Vec<SocketAddr> {
+/// Orders `wanted` so that most addresses of `old` keep their index, and few elements of the table change.
+pub fn keep_indexes(old: &[SocketAddr], wanted: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let mut new: std::collections::BTreeSet<SocketAddr> = wanted.into_iter().collect();
-    let mut places: Vec<Option<SocketAddr>> = old.iter().map(|address| new.take(address)).collect();
-    for place in places.iter_mut().filter(|place| place.is_none()) {
-        *place = new.pop_first();
+    let mut slots: Vec<Option<SocketAddr>> = old.iter().map(|address| new.take(address)).collect();
+    for slot in slots.iter_mut().filter(|slot| slot.is_none()) {
+        *slot = new.pop_first();
     }
-    places.extend(new.into_iter().map(Some));
-    // What is left of the holes is filled from the end.
-    let mut at = 0;
-    while at < places.len() {
-        if places[at].is_some() {
-            at += 1;
-        } else if let Some(last) = places.pop().flatten() {
-            places[at] = Some(last);
+    slots.extend(new.into_iter().map(Some));
+    // The remaining gaps are filled from the end.
+    let mut index = 0;
+    while index < slots.len() {
+        if slots[index].is_some() {
+            index += 1;
+        } else if let Some(last) = slots.pop().flatten() {
+            slots[index] = Some(last);
         }
     }
-    places.into_iter().flatten().collect()
+    slots.into_iter().flatten().collect()
 }
 
 #[cfg(test)]
@@ -141,8 +142,8 @@ mod tests {
 
     use super::*;
 
-    fn node() -> NodeView {
-        NodeView { name: "a".into(), zone: "z1".into(), port_addresses: Vec::new() }
+    fn node() -> NodeInfo {
+        NodeInfo { name: "a".into(), zone: "z1".into(), node_port_addresses: Vec::new() }
     }
 
     fn slice(endpoints: Value) -> Vec<Arc<Object>> {
@@ -161,29 +162,31 @@ mod tests {
     fn hints_count_only_when_all_ready_endpoints_have_them_and_one_fits() {
         let hinted = |ip: &str, zone: &str| json!({"addresses": [ip], "hints": {"forZones": [{"name": zone}]}});
         let all = of(json!([hinted("10.0.0.1", "z1"), hinted("10.0.0.2", "z2")]));
-        assert_eq!(text(anywhere(&all, &node())), ["10.0.0.1"]);
+        assert_eq!(text(cluster_endpoints(&all, &node())), ["10.0.0.1"]);
         let one_lacks = of(json!([hinted("10.0.0.1", "z1"), {"addresses": ["10.0.0.2"]}]));
-        assert_eq!(text(anywhere(&one_lacks, &node())), ["10.0.0.1", "10.0.0.2"]);
+        assert_eq!(text(cluster_endpoints(&one_lacks, &node())), ["10.0.0.1", "10.0.0.2"]);
         let none_fits = of(json!([hinted("10.0.0.1", "z3"), hinted("10.0.0.2", "z2")]));
-        assert_eq!(text(anywhere(&none_fits, &node())), ["10.0.0.1", "10.0.0.2"]);
+        assert_eq!(text(cluster_endpoints(&none_fits, &node())), ["10.0.0.1", "10.0.0.2"]);
     }
 
     #[test]
-    fn endpoints_that_end_serve_when_no_other_is_left() {
-        let ending = json!({"ready": false, "serving": true, "terminating": true});
-        let both = of(json!([{"addresses": ["10.0.0.1"], "conditions": ending}, {"addresses": ["10.0.0.2"]}]));
-        assert_eq!(text(anywhere(&both, &node())), ["10.0.0.2"]);
-        let one = of(json!([{"addresses": ["10.0.0.1"], "conditions": ending, "nodeName": "a"}]));
-        assert_eq!(text(anywhere(&one, &node())), ["10.0.0.1"]);
-        assert_eq!(text(on_this_node(&one)), ["10.0.0.1"]);
+    fn terminating_endpoints_are_used_when_none_is_ready() {
+        let terminating = json!({"ready": false, "serving": true, "terminating": true});
+        let both = of(json!([{"addresses": ["10.0.0.1"], "conditions": terminating}, {"addresses": ["10.0.0.2"]}]));
+        assert_eq!(text(cluster_endpoints(&both, &node())), ["10.0.0.2"]);
+        let one = of(json!([{"addresses": ["10.0.0.1"], "conditions": terminating, "nodeName": "a"}]));
+        assert_eq!(text(cluster_endpoints(&one, &node())), ["10.0.0.1"]);
+        assert_eq!(text(local_endpoints(&one)), ["10.0.0.1"]);
         let unready = of(json!([{"addresses": ["10.0.0.1"], "conditions": {"ready": false, "serving": false}}]));
-        assert!(anywhere(&unready, &node()).is_empty());
+        assert!(cluster_endpoints(&unready, &node()).is_empty());
     }
 
     #[test]
-    fn an_address_counts_for_the_pod_that_has_it_now() {
-        let ending = json!({"addresses": ["10.0.0.1"], "conditions": {"ready": false, "terminating": true}});
-        for order in [json!([ending, {"addresses": ["10.0.0.1"]}]), json!([{"addresses": ["10.0.0.1"]}, ending])] {
+    fn a_reused_address_belongs_to_the_pod_that_is_not_terminating() {
+        let terminating = json!({"addresses": ["10.0.0.1"], "conditions": {"ready": false, "terminating": true}});
+        for order in
+            [json!([terminating, {"addresses": ["10.0.0.1"]}]), json!([{"addresses": ["10.0.0.1"]}, terminating])]
+        {
             let endpoints = of(order);
             assert_eq!(endpoints.len(), 1);
             assert!(endpoints[0].ready);
@@ -191,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_keep_their_places() {
+    fn endpoints_keep_their_indexes() {
         let address = |n: u8| SocketAddr::from(([10, 0, 0, n], 80));
         let addresses = |list: &[u8]| list.iter().map(|n| address(*n)).collect::<Vec<_>>();
         let cases: [(&[u8], &[u8], &[u8]); 8] = [
@@ -205,7 +208,7 @@ mod tests {
             (&[1, 2], &[3, 4, 5], &[3, 4, 5]),
         ];
         for (old, wanted, expected) in cases {
-            assert_eq!(arranged(&addresses(old), addresses(wanted)), addresses(expected), "{old:?} -> {wanted:?}");
+            assert_eq!(keep_indexes(&addresses(old), addresses(wanted)), addresses(expected), "{old:?} -> {wanted:?}");
         }
     }
 }

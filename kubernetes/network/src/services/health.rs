@@ -1,4 +1,4 @@
-//! How the proxy does, as load balancers and monitoring ask kube-proxy.
+//! kube-proxy's health endpoints, its metrics, and the health check node ports that load balancers probe.
 
 use std::{
     collections::BTreeMap,
@@ -25,25 +25,25 @@ use tracing::warn;
 
 use crate::{
     Error,
-    http::{Reply, reply, serve},
-    nft::Family,
+    http::{HttpResponse, response, serve},
+    kernel::Family,
 };
 
-/// A change that waits longer for the kernel makes the proxy unhealthy.
-const LATE: Duration = Duration::from_secs(60);
+/// The proxy is unhealthy if a change has waited this long to reach the kernel.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const JSON: &str = "application/json";
-/// The cluster autoscaler is about to remove such a node.
-const GOING: &str = "ToBeDeletedByClusterAutoscaler";
+/// The taint of a node that the cluster autoscaler is about to remove.
+const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 
-/// The port where a balancer asks whether this node has endpoints of a service.
+/// A Service's `healthCheckNodePort`, where load balancers check whether this node has endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Check {
+pub struct HealthCheck {
     pub port: u16,
     pub local_endpoints: usize,
 }
 
-/// None for services whose balancer need not know.
-pub fn check(service: &Object, slices: &[Arc<Object>], node: &str) -> Option<Check> {
+/// Only a LoadBalancer Service with `externalTrafficPolicy: Local` has a health check.
+pub fn check(service: &Object, slices: &[Arc<Object>], node: &str) -> Option<HealthCheck> {
     if service["spec"]["type"] != "LoadBalancer" || service["spec"]["externalTrafficPolicy"] != "Local" {
         return None;
     }
@@ -53,15 +53,15 @@ pub fn check(service: &Object, slices: &[Arc<Object>], node: &str) -> Option<Che
     let mut addresses: Vec<&str> = here.map(|endpoint| endpoint.text("/addresses/0")).collect();
     addresses.sort_unstable();
     addresses.dedup();
-    Some(Check { port, local_endpoints: addresses.len() })
+    Some(HealthCheck { port, local_endpoints: addresses.len() })
 }
 
 #[derive(Default)]
 struct State {
     updated: Option<OffsetDateTime>,
     waiting_since: Option<Instant>,
-    going: bool,
-    checks: BTreeMap<Key, Check>,
+    is_node_ineligible: bool,
+    checks: BTreeMap<Key, HealthCheck>,
 }
 
 pub struct Health {
@@ -75,8 +75,8 @@ pub struct Health {
     updated: GaugeVec,
     queued: GaugeVec,
     no_local: GaugeVec,
-    asked: IntCounterVec,
-    asked_alive: IntCounterVec,
+    healthz_total: IntCounterVec,
+    livez_total: IntCounterVec,
     started: Gauge,
 }
 
@@ -87,14 +87,15 @@ impl Default for Health {
         let name = |name: &str| format!("kubeproxy_{name}");
         let registry = Registry::new();
         let duration = |named: &str, help: &str| {
-            let buckets = exponential_buckets(0.001, 2.0, 15).expect("they grow");
-            HistogramVec::new(HistogramOpts::new(name(named), help).buckets(buckets), &["ip_family"]).expect("valid")
+            let buckets = exponential_buckets(0.001, 2.0, 15).expect("the buckets increase");
+            HistogramVec::new(HistogramOpts::new(name(named), help).buckets(buckets), &["ip_family"])
+                .expect("the metric's name is valid")
         };
         let gauge = |named: &str, help: &str, labels: &[&str]| {
-            GaugeVec::new(Opts::new(name(named), help), labels).expect("valid")
+            GaugeVec::new(Opts::new(name(named), help), labels).expect("the metric's name is valid")
         };
         let counter = |named: &str, help: &str, labels: &[&str]| {
-            IntCounterVec::new(Opts::new(name(named), help), labels).expect("valid")
+            IntCounterVec::new(Opts::new(name(named), help), labels).expect("the metric's name is valid")
         };
         let health = Self {
             state: Mutex::default(),
@@ -122,9 +123,10 @@ impl Default for Health {
                 "Services with a Local traffic policy and no endpoint on this node",
                 &["ip_family", "traffic_policy"],
             ),
-            asked: counter("proxy_healthz_total", "Answers of /healthz", &["code"]),
-            asked_alive: counter("proxy_livez_total", "Answers of /livez", &["code"]),
-            started: Gauge::new("process_start_time_seconds", "When this process began").expect("valid"),
+            healthz_total: counter("proxy_healthz_total", "Answers of /healthz", &["code"]),
+            livez_total: counter("proxy_livez_total", "Answers of /livez", &["code"]),
+            started: Gauge::new("process_start_time_seconds", "When this process began")
+                .expect("the metric's name is valid"),
             registry,
         };
         let metrics: [Box<dyn prometheus::core::Collector>; 10] = [
@@ -135,11 +137,11 @@ impl Default for Health {
             Box::new(health.updated.clone()),
             Box::new(health.queued.clone()),
             Box::new(health.no_local.clone()),
-            Box::new(health.asked.clone()),
-            Box::new(health.asked_alive.clone()),
+            Box::new(health.healthz_total.clone()),
+            Box::new(health.livez_total.clone()),
             Box::new(health.started.clone()),
         ];
-        metrics.into_iter().for_each(|metric| health.registry.register(metric).expect("each has its name"));
+        metrics.into_iter().for_each(|metric| health.registry.register(metric).expect("metric names are unique"));
         health.started.set(unix_now());
         health
     }
@@ -150,31 +152,31 @@ fn unix_now() -> f64 {
 }
 
 impl Health {
-    /// A change is seen that the kernel does not know yet.
+    /// Records that a change is waiting to reach the kernel.
     pub fn queued(&self, families: &[Family]) {
         self.state.lock().waiting_since.get_or_insert_with(Instant::now);
-        names(families).for_each(|family| self.queued.with_label_values(&[family]).set(unix_now()));
+        family_labels(families).for_each(|family| self.queued.with_label_values(&[family]).set(unix_now()));
     }
 
-    pub fn synced(&self, families: &[Family], took: Duration, whole: bool) {
+    pub fn synced(&self, families: &[Family], took: Duration, is_full_sync: bool) {
         let mut state = self.state.lock();
         state.waiting_since = None;
         state.updated = Some(OffsetDateTime::now_utc());
-        for family in names(families) {
+        for family in family_labels(families) {
             self.duration.with_label_values(&[family]).observe(took.as_secs_f64());
-            let kind = if whole { &self.full } else { &self.partial };
+            let kind = if is_full_sync { &self.full } else { &self.partial };
             kind.with_label_values(&[family]).observe(took.as_secs_f64());
             self.updated.with_label_values(&[family]).set(unix_now());
         }
     }
 
     pub fn failed(&self, families: &[Family]) {
-        names(families).for_each(|family| self.failures.with_label_values(&[family]).inc());
+        family_labels(families).for_each(|family| self.failures.with_label_values(&[family]).inc());
     }
 
-    /// How many services lack an endpoint here, for their `internal` and `external` policy.
+    /// Records how many ports with a `Local` internal or external traffic policy have no local endpoint.
     pub fn without_endpoints(&self, family: Family, internal: usize, external: usize) {
-        for family in names(&[family]) {
+        for family in family_labels(&[family]) {
             for (policy, count) in [("internal", internal), ("external", external)] {
                 self.no_local.with_label_values(&[family, policy]).set(u32::try_from(count).unwrap_or(u32::MAX).into());
             }
@@ -182,17 +184,18 @@ impl Health {
     }
 
     pub fn node(&self, node: Option<&Object>) {
-        let going =
-            |node: &Object| node.is_deleted() || node.items("/spec/taints").iter().any(|taint| taint["key"] == GOING);
-        self.state.lock().going = node.is_none_or(going);
+        let is_node_ineligible = |node: &Object| {
+            node.is_deleted() || node.items("/spec/taints").iter().any(|taint| taint["key"] == TO_BE_DELETED_TAINT)
+        };
+        self.state.lock().is_node_ineligible = node.is_none_or(is_node_ineligible);
     }
 
     fn healthy(&self) -> bool {
-        self.state.lock().waiting_since.is_none_or(|since| since.elapsed() < LATE)
+        self.state.lock().waiting_since.is_none_or(|since| since.elapsed() < SYNC_TIMEOUT)
     }
 
-    /// What balancers may ask from now on, and where.
-    pub async fn set_checks(self: &Arc<Self>, checks: &BTreeMap<Key, Check>, addresses: &[IpAddr]) {
+    /// Serves exactly these health checks on these addresses from now on.
+    pub async fn set_checks(self: &Arc<Self>, checks: &BTreeMap<Key, HealthCheck>, addresses: &[IpAddr]) {
         self.state.lock().checks.clone_from(checks);
         let mut new = Vec::new();
         {
@@ -212,7 +215,7 @@ impl Health {
                 match TcpListener::bind((*address, check.port)).await {
                     Ok(listener) => {
                         let (health, service) = (self.clone(), service.clone());
-                        let task = tokio::spawn(serve(listener, move |_| health.check_of(&service)));
+                        let task = tokio::spawn(serve(listener, move |_| health.serve_health_check(&service)));
                         tasks.push(task.abort_handle());
                     }
                     Err(error) => {
@@ -224,7 +227,7 @@ impl Health {
         }
     }
 
-    fn check_of(&self, service: &Key) -> Reply {
+    fn serve_health_check(&self, service: &Key) -> HttpResponse {
         let healthy = self.healthy();
         let count = self.state.lock().checks.get(service).map_or(0, |check| check.local_endpoints);
         let status = if healthy && count > 0 { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -233,51 +236,51 @@ impl Health {
             "localEndpoints": count,
             "serviceProxyHealthy": healthy,
         });
-        let mut reply = reply(status, JSON, format!("{body:#}"));
-        reply.headers_mut().insert("x-load-balancing-endpoint-weight", count.into());
-        reply
+        let mut response = response(status, JSON, format!("{body:#}"));
+        response.headers_mut().insert("x-load-balancing-endpoint-weight", count.into());
+        response
     }
 
-    fn health_of(&self, path: &str) -> Reply {
+    fn serve_health(&self, path: &str) -> HttpResponse {
         let (with_node, counter) = match path {
-            "/healthz" => (true, &self.asked),
-            "/livez" => (false, &self.asked_alive),
-            _ => return reply(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", "404 page not found\n"),
+            "/healthz" => (true, &self.healthz_total),
+            "/livez" => (false, &self.livez_total),
+            _ => return response(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", "404 page not found\n"),
         };
-        let working = self.healthy();
+        let is_proxy_healthy = self.healthy();
         let state = self.state.lock();
-        let healthy = working && !(with_node && state.going);
+        let healthy = is_proxy_healthy && !(with_node && state.is_node_ineligible);
         let time = |time: OffsetDateTime| schema::time::format(time);
         let now = time(OffsetDateTime::now_utc());
         let updated = state.updated.map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), time);
         let mut body = json!({
             "lastUpdated": if healthy { &now } else { &updated },
             "currentTime": now,
-            "healthy": working,
-            "status": {"IPv4": {"lastUpdated": updated, "healthy": working}},
+            "healthy": is_proxy_healthy,
+            "status": {"IPv4": {"lastUpdated": updated, "healthy": is_proxy_healthy}},
         });
         if with_node {
-            body["nodeEligible"] = (!state.going).into();
+            body["nodeEligible"] = (!state.is_node_ineligible).into();
         }
         let status = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         counter.with_label_values(&[status.as_str()]).inc();
-        reply(status, JSON, body.to_string())
+        response(status, JSON, body.to_string())
     }
 
-    fn metrics_of(&self, path: &str) -> Reply {
+    fn serve_metrics(&self, path: &str) -> HttpResponse {
         const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
         match path {
-            "/healthz" => reply(StatusCode::OK, TEXT, "ok"),
-            "/proxyMode" => reply(StatusCode::OK, TEXT, "nftables"),
+            "/healthz" => response(StatusCode::OK, TEXT, "ok"),
+            "/proxyMode" => response(StatusCode::OK, TEXT, "nftables"),
             "/metrics" => match TextEncoder::new().encode_to_string(&self.registry.gather()) {
-                Ok(text) => reply(StatusCode::OK, TEXT, text),
-                Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, error.to_string()),
+                Ok(text) => response(StatusCode::OK, TEXT, text),
+                Err(error) => response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, error.to_string()),
             },
-            _ => reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
+            _ => response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
         }
     }
 
-    /// `/healthz` and `/livez` at the one address, `/metrics` at the other. They end when what is returned is dropped.
+    /// Serves `/healthz` and `/livez` at `healthz`, and `/metrics` at `metrics`, until the result is dropped.
     pub async fn listen(
         self: &Arc<Self>,
         healthz: Option<SocketAddr>,
@@ -287,17 +290,17 @@ impl Health {
         let bind = async |at: SocketAddr| TcpListener::bind(at).await.map_err(|source| Error::Listen { at, source });
         if let Some(at) = healthz {
             let health = self.clone();
-            servers.spawn(serve(bind(at).await?, move |path| health.health_of(path)));
+            servers.spawn(serve(bind(at).await?, move |path| health.serve_health(path)));
         }
         if let Some(at) = metrics {
             let health = self.clone();
-            servers.spawn(serve(bind(at).await?, move |path| health.metrics_of(path)));
+            servers.spawn(serve(bind(at).await?, move |path| health.serve_metrics(path)));
         }
         Ok(servers)
     }
 }
 
-fn names(families: &[Family]) -> impl Iterator<Item = &'static str> {
+fn family_labels(families: &[Family]) -> impl Iterator<Item = &'static str> {
     FAMILIES.into_iter().filter(|(family, _)| families.contains(family)).map(|(_, name)| name)
 }
 
@@ -306,18 +309,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_without_endpoints_wants_no_traffic() {
+    fn the_health_check_fails_without_local_endpoints() {
         let health = Health::default();
         let key = Key::new("a", "web");
         let set = |count| {
-            health.state.lock().checks = BTreeMap::from([(key.clone(), Check { port: 1, local_endpoints: count })])
+            health.state.lock().checks =
+                BTreeMap::from([(key.clone(), HealthCheck { port: 1, local_endpoints: count })])
         };
         set(0);
-        assert_eq!(health.check_of(&key).status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(health.serve_health_check(&key).status(), StatusCode::SERVICE_UNAVAILABLE);
         set(2);
-        let reply = health.check_of(&key);
+        let response = health.serve_health_check(&key);
         assert_eq!(
-            (reply.status(), &reply.headers()["x-load-balancing-endpoint-weight"]),
+            (response.status(), &response.headers()["x-load-balancing-endpoint-weight"]),
             (StatusCode::OK, &"2".parse().unwrap())
         );
     }
@@ -327,18 +331,18 @@ mod tests {
         let health = Health::default();
         health.node(Some(&json!({})));
         health.queued(&[Family::V4]);
-        assert_eq!(health.health_of("/healthz").status(), StatusCode::OK);
-        tokio::time::advance(LATE).await;
-        assert_eq!(health.health_of("/livez").status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(health.serve_health("/healthz").status(), StatusCode::OK);
+        tokio::time::advance(SYNC_TIMEOUT).await;
+        assert_eq!(health.serve_health("/livez").status(), StatusCode::SERVICE_UNAVAILABLE);
         health.synced(&[Family::V4], Duration::ZERO, false);
-        assert_eq!(health.health_of("/healthz").status(), StatusCode::OK);
-        health.node(Some(&json!({"spec": {"taints": [{"key": GOING}]}})));
-        assert_eq!(health.health_of("/healthz").status(), StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(health.health_of("/livez").status(), StatusCode::OK);
+        assert_eq!(health.serve_health("/healthz").status(), StatusCode::OK);
+        health.node(Some(&json!({"spec": {"taints": [{"key": TO_BE_DELETED_TAINT}]}})));
+        assert_eq!(health.serve_health("/healthz").status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(health.serve_health("/livez").status(), StatusCode::OK);
     }
 
     #[test]
-    fn balancers_ask_only_for_services_that_stay_on_their_node() {
+    fn only_load_balancers_with_the_policy_local_have_a_health_check() {
         let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 32000});
         let slice = |endpoints| vec![Arc::new(json!({"endpoints": endpoints}))];
         let endpoints = json!([
@@ -347,7 +351,7 @@ mod tests {
             {"addresses": ["10.0.0.3"], "nodeName": "a", "conditions": {"ready": false}},
         ]);
         let found = check(&json!({"spec": spec}), &slice(endpoints), "a");
-        assert_eq!(found, Some(Check { port: 32000, local_endpoints: 1 }));
+        assert_eq!(found, Some(HealthCheck { port: 32000, local_endpoints: 1 }));
         assert_eq!(check(&json!({"spec": {"type": "NodePort"}}), &[], "a"), None);
     }
 }

@@ -1,12 +1,11 @@
-//! Removes the rules of a kube-proxy that this proxy replaces. They would go on sending traffic to old endpoints.
+//! Removes the rules of a kube-proxy that this proxy replaces. They would keep sending traffic to old endpoints.
 
 use crate::{
     Error,
-    kernel::{iptables, links},
-    nft,
+    kernel::{exec, iptables, links, nft},
 };
 
-/// `KUBE-FIREWALL` and the kubelet's chains are not the proxy's alone, and stay.
+/// `KUBE-FIREWALL` is shared with the kubelet, so it stays, as do the kubelet's own chains.
 const CHAINS: [&str; 13] = [
     "KUBE-SERVICES",
     "KUBE-EXTERNAL-SERVICES",
@@ -23,16 +22,16 @@ const CHAINS: [&str; 13] = [
     "KUBE-IPVS-OUT-FILTER",
 ];
 const CHAIN_PREFIXES: [&str; 6] = ["KUBE-SVC-", "KUBE-SVL-", "KUBE-EXT-", "KUBE-FW-", "KUBE-SEP-", "KUBE-XLB-"];
-/// Holds the Services' addresses in IPVS mode.
+/// This interface holds the Services' addresses in IPVS mode.
 const IPVS_INTERFACE: &str = "kube-ipvs0";
 
 /// Removes kube-proxy's rules of all modes.
 pub async fn remove_kube_proxy() -> Result<(), Error> {
     nft::apply(&nft::delete_table("kube-proxy")).await?;
     if links::named(&links::all().await?, IPVS_INTERFACE).is_some() {
-        nft::run("ip", &["link", "delete", IPVS_INTERFACE], "").await?;
+        exec::run("ip", &["link", "delete", IPVS_INTERFACE], "").await?;
     }
-    let is_proxys =
+    let is_proxy_chain =
         |chain: &str| CHAINS.contains(&chain) || CHAIN_PREFIXES.iter().any(|prefix| chain.starts_with(prefix));
-    iptables::remove_chains(&["nat", "filter", "mangle"], is_proxys).await
+    iptables::remove_chains(&["nat", "filter", "mangle"], is_proxy_chain).await
 }

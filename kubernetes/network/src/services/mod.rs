@@ -8,7 +8,6 @@
 
 mod applied;
 mod command;
-mod connections;
 mod conntrack;
 mod element;
 mod endpoint;
@@ -16,6 +15,7 @@ mod health;
 mod kube_proxy;
 mod options;
 mod port;
+mod stale;
 mod table;
 
 use futures::future::BoxFuture;
@@ -35,10 +35,10 @@ use tracing::{info, warn};
 
 pub(crate) use self::table::CONNECTION_MARK;
 use self::{
-    applied::{Applied, Step},
-    endpoint::NodeView,
-    health::{Check, Health},
-    table::{Surroundings, TABLE},
+    applied::{AppliedServices, Update},
+    endpoint::NodeInfo,
+    health::{Health, HealthCheck},
+    table::{TABLE, TableSettings},
 };
 pub use self::{
     command::{Command, FLAGS},
@@ -48,8 +48,7 @@ pub use self::{
 };
 use crate::{
     Error,
-    kernel::{self, RouteEvents, Table},
-    nft::{self, Family},
+    kernel::{self, Family, RouteEvents, Table, exec, nft},
     retry::Retry,
 };
 
@@ -74,7 +73,7 @@ pub fn services(
         }
         if options.init_only {
             if !kernel::sysctl::exists("net/netfilter/nf_conntrack_max") {
-                nft::run("modprobe", &["nf_conntrack"], "").await?;
+                exec::run("modprobe", &["nf_conntrack"], "").await?;
             }
             return options.conntrack.apply();
         }
@@ -99,7 +98,7 @@ pub fn services(
 /// Takes the table away, and the route to services.
 pub async fn remove_services() -> Result<(), Error> {
     for family in Family::available() {
-        nft::run("ip", &[family.ip_option(), "route", "flush", "proto", ROUTE], "").await?;
+        exec::run("ip", &[family.ip_option(), "route", "flush", "proto", ROUTE], "").await?;
     }
     nft::apply(&nft::delete_table(TABLE)).await
 }
@@ -112,9 +111,9 @@ struct Proxy {
     slices_of: Index,
     /// This node alone.
     node: Cache,
-    view: NodeView,
-    applied: Applied,
-    checks: BTreeMap<Key, Check>,
+    view: NodeInfo,
+    applied: AppliedServices,
+    checks: BTreeMap<Key, HealthCheck>,
     health: Arc<Health>,
     table: Table,
     events: RouteEvents,
@@ -126,13 +125,13 @@ impl Proxy {
         let slices = caches.of(&resource::ENDPOINT_SLICES);
         let own_node = Selection::all().fields(format!("metadata.name={}", options.node));
         Self {
-            families: Family::ALL.into_iter().filter(|family| family.is_there()).collect(),
+            families: Family::ALL.into_iter().filter(|family| family.is_available()).collect(),
             services: caches.of(&resource::SERVICES),
             slices_of: slices.index(|slice| service_of(slice).map(|key| key.to_string()).into_iter().collect()),
             slices,
             node: Cache::start(client, resource::NODES, own_node),
-            view: NodeView::default(),
-            applied: Applied::default(),
+            view: NodeInfo::default(),
+            applied: AppliedServices::default(),
             checks: BTreeMap::new(),
             health,
             table: Table::new(TABLE),
@@ -169,7 +168,7 @@ impl Proxy {
                 changed.clear();
                 self.whole().await
             } else {
-                self.apply(std::mem::take(&mut changed)).await.map(|again| changed.extend(again))
+                self.apply(std::mem::take(&mut changed)).await.map(|requeue| changed.extend(requeue))
             };
             if let Err(error) = done {
                 self.health.failed(&self.families);
@@ -183,11 +182,11 @@ impl Proxy {
             }
             self.health.synced(&self.families, start.elapsed(), anew);
             for family in &self.families {
-                let (internal, external) = self.applied.lacking(*family);
+                let (internal, external) = self.applied.no_local_endpoints(*family);
                 self.health.without_endpoints(*family, internal, external);
             }
             if anew || checks != self.checks {
-                self.health.set_checks(&self.checks, &self.view.port_addresses).await;
+                self.health.set_checks(&self.checks, &self.view.node_port_addresses).await;
             }
             tokio::time::sleep(self.options.pause).await;
             loop {
@@ -231,12 +230,12 @@ impl Proxy {
         let node = self.node.get("", &self.options.node);
         self.health.node(node.as_deref());
         let Some(node) = node else { return false };
-        let port_addresses = match &self.options.node_ports {
+        let node_port_addresses = match &self.options.node_ports {
             NodePorts::Primary => node_addresses(&node),
             NodePorts::Within(ranges) => own_addresses(ranges),
         };
         let zone = node.label("topology.kubernetes.io/zone").unwrap_or_default().to_owned();
-        let view = NodeView { name: self.options.node.clone(), zone, port_addresses };
+        let view = NodeInfo { name: self.options.node.clone(), zone, node_port_addresses };
         let changed = view != self.view;
         self.view = view;
         changed
@@ -244,25 +243,25 @@ impl Proxy {
 
     async fn whole(&mut self) -> Result<(), Error> {
         self.view.name.clone_from(&self.options.node);
-        self.applied = Applied::default();
+        self.applied = AppliedServices::default();
         self.checks.clear();
         let all = self.services.list("").iter().map(|service| Key::of(service)).collect();
-        let mut again = self.plan(all).again;
-        while !again.is_empty() {
-            again = self.plan(again.into_iter().collect()).again;
+        let mut requeue = self.plan(all).requeue;
+        while !requeue.is_empty() {
+            requeue = self.plan(requeue.into_iter().collect()).requeue;
         }
-        let around = Surroundings {
+        let settings = TableSettings {
             pods: self.options.pod_ranges.clone(),
             services: self.options.service_ranges.clone(),
             masquerade_all: self.options.masquerade_all,
         };
-        let step = self.applied.whole(&self.families, &around);
-        if let Err(error) = self.table.apply(&step.commands).await {
+        let update = self.applied.full_sync(&self.families, &settings);
+        if let Err(error) = self.table.apply(&update.commands).await {
             let Error::Refused { program: "nft", message } = error else { return Err(error) };
             // Left by another version, whose sets look different.
             info!(message, "replacing the table of services");
             remove_services().await?;
-            self.table.apply(&step.commands).await?;
+            self.table.apply(&update.commands).await?;
         }
         self.tune().await;
         // Only now that our table has taken over.
@@ -271,7 +270,7 @@ impl Proxy {
         {
             warn!(%error, "kube-proxy's rules are still there and may send traffic to old endpoints");
         }
-        forget(&step).await;
+        forget(&update).await;
         self.lead_to_services().await;
         Ok(())
     }
@@ -282,14 +281,14 @@ impl Proxy {
         for range in &self.options.service_ranges {
             let family = if range.addr().is_ipv4() { "-4" } else { "-6" };
             let some = range.hosts().next().unwrap_or(range.addr()).to_string();
-            if nft::run("ip", &[family, "route", "get", &some], "").await.is_ok() {
+            if exec::run("ip", &[family, "route", "get", &some], "").await.is_ok() {
                 continue;
             }
             let own = self.node.get("", &self.options.node).map_or_else(Vec::new, |node| node_addresses(&node));
             let Some(own) = own.into_iter().find(|own| own.is_ipv4() == range.addr().is_ipv4()) else { continue };
             let (range, own) = (range.trunc().to_string(), own.to_string());
             let route = [family, "route", "replace", &range, "dev", "lo", "src", &own, "proto", ROUTE];
-            if let Err(error) = nft::run("ip", &route, "").await {
+            if let Err(error) = exec::run("ip", &route, "").await {
                 warn!(%error, "the node itself cannot reach services");
             }
         }
@@ -300,15 +299,15 @@ impl Proxy {
         if changed.is_empty() {
             return Ok(Vec::new());
         }
-        let step = self.plan(changed);
-        if !step.commands.is_empty() {
-            self.table.apply(&step.commands).await?;
+        let update = self.plan(changed);
+        if !update.commands.is_empty() {
+            self.table.apply(&update.commands).await?;
         }
-        forget(&step).await;
-        Ok(step.again)
+        forget(&update).await;
+        Ok(update.requeue)
     }
 
-    fn plan(&mut self, changed: BTreeSet<Key>) -> Step {
+    fn plan(&mut self, changed: BTreeSet<Key>) -> Update {
         let mut ports = |key: Key| {
             let slices = self.slices_of.get(&key.to_string());
             let service = self.services.by_key(&key);
@@ -325,14 +324,14 @@ impl Proxy {
     }
 }
 
-async fn forget(step: &Step) {
-    if !step.flows.is_empty()
-        && let Err(error) = connections::end_flows(&step.flows).await
+async fn forget(update: &Update) {
+    if !update.stale_flows.is_empty()
+        && let Err(error) = stale::delete_flows(&update.stale_flows).await
     {
         warn!(%error, "UDP clients of services may wait for endpoints that are gone");
     }
-    if !step.sessions.is_empty()
-        && let Err(error) = connections::end_sessions(&step.sessions).await
+    if !update.stale_sessions.is_empty()
+        && let Err(error) = stale::delete_sessions(&update.stale_sessions).await
     {
         warn!(%error, "clients may stay with endpoints that are gone");
     }

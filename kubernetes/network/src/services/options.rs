@@ -1,4 +1,4 @@
-//! What the proxy is told at its start.
+//! The service proxy's settings.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -10,25 +10,25 @@ use super::Conntrack;
 pub struct Options {
     /// The node's name.
     pub node: String,
-    /// All pods' addresses.
+    /// The cluster's pod CIDRs.
     pub pod_ranges: Vec<IpNet>,
-    /// All services' addresses.
+    /// The cluster's Service CIDRs.
     pub service_ranges: Vec<IpNet>,
     pub node_ports: NodePorts,
-    /// Whether clients of cluster addresses are always seen as this node.
+    /// Whether all traffic to cluster IPs is masqueraded.
     pub masquerade_all: bool,
-    /// The least time between two changes of the table.
+    /// The minimum time between two syncs: kube-proxy's `minSyncPeriod`.
     pub pause: Duration,
-    /// Where `/healthz` and `/livez` answer.
+    /// The address that serves `/healthz` and `/livez`.
     pub healthz: Option<SocketAddr>,
-    /// Where `/metrics` answers.
+    /// The address that serves `/metrics`.
     pub metrics: Option<SocketAddr>,
     /// Whether it is an error if `healthz` or `metrics` cannot be bound.
     pub must_listen: bool,
     pub conntrack: Conntrack,
-    /// Apply `conntrack`, and end.
+    /// Whether the proxy only applies `conntrack` and then returns.
     pub init_only: bool,
-    /// For the whole process.
+    /// The OOM score adjustment, which applies to the whole process.
     pub oom_score_adj: Option<i64>,
     /// Whether the rules of a kube-proxy that ran here before are removed.
     pub replaces_kube_proxy: bool,
@@ -54,11 +54,11 @@ impl Options {
     }
 }
 
-/// The node's addresses that node ports answer on.
+/// The addresses on which node ports are served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodePorts {
-    /// Those in the Node's status.
+    /// The InternalIPs in the Node's status.
     Primary,
-    /// All of its interfaces' in these ranges.
+    /// All addresses of the node's interfaces that are in these ranges.
     Within(Vec<IpNet>),
 }

@@ -1,4 +1,4 @@
-//! What one port of a service asks of a node, as a function of the cluster's objects.
+//! Computes the frontends and endpoints of each Service port, from the Service and its EndpointSlices.
 
 use std::{
     fmt,
@@ -9,8 +9,8 @@ use std::{
 use ipnet::IpNet;
 use schema::{Object, ObjectExt};
 
-use super::endpoint::{NodeView, anywhere, endpoints, on_this_node};
-use crate::nft::Family;
+use super::endpoint::{NodeInfo, cluster_endpoints, endpoints, local_endpoints};
+use crate::kernel::Family;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Protocol {
@@ -40,7 +40,7 @@ impl Protocol {
     }
 }
 
-/// Where clients send to.
+/// An address, protocol and port that clients of a Service connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Frontend {
     pub address: IpAddr,
@@ -54,29 +54,29 @@ impl fmt::Display for Frontend {
     }
 }
 
-/// One port of a service in one address family.
+/// One port of a Service in one address family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServicePort {
     pub cluster: Frontend,
-    /// Node ports, external addresses and those of load balancers.
+    /// Node ports, external IPs and load balancer IPs.
     pub external: Vec<Frontend>,
-    /// Those of `external` that only `sources` may use.
-    pub guarded: Vec<Frontend>,
-    pub sources: Vec<IpNet>,
-    /// The endpoints for traffic that no policy keeps on this node.
-    pub anywhere: Vec<SocketAddr>,
-    /// Those on this node, if a policy asks for them.
-    pub here: Vec<SocketAddr>,
-    /// Endpoints of this node in use: they may meet themselves.
+    /// The load balancer frontends that only `source_ranges` may use.
+    pub firewalled: Vec<Frontend>,
+    pub source_ranges: Vec<IpNet>,
+    /// The endpoints for the traffic policy `Cluster`.
+    pub cluster_endpoints: Vec<SocketAddr>,
+    /// The endpoints for the traffic policy `Local`. Empty if neither policy is `Local`.
+    pub local_endpoints: Vec<SocketAddr>,
+    /// The local endpoints in use. Their connections to the Service may come back to them and need masquerading.
     pub hairpins: Vec<IpAddr>,
-    /// Whether the service has a usable endpoint on any node.
-    pub served: bool,
-    pub internal_here: bool,
-    pub external_here: bool,
-    /// For how many seconds a client stays with its endpoint.
+    /// Whether the Service has a usable endpoint on any node.
+    pub has_endpoints: bool,
+    pub internal_policy_local: bool,
+    pub external_policy_local: bool,
+    /// The timeout of `ClientIP` session affinity, in seconds.
     pub affinity: Option<u32>,
-    /// All that still answer: who talks to another one talks to nobody.
-    pub alive: Vec<SocketAddr>,
+    /// All serving endpoints. A UDP flow to any other address is stale.
+    pub serving_endpoints: Vec<SocketAddr>,
 }
 
 impl ServicePort {
@@ -85,8 +85,8 @@ impl ServicePort {
     }
 }
 
-/// None for services that have no addresses of their own or are served by another proxy.
-pub fn ports(service: &Object, slices: &[Arc<Object>], node: &NodeView) -> Vec<ServicePort> {
+/// Returns no ports for a Service that has no cluster IP or that another proxy serves.
+pub fn ports(service: &Object, slices: &[Arc<Object>], node: &NodeInfo) -> Vec<ServicePort> {
     if service.label("service.kubernetes.io/service-proxy-name").is_some() || service["spec"]["type"] == "ExternalName"
     {
         return Vec::new();
@@ -107,7 +107,7 @@ fn one(
     port: &Object,
     address: IpAddr,
     slices: &[Arc<Object>],
-    node: &NodeView,
+    node: &NodeInfo,
 ) -> Option<ServicePort> {
     let family = Family::of(address);
     let protocol = Protocol::read(port.text("/protocol"))?;
@@ -117,40 +117,42 @@ fn one(
     let mut external: Vec<Frontend> = Vec::new();
     let of_family = |address: &IpAddr| Family::of(*address) == family;
     if let Some(node_port) = port.int("/nodePort").and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0) {
-        let addresses = node.port_addresses.iter().filter(|address| of_family(address));
+        let addresses = node.node_port_addresses.iter().filter(|address| of_family(address));
         external.extend(addresses.map(|address| Frontend { address: *address, protocol, port: node_port }));
     }
     external.extend(texts(service.items("/spec/externalIPs")).filter(of_family).map(at));
     let ingress = service.items("/status/loadBalancer/ingress").iter();
     let ingress = ingress.filter(|ingress| ingress["ipMode"].as_str().is_none_or(|mode| mode == "VIP"));
-    let balanced: Vec<Frontend> =
+    let load_balancer: Vec<Frontend> =
         ingress.filter_map(|ingress| ingress.text("/ip").parse().ok()).filter(of_family).map(at).collect();
-    external.extend(&balanced);
+    external.extend(&load_balancer);
     external.sort_unstable();
     external.dedup();
 
-    let mut sources: Vec<IpNet> = service
+    let mut source_ranges: Vec<IpNet> = service
         .items("/spec/loadBalancerSourceRanges")
         .iter()
         .filter_map(|range| range.as_str()?.trim().parse().ok())
         .filter(|range: &IpNet| of_family(&range.addr()))
         .collect();
-    if sources.iter().any(|range| range.prefix_len() == 0) {
-        sources.clear();
+    if source_ranges.iter().any(|range| range.prefix_len() == 0) {
+        source_ranges.clear();
     }
-    let guarded = if sources.is_empty() { Vec::new() } else { balanced };
-    if node.port_addresses.iter().any(|address| sources.iter().any(|range| range.contains(address))) {
-        // Where a balancer's address is also one of the node's, the node itself comes from that address.
-        sources.extend(guarded.iter().map(|frontend| IpNet::from(frontend.address)));
+    let firewalled = if source_ranges.is_empty() { Vec::new() } else { load_balancer };
+    if node.node_port_addresses.iter().any(|address| source_ranges.iter().any(|range| range.contains(address))) {
+        // If a load balancer IP is also an address of the node, the node's own connections have it as their source.
+        source_ranges.extend(firewalled.iter().map(|frontend| IpNet::from(frontend.address)));
     }
 
     let reachable = port.int("/nodePort").is_some_and(|port| port != 0) || !external.is_empty();
-    let internal_here = service["spec"]["internalTrafficPolicy"] == "Local";
-    let external_here = reachable && service["spec"]["externalTrafficPolicy"] == "Local";
+    let internal_policy_local = service["spec"]["internalTrafficPolicy"] == "Local";
+    let external_policy_local = reachable && service["spec"]["externalTrafficPolicy"] == "Local";
     let endpoints = endpoints(slices, port.text("/name"), &protocol.name().to_uppercase(), family, node);
-    let anywhere = if internal_here && !reachable { Vec::new() } else { anywhere(&endpoints, node) };
-    let here = if internal_here || external_here { on_this_node(&endpoints) } else { Vec::new() };
-    let used = |address: &SocketAddr| anywhere.contains(address) || here.contains(address);
+    let cluster_endpoints =
+        if internal_policy_local && !reachable { Vec::new() } else { cluster_endpoints(&endpoints, node) };
+    let local_endpoints =
+        if internal_policy_local || external_policy_local { local_endpoints(&endpoints) } else { Vec::new() };
+    let used = |address: &SocketAddr| cluster_endpoints.contains(address) || local_endpoints.contains(address);
     let mut hairpins: Vec<IpAddr> = endpoints
         .iter()
         .filter(|endpoint| endpoint.local && used(&endpoint.address))
@@ -163,16 +165,20 @@ fn one(
     Some(ServicePort {
         cluster: at(address),
         external,
-        guarded,
-        sources: IpNet::aggregate(&sources),
-        served: endpoints.iter().any(|endpoint| endpoint.ready || endpoint.serving && endpoint.terminating),
+        firewalled,
+        source_ranges: IpNet::aggregate(&source_ranges),
+        has_endpoints: endpoints.iter().any(|endpoint| endpoint.ready || endpoint.serving && endpoint.terminating),
         hairpins,
-        internal_here,
-        external_here,
+        internal_policy_local,
+        external_policy_local,
         affinity: sticky.then(|| u32::try_from(seconds).unwrap_or(10800)),
-        alive: endpoints.iter().filter(|endpoint| endpoint.serving).map(|endpoint| endpoint.address).collect(),
-        anywhere,
-        here,
+        serving_endpoints: endpoints
+            .iter()
+            .filter(|endpoint| endpoint.serving)
+            .map(|endpoint| endpoint.address)
+            .collect(),
+        cluster_endpoints,
+        local_endpoints,
     })
 }
 

@@ -1,25 +1,26 @@
-//! The table that every node has alike. Services are elements of its sets and maps, so it does not grow with them.
+//! The fixed part of the proxy's table. Services are elements of sets and maps, so the rules do not grow with them.
 //!
-//! A new connection to `10.96.0.1 . tcp . 80` finds in `services` the chain for its number of endpoints, `tcp-3`. That
-//! one looks up `10.96.0.1 . 80 . 2` in `tcp-endpoints`, the last number drawn by lot: `10.1.0.7 . 8080`.
+//! A new connection to `10.96.0.1 . tcp . 80` finds the chain for its number of endpoints, `tcp-3`, in the map
+//! `services`. That chain draws a random index and looks up `10.96.0.1 . 80 . 2` in `tcp-endpoints`, which gives
+//! `10.1.0.7 . 8080`.
 
 use std::fmt::{self, Write as _};
 
 use ipnet::IpNet;
 
 use super::{element::Set, port::Protocol};
-use crate::nft::Family;
+use crate::kernel::Family;
 
 pub const TABLE: &str = "rudder-services";
-/// The bit of the connection mark by which the openings in the host's firewall recognise a connection to a service.
+/// The bit of the connection mark by which the host firewall's rules recognize a connection to a Service.
 pub const CONNECTION_MARK: u32 = 0x4000;
 
-/// Chains that elements lead to. Those with a number come with their first use, and stay.
+/// The chains that map elements refer to. Those with a number are created on first use and never deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Chain {
     Pick { protocol: Protocol, count: usize, sticky: bool, local: bool },
-    Remember(u32),
-    Refuse,
+    RecordAffinity(u32),
+    Reject,
     Masquerade,
     MasqueradeOwn,
 }
@@ -29,21 +30,21 @@ impl Chain {
         Self::Pick { protocol, count, sticky, local }
     }
 
-    /// The commands that make it, or make it anew.
+    /// Returns the commands that create the chain or replace its rules.
     pub fn create(self, family: Family) -> String {
         let ip = family.name();
         let rules = match self {
             Self::Pick { protocol, count, sticky, local } => {
                 let endpoints = if local { Set::LocalEndpoints(protocol) } else { Set::Endpoints(protocol) }.name();
                 let protocol = protocol.name();
-                let known = format!("dnat to {ip} saddr . {ip} daddr . meta l4proto . th dport map @affinity");
-                let drawn =
+                let affinity_endpoint = format!("dnat to {ip} saddr . {ip} daddr . meta l4proto . th dport map @affinity");
+                let random_endpoint =
                     format!("dnat to {ip} daddr . {protocol} dport . numgen random mod {count} map @{endpoints}");
                 let mark = format!("ct mark set ct mark | {CONNECTION_MARK:#x}");
-                if sticky { vec![mark, known, drawn] } else { vec![mark, drawn] }
+                if sticky { vec![mark, affinity_endpoint, random_endpoint] } else { vec![mark, random_endpoint] }
             }
-            // The kernel's packet filter knows a connection's original port only together with its protocol.
-            Self::Remember(seconds) => Protocol::ALL
+            // nftables can match a connection's original port only after it has matched the protocol.
+            Self::RecordAffinity(seconds) => Protocol::ALL
                 .iter()
                 .map(|protocol| {
                     format!(
@@ -53,9 +54,9 @@ impl Chain {
                     )
                 })
                 .collect(),
-            Self::Refuse => vec!["reject".into()],
+            Self::Reject => vec!["reject".into()],
             Self::Masquerade => vec!["masquerade fully-random".into()],
-            // The node's own traffic may have come from the service's address.
+            // The node's own traffic may have the Service's address as its source.
             Self::MasqueradeOwn => vec!["fib saddr type local masquerade fully-random".into()],
         };
         let mut commands = format!("add chain {ip} {TABLE} {self}\nflush chain {ip} {TABLE} {self}\n");
@@ -75,30 +76,30 @@ impl fmt::Display for Chain {
                 let sticky = if *sticky { "sticky-" } else { "" };
                 write!(f, "{local}{sticky}{protocol}-{count}")
             }
-            Self::Remember(seconds) => write!(f, "remember-{seconds}"),
-            Self::Refuse => f.write_str("refuse"),
+            Self::RecordAffinity(seconds) => write!(f, "remember-{seconds}"),
+            Self::Reject => f.write_str("refuse"),
             Self::Masquerade => f.write_str("masquerade-all"),
             Self::MasqueradeOwn => f.write_str("masquerade-own"),
         }
     }
 }
 
-/// What the table knows besides services.
+/// The settings that the fixed part of the table depends on.
 #[derive(Clone, Debug, Default)]
-pub struct Surroundings {
-    /// Pods' addresses: their traffic to services keeps them, and no policy of a service binds it.
+pub struct TableSettings {
+    /// The pod CIDRs. Traffic from them is not masqueraded for cluster IPs and ignores `externalTrafficPolicy`.
     pub pods: Vec<IpNet>,
-    /// Addresses that only services have.
+    /// The Service CIDRs.
     pub services: Vec<IpNet>,
     pub masquerade_all: bool,
 }
 
-/// The commands that make the table with empty sets, whatever was there; only clients' affinity stays.
-pub fn foundation(family: Family, around: &Surroundings) -> String {
+/// Returns the commands that create or reset the table, with empty sets. Only the session affinity entries are kept.
+pub fn base_table(family: Family, settings: &TableSettings) -> String {
     let ip = family.name();
     let address = family.address_type();
     let frontend = format!("{address} . inet_proto . inet_service");
-    // Without a `typeof` there is no number in a key; it ties the map to one protocol.
+    // Only `typeof` can put a random number into a key, and it ties the map to one protocol.
     let numbered = |protocol: Protocol| {
         let port = protocol.name();
         format!("typeof {ip} daddr . {port} dport . numgen random mod 2 : {ip} daddr . {port} dport")
@@ -115,12 +116,12 @@ flush set {ip} {TABLE} service-ranges
     for set in Set::ALL {
         let (what, kind) = match set {
             Set::Endpoints(protocol) | Set::LocalEndpoints(protocol) => ("map", numbered(protocol)),
-            Set::Services | Set::LocalServices | Set::Unserved | Set::External | Set::Remembered => {
+            Set::Services | Set::LocalServices | Set::NoEndpoints | Set::External | Set::Affinity => {
                 ("map", format!("type {frontend} : verdict"))
             }
             Set::ClusterIps => ("set", format!("type {address}")),
             Set::Hairpins => ("set", format!("type {address} . {address}")),
-            Set::Guarded => ("set", format!("type {frontend}")),
+            Set::Firewalled => ("set", format!("type {frontend}")),
             Set::Allowed(_) => ("set", format!("type {address} . inet_service . {address}; flags interval")),
         };
         let name = set.name();
@@ -130,13 +131,13 @@ flush set {ip} {TABLE} service-ranges
         let ranges: Vec<IpNet> = ranges.iter().filter(|range| Family::of(range.addr()) == family).copied().collect();
         IpNet::aggregate(&ranges).iter().map(IpNet::to_string).collect::<Vec<_>>().join(", ")
     };
-    let pods = ranges(&around.pods);
-    for (set, ranges) in [("pods", &pods), ("service-ranges", &ranges(&around.services))] {
+    let pods = ranges(&settings.pods);
+    for (set, ranges) in [("pods", &pods), ("service-ranges", &ranges(&settings.services))] {
         if !ranges.is_empty() {
             let _ = writeln!(text, "add element {ip} {TABLE} {set} {{ {ranges} }}");
         }
     }
-    for chain in [Chain::Refuse, Chain::Masquerade, Chain::MasqueradeOwn] {
+    for chain in [Chain::Reject, Chain::Masquerade, Chain::MasqueradeOwn] {
         text += &chain.create(family);
     }
 
@@ -148,41 +149,41 @@ flush set {ip} {TABLE} service-ranges
         })
     };
     let dispatch = format!("{to} vmap @services");
-    // Clients outside get what the service's policy says; everyone else all endpoints.
+    // The external traffic policy applies only to clients outside the pod CIDRs.
     let dispatch_outside = format!("{ip} saddr != @pods {to} vmap @local-services");
-    let guard = Protocol::ALL.map(|protocol| {
+    let firewall = Protocol::ALL.map(|protocol| {
         let (allowed, protocol) = (Set::Allowed(protocol).name(), protocol.name());
         format!("ct state new {to} @guarded {ip} daddr . {protocol} dport . {ip} saddr != @{allowed} drop")
     });
-    let unserved = format!("ct state new {to} vmap @unserved");
+    let no_endpoints = format!("ct state new {to} vmap @unserved");
     let wrong_port = format!("ct state new {ip} daddr @cluster-ips reject");
     let unassigned = format!("ct state new {ip} daddr @service-ranges fib daddr type != local drop");
     let mut masquerade = vec![
-        // What stays on the node finds its way back by itself.
+        // Only connections that were translated and do not stay on the loopback interface may need masquerading.
         "ct status & dnat == 0 accept".to_owned(),
         "oif \"lo\" accept".to_owned(),
         format!("{ip} saddr . {ip} daddr @hairpins masquerade fully-random"),
     ];
     masquerade.extend(original("external"));
-    if around.masquerade_all {
+    if settings.masquerade_all {
         masquerade.push(format!("ct original {ip} daddr @cluster-ips masquerade fully-random"));
     } else if !pods.is_empty() {
         masquerade.push(format!("ct original {ip} daddr @cluster-ips {ip} saddr != @pods masquerade fully-random"));
     }
-    let mut remember = vec!["ct state != new accept".to_owned(), "ct status & dnat == 0 accept".to_owned()];
-    remember.extend(original("remembered"));
+    let mut record_affinity = vec!["ct state != new accept".to_owned(), "ct status & dnat == 0 accept".to_owned()];
+    record_affinity.extend(original("remembered"));
 
-    let refusals = vec![unserved.clone(), wrong_port, unassigned];
+    let rejections = vec![no_endpoints.clone(), wrong_port, unassigned];
     let hooks: [(&str, &str, &str, i32, Vec<String>); 10] = [
-        ("guard-prerouting", "filter", "prerouting", -110, guard.to_vec()),
-        ("guard-output", "filter", "output", -110, guard.to_vec()),
+        ("guard-prerouting", "filter", "prerouting", -110, firewall.to_vec()),
+        ("guard-output", "filter", "output", -110, firewall.to_vec()),
         ("nat-prerouting", "nat", "prerouting", -100, vec![dispatch_outside, dispatch.clone()]),
         ("nat-output", "nat", "output", -100, vec![dispatch]),
-        ("remember-prerouting", "filter", "prerouting", -90, remember.clone()),
-        ("remember-output", "filter", "output", -90, remember),
-        ("filter-input", "filter", "input", 0, vec![unserved]),
-        ("filter-forward", "filter", "forward", 0, refusals.clone()),
-        ("filter-output", "filter", "output", 0, refusals),
+        ("remember-prerouting", "filter", "prerouting", -90, record_affinity.clone()),
+        ("remember-output", "filter", "output", -90, record_affinity),
+        ("filter-input", "filter", "input", 0, vec![no_endpoints]),
+        ("filter-forward", "filter", "forward", 0, rejections.clone()),
+        ("filter-output", "filter", "output", 0, rejections),
         ("nat-postrouting", "nat", "postrouting", 100, masquerade),
     ];
     for (name, kind, hook, priority, rules) in hooks {

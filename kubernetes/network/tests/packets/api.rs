@@ -1,4 +1,4 @@
-//! An API server's lists and watches, of objects that a test sets.
+//! A fake API server that serves lists and watches of the objects that a test sets.
 
 use std::{
     convert::Infallible,
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tower::util::BoxCloneSyncService;
 
-/// Each change of an object, with its collection and the kind of event. The revision is the place in this list.
+/// Each change of an object, with its collection and its event type. The revision is the position in this list.
 type History = Vec<(String, &'static str, Object)>;
 
 #[derive(Clone)]
@@ -43,15 +43,15 @@ impl Api {
                 if request.method() == http::Method::POST {
                     let collection = request.uri().path().to_owned();
                     let object: Value = serde_json::from_slice(&request.into_body().collect().await?.to_bytes())?;
-                    Api(state).tell(collection, "ADDED", object.clone());
+                    Api(state).record(collection, "ADDED", object.clone());
                     return Ok(Response::new(body(object.to_string())));
                 }
-                Ok::<_, BoxError>(state.answer(&request))
+                Ok::<_, BoxError>(state.respond(&request))
             }
         })))
     }
 
-    /// A merge patch of an object without a namespace.
+    /// Applies a merge patch to a cluster-scoped object.
     async fn patch(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (collection, name) = request.uri().path().rsplit_once('/').ok_or("no object")?;
         let wanted = json!({"metadata": {"name": name}});
@@ -61,7 +61,7 @@ impl Api {
             (collection.to_owned(), last.ok_or("no such object")?.2.clone())
         };
         merge(&mut object, &serde_json::from_slice(&request.into_body().collect().await?.to_bytes())?);
-        self.tell(collection, "MODIFIED", object.clone());
+        self.record(collection, "MODIFIED", object.clone());
         Ok(Response::new(body(object.to_string())))
     }
 
@@ -81,18 +81,18 @@ impl Api {
         let nodes = self.list("/api/v1/nodes");
         let mut node = nodes.into_iter().find(|node| node.name() == name).expect("the Node exists");
         merge(&mut node, &patch);
-        self.tell("/api/v1/nodes".into(), "MODIFIED", node);
+        self.record("/api/v1/nodes".into(), "MODIFIED", node);
     }
 
     pub fn put(&self, resource: &Resource, object: Value) {
-        self.tell(resource.path("", ""), "MODIFIED", object);
+        self.record(resource.path("", ""), "MODIFIED", object);
     }
 
     pub fn delete(&self, resource: &Resource, namespace: &str, name: &str) {
-        self.tell(resource.path("", ""), "DELETED", json!({"metadata": {"namespace": namespace, "name": name}}));
+        self.record(resource.path("", ""), "DELETED", json!({"metadata": {"namespace": namespace, "name": name}}));
     }
 
-    fn tell(&self, path: String, kind: &'static str, mut object: Value) {
+    fn record(&self, path: String, kind: &'static str, mut object: Value) {
         let mut history = self.0.history.lock().unwrap();
         let revision = history.len() + 1;
         if kind == "DELETED" {
@@ -118,7 +118,7 @@ fn same(one: &Object, other: &Object) -> bool {
 }
 
 impl State {
-    fn answer(self: &Arc<Self>, request: &Request<Body>) -> Response<Body> {
+    fn respond(self: &Arc<Self>, request: &Request<Body>) -> Response<Body> {
         let path = request.uri().path().replace("/apis/rudder.io/v1/podnetworks", "/api/v1/pods");
         let query = request.uri().query().unwrap_or("");
         if let Some(from) = query.split("resourceVersion=").nth(1) {
@@ -146,7 +146,7 @@ impl State {
                 let (_, kind, object) = {
                     let history = state.history.lock().unwrap();
                     let (collection, kind, object) = history[from].clone();
-                    // An event of another collection moves this watch on like a bookmark.
+                    // An event of another collection becomes a bookmark for this watch.
                     if collection == path {
                         (collection, kind, object)
                     } else {

@@ -33,8 +33,8 @@ fn receive(socket: &UdpSocket) -> Result<(Message, usize), String> {
     Ok((Message::from_vec(&bytes).unwrap(), bytes.len()))
 }
 
-/// Asks until there is a response with an answer.
-fn answered(host: &Host, query: &[u8]) -> (Message, usize) {
+/// Repeats the query until the response has an answer.
+fn query_until_answered(host: &Host, query: &[u8]) -> (Message, usize) {
     eventually(|| {
         let socket = client(host, Duration::from_secs(10));
         socket.send(query).map_err(|error| error.to_string())?;
@@ -42,7 +42,7 @@ fn answered(host: &Host, query: &[u8]) -> (Message, usize) {
     })
 }
 
-/// Waits until the cluster's name server responds to this host, or until it does not.
+/// Waits until the cluster's DNS server responds to this host, or until it does not.
 pub fn expect_dns(host: &Host, responds: bool) {
     eventually(|| {
         let socket = client(host, Duration::from_secs(1));
@@ -67,7 +67,7 @@ fn headless(world: &World, slices: u8) {
     world.api.put(&resource::SERVICES, json!({"metadata": meta("many"), "spec": {"clusterIP": "None"}}));
 }
 
-/// A resolver that knows one address for every name.
+/// Starts a resolver that returns the same address for every name.
 fn resolver(host: &Host) {
     host.run(|| {
         let socket = UdpSocket::bind("192.168.7.9:53").unwrap();
@@ -90,7 +90,7 @@ fn resolver(host: &Host) {
     });
 }
 
-/// What a program with the C library's own resolver sees in a pod.
+/// Resolves a name with the C library's resolver and a pod's `resolv.conf`.
 fn look_up(host: &Host, name: &str) -> Vec<String> {
     let configuration =
         "nameserver 10.96.0.10\\nsearch default.svc.cluster.local svc.cluster.local cluster.local\\noptions ndots:5\\n";
@@ -105,7 +105,7 @@ fn look_up(host: &Host, name: &str) -> Vec<String> {
 }
 
 #[test]
-fn pods_find_services_and_the_world_by_short_and_long_names() {
+fn pods_resolve_services_and_external_names() {
     let world = World::new();
     resolver(&world.outside);
     world.service(json!({"clusterIP": "10.96.0.1", "clusterIPs": ["10.96.0.1"], "ports": [{"port": 80}]}), &[]);
@@ -124,11 +124,11 @@ fn pods_find_services_and_the_world_by_short_and_long_names() {
     assert_eq!(look_up(&world.first, "example.org"), ["203.0.113.7"]);
     assert_eq!(look_up(&world.first, "nothing.default.svc.cluster.local."), [""; 0]);
 
-    let ask = |name: &str| world.second.try_sh(&format!("busybox nslookup {name} 10.96.0.10")).0;
-    assert!(ask("web.default.svc.cluster.local").contains("10.96.0.1\n"));
-    assert!(ask("10.96.0.1").contains("web.default.svc.cluster.local"));
+    let request = |name: &str| world.second.try_sh(&format!("busybox nslookup {name} 10.96.0.10")).0;
+    assert!(request("web.default.svc.cluster.local").contains("10.96.0.1\n"));
+    assert!(request("10.96.0.1").contains("web.default.svc.cluster.local"));
 
-    // More addresses than a packet holds: the client asks again by TCP.
+    // The addresses do not fit into a datagram, so the client retries over TCP.
     let endpoints: Vec<Value> = (1..=200).map(|n| json!({"addresses": [format!("10.1.7.{n}")]})).collect();
     let meta =
         |name: &str| json!({"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "many"}});
@@ -148,7 +148,8 @@ fn a_response_keeps_to_the_clients_size() {
     for (size, most, truncated) in
         [(Some(4096), 4096, false), (Some(1232), 1232, true), (Some(100), 512, true), (None, 512, true)]
     {
-        let (response, length) = answered(&world.first, &query("many.default.svc.cluster.local.", RecordType::A, size));
+        let (response, length) =
+            query_until_answered(&world.first, &query("many.default.svc.cluster.local.", RecordType::A, size));
         assert!(length <= most, "{length} bytes for {size:?}");
         assert_eq!((response.metadata.truncation, response.answers.len() < 100), (truncated, truncated), "{size:?}");
     }
@@ -161,7 +162,7 @@ fn a_large_answer_does_not_hold_up_other_queries() {
     world.dns();
     for (name, address) in [("pod-49-7", "10.2.49.7"), ("10-2-3-100", "10.2.3.100")] {
         let query = query(&format!("{name}.many.default.svc.cluster.local."), RecordType::A, None);
-        let answers = answered(&world.first, &query).0.answers;
+        let answers = query_until_answered(&world.first, &query).0.answers;
         assert_eq!(answers.iter().map(|record| record.data.to_string()).collect::<Vec<_>>(), [address]);
     }
     let socket = client(&world.first, Duration::from_secs(60));
@@ -177,16 +178,16 @@ fn a_large_answer_does_not_hold_up_other_queries() {
 }
 
 #[test]
-fn a_dead_resolver_is_set_aside() {
+fn a_dead_resolver_is_tried_last() {
     let world = World::new();
     resolver(&world.outside);
     let dead = world.outside.run(|| UdpSocket::bind("192.168.7.9:54").unwrap());
     let mut options = Options::new("10.96.0.10".parse().unwrap());
     options.resolvers = Resolvers::These(vec!["192.168.7.9:53".parse().unwrap(), dead.local_addr().unwrap()]);
-    world.part(move |_, caches, stop| network::dns(caches, options, stop));
+    world.spawn_component(move |_, caches, stop| network::dns(caches, options, stop));
     expect_dns(&world.first, true);
     for number in 0..30 {
-        answered(&world.first, &query(&format!("n{number}.example.org."), RecordType::A, None));
+        query_until_answered(&world.first, &query(&format!("n{number}.example.org."), RecordType::A, None));
     }
     dead.set_nonblocking(true).unwrap();
     let received = std::iter::from_fn(|| receive(&dead).ok());

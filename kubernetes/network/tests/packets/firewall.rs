@@ -2,7 +2,7 @@ use serde_json::json;
 
 use crate::{
     dns::expect_dns,
-    world::{World, ask, expect, serve},
+    world::{World, expect, request, serve},
 };
 
 #[test]
@@ -45,9 +45,9 @@ fn cluster_traffic_passes(backend: &str) {
     expect(&world.node, "10.1.0.2:8080", "first 10.1.0.1");
     expect(&world.outside, "192.168.7.1:30080", "first 10.1.0.1");
     expect(&world.outside, "192.168.7.1:81", "first 192.168.7.9");
-    assert_eq!(ask(&world.outside, "10.1.0.2:8080"), "nothing", "a neighbour is not part of the cluster");
-    assert_eq!(ask(&world.outside, "192.168.7.1:8080"), "nothing");
-    assert_eq!(ask(&world.second, "192.168.7.1:8080"), "nothing");
+    assert_eq!(request(&world.outside, "10.1.0.2:8080"), "nothing", "a neighbour is not part of the cluster");
+    assert_eq!(request(&world.outside, "192.168.7.1:8080"), "nothing");
+    assert_eq!(request(&world.second, "192.168.7.1:8080"), "nothing");
 
     // An endpoint on the node itself, as the API server is.
     world.endpoints(&["192.168.7.1"]);
@@ -64,13 +64,13 @@ fn cluster_traffic_passes_a_last_chain_that_drops() {
     let world = World::new();
     world.pods();
     world.node.sh("iptables-nft -N REST; iptables-nft -A REST -j DROP; iptables-nft -A FORWARD -j REST");
-    assert_eq!(ask(&world.second, "10.1.0.2:8080"), "nothing");
+    assert_eq!(request(&world.second, "10.1.0.2:8080"), "nothing");
     world.network();
     expect(&world.second, "10.1.0.2:8080", "first 10.1.0.3");
 }
 
 #[test]
-fn kube_proxys_rules_go_and_those_of_others_stay() {
+fn only_kube_proxys_rules_are_removed() {
     let world = World::new();
     world.node.sh("nft add table ip kube-proxy
          for iptables in iptables-nft iptables-legacy; do
@@ -80,7 +80,7 @@ fn kube_proxys_rules_go_and_those_of_others_stay() {
            $iptables -t nat -A OUTPUT -j DOCKER
          done");
     let options = network::services::Options { replaces_kube_proxy: true, ..network::services::Options::new("node") };
-    world.part(move |client, caches, stop| network::services(client, caches, options, stop));
+    world.spawn_component(move |client, caches, stop| network::services(client, caches, options, stop));
     for iptables in ["iptables-nft", "iptables-legacy"] {
         let rest = "-N DOCKER -N KUBE-KUBELET-CANARY -A OUTPUT -j DOCKER";
         world.node.eventually(&format!("set -x; [ \"$(echo $({iptables} -w -t nat -S | grep -v ^-P))\" = '{rest}' ]"));

@@ -1,4 +1,4 @@
-//! Hosts: threads with a network of their own, which has no way out of this process.
+//! Simulated hosts: threads in network namespaces of their own, which have no route out of this process.
 
 use std::{
     process::{Command, Stdio},
@@ -10,27 +10,27 @@ type Job = Box<dyn FnOnce() + Send>;
 
 pub struct Host {
     jobs: mpsc::Sender<Job>,
-    /// The thread whose network it is.
+    /// The ID of the thread that is in the namespace.
     thread: i32,
 }
 
 impl Host {
     pub fn new() -> Self {
-        let made = || {
-            // SAFETY: only this thread gets a new network.
-            let made = unsafe { libc::unshare(libc::CLONE_NEWNET) };
+        let unshare_network = || {
+            // SAFETY: only this thread gets a new network namespace.
+            let status = unsafe { libc::unshare(libc::CLONE_NEWNET) };
             assert!(
-                made == 0,
+                status == 0,
                 "these tests need root and a kernel with network namespaces: {}",
                 std::io::Error::last_os_error()
             );
         };
-        let host = Self::start(made);
+        let host = Self::start(unshare_network);
         host.sh("ip link set lo up");
         host
     }
 
-    /// A host whose `/run` and `/var/lib` are its own too.
+    /// Creates a host that also has a private `/run` and `/var/lib`.
     pub fn node() -> Self {
         let host = Self::new();
         // SAFETY: only this thread gets a copy of the mounts.
@@ -39,13 +39,13 @@ impl Host {
         host
     }
 
-    /// Gives another host's network a name here, as a container runtime does.
+    /// Gives another host's network namespace a name on this host, as a container runtime does.
     pub fn name_network(&self, name: &str, of: &Host) {
         self.sh(&format!("ip netns attach {name} {}", of.thread));
     }
 
-    /// One more thread in the same network, with the same mounts.
-    pub fn beside(&self) -> Self {
+    /// Starts another thread in the same network and mount namespaces.
+    pub fn new_thread(&self) -> Self {
         let namespaces = ["net", "mnt"].map(|kind| format!("/proc/self/task/{}/ns/{kind}", self.thread));
         Self::start(move || {
             for namespace in namespaces {
@@ -60,28 +60,28 @@ impl Host {
 
     fn start(enter: impl FnOnce() + Send + 'static) -> Self {
         let (jobs, queue) = mpsc::channel::<Job>();
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         thread::spawn(move || {
             enter();
             // SAFETY: the call takes and changes nothing.
-            let _ = tell.send(unsafe { libc::gettid() });
+            let _ = sender.send(unsafe { libc::gettid() });
             queue.into_iter().for_each(|job| job());
         });
-        Self { jobs, thread: told.recv().expect("the host starts") }
+        Self { jobs, thread: receiver.recv().expect("the host starts") }
     }
 
     pub fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
-        let (tell, told) = mpsc::channel();
-        self.begin(move || drop(tell.send(job())));
-        told.recv().expect("the job does not panic")
+        let (sender, receiver) = mpsc::channel();
+        self.spawn(move || drop(sender.send(job())));
+        receiver.recv().expect("the job does not panic")
     }
 
-    /// Does not wait for its end.
-    pub fn begin(&self, job: impl FnOnce() + Send + 'static) {
+    /// Starts a job without waiting for it.
+    pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
         self.jobs.send(Box::new(job)).expect("the host runs");
     }
 
-    /// A shell's output; it must succeed.
+    /// Runs a shell script that must succeed, and returns its output.
     pub fn sh(&self, script: &str) -> String {
         let (output, success) = self.try_sh(script);
         assert!(success, "{script}\n{output}");
@@ -105,10 +105,10 @@ impl Host {
         });
     }
 
-    /// A cable between two hosts.
+    /// Connects two hosts with a veth pair.
     pub fn connect(&self, own_end: &str, other: &Host, other_end: &str) {
-        let cable = format!("ip link add {own_end} type veth peer name {other_end} netns {}", other.thread);
-        self.sh(&format!("{cable}; ip link set {own_end} up"));
+        let create_veth = format!("ip link add {own_end} type veth peer name {other_end} netns {}", other.thread);
+        self.sh(&format!("{create_veth}; ip link set {own_end} up"));
         other.sh(&format!("ip link set {other_end} up"));
     }
 }

@@ -1,4 +1,4 @@
-//! Real packets through the real packet filter, between hosts of the test's own.
+//! Sends real packets through the kernel's packet filter, between network namespaces that the tests create.
 //!
 //! They need root: `cargo test -p network --features packets --test packets`.
 

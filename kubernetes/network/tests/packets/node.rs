@@ -3,10 +3,10 @@ use serde_json::json;
 
 use crate::{
     dns::expect_dns,
-    world::{World, ask, expect, serve},
+    world::{World, expect, request, serve},
 };
 
-/// A node with all parts running.
+/// Starts a node with all network components.
 fn running() -> World {
     let world = World::new();
     world.pods();
@@ -35,7 +35,7 @@ fn conflist(world: &World) -> String {
 }
 
 #[test]
-fn what_others_remove_comes_back() {
+fn kernel_state_that_other_programs_remove_is_restored() {
     let world = running();
     world.node.sh("nft flush ruleset");
     works(&world);
@@ -53,7 +53,7 @@ fn what_others_remove_comes_back() {
     world.node.eventually("grep -x 86400 /proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established");
     expect(&world.node, "10.96.0.1:80", "first 10.1.0.1");
 
-    // Another program's change is no reason to write. A rule that is written again gets a new handle.
+    // An unrelated change must not cause a rewrite, which would give the rules new handles.
     let rules = "nft --handle --terse list ruleset | grep -v unrelated | grep handle";
     let before = world.node.sh(rules);
     world.node.sh(&format!("nft add table inet unrelated; rm {}", conflist(&world)));
@@ -63,14 +63,14 @@ fn what_others_remove_comes_back() {
 }
 
 #[test]
-fn host_ports_answer_on_loopback_and_pods_do_not_reach_it() {
+fn host_ports_work_on_loopback_and_pods_cannot_reach_it() {
     let world = running();
     serve(&world.node, "node");
-    // As the portmap plugin leaves it.
+    // The portmap plugin sets this sysctl.
     world.node.sh("echo 1 >/proc/sys/net/ipv4/conf/cni0/route_localnet");
     expect(&world.node, "127.0.0.1:81", "first 10.1.0.1");
     world.first.sh("echo 1 >/proc/sys/net/ipv4/conf/eth0/route_localnet; ip address flush dev lo");
-    assert_eq!(ask(&world.first, "127.0.0.1:8080"), "nothing");
+    assert_eq!(request(&world.first, "127.0.0.1:8080"), "nothing");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn remove_all_removes_what_is_ours_and_nothing_else() {
          ip -o address show lo; ip route | grep -v cni0; ip -o link | cut -d: -f2 | grep -v cni0";
     let before = world.node.sh(state);
 
-    // The parts end as in a crash, without cleaning up.
+    // The components are dropped without cleaning up, as in a crash.
     let (ended, end) = std::sync::mpsc::channel();
     let (options, crash) = (crate::world::node_options("node", world.files.path()), world.stop.clone());
     world.pods();
@@ -185,7 +185,7 @@ fn remove_all_removes_what_is_ours_and_nothing_else() {
             json!({"metadata": {"name": name}, "spec": {"podCIDRs": [range]}, "status": status}),
         );
     }
-    world.part(move |client, caches, _| async move {
+    world.spawn_component(move |client, caches, _| async move {
         let never = tokio_util::sync::CancellationToken::new;
         let services = network::services::Options {
             service_ranges: options.service_ranges.clone(),

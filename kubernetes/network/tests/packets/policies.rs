@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{
     dns::expect_dns,
-    world::{World, ask, datagram, expect, pod, serve},
+    world::{World, datagram, expect, pod, request, serve},
 };
 
 /// Does what the kubelet does before it starts a container of this pod.
@@ -20,7 +20,7 @@ fn deny_all(app: &str) -> Value {
 }
 
 #[test]
-fn pods_meet_only_whom_policies_let_them_meet() {
+fn policies_allow_only_the_traffic_that_they_select() {
     let world = World::new();
     world.pods();
     world.proxy();
@@ -30,10 +30,10 @@ fn pods_meet_only_whom_policies_let_them_meet() {
 
     world.policy("none", json!({"podSelector": {"matchLabels": {"app": "first"}}, "policyTypes": ["Ingress"]}));
     expect(&world.second, "10.1.0.2:8080", "nothing");
-    assert_eq!(ask(&world.second, "10.96.0.1:80"), "nothing");
-    assert_eq!(ask(&world.second, "[fd00:1::2]:8080"), "nothing");
-    assert!(ask(&world.node, "10.1.0.2:8080").starts_with("first"), "the node reaches its pods");
-    assert!(ask(&world.first, "10.1.0.3:8080").starts_with("second"), "egress is another direction");
+    assert_eq!(request(&world.second, "10.96.0.1:80"), "nothing");
+    assert_eq!(request(&world.second, "[fd00:1::2]:8080"), "nothing");
+    assert!(request(&world.node, "10.1.0.2:8080").starts_with("first"), "the node reaches its pods");
+    assert!(request(&world.first, "10.1.0.3:8080").starts_with("second"), "egress is another direction");
 
     let from = json!([{"podSelector": {"matchLabels": {"app": "second"}}}]);
     let rule =
@@ -58,7 +58,7 @@ fn a_policy_holds_when_the_gate_opens_even_if_the_api_shows_another_pod_at_the_a
     let world = World::new();
     world.pods();
     world.policy("closed", deny_all("new"));
-    // As after a reboot: bridged packets are not filtered yet, and the kubelet asks before any rule is written.
+    // As after a reboot, bridged packets are not filtered yet, and the kubelet waits before any rule is written.
     world.node.sh("echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");
     let early = world.gate.wait(&pod("early", &[]), &[]);
     world.policies();
@@ -72,8 +72,8 @@ fn a_policy_holds_when_the_gate_opens_even_if_the_api_shows_another_pod_at_the_a
     assert!(exchange(60));
 
     pass_gate(&world, &pod("new", &[]), "10.1.0.2");
-    assert_eq!(ask(&world.first, "10.1.0.3:8080"), "nothing");
-    assert_eq!(ask(&world.second, "10.1.0.2:8080"), "nothing");
+    assert_eq!(request(&world.first, "10.1.0.3:8080"), "nothing");
+    assert_eq!(request(&world.second, "10.1.0.2:8080"), "nothing");
     assert!(!exchange(1), "the earlier pod's flow is not inherited");
 
     pass_gate(&world, &pod("open", &[]), "10.1.0.2");
@@ -90,20 +90,20 @@ fn addresses_of_no_known_pod_are_dropped() {
     let index = world.first.sh("ip -o link show eth0 | cut -d: -f1");
     let link_local = format!("[fe80::3%{}]:8080", index.trim());
     crate::world::eventually(|| {
-        ask(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into())
+        request(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into())
     });
 
     world.policy("closed", deny_all("first"));
     world.policies();
     expect(&world.first, "10.1.0.3:8080", "nothing");
-    assert_eq!(ask(&world.first, &link_local), "nothing");
+    assert_eq!(request(&world.first, &link_local), "nothing");
 
-    // Deleted by force, while its containers still run.
+    // The pod is deleted by force while its containers still run.
     world.api.delete(&resource::PODS, "default", "first");
     world.node.eventually("! nft list map ip rudder-policies egress | grep 10.1.0.2");
-    assert_eq!(ask(&world.first, "10.1.0.3:8080"), "nothing");
-    assert_eq!(ask(&world.first, "10.1.0.1:8080"), "nothing");
-    assert_eq!(ask(&world.second, "10.1.0.2:8080"), "nothing");
+    assert_eq!(request(&world.first, "10.1.0.3:8080"), "nothing");
+    assert_eq!(request(&world.first, "10.1.0.1:8080"), "nothing");
+    assert_eq!(request(&world.second, "10.1.0.2:8080"), "nothing");
     expect(&world.second, "10.1.0.1:8080", "node 10.1.0.3");
 }
 
@@ -119,18 +119,18 @@ fn an_ipv4_cluster_filters_ipv6_only_on_its_own_bridge() {
     world.policies();
     world.node.eventually("nft list table ip rudder-pods; nft list table ip6 rudder-policies");
 
-    // As the CNI plugin does for the first pod.
+    // The CNI plugin creates the bridge like this for the first pod.
     world.node.sh("ip link add cni0 up type bridge; ip link set pod1 master cni0; ip link set pod2 master cni0");
     world.first.sh("ip addr add fe80::2/64 dev eth0 nodad");
     world.second.sh("ip addr add fe80::3/64 dev eth0 nodad");
     let index = world.first.sh("ip -o link show eth0 | cut -d: -f1");
     let link_local = format!("[fe80::3%{}]:8080", index.trim());
     crate::world::eventually(|| {
-        ask(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into())
+        request(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into())
     });
 
     pass_gate(&world, &pod("new", &[]), "10.1.0.2");
-    assert_eq!(ask(&world.first, &link_local), "nothing");
+    assert_eq!(request(&world.first, &link_local), "nothing");
     assert_eq!(world.node.sh(&format!("cat {SYSCTL}")), "0\n");
 }
 
@@ -165,5 +165,9 @@ fn an_isolated_pod_reaches_dns_only_by_a_rule() {
     }
     allow(json!({"to": [{"namespaceSelector": system}]}));
     expect_dns(&world.first, true);
-    assert_eq!(ask(&world.first, "10.96.0.10:8080"), "nothing", "the address leads to no other program of the node");
+    assert_eq!(
+        request(&world.first, "10.96.0.10:8080"),
+        "nothing",
+        "the address leads to no other program of the node"
+    );
 }

@@ -39,13 +39,13 @@ fn pods_of_other_nodes_are_reached_on_the_link_and_through_a_router() {
         start(node, &api, stop.clone(), move |client, caches, stop| network::routes(client, caches, name.into(), stop));
     }
     expect(&nodes[0], "10.1.2.5:8080", "near 10.0.1.1");
-    // By the tunnel's own address, so not through the router's routes, which know nothing of pods.
+    // The source is the tunnel's address, which shows that the packets did not use the router's routes.
     expect(&nodes[0], "10.1.3.5:8080", "far 10.1.1.0");
     expect(&nodes[2], "10.1.2.5:8080", "near 10.1.3.0");
     stop.cancel();
 }
 
-/// Two nodes on a switch that passes only the nodes' own addresses, as clouds do. Only one is told to use the tunnel.
+/// Two nodes on a switch that passes only the nodes' own addresses, as clouds do. Only one of them forces VXLAN.
 #[test]
 fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
     let (api, stop) = (Api::new(), CancellationToken::new());
@@ -99,7 +99,7 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
     api.change_node("first", json!({"status": addresses(7)}));
     connected();
 
-    // A host that is no node sends into the tunnel.
+    // A host that is not a node sends packets into the tunnel.
     let stranger = Host::new();
     switch.connect("stranger", &stranger, "eth0");
     switch.sh("ip link set stranger master switch");

@@ -3,7 +3,7 @@ use std::{collections::BTreeSet, net::UdpSocket, time::Duration};
 use api_client::resource;
 use serde_json::json;
 
-use crate::world::{World, ask, expect, serve};
+use crate::world::{World, expect, request, serve};
 
 #[test]
 fn services_are_reached_from_pods_the_node_and_outside() {
@@ -17,25 +17,25 @@ fn services_are_reached_from_pods_the_node_and_outside() {
     world.service(spec.clone(), &["10.1.0.2", "fd00:1::2"]);
 
     expect(&world.second, "10.96.0.1:80", "first 10.1.0.3");
-    assert_eq!(ask(&world.second, "[fd00:96::1]:80"), "first fd00:1::3");
-    assert_eq!(ask(&world.first, "10.96.0.1:80"), "first 10.1.0.1", "a pod meets itself");
-    assert!(ask(&world.node, "10.96.0.1:80").starts_with("first "));
-    assert!(ask(&world.node, "192.168.7.1:30080").starts_with("first "));
-    assert_eq!(ask(&world.outside, "192.168.7.1:30080"), "first 10.1.0.1");
-    assert_eq!(ask(&world.outside, "192.168.7.1:80"), "first 10.1.0.1", "an external address");
-    assert_eq!(ask(&world.outside, "[fd00:7::1]:30080"), "first fd00:1::1");
-    assert_eq!(ask(&world.outside, "10.96.0.1:80"), "first 10.1.0.1", "a cluster address routed to the node");
-    assert_eq!(ask(&world.second, "10.96.0.1:81"), "refused", "a port that the service lacks");
-    assert_eq!(ask(&world.second, "10.96.0.2:80"), "nothing", "an address that no service has");
+    assert_eq!(request(&world.second, "[fd00:96::1]:80"), "first fd00:1::3");
+    assert_eq!(request(&world.first, "10.96.0.1:80"), "first 10.1.0.1", "hairpin traffic is masqueraded");
+    assert!(request(&world.node, "10.96.0.1:80").starts_with("first "));
+    assert!(request(&world.node, "192.168.7.1:30080").starts_with("first "));
+    assert_eq!(request(&world.outside, "192.168.7.1:30080"), "first 10.1.0.1");
+    assert_eq!(request(&world.outside, "192.168.7.1:80"), "first 10.1.0.1", "an external address");
+    assert_eq!(request(&world.outside, "[fd00:7::1]:30080"), "first fd00:1::1");
+    assert_eq!(request(&world.outside, "10.96.0.1:80"), "first 10.1.0.1", "a cluster address routed to the node");
+    assert_eq!(request(&world.second, "10.96.0.1:81"), "refused", "a port that the service lacks");
+    assert_eq!(request(&world.second, "10.96.0.2:80"), "nothing", "an address that no service has");
 
     world.endpoints(&["10.1.0.2", "10.1.0.3"]);
     expect(&world.node, "10.96.0.1:80", "second 10.1.0.1");
-    let answers: BTreeSet<String> = (0..40).map(|_| ask(&world.outside, "192.168.7.1:30080")).collect();
+    let answers: BTreeSet<String> = (0..40).map(|_| request(&world.outside, "192.168.7.1:30080")).collect();
     assert_eq!(answers.len(), 2, "{answers:?}");
 
     world.endpoints(&[]);
     expect(&world.second, "10.96.0.1:80", "refused");
-    assert_eq!(ask(&world.outside, "192.168.7.1:30080"), "refused");
+    assert_eq!(request(&world.outside, "192.168.7.1:30080"), "refused");
 
     world.endpoints(&["10.1.0.2"]);
     expect(&world.second, "10.96.0.1:80", "first 10.1.0.3");
@@ -44,7 +44,7 @@ fn services_are_reached_from_pods_the_node_and_outside() {
 }
 
 #[test]
-fn the_policy_local_keeps_clients_addresses_and_binds_no_one_inside() {
+fn the_external_policy_local_keeps_source_addresses_and_does_not_apply_to_pods() {
     let world = World::new();
     serve(&world.first, "first");
     world.proxy();
@@ -54,7 +54,7 @@ fn the_policy_local_keeps_clients_addresses_and_binds_no_one_inside() {
     });
     world.service(spec, &["10.1.0.2"]);
     expect(&world.outside, "192.168.7.1:30080", "first 192.168.7.9");
-    assert_eq!(ask(&world.second, "192.168.7.1:30080"), "first 10.1.0.3");
+    assert_eq!(request(&world.second, "192.168.7.1:30080"), "first 10.1.0.3");
 
     let elsewhere = json!({
         "metadata": {"namespace": "default", "name": "web-v4", "labels": {"kubernetes.io/service-name": "web"}},
@@ -63,11 +63,11 @@ fn the_policy_local_keeps_clients_addresses_and_binds_no_one_inside() {
     });
     world.api.put(&resource::ENDPOINT_SLICES, elsewhere);
     expect(&world.outside, "192.168.7.1:30080", "nothing");
-    assert_eq!(ask(&world.second, "192.168.7.1:30080"), "first 10.1.0.3");
+    assert_eq!(request(&world.second, "192.168.7.1:30080"), "first 10.1.0.3");
 }
 
 #[test]
-fn a_load_balancers_address_is_for_its_source_ranges() {
+fn a_load_balancer_accepts_only_its_source_ranges() {
     let world = World::new();
     serve(&world.first, "first");
     world.proxy();
@@ -83,11 +83,11 @@ fn a_load_balancers_address_is_for_its_source_ranges() {
     expect(&world.outside, "10.96.9.9:80", "first 10.1.0.1");
     world.api.put(&resource::SERVICES, service("192.168.8.0/24"));
     expect(&world.outside, "10.96.9.9:80", "nothing");
-    assert_eq!(ask(&world.second, "10.96.9.9:80"), "first 10.1.0.1");
+    assert_eq!(request(&world.second, "10.96.9.9:80"), "first 10.1.0.1");
 }
 
 #[test]
-fn a_client_stays_with_its_endpoint_while_that_lives() {
+fn session_affinity_lasts_until_the_endpoint_is_removed() {
     let world = World::new();
     serve(&world.first, "first");
     serve(&world.second, "second");
@@ -99,7 +99,7 @@ fn a_client_stays_with_its_endpoint_while_that_lives() {
     world.service(spec, &["10.1.0.2"]);
     expect(&world.node, "10.96.0.1:80", "first 10.1.0.1");
     world.endpoints(&["10.1.0.2", "10.1.0.3"]);
-    // Once another client meets the second, the node knows both.
+    // Once a new client reaches the second endpoint, the table has both.
     let fresh = |n: u8| {
         let address = format!("10.1.0.{n}");
         world.node.sh(&format!("ip addr add {address}/32 dev lo"));
@@ -113,42 +113,42 @@ fn a_client_stays_with_its_endpoint_while_that_lives() {
             text
         })
     };
-    assert!((100..200).any(|n| fresh(n).starts_with("second")), "no client meets the second endpoint");
-    let answers: BTreeSet<String> = (0..20).map(|_| ask(&world.node, "10.96.0.1:80")).collect();
+    assert!((100..200).any(|n| fresh(n).starts_with("second")), "no client reaches the second endpoint");
+    let answers: BTreeSet<String> = (0..20).map(|_| request(&world.node, "10.96.0.1:80")).collect();
     assert_eq!(answers, BTreeSet::from(["first 10.1.0.1".to_owned()]));
     world.endpoints(&["10.1.0.3"]);
     expect(&world.node, "10.96.0.1:80", "second 10.1.0.1");
 }
 
 #[test]
-fn a_udp_flow_moves_on_when_its_endpoint_goes() {
+fn a_udp_flow_moves_when_its_endpoint_is_removed() {
     let world = World::new();
     serve(&world.first, "first");
     serve(&world.second, "second");
     world.proxy();
     let ports = json!([{"name": "udp", "port": 80, "protocol": "UDP"}]);
     world.service(json!({"clusterIPs": ["10.96.0.1"], "ports": ports}), &["10.1.0.2"]);
-    let (say, said) = std::sync::mpsc::channel();
-    // One socket all the time, so that the kernel sees one flow.
-    world.node.beside().begin(move || {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    // The client keeps one socket, so that the kernel sees one flow.
+    world.node.new_thread().spawn(move || {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
         let mut buffer = [0; 64];
         loop {
-            // Refused while there is no endpoint.
+            // Sending fails while the Service has no endpoint.
             let _ = socket.send_to(b"?", "10.96.0.1:80");
             let Ok((length, _)) = socket.recv_from(&mut buffer) else { continue };
-            if say.send(String::from_utf8_lossy(&buffer[..length]).into_owned()).is_err() {
+            if sender.send(String::from_utf8_lossy(&buffer[..length]).into_owned()).is_err() {
                 return;
             }
             std::thread::sleep(Duration::from_millis(5));
         }
     });
-    let hear = |name: &str| {
-        let heard = || said.recv_timeout(Duration::from_secs(10)).expect("the flow goes on");
-        while !heard().starts_with(name) {}
+    let wait_for = |name: &str| {
+        let receive = || receiver.recv_timeout(Duration::from_secs(10)).expect("the flow goes on");
+        while !receive().starts_with(name) {}
     };
-    hear("first");
+    wait_for("first");
     world.endpoints(&["10.1.0.3"]);
-    hear("second");
+    wait_for("second");
 }

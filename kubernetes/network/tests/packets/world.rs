@@ -28,16 +28,16 @@ pub struct World {
     pub second: Host,
     pub outside: Host,
     pub gate: policies::Gate,
-    /// Holds `net.d` and the CNI plugins' names.
+    /// Holds `net.d` and empty files with the names of the CNI plugins.
     pub files: tempfile::TempDir,
     pub stop: CancellationToken,
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl World {
     pub fn new() -> Self {
-        // A failed test shows what the node complained about.
+        // A failed test shows the node's log.
         let _ = tracing_subscriber::fmt().with_test_writer().try_init();
         let (node, first, second, outside) = (Host::node(), Host::new(), Host::new(), Host::new());
         node.sh("echo 1 >/proc/sys/net/ipv4/ip_forward; echo 1 >/proc/sys/net/ipv6/conf/all/forwarding
@@ -76,10 +76,10 @@ impl World {
     /// Runs the pod network on the node.
     pub fn network(&self) {
         let options = node_options("node", self.files.path());
-        self.part(move |client, caches, stop| network::node_network(client, caches, options, stop));
+        self.spawn_component(move |client, caches, stop| network::node_network(client, caches, options, stop));
     }
 
-    /// The pods `first` and `second`, which serve at port 8080. The first has the host port 81.
+    /// Creates the pods `first` and `second`, which serve on port 8080. The first has the host port 81.
     pub fn pods(&self) {
         serve(&self.first, "first");
         serve(&self.second, "second");
@@ -99,30 +99,32 @@ impl World {
         let mut options = Options::new("node");
         options.pod_ranges = vec!["10.1.0.0/16".parse().unwrap(), "fd00:1::/64".parse().unwrap()];
         options.service_ranges = vec!["10.96.0.0/16".parse().unwrap()];
-        self.part(move |client, caches, stop| network::services(client, caches, options, stop));
+        self.spawn_component(move |client, caches, stop| network::services(client, caches, options, stop));
     }
 
-    /// Runs the name server on the node, with the host outside as its resolver.
+    /// Runs the DNS server on the node, with the outside host as its upstream resolver.
     pub fn dns(&self) {
         let mut options = dns::Options::new("10.96.0.10".parse().unwrap());
         options.resolvers = dns::Resolvers::These(vec!["192.168.7.9:53".parse().unwrap()]);
-        self.part(move |_, caches, stop| network::dns(caches, options, stop));
+        self.spawn_component(move |_, caches, stop| network::dns(caches, options, stop));
     }
 
     pub fn policies(&self) {
         let options = policies::Options { node: "node".into(), dns: vec!["10.96.0.10".parse().unwrap()] };
         let gate = self.gate.clone();
-        self.part(move |_, caches, stop| policies::gated(caches, options, gate, stop));
+        self.spawn_component(move |_, caches, stop| policies::gated(caches, options, gate, stop));
     }
 
-    pub fn part<F>(&self, part: impl FnOnce(Client, Arc<Caches>, CancellationToken) -> F + Send + 'static)
-    where
+    pub fn spawn_component<F>(
+        &self,
+        component: impl FnOnce(Client, Arc<Caches>, CancellationToken) -> F + Send + 'static,
+    ) where
         F: Future<Output = Result<(), network::Error>>,
     {
-        start(&self.node, &self.api, self.stop.clone(), part);
+        start(&self.node, &self.api, self.stop.clone(), component);
     }
 
-    /// A service `web` with this `spec` and these of the pods as its endpoints, at port 8080.
+    /// Creates the Service `web` with this `spec`, and with these addresses as its endpoints on port 8080.
     pub fn service(&self, spec: Value, pods: &[&str]) {
         let meta = json!({"namespace": "default", "name": "web"});
         self.api.put(&resource::SERVICES, json!({"metadata": meta, "spec": spec}));
@@ -168,20 +170,20 @@ pub fn node_options(name: &str, files: &std::path::Path) -> NodeNetwork {
     }
 }
 
-/// Runs a part of a node on this host.
+/// Runs a network component on this host.
 pub fn start<F>(
     host: &Host,
     api: &Api,
     stop: CancellationToken,
-    part: impl FnOnce(Client, Arc<Caches>, CancellationToken) -> F + Send + 'static,
+    component: impl FnOnce(Client, Arc<Caches>, CancellationToken) -> F + Send + 'static,
 ) where
     F: Future<Output = Result<(), network::Error>>,
 {
     let client = api.client();
-    host.beside().begin(move || {
+    host.new_thread().spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let caches = Arc::new(Caches::new(client.clone()));
-        runtime.block_on(async { part(client, caches, stop).await }).unwrap();
+        runtime.block_on(async { component(client, caches, stop).await }).unwrap();
     });
 }
 
@@ -191,7 +193,7 @@ impl Drop for World {
     }
 }
 
-/// Tells each client at port 8080, of TCP and UDP, the pod's name and the address that it sees.
+/// Responds on TCP and UDP port 8080 with the pod's name and the client's source address.
 pub fn serve(host: &Host, name: &'static str) {
     host.run(move || {
         let listener = TcpListener::bind("[::]:8080").unwrap();
@@ -223,17 +225,17 @@ pub fn datagram(socket: &UdpSocket) -> std::io::Result<Vec<u8>> {
     }
 }
 
-/// What a TCP client there gets, or how it fails.
-pub fn ask(host: &Host, address: &str) -> String {
+/// Connects from this host over TCP, and returns the response or the kind of failure.
+pub fn request(host: &Host, address: &str) -> String {
     let address: SocketAddr = address.parse().unwrap();
     host.run(move || {
-        let asked = TcpStream::connect_timeout(&address, Duration::from_millis(700)).and_then(|mut stream| {
+        let result = TcpStream::connect_timeout(&address, Duration::from_millis(700)).and_then(|mut stream| {
             let mut text = String::new();
             stream.set_read_timeout(Some(Duration::from_secs(2)))?;
             stream.read_to_string(&mut text)?;
             Ok(text)
         });
-        asked.unwrap_or_else(|error| match error.kind() {
+        result.unwrap_or_else(|error| match error.kind() {
             ErrorKind::ConnectionRefused => "refused".into(),
             ErrorKind::TimedOut | ErrorKind::WouldBlock => "nothing".into(),
             _ => error.to_string(),
@@ -241,11 +243,11 @@ pub fn ask(host: &Host, address: &str) -> String {
     })
 }
 
-/// Asks until this is the answer; the node needs a moment for each change.
-pub fn expect(host: &Host, address: &str, answer: &str) {
-    eventually(|| match ask(host, address) {
-        got if got == answer => Ok(()),
-        got => Err(format!("{address} answers {got:?}, not {answer:?}")),
+/// Retries until the response is as expected, since the node applies changes asynchronously.
+pub fn expect(host: &Host, address: &str, expected: &str) {
+    eventually(|| match request(host, address) {
+        got if got == expected => Ok(()),
+        got => Err(format!("{address} responds {got:?}, not {expected:?}")),
     });
 }
 
@@ -254,7 +256,7 @@ pub fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
     loop {
         match attempt() {
             Ok(value) => return value,
-            Err(why) => assert!(start.elapsed() < PATIENCE, "{why}"),
+            Err(reason) => assert!(start.elapsed() < TIMEOUT, "{reason}"),
         }
         thread::sleep(Duration::from_millis(50));
     }

@@ -1,0 +1,66 @@
+//! IPv4 and IPv6, and their names in `nft` and `ip`.
+
+use std::{net::IpAddr, path::Path};
+
+use ipnet::IpNet;
+
+/// An IP address family. Each has its own nftables tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Family {
+    V4,
+    V6,
+}
+
+impl Family {
+    pub const ALL: [Self; 2] = [Self::V4, Self::V6];
+
+    pub fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+
+    /// The name of the family in `nft`, which is also that of the header whose addresses a rule matches.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::V4 => "ip",
+            Self::V6 => "ip6",
+        }
+    }
+
+    /// The nftables data type of the family's addresses.
+    pub fn address_type(self) -> &'static str {
+        match self {
+            Self::V4 => "ipv4_addr",
+            Self::V6 => "ipv6_addr",
+        }
+    }
+
+    pub fn multicast(self) -> &'static str {
+        match self {
+            Self::V4 => "224.0.0.0/4",
+            Self::V6 => "ff00::/8",
+        }
+    }
+
+    /// The option that selects the family in `ip`.
+    pub fn ip_option(self) -> &'static str {
+        match self {
+            Self::V4 => "-4",
+            Self::V6 => "-6",
+        }
+    }
+
+    /// The families that this node's kernel supports.
+    pub fn available() -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(|family| family.is_available())
+    }
+
+    /// The ranges of this family, merged so that none overlap.
+    pub fn ranges(self, ranges: &[IpNet]) -> Vec<IpNet> {
+        IpNet::aggregate(&ranges.iter().filter(|range| Self::of(range.addr()) == self).copied().collect())
+    }
+
+    /// Whether this node's kernel supports the family.
+    pub fn is_available(self) -> bool {
+        self == Self::V4 || Path::new("/proc/net/if_inet6").exists()
+    }
+}
