@@ -5,18 +5,18 @@
 
 use std::{fmt::Write as _, net::IpAddr, sync::Arc};
 
+use api_types::core::{ContainerPort, Pod, Protocol};
 use ipnet::IpNet;
-use schema::{Object, ObjectExt};
 
 use crate::{
     kernel::{Family, nft},
-    policies::pod_address,
+    objects::{container_ports, pod_address},
 };
 
 pub const TABLE: &str = "rudder-host-ports";
 
 /// Returns the table's definition for the pods of this node. It is empty if no pod has a host port.
-pub fn definition(pods: &[Arc<Object>], own_ranges: &[IpNet], service_ranges: &[IpNet]) -> String {
+pub fn definition(pods: &[Arc<Pod>], own_ranges: &[IpNet], service_ranges: &[IpNet]) -> String {
     let mut text = String::new();
     for family in Family::available() {
         let ip = family.name();
@@ -25,9 +25,7 @@ pub fn definition(pods: &[Arc<Object>], own_ranges: &[IpNet], service_ranges: &[
         for pod in pods {
             let address = pod_address(pod, family).filter(|it| own_ranges.iter().any(|range| range.contains(it)));
             let Some(address) = address else { continue };
-            let containers = pod.items("/spec/containers").iter().chain(pod.items("/spec/initContainers"));
-            let rules: String =
-                containers.flat_map(|it| it.items("/ports")).filter_map(|it| rule(it, address)).collect();
+            let rules: String = container_ports(pod).filter_map(|port| rule(port, address)).collect();
             if !rules.is_empty() {
                 ports += &rules;
                 // The pod could not respond to a loopback address or to its own address.
@@ -63,17 +61,17 @@ pub fn definition(pods: &[Arc<Object>], own_ranges: &[IpNet], service_ranges: &[
     text
 }
 
-fn rule(port: &Object, pod: IpAddr) -> Option<String> {
-    let number = |field| port.int(field).and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0);
-    let (host_port, target) = (number("/hostPort")?, std::net::SocketAddr::new(pod, number("/containerPort")?));
-    let protocol = match port.text("/protocol") {
-        "UDP" => "udp",
-        "SCTP" => "sctp",
+fn rule(port: &ContainerPort, pod: IpAddr) -> Option<String> {
+    let number = |port: i32| u16::try_from(port).ok().filter(|port| *port != 0);
+    let (host_port, target) = (number(port.host_port)?, std::net::SocketAddr::new(pod, number(port.container_port)?));
+    let protocol = match port.protocol {
+        Protocol::UDP => "udp",
+        Protocol::SCTP => "sctp",
         _ => "tcp",
     };
     let mut destination = String::new();
-    if !port.text("/hostIP").is_empty() {
-        let host = port.text("/hostIP").parse::<IpAddr>().ok().filter(|host| host.is_ipv4() == pod.is_ipv4())?;
+    if !port.host_ip.is_empty() {
+        let host = port.host_ip.addr().filter(|host| host.is_ipv4() == pod.is_ipv4())?;
         if !host.is_unspecified() {
             destination = format!("{} daddr {host} ", Family::of(host).name());
         }

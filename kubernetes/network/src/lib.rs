@@ -1,16 +1,34 @@
-//! Services, cluster DNS and the pod network of one node.
+//! The network of one node: pod network, service proxy, cluster DNS, NetworkPolicies and load balancer addresses.
 //!
-//! [`node_network`] keeps the pod network of a node: the CNI configuration, masquerade, host ports, openings in the
-//! host's firewall and routes to other nodes. [`pods`] and [`routes`] are parts of it, for use on their own.
-//! [`services`] has each node send what comes for a service to one of its endpoints.
-//! [`dns`] answers for the names of services and pods, and passes other questions on.
-//! [`policies`] lets pods meet only whom NetworkPolicies let them meet.
-//! [`load_balancers`] gives services the nodes' addresses.
+//! | module | entry point | upstream counterpart | informers |
+//! |---|---|---|---|
+//! | `node` | [`run_node_network`] | a CNI provider such as flannel | Nodes, this node's pods |
+//! | [`mod@services`] | [`services::run`] | kube-proxy | Services, EndpointSlices, this Node |
+//! | [`mod@dns`] | [`dns::run`] | CoreDNS | Services, EndpointSlices, Namespaces |
+//! | [`mod@policies`] | [`policies::run`] | a network policy agent | NetworkPolicies, pods, Namespaces |
+//! | [`balancer`] | [`balancer::run`] | the cloud provider's service controller | Services, EndpointSlices, Nodes |
+//!
+//! `node` drives `pod_network` (the CNI configuration and masquerading; alone: [`pods`]), `routes` (to other nodes;
+//! alone: [`run_routes`]), `host_ports` and `firewall`. `remove` undoes everything.
+//!
+//! Imports point down this list:
+//!
+//! ```text
+//! remove
+//! node
+//! firewall, balancer
+//! services, dns, policies, routes, host_ports
+//! pod_network
+//! objects (accessors for API objects)
+//! kernel (nft, ip, iptables, conntrack, netlink, sysctls), http, retry
+//! error
+//! ```
 //!
 //! Invariants:
 //! - Rules are in nftables tables of our own. The exception is two iptables chains where a firewall drops by default.
-//! - What a table holds is a pure function of the cluster's objects; it reaches the kernel in one atomic batch.
+//! - What a table holds is a pure function of the cluster's objects. It reaches the kernel in one atomic batch.
 //! - Kernel state is checked every second, without starting a program unless something changed, and restored.
+//! - An informer's deltas only say what to look at. Rules are computed from its cache, so deltas may be merged.
 
 pub mod balancer;
 pub mod dns;
@@ -20,6 +38,7 @@ mod host_ports;
 mod http;
 mod kernel;
 mod node;
+mod objects;
 mod pod_network;
 pub mod policies;
 mod remove;
@@ -27,13 +46,14 @@ mod retry;
 mod routes;
 pub mod services;
 
-pub use balancer::load_balancers;
-pub use dns::dns;
 pub use error::Error;
 pub use ipnet::IpNet;
-pub use node::{NodeNetwork, node_network};
+pub use node::{NodeNetwork, run_node_network};
 pub use pod_network::{Configuration, PodNetwork, pods};
-pub use policies::policies;
 pub use remove::remove_all;
-pub use routes::routes;
-pub use services::services;
+pub use routes::run_routes;
+
+#[allow(deprecated)]
+pub use self::{
+    balancer::load_balancers, dns::dns, node::node_network, policies::policies, routes::routes, services::services,
+};

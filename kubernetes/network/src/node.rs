@@ -2,7 +2,8 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use api_client::{Cache, Caches, Client, Selection, resource};
+use api_client::{Caches, Client, Informer, Selection};
+use api_types::core::Pod;
 use ipnet::IpNet;
 use tokio_util::sync::CancellationToken;
 
@@ -62,22 +63,27 @@ impl NodeNetwork {
 ///
 /// The client has the node's identity: it watches the node's pods and annotates the Node. Its shared informers must be
 /// allowed to watch all Nodes.
+pub async fn run_node_network(client: Client, options: NodeNetwork, stop: CancellationToken) -> Result<(), Error> {
+    options.check()?;
+    let NodeNetwork { force_vxlan, mtu, .. } = options;
+    let settings = Settings { cluster_ranges: options.cluster_ranges.clone(), force_vxlan, mtu };
+    let router = Router::new(client.clone(), options.node.clone(), settings)?;
+    let pods = Informer::start(client, Selection::all().fields(format!("spec.nodeName={}", options.node)));
+    stop.run_until_cancelled(reconcile(router, &pods, &options)).await;
+    Ok(())
+}
+
+#[deprecated(note = "use `run_node_network`, which needs no `Caches`")]
 pub async fn node_network(
     client: Client,
     caches: Arc<Caches>,
     options: NodeNetwork,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    options.check()?;
-    let NodeNetwork { force_vxlan, mtu, .. } = options;
-    let settings = Settings { cluster_ranges: options.cluster_ranges.clone(), force_vxlan, mtu };
-    let router = Router::new(client.clone(), &caches, options.node.clone(), settings)?;
-    let pods = Cache::start(client, resource::PODS, Selection::all().fields(format!("spec.nodeName={}", options.node)));
-    stop.run_until_cancelled(reconcile(router, &pods, &options)).await;
-    Ok(())
+    run_node_network(client.with_informers_of(caches.client()), options, stop).await
 }
 
-async fn reconcile(mut router: Router, pods: &Cache, options: &NodeNetwork) {
+async fn reconcile(mut router: Router, pods: &Informer<Pod>, options: &NodeNetwork) {
     let (mut configurator, mut firewall) = (Configurator::default(), Firewall::default());
     let mut ports = Table::new(host_ports::TABLE);
     // `None` means that the definition must be computed again.
@@ -93,7 +99,7 @@ async fn reconcile(mut router: Router, pods: &Cache, options: &NodeNetwork) {
         if observed != Some(false) {
             (bridge_is_synced, ports_definition) = (false, None);
         }
-        while pod_changes.try_recv().is_ok() {
+        while pod_changes.try_recv().is_some() {
             ports_definition = None;
         }
         // A new Node has no range until the controller has allocated one.
@@ -112,7 +118,7 @@ async fn reconcile(mut router: Router, pods: &Cache, options: &NodeNetwork) {
                 bridge_is_synced = bridging.run("running pods may have a wrong gateway or MTU", sync).await.is_some();
             }
             // The table of an earlier process stays until the pods have been listed.
-            if pods.revision() > 0 && configuration.is_some() {
+            if pods.has_synced() && configuration.is_some() {
                 let compute = || host_ports::definition(&pods.list(""), &network.ranges, &options.service_ranges);
                 let definition = if is_ours { ports_definition.get_or_insert_with(compute).as_str() } else { "" };
                 mapping.run("host ports would not outlast a flush of the ruleset", ports.ensure(definition)).await;

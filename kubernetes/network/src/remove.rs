@@ -3,10 +3,14 @@
 use std::{fs, io::ErrorKind, path::Path};
 
 use crate::{
-    Error, dns, firewall, host_ports,
+    Error,
+    dns::remove as remove_dns,
+    firewall, host_ports,
     kernel::{exec, links, nft},
     pod_network::{self, BRIDGE, cni},
-    policies, routes, services,
+    policies::TABLE as POLICIES_TABLE,
+    routes::remove as remove_routes,
+    services::remove_services,
 };
 
 /// Removes all tables, chains, routes, devices and CNI files of this crate. The pods must have been removed before.
@@ -14,12 +18,12 @@ use crate::{
 /// Anything that is already missing is skipped, and the first failure is returned. Sysctls stay, since other programs
 /// may rely on them by now.
 pub async fn remove_all(conf_dir: &Path) -> Result<(), Error> {
-    nft::apply(&[pod_network::TABLE, host_ports::TABLE, policies::TABLE].map(nft::delete_table).concat()).await?;
-    services::remove_services().await?;
-    dns::remove().await?;
+    nft::apply(&[pod_network::TABLE, host_ports::TABLE, POLICIES_TABLE].map(nft::delete_table).concat()).await?;
+    remove_services().await?;
+    remove_dns().await?;
     firewall::remove().await?;
     let links = links::all().await?;
-    routes::remove(&links).await?;
+    remove_routes(&links).await?;
     // The bridge and the IPAM leases are ours only if the CNI configuration is.
     if !cni::FILES.iter().any(|name| conf_dir.join(name).exists()) {
         return Ok(());

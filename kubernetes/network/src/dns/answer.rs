@@ -1,63 +1,33 @@
-//! What the cluster's zone says of a name: Kubernetes' DNS schema 1.1.0, as clients know it from CoreDNS.
+//! Builds the records of the cluster's zone: Kubernetes' DNS specification 1.1.0, as CoreDNS implements it.
 
-use std::{collections::HashSet, net::IpAddr, sync::Arc};
+use std::{collections::HashSet, net::IpAddr};
 
+use api_types::ApiObject;
 use hickory_proto::rr::{
     Name, RData, Record, RecordType,
     rdata::{CNAME, NS, PTR, SOA, SRV, TXT},
 };
-use schema::{Object, ObjectExt};
 
-/// The longest chain of aliases that is followed.
-const ALIASES: usize = 10;
+use super::{
+    cluster::Cluster,
+    lookup::{Backend, MAX_CNAME_CHAIN, Resolved, ready_addresses, resolve},
+    zone::Zone,
+};
+use crate::objects;
+
 const VERSION: &str = "1.1.0";
 const VERSION_TTL: u32 = 28800;
 
-/// The objects that names come from.
-pub trait Cluster {
-    fn has_namespace(&self, name: &str) -> bool;
-    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Object>>;
-    fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<Object>>;
-    /// At least those slices of the service that have an endpoint with this hostname.
-    fn slices_naming(&self, namespace: &str, service: &str, _hostname: &str) -> Vec<Arc<Object>> {
-        self.slices(namespace, service)
-    }
-    fn services_at(&self, address: IpAddr) -> Vec<Arc<Object>>;
-    fn slices_at(&self, address: IpAddr) -> Vec<Arc<Object>>;
-    fn pods_at(&self, address: IpAddr) -> Vec<Arc<Object>>;
-    /// Grows with each change.
-    fn serial(&self) -> u32;
-}
-
-/// Names like `10-1-2-3.default.pod.cluster.local`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PodNames {
-    Off,
-    /// Whether there is such a pod or not.
-    Unverified,
-    Verified,
-}
-
-#[derive(Clone, Debug)]
-pub struct Zone {
-    /// `cluster.local.`
-    pub domain: Name,
-    pub ttl: u32,
-    pub pods: PodNames,
-    /// Of the name server itself.
-    pub addresses: Vec<IpAddr>,
-}
-
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// The name is there, if perhaps without a record of this type.
+    /// The name exists, possibly without a record of the requested type.
     Found { answers: Vec<Record>, additionals: Vec<Record> },
-    /// No such name.
-    Unknown,
-    /// The records end at a name of another zone.
-    Elsewhere { answers: Vec<Record>, target: Name },
-    /// Nothing that the cluster could know.
-    NotOurs,
+    /// The name does not exist.
+    NxDomain,
+    /// The CNAME chain ends at a name in another zone.
+    ExternalCname { answers: Vec<Record>, target: Name },
+    /// The query is for the upstream resolvers.
+    OutOfZone,
 }
 
 impl Answer {
@@ -66,214 +36,40 @@ impl Answer {
     }
 }
 
-/// One address and port behind a name.
-struct Place {
-    address: IpAddr,
-    /// None where a service has no ports at all.
-    port: Option<u16>,
-    name: Name,
-}
-
-enum Known {
-    Places(Vec<Place>),
-    Alias(Name),
-    Unknown,
-}
-
 pub fn answer(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType) -> Answer {
     if !zone.domain.zone_of(name) {
         return reverse(cluster, zone, name, kind);
     }
-    let labels = labels_below(zone, name);
+    let labels = zone.relative_labels(name);
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
     let record = |ttl, data| Record::from_rdata(name.clone(), ttl, data);
 
     match (&labels[..], kind) {
-        ([], RecordType::SOA) => return Answer::found(vec![authority(cluster, zone)]),
+        ([], RecordType::SOA) => return Answer::found(vec![soa_record(cluster, zone)]),
         ([], RecordType::NS) => {
             let server = server_name(zone);
-            let places = zone.addresses.iter().map(|address| at(&server, zone.ttl, *address)).collect();
+            let backends = zone.addresses.iter().map(|address| address_record(&server, zone.ttl, *address)).collect();
             let answers = vec![record(zone.ttl, RData::NS(NS(server)))];
-            return Answer::Found { answers, additionals: places };
+            return Answer::Found { answers, additionals: backends };
         }
-        (["ns", "dns"], _) => return addresses(name, kind, zone.ttl, zone.addresses.iter().copied()),
+        (["ns", "dns"], _) => return address_records(name, kind, zone.ttl, zone.addresses.iter().copied()),
         (["dns-version"], RecordType::TXT) => {
             return Answer::found(vec![record(VERSION_TTL, RData::TXT(TXT::new(vec![VERSION.into()])))]);
         }
         _ => {}
     }
 
-    match find(cluster, zone, &labels) {
-        Known::Unknown => Answer::Unknown,
-        Known::Alias(target) => alias(cluster, zone, name, kind, target),
-        Known::Places(places) if kind == RecordType::SRV => servers(name, zone.ttl, places),
-        Known::Places(places) => addresses(name, kind, zone.ttl, places.iter().map(|place| place.address)),
-    }
-}
-
-/// How many endpoints the answer for this name is built from, if it is the name of a whole headless service.
-pub fn endpoint_count(cluster: &impl Cluster, zone: &Zone, name: &Name) -> usize {
-    let mut name = name.clone();
-    for _ in 0..=ALIASES {
-        if !zone.domain.zone_of(&name) {
-            break;
-        }
-        let labels = labels_below(zone, &name);
-        let ([service, namespace, _] | [_, _, service, namespace, _]) = &labels[..] else { break };
-        let Some(found) = cluster.service(namespace, service) else { break };
-        if found["spec"]["clusterIP"] == "None" {
-            return cluster.slices(namespace, service).iter().map(|slice| slice.items("/endpoints").len()).sum();
-        }
-        let Ok(target) = Name::from_ascii(found.text("/spec/externalName")) else { break };
-        name = target;
-    }
-    0
-}
-
-/// The labels left of the zone's domain, in lower case.
-fn labels_below(zone: &Zone, name: &Name) -> Vec<String> {
-    let depth = name.iter().count() - zone.domain.iter().count();
-    name.iter().take(depth).map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect()
-}
-
-/// What stands behind the labels left of the domain.
-fn find(cluster: &impl Cluster, zone: &Zone, labels: &[&str]) -> Known {
-    let nothing = || Known::Places(Vec::new());
-    let Some((kind, labels)) = labels.split_last() else { return nothing() };
-    if !matches!(*kind, "svc" | "pod") {
-        return Known::Unknown;
-    }
-    let Some((namespace, labels)) = labels.split_last() else { return nothing() };
-    if !cluster.has_namespace(namespace) {
-        return Known::Unknown;
-    }
-    let Some((name, labels)) = labels.split_last() else { return nothing() };
-    if *kind == "pod" {
-        return if labels.is_empty() { pod(cluster, zone, namespace, name) } else { Known::Unknown };
-    }
-    let Some(service) = cluster.service(namespace, name) else { return Known::Unknown };
-    let domain =
-        ["svc", namespace, name].iter().try_fold(zone.domain.clone(), |name, label| name.prepend_label(*label));
-    let Ok(domain) = domain else { return Known::Unknown };
-    let plain = |label: &str| label.strip_prefix('_').unwrap_or(label).to_owned();
-    match labels {
-        [] => of_service(cluster, &service, &domain, None),
-        [endpoint] => of_endpoints(cluster, &service, &domain, Some(endpoint), None),
-        [port, protocol] => of_service(cluster, &service, &domain, Some((plain(port), plain(protocol)))),
-        _ => Known::Unknown,
-    }
-}
-
-fn pod(cluster: &impl Cluster, zone: &Zone, namespace: &str, name: &str) -> Known {
-    let Some(address) = dashed_address(name) else { return Known::Unknown };
-    let is_available = match zone.pods {
-        PodNames::Off => false,
-        PodNames::Unverified => true,
-        PodNames::Verified => cluster.pods_at(address).iter().any(|pod| pod.namespace() == namespace),
-    };
-    if !is_available {
-        return Known::Unknown;
-    }
-    Known::Places(vec![Place { address, port: None, name: zone.domain.clone() }])
-}
-
-/// The address in a label such as `10-1-2-3`.
-pub fn dashed_address(label: &str) -> Option<IpAddr> {
-    let dotted = label.matches('-').count() == 3 && !label.contains("--");
-    label.replace('-', if dotted { "." } else { ":" }).parse().ok()
-}
-
-type PortAndProtocol = Option<(String, String)>;
-
-fn of_service(cluster: &impl Cluster, service: &Object, domain: &Name, port: PortAndProtocol) -> Known {
-    if service["spec"]["type"] == "ExternalName" {
-        let target = service.text("/spec/externalName");
-        let target = Name::from_ascii(target).ok().filter(|_| port.is_none() && target.parse::<IpAddr>().is_err());
-        return target.map_or(Known::Unknown, |mut target| {
-            target.set_fqdn(true);
-            Known::Alias(target)
-        });
-    }
-    if service["spec"]["clusterIP"] == "None" {
-        return of_endpoints(cluster, service, domain, None, port);
-    }
-    let mut places = Vec::new();
-    for served in service.items("/spec/ports").iter().filter(|served| is_port(served, port.as_ref())) {
-        let listed = service.items("/spec/clusterIPs").iter().filter_map(|address| address.as_str());
-        let mut addresses: Vec<&str> = listed.collect();
-        if addresses.is_empty() {
-            addresses.push(service.text("/spec/clusterIP"));
-        }
-        let number = served.int("/port").and_then(|port| u16::try_from(port).ok());
-        let of = |address: IpAddr| Place { address, port: number, name: domain.clone() };
-        places.extend(addresses.into_iter().filter_map(|address| address.parse().ok()).map(of));
-    }
-    known(places)
-}
-
-/// The endpoints that are ready, of one name if `endpoint` is given.
-fn of_endpoints(
-    cluster: &impl Cluster,
-    service: &Object,
-    domain: &Name,
-    endpoint: Option<&str>,
-    port: PortAndProtocol,
-) -> Known {
-    let mut places = Vec::new();
-    let slices = match endpoint {
-        Some(hostname) => cluster.slices_naming(service.namespace(), service.name(), hostname),
-        None => cluster.slices(service.namespace(), service.name()),
-    };
-    for slice in slices {
-        let mut ports: Vec<Option<u16>> = Vec::new();
-        for served in slice.items("/ports").iter().filter(|served| is_port(served, port.as_ref())) {
-            ports.push(served.int("/port").and_then(|port| u16::try_from(port).ok()));
-        }
-        if slice.items("/ports").is_empty() && port.is_none() {
-            ports.push(None);
-        }
-        for (address, hostname) in slice.items("/endpoints").iter().flat_map(ready) {
-            if endpoint.is_some_and(|endpoint| !endpoint.eq_ignore_ascii_case(&hostname)) {
-                continue;
-            }
-            let Ok(name) = domain.prepend_label(hostname.as_str()) else { continue };
-            places.extend(ports.iter().map(|port| Place { address, port: *port, name: name.clone() }));
+    match resolve(cluster, zone, &labels) {
+        Resolved::NxDomain => Answer::NxDomain,
+        Resolved::Cname(target) => follow_cname(cluster, zone, name, kind, target),
+        Resolved::Backends(backends) if kind == RecordType::SRV => srv_records(name, zone.ttl, backends),
+        Resolved::Backends(backends) => {
+            address_records(name, kind, zone.ttl, backends.iter().map(|backend| backend.address))
         }
     }
-    known(places)
 }
 
-fn known(places: Vec<Place>) -> Known {
-    if places.is_empty() { Known::Unknown } else { Known::Places(places) }
-}
-
-fn is_port(served: &Object, wanted: Option<&(String, String)>) -> bool {
-    let Some((name, protocol)) = wanted else { return true };
-    let served_protocol = served["protocol"].as_str().unwrap_or("TCP");
-    served.text("/name").eq_ignore_ascii_case(name) && served_protocol.eq_ignore_ascii_case(protocol)
-}
-
-/// An endpoint's addresses with the name that it has below its service, if it is ready.
-fn ready(endpoint: &Object) -> Vec<(IpAddr, String)> {
-    if endpoint["conditions"]["ready"] == false {
-        return Vec::new();
-    }
-    let addresses = endpoint.items("/addresses").iter().filter_map(|address| address.as_str()?.parse().ok());
-    addresses.map(|address: IpAddr| (address, hostname(endpoint, address))).collect()
-}
-
-fn hostname(endpoint: &Object, address: IpAddr) -> String {
-    match endpoint.text("/hostname") {
-        "" => {
-            let dashed = address.to_string().replace(['.', ':'], "-");
-            // No label ends with a dash.
-            if dashed.ends_with('-') { dashed + "0" } else { dashed }
-        }
-        name => name.to_owned(),
-    }
-}
-
-fn alias(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType, target: Name) -> Answer {
+fn follow_cname(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType, target: Name) -> Answer {
     let mut answers = vec![Record::from_rdata(name.clone(), zone.ttl, RData::CNAME(CNAME(target.clone())))];
     match kind {
         RecordType::CNAME => return Answer::found(answers),
@@ -281,16 +77,16 @@ fn alias(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType, tar
         _ => return Answer::found(Vec::new()),
     }
     let mut target = target;
-    while answers.len() <= ALIASES && zone.domain.zone_of(&target) {
-        let labels = labels_below(zone, &target);
+    while answers.len() <= MAX_CNAME_CHAIN && zone.domain.zone_of(&target) {
+        let labels = zone.relative_labels(&target);
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-        match find(cluster, zone, &labels) {
-            Known::Alias(next) => {
+        match resolve(cluster, zone, &labels) {
+            Resolved::Cname(next) => {
                 answers.push(Record::from_rdata(target, zone.ttl, RData::CNAME(CNAME(next.clone()))));
                 target = next;
             }
-            Known::Places(places) => {
-                let found = addresses(&target, kind, zone.ttl, places.iter().map(|place| place.address));
+            Resolved::Backends(backends) => {
+                let found = address_records(&target, kind, zone.ttl, backends.iter().map(|backend| backend.address));
                 let Answer::Found { answers: last, .. } = found else { return Answer::found(Vec::new()) };
                 if last.is_empty() {
                     return Answer::found(Vec::new());
@@ -298,52 +94,52 @@ fn alias(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType, tar
                 answers.extend(last);
                 return Answer::found(answers);
             }
-            Known::Unknown => return Answer::found(Vec::new()),
+            Resolved::NxDomain => return Answer::found(Vec::new()),
         }
     }
-    if answers.len() > ALIASES { Answer::found(Vec::new()) } else { Answer::Elsewhere { answers, target } }
+    if answers.len() > MAX_CNAME_CHAIN { Answer::found(Vec::new()) } else { Answer::ExternalCname { answers, target } }
 }
 
-/// The address records of this type; none of another.
-fn addresses(name: &Name, kind: RecordType, ttl: u32, addresses: impl Iterator<Item = IpAddr>) -> Answer {
+/// Returns the A or AAAA records for these addresses. The answer to any other type is empty.
+fn address_records(name: &Name, kind: RecordType, ttl: u32, addresses: impl Iterator<Item = IpAddr>) -> Answer {
     let mut seen = HashSet::new();
-    let of_kind = |address: &IpAddr| match kind {
+    let has_type = |address: &IpAddr| match kind {
         RecordType::A => address.is_ipv4(),
         RecordType::AAAA => address.is_ipv6(),
         _ => false,
     };
-    let addresses = addresses.filter(of_kind).filter(|address| seen.insert(*address));
-    Answer::found(addresses.map(|address| at(name, ttl, address)).collect())
+    let addresses = addresses.filter(has_type).filter(|address| seen.insert(*address));
+    Answer::found(addresses.map(|address| address_record(name, ttl, address)).collect())
 }
 
-fn servers(name: &Name, ttl: u32, places: Vec<Place>) -> Answer {
-    let share = u16::try_from(100 / places.len().max(1)).unwrap_or(0);
+fn srv_records(name: &Name, ttl: u32, backends: Vec<Backend>) -> Answer {
+    let weight = u16::try_from(100 / backends.len().max(1)).unwrap_or(0);
     let (mut answers, mut additionals): (Vec<Record>, Vec<Record>) = (Vec::new(), Vec::new());
     let (mut servers, mut addresses) = (HashSet::new(), HashSet::new());
-    for place in &places {
-        let Some(port) = place.port else { continue };
-        if servers.insert((&place.name, port)) {
+    for backend in &backends {
+        let Some(port) = backend.port else { continue };
+        if servers.insert((&backend.name, port)) {
             answers.push(Record::from_rdata(
                 name.clone(),
                 ttl,
-                RData::SRV(SRV::new(0, share, port, place.name.clone())),
+                RData::SRV(SRV::new(0, weight, port, backend.name.clone())),
             ));
         }
-        if addresses.insert((&place.name, place.address)) {
-            additionals.push(at(&place.name, ttl, place.address));
+        if addresses.insert((&backend.name, backend.address)) {
+            additionals.push(address_record(&backend.name, ttl, backend.address));
         }
     }
     Answer::Found { answers, additionals }
 }
 
-/// Names of addresses. Those that the cluster does not know may be others'.
+/// Answers a PTR query. An address that the cluster does not know is left to the upstream resolvers.
 fn reverse(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType) -> Answer {
     let arpa = name.iter().next_back().is_some_and(|label| label.eq_ignore_ascii_case(b"arpa"));
     if kind != RecordType::PTR || !arpa {
-        return Answer::NotOurs;
+        return Answer::OutOfZone;
     }
     let Some(address) = name.parse_arpa_name().ok().filter(|net| net.prefix_len() == net.max_prefix_len()) else {
-        return Answer::NotOurs;
+        return Answer::OutOfZone;
     };
     let address = address.addr();
     let below = |labels: &[&str]| {
@@ -354,20 +150,20 @@ fn reverse(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType) -
         names.extend(below(&[service.name(), service.namespace(), "svc"]));
     } else {
         for slice in cluster.slices_at(address) {
-            let Some(service) = slice.label("kubernetes.io/service-name") else { continue };
-            let endpoints = slice.items("/endpoints").iter().flat_map(ready);
-            let of = endpoints.filter(|(of, _)| *of == address);
-            names.extend(of.filter_map(|(_, hostname)| below(&[&hostname, service, slice.namespace(), "svc"])));
+            let Some(service) = objects::service_name(&slice) else { continue };
+            let endpoints = slice.endpoints.iter().flat_map(ready_addresses);
+            let matching = endpoints.filter(|(candidate, _)| *candidate == address);
+            names.extend(matching.filter_map(|(_, hostname)| below(&[&hostname, service, slice.namespace(), "svc"])));
         }
     }
     if names.is_empty() {
-        return Answer::NotOurs;
+        return Answer::OutOfZone;
     }
     let record = |target| Record::from_rdata(name.clone(), zone.ttl, RData::PTR(PTR(target)));
     Answer::found(names.into_iter().map(record).collect())
 }
 
-fn at(name: &Name, ttl: u32, address: IpAddr) -> Record {
+fn address_record(name: &Name, ttl: u32, address: IpAddr) -> Record {
     let data = match address {
         IpAddr::V4(address) => RData::A(address.into()),
         IpAddr::V6(address) => RData::AAAA(address.into()),
@@ -380,8 +176,8 @@ fn server_name(zone: &Zone) -> Name {
     name.unwrap_or_else(|_| zone.domain.clone())
 }
 
-/// The record that says for how long a missing name is missing.
-pub fn authority(cluster: &impl Cluster, zone: &Zone) -> Record {
+/// Returns the zone's SOA record, which gives negative responses their TTL.
+pub fn soa_record(cluster: &impl Cluster, zone: &Zone) -> Record {
     let master = zone.domain.prepend_label("hostmaster").unwrap_or_else(|_| zone.domain.clone());
     let data = SOA::new(server_name(zone), master, cluster.serial(), 7200, 1800, 86400, zone.ttl);
     Record::from_rdata(zone.domain.clone(), zone.ttl, RData::SOA(data))
@@ -389,54 +185,61 @@ pub fn authority(cluster: &impl Cluster, zone: &Zone) -> Record {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use api_types::{
+        core::{Pod, Service},
+        discovery::EndpointSlice,
+    };
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::{dns::PodNames, objects::fixture};
 
-    struct Few {
-        services: Vec<Arc<Object>>,
-        slices: Vec<Arc<Object>>,
+    struct FakeCluster {
+        services: Vec<Arc<Service>>,
+        slices: Vec<Arc<EndpointSlice>>,
     }
 
-    impl Cluster for Few {
+    impl Cluster for FakeCluster {
         fn has_namespace(&self, name: &str) -> bool {
             name == "a"
         }
-        fn service(&self, namespace: &str, name: &str) -> Option<Arc<Object>> {
+        fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
             self.services.iter().find(|service| service.namespace() == namespace && service.name() == name).cloned()
         }
-        fn slices(&self, _: &str, service: &str) -> Vec<Arc<Object>> {
-            let of = |slice: &&Arc<Object>| slice.label("kubernetes.io/service-name") == Some(service);
+        fn slices(&self, _: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
+            let of = |slice: &&Arc<EndpointSlice>| slice.label("kubernetes.io/service-name") == Some(service);
             self.slices.iter().filter(of).cloned().collect()
         }
-        fn services_at(&self, address: IpAddr) -> Vec<Arc<Object>> {
-            let at = |service: &&Arc<Object>| service["spec"]["clusterIP"] == address.to_string();
+        fn services_at(&self, address: IpAddr) -> Vec<Arc<Service>> {
+            let at = |service: &&Arc<Service>| service.spec.cluster_ip.addr() == Some(address);
             self.services.iter().filter(at).cloned().collect()
         }
-        fn slices_at(&self, _: IpAddr) -> Vec<Arc<Object>> {
+        fn slices_at(&self, _: IpAddr) -> Vec<Arc<EndpointSlice>> {
             self.slices.clone()
         }
-        fn pods_at(&self, address: IpAddr) -> Vec<Arc<Object>> {
+        fn pods_at(&self, address: IpAddr) -> Vec<Arc<Pod>> {
             let pod = json!({"metadata": {"namespace": "a"}});
-            if address.to_string() == "10.1.0.1" { vec![Arc::new(pod)] } else { Vec::new() }
+            if address.to_string() == "10.1.0.1" { vec![fixture(pod)] } else { Vec::new() }
         }
         fn serial(&self) -> u32 {
             7
         }
     }
 
-    fn few() -> Few {
+    fn fake_cluster() -> FakeCluster {
         let service =
-            |name: &str, spec: Value| Arc::new(json!({"metadata": {"namespace": "a", "name": name}, "spec": spec}));
+            |name: &str, spec: Value| fixture(json!({"metadata": {"namespace": "a", "name": name}, "spec": spec}));
         let ports = json!([{"name": "http", "port": 80, "protocol": "TCP"}]);
         let slice = |service: &str, endpoints: Value| {
-            Arc::new(json!({
+            fixture(json!({
                 "metadata": {"namespace": "a", "labels": {"kubernetes.io/service-name": service}},
                 "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
                 "endpoints": endpoints,
             }))
         };
-        Few {
+        FakeCluster {
             services: vec![
                 service(
                     "web",
@@ -468,22 +271,22 @@ mod tests {
         }
     }
 
-    fn ask_in(zone: &Zone, name: &str, kind: RecordType) -> String {
+    fn query_in(zone: &Zone, name: &str, kind: RecordType) -> String {
         let text = |records: Vec<Record>| {
             let texts = records.iter().map(|record| format!("{} {}", record.record_type(), record.data));
             texts.collect::<Vec<_>>().join(", ")
         };
-        match answer(&few(), zone, &Name::from_ascii(name).unwrap(), kind) {
+        match answer(&fake_cluster(), zone, &Name::from_ascii(name).unwrap(), kind) {
             Answer::Found { answers, additionals } if additionals.is_empty() => text(answers),
             Answer::Found { answers, additionals } => format!("{} + {}", text(answers), text(additionals)),
-            Answer::Unknown => "unknown".into(),
-            Answer::Elsewhere { answers, target } => format!("{} -> {target}", text(answers)),
-            Answer::NotOurs => "not ours".into(),
+            Answer::NxDomain => "unknown".into(),
+            Answer::ExternalCname { answers, target } => format!("{} -> {target}", text(answers)),
+            Answer::OutOfZone => "not ours".into(),
         }
     }
 
-    fn ask(name: &str, kind: RecordType) -> String {
-        ask_in(&zone(), name, kind)
+    fn query(name: &str, kind: RecordType) -> String {
+        query_in(&zone(), name, kind)
     }
 
     #[test]
@@ -518,40 +321,40 @@ mod tests {
             ("example.org.", A, "not ours"),
         ];
         for (name, kind, expected) in cases {
-            assert_eq!(ask(name, kind), expected, "{name} {kind}");
+            assert_eq!(query(name, kind), expected, "{name} {kind}");
         }
     }
 
     #[test]
-    fn names_between_are_there_and_wrong_ones_are_not() {
+    fn empty_non_terminals_exist_and_other_names_do_not() {
         use RecordType::A;
-        for there in ["cluster.local.", "svc.cluster.local.", "a.svc.cluster.local.", "a.pod.cluster.local."] {
-            assert_eq!(ask(there, A), "", "{there}");
+        for existing in ["cluster.local.", "svc.cluster.local.", "a.svc.cluster.local.", "a.pod.cluster.local."] {
+            assert_eq!(query(existing, A), "", "{existing}");
         }
         for name in
             ["b.svc.cluster.local.", "x.a.svc.cluster.local.", "x.cluster.local.", "a.b.c.web.a.svc.cluster.local."]
         {
-            assert_eq!(ask(name, A), "unknown", "{name}");
+            assert_eq!(query(name, A), "unknown", "{name}");
         }
-        assert_eq!(ask("example.org.a.svc.cluster.local.", A), "unknown", "a search list's try");
+        assert_eq!(query("example.org.a.svc.cluster.local.", A), "unknown", "a name from a search list");
     }
 
     #[test]
     fn pods_have_names_by_address() {
         use RecordType::A;
-        assert_eq!(ask("10-1-0-9.a.pod.cluster.local.", A), "A 10.1.0.9");
-        assert_eq!(ask("web.a.pod.cluster.local.", A), "unknown");
-        assert_eq!(ask("fd00--5.a.pod.cluster.local.", RecordType::AAAA), "AAAA fd00::5");
+        assert_eq!(query("10-1-0-9.a.pod.cluster.local.", A), "A 10.1.0.9");
+        assert_eq!(query("web.a.pod.cluster.local.", A), "unknown");
+        assert_eq!(query("fd00--5.a.pod.cluster.local.", RecordType::AAAA), "AAAA fd00::5");
         let verified = Zone { pods: PodNames::Verified, ..zone() };
-        assert_eq!(ask_in(&verified, "10-1-0-9.a.pod.cluster.local.", A), "unknown");
-        assert_eq!(ask_in(&verified, "10-1-0-1.a.pod.cluster.local.", A), "A 10.1.0.1");
+        assert_eq!(query_in(&verified, "10-1-0-9.a.pod.cluster.local.", A), "unknown");
+        assert_eq!(query_in(&verified, "10-1-0-1.a.pod.cluster.local.", A), "A 10.1.0.1");
     }
 
     #[test]
     fn addresses_have_names() {
-        let ask = |name| ask(name, RecordType::PTR);
-        assert_eq!(ask("1.0.96.10.in-addr.arpa."), "PTR web.a.svc.cluster.local.");
-        assert_eq!(ask("1.0.1.10.in-addr.arpa."), "PTR db-0.db.a.svc.cluster.local.");
-        assert_eq!(ask("9.9.9.9.in-addr.arpa."), "not ours");
+        let query = |name| query(name, RecordType::PTR);
+        assert_eq!(query("1.0.96.10.in-addr.arpa."), "PTR web.a.svc.cluster.local.");
+        assert_eq!(query("1.0.1.10.in-addr.arpa."), "PTR db-0.db.a.svc.cluster.local.");
+        assert_eq!(query("9.9.9.9.in-addr.arpa."), "not ours");
     }
 }

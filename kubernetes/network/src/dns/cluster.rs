@@ -1,100 +1,127 @@
-//! The cluster's objects as DNS looks for them, from caches.
+//! The lookups that DNS makes in the cluster's objects, and the informer indexes behind them.
 
 use std::{net::IpAddr, sync::Arc};
 
-use api_client::{Cache, Caches, Index, resource};
-use schema::{Object, ObjectExt};
+use api_client::{Client, Informer};
+use api_types::{
+    ApiObject, Ip, Str,
+    core::{Namespace, Pod, Service},
+    discovery::EndpointSlice,
+};
 
-use super::answer::{Cluster, PodNames, dashed_address};
-use crate::services::service_of;
+use super::zone::PodNames;
+use crate::objects::{self, PodSource};
 
-pub struct Cached {
-    namespaces: Arc<Cache>,
-    services: Arc<Cache>,
-    slices: Arc<Cache>,
-    pods: Option<(Arc<Cache>, Index)>,
-    slices_of: Index,
-    /// By `namespace/service/hostname`.
-    slices_naming: Index,
-    services_at: Index,
-    slices_at: Index,
+/// The objects that the zone's names come from.
+pub trait Cluster {
+    fn has_namespace(&self, name: &str) -> bool;
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
+    fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>>;
+    /// Returns at least those slices of the Service that have an endpoint with this hostname.
+    fn slices_with_hostname(&self, namespace: &str, service: &str, _hostname: &str) -> Vec<Arc<EndpointSlice>> {
+        self.slices(namespace, service)
+    }
+    fn services_at(&self, address: IpAddr) -> Vec<Arc<Service>>;
+    fn slices_at(&self, address: IpAddr) -> Vec<Arc<EndpointSlice>>;
+    fn pods_at(&self, address: IpAddr) -> Vec<Arc<Pod>>;
+    /// The zone's serial number, which grows with each change.
+    fn serial(&self) -> u32;
 }
 
-impl Cached {
-    pub fn new(caches: &Caches, pods: PodNames) -> Self {
-        let services = caches.of(&resource::SERVICES);
-        let slices = caches.of(&resource::ENDPOINT_SLICES);
+/// Parses the address in a label such as `10-1-2-3`.
+pub fn dashed_address(label: &str) -> Option<IpAddr> {
+    let is_ipv4 = label.matches('-').count() == 3 && !label.contains("--");
+    label.replace('-', if is_ipv4 { "." } else { ":" }).parse().ok()
+}
+
+/// The shared informers. An index is built by the first query that needs it, so an unused one takes no memory.
+pub struct Informers {
+    namespaces: Informer<Namespace>,
+    services: Informer<Service>,
+    slices: Informer<EndpointSlice>,
+    /// Pods are watched only for [`PodNames::Verified`].
+    pods: Option<Informer<Pod>>,
+}
+
+impl Informers {
+    pub fn new(client: &Client, pods: PodNames) -> Self {
         Self {
-            namespaces: caches.of(&resource::NAMESPACES),
-            slices_of: slices.index(|slice| service_of(slice).map(|key| key.to_string()).into_iter().collect()),
-            slices_naming: slices.index(|slice| {
-                let Some(service) = service_of(slice) else { return Vec::new() };
-                let hostnames = slice.items("/endpoints").iter().filter_map(|endpoint| endpoint["hostname"].as_str());
-                hostnames.map(|hostname| format!("{service}/{hostname}")).collect()
-            }),
-            services_at: services.index(|service| texts(service.items("/spec/clusterIPs"))),
-            slices_at: slices.index(|slice| {
-                slice.items("/endpoints").iter().flat_map(|endpoint| texts(endpoint.items("/addresses"))).collect()
-            }),
-            pods: (pods == PodNames::Verified).then(|| {
-                let pods = caches.of(&resource::POD_NETWORKS);
-                let at = pods.index(|pod| pod.items("/status/podIPs").iter().map(|ip| ip.text("/ip").into()).collect());
-                (pods, at)
-            }),
-            services,
-            slices,
+            namespaces: client.informer(),
+            services: client.informer(),
+            slices: client.informer(),
+            pods: (pods == PodNames::Verified).then(|| PodSource::PodNetworks.informer(client)),
         }
     }
 
-    /// Whether a name that is not found is not there.
-    pub fn synced(&self) -> bool {
-        let pods = self.pods.as_ref().map(|(pods, _)| pods);
-        [&self.namespaces, &self.services, &self.slices].into_iter().chain(pods).all(|cache| cache.revision() > 0)
+    /// Until this is true, a name that is not found may still exist.
+    pub fn has_synced(&self) -> bool {
+        self.namespaces.has_synced()
+            && self.services.has_synced()
+            && self.slices.has_synced()
+            && self.pods.as_ref().is_none_or(Informer::has_synced)
     }
 }
 
-fn texts(list: &[Object]) -> Vec<String> {
-    list.iter().filter_map(|text| text.as_str().map(str::to_owned)).collect()
+fn index_values<'a>(addresses: impl IntoIterator<Item = &'a Ip>) -> Vec<Str> {
+    addresses.into_iter().map(|ip| ip.as_str().into()).collect()
 }
 
-impl Cluster for Cached {
+fn services_by_address(service: &Service) -> Vec<Str> {
+    index_values(&service.spec.cluster_ips)
+}
+
+fn slices_by_address(slice: &EndpointSlice) -> Vec<Str> {
+    index_values(slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses))
+}
+
+fn pods_by_address(pod: &Pod) -> Vec<Str> {
+    index_values(pod.status.pod_ips.iter().map(|entry| &entry.ip))
+}
+
+/// The values have the form `namespace/service/hostname`.
+fn slices_by_hostname(slice: &EndpointSlice) -> Vec<Str> {
+    let Some(service) = objects::service_name(slice) else { return Vec::new() };
+    let hostnames = slice.endpoints.iter().filter_map(|endpoint| endpoint.hostname.as_ref());
+    hostnames.map(|hostname| format!("{}/{service}/{hostname}", slice.namespace()).into()).collect()
+}
+
+impl Cluster for Informers {
     fn has_namespace(&self, name: &str) -> bool {
         self.namespaces.get("", name).is_some()
     }
 
-    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Object>> {
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
         self.services.get(namespace, name)
     }
 
-    fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<Object>> {
-        self.slices_of.get(&format!("{namespace}/{service}"))
+    fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
+        objects::service_slices(&self.slices, namespace, service)
     }
 
-    fn slices_naming(&self, namespace: &str, service: &str, hostname: &str) -> Vec<Arc<Object>> {
-        let mut slices = self.slices_naming.get(&format!("{namespace}/{service}/{hostname}"));
+    fn slices_with_hostname(&self, namespace: &str, service: &str, hostname: &str) -> Vec<Arc<EndpointSlice>> {
+        let mut slices = self.slices.by_index(slices_by_hostname, &format!("{namespace}/{service}/{hostname}"));
         // An endpoint without a hostname is named after its address.
         let mut by_address = dashed_address(hostname).map_or_else(Vec::new, |address| self.slices_at(address));
-        by_address
-            .retain(|slice| service_of(slice).is_some_and(|key| key.namespace == namespace && key.name == service));
+        by_address.retain(|slice| slice.namespace() == namespace && objects::service_name(slice) == Some(service));
         by_address.retain(|slice| !slices.iter().any(|named| Arc::ptr_eq(named, slice)));
         slices.extend(by_address);
         slices
     }
 
-    fn services_at(&self, address: IpAddr) -> Vec<Arc<Object>> {
-        self.services_at.get(&address.to_string())
+    fn services_at(&self, address: IpAddr) -> Vec<Arc<Service>> {
+        self.services.by_index(services_by_address, &address.to_string())
     }
 
-    fn slices_at(&self, address: IpAddr) -> Vec<Arc<Object>> {
-        self.slices_at.get(&address.to_string())
+    fn slices_at(&self, address: IpAddr) -> Vec<Arc<EndpointSlice>> {
+        self.slices.by_index(slices_by_address, &address.to_string())
     }
 
-    fn pods_at(&self, address: IpAddr) -> Vec<Arc<Object>> {
-        self.pods.as_ref().map_or_else(Vec::new, |(_, at)| at.get(&address.to_string()))
+    fn pods_at(&self, address: IpAddr) -> Vec<Arc<Pod>> {
+        self.pods.as_ref().map_or_else(Vec::new, |pods| pods.by_index(pods_by_address, &address.to_string()))
     }
 
     fn serial(&self) -> u32 {
-        // Serials compare modulo 2^32.
+        // Serial numbers are compared modulo 2^32.
         (self.services.revision().max(self.slices.revision()) & u64::from(u32::MAX)) as u32
     }
 }

@@ -10,19 +10,24 @@ mod cache;
 mod cluster;
 mod forward;
 mod host;
+mod lookup;
 mod server;
+mod zone;
 
-use futures::future::BoxFuture;
 use std::{
     io::ErrorKind,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 
-use api_client::Caches;
+use api_client::{Caches, Client};
+use api_types::{
+    Json,
+    core::{Protocol, Service, ServicePort, ServiceSpec},
+    meta::ObjectMeta,
+};
+use futures::future::BoxFuture;
 use hickory_proto::rr::Name;
-use schema::Object;
-use serde_json::json;
 use tokio::{
     net::{TcpListener, UdpSocket},
     task::JoinSet,
@@ -31,15 +36,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 pub(crate) use self::host::remove;
-pub use self::{answer::PodNames, forward::Resolvers};
 use self::{
-    answer::Zone,
-    cluster::Cached,
+    cluster::Informers,
     forward::Forwarder,
     host::{FALLBACK_PORT, Host},
     server::Server,
+    zone::Zone,
 };
-use crate::Error;
+pub use self::{forward::Resolvers, zone::PodNames};
+use crate::{Error, objects::SERVICE_PROXY_NAME_LABEL};
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -69,7 +74,7 @@ impl Options {
 }
 
 /// Serves DNS until `stop`, from the client's shared informers.
-pub fn dns(caches: Arc<Caches>, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
+pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let mut domain = Name::from_ascii(&options.domain)
             .map_err(|error| Error::ClusterDomain { domain: options.domain.clone(), cause: error.into() })?;
@@ -81,7 +86,7 @@ pub fn dns(caches: Arc<Caches>, options: Options, stop: CancellationToken) -> Bo
             addresses: options.addresses.clone(),
         };
         let forwarder = Forwarder::new(options.resolvers.clone(), options.addresses.clone());
-        let server = Arc::new(Server::new(zone, Cached::new(&caches, options.pods), forwarder));
+        let server = Arc::new(Server::new(zone, Informers::new(&client, options.pods), forwarder));
 
         let mut host = Host::new(&options.addresses).await?;
         let mut tasks = JoinSet::new();
@@ -105,32 +110,37 @@ pub fn dns(caches: Arc<Caches>, options: Options, stop: CancellationToken) -> Bo
     })
 }
 
+#[deprecated(note = "use `dns::run`, which needs no `Caches`")]
+pub fn dns(caches: Arc<Caches>, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
+    run(caches.client().clone(), options, stop)
+}
+
 async fn listen(at: SocketAddr) -> Result<(UdpSocket, TcpListener), Error> {
     let failed = |source| Error::Listen { at, source };
     Ok((UdpSocket::bind(at).await.map_err(failed)?, TcpListener::bind(at).await.map_err(failed)?))
 }
 
 /// Returns the Service that makes the DNS server visible to users. Its label makes service proxies ignore it.
-pub fn dns_service(options: &Options) -> Object {
-    json!({
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": {
-            "name": "kube-dns",
-            "namespace": "kube-system",
-            "labels": {
-                "k8s-app": "kube-dns",
-                "kubernetes.io/cluster-service": "true",
-                "kubernetes.io/name": "CoreDNS",
-                "service.kubernetes.io/service-proxy-name": "rudder-dns",
-            },
+pub fn service(options: &Options) -> Service {
+    let labels = [
+        ("k8s-app", "kube-dns"),
+        ("kubernetes.io/cluster-service", "true"),
+        ("kubernetes.io/name", "CoreDNS"),
+        (SERVICE_PROXY_NAME_LABEL, "rudder-dns"),
+    ];
+    let port = |name: &str, protocol| ServicePort { name: name.into(), port: 53, protocol, ..ServicePort::default() };
+    Service {
+        metadata: ObjectMeta { labels: labels.into(), ..ObjectMeta::named("kube-system", "kube-dns") },
+        spec: ServiceSpec {
+            cluster_ip: options.addresses[0].into(),
+            ports: [port("dns", Protocol::UDP), port("dns-tcp", Protocol::TCP)].into(),
+            ..ServiceSpec::default()
         },
-        "spec": {
-            "clusterIP": options.addresses[0].to_string(),
-            "ports": [
-                {"name": "dns", "port": 53, "protocol": "UDP"},
-                {"name": "dns-tcp", "port": 53, "protocol": "TCP"},
-            ],
-        },
-    })
+        ..Service::default()
+    }
+}
+
+#[deprecated(note = "use `dns::service`, which returns a typed object")]
+pub fn dns_service(options: &Options) -> schema::Object {
+    service(options).to_json()
 }

@@ -16,9 +16,11 @@ use tokio::{
 use tracing::warn;
 
 use super::{
-    answer::{Answer, Zone, answer, authority, endpoint_count},
-    cluster::Cached,
+    answer::{Answer, answer, soa_record},
+    cluster::Informers,
     forward::Forwarder,
+    lookup::endpoint_count,
+    zone::Zone,
 };
 
 /// The maximum size of a UDP response without EDNS, and with it.
@@ -35,7 +37,7 @@ const SMALLEST_RECORD: usize = 11;
 
 pub struct Server {
     zone: Zone,
-    cluster: Cached,
+    cluster: Informers,
     forwarder: Forwarder,
     large_waiting: Semaphore,
     large_thread: Semaphore,
@@ -57,7 +59,7 @@ enum Progress {
 }
 
 impl Server {
-    pub fn new(zone: Zone, cluster: Cached, forwarder: Forwarder) -> Self {
+    pub fn new(zone: Zone, cluster: Informers, forwarder: Forwarder) -> Self {
         Self {
             zone,
             cluster,
@@ -199,7 +201,7 @@ impl Server {
         }
 
         let found = answer(&self.cluster, &self.zone, query.name(), query.query_type());
-        if found != Answer::NotOurs && !self.cluster.synced() {
+        if found != Answer::OutOfZone && !self.cluster.has_synced() {
             return refuse(ResponseCode::ServFail);
         }
         match found {
@@ -207,31 +209,31 @@ impl Server {
                 let mut response = response(&request, ResponseCode::NoError);
                 response.metadata.authoritative = true;
                 if answers.is_empty() {
-                    response.add_authority(authority(&self.cluster, &self.zone));
+                    response.add_authority(soa_record(&self.cluster, &self.zone));
                 }
                 response.answers = answers;
                 response.additionals = additionals;
                 shuffle_addresses(&mut response);
                 Lookup::Response(response)
             }
-            Answer::Unknown => {
+            Answer::NxDomain => {
                 let mut response = response(&request, ResponseCode::NXDomain);
                 response.metadata.authoritative = true;
-                response.add_authority(authority(&self.cluster, &self.zone));
+                response.add_authority(soa_record(&self.cluster, &self.zone));
                 Lookup::Response(response)
             }
-            Answer::NotOurs => match self.forwarder.cached(&request) {
+            Answer::OutOfZone => match self.forwarder.cached(&request) {
                 Some(partial) => Lookup::Response(from_upstream(&request, partial)),
-                None => Lookup::Forward(request, Answer::NotOurs),
+                None => Lookup::Forward(request, Answer::OutOfZone),
             },
-            elsewhere @ Answer::Elsewhere { .. } => Lookup::Forward(request, elsewhere),
+            external @ Answer::ExternalCname { .. } => Lookup::Forward(request, external),
         }
     }
 
     async fn resolve_upstream(&self, request: Message, partial: Answer, is_tcp: bool) -> Message {
         let Some(query) = request.queries.first() else { return response(&request, ResponseCode::FormErr) };
         let (answers, target) = match partial {
-            Answer::Elsewhere { answers, target } => (answers, target),
+            Answer::ExternalCname { answers, target } => (answers, target),
             _ => (Vec::new(), query.name().clone()),
         };
         let mut next = query.clone();

@@ -1,27 +1,30 @@
 //! Holds back a pod's containers until the kernel has the rules for the pod's addresses.
 //!
-//! A pod's address reaches the API server only after its containers may have started, and the same address may have been
-//! another pod's a moment ago. So the kubelet reports the address directly, as a claim that overrides the API's view.
+//! A pod's address reaches the API server only after its containers may have started, and another pod may have had the
+//! address a moment ago. So the kubelet reports the address directly, as a claim that overrides the API's view.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
+use api_types::{
+    ApiObject, Json,
+    core::{Pod, PodPhase, PodStatus},
+};
+use futures::FutureExt;
 use parking_lot::Mutex;
-use schema::{Object, ObjectExt};
-use serde_json::{Value, json};
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
 };
+use tracing::warn;
 
-use super::plan::{has_ended, pod_address};
-use crate::kernel::Family;
+use crate::{kernel::Family, objects::pod_address};
 
 /// A claim that the API never confirms, as for a pod that was deleted at once, ends after this time.
-const CLAIM_LIFE: Duration = Duration::from_secs(300);
+const CLAIM_TTL: Duration = Duration::from_secs(300);
 /// Static pods must start without an API server. After the process starts they wait this long for the policies.
 const STATIC_PODS_WAIT: Duration = Duration::from_secs(10);
 
-/// Connects the kubelet with [`gated`](super::gated). Clones share one gate.
+/// Connects the kubelet with [`run`](super::run). Clones share one gate.
 #[derive(Clone)]
 pub struct Gate(Arc<Shared>);
 
@@ -29,7 +32,7 @@ struct Shared {
     created: Instant,
     state: Mutex<State>,
     requested: Notify,
-    /// The last request whose rules are in the kernel. None until rules have been written once.
+    /// The last request whose rules are in the kernel. It is `None` until rules have been written once.
     served: watch::Sender<Option<u64>>,
 }
 
@@ -41,7 +44,7 @@ struct State {
 
 struct Claim {
     /// The kubelet's copy of the pod, with the claimed address as its status.
-    pod: Arc<Object>,
+    pod: Arc<Pod>,
     /// The request that made the claim.
     request: u64,
     renewed: Instant,
@@ -52,7 +55,7 @@ struct Claim {
 pub struct Claims {
     /// To be passed to [`Gate::open`] once the rules for these claims are written.
     pub request: u64,
-    pub pods: Vec<Arc<Object>>,
+    pub pods: Vec<Arc<Pod>>,
     /// The addresses that belong to a new sandbox since the gate last opened.
     pub new: Vec<IpAddr>,
 }
@@ -66,13 +69,13 @@ impl Default for Gate {
 
 impl Gate {
     /// Completes when the NetworkPolicies of this pod hold for these addresses of its sandbox.
-    pub fn wait(&self, pod: &Object, addresses: &[String]) -> impl Future<Output = ()> + Send + use<> {
+    pub fn wait_for_pod(&self, pod: &Pod, addresses: &[String]) -> impl Future<Output = ()> + Send + use<> {
         let mut state = self.0.state.lock();
         state.requests += 1;
         let request = state.requests;
         for address in addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok()) {
-            let status = json!({"phase": "Running", "podIP": address});
-            let claimed = Arc::new(json!({"metadata": pod["metadata"], "spec": pod["spec"], "status": status}));
+            let status = PodStatus { phase: PodPhase::Running, pod_ip: address.into(), ..PodStatus::default() };
+            let claimed = Arc::new(Pod { status, ..pod.clone() });
             let earlier = state.claims.get(&address).filter(|claim| claim.pod.uid() == pod.uid());
             let request = earlier.map_or(request, |claim| claim.request);
             state.claims.insert(address, Claim { pod: claimed, request, renewed: Instant::now() });
@@ -91,12 +94,23 @@ impl Gate {
         }
     }
 
+    /// Like [`Gate::wait_for_pod`], for a pod as JSON. It never completes for a pod that cannot be decoded.
+    pub fn wait(&self, pod: &schema::Object, addresses: &[String]) -> impl Future<Output = ()> + Send + use<> {
+        match Pod::from_json(pod) {
+            Ok(pod) => self.wait_for_pod(&pod, addresses).left_future(),
+            Err(error) => {
+                warn!(%error, "cannot apply network policies to an invalid pod");
+                std::future::pending().right_future()
+            }
+        }
+    }
+
     pub(super) async fn requested(&self) {
         self.0.requested.notified().await;
     }
 
-    /// Ends the claims that these pods of the API have made unnecessary, and returns the others.
-    pub(super) fn claims(&self, pods: &[Arc<Object>]) -> Claims {
+    /// Drops the claims that the API has confirmed or that have ended, and returns the others.
+    pub(super) fn claims(&self, pods: &[Arc<Pod>]) -> Claims {
         let served = *self.0.served.borrow();
         let mut state = self.0.state.lock();
         let mut claims = Claims { request: state.requests, ..Claims::default() };
@@ -105,12 +119,12 @@ impl Gate {
             let mut holders = pods.iter().filter(|pod| pod_address(pod, Family::of(*address)) == Some(*address));
             let holds = known.is_some_and(|pod| pod_address(pod, Family::of(*address)) == Some(*address));
             let confirmed = holds && holders.nth(1).is_none();
-            let ended = !is_static(&claim.pod) && known.is_some_and(|pod| has_ended(pod));
-            if confirmed || ended || claim.renewed.elapsed() > CLAIM_LIFE {
+            let ended = !is_static(&claim.pod) && known.is_some_and(|pod| pod.is_terminal());
+            if confirmed || ended || claim.renewed.elapsed() > CLAIM_TTL {
                 return false;
             }
             if let Some(known) = known {
-                Arc::make_mut(&mut claim.pod)["metadata"]["labels"] = known["metadata"]["labels"].clone();
+                Arc::make_mut(&mut claim.pod).metadata.labels = known.metadata.labels.clone();
             }
             if !holds && served < Some(claim.request) {
                 claims.new.push(*address);
@@ -127,12 +141,12 @@ impl Gate {
 }
 
 /// A pod from the API server always has a resource version. An annotation could be forged.
-fn is_static(pod: &Value) -> bool {
+fn is_static(pod: &Pod) -> bool {
     pod.resource_version().is_empty()
 }
 
 /// A static pod's mirror has a UID of its own.
-fn is_same(known: &Object, claimed: &Object) -> bool {
+fn is_same(known: &Pod, claimed: &Pod) -> bool {
     known.name() == claimed.name()
         && known.namespace() == claimed.namespace()
         && (known.uid() == claimed.uid() || is_static(claimed))
@@ -140,18 +154,19 @@ fn is_same(known: &Object, claimed: &Object) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
+    use serde_json::json;
 
     use super::*;
+    use crate::objects::fixture;
 
-    fn pod(name: &str, address: &str) -> Arc<Object> {
-        Arc::new(json!({"metadata": {"name": name, "uid": name, "resourceVersion": "1"}, "status": {"podIP": address}}))
+    fn pod(name: &str, address: &str) -> Arc<Pod> {
+        fixture(json!({"metadata": {"name": name, "uid": name, "resourceVersion": "1"}, "status": {"podIP": address}}))
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_claim_lasts_until_the_api_agrees() {
         let gate = Gate::default();
-        let mut waiting = Box::pin(gate.wait(&pod("new", ""), &["10.1.0.2".into()]));
+        let mut waiting = Box::pin(gate.wait_for_pod(&pod("new", ""), &["10.1.0.2".into()]));
         let claims = gate.claims(&[pod("old", "10.1.0.2"), pod("new", "")]);
         assert_eq!((claims.pods[0].name(), claims.new.len()), ("new", 1));
         assert!((&mut waiting).now_or_never().is_none());
@@ -167,7 +182,11 @@ mod tests {
     async fn only_static_pods_start_without_the_api_server() {
         let gate = Gate::default();
         let limit = 2 * STATIC_PODS_WAIT;
-        assert!(tokio::time::timeout(limit, gate.wait(&json!({"metadata": {"name": "static"}}), &[])).await.is_ok());
-        assert!(tokio::time::timeout(limit, gate.wait(&pod("other", ""), &[])).await.is_err());
+        assert!(
+            tokio::time::timeout(limit, gate.wait_for_pod(&fixture(json!({"metadata": {"name": "static"}})), &[]))
+                .await
+                .is_ok()
+        );
+        assert!(tokio::time::timeout(limit, gate.wait_for_pod(&pod("other", ""), &[])).await.is_err());
     }
 }

@@ -1,43 +1,45 @@
-//! NetworkPolicies for the pods of this node, in a table of their own, so they hold with any service proxy.
+//! Enforces NetworkPolicies for the pods of this node. The rules have their own table, so they hold with any proxy.
 //!
-//! Connections that are there when a policy comes go on. The node itself always reaches its pods. While any policy
+//! Connections that exist when a policy is created continue. The node itself always reaches its pods. While any policy
 //! exists, the pods' bridge carries only the addresses of known pods.
+//!
+//! `plan` computes the rules from a snapshot of the informers, `applied` writes them to the kernel, and `gate` makes
+//! the kubelet wait for that.
 
+mod applied;
 mod gate;
+mod peers;
 mod plan;
+mod ports;
 mod ruleset;
 
-use futures::future::BoxFuture;
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use api_client::{Caches, Change, resource};
-use schema::ObjectExt;
-use tokio::{sync::mpsc::UnboundedReceiver, time::Instant};
+use api_client::{Caches, Client, Informer, Subscription};
+use api_types::{
+    ApiObject,
+    core::{Namespace, Pod},
+    networking::NetworkPolicy,
+};
+use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::info;
 
 pub use self::gate::Gate;
-pub(crate) use self::plan::pod_address;
-use self::{
-    plan::{Cluster, UNKNOWN_DESTINATION, plan},
-    ruleset::Ruleset,
-};
-use crate::{
-    Error,
-    kernel::{self, Family, Table, conntrack, links},
-    pod_network::{BRIDGE, bridge},
-    retry::Retry,
-};
+use self::{applied::AppliedRules, plan::Snapshot};
+pub use crate::objects::PodSource;
+use crate::{Error, kernel, retry::Retry};
 
+/// The name of the nftables table.
 pub const TABLE: &str = "rudder-policies";
-const WHOLE_EVERY: Duration = Duration::from_secs(3600);
-/// Changes that come so close together are one.
-const TOGETHER: Duration = Duration::from_millis(50);
+/// Changes within this time are applied in one sync, unless a pod is waiting at the gate.
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug)]
 pub struct Options {
+    /// The node's name.
     pub node: String,
-    /// The cluster's name server. Policies see it as a pod in `kube-system` with the label `k8s-app=kube-dns`.
+    /// The addresses of the cluster's DNS server. Policies see it as a pod in `kube-system` with `k8s-app=kube-dns`.
     pub dns: Vec<IpAddr>,
 }
 
@@ -47,181 +49,97 @@ impl Options {
     }
 }
 
-/// Enforces until `stop`; what is enforced then stays. A new pod has no network until its status shows its address.
+/// Enforces policies until `stop`, and leaves the rules in place.
+///
+/// If the kubelet waits at `gate` before it starts a container, a pod has its rules and its network from its first
+/// packet. Otherwise a new pod has no network until its status shows its address.
+pub fn run(
+    client: Client,
+    options: Options,
+    gate: Gate,
+    pods: PodSource,
+    stop: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move {
+        stop.run_until_cancelled(enforce(&client, &options, &gate, pods)).await;
+        Ok(())
+    })
+}
+
+#[deprecated(note = "use `policies::run`, which needs no `Caches`")]
 pub fn policies(
     caches: Arc<Caches>,
     options: Options,
     stop: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
-    gated(caches, options, Gate::default(), stop)
+    run(caches.client().clone(), options, Gate::default(), PodSource::PodNetworks, stop)
 }
 
-/// Like [`policies`], with a kubelet that waits at the gate before it starts a container. A pod then has its rules, and
-/// its network, from its first packet.
+#[deprecated(note = "use `policies::run`, which needs no `Caches`")]
 pub fn gated(
     caches: Arc<Caches>,
     options: Options,
     gate: Gate,
     stop: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(async move {
-        stop.run_until_cancelled(enforce(&caches, &options, &gate)).await;
-        Ok(())
-    })
+    run(caches.client().clone(), options, gate, PodSource::PodNetworks, stop)
 }
 
-async fn enforce(caches: &Caches, options: &Options, gate: &Gate) {
-    let policies = caches.of(&resource::NETWORK_POLICIES);
-    let mut changes = vec![policies.subscribe()];
+/// The sync loop. The gate opens only after rules that were computed from the caches have reached the kernel.
+///
+/// A delta only wakes the loop and is never read, so it does not matter that a subscription merges or omits deltas. The
+/// queues are emptied before the caches are read: a change is either in the snapshot or causes another pass.
+async fn enforce(client: &Client, options: &Options, gate: &Gate, pod_source: PodSource) {
+    let policies = client.informer::<NetworkPolicy>();
+    let mut subscriptions = vec![policies.erase().subscribe()];
     policies.synced().await;
-    // Most clusters have no policy: then nobody needs to know all pods.
-    let mut selected = None;
-    let mut applied =
-        Applied { table: Table::new(TABLE), rulesets: BTreeMap::new(), whole: Instant::now(), filtered_bridge: None };
+    // Most clusters have no policy, so pods and namespaces are watched only from the first one on.
+    let mut informers: Option<(Informer<Pod>, Informer<Namespace>)> = None;
+    let mut applied = AppliedRules::new();
     let (mut checks, mut retry) = (kernel::checks(), Retry::default());
     loop {
-        if selected.is_none() && !policies.list("").is_empty() {
+        if informers.is_none() && !policies.list("").is_empty() {
             info!("enforcing network policies");
-            let (pods, namespaces) = (caches.of(&resource::POD_NETWORKS), caches.of(&resource::NAMESPACES));
-            changes.extend([pods.subscribe(), namespaces.subscribe()]);
+            let (pods, namespaces) = (pod_source.informer(client), client.informer::<Namespace>());
+            subscriptions.extend([pods.erase().subscribe(), namespaces.erase().subscribe()]);
             tokio::join!(pods.synced(), namespaces.synced());
-            selected = Some((pods, namespaces));
+            informers = Some((pods, namespaces));
         }
-        changes.iter_mut().for_each(|changes| while changes.try_recv().is_ok() {});
-        let (pods, namespaces) = selected.as_ref().map(|(pods, all)| (pods.list(""), all.list(""))).unwrap_or_default();
+        subscriptions.iter_mut().for_each(|subscription| while subscription.try_recv().is_some() {});
+        let (pods, namespaces) =
+            informers.as_ref().map(|(pods, namespaces)| (pods.list(""), namespaces.list(""))).unwrap_or_default();
         let claims = gate.claims(&pods);
-        // Read after the claims, so that a waiting pod gets every policy that was known when it asked.
-        let cluster = Cluster {
+        let snapshot = Snapshot {
             node: options.node.clone(),
             dns: options.dns.clone(),
+            // Policies are read after the claims, so a waiting pod gets every policy that was cached when it arrived.
             policies: policies.list(""),
             pods,
             claimed: claims.pods,
-            namespaces: namespaces.into_iter().map(|namespace| (namespace.name().to_owned(), namespace)).collect(),
+            namespaces: namespaces.into_iter().map(|namespace| (namespace.metadata.name.clone(), namespace)).collect(),
         };
-        if selected.is_none() && !cluster.policies.is_empty() {
+        if informers.is_none() && !snapshot.policies.is_empty() {
             continue;
         }
-        let is_enforced = retry.run("network policies are not enforced", applied.sync(&cluster)).await.is_some();
-        drop(cluster);
+        let is_enforced = retry.run("network policies are not enforced", applied.sync(&snapshot)).await.is_some();
+        drop(snapshot);
         if is_enforced {
-            applied.forget_connections(&claims.new).await;
+            applied.delete_connections(&claims.new).await;
             gate.open(claims.request);
         }
         loop {
             tokio::select! {
                 () = gate.requested() => break,
-                () = any_change(&mut changes) => {
-                    let _ = tokio::time::timeout(TOGETHER, gate.requested()).await;
+                () = any_change(&mut subscriptions) => {
+                    let _ = tokio::time::timeout(DEBOUNCE, gate.requested()).await;
                     break;
                 }
-                _ = checks.tick() => if !is_enforced || applied.is_due().await { break },
+                _ = checks.tick() => if !is_enforced || applied.needs_full_sync().await { break },
             }
         }
     }
 }
 
-async fn any_change(changes: &mut [UnboundedReceiver<Change>]) {
-    futures::future::select_all(changes.iter_mut().map(|changes| Box::pin(changes.recv()))).await;
-}
-
-/// What the kernel has.
-struct Applied {
-    table: Table,
-    /// Empty while there is no policy.
-    rulesets: BTreeMap<Family, Ruleset>,
-    /// When the table is written anew, which drops unused chains.
-    whole: Instant,
-    /// The interface index of the pods' bridge when its packet filter options were set.
-    filtered_bridge: Option<u32>,
-}
-
-impl Applied {
-    async fn is_due(&mut self) -> bool {
-        self.whole <= Instant::now() || !self.table.is_intact().await
-    }
-
-    async fn sync(&mut self, cluster: &Cluster) -> Result<(), Error> {
-        let anew = self.is_due().await;
-        if anew {
-            self.whole = Instant::now() + WHOLE_EVERY;
-            self.filtered_bridge = None;
-        }
-        if cluster.policies.is_empty() {
-            self.rulesets.clear();
-            return self.table.ensure("").await;
-        }
-        // After a reboot the runtime starts pods from the old CNI file, possibly before the pod network has loaded it.
-        if (anew || self.rulesets.is_empty())
-            && let Err(error) = bridge::load_netfilter().await
-        {
-            debug!(%error, "no packet filter for bridges; the pod network then uses no bridge");
-        }
-        let next: BTreeMap<Family, Ruleset> =
-            Family::available().map(|family| (family, plan(cluster, family))).collect();
-        let commands: String = next
-            .iter()
-            .map(|(family, next)| match self.rulesets.get(family) {
-                Some(now) if !anew => now.diff(next, *family, TABLE),
-                _ => next.create(*family, TABLE, &base(*family)),
-            })
-            .collect();
-        if !commands.is_empty() {
-            self.table.apply(&commands).await?;
-        }
-        self.rulesets = next;
-        // Pods have IPv6 link-local addresses in an IPv4 cluster too. The CNI plugin creates the bridge with the first
-        // sandbox, which is before that pod asks at the gate.
-        let index = links::index(BRIDGE);
-        if index.is_some() && index != self.filtered_bridge {
-            bridge::filter().await?;
-            self.filtered_bridge = index;
-        }
-        Ok(())
-    }
-
-    /// An isolated pod must not inherit the connections of the pod that had its address before.
-    async fn forget_connections(&self, addresses: &[IpAddr]) {
-        for address in addresses {
-            let (family, address) = (Family::of(*address), address.to_string());
-            let Some(ruleset) = self.rulesets.get(&family) else { continue };
-            for (direction, end) in [("egress", "--orig-src"), ("ingress", "--reply-src")] {
-                if ruleset.sets[direction].elements.contains_key(&address)
-                    && let Err(error) = conntrack::delete(&[end, &address]).await
-                {
-                    warn!(%error, address, "a new pod may continue connections of an earlier pod");
-                }
-            }
-        }
-    }
-}
-
-/// Both ends must allow a connection. In a chain of its own for each, `accept` is the word of one end only. Egress comes
-/// first; both after services' addresses became endpoints'.
-fn base(family: Family) -> String {
-    let ip = family.name();
-    let known = "ct state established,related accept".to_owned();
-    // No policy could select an unknown address: a link-local or forged one, or that of a pod that is not known yet or
-    // was deleted by force.
-    let from = [format!("iifname \"{BRIDGE}\" {ip} saddr != @pods drop"), format!("{ip} saddr vmap @egress")];
-    let to = [
-        format!("oifname \"{BRIDGE}\" {ip} daddr != @pods goto {UNKNOWN_DESTINATION}"),
-        format!("{ip} daddr vmap @ingress"),
-    ];
-    // Neighbours find each other by these.
-    let neighbours = "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, nd-router-solicit } accept".to_owned();
-    let first: Vec<String> = if family == Family::V6 { vec![known, neighbours] } else { vec![known] };
-    let chains = [
-        ("egress-forward", "forward", -2, &from),
-        ("egress-input", "input", -2, &from),
-        ("ingress-forward", "forward", -1, &to),
-    ];
-    let mut text = String::new();
-    for (name, hook, priority, rules) in chains {
-        text += &format!("add chain {ip} {TABLE} {name} {{ type filter hook {hook} priority {priority}; }}\n");
-        for rule in first.iter().chain(rules) {
-            text += &format!("add rule {ip} {TABLE} {name} {rule}\n");
-        }
-    }
-    text
+async fn any_change(subscriptions: &mut [Subscription<dyn ApiObject>]) {
+    futures::future::select_all(subscriptions.iter_mut().map(|subscription| Box::pin(subscription.recv()))).await;
 }

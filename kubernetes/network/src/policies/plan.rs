@@ -1,4 +1,4 @@
-//! NetworkPolicies as rules for the pods of one node.
+//! Computes the rules that enforce NetworkPolicies for the pods of one node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,32 +7,47 @@ use std::{
     sync::Arc,
 };
 
+use api_types::{
+    ApiObject, Str,
+    core::{Namespace, Pod, Protocol},
+    meta::ObjectMeta,
+    networking::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, PolicyType},
+};
 use ipnet::IpNet;
-use schema::{LabelSelector, Object, ObjectExt};
-use serde_json::{Value, json};
 
-use super::ruleset::{Ruleset, Set};
-use crate::kernel::Family;
+use super::{
+    peers::{self, AddressedPod},
+    ports,
+    ruleset::{Ruleset, Set},
+};
+use crate::{kernel::Family, objects::pod_address};
 
-/// The chain for packets onto the pods' bridge whose destination is no pod.
+/// The chain for packets onto the pods' bridge whose destination is not a known pod.
 pub const UNKNOWN_DESTINATION: &str = "unknown-destination";
-const DNS_PORT: i64 = 53;
+const DNS_PORT: i32 = 53;
 
-pub struct Cluster {
+/// Everything that the rules depend on.
+pub struct Snapshot {
     pub node: String,
     pub dns: Vec<IpAddr>,
-    pub policies: Vec<Arc<Object>>,
-    pub pods: Vec<Arc<Object>>,
-    /// Pods of this node with the address that the kubelet has just given them, whatever `pods` say of it.
-    pub claimed: Vec<Arc<Object>>,
-    /// By name.
-    pub namespaces: BTreeMap<String, Arc<Object>>,
+    pub policies: Vec<Arc<NetworkPolicy>>,
+    pub pods: Vec<Arc<Pod>>,
+    /// Pods of this node with the address that the kubelet has just reported. They take precedence over `pods`.
+    pub claimed: Vec<Arc<Pod>>,
+    /// The namespaces by name.
+    pub namespaces: BTreeMap<Str, Arc<Namespace>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Direction {
     Ingress,
     Egress,
+}
+
+/// An ingress or egress rule.
+struct Rule<'a> {
+    peers: &'a [NetworkPolicyPeer],
+    ports: &'a [NetworkPolicyPort],
 }
 
 impl Direction {
@@ -43,327 +58,202 @@ impl Direction {
         }
     }
 
-    fn applies(self, policy: &Object) -> bool {
-        let types = policy.items("/spec/policyTypes");
-        if types.is_empty() {
-            // What the API server fills in, should it be missing.
-            return self == Self::Ingress || !policy.items("/spec/egress").is_empty();
+    /// Whether the policy isolates its pods in this direction.
+    fn applies(self, policy: &NetworkPolicy) -> bool {
+        let types = &policy.spec.policy_types;
+        // An empty list gets the API server's default.
+        match self {
+            Self::Ingress => types.is_empty() || types.contains(&PolicyType::Ingress),
+            Self::Egress if types.is_empty() => !policy.spec.egress.is_empty(),
+            Self::Egress => types.contains(&PolicyType::Egress),
         }
-        types.iter().any(|kind| kind.as_str().is_some_and(|kind| kind.eq_ignore_ascii_case(self.name())))
+    }
+
+    fn rules(self, policy: &NetworkPolicy) -> Vec<Rule<'_>> {
+        let spec = &policy.spec;
+        match self {
+            Self::Ingress => spec.ingress.iter().map(|rule| Rule { peers: &rule.from, ports: &rule.ports }).collect(),
+            Self::Egress => spec.egress.iter().map(|rule| Rule { peers: &rule.to, ports: &rule.ports }).collect(),
+        }
     }
 }
 
-/// A pod that has an address of its own in this family.
-#[derive(Clone)]
-struct Pod<'a> {
-    object: &'a Object,
-    address: IpAddr,
-}
+/// Returns the rules of one family. The maps `ingress` and `egress` lead from each isolated pod of the node to a chain
+/// that tries the pod's policies and ends with `drop`.
+pub fn plan(snapshot: &Snapshot, family: Family) -> Ruleset {
+    let owners = address_owners(snapshot, family);
+    let local: Vec<AddressedPod<'_>> = owners.values().filter(|(_, is_local)| *is_local).map(|(pod, _)| *pod).collect();
+    let pods = owners.into_values().map(|(pod, _)| pod).collect();
+    let mut planner = Planner { snapshot, family, pods, ruleset: Ruleset::default() };
+    let addresses = local.iter().map(|pod| pod.address.to_string());
+    planner.add_set("pods".into(), format!("type {}", family.address_type()), addresses);
+    planner.add_direction(Direction::Ingress, &local);
+    planner.add_direction(Direction::Egress, &local);
 
-/// The maps `ingress` and `egress` lead each isolated pod of the node to a chain that ends with `drop`.
-pub fn plan(cluster: &Cluster, family: Family) -> Ruleset {
-    let mut by_address: BTreeMap<IpAddr, (Pod<'_>, bool)> = BTreeMap::new();
-    for pod in cluster.pods.iter().filter_map(|pod| addressed(pod, family)) {
-        // The status of a pod that has given its address back can lag behind that of the pod that got it.
-        let rank =
-            |pod: &Pod<'_>| (!pod.object.is_deleted(), pod.object.text("/metadata/creationTimestamp").to_owned());
-        if by_address.get(&pod.address).is_none_or(|(other, _)| rank(other) < rank(&pod)) {
-            let is_own = pod.object.text("/spec/nodeName") == cluster.node;
-            by_address.insert(pod.address, (pod, is_own));
-        }
-    }
-    by_address
-        .extend(cluster.claimed.iter().filter_map(|pod| addressed(pod, family)).map(|pod| (pod.address, (pod, true))));
-    let pods: Vec<Pod<'_>> = by_address.values().map(|(pod, _)| pod.clone()).collect();
-    let own: Vec<&Pod<'_>> = by_address.values().filter(|(_, is_own)| *is_own).map(|(pod, _)| pod).collect();
-    let mut ruleset = Ruleset::default();
-    let elements = own.iter().map(|pod| (pod.address.to_string(), String::new())).collect();
-    ruleset
-        .sets
-        .insert("pods".into(), Set { keyword: "set", kind: format!("type {}", family.address_type()), elements });
-    for direction in [Direction::Ingress, Direction::Egress] {
-        // The policies of each pod, by the names of their chains.
-        let mut of_pods: BTreeMap<IpAddr, BTreeSet<String>> = BTreeMap::new();
-        for policy in cluster.policies.iter().filter(|policy| direction.applies(policy)) {
-            // Without a selector it is for all pods.
-            let selector =
-                policy["spec"].get("podSelector").map_or_else(|| Some(LabelSelector::everything()), selector);
-            let Some(selector) = selector else { continue };
-            let in_namespace = |pod: &&&Pod<'_>| pod.object.namespace() == policy.namespace();
-            let selected: Vec<&Pod<'_>> =
-                own.iter().filter(in_namespace).filter(|pod| selector.matches(pod.object)).copied().collect();
-            if selected.is_empty() {
-                continue;
-            }
-            let name = chain_name(policy, direction);
-            for pod in &selected {
-                of_pods.entry(pod.address).or_default().insert(name.clone());
-            }
-            add_policy(&mut ruleset, cluster, policy, direction, family, &name, &pods, &selected);
-        }
-        let mut pods = BTreeMap::new();
-        for (pod, policies) in of_pods {
-            // Pods with the same policies share a chain.
-            let name = format!("{}-{}", direction.name(), short(&policies));
-            let mut rules: Vec<String> = policies.iter().map(|policy| format!("jump {policy}")).collect();
-            rules.push("drop".into());
-            pods.insert(pod.to_string(), format!("goto {name}"));
-            ruleset.chains.insert(name, rules);
-        }
-        let kind = format!("type {} : verdict", family.address_type());
-        ruleset.sets.insert(direction.name().into(), Set { keyword: "map", kind, elements: pods });
-    }
-    // A broadcast would reach isolated pods too.
+    let mut ruleset = planner.ruleset;
     let mut unknown = vec!["drop".to_owned()];
-    if ruleset.sets["ingress"].elements.is_empty() {
+    // A broadcast would reach isolated pods too, so it passes only if there are none.
+    if ruleset.sets[Direction::Ingress.name()].elements.is_empty() {
         unknown.insert(0, "meta pkttype { broadcast, multicast } accept".into());
     }
     ruleset.chains.insert(UNKNOWN_DESTINATION.into(), unknown);
     ruleset
 }
 
-fn addressed(pod: &Arc<Object>, family: Family) -> Option<Pod<'_>> {
-    Some(Pod { object: pod, address: pod_address(pod, family)? })
-}
-
-pub fn has_ended(pod: &Object) -> bool {
-    matches!(pod.text("/status/phase"), "Succeeded" | "Failed")
-}
-
-/// A pod on its node's network has no address of its own; one that has ended has given it back.
-pub fn pod_address(pod: &Object, family: Family) -> Option<IpAddr> {
-    if has_ended(pod) || pod.flag("/spec/hostNetwork") {
-        return None;
+/// Returns the pod that has each address, and whether that pod is on this node.
+fn address_owners<'a>(snapshot: &'a Snapshot, family: Family) -> BTreeMap<IpAddr, (AddressedPod<'a>, bool)> {
+    let addressed = |pod: &'a Arc<Pod>| Some(AddressedPod { pod, address: pod_address(pod, family)? });
+    // The status of a pod that has released its address can lag behind that of the pod that has reused it.
+    let rank = |pod: &Pod| (!pod.is_deleted(), pod.metadata.creation_timestamp);
+    let mut owners: BTreeMap<IpAddr, (AddressedPod<'a>, bool)> = BTreeMap::new();
+    for candidate in snapshot.pods.iter().filter_map(addressed) {
+        if owners.get(&candidate.address).is_none_or(|(owner, _)| rank(owner.pod) < rank(candidate.pod)) {
+            owners.insert(candidate.address, (candidate, candidate.pod.spec.node_name == snapshot.node));
+        }
     }
-    let listed = pod.items("/status/podIPs").iter().map(|ip| ip.text("/ip")).chain([pod.text("/status/podIP")]);
-    listed.filter_map(|ip| ip.parse().ok()).find(|address| Family::of(*address) == family)
+    owners.extend(snapshot.claimed.iter().filter_map(addressed).map(|pod| (pod.address, (pod, true))));
+    owners
 }
 
-/// Nothing for a selector that no API server takes.
-fn selector(value: &Value) -> Option<LabelSelector> {
-    LabelSelector::from_object(value).ok()
+struct Planner<'a> {
+    snapshot: &'a Snapshot,
+    family: Family,
+    /// The pods of the whole cluster, one for each address.
+    pods: Vec<AddressedPod<'a>>,
+    ruleset: Ruleset,
 }
 
-fn chain_name(policy: &Object, direction: Direction) -> String {
+impl Planner<'_> {
+    fn add_set(&mut self, name: String, kind: String, elements: impl IntoIterator<Item = String>) {
+        let elements = elements.into_iter().map(|element| (element, String::new())).collect();
+        self.ruleset.sets.insert(name, Set { keyword: "set", kind, elements });
+    }
+
+    fn add_direction(&mut self, direction: Direction, local: &[AddressedPod<'_>]) {
+        let mut policy_chains: BTreeMap<IpAddr, BTreeSet<String>> = BTreeMap::new();
+        for policy in self.snapshot.policies.iter().filter(|policy| direction.applies(policy)) {
+            let selector = peers::selector(&policy.spec.pod_selector);
+            let is_selected = |pod: &Pod| pod.namespace() == policy.namespace() && pod.labels().matches(&selector);
+            let selected: Vec<AddressedPod<'_>> =
+                local.iter().filter(|local| is_selected(local.pod)).copied().collect();
+            if selected.is_empty() {
+                continue;
+            }
+            let chain = self.add_policy(policy, direction, &selected);
+            for pod in &selected {
+                policy_chains.entry(pod.address).or_default().insert(chain.clone());
+            }
+        }
+        let mut elements = BTreeMap::new();
+        for (address, chains) in policy_chains {
+            // Pods with the same policies share a chain.
+            let name = format!("{}-{}", direction.name(), short_hash(&chains));
+            let mut rules: Vec<String> = chains.iter().map(|chain| format!("jump {chain}")).collect();
+            rules.push("drop".into());
+            elements.insert(address.to_string(), format!("goto {name}"));
+            self.ruleset.chains.insert(name, rules);
+        }
+        let kind = format!("type {} : verdict", self.family.address_type());
+        self.ruleset.sets.insert(direction.name().into(), Set { keyword: "map", kind, elements });
+    }
+
+    /// Adds the chain that accepts what one direction of a policy allows for the `selected` pods. Returns its name.
+    fn add_policy(&mut self, policy: &NetworkPolicy, direction: Direction, selected: &[AddressedPod<'_>]) -> String {
+        let (ip, address_type) = (self.family.name(), self.family.address_type());
+        let chain = chain_name(policy, direction);
+        let mut rules = Vec::new();
+        for (index, rule) in direction.rules(policy).iter().enumerate() {
+            if direction == Direction::Egress {
+                rules.extend(self.dns_rules(policy, rule));
+            }
+            let (mut condition, mut peer_pods) = (String::new(), None);
+            if !rule.peers.is_empty() {
+                let namespaces = &self.snapshot.namespaces;
+                let peers = peers::select(rule.peers, policy.namespace(), &self.pods, namespaces, self.family);
+                let set = format!("{chain}/{index}/peers");
+                let side = if direction == Direction::Ingress { "saddr" } else { "daddr" };
+                condition = format!("{ip} {side} @{set} ");
+                self.add_set(set, format!("type {address_type}; flags interval"), peers.ranges.iter().map(element));
+                peer_pods = Some(peers.pods);
+            }
+            if rule.ports.is_empty() {
+                rules.push(format!("{condition}accept"));
+                continue;
+            }
+            for (protocol, ranges) in ports::numbered(rule.ports) {
+                rules.push(format!("{condition}{protocol} dport {{ {} }} accept", ranges.join(", ")));
+            }
+            // Named ports resolve against the destination pod.
+            let destinations = match direction {
+                Direction::Ingress => selected,
+                Direction::Egress => peer_pods.as_deref().unwrap_or(&self.pods),
+            };
+            let named = ports::named(rule.ports, destinations);
+            if !named.is_empty() {
+                let set = format!("{chain}/{index}/ports");
+                rules.push(format!("{condition}{ip} daddr . meta l4proto . th dport @{set} accept"));
+                self.add_set(set, format!("type {address_type} . inet_proto . inet_service"), named);
+            }
+        }
+        self.ruleset.chains.insert(chain.clone(), rules);
+        chain
+    }
+
+    /// Returns what an egress rule allows of the built-in DNS server, which stands in for CoreDNS's pods. Only the DNS
+    /// port is allowed, because the address also leads to every other program on the node.
+    fn dns_rules(&self, policy: &NetworkPolicy, rule: &Rule<'_>) -> Vec<String> {
+        let metadata = ObjectMeta { labels: [("k8s-app", "kube-dns")].into(), ..ObjectMeta::named("kube-system", "") };
+        let (pod, ip) = (Pod { metadata, ..Pod::default() }, self.family.name());
+        let mut rules = Vec::new();
+        for address in self.snapshot.dns.iter().copied().filter(|address| Family::of(*address) == self.family) {
+            let server = [AddressedPod { pod: &pod, address }];
+            let peers = peers::select(rule.peers, policy.namespace(), &server, &self.snapshot.namespaces, self.family);
+            if !rule.peers.is_empty() && !peers.ranges.iter().any(|range| range.contains(&address)) {
+                continue;
+            }
+            for (protocol, l4proto, name) in [(Protocol::UDP, "udp", "dns"), (Protocol::TCP, "tcp", "dns-tcp")] {
+                if ports::allows(rule.ports, &protocol, DNS_PORT, name) {
+                    // The rule matches the original port, since queries are redirected if the host uses port 53.
+                    rules.push(format!(
+                        "{ip} daddr {address} meta l4proto {l4proto} ct original proto-dst {DNS_PORT} accept"
+                    ));
+                }
+            }
+        }
+        rules
+    }
+}
+
+fn chain_name(policy: &NetworkPolicy, direction: Direction) -> String {
     let name = format!("{}/{}/{}", policy.namespace(), policy.name(), direction.name());
-    // The kernel takes 255 characters, and a rule's sets add some.
-    if name.len() > 200 { format!("policy/{}/{}", short(&name), direction.name()) } else { format!("policy/{name}") }
+    // The kernel allows 255 characters, and the names of the chain's sets have a suffix.
+    if name.len() > 200 {
+        format!("policy/{}/{}", short_hash(&name), direction.name())
+    } else {
+        format!("policy/{name}")
+    }
 }
 
-fn short(value: &impl Hash) -> String {
+fn short_hash(value: &impl Hash) -> String {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     format!("{:016x}", hasher.finish())
 }
 
-#[expect(clippy::too_many_arguments, reason = "the parts of one plan")]
-fn add_policy(
-    ruleset: &mut Ruleset,
-    cluster: &Cluster,
-    policy: &Object,
-    direction: Direction,
-    family: Family,
-    name: &str,
-    pods: &[Pod<'_>],
-    selected: &[&Pod<'_>],
-) {
-    let ip = family.name();
-    let address = family.address_type();
-    let peers_are = if direction == Direction::Ingress { "from" } else { "to" };
-    let mut rules = Vec::new();
-    for (number, rule) in policy["spec"][direction.name()].as_array().into_iter().flatten().enumerate() {
-        let peers = rule.items(&format!("/{peers_are}"));
-        if direction == Direction::Egress {
-            rules.extend(dns_rules(cluster, policy, rule, family));
-        }
-        let mut condition = String::new();
-        let mut targets: Vec<Pod<'_>> = Vec::new();
-        if peers.is_empty() {
-            targets.extend(pods.iter().cloned());
-        } else {
-            let (matching, ranges) = find_peers(cluster, policy, peers, pods, family);
-            let set = format!("{name}/{number}/peers");
-            let side = if direction == Direction::Ingress { "saddr" } else { "daddr" };
-            condition = format!("{ip} {side} @{set} ");
-            let elements = ranges.iter().map(|range| (element(range), String::new())).collect();
-            let kind = format!("type {address}; flags interval");
-            ruleset.sets.insert(set, Set { keyword: "set", kind, elements });
-            targets.extend(matching);
-        }
-        let ports = rule.items("/ports");
-        if ports.is_empty() {
-            rules.push(format!("{condition}accept"));
-            continue;
-        }
-        for (protocol, ranges) in numbered_ports(ports) {
-            rules.push(format!("{condition}{protocol} dport {{ {} }} accept", ranges.join(", ")));
-        }
-        // A port's name means what the pod that is asked says.
-        let asked: Vec<&Pod<'_>> =
-            if direction == Direction::Ingress { selected.to_vec() } else { targets.iter().collect() };
-        let named = named_ports(ports, &asked);
-        if !named.is_empty() {
-            let set = format!("{name}/{number}/ports");
-            rules.push(format!("{condition}{ip} daddr . meta l4proto . th dport @{set} accept"));
-            let kind = format!("type {address} . inet_proto . inet_service");
-            let elements = named.into_iter().map(|port| (port, String::new())).collect();
-            ruleset.sets.insert(set, Set { keyword: "set", kind, elements });
-        }
-    }
-    ruleset.chains.insert(name.to_owned(), rules);
-}
-
-/// What an egress rule allows of the built-in name server, which stands in for CoreDNS's pods. Only the DNS port is
-/// allowed, because the address also leads to every other program of the node.
-fn dns_rules(cluster: &Cluster, policy: &Object, rule: &Value, family: Family) -> Vec<String> {
-    let object = json!({"metadata": {"namespace": "kube-system", "labels": {"k8s-app": "kube-dns"}}});
-    let (peers, ports) = (rule.items("/to"), rule.items("/ports"));
-    let mut rules = Vec::new();
-    for address in cluster.dns.iter().copied().filter(|address| Family::of(*address) == family) {
-        let (_, ranges) = find_peers(cluster, policy, peers, &[Pod { object: &object, address }], family);
-        if !peers.is_empty() && !ranges.iter().any(|range| range.contains(&address)) {
-            continue;
-        }
-        for (wanted, name) in [("udp", "dns"), ("tcp", "dns-tcp")] {
-            let is_dns = |port: &Value| match port["port"].as_i64() {
-                Some(first) => (first..=port.int("/endPort").unwrap_or(first)).contains(&DNS_PORT),
-                None => port["port"].is_null() || port["port"] == name,
-            };
-            if ports.is_empty() || ports.iter().any(|port| protocol(port) == wanted && is_dns(port)) {
-                // The original port, since the server listens on another where the host uses port 53.
-                let ip = family.name();
-                rules.push(format!(
-                    "{ip} daddr {address} meta l4proto {wanted} ct original proto-dst {DNS_PORT} accept"
-                ));
-            }
-        }
-    }
-    rules
-}
-
-/// As the kernel's tool lists it: an address alone is no range.
+/// Formats a range as `nft` lists it: a single address has no prefix length.
 fn element(range: &IpNet) -> String {
     if range.prefix_len() == range.max_prefix_len() { range.addr().to_string() } else { range.to_string() }
 }
 
-fn find_peers<'a>(
-    cluster: &Cluster,
-    policy: &Object,
-    peers: &[Value],
-    pods: &[Pod<'a>],
-    family: Family,
-) -> (Vec<Pod<'a>>, Vec<IpNet>) {
-    let mut matching: BTreeMap<IpAddr, Pod<'a>> = BTreeMap::new();
-    let mut ranges = Vec::new();
-    for peer in peers {
-        if let Ok(range) = peer.text("/ipBlock/cidr").parse::<IpNet>() {
-            let except = peer.items("/ipBlock/except").iter().filter_map(|range| range.as_str()?.parse().ok());
-            if Family::of(range.addr()) == family {
-                without(range.trunc(), &except.collect::<Vec<_>>(), &mut ranges);
-            }
-            continue;
-        }
-        let wanted = |name: &str| peer.get(name).filter(|selector| !selector.is_null()).map(selector);
-        let (in_namespaces, of_pods) = (wanted("namespaceSelector"), wanted("podSelector"));
-        if in_namespaces.is_none() && of_pods.is_none() {
-            continue;
-        }
-        for pod in pods {
-            let namespace = pod.object.namespace();
-            let fits_namespace = match &in_namespaces {
-                None => namespace == policy.namespace(),
-                Some(selector) => {
-                    let namespace = cluster.namespaces.get(namespace);
-                    namespace.is_some_and(|it| selector.as_ref().is_some_and(|selector| selector.matches(it)))
-                }
-            };
-            let fits = of_pods.as_ref().is_none_or(|of| of.as_ref().is_some_and(|of| of.matches(pod.object)));
-            if fits_namespace && fits {
-                matching.insert(pod.address, pod.clone());
-            }
-        }
-    }
-    ranges.extend(matching.keys().map(|address| IpNet::from(*address)));
-    (matching.into_values().collect(), IpNet::aggregate(&ranges))
-}
-
-/// What is left of a range, as ranges.
-fn without(range: IpNet, except: &[IpNet], left: &mut Vec<IpNet>) {
-    if except.iter().any(|except| except.contains(&range)) {
-        return;
-    }
-    if !except.iter().any(|except| range.contains(except)) {
-        left.push(range);
-        return;
-    }
-    // Not the smallest one, as that contains nothing but itself.
-    for half in range.subnets(range.prefix_len() + 1).into_iter().flatten() {
-        without(half, except, left);
-    }
-}
-
-fn protocol(port: &Value) -> String {
-    port["protocol"].as_str().unwrap_or("TCP").to_lowercase()
-}
-
-/// By protocol, which not every kernel takes as a part of a key with ranges.
-fn numbered_ports(ports: &[Value]) -> BTreeMap<String, Vec<String>> {
-    let mut numbered: BTreeSet<(String, i64, i64)> = BTreeSet::new();
-    for port in ports {
-        let (first, last) = match &port["port"] {
-            Value::Null => (0, 65535),
-            Value::Number(number) => {
-                let first = number.as_i64().unwrap_or(0);
-                (first, port.int("/endPort").unwrap_or(first))
-            }
-            _ => continue,
-        };
-        numbered.insert((protocol(port), first, last));
-    }
-    // The kernel takes no ranges that overlap.
-    let mut joined: Vec<(String, i64, i64)> = Vec::new();
-    for (protocol, first, last) in numbered {
-        match joined.last_mut() {
-            Some((of, _, end)) if *of == protocol && first <= *end + 1 => *end = last.max(*end),
-            _ => joined.push((protocol, first, last)),
-        }
-    }
-    let mut ranges: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (protocol, first, last) in joined {
-        ranges.entry(protocol).or_default().push(if first == last {
-            first.to_string()
-        } else {
-            format!("{first}-{last}")
-        });
-    }
-    ranges
-}
-
-fn named_ports(ports: &[Value], pods: &[&Pod<'_>]) -> BTreeSet<String> {
-    let mut named = BTreeSet::new();
-    for port in ports {
-        let Some(name) = port["port"].as_str() else { continue };
-        let wanted = protocol(port);
-        for pod in pods {
-            // Containers that start before the others and stay are among the initial ones.
-            let containers =
-                pod.object.items("/spec/containers").iter().chain(pod.object.items("/spec/initContainers"));
-            for served in containers.flat_map(|container| container.items("/ports")) {
-                if served["name"] == name && protocol(served) == wanted {
-                    named.insert(format!("{} . {wanted} . {}", pod.address, served["containerPort"]));
-                }
-            }
-        }
-    }
-    named
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use serde_json::{Value, json};
 
-    fn pod(namespace: &str, name: &str, ip: &str, node: &str) -> Arc<Object> {
-        Arc::new(json!({
+    use super::*;
+    use crate::objects::fixture;
+
+    fn pod(namespace: &str, name: &str, ip: &str, node: &str) -> Arc<Pod> {
+        fixture(json!({
             "metadata": {"namespace": namespace, "name": name, "labels": {"app": name}},
             "spec": {"nodeName": node, "containers": [{"ports": [{"name": "http", "containerPort": 8080}]}]},
             "status": {"podIP": ip, "phase": "Running"},
@@ -373,12 +263,12 @@ mod tests {
     fn plan_of(spec: Value) -> Ruleset {
         let policy = json!({"metadata": {"namespace": "a", "name": "p"}, "spec": spec});
         let namespace =
-            |name: &str| (name.to_owned(), Arc::new(json!({"metadata": {"name": name, "labels": {"team": name}}})));
-        let cluster = Cluster {
+            |name: &str| (Str::from(name), fixture(json!({"metadata": {"name": name, "labels": {"team": name}}})));
+        let snapshot = Snapshot {
             node: "n1".into(),
             dns: Vec::new(),
             claimed: Vec::new(),
-            policies: vec![Arc::new(policy)],
+            policies: vec![fixture(policy)],
             pods: vec![
                 pod("a", "web", "10.1.0.1", "n1"),
                 pod("a", "db", "10.1.0.2", "n1"),
@@ -387,7 +277,7 @@ mod tests {
             ],
             namespaces: ["a", "b"].map(namespace).into(),
         };
-        plan(&cluster, Family::V4)
+        plan(&snapshot, Family::V4)
     }
 
     fn elements(ruleset: &Ruleset, set: &str) -> Vec<String> {
@@ -405,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_in_one_peer_both_count_and_in_two_either() {
+    fn selectors_are_anded_within_a_peer_and_ored_across_peers() {
         let from = |peers: Value| {
             let ruleset = plan_of(json!({"podSelector": {"matchLabels": {"app": "db"}}, "ingress": [{"from": peers}]}));
             assert_eq!(elements(&ruleset, "ingress"), ["10.1.0.2"]);
@@ -419,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_have_holes() {
+    fn an_ip_block_excludes_its_exceptions() {
         let block = json!({"cidr": "10.0.0.0/29", "except": ["10.0.0.2/31", "10.0.0.7/32"]});
         let ruleset =
             plan_of(json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": [{"ipBlock": block}]}]}));

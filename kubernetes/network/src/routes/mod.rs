@@ -6,12 +6,12 @@ mod tunnel;
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
-use api_client::{Cache, Caches, Change, Client, Patch, resource};
+use api_client::{Caches, Client, Informer, Patch, Subscription};
+use api_types::{ApiObject, core::Node};
 use futures::future::BoxFuture;
 use ipnet::IpNet;
-use schema::{Object, ObjectExt};
+use schema::ObjectExt;
 use serde_json::{Map, Value, json};
-use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
@@ -42,14 +42,9 @@ pub struct Settings {
 }
 
 /// Maintains the routes until `stop`, and leaves them in place. The client must be allowed to patch the Node `node`.
-pub fn routes(
-    client: Client,
-    caches: Arc<Caches>,
-    node: String,
-    stop: CancellationToken,
-) -> BoxFuture<'static, Result<(), Error>> {
+pub fn run_routes(client: Client, node: String, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        let mut router = Router::new(client, &caches, node, Settings::default())?;
+        let mut router = Router::new(client, node, Settings::default())?;
         let reconcile = async {
             let (mut checks, mut retry) = (kernel::checks(), Retry::default());
             loop {
@@ -69,19 +64,30 @@ pub fn routes(
     })
 }
 
+#[deprecated(note = "use `run_routes`, which needs no `Caches`")]
+pub fn routes(
+    client: Client,
+    caches: Arc<Caches>,
+    node: String,
+    stop: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    run_routes(client.with_informers_of(caches.client()), node, stop)
+}
+
+/// Keeps the kernel's routes and the tunnel in line with the cluster's Nodes.
 pub struct Router {
     client: Client,
     node: String,
     settings: Settings,
-    nodes: Arc<Cache>,
-    node_changes: UnboundedReceiver<Change>,
+    nodes: Informer<Node>,
+    node_changes: Subscription<Node>,
     events: RouteEvents,
     links_are_stale: bool,
     plan_is_stale: bool,
     /// The argument of the last `sync` that succeeded, unless something has changed since.
     synced: Option<bool>,
     /// The last known state of this node's Node, so that its pods keep their network if it is deleted.
-    own: Option<Arc<Object>>,
+    own: Option<Arc<Node>>,
     pub links: Vec<Link>,
     pub plan: Plan,
     uplink_mtu: u32,
@@ -91,8 +97,8 @@ pub struct Router {
 }
 
 impl Router {
-    pub fn new(client: Client, caches: &Caches, node: String, settings: Settings) -> Result<Self, Error> {
-        let nodes = caches.of(&resource::NODES);
+    pub fn new(client: Client, node: String, settings: Settings) -> Result<Self, Error> {
+        let nodes = client.informer::<Node>();
         Ok(Self {
             client,
             node,
@@ -127,7 +133,7 @@ impl Router {
     /// Brings `links` and `plan` up to date. Returns whether the kernel's state or the plan has changed.
     pub async fn observe(&mut self) -> Result<bool, Error> {
         self.nodes.synced().await;
-        while self.node_changes.try_recv().is_ok() {
+        while self.node_changes.try_recv().is_some() {
             self.plan_is_stale = true;
         }
         let tunnels = tunnel::NAMES.iter().filter_map(|name| links::named(&self.links, name));
@@ -138,7 +144,7 @@ impl Router {
         }
         if changed || self.plan_is_stale {
             let own = self.nodes.get("", &self.node).or_else(|| self.own.clone());
-            let annotations = |node: &Arc<Object>| node["metadata"]["annotations"].clone();
+            let annotations = |node: &Arc<Node>| node.metadata.annotations.clone();
             changed |= own.as_ref().map(annotations) != self.own.as_ref().map(annotations);
             let next = own.as_ref().map(|own| plan(own, &self.nodes.list(""), &self.links, &self.settings));
             let next = next.unwrap_or_default();
@@ -201,7 +207,7 @@ impl Router {
     async fn sync_tunnel(
         &self,
         family: Family,
-        own: &Object,
+        own: &Node,
         shared: bool,
         annotations: &mut Map<String, Value>,
     ) -> Result<bool, Error> {
@@ -226,14 +232,14 @@ impl Router {
         Ok(true)
     }
 
-    async fn announce(&self, own: &Object, mut annotations: Map<String, Value>) -> Result<(), Error> {
+    async fn announce(&self, own: &Node, mut annotations: Map<String, Value>) -> Result<(), Error> {
         annotations.retain(|name, value| own.annotation(name) != value.as_str());
         if annotations.is_empty() {
             return Ok(());
         }
         let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
         let written =
-            tokio::time::timeout(PATCH_TIMEOUT, self.client.patch(&resource::NODES, "", own.name(), &patch)).await;
+            tokio::time::timeout(PATCH_TIMEOUT, self.client.api::<Node>().patch("", own.name(), &patch)).await;
         let written = written.map_err(|elapsed| Error::AnnotateNode(elapsed.into()))?;
         written.map(drop).map_err(|error| Error::AnnotateNode(error.into()))
     }

@@ -6,12 +6,16 @@ use std::{
     sync::Arc,
 };
 
+use api_types::{
+    ApiObject,
+    core::{Node, NodeAddressType},
+};
 use ipnet::IpNet;
-use schema::{Object, ObjectExt};
 
 use super::{Settings, tunnel};
 use crate::{
     kernel::{Family, links::Link},
+    objects,
     pod_network::BRIDGE,
 };
 
@@ -41,7 +45,7 @@ pub struct Plan {
     pub warnings: Vec<String>,
 }
 
-pub fn plan(own: &Object, nodes: &[Arc<Object>], links: &[Link], settings: &Settings) -> Plan {
+pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings) -> Plan {
     let cluster = &settings.cluster_ranges;
     let mut plan = Plan { own_ranges: ranges(own), own_addresses: addresses(own, cluster), ..Plan::default() };
     let is_uplink = |link: &&Link| link.name != "lo" && link.name != BRIDGE && !tunnel::NAMES.contains(&&*link.name);
@@ -61,8 +65,8 @@ pub fn plan(own: &Object, nodes: &[Arc<Object>], links: &[Link], settings: &Sett
         plan.warnings.push(format!("this node's podCIDR {range} is outside the cluster's range: no node routes to it"));
     }
     // A node can write its own Node. If two claim the same range or MAC address, the older one keeps it.
-    let mut others: Vec<&Arc<Object>> = nodes.iter().filter(|node| node.name() != own.name()).collect();
-    others.sort_by_key(|node| (node.text("/metadata/creationTimestamp"), node.name()));
+    let mut others: Vec<&Arc<Node>> = nodes.iter().filter(|node| node.name() != own.name()).collect();
+    others.sort_by_key(|node| (node.metadata.creation_timestamp, node.name()));
     let mut taken: BTreeMap<IpAddr, IpNet> = plan.own_ranges.iter().map(|range| (range.network(), *range)).collect();
     let mut macs = BTreeMap::new();
     for node in others {
@@ -125,21 +129,17 @@ pub fn first_of_family(addresses: &[IpAddr], family: Family) -> Option<IpAddr> {
     addresses.iter().copied().find(|address| Family::of(*address) == family)
 }
 
-fn ranges(node: &Object) -> Vec<IpNet> {
-    let mut listed: Vec<&str> = node.items("/spec/podCIDRs").iter().filter_map(|range| range.as_str()).collect();
-    if listed.is_empty() {
-        listed.push(node.text("/spec/podCIDR"));
-    }
-    listed.into_iter().filter_map(|range| range.parse().ok()).map(|range: IpNet| range.trunc()).collect()
+fn ranges(node: &Node) -> Vec<IpNet> {
+    let primary = node.spec.pod_cidrs.is_empty().then_some(&node.spec.pod_cidr);
+    node.spec.pod_cidrs.iter().chain(primary).filter_map(|range| range.net()).map(|range| range.trunc()).collect()
 }
 
-fn addresses(node: &Object, cluster_ranges: &[IpNet]) -> Vec<IpAddr> {
-    let addresses = node.items("/status/addresses").iter().filter(|address| address["type"] == "InternalIP");
+fn addresses(node: &Node, cluster_ranges: &[IpNet]) -> Vec<IpAddr> {
     let usable = |address: &IpAddr| {
         let special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
         !special && !cluster_ranges.iter().any(|range| range.contains(address))
     };
-    addresses.filter_map(|address| address.text("/address").parse().ok()).filter(usable).collect()
+    objects::node_addresses(node, NodeAddressType::InternalIP).filter(usable).collect()
 }
 
 #[cfg(test)]
@@ -149,19 +149,21 @@ mod tests {
     use super::*;
 
     /// `number` orders nodes by age.
-    fn node(number: u8, ip: &str, range: &str, direct: Option<&str>, mac: &str) -> Arc<Object> {
+    fn node(number: u8, ip: &str, range: &str, direct: Option<&str>, mac: &str) -> Arc<Node> {
         let data = json!({"VNI": 1, "VtepMAC": mac}).to_string();
-        Arc::new(json!({
+        let mut node = objects::fixture::<Node>(json!({
             "metadata": {
                 "name": format!("n{number}"),
-                "annotations": {"flannel.alpha.coreos.com/backend-data": data, DIRECT_NETWORKS: direct},
+                "annotations": {"flannel.alpha.coreos.com/backend-data": data},
             },
             "spec": {"podCIDRs": [range]},
             "status": {"addresses": [{"type": "InternalIP", "address": ip}]},
-        }))
+        }));
+        Arc::make_mut(&mut node).metadata.annotations.extend(direct.map(|direct| (DIRECT_NETWORKS, direct)));
+        node
     }
 
-    fn planned(others: &[Arc<Object>], force_vxlan: bool) -> (Vec<String>, Plan) {
+    fn planned(others: &[Arc<Node>], force_vxlan: bool) -> (Vec<String>, Plan) {
         let own = node(0, "10.0.0.1", "10.1.0.0/24", None, "");
         let eth0 = Link { name: "eth0".into(), addresses: vec!["10.0.0.1/24".parse().unwrap()], ..Link::default() };
         let settings = Settings { cluster_ranges: vec!["10.1.0.0/16".parse().unwrap()], force_vxlan, mtu: None };

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use api_types::{ApiObject, core::Node};
 use ipnet::IpNet;
-use schema::{Object, ObjectExt};
+use schema::ObjectExt;
 use serde_json::{Map, Value, json};
 
 use super::plan::{Plan, first_of_family};
@@ -37,7 +38,7 @@ pub fn overhead(family: Family) -> u32 {
     }
 }
 
-pub fn announced_mac(node: &Object, family: Family) -> Option<String> {
+pub fn announced_mac(node: &Node, family: Family) -> Option<String> {
     let data: Value = serde_json::from_str(node.annotation(DATA[family as usize])?).ok()?;
     let mac = data["VtepMAC"].as_str()?.to_ascii_lowercase();
     // An annotation is arbitrary text, and this one becomes an argument of a command.
@@ -68,7 +69,7 @@ pub async fn device(links: &[Link], family: Family) -> Result<Option<Device<'_>>
 pub async fn open(
     family: Family,
     device: Option<Device<'_>>,
-    own: &Object,
+    own: &Node,
     plan: &Plan,
     mtu: u32,
 ) -> Result<String, Error> {

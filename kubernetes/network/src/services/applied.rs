@@ -16,7 +16,7 @@ use super::{
 use crate::kernel::Family;
 
 /// A full sync renders this many Services at a time, which bounds the memory for intermediate elements.
-const SERVICES_PER_BATCH: usize = 256;
+pub const SERVICES_PER_BATCH: usize = 256;
 
 #[derive(Default)]
 pub struct AppliedServices {
@@ -82,8 +82,8 @@ impl AppliedServices {
         for family in families {
             update.commands += &base_table(*family, settings);
         }
-        let services: Vec<_> = self.services.values().cloned().collect();
-        for batch in services.chunks(SERVICES_PER_BATCH) {
+        let services = std::mem::take(&mut self.services);
+        for batch in services.values().collect::<Vec<_>>().chunks(SERVICES_PER_BATCH) {
             let mut batch_elements = Elements::new();
             for ports in batch {
                 batch_elements.extend(elements(ports));
@@ -93,7 +93,13 @@ impl AppliedServices {
             update.commands += &self.missing_chains(&batch_elements);
             update.commands += &commands("add", TABLE, &batch_elements);
         }
+        self.services = services;
         update
+    }
+
+    /// The Services that have elements in the table.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.services.keys()
     }
 
     pub fn no_local_endpoints(&self, family: Family) -> (usize, usize) {
@@ -155,7 +161,11 @@ impl AppliedServices {
                 port.local_endpoints = keep_indexes(&before.local_endpoints, std::mem::take(&mut port.local_endpoints));
             }
             record_stale_entries(before, port, update);
+            // These lists are kept for every Service of the cluster.
+            port.cluster_endpoints.shrink_to_fit();
+            port.serving_endpoints.shrink_to_fit();
         }
+        ports.shrink_to_fit();
         ports
     }
 
@@ -218,11 +228,10 @@ fn record_stale_entries(before: Option<&ServicePort>, port: &ServicePort, update
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use serde_json::{Value as Json, json};
 
     use super::{super::endpoint::NodeInfo, super::port::ports, *};
+    use crate::objects::fixture;
 
     fn node() -> NodeInfo {
         NodeInfo { name: "a".into(), zone: String::new(), node_port_addresses: vec!["192.168.0.1".parse().unwrap()] }
@@ -239,7 +248,7 @@ mod tests {
         let endpoint = |n: &u8| json!({"addresses": [format!("10.1.0.{n}")], "nodeName": node_of(n)});
         let endpoints: Vec<Json> = endpoints.iter().map(endpoint).collect();
         let slice = json!({"ports": [{"name": "", "port": 8080, "protocol": "TCP"}], "endpoints": endpoints});
-        ports(&service, &[Arc::new(slice)], &node())
+        ports(&fixture(service), &[fixture(slice)], &node())
     }
 
     fn change(applied: &mut AppliedServices, name: &str, ports: Vec<ServicePort>) -> Update {

@@ -7,13 +7,13 @@ use std::{
     time::Duration,
 };
 
-use flags::{Flag, Flags, Takes, duration, invalid};
+use flags::{Flags, Takes, duration, invalid};
 use ipnet::IpNet;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 use tracing::warn;
 
-use super::{Conntrack, NodePorts, Options};
+use super::{Conntrack, FLAGS, NodePorts, Options, flag_declarations as flag};
 use crate::Error;
 
 /// The parsed command line of kube-proxy.
@@ -30,30 +30,30 @@ pub struct Command {
 
 /// Flags that stand for a field of the configuration, with the field's JSON pointer.
 const FIELDS: &[(&str, &str)] = &[
-    ("bind-address", "/bindAddress"),
-    ("bind-address-hard-fail", "/bindAddressHardFail"),
-    ("cluster-cidr", "/clusterCIDR"),
-    ("conntrack-max-per-core", "/conntrack/maxPerCore"),
-    ("conntrack-min", "/conntrack/min"),
-    ("conntrack-tcp-be-liberal", "/conntrack/tcpBeLiberal"),
-    ("conntrack-tcp-timeout-close-wait", "/conntrack/tcpCloseWaitTimeout"),
-    ("conntrack-tcp-timeout-established", "/conntrack/tcpEstablishedTimeout"),
-    ("conntrack-udp-timeout", "/conntrack/udpTimeout"),
-    ("conntrack-udp-timeout-stream", "/conntrack/udpStreamTimeout"),
-    ("detect-local-mode", "/detectLocalMode"),
-    ("healthz-bind-address", "/healthzBindAddress"),
-    ("iptables-min-sync-period", "/iptables/minSyncPeriod"),
-    ("ipvs-min-sync-period", "/ipvs/minSyncPeriod"),
-    ("kubeconfig", "/clientConnection/kubeconfig"),
-    ("masquerade-all", "/nftables/masqueradeAll"),
-    ("metrics-bind-address", "/metricsBindAddress"),
-    ("nodeport-addresses", "/nodePortAddresses"),
-    ("oom-score-adj", "/oomScoreAdj"),
-    ("proxy-mode", "/mode"),
+    (flag::BIND_ADDRESS.name, "/bindAddress"),
+    (flag::BIND_ADDRESS_HARD_FAIL.name, "/bindAddressHardFail"),
+    (flag::CLUSTER_CIDR.name, "/clusterCIDR"),
+    (flag::CONNTRACK_MAX_PER_CORE.name, "/conntrack/maxPerCore"),
+    (flag::CONNTRACK_MIN.name, "/conntrack/min"),
+    (flag::CONNTRACK_TCP_BE_LIBERAL.name, "/conntrack/tcpBeLiberal"),
+    (flag::CONNTRACK_TCP_TIMEOUT_CLOSE_WAIT.name, "/conntrack/tcpCloseWaitTimeout"),
+    (flag::CONNTRACK_TCP_TIMEOUT_ESTABLISHED.name, "/conntrack/tcpEstablishedTimeout"),
+    (flag::CONNTRACK_UDP_TIMEOUT.name, "/conntrack/udpTimeout"),
+    (flag::CONNTRACK_UDP_TIMEOUT_STREAM.name, "/conntrack/udpStreamTimeout"),
+    (flag::DETECT_LOCAL_MODE.name, "/detectLocalMode"),
+    (flag::HEALTHZ_BIND_ADDRESS.name, "/healthzBindAddress"),
+    (flag::IPTABLES_MIN_SYNC_PERIOD.name, "/iptables/minSyncPeriod"),
+    (flag::IPVS_MIN_SYNC_PERIOD.name, "/ipvs/minSyncPeriod"),
+    (flag::KUBECONFIG.name, "/clientConnection/kubeconfig"),
+    (flag::MASQUERADE_ALL.name, "/nftables/masqueradeAll"),
+    (flag::METRICS_BIND_ADDRESS.name, "/metricsBindAddress"),
+    (flag::NODEPORT_ADDRESSES.name, "/nodePortAddresses"),
+    (flag::OOM_SCORE_ADJ.name, "/oomScoreAdj"),
+    (flag::PROXY_MODE.name, "/mode"),
 ];
 
 /// The other fields that are handled.
-const FURTHER_FIELDS: &[&str] = &[
+const FIELDS_WITHOUT_FLAG: &[&str] = &[
     "/apiVersion",
     "/hostnameOverride",
     "/iptables/masqueradeAll",
@@ -62,79 +62,23 @@ const FURTHER_FIELDS: &[&str] = &[
     "/nftables/minSyncPeriod",
 ];
 
-pub const FLAGS: &[Flag] = &[
-    Flag::value("bind-address"),
-    Flag::switch("bind-address-hard-fail"),
-    Flag::switch("cleanup"),
-    Flag::value("cluster-cidr"),
-    Flag::value("config"),
-    Flag::value("conntrack-max-per-core"),
-    Flag::value("conntrack-min"),
-    Flag::switch("conntrack-tcp-be-liberal"),
-    Flag::value("conntrack-tcp-timeout-close-wait"),
-    Flag::value("conntrack-tcp-timeout-established"),
-    Flag::value("conntrack-udp-timeout"),
-    Flag::value("conntrack-udp-timeout-stream"),
-    Flag::value("detect-local-mode"),
-    Flag::value("healthz-bind-address"),
-    Flag::value("healthz-port"),
-    Flag::value("hostname-override"),
-    Flag::switch("init-only"),
-    Flag::value("iptables-min-sync-period"),
-    Flag::value("ipvs-min-sync-period"),
-    Flag::value("kubeconfig"),
-    Flag::switch("masquerade-all"),
-    Flag::value("master"),
-    Flag::value("metrics-bind-address"),
-    Flag::value("metrics-port"),
-    Flag::list("nodeport-addresses"),
-    Flag::value("oom-score-adj"),
-    Flag::value("proxy-mode"),
-    Flag::value("write-config-to"),
-    Flag::value("config-sync-period").without_effect(),
-    Flag::list("feature-gates").without_effect(),
-    Flag::switch("iptables-localhost-nodeports").without_effect(),
-    Flag::value("iptables-masquerade-bit").without_effect(),
-    Flag::value("iptables-sync-period").without_effect(),
-    Flag::list("ipvs-exclude-cidrs").without_effect(),
-    Flag::value("ipvs-scheduler").without_effect(),
-    Flag::switch("ipvs-strict-arp").without_effect(),
-    Flag::value("ipvs-sync-period").without_effect(),
-    Flag::value("ipvs-tcp-timeout").without_effect(),
-    Flag::value("ipvs-tcpfin-timeout").without_effect(),
-    Flag::value("ipvs-udp-timeout").without_effect(),
-    Flag::value("kube-api-burst").without_effect(),
-    Flag::value("kube-api-content-type").without_effect(),
-    Flag::value("kube-api-qps").without_effect(),
-    Flag::value("log-flush-frequency").without_effect(),
-    Flag::value("log-json-info-buffer-size").without_effect(),
-    Flag::switch("log-json-split-stream").without_effect(),
-    Flag::value("log-text-info-buffer-size").without_effect(),
-    Flag::switch("log-text-split-stream").without_effect(),
-    Flag::value("logging-format").without_effect(),
-    Flag::value("pod-bridge-interface").without_effect(),
-    Flag::value("pod-interface-name-prefix").without_effect(),
-    Flag::switch("profiling").without_effect(),
-    Flag::value("show-hidden-metrics-for-version").without_effect(),
-    Flag::value("v").without_effect(),
-    Flag::value("vmodule").without_effect(),
-];
-
 const KIND: &str = "KubeProxyConfiguration";
 const API_VERSION: &str = "kubeproxy.config.k8s.io/v1alpha1";
 
 impl Command {
     /// As in kube-proxy, `--config` replaces all flags that have a field in the file, except `--hostname-override`.
     pub fn from_flags(flags: &Flags) -> Result<Self, Error> {
-        if let Some(path) = flags.text("write-config-to") {
-            return Err(wrong("write-config-to", path, "writing a configuration is not supported"));
+        if let Some(path) = flags.get(flag::WRITE_CONFIG_TO)? {
+            return Err(flag::WRITE_CONFIG_TO.invalid(&path, "writing a configuration is not supported").into());
         }
-        let document = match flags.text("config") {
-            Some(path) => read(Path::new(path))?,
-            None => document_of(flags),
+        let config = flags.get(flag::CONFIG)?;
+        let document = match &config {
+            Some(path) => read_config(path)?,
+            None => flags_to_document(flags),
         };
         warnings(flags, &document).iter().for_each(|warning| warn!("{warning}"));
-        let name = match flags.text("hostname-override").unwrap_or_else(|| document.text("/hostnameOverride")) {
+        let hostname = flags.get(flag::HOSTNAME_OVERRIDE)?;
+        let name = match hostname.as_deref().unwrap_or_else(|| document.text("/hostnameOverride")) {
             "" => {
                 let file = "/proc/sys/kernel/hostname";
                 fs::read_to_string(file).map_err(|source| Error::File { path: file.into(), source })?
@@ -143,16 +87,18 @@ impl Command {
         };
         let kubeconfig = document.text("/clientConnection/kubeconfig");
         let mut options = options(&document, name.trim().to_lowercase())?;
-        options.init_only = flags.switch("init-only") == Some(true);
-        if flags.text("config").is_none() {
-            for (server, listen) in [("healthz", &mut options.healthz), ("metrics", &mut options.metrics)] {
-                let (address, port) = (format!("{server}-bind-address"), format!("{server}-port"));
-                let port = flags.parsed::<u16>(&port).map_err(|error| Error::Option(error.to_string()))?;
+        options.init_only = flags.get(flag::INIT_ONLY)? == Some(true);
+        if config.is_none() {
+            for (address_flag, port_flag, listen) in [
+                (flag::HEALTHZ_BIND_ADDRESS, flag::HEALTHZ_PORT, &mut options.healthz),
+                (flag::METRICS_BIND_ADDRESS, flag::METRICS_PORT, &mut options.metrics),
+            ] {
+                let (address, port) = (flags.get(address_flag)?, flags.get(port_flag)?);
                 // As a flag, an empty address turns the server off. In a file it means the default.
-                if flags.is_given(&address) && flags.text(&address).is_none() || port == Some(0) {
+                if flags.has(address_flag) && address.is_none() || port == Some(0) {
                     *listen = None;
                 }
-                let has_port = flags.text(&address).is_some_and(|address| address.parse::<SocketAddr>().is_ok());
+                let has_port = address.is_some_and(|address| address.parse::<SocketAddr>().is_ok());
                 if let (Some(listen), Some(port), false) = (listen, port, has_port) {
                     listen.set_port(port);
                 }
@@ -161,17 +107,18 @@ impl Command {
         Ok(Self {
             options,
             kubeconfig: (!kubeconfig.is_empty()).then(|| kubeconfig.into()),
-            master: flags.text("master").map(str::to_owned),
-            cleanup: flags.switch("cleanup") == Some(true),
+            master: flags.get(flag::MASTER)?,
+            cleanup: flags.get(flag::CLEANUP)? == Some(true),
         })
     }
 }
 
-fn wrong(field: &str, value: &str, why: &str) -> Error {
-    Error::Option(invalid(field, value, why).to_string())
+fn invalid_value(field: &str, value: &str, reason: &str) -> Error {
+    invalid(field, value, reason).into()
 }
 
-fn document_of(flags: &Flags) -> Object {
+/// Converts the flags to a configuration document, so that flags and files are validated by the same code.
+fn flags_to_document(flags: &Flags) -> Object {
     let mut document = json!({});
     for (flag, field) in FIELDS.iter().filter(|(flag, _)| flags.is_given(flag)) {
         let value: Value = match FLAGS
@@ -191,8 +138,8 @@ fn document_of(flags: &Flags) -> Object {
 /// Returns a warning for each setting without effect. Flags that never have one are in `Flags::without_effect`.
 fn warnings(flags: &Flags, document: &Object) -> Vec<String> {
     let mut warnings = Vec::new();
-    if flags.text("config").is_some() {
-        let overridden = FIELDS.iter().map(|(flag, _)| *flag).chain(["healthz-port", "metrics-port"]);
+    if flags.text(flag::CONFIG.name).is_some() {
+        let overridden = FIELDS.iter().map(|(flag, _)| *flag).chain([flag::HEALTHZ_PORT.name, flag::METRICS_PORT.name]);
         let overridden = overridden.filter(|flag| flags.is_given(flag));
         warnings.extend(overridden.map(|flag| format!("--{flag} has no effect together with --config")));
     }
@@ -208,7 +155,7 @@ fn warnings(flags: &Flags, document: &Object) -> Vec<String> {
 
 /// Adds a warning for each field that is set and not handled. kubeadm writes unset fields with their zero value.
 fn unhandled(value: &Value, pointer: &str, warnings: &mut Vec<String>) {
-    if FIELDS.iter().any(|(_, field)| *field == pointer) || FURTHER_FIELDS.contains(&pointer) {
+    if FIELDS.iter().any(|(_, field)| *field == pointer) || FIELDS_WITHOUT_FLAG.contains(&pointer) {
         return;
     }
     let is_zero = [json!(null), json!(false), json!(0), json!(""), json!("0"), json!("0s"), json!([])].contains(value);
@@ -220,29 +167,29 @@ fn unhandled(value: &Value, pointer: &str, warnings: &mut Vec<String>) {
 }
 
 /// Returns the name of a field's flag, or the field's path if it has no flag.
-fn name_of(field: &str) -> &str {
+fn display_name(field: &str) -> &str {
     FIELDS.iter().find(|(_, of)| *of == field).map_or(&field[1..], |(flag, _)| flag)
 }
 
 /// Returns a field's value as text, since a flag gives a string where the file has a number.
-fn given(document: &Object, field: &str) -> Option<String> {
+fn field_text(document: &Object, field: &str) -> Option<String> {
     let value = document.pointer(field).filter(|value| !value.is_null() && *value != "")?;
     Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }
 
 fn number(document: &Object, field: &str, range: std::ops::RangeInclusive<i64>) -> Result<Option<i64>, Error> {
-    let Some(text) = given(document, field) else { return Ok(None) };
-    let why = format!("it is not a number from {} to {}", range.start(), range.end());
+    let Some(text) = field_text(document, field) else { return Ok(None) };
+    let reason = format!("it is not a number from {} to {}", range.start(), range.end());
     text.parse()
         .ok()
         .filter(|number| range.contains(number))
         .map(Some)
-        .ok_or_else(|| wrong(name_of(field), &text, &why))
+        .ok_or_else(|| invalid_value(display_name(field), &text, &reason))
 }
 
 fn period(document: &Object, field: &str) -> Result<Option<Duration>, Error> {
-    let Some(text) = given(document, field) else { return Ok(None) };
-    duration(&text).map(Some).ok_or_else(|| wrong(name_of(field), &text, "it is no duration"))
+    let Some(text) = field_text(document, field) else { return Ok(None) };
+    duration(&text).map(Some).ok_or_else(|| invalid_value(display_name(field), &text, "it is no duration"))
 }
 
 fn conntrack(document: &Object) -> Result<Conntrack, Error> {
@@ -259,12 +206,12 @@ fn conntrack(document: &Object) -> Result<Conntrack, Error> {
     })
 }
 
-fn read(path: &Path) -> Result<Object, Error> {
+fn read_config(path: &Path) -> Result<Object, Error> {
     let text = fs::read_to_string(path).map_err(|source| Error::File { path: path.into(), source })?;
-    let bad = |why: String| Error::Option(format!("{}: {why}", path.display()));
-    let document: Object = serde_saphyr::from_str(&text).map_err(|error| bad(error.to_string()))?;
+    let invalid_config = |cause| Error::ProxyConfiguration { path: path.into(), cause };
+    let document: Object = serde_saphyr::from_str(&text).map_err(|error| invalid_config(error.into()))?;
     if document["kind"] != KIND || document["apiVersion"] != API_VERSION {
-        return Err(bad(format!("no {KIND} of {API_VERSION}")));
+        return Err(invalid_config(format!("no {KIND} of {API_VERSION}").into()));
     }
     Ok(document)
 }
@@ -274,23 +221,24 @@ fn options(document: &Object, node: String) -> Result<Options, Error> {
     let mode = match document.text("/mode") {
         "" => "iptables",
         mode @ ("iptables" | "ipvs" | "nftables") => mode,
-        mode => return Err(wrong("proxy-mode", mode, "it is none of iptables, ipvs and nftables")),
+        mode => return Err(invalid_value(flag::PROXY_MODE.name, mode, "it is none of iptables, ipvs and nftables")),
     };
     let local = document.text("/detectLocalMode");
     if !matches!(local, "" | "ClusterCIDR" | "NodeCIDR" | "BridgeInterface" | "InterfaceNamePrefix") {
-        return Err(wrong("detect-local-mode", local, "there is no such mode"));
+        return Err(invalid_value(flag::DETECT_LOCAL_MODE.name, local, "there is no such mode"));
     }
     let ranges = |field: &str, texts: &mut dyn Iterator<Item = &str>| {
-        let range = |text: &str| text.trim().parse::<IpNet>().map_err(|error| wrong(field, text, &error.to_string()));
+        let range =
+            |text: &str| text.trim().parse::<IpNet>().map_err(|error| invalid_value(field, text, &error.to_string()));
         texts.filter(|text| !text.is_empty()).map(range).collect::<Result<Vec<_>, _>>()
     };
-    options.pod_ranges = ranges("cluster-cidr", &mut document.text("/clusterCIDR").split(','))?;
-    let places: Vec<&str> = document.items("/nodePortAddresses").iter().filter_map(Value::as_str).collect();
-    options.node_ports = match &places[..] {
+    options.pod_ranges = ranges(flag::CLUSTER_CIDR.name, &mut document.text("/clusterCIDR").split(','))?;
+    let addresses: Vec<&str> = document.items("/nodePortAddresses").iter().filter_map(Value::as_str).collect();
+    options.node_ports = match &addresses[..] {
         // Only kube-proxy's nftables mode narrows node ports by default.
         [] if mode != "nftables" => NodePorts::Within(ranges("", &mut ["0.0.0.0/0", "::/0"].into_iter())?),
         [] | ["primary"] => NodePorts::Primary,
-        places => NodePorts::Within(ranges("nodeport-addresses", &mut places.iter().copied())?),
+        addresses => NodePorts::Within(ranges(flag::NODEPORT_ADDRESSES.name, &mut addresses.iter().copied())?),
     };
     // Every mode uses nftables here, so the settings of all modes mean the same.
     let modes = ["nftables", "iptables", "linux"];
@@ -301,8 +249,9 @@ fn options(document: &Object, node: String) -> Result<Options, Error> {
     options.must_listen = document.flag("/bindAddressHardFail");
     options.oom_score_adj = Some(number(document, "/oomScoreAdj", -1000..=1000)?.unwrap_or(-999));
     options.replaces_kube_proxy = true;
-    let bind = given(document, "/bindAddress").unwrap_or_else(|| Ipv4Addr::UNSPECIFIED.to_string());
-    if bind.parse::<IpAddr>().map_err(|_| wrong("bind-address", &bind, "it is no address"))?.is_ipv6() {
+    let bind = field_text(document, "/bindAddress").unwrap_or_else(|| Ipv4Addr::UNSPECIFIED.to_string());
+    if bind.parse::<IpAddr>().map_err(|_| invalid_value(flag::BIND_ADDRESS.name, &bind, "it is no address"))?.is_ipv6()
+    {
         options.healthz = Some((Ipv6Addr::UNSPECIFIED, 10256).into());
         options.metrics = Some((Ipv6Addr::LOCALHOST, 10249).into());
     }
@@ -313,8 +262,10 @@ fn options(document: &Object, node: String) -> Result<Options, Error> {
             None | Some("") => {}
             // An address without a port gets the default port.
             Some(text) => {
-                let alone = text.parse::<IpAddr>().map(|address| SocketAddr::new(address, port));
-                let address = alone.or_else(|_| text.parse()).map_err(|_| wrong(field, text, "it is no address"))?;
+                let without_port = text.parse::<IpAddr>().map(|address| SocketAddr::new(address, port));
+                let address = without_port
+                    .or_else(|_| text.parse())
+                    .map_err(|_| invalid_value(field, text, "it is no address"))?;
                 *listen = Some(address);
             }
         }
@@ -331,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn stock_flags_are_understood() {
+    fn upstreams_flags_are_understood() {
         let line = "--hostname-override=N1 --cluster-cidr=10.1.0.0/16,fd00::/48 --proxy-mode=iptables --v=2 \
                     --nodeport-addresses=0.0.0.0/0 --healthz-bind-address=127.0.0.1 --masquerade-all";
         let command = command(line).unwrap();

@@ -6,10 +6,13 @@ use std::{
     sync::Arc,
 };
 
-use schema::{Object, ObjectExt};
-use serde_json::Value;
+use api_types::{
+    List,
+    core::Protocol,
+    discovery::{self, EndpointSlice, ForNode, ForZone},
+};
 
-use crate::kernel::Family;
+use crate::{kernel::Family, objects};
 
 /// The properties of this node that the proxy's rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,38 +31,38 @@ pub struct Endpoint {
     pub ready: bool,
     pub serving: bool,
     pub terminating: bool,
-    for_zones: Vec<String>,
-    for_nodes: Vec<String>,
+    for_zones: List<ForZone>,
+    for_nodes: List<ForNode>,
 }
 
 impl Endpoint {
     /// Such endpoints are the fallback when none is ready.
-    fn is_serving_and_terminating(&self) -> bool {
+    pub fn is_serving_and_terminating(&self) -> bool {
         self.serving && self.terminating
     }
 }
 
 /// Returns the endpoints of one Service port, ordered by address.
 pub fn endpoints(
-    slices: &[Arc<Object>],
+    slices: &[Arc<EndpointSlice>],
     port_name: &str,
-    protocol: &str,
+    protocol: &Protocol,
     family: Family,
     node: &NodeInfo,
 ) -> Vec<Endpoint> {
     let mut found: BTreeMap<SocketAddr, Endpoint> = BTreeMap::new();
     for slice in slices {
-        let numbers = slice.items("/ports").iter().filter(|port| {
-            let of = port["protocol"].as_str().unwrap_or("TCP");
-            port["name"].as_str().unwrap_or("") == port_name && of == protocol
+        let ports = slice.ports.iter().filter(|port| {
+            port.name.as_deref().unwrap_or_default() == port_name
+                && objects::protocol_or_tcp(&port.protocol) == protocol
         });
-        for number in numbers.filter_map(|port| u16::try_from(port["port"].as_i64()?).ok()).filter(|port| *port != 0) {
-            for endpoint in slice.items("/endpoints") {
-                let Ok(ip) = endpoint.text("/addresses/0").parse::<IpAddr>() else { continue };
+        for number in ports.filter_map(|port| u16::try_from(port.port?).ok()).filter(|port| *port != 0) {
+            for endpoint in &slice.endpoints {
+                let Some(ip) = endpoint.addresses.first().and_then(|ip| ip.addr()) else { continue };
                 if Family::of(ip) != family {
                     continue;
                 }
-                let endpoint = read(endpoint, SocketAddr::new(ip, number), node);
+                let endpoint = from_api(endpoint, SocketAddr::new(ip, number), node);
                 // An address can appear twice: for a terminating pod, and for the pod that has reused it.
                 if !endpoint.terminating || !found.contains_key(&endpoint.address) {
                     found.insert(endpoint.address, endpoint);
@@ -70,20 +73,16 @@ pub fn endpoints(
     found.into_values().collect()
 }
 
-fn read(endpoint: &Value, address: SocketAddr, node: &NodeInfo) -> Endpoint {
-    let condition = |name: &str| endpoint["conditions"][name].as_bool();
-    let hinted = |list: &str| {
-        let hints = endpoint["hints"][list].as_array().map_or(&[][..], Vec::as_slice);
-        hints.iter().map(|hint| hint.text("/name").to_owned()).collect()
-    };
+fn from_api(endpoint: &discovery::Endpoint, address: SocketAddr, node: &NodeInfo) -> Endpoint {
+    let hints = endpoint.hints.as_deref();
     Endpoint {
         address,
-        local: !node.name.is_empty() && endpoint.text("/nodeName") == node.name,
-        ready: condition("ready").unwrap_or(true),
-        serving: condition("serving").unwrap_or(true),
-        terminating: condition("terminating").unwrap_or(false),
-        for_zones: hinted("forZones"),
-        for_nodes: hinted("forNodes"),
+        local: !node.name.is_empty() && objects::is_on_node(endpoint, &node.name),
+        ready: objects::is_ready(endpoint),
+        serving: endpoint.conditions.serving.unwrap_or(true),
+        terminating: endpoint.conditions.terminating.unwrap_or(false),
+        for_zones: hints.map(|hints| hints.for_zones.clone()).unwrap_or_default(),
+        for_nodes: hints.map(|hints| hints.for_nodes.clone()).unwrap_or_default(),
     }
 }
 
@@ -94,12 +93,14 @@ pub fn cluster_endpoints(endpoints: &[Endpoint], node: &NodeInfo) -> Vec<SocketA
     if ready.is_empty() {
         return addresses(endpoints.iter().filter(|endpoint| endpoint.is_serving_and_terminating()));
     }
-    let near = |hints: fn(&Endpoint) -> &[String], slot: &str| {
-        let near = addresses(ready.iter().copied().filter(|endpoint| hints(endpoint).iter().any(|hint| hint == slot)));
-        (ready.iter().all(|endpoint| !hints(endpoint).is_empty()) && !near.is_empty()).then_some(near)
+    let hinted = |has_hints: fn(&Endpoint) -> bool, is_for_us: &dyn Fn(&Endpoint) -> bool| {
+        let hinted = addresses(ready.iter().copied().filter(|endpoint| is_for_us(endpoint)));
+        (ready.iter().copied().all(has_hints) && !hinted.is_empty()).then_some(hinted)
     };
-    near(|endpoint| &endpoint.for_nodes, &node.name)
-        .or_else(|| near(|endpoint| &endpoint.for_zones, &node.zone))
+    let is_for_node = |endpoint: &Endpoint| endpoint.for_nodes.iter().any(|hint| hint.name == node.name);
+    let is_for_zone = |endpoint: &Endpoint| endpoint.for_zones.iter().any(|hint| hint.name == node.zone);
+    hinted(|endpoint| !endpoint.for_nodes.is_empty(), &is_for_node)
+        .or_else(|| hinted(|endpoint| !endpoint.for_zones.is_empty(), &is_for_zone))
         .unwrap_or_else(|| addresses(ready.iter().copied()))
 }
 
@@ -138,7 +139,7 @@ pub fn keep_indexes(old: &[SocketAddr], wanted: Vec<SocketAddr>) -> Vec<SocketAd
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -146,12 +147,14 @@ mod tests {
         NodeInfo { name: "a".into(), zone: "z1".into(), node_port_addresses: Vec::new() }
     }
 
-    fn slice(endpoints: Value) -> Vec<Arc<Object>> {
-        vec![Arc::new(json!({"ports": [{"name": "web", "port": 80, "protocol": "TCP"}], "endpoints": endpoints}))]
+    fn slice(endpoints: Value) -> Vec<Arc<EndpointSlice>> {
+        vec![objects::fixture(
+            json!({"ports": [{"name": "web", "port": 80, "protocol": "TCP"}], "endpoints": endpoints}),
+        )]
     }
 
     fn of(endpoints: Value) -> Vec<Endpoint> {
-        super::endpoints(&slice(endpoints), "web", "TCP", Family::V4, &node())
+        super::endpoints(&slice(endpoints), "web", &Protocol::TCP, Family::V4, &node())
     }
 
     fn text(addresses: Vec<SocketAddr>) -> Vec<String> {

@@ -8,12 +8,16 @@ use std::{
 };
 
 use api_client::Key;
+use api_types::{
+    ApiObject,
+    core::{Node, Service, ServiceExternalTrafficPolicy, ServiceType},
+    discovery::EndpointSlice,
+};
 use http::StatusCode;
 use parking_lot::Mutex;
 use prometheus::{
     Gauge, GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry, TextEncoder, exponential_buckets,
 };
-use schema::{Object, ObjectExt};
 use serde_json::json;
 use time::OffsetDateTime;
 use tokio::{
@@ -27,6 +31,7 @@ use crate::{
     Error,
     http::{HttpResponse, response, serve},
     kernel::Family,
+    objects,
 };
 
 /// The proxy is unhealthy if a change has waited this long to reach the kernel.
@@ -43,14 +48,15 @@ pub struct HealthCheck {
 }
 
 /// Only a LoadBalancer Service with `externalTrafficPolicy: Local` has a health check.
-pub fn check(service: &Object, slices: &[Arc<Object>], node: &str) -> Option<HealthCheck> {
-    if service["spec"]["type"] != "LoadBalancer" || service["spec"]["externalTrafficPolicy"] != "Local" {
+pub fn check(service: &Service, slices: &[Arc<EndpointSlice>], node: &str) -> Option<HealthCheck> {
+    let spec = &service.spec;
+    if spec.type_ != ServiceType::LoadBalancer || spec.external_traffic_policy != ServiceExternalTrafficPolicy::Local {
         return None;
     }
-    let port = u16::try_from(service.int("/spec/healthCheckNodePort")?).ok().filter(|port| *port != 0)?;
-    let endpoints = slices.iter().flat_map(|slice| slice.items("/endpoints"));
-    let here = endpoints.filter(|endpoint| endpoint["nodeName"] == node && endpoint["conditions"]["ready"] != false);
-    let mut addresses: Vec<&str> = here.map(|endpoint| endpoint.text("/addresses/0")).collect();
+    let port = u16::try_from(spec.health_check_node_port).ok().filter(|port| *port != 0)?;
+    let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
+    let local = endpoints.filter(|endpoint| objects::is_on_node(endpoint, node) && objects::is_ready(endpoint));
+    let mut addresses: Vec<_> = local.map(|endpoint| endpoint.addresses.first().map(|ip| ip.as_str())).collect();
     addresses.sort_unstable();
     addresses.dedup();
     Some(HealthCheck { port, local_endpoints: addresses.len() })
@@ -183,11 +189,10 @@ impl Health {
         }
     }
 
-    pub fn node(&self, node: Option<&Object>) {
-        let is_node_ineligible = |node: &Object| {
-            node.is_deleted() || node.items("/spec/taints").iter().any(|taint| taint["key"] == TO_BE_DELETED_TAINT)
-        };
-        self.state.lock().is_node_ineligible = node.is_none_or(is_node_ineligible);
+    /// `/healthz` fails while the Node is missing or about to be removed, so that load balancers drain it.
+    pub fn node(&self, node: Option<&Node>) {
+        let is_tainted = |node: &Node| node.spec.taints.iter().any(|taint| taint.key == TO_BE_DELETED_TAINT);
+        self.state.lock().is_node_ineligible = node.is_none_or(|node| node.is_deleted() || is_tainted(node));
     }
 
     fn healthy(&self) -> bool {
@@ -307,6 +312,7 @@ fn family_labels(families: &[Family]) -> impl Iterator<Item = &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::objects::fixture;
 
     #[test]
     fn the_health_check_fails_without_local_endpoints() {
@@ -329,14 +335,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn changes_that_wait_too_long_are_unhealthy() {
         let health = Health::default();
-        health.node(Some(&json!({})));
+        health.node(Some(&Node::default()));
         health.queued(&[Family::V4]);
         assert_eq!(health.serve_health("/healthz").status(), StatusCode::OK);
         tokio::time::advance(SYNC_TIMEOUT).await;
         assert_eq!(health.serve_health("/livez").status(), StatusCode::SERVICE_UNAVAILABLE);
         health.synced(&[Family::V4], Duration::ZERO, false);
         assert_eq!(health.serve_health("/healthz").status(), StatusCode::OK);
-        health.node(Some(&json!({"spec": {"taints": [{"key": TO_BE_DELETED_TAINT}]}})));
+        health.node(Some(&fixture(json!({"spec": {"taints": [{"key": TO_BE_DELETED_TAINT}]}}))));
         assert_eq!(health.serve_health("/healthz").status(), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(health.serve_health("/livez").status(), StatusCode::OK);
     }
@@ -344,14 +350,14 @@ mod tests {
     #[test]
     fn only_load_balancers_with_the_policy_local_have_a_health_check() {
         let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 32000});
-        let slice = |endpoints| vec![Arc::new(json!({"endpoints": endpoints}))];
+        let slice = |endpoints| vec![fixture(json!({"endpoints": endpoints}))];
         let endpoints = json!([
             {"addresses": ["10.0.0.1"], "nodeName": "a"},
             {"addresses": ["10.0.0.2"], "nodeName": "b"},
             {"addresses": ["10.0.0.3"], "nodeName": "a", "conditions": {"ready": false}},
         ]);
-        let found = check(&json!({"spec": spec}), &slice(endpoints), "a");
+        let found = check(&fixture(json!({"spec": spec})), &slice(endpoints), "a");
         assert_eq!(found, Some(HealthCheck { port: 32000, local_endpoints: 1 }));
-        assert_eq!(check(&json!({"spec": {"type": "NodePort"}}), &[], "a"), None);
+        assert_eq!(check(&fixture(json!({"spec": {"type": "NodePort"}})), &[], "a"), None);
     }
 }

@@ -6,11 +6,21 @@ use std::{
     sync::Arc,
 };
 
+use api_types::{
+    ApiObject,
+    core::{
+        self, LoadBalancerIPMode, Service, ServiceAffinity, ServiceExternalTrafficPolicy, ServiceInternalTrafficPolicy,
+        ServiceType,
+    },
+    discovery::EndpointSlice,
+};
 use ipnet::IpNet;
-use schema::{Object, ObjectExt};
 
 use super::endpoint::{NodeInfo, cluster_endpoints, endpoints, local_endpoints};
-use crate::kernel::Family;
+use crate::{kernel::Family, objects};
+
+/// The API's default for `sessionAffinityConfig.clientIP.timeoutSeconds`.
+const DEFAULT_AFFINITY_SECONDS: u32 = 10800;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Protocol {
@@ -30,12 +40,12 @@ impl Protocol {
         }
     }
 
-    fn read(text: &str) -> Option<Self> {
-        match text {
-            "" | "TCP" => Some(Self::Tcp),
-            "UDP" => Some(Self::Udp),
-            "SCTP" => Some(Self::Sctp),
-            _ => None,
+    fn from_api(protocol: &core::Protocol) -> Option<Self> {
+        match protocol {
+            core::Protocol::Unset | core::Protocol::TCP => Some(Self::Tcp),
+            core::Protocol::UDP => Some(Self::Udp),
+            core::Protocol::SCTP => Some(Self::Sctp),
+            core::Protocol::Other(_) => None,
         }
     }
 }
@@ -86,55 +96,47 @@ impl ServicePort {
 }
 
 /// Returns no ports for a Service that has no cluster IP or that another proxy serves.
-pub fn ports(service: &Object, slices: &[Arc<Object>], node: &NodeInfo) -> Vec<ServicePort> {
-    if service.label("service.kubernetes.io/service-proxy-name").is_some() || service["spec"]["type"] == "ExternalName"
-    {
+pub fn ports(service: &Service, slices: &[Arc<EndpointSlice>], node: &NodeInfo) -> Vec<ServicePort> {
+    if service.label(objects::SERVICE_PROXY_NAME_LABEL).is_some() || service.spec.type_ == ServiceType::ExternalName {
         return Vec::new();
     }
-    let mut addresses: Vec<IpAddr> = texts(service.items("/spec/clusterIPs")).collect();
-    if addresses.is_empty() {
-        addresses.extend(service.text("/spec/clusterIP").parse::<IpAddr>());
-    }
     let mut ports = Vec::new();
-    for address in addresses {
-        ports.extend(service.items("/spec/ports").iter().filter_map(|port| one(service, port, address, slices, node)));
+    for address in objects::cluster_ips(service) {
+        ports.extend(service.spec.ports.iter().filter_map(|port| service_port(service, port, address, slices, node)));
     }
     ports
 }
 
-fn one(
-    service: &Object,
-    port: &Object,
+fn service_port(
+    service: &Service,
+    port: &core::ServicePort,
     address: IpAddr,
-    slices: &[Arc<Object>],
+    slices: &[Arc<EndpointSlice>],
     node: &NodeInfo,
 ) -> Option<ServicePort> {
+    let spec = &service.spec;
     let family = Family::of(address);
-    let protocol = Protocol::read(port.text("/protocol"))?;
-    let number = u16::try_from(port.int("/port")?).ok()?;
-    let at = |address: IpAddr| Frontend { address, protocol, port: number };
+    let protocol = Protocol::from_api(&port.protocol)?;
+    let number = u16::try_from(port.port).ok()?;
+    let frontend = |address: IpAddr| Frontend { address, protocol, port: number };
 
     let mut external: Vec<Frontend> = Vec::new();
     let of_family = |address: &IpAddr| Family::of(*address) == family;
-    if let Some(node_port) = port.int("/nodePort").and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0) {
+    if let Ok(node_port @ 1..) = u16::try_from(port.node_port) {
         let addresses = node.node_port_addresses.iter().filter(|address| of_family(address));
         external.extend(addresses.map(|address| Frontend { address: *address, protocol, port: node_port }));
     }
-    external.extend(texts(service.items("/spec/externalIPs")).filter(of_family).map(at));
-    let ingress = service.items("/status/loadBalancer/ingress").iter();
-    let ingress = ingress.filter(|ingress| ingress["ipMode"].as_str().is_none_or(|mode| mode == "VIP"));
+    external.extend(spec.external_ips.iter().filter_map(|ip| ip.addr()).filter(of_family).map(frontend));
+    let ingress = service.status.load_balancer.ingress.iter();
+    let ingress = ingress.filter(|ingress| matches!(ingress.ip_mode, None | Some(LoadBalancerIPMode::VIP)));
     let load_balancer: Vec<Frontend> =
-        ingress.filter_map(|ingress| ingress.text("/ip").parse().ok()).filter(of_family).map(at).collect();
+        ingress.filter_map(|ingress| ingress.ip.addr()).filter(of_family).map(frontend).collect();
     external.extend(&load_balancer);
     external.sort_unstable();
     external.dedup();
 
-    let mut source_ranges: Vec<IpNet> = service
-        .items("/spec/loadBalancerSourceRanges")
-        .iter()
-        .filter_map(|range| range.as_str()?.trim().parse().ok())
-        .filter(|range: &IpNet| of_family(&range.addr()))
-        .collect();
+    let source_ranges = spec.load_balancer_source_ranges.iter().filter_map(|range| range.net());
+    let mut source_ranges: Vec<IpNet> = source_ranges.filter(|range| of_family(&range.addr())).collect();
     if source_ranges.iter().any(|range| range.prefix_len() == 0) {
         source_ranges.clear();
     }
@@ -144,12 +146,16 @@ fn one(
         source_ranges.extend(firewalled.iter().map(|frontend| IpNet::from(frontend.address)));
     }
 
-    let reachable = port.int("/nodePort").is_some_and(|port| port != 0) || !external.is_empty();
-    let internal_policy_local = service["spec"]["internalTrafficPolicy"] == "Local";
-    let external_policy_local = reachable && service["spec"]["externalTrafficPolicy"] == "Local";
-    let endpoints = endpoints(slices, port.text("/name"), &protocol.name().to_uppercase(), family, node);
-    let cluster_endpoints =
-        if internal_policy_local && !reachable { Vec::new() } else { cluster_endpoints(&endpoints, node) };
+    let is_externally_accessible = port.node_port != 0 || !external.is_empty();
+    let internal_policy_local = spec.internal_traffic_policy == Some(ServiceInternalTrafficPolicy::Local);
+    let external_policy_local =
+        is_externally_accessible && spec.external_traffic_policy == ServiceExternalTrafficPolicy::Local;
+    let endpoints = endpoints(slices, &port.name, objects::protocol_or_tcp(&port.protocol), family, node);
+    let cluster_endpoints = if internal_policy_local && !is_externally_accessible {
+        Vec::new()
+    } else {
+        cluster_endpoints(&endpoints, node)
+    };
     let local_endpoints =
         if internal_policy_local || external_policy_local { local_endpoints(&endpoints) } else { Vec::new() };
     let used = |address: &SocketAddr| cluster_endpoints.contains(address) || local_endpoints.contains(address);
@@ -159,19 +165,17 @@ fn one(
         .map(|endpoint| endpoint.address.ip())
         .collect();
     hairpins.dedup();
-    let sticky = service["spec"]["sessionAffinity"] == "ClientIP";
-    let seconds = service.int("/spec/sessionAffinityConfig/clientIP/timeoutSeconds").unwrap_or(10800);
 
     Some(ServicePort {
-        cluster: at(address),
+        cluster: frontend(address),
         external,
         firewalled,
         source_ranges: IpNet::aggregate(&source_ranges),
-        has_endpoints: endpoints.iter().any(|endpoint| endpoint.ready || endpoint.serving && endpoint.terminating),
+        has_endpoints: endpoints.iter().any(|endpoint| endpoint.ready || endpoint.is_serving_and_terminating()),
         hairpins,
         internal_policy_local,
         external_policy_local,
-        affinity: sticky.then(|| u32::try_from(seconds).unwrap_or(10800)),
+        affinity: affinity_seconds(service),
         serving_endpoints: endpoints
             .iter()
             .filter(|endpoint| endpoint.serving)
@@ -182,6 +186,8 @@ fn one(
     })
 }
 
-fn texts<T: std::str::FromStr>(list: &[Object]) -> impl Iterator<Item = T> {
-    list.iter().filter_map(|item| item.as_str()?.parse().ok())
+fn affinity_seconds(service: &Service) -> Option<u32> {
+    let config = service.spec.session_affinity_config.as_deref();
+    let seconds = config.and_then(|config| u32::try_from(config.client_ip.as_deref()?.timeout_seconds?).ok());
+    (service.spec.session_affinity == ServiceAffinity::ClientIP).then(|| seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS))
 }

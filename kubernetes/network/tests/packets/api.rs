@@ -108,7 +108,14 @@ impl Api {
 
 fn merge(object: &mut Value, patch: &Value) {
     match patch {
-        Value::Object(patch) => patch.iter().for_each(|(key, value)| merge(&mut object[key], value)),
+        Value::Object(patch) => {
+            for (key, value) in patch {
+                match object.as_object_mut() {
+                    Some(fields) if value.is_null() => drop(fields.remove(key)),
+                    _ => merge(&mut object[key], value),
+                }
+            }
+        }
         value => object.clone_from(value),
     }
 }

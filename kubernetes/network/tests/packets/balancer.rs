@@ -12,8 +12,8 @@ fn a_load_balancer_that_cannot_have_its_port_gets_a_warning() {
         let spec = json!({"type": "LoadBalancer", "ports": [{"port": port}]});
         world.api.put(&resource::SERVICES, json!({"metadata": meta, "spec": spec}));
     }
-    world.spawn_component(|client, caches, stop| async {
-        network::load_balancers(client, caches, Default::default(), stop).await;
+    world.spawn_component(|client, stop| async {
+        network::balancer::run(client, Default::default(), stop).await;
         Ok(())
     });
     let expected = [

@@ -184,7 +184,7 @@ fn a_dead_resolver_is_tried_last() {
     let dead = world.outside.run(|| UdpSocket::bind("192.168.7.9:54").unwrap());
     let mut options = Options::new("10.96.0.10".parse().unwrap());
     options.resolvers = Resolvers::These(vec!["192.168.7.9:53".parse().unwrap(), dead.local_addr().unwrap()]);
-    world.spawn_component(move |_, caches, stop| network::dns(caches, options, stop));
+    world.spawn_component(move |client, stop| network::dns::run(client, options, stop));
     expect_dns(&world.first, true);
     for number in 0..30 {
         query_until_answered(&world.first, &query(&format!("n{number}.example.org."), RecordType::A, None));

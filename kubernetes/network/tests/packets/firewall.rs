@@ -80,7 +80,7 @@ fn only_kube_proxys_rules_are_removed() {
            $iptables -t nat -A OUTPUT -j DOCKER
          done");
     let options = network::services::Options { replaces_kube_proxy: true, ..network::services::Options::new("node") };
-    world.spawn_component(move |client, caches, stop| network::services(client, caches, options, stop));
+    world.spawn_component(move |client, stop| network::services::run(client, options, stop));
     for iptables in ["iptables-nft", "iptables-legacy"] {
         let rest = "-N DOCKER -N KUBE-KUBELET-CANARY -A OUTPUT -j DOCKER";
         world.node.eventually(&format!("set -x; [ \"$(echo $({iptables} -w -t nat -S | grep -v ^-P))\" = '{rest}' ]"));

@@ -1,4 +1,5 @@
 use api_client::resource;
+use network::policies::{self, Gate, PodSource};
 use serde_json::json;
 
 use crate::{
@@ -185,17 +186,23 @@ fn remove_all_removes_what_is_ours_and_nothing_else() {
             json!({"metadata": {"name": name}, "spec": {"podCIDRs": [range]}, "status": status}),
         );
     }
-    world.spawn_component(move |client, caches, _| async move {
+    world.spawn_component(move |client, _| async move {
         let never = tokio_util::sync::CancellationToken::new;
         let services = network::services::Options {
             service_ranges: options.service_ranges.clone(),
             ..network::services::Options::new("node")
         };
         let parts = futures::future::try_join4(
-            network::node_network(client.clone(), caches.clone(), options, never()),
-            network::services(client, caches.clone(), services, never()),
-            network::policies(caches.clone(), network::policies::Options::new("node"), never()),
-            network::dns(caches, network::dns::Options::new("10.96.0.10".parse().unwrap()), never()),
+            network::run_node_network(client.clone(), options, never()),
+            network::services::run(client.clone(), services, never()),
+            policies::run(
+                client.clone(),
+                policies::Options::new("node"),
+                Gate::default(),
+                PodSource::PodNetworks,
+                never(),
+            ),
+            network::dns::run(client, network::dns::Options::new("10.96.0.10".parse().unwrap()), never()),
         );
         crash.run_until_cancelled(parts).await.transpose()?;
         ended.send(()).unwrap();

@@ -1,6 +1,9 @@
 use std::{net::UdpSocket, time::Duration};
 
 use api_client::resource;
+use api_types::{Json, core::Pod, networking::NetworkPolicy};
+use network::policies::{self, PodSource};
+use schema::ObjectExt;
 use serde_json::{Value, json};
 
 use crate::{
@@ -78,6 +81,41 @@ fn a_policy_holds_when_the_gate_opens_even_if_the_api_shows_another_pod_at_the_a
 
     pass_gate(&world, &pod("open", &[]), "10.1.0.2");
     assert!(exchange(60), "a pod without a policy loses no packet");
+}
+
+#[test]
+fn a_policy_holds_when_the_gate_opens_even_if_its_updates_were_merged() {
+    for source in [PodSource::PodNetworks, PodSource::Pods] {
+        let world = World::new();
+        world.pods();
+        world.policy("closed", deny_all("other"));
+        let (send_revision, revision) = tokio::sync::oneshot::channel::<String>();
+        let (send_opened, opened) = std::sync::mpsc::channel();
+        let gate = world.gate.clone();
+        world.spawn_component(move |client, stop| async move {
+            let informer = client.informer::<NetworkPolicy>();
+            let enforce = policies::run(client, policies::Options::new("node"), gate.clone(), source, stop);
+            let kubelet = async {
+                informer.reached(&revision.await.unwrap()).await;
+                gate.wait_for_pod(&Pod::from_json(&pod("new", &[])).unwrap(), &["10.1.0.2".into()]).await;
+                send_opened.send(()).unwrap();
+            };
+            tokio::join!(enforce, kubelet).0
+        });
+        pass_gate(&world, &pod("second", &[]), "10.1.0.3");
+        expect(&world.first, "10.1.0.3:8080", "second 10.1.0.2");
+
+        // The updates arrive within the loop's debounce time, and only the last one selects the new pod.
+        for number in 0..100 {
+            world.policy("closed", deny_all(&format!("other-{number}")));
+        }
+        world.policy("closed", deny_all("new"));
+        let stored = world.api.list(&resource::NETWORK_POLICIES.path("", ""));
+        send_revision.send(stored[0].resource_version().to_owned()).unwrap();
+        opened.recv_timeout(Duration::from_secs(60)).expect("the gate opens");
+        assert_eq!(request(&world.first, "10.1.0.3:8080"), "nothing", "{source:?}");
+        assert_eq!(request(&world.second, "10.1.0.2:8080"), "nothing", "{source:?}");
+    }
 }
 
 #[test]

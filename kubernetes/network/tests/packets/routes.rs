@@ -36,7 +36,7 @@ fn pods_of_other_nodes_are_reached_on_the_link_and_through_a_router() {
         node
     });
     for (node, name) in nodes.iter().zip(["first", "near", "far"]) {
-        start(node, &api, stop.clone(), move |client, caches, stop| network::routes(client, caches, name.into(), stop));
+        start(node, &api, stop.clone(), move |client, stop| network::run_routes(client, name.into(), stop));
     }
     expect(&nodes[0], "10.1.2.5:8080", "near 10.0.1.1");
     // The source is the tunnel's address, which shows that the packets did not use the router's routes.
@@ -69,9 +69,7 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
         api.put(&resource::NODES, json!({"metadata": {"name": name}, "spec": spec, "status": addresses(number)}));
         serve(&node, name);
         let options = network::NodeNetwork { force_vxlan: number == 1, ..node_options(name, files.path()) };
-        start(&node, &api, stop.clone(), move |client, caches, stop| {
-            network::node_network(client, caches, options, stop)
-        });
+        start(&node, &api, stop.clone(), move |client, stop| network::run_node_network(client, options, stop));
         (node, files)
     });
     let connected = || {

@@ -9,13 +9,17 @@
 use std::{
     io::{ErrorKind, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream, UdpSocket},
-    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
-use api_client::{Caches, Client, resource};
-use network::{NodeNetwork, dns, policies, services::Options};
+use api_client::{Client, resource};
+use network::{
+    NodeNetwork,
+    dns::Resolvers,
+    policies::{Gate, PodSource},
+    services::Options,
+};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -27,7 +31,7 @@ pub struct World {
     pub first: Host,
     pub second: Host,
     pub outside: Host,
-    pub gate: policies::Gate,
+    pub gate: Gate,
     /// Holds `net.d` and empty files with the names of the CNI plugins.
     pub files: tempfile::TempDir,
     pub stop: CancellationToken,
@@ -69,14 +73,14 @@ impl World {
             let labels = json!({"kubernetes.io/metadata.name": name});
             api.put(&resource::NAMESPACES, json!({"metadata": {"name": name, "labels": labels}}));
         }
-        let (gate, files, stop) = (policies::Gate::default(), tempfile::tempdir().unwrap(), CancellationToken::new());
+        let (gate, files, stop) = (Gate::default(), tempfile::tempdir().unwrap(), CancellationToken::new());
         Self { api, node, first, second, outside, gate, files, stop }
     }
 
     /// Runs the pod network on the node.
     pub fn network(&self) {
         let options = node_options("node", self.files.path());
-        self.spawn_component(move |client, caches, stop| network::node_network(client, caches, options, stop));
+        self.spawn_component(move |client, stop| network::run_node_network(client, options, stop));
     }
 
     /// Creates the pods `first` and `second`, which serve on port 8080. The first has the host port 81.
@@ -99,26 +103,26 @@ impl World {
         let mut options = Options::new("node");
         options.pod_ranges = vec!["10.1.0.0/16".parse().unwrap(), "fd00:1::/64".parse().unwrap()];
         options.service_ranges = vec!["10.96.0.0/16".parse().unwrap()];
-        self.spawn_component(move |client, caches, stop| network::services(client, caches, options, stop));
+        self.spawn_component(move |client, stop| network::services::run(client, options, stop));
     }
 
     /// Runs the DNS server on the node, with the outside host as its upstream resolver.
     pub fn dns(&self) {
-        let mut options = dns::Options::new("10.96.0.10".parse().unwrap());
-        options.resolvers = dns::Resolvers::These(vec!["192.168.7.9:53".parse().unwrap()]);
-        self.spawn_component(move |_, caches, stop| network::dns(caches, options, stop));
+        let mut options = network::dns::Options::new("10.96.0.10".parse().unwrap());
+        options.resolvers = Resolvers::These(vec!["192.168.7.9:53".parse().unwrap()]);
+        self.spawn_component(move |client, stop| network::dns::run(client, options, stop));
     }
 
     pub fn policies(&self) {
-        let options = policies::Options { node: "node".into(), dns: vec!["10.96.0.10".parse().unwrap()] };
+        let options = network::policies::Options { node: "node".into(), dns: vec!["10.96.0.10".parse().unwrap()] };
         let gate = self.gate.clone();
-        self.spawn_component(move |_, caches, stop| policies::gated(caches, options, gate, stop));
+        self.spawn_component(move |client, stop| {
+            network::policies::run(client, options, gate, PodSource::PodNetworks, stop)
+        });
     }
 
-    pub fn spawn_component<F>(
-        &self,
-        component: impl FnOnce(Client, Arc<Caches>, CancellationToken) -> F + Send + 'static,
-    ) where
+    pub fn spawn_component<F>(&self, component: impl FnOnce(Client, CancellationToken) -> F + Send + 'static)
+    where
         F: Future<Output = Result<(), network::Error>>,
     {
         start(&self.node, &self.api, self.stop.clone(), component);
@@ -175,15 +179,14 @@ pub fn start<F>(
     host: &Host,
     api: &Api,
     stop: CancellationToken,
-    component: impl FnOnce(Client, Arc<Caches>, CancellationToken) -> F + Send + 'static,
+    component: impl FnOnce(Client, CancellationToken) -> F + Send + 'static,
 ) where
     F: Future<Output = Result<(), network::Error>>,
 {
     let client = api.client();
     host.new_thread().spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let caches = Arc::new(Caches::new(client.clone()));
-        runtime.block_on(async { component(client, caches, stop).await }).unwrap();
+        runtime.block_on(async { component(client, stop).await }).unwrap();
     });
 }
 

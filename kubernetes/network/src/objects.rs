@@ -1,0 +1,98 @@
+//! Accessors for the fields of API objects that several components read.
+
+use std::{net::IpAddr, sync::Arc};
+
+use api_client::{Client, Informer, Key, resource};
+use api_types::{
+    ApiObject, Str,
+    core::{ContainerPort, Node, NodeAddressType, Pod, Protocol, Service},
+    discovery::{Endpoint, EndpointSlice},
+};
+
+use crate::kernel::Family;
+
+pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+/// A Service with this label is ignored by kube-proxy and by our proxy.
+pub const SERVICE_PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+
+/// The shared informer from which the pods of the whole cluster are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PodSource {
+    /// The reduced resource `podnetworks`, which is all that a node may read of other nodes' pods.
+    PodNetworks,
+    /// Whole pods. This saves a cache in a process whose controllers or scheduler watch all pods anyway.
+    Pods,
+}
+
+impl PodSource {
+    pub(crate) fn informer(self, client: &Client) -> Informer<Pod> {
+        match self {
+            Self::PodNetworks => client.informer_of(&resource::POD_NETWORKS),
+            Self::Pods => client.informer(),
+        }
+    }
+}
+
+/// Returns the pod's own address. A pod on the host's network has none, and a terminated pod has released it.
+pub fn pod_address(pod: &Pod, family: Family) -> Option<IpAddr> {
+    if pod.is_terminal() || pod.spec.host_network {
+        return None;
+    }
+    let listed = pod.status.pod_ips.iter().map(|entry| &entry.ip).chain([&pod.status.pod_ip]);
+    listed.filter_map(|ip| ip.addr()).find(|address| Family::of(*address) == family)
+}
+
+/// Returns the ports of all containers. Init containers count, because sidecars are among them.
+pub fn container_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+    pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|container| &container.ports)
+}
+
+/// Applies the API's default to a port's protocol.
+pub fn protocol_or_tcp<'a>(protocol: impl Into<Option<&'a Protocol>>) -> &'a Protocol {
+    static TCP: Protocol = Protocol::TCP;
+    protocol.into().filter(|protocol| **protocol != Protocol::Unset).unwrap_or(&TCP)
+}
+
+pub fn node_addresses(node: &Node, type_: NodeAddressType) -> impl Iterator<Item = IpAddr> {
+    let entries = node.status.addresses.iter().filter(move |entry| entry.type_ == type_);
+    entries.filter_map(|entry| entry.address.parse().ok())
+}
+
+/// Returns a Service's cluster IPs. A headless Service has none.
+pub fn cluster_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
+    let spec = &service.spec;
+    let primary = spec.cluster_ips.is_empty().then_some(&spec.cluster_ip);
+    spec.cluster_ips.iter().chain(primary).filter_map(|ip| ip.addr())
+}
+
+/// The API defines an unknown readiness as ready.
+pub fn is_ready(endpoint: &Endpoint) -> bool {
+    endpoint.conditions.ready != Some(false)
+}
+
+pub fn is_on_node(endpoint: &Endpoint, node: &str) -> bool {
+    endpoint.node_name.as_deref() == Some(node)
+}
+
+/// Returns the name of the Service that an EndpointSlice belongs to.
+pub fn service_name(slice: &EndpointSlice) -> Option<&str> {
+    slice.label(SERVICE_NAME_LABEL)
+}
+
+pub fn service_key(slice: &EndpointSlice) -> Option<Key> {
+    Some(Key::new(slice.namespace(), service_name(slice)?))
+}
+
+/// Returns a Service's EndpointSlices, from an index that all components share.
+pub fn service_slices(slices: &Informer<EndpointSlice>, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
+    fn by_service(slice: &EndpointSlice) -> Vec<Str> {
+        service_name(slice).map(|service| format!("{}/{service}", slice.namespace()).into()).into_iter().collect()
+    }
+    slices.by_index(by_service, &format!("{namespace}/{service}"))
+}
+
+/// Decodes a test fixture.
+#[cfg(test)]
+pub fn fixture<K: api_types::BuiltIn>(json: serde_json::Value) -> Arc<K> {
+    Arc::new(K::from_json(&json).unwrap())
+}

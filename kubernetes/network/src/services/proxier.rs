@@ -1,0 +1,312 @@
+//! The proxy's sync loop: it applies changes of Services to the table, and restores what other programs remove.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use api_client::{Client, Delta, Informer, Key, Selection};
+use api_types::{
+    ApiObject,
+    core::{Node, NodeAddressType, Service},
+    discovery::EndpointSlice,
+};
+use ipnet::IpNet;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::{
+    applied::{AppliedServices, SERVICES_PER_BATCH, Update},
+    endpoint::NodeInfo,
+    health::{self, Health, HealthCheck},
+    kube_proxy::remove_kube_proxy,
+    options::{NodePorts, Options},
+    port, stale,
+    table::{TABLE, TableSettings},
+};
+use crate::{
+    Error,
+    kernel::{self, Family, RouteEvents, Table, exec, nft},
+    objects,
+    retry::Retry,
+};
+
+/// The whole table is rewritten at this interval, in case another program changed a set that is too large to check.
+const FULL_SYNC_EVERY: Duration = Duration::from_secs(3600);
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// The protocol number that marks the route to the Service range as ours. No routing daemon uses it.
+const ROUTE_PROTOCOL: &str = "178";
+/// After a backlog of this many deltas, all Services are compared with the table. A subscription that is so far behind
+/// omits objects that were created and deleted meanwhile, although a sync may have read them from the cache.
+const LONG_BACKLOG: usize = 4096;
+
+/// Removes the proxy's table and the route to the Service range.
+pub async fn remove_services() -> Result<(), Error> {
+    for family in Family::available() {
+        exec::run("ip", &[family.ip_option(), "route", "flush", "proto", ROUTE_PROTOCOL], "").await?;
+    }
+    nft::apply(&nft::delete_table(TABLE)).await
+}
+
+pub struct Proxier {
+    options: Options,
+    families: Vec<Family>,
+    services: Informer<Service>,
+    slices: Informer<EndpointSlice>,
+    /// This informer has only this node's Node, so that a proxy in a process of its own does not cache all Nodes.
+    node: Informer<Node>,
+    node_info: NodeInfo,
+    applied: AppliedServices,
+    health_checks: BTreeMap<Key, HealthCheck>,
+    health: Arc<Health>,
+    table: Table,
+    route_events: RouteEvents,
+    conntrack_retry: Retry,
+}
+
+impl Proxier {
+    pub fn new(client: Client, options: Options, health: Arc<Health>, route_events: RouteEvents) -> Self {
+        let own_node = Selection::all().fields(format!("metadata.name={}", options.node));
+        Self {
+            families: Family::available().collect(),
+            services: client.informer(),
+            slices: client.informer(),
+            node: Informer::start(client, own_node),
+            node_info: NodeInfo { name: options.node.clone(), ..NodeInfo::default() },
+            applied: AppliedServices::default(),
+            health_checks: BTreeMap::new(),
+            health,
+            table: Table::new(TABLE),
+            route_events,
+            conntrack_retry: Retry::default(),
+            options,
+        }
+    }
+
+    /// Never returns.
+    pub async fn run(mut self) {
+        let mut services = self.services.subscribe();
+        let mut slices = self.slices.subscribe();
+        let mut node = self.node.subscribe();
+        tokio::join!(self.services.synced(), self.slices.synced(), self.node.synced());
+        info!("proxying services");
+        let mut changed = BTreeSet::new();
+        let mut next_full_sync = Instant::now();
+        let mut kernel_checks = kernel::checks();
+        loop {
+            let mut backlog = 0;
+            while let Some(delta) = services.try_recv() {
+                changed.insert(delta.key());
+                backlog += 1;
+            }
+            while let Some(delta) = slices.try_recv() {
+                changed.extend(affected_services(&delta));
+                backlog += 1;
+            }
+            if backlog >= LONG_BACKLOG {
+                changed.extend(self.all_services().into_iter().chain(self.applied.keys().cloned()));
+            }
+            if std::iter::from_fn(|| node.try_recv()).count() > 0 && self.refresh_node_info() {
+                next_full_sync = Instant::now();
+            }
+            let start = Instant::now();
+            let is_full_sync = next_full_sync <= start || !self.table.is_intact().await;
+            self.health.queued(&self.families);
+            let previous_checks = self.health_checks.clone();
+            let result = if is_full_sync {
+                next_full_sync = start + FULL_SYNC_EVERY;
+                changed.clear();
+                self.full_sync().await
+            } else {
+                self.partial_sync(std::mem::take(&mut changed)).await.map(|requeue| changed.extend(requeue))
+            };
+            if let Err(error) = result {
+                self.health.failed(&self.families);
+                warn!(%error, "cannot sync the proxy's rules, trying again");
+                next_full_sync = Instant::now() + RETRY_AFTER;
+                tokio::time::sleep_until(next_full_sync).await;
+                continue;
+            }
+            if !changed.is_empty() {
+                continue;
+            }
+            self.health.synced(&self.families, start.elapsed(), is_full_sync);
+            for family in &self.families {
+                let (internal, external) = self.applied.no_local_endpoints(*family);
+                self.health.without_endpoints(*family, internal, external);
+            }
+            if is_full_sync || previous_checks != self.health_checks {
+                self.health.set_checks(&self.health_checks, &self.node_info.node_port_addresses).await;
+            }
+            tokio::time::sleep(self.options.pause).await;
+            loop {
+                tokio::select! {
+                    delta = services.recv() => drop(changed.insert(delta.key())),
+                    delta = slices.recv() => changed.extend(affected_services(&delta)),
+                    _ = node.recv() => if self.refresh_node_info() { next_full_sync = Instant::now(); },
+                    () = tokio::time::sleep_until(next_full_sync) => {}
+                    _ = kernel_checks.tick() => {
+                        if self.check_kernel().await {
+                            continue;
+                        }
+                        next_full_sync = Instant::now();
+                    }
+                }
+                break;
+            }
+        }
+    }
+
+    fn all_services(&self) -> Vec<Key> {
+        self.services.list("").iter().map(|service| Key::from_object(&**service)).collect()
+    }
+
+    /// Restores the conntrack settings and the route. Returns whether the table can stay as it is.
+    async fn check_kernel(&mut self) -> bool {
+        if !self.table.is_intact().await {
+            return false;
+        }
+        self.tune_conntrack().await;
+        if !self.route_events.any(&[]) {
+            return true;
+        }
+        self.ensure_service_routes().await;
+        !self.refresh_node_info()
+    }
+
+    /// The settings exist only once the table has been written, which loads the kernel module.
+    async fn tune_conntrack(&mut self) {
+        self.conntrack_retry.run("connection tracking is not tuned", async { self.options.conntrack.apply() }).await;
+    }
+
+    /// Returns whether the node's properties have changed, which may affect every Service.
+    fn refresh_node_info(&mut self) -> bool {
+        let node = self.node.get("", &self.options.node);
+        self.health.node(node.as_deref());
+        let Some(node) = node else { return false };
+        let node_port_addresses = match &self.options.node_ports {
+            NodePorts::Primary => objects::node_addresses(&node, NodeAddressType::InternalIP).collect(),
+            NodePorts::Within(ranges) => interface_addresses(ranges),
+        };
+        let zone = node.label("topology.kubernetes.io/zone").unwrap_or_default().to_owned();
+        let node_info = NodeInfo { name: self.options.node.clone(), zone, node_port_addresses };
+        let has_changed = node_info != self.node_info;
+        self.node_info = node_info;
+        has_changed
+    }
+
+    async fn full_sync(&mut self) -> Result<(), Error> {
+        self.applied = AppliedServices::default();
+        self.health_checks.clear();
+        // This only fills `applied`, so the updates are dropped. From an empty state nothing is requeued.
+        for batch in self.all_services().chunks(SERVICES_PER_BATCH) {
+            self.plan(batch.iter().cloned());
+        }
+        let settings = TableSettings {
+            pods: self.options.pod_ranges.clone(),
+            services: self.options.service_ranges.clone(),
+            masquerade_all: self.options.masquerade_all,
+        };
+        let update = self.applied.full_sync(&self.families, &settings);
+        if let Err(error) = self.table.apply(&update.commands).await {
+            let Error::Refused { program: "nft", message } = error else { return Err(error) };
+            // The table may be that of another version, whose sets have other types.
+            info!(message, "replacing the table of services");
+            remove_services().await?;
+            self.table.apply(&update.commands).await?;
+        }
+        self.tune_conntrack().await;
+        // kube-proxy's rules are removed only after ours have taken over, so that no traffic is lost.
+        if std::mem::take(&mut self.options.replaces_kube_proxy)
+            && let Err(error) = remove_kube_proxy().await
+        {
+            warn!(%error, "kube-proxy's rules are still there and may send traffic to old endpoints");
+        }
+        delete_stale_entries(&update).await;
+        self.ensure_service_routes().await;
+        Ok(())
+    }
+
+    /// Returns the Services that need another sync.
+    async fn partial_sync(&mut self, changed: BTreeSet<Key>) -> Result<Vec<Key>, Error> {
+        if changed.is_empty() {
+            return Ok(Vec::new());
+        }
+        let update = self.plan(changed);
+        if !update.commands.is_empty() {
+            self.table.apply(&update.commands).await?;
+        }
+        delete_stale_entries(&update).await;
+        Ok(update.requeue)
+    }
+
+    fn plan(&mut self, changed: impl IntoIterator<Item = Key>) -> Update {
+        let ports = |key: Key| {
+            let slices = objects::service_slices(&self.slices, &key.namespace, &key.name);
+            let service = self.services.by_key(&key);
+            match service.as_ref().and_then(|service| health::check(service, &slices, &self.node_info.name)) {
+                Some(check) => drop(self.health_checks.insert(key.clone(), check)),
+                None => drop(self.health_checks.remove(&key)),
+            }
+            let mut ports = service.map_or_else(Vec::new, |service| port::ports(&service, &slices, &self.node_info));
+            ports.retain(|port| self.families.contains(&Family::of(port.cluster.address)));
+            (key, ports)
+        };
+        let changes = changed.into_iter().map(ports).collect();
+        self.applied.change(changes)
+    }
+
+    /// Without a route to the Service range, the kernel refuses the node's own connections before the table sees them.
+    /// Any route will do, because the packet is routed again after DNAT. Only its source address must be right.
+    async fn ensure_service_routes(&self) {
+        for range in &self.options.service_ranges {
+            let family = Family::of(range.addr());
+            let probe = range.hosts().next().unwrap_or(range.addr()).to_string();
+            if exec::run("ip", &[family.ip_option(), "route", "get", &probe], "").await.is_ok() {
+                continue;
+            }
+            let Some(node) = self.node.get("", &self.options.node) else { continue };
+            let mut addresses = objects::node_addresses(&node, NodeAddressType::InternalIP);
+            let Some(source) = addresses.find(|address| Family::of(*address) == family) else { continue };
+            let (range, source) = (range.trunc().to_string(), source.to_string());
+            let route =
+                [family.ip_option(), "route", "replace", &range, "dev", "lo", "src", &source, "proto", ROUTE_PROTOCOL];
+            if let Err(error) = exec::run("ip", &route, "").await {
+                warn!(%error, "the node itself cannot reach services");
+            }
+        }
+    }
+}
+
+fn affected_services(delta: &Delta<EndpointSlice>) -> impl Iterator<Item = Key> {
+    objects::service_key(delta.object()).into_iter()
+}
+
+async fn delete_stale_entries(update: &Update) {
+    if !update.stale_flows.is_empty()
+        && let Err(error) = stale::delete_flows(&update.stale_flows).await
+    {
+        warn!(%error, "cannot delete stale conntrack entries: UDP clients may keep sending to removed endpoints");
+    }
+    if !update.stale_sessions.is_empty()
+        && let Err(error) = stale::delete_sessions(&update.stale_sessions).await
+    {
+        warn!(%error, "cannot delete stale affinity entries: clients may keep using removed endpoints");
+    }
+}
+
+/// Returns the addresses of the node's interfaces that are in these ranges, except those of the loopback interface.
+fn interface_addresses(ranges: &[IpNet]) -> Vec<IpAddr> {
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_else(|error| {
+        warn!(%error, "cannot read the node's addresses, so node ports are not served");
+        Vec::new()
+    });
+    let addresses = interfaces.into_iter().filter(|interface| !interface.is_loopback()).map(|interface| interface.ip());
+    let mut addresses: Vec<IpAddr> =
+        addresses.filter(|address| ranges.iter().any(|range| range.contains(address))).collect();
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses
+}
