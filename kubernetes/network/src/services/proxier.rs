@@ -280,8 +280,9 @@ impl Proxier {
     }
 }
 
+/// A slice whose label has changed affects the Service that it left, too.
 fn affected_services(delta: &Delta<EndpointSlice>) -> impl Iterator<Item = Key> {
-    objects::service_key(delta.object()).into_iter()
+    delta.states().filter_map(objects::service_key)
 }
 
 async fn delete_stale_entries(update: &Update) {

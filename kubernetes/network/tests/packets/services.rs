@@ -44,6 +44,20 @@ fn services_are_reached_from_pods_the_node_and_outside() {
 }
 
 #[test]
+fn a_service_loses_the_endpoints_of_a_slice_that_moves_to_another_service() {
+    let world = World::new();
+    serve(&world.first, "first");
+    world.proxy();
+    world.service(json!({"clusterIPs": ["10.96.0.1"], "ports": [{"port": 80}]}), &["10.1.0.2"]);
+    expect(&world.second, "10.96.0.1:80", "first 10.1.0.3");
+
+    let mut slice = world.api.list(&resource::ENDPOINT_SLICES.path("", "")).remove(0);
+    slice["metadata"]["labels"]["kubernetes.io/service-name"] = "other".into();
+    world.api.put(&resource::ENDPOINT_SLICES, slice);
+    expect(&world.second, "10.96.0.1:80", "refused");
+}
+
+#[test]
 fn the_external_policy_local_keeps_source_addresses_and_does_not_apply_to_pods() {
     let world = World::new();
     serve(&world.first, "first");
