@@ -1,11 +1,12 @@
-//! Decisions a second, without API server and network:
+//! Measures scheduling cycles per second, without an API server:
 //!
 //! ```text
 //! cargo run --release -p scheduler --example speed -- [NODES] [PODS]
 //! ```
 
-use std::time::Instant;
+use std::{sync::Arc, time::Instant};
 
+use api_types::{Decoder, Json, core::Pod};
 use scheduler::WhatIf;
 use serde_json::{Value, json};
 
@@ -35,23 +36,32 @@ fn main() {
     }
 }
 
+/// Equal strings and subtrees are shared, as in an informer.
+fn decode<K: Json + Default>(decoder: &mut Decoder, object: &Value) -> Arc<K> {
+    Arc::new(decoder.decode(object.to_string().as_bytes()).expect("a valid object"))
+}
+
 fn run(name: &str, nodes: usize, pods: usize, with_services: bool, spec: &Value) {
-    let mut cluster = WhatIf::default();
+    let (mut cluster, mut decoder) = (WhatIf::default(), Decoder::default());
     for number in 0..nodes {
         let labels = json!({
             "kubernetes.io/hostname": format!("node-{number}"),
             "topology.kubernetes.io/zone": format!("zone-{}", number % 3),
         });
-        cluster.add_node(json!({
-            "metadata": {"name": format!("node-{number}"), "labels": labels},
-            "status": {"allocatable": {"cpu": "32", "memory": "128Gi", "pods": "110"}},
-        }));
+        cluster.insert_node(decode(
+            &mut decoder,
+            &json!({
+                "metadata": {"name": format!("node-{number}"), "labels": labels},
+                "status": {"allocatable": {"cpu": "32", "memory": "128Gi", "pods": "110"}},
+            }),
+        ));
     }
     for group in (0..GROUPS).filter(|_| with_services) {
         let metadata = json!({"name": format!("group-{group}"), "namespace": "default"});
-        cluster.add_service(json!({"metadata": metadata, "spec": {"selector": {"group": group.to_string()}}}));
+        let service = json!({"metadata": metadata, "spec": {"selector": {"group": group.to_string()}}});
+        cluster.insert_service(decode(&mut decoder, &service));
     }
-    let objects: Vec<Value> = (0..pods)
+    let objects: Vec<Arc<Pod>> = (0..pods)
         .map(|number| {
             let group = number % GROUPS;
             let requests = json!({"cpu": format!("{}m", 100 + group), "memory": "200Mi"});
@@ -62,17 +72,17 @@ fn run(name: &str, nodes: usize, pods: usize, with_services: bool, spec: &Value)
                 "labels": {"group": group.to_string(), "kind": "x"},
             }, "spec": spec});
             pod["spec"]["containers"] = json!([{"name": "a", "image": "a", "resources": {"requests": requests}}]);
-            pod
+            decode(&mut decoder, &pod)
         })
         .collect();
     let start = Instant::now();
-    let mut unfit = 0;
-    for pod in &objects {
-        unfit += usize::from(cluster.add_pod(pod).is_err());
+    let mut unschedulable = 0;
+    for pod in objects {
+        unschedulable += usize::from(cluster.schedule(pod).is_err());
     }
     let rate = pods as f64 / start.elapsed().as_secs_f64();
     println!(
         "{name:20} {rate:9.0} pods/s{}",
-        if unfit > 0 { format!(", {unfit} without a node") } else { String::new() }
+        if unschedulable > 0 { format!(", {unschedulable} without a node") } else { String::new() }
     );
 }

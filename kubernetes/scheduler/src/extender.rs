@@ -1,167 +1,248 @@
-//! Programs beside the scheduler that have a say, by HTTP (`extender.go`).
+//! Scheduler extenders: HTTP services that filter nodes, score them or bind pods (upstream's `extender.go`).
 
-use std::time::Duration;
+use std::{collections::HashSet, io, path::PathBuf, sync::Arc, time::Duration};
 
 use api_client::{Client, Trust};
+use api_types::{
+    ApiObject, Json,
+    core::{Node, Pod},
+};
 use http::Method;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
-use crate::node_scores::BEST;
+use crate::framework::MAX_NODE_SCORE;
 
-/// The best score that an extender gives.
-const BEST_OF_EXTENDER: i64 = 10;
+/// The highest score that an extender gives.
+const MAX_EXTENDER_PRIORITY: i64 = 10;
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub struct Extender {
     pub url: String,
     client: Client,
-    filter: String,
-    prioritize: String,
-    bind: String,
+    filter_verb: String,
+    prioritize_verb: String,
+    bind_verb: String,
     weight: i64,
-    /// It knows the nodes itself: their names are enough.
-    knows_nodes: bool,
-    /// Whether to go on without it if it fails.
+    /// Whether the extender caches nodes itself, and so gets only their names.
+    is_node_cache_capable: bool,
+    /// Whether scheduling continues without the extender if its filter fails.
     is_ignorable: bool,
-    /// It looks after pods that ask for one of these; after all if there are none.
-    resources: Vec<String>,
-    patience: Duration,
+    /// The extender is called only for pods that use one of these resources, or for all pods if there are none.
+    managed_resources: Vec<String>,
+    timeout: Duration,
+}
+
+/// An entry of `extenders` in the configuration file cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExtenderConfigError {
+    #[error("extenders: {field} {}: {source}", path.display())]
+    ReadFile { field: &'static str, path: PathBuf, source: io::Error },
+    #[error("extenders: preemptVerb is not supported")]
+    PreemptVerb,
+    #[error("extenders: tlsConfig.{0} is not supported; use caFile, certFile and keyFile")]
+    UnsupportedTlsField(&'static str),
+    #[error("extenders: {0}")]
+    Connect(#[from] api_client::Error),
+}
+
+/// A call to an extender failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ExtenderError {
+    /// The `Error` field of the extender's response.
+    #[error("{0}")]
+    Reported(String),
+    #[error("failed {verb} with extender at URL {url}/{verb}, {}", code_or_message(source))]
+    Request { url: String, verb: String, source: api_client::Error },
+    #[error("extender at URL {url}/{verb} did not answer in time")]
+    Timeout { url: String, verb: String },
+}
+
+fn code_or_message(error: &api_client::Error) -> String {
+    error.code().map_or_else(|| error.to_string(), |code| format!("code {code}"))
 }
 
 impl Extender {
-    /// By an entry of the configuration file.
-    pub fn read(config: &Value) -> Result<Self, String> {
+    /// Builds an extender from an entry of `extenders` in a `KubeSchedulerConfiguration`.
+    pub fn from_config(config: &Value) -> Result<Self, ExtenderConfigError> {
         let url = config.text("/urlPrefix").trim_end_matches('/').to_owned();
         let tls = &config["tlsConfig"];
-        let read = |field: &str| match tls[field].as_str().filter(|path| !path.is_empty()) {
-            Some(path) => std::fs::read(path).map(Some).map_err(|error| format!("extenders: {field} {path}: {error}")),
-            None => Ok(None),
+        let read = |field: &'static str| {
+            let Some(path) = tls[field].as_str().filter(|path| !path.is_empty()) else { return Ok(None) };
+            let error = |source| ExtenderConfigError::ReadFile { field, path: path.into(), source };
+            std::fs::read(path).map(Some).map_err(error)
         };
         let trust = Trust { authorities: read("caFile")?, identity: read("certFile")?.zip(read("keyFile")?) };
         if !config.text("/preemptVerb").is_empty() {
-            return Err("extenders: preemptVerb is not supported".into());
+            return Err(ExtenderConfigError::PreemptVerb);
         }
         let is_set = |field: &&str| tls[*field] == true || tls[*field].as_str().is_some_and(|text| !text.is_empty());
         let unsupported = ["insecure", "serverName", "certData", "keyData", "caData"].into_iter().find(is_set);
         if let Some(field) = unsupported.filter(|_| url.starts_with("https:")) {
-            return Err(format!("extenders: tlsConfig.{field} is not supported; use caFile, certFile and keyFile"));
+            return Err(ExtenderConfigError::UnsupportedTlsField(field));
         }
-        let client = Client::connect(&url, &trust, None).map_err(|error| format!("extenders: {error}"))?;
-        let patience = schema::time::parse_duration(config.text("/httpTimeout")).unwrap_or(0);
         let resources = config.items("/managedResources").iter().map(|resource| resource.text("/name").to_owned());
         Ok(Self {
-            client,
-            filter: config.text("/filterVerb").to_owned(),
-            prioritize: config.text("/prioritizeVerb").to_owned(),
-            bind: config.text("/bindVerb").to_owned(),
+            client: Client::connect(&url, &trust, None)?,
+            filter_verb: config.text("/filterVerb").to_owned(),
+            prioritize_verb: config.text("/prioritizeVerb").to_owned(),
+            bind_verb: config.text("/bindVerb").to_owned(),
             weight: config.int("/weight").unwrap_or(1),
-            knows_nodes: config.flag("/nodeCacheCapable"),
+            is_node_cache_capable: config.flag("/nodeCacheCapable"),
             is_ignorable: config.flag("/ignorable"),
-            resources: resources.collect(),
-            patience: match u64::try_from(patience) {
-                Ok(0) | Err(_) => Duration::from_secs(5),
-                Ok(nanos) => Duration::from_nanos(nanos),
+            managed_resources: resources.collect(),
+            timeout: match schema::time::parse_duration(config.text("/httpTimeout")).map(u64::try_from) {
+                Some(Ok(nanos @ 1..)) => Duration::from_nanos(nanos),
+                _ => DEFAULT_TIMEOUT,
             },
             url,
         })
     }
 
-    pub fn is_interested(&self, pod: &Object) -> bool {
-        let containers = pod.items("/spec/initContainers").iter().chain(pod.items("/spec/containers"));
-        let mut asked = containers.flat_map(|container| {
-            ["/resources/requests", "/resources/limits"].into_iter().filter_map(|list| container.map(list))
-        });
-        self.resources.is_empty() || asked.any(|list| self.resources.iter().any(|name| list.contains_key(name)))
+    /// Whether the extender is called for this pod (upstream's `IsInterested`).
+    pub fn is_interested_in(&self, pod: &Pod) -> bool {
+        let containers = pod.spec.init_containers.iter().chain(&pod.spec.containers);
+        let mut lists = containers.flat_map(|container| [&container.resources.requests, &container.resources.limits]);
+        self.managed_resources.is_empty()
+            || lists.any(|list| self.managed_resources.iter().any(|name| list.contains_key(name)))
     }
 
+    /// Whether the extender binds pods in place of the scheduler.
     pub fn binds(&self) -> bool {
-        !self.bind.is_empty()
+        !self.bind_verb.is_empty()
     }
 
-    /// Leaves only the nodes that it accepts; gives the reasons for the others.
-    pub async fn filter(&self, pod: &Object, nodes: &mut Vec<Object>) -> Result<Vec<String>, String> {
-        if self.filter.is_empty() {
+    /// Keeps only the nodes that the extender accepts. Returns its reason for each rejected node.
+    pub async fn filter_nodes(&self, pod: &Pod, nodes: &mut Vec<Arc<Node>>) -> Result<Vec<String>, ExtenderError> {
+        if self.filter_verb.is_empty() {
             return Ok(Vec::new());
         }
-        let answer = match self.ask(&self.filter, &self.arguments(pod, nodes)).await {
-            Ok(answer) if answer.text("/Error").is_empty() => answer,
-            _ if self.is_ignorable => return Ok(Vec::new()),
-            Ok(answer) => return Err(answer.text("/Error").to_owned()),
-            Err(error) => return Err(error),
+        let response = match self.send(&self.filter_verb, &self.arguments(pod, nodes)).await {
+            Err(_) if self.is_ignorable => return Ok(Vec::new()),
+            response => response?,
         };
-        let names: Vec<&str> = match answer["NodeNames"].as_array() {
-            Some(names) if self.knows_nodes => names.iter().filter_map(Value::as_str).collect(),
-            _ => answer.items("/Nodes/items").iter().map(|node| node.name()).collect(),
+        let accepted: HashSet<&str> = match response["NodeNames"].as_array() {
+            Some(names) if self.is_node_cache_capable => names.iter().filter_map(Value::as_str).collect(),
+            _ => response.items("/Nodes/items").iter().map(ObjectExt::name).collect(),
         };
-        nodes.retain(|node| names.contains(&node.name()));
-        let lists = ["/FailedAndUnresolvableNodes", "/FailedNodes"].into_iter().filter_map(|list| answer.map(list));
-        let reasons = lists.flatten().map(|(_, reason)| reason.as_str().unwrap_or("").to_owned());
-        Ok(reasons.collect())
+        nodes.retain(|node| accepted.contains(node.name()));
+        let failed = ["/FailedAndUnresolvableNodes", "/FailedNodes"].into_iter().filter_map(|list| response.map(list));
+        Ok(failed.flatten().map(|(_, reason)| reason.as_str().unwrap_or("").to_owned()).collect())
     }
 
-    /// What it adds to the nodes' scores, by name. A failure adds nothing.
-    pub async fn prioritize(&self, pod: &Object, nodes: &[Object]) -> Vec<(String, i64)> {
-        if self.prioritize.is_empty() {
+    /// Returns node names with weighted scores. As upstream, a failed call adds no scores.
+    pub async fn score_nodes(&self, pod: &Pod, nodes: &[Arc<Node>]) -> Vec<(String, i64)> {
+        if self.prioritize_verb.is_empty() {
             return Vec::new();
         }
-        let answer = self.ask(&self.prioritize, &self.arguments(pod, nodes)).await.unwrap_or_default();
-        let score = |one: &Value| {
-            (one.text("/Host").to_owned(), one.int("/Score").unwrap_or(0) * self.weight * (BEST / BEST_OF_EXTENDER))
-        };
-        answer.items("").iter().map(score).collect()
+        let response = self.send(&self.prioritize_verb, &self.arguments(pod, nodes)).await.unwrap_or_default();
+        let factor = self.weight * (MAX_NODE_SCORE / MAX_EXTENDER_PRIORITY);
+        let score = |entry: &Value| (entry.text("/Host").to_owned(), entry.int("/Score").unwrap_or(0) * factor);
+        response.items("").iter().map(score).collect()
     }
 
-    pub async fn bind(&self, pod: &Object, node: &str) -> Result<(), String> {
-        let arguments = json!({
-            "PodName": pod.name(),
-            "PodNamespace": pod.namespace(),
-            "PodUID": pod.uid(),
-            "Node": node,
-        });
-        let answer = self.ask(&self.bind, &arguments).await?;
-        if answer.text("/Error").is_empty() { Ok(()) } else { Err(answer.text("/Error").to_owned()) }
+    pub async fn bind_pod(&self, pod: &Pod, node_name: &str) -> Result<(), ExtenderError> {
+        let arguments =
+            json!({"PodName": pod.name(), "PodNamespace": pod.namespace(), "PodUID": pod.uid(), "Node": node_name});
+        self.send(&self.bind_verb, &arguments).await.map(drop)
     }
 
-    fn arguments(&self, pod: &Object, nodes: &[Object]) -> Value {
-        if self.knows_nodes {
-            let names: Vec<&str> = nodes.iter().map(|node| node.name()).collect();
-            json!({"Pod": pod, "Nodes": null, "NodeNames": names})
+    /// Upstream's `ExtenderArgs`.
+    fn arguments(&self, pod: &Pod, nodes: &[Arc<Node>]) -> Value {
+        let mut arguments = json!({"Pod": pod.to_json(), "Nodes": null, "NodeNames": null});
+        if self.is_node_cache_capable {
+            arguments["NodeNames"] = nodes.iter().map(|node| node.name()).collect();
         } else {
-            json!({"Pod": pod, "Nodes": {"metadata": {}, "items": nodes}, "NodeNames": null})
+            arguments["Nodes"]["metadata"] = json!({});
+            arguments["Nodes"]["items"] = nodes.iter().map(|node| node.to_json()).collect();
         }
+        arguments
     }
 
-    async fn ask(&self, verb: &str, arguments: &Value) -> Result<Value, String> {
+    async fn send(&self, verb: &str, arguments: &Value) -> Result<Value, ExtenderError> {
         let path = format!("/{verb}");
-        let answer = self.client.ask(Method::POST, &path, Some(arguments));
-        match tokio::time::timeout(self.patience, answer).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) => {
-                let code = error.code().map_or_else(|| error.to_string(), |code| format!("code {code}"));
-                Err(format!("failed {verb} with extender at URL {}/{verb}, {code}", self.url))
-            }
-            Err(_) => Err(format!("extender at URL {}/{verb} did not answer in time", self.url)),
+        match tokio::time::timeout(self.timeout, self.client.ask(Method::POST, &path, Some(arguments))).await {
+            Ok(Ok(response)) if response.text("/Error").is_empty() => Ok(response),
+            Ok(Ok(response)) => Err(ExtenderError::Reported(response.text("/Error").to_owned())),
+            Ok(Err(source)) => Err(ExtenderError::Request { url: self.url.clone(), verb: verb.into(), source }),
+            Err(_) => Err(ExtenderError::Timeout { url: self.url.clone(), verb: verb.into() }),
         }
     }
+}
+
+/// The same operations for JSON objects.
+impl Extender {
+    #[deprecated(note = "use `from_config`")]
+    pub fn read(config: &Value) -> Result<Self, String> {
+        Self::from_config(config).map_err(|error| error.to_string())
+    }
+
+    #[deprecated(note = "use `is_interested_in`")]
+    pub fn is_interested(&self, pod: &Object) -> bool {
+        self.is_interested_in(&Pod::from_json(pod).unwrap_or_default())
+    }
+
+    #[deprecated(note = "use `filter_nodes`")]
+    pub async fn filter(&self, pod: &Object, nodes: &mut Vec<Object>) -> Result<Vec<String>, String> {
+        let (pod, mut accepted) = decode(pod, nodes).map_err(|error| error.to_string())?;
+        let reasons = self.filter_nodes(&pod, &mut accepted).await.map_err(|error| error.to_string())?;
+        nodes.retain(|node| accepted.iter().any(|accepted| accepted.name() == node.name()));
+        Ok(reasons)
+    }
+
+    #[deprecated(note = "use `score_nodes`")]
+    pub async fn prioritize(&self, pod: &Object, nodes: &[Object]) -> Vec<(String, i64)> {
+        let Ok((pod, nodes)) = decode(pod, nodes) else { return Vec::new() };
+        self.score_nodes(&pod, &nodes).await
+    }
+
+    #[deprecated(note = "use `bind_pod`")]
+    pub async fn bind(&self, pod: &Object, node: &str) -> Result<(), String> {
+        let pod = Pod::from_json(pod).map_err(|error| error.to_string())?;
+        self.bind_pod(&pod, node).await.map_err(|error| error.to_string())
+    }
+}
+
+fn decode(pod: &Object, nodes: &[Object]) -> Result<(Pod, Vec<Arc<Node>>), api_types::DecodeError> {
+    let nodes = nodes.iter().map(|node| Node::from_json(node).map(Arc::new));
+    Ok((Pod::from_json(pod)?, nodes.collect::<Result<_, _>>()?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn an_extender_may_care_for_some_pods_only() {
+    fn extender() -> Extender {
         let config = json!({
             "urlPrefix": "http://127.0.0.1:1/x/",
             "filterVerb": "filter",
             "managedResources": [{"name": "example.com/gpu"}],
             "httpTimeout": "2s",
         });
-        let extender = Extender::read(&config).unwrap();
-        assert_eq!(extender.patience, Duration::from_secs(2));
-        let pod = |name: &str| json!({"spec": {"containers": [{"resources": {"limits": {name: "1"}}}]}});
-        assert!(extender.is_interested(&pod("example.com/gpu")) && !extender.is_interested(&pod("cpu")));
-        assert!(Extender::read(&json!({"urlPrefix": "ftp://x"})).is_err());
+        Extender::from_config(&config).unwrap()
+    }
+
+    #[test]
+    fn an_extender_is_interested_only_in_pods_with_its_resources() {
+        let extender = extender();
+        assert_eq!(extender.timeout, Duration::from_secs(2));
+        let is_interested = |name: &str| {
+            let pod = json!({"spec": {"containers": [{"resources": {"limits": {name: "1"}}}]}});
+            extender.is_interested_in(&Pod::from_json(&pod).unwrap())
+        };
+        assert!(is_interested("example.com/gpu") && !is_interested("cpu"));
+        assert!(Extender::from_config(&json!({"urlPrefix": "ftp://x"})).is_err());
+    }
+
+    #[test]
+    fn an_extender_receives_unknown_fields() {
+        let object = json!({"metadata": {"name": "x"}, "spec": {"future": 1}});
+        let (pod, nodes) = decode(&object, std::slice::from_ref(&object)).unwrap();
+        let arguments = extender().arguments(&pod, &nodes);
+        assert_eq!(arguments["Pod"]["spec"]["future"], 1);
+        assert_eq!(arguments["Nodes"]["items"][0]["spec"]["future"], 1);
     }
 }

@@ -1,4 +1,4 @@
-//! The stock metrics, in the process's registry.
+//! Upstream's scheduler metrics, in the process's registry.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -9,15 +9,23 @@ use prometheus::{
 
 use crate::queue::Lengths;
 
+/// The result of a scheduling attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Scheduled,
+    Unschedulable,
+    Error,
+}
+
 pub struct Metrics {
     attempts: IntCounterVec,
     attempt_seconds: HistogramVec,
     pub algorithm_seconds: Histogram,
     sli_seconds: HistogramVec,
-    attempts_needed: Histogram,
+    attempts_per_pod: Histogram,
     pending: IntGaugeVec,
-    pub preemptions: IntCounter,
-    pub victims: Histogram,
+    pub preemption_attempts: IntCounter,
+    pub preemption_victims: Histogram,
     cache_size: IntGaugeVec,
 }
 
@@ -55,7 +63,7 @@ pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
             &["attempts"]
         )
         .expect(registered),
-        attempts_needed: register_histogram!(histogram_opts!(
+        attempts_per_pod: register_histogram!(histogram_opts!(
             "scheduler_pod_scheduling_attempts",
             "Tries until a pod had its node",
             buckets(1.0, 5)
@@ -63,9 +71,12 @@ pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
         .expect(registered),
         pending: register_int_gauge_vec!(opts!("scheduler_pending_pods", "Pods without a node, by queue"), &["queue"])
             .expect(registered),
-        preemptions: register_int_counter!(opts!("scheduler_preemption_attempts_total", "Times room was looked for"))
-            .expect(registered),
-        victims: register_histogram!(histogram_opts!(
+        preemption_attempts: register_int_counter!(opts!(
+            "scheduler_preemption_attempts_total",
+            "Times room was looked for"
+        ))
+        .expect(registered),
+        preemption_victims: register_histogram!(histogram_opts!(
             "scheduler_preemption_victims",
             "Pods that had to go for one",
             buckets(1.0, 7)
@@ -77,19 +88,23 @@ pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
 });
 
 impl Metrics {
-    /// `result` is `scheduled`, `unschedulable` or `error`.
-    pub fn tried(&self, result: &str, profile: &str, time: Duration) {
+    pub fn record_attempt(&self, outcome: Outcome, profile: &str, time: Duration) {
+        let result = match outcome {
+            Outcome::Scheduled => "scheduled",
+            Outcome::Unschedulable => "unschedulable",
+            Outcome::Error => "error",
+        };
         self.attempts.with_label_values(&[result, profile]).inc();
         self.attempt_seconds.with_label_values(&[result, profile]).observe(time.as_secs_f64());
     }
 
-    pub fn scheduled(&self, attempts: u32, since_arrival: Duration) {
+    pub fn record_scheduled(&self, attempts: u32, since_arrival: Duration) {
         let label = if attempts > 15 { "16+".to_owned() } else { attempts.to_string() };
         self.sli_seconds.with_label_values(&[&label]).observe(since_arrival.as_secs_f64());
-        self.attempts_needed.observe(f64::from(attempts));
+        self.attempts_per_pod.observe(f64::from(attempts));
     }
 
-    pub fn sizes(&self, queue: Lengths, nodes: usize, pods: usize, assumed: usize) {
+    pub fn set_sizes(&self, queue: Lengths, nodes: usize, pods: usize, assumed: usize) {
         let set = |gauges: &IntGaugeVec, name: &str, size: usize| gauges.with_label_values(&[name]).set(size as i64);
         set(&self.pending, "active", queue.active);
         set(&self.pending, "backoff", queue.backoff);

@@ -1,35 +1,72 @@
-//! Decisions without a cluster: where pods would go.
+//! Scheduling without a cluster, for simulations and benchmarks.
 
 use std::sync::Arc;
 
-use api_client::Change;
+use api_client::Delta;
+use api_types::{
+    Json,
+    core::{Node, Pod, Service},
+};
 use schema::Object;
+use tracing::warn;
 
-use crate::{decide::Decider, pod::Pod, profile::Profile};
+use crate::{
+    cache::Cache,
+    framework::{FitError, PodParser, Profile},
+    schedule::Algorithm,
+};
 
-/// Nodes and pods that are only thought of.
+/// A simulated cluster that is scheduled with the default profile.
 #[derive(Default)]
 pub struct WhatIf {
     profile: Profile,
-    decider: Decider,
+    cache: Cache,
+    algorithm: Algorithm,
+    parser: PodParser,
 }
 
 impl WhatIf {
+    pub fn insert_node(&mut self, node: Arc<Node>) {
+        self.cache.set_node(node);
+    }
+
+    /// The pods that a Service selects are spread by default.
+    pub fn insert_service(&mut self, service: Arc<Service>) {
+        self.cache.workloads.update_service(&Delta { old: None, new: Some(service) });
+    }
+
+    /// Assigns the pod to the best node, and returns that node's name. `spec.nodeName` is ignored.
+    pub fn schedule(&mut self, mut pod: Arc<Pod>) -> Result<&str, FitError> {
+        if !pod.spec.node_name.is_empty() {
+            Arc::make_mut(&mut pod).spec.node_name = "".into();
+        }
+        let pod = self.parser.parse(pod);
+        let result = self.algorithm.schedule_pod(&pod, (0, &self.profile), &self.cache);
+        let node = result.map_err(|unschedulable| *unschedulable.error)?;
+        let name = self.cache.nodes()[node].name.clone();
+        self.cache.set_pod(pod, &name);
+        Ok(&self.cache.nodes()[node].name)
+    }
+
+    #[deprecated(note = "use `insert_node`")]
     pub fn add_node(&mut self, node: Object) {
-        self.decider.cluster.set_node(Arc::new(node));
+        match Node::from_json(&node) {
+            Ok(node) => self.insert_node(node.into()),
+            Err(error) => warn!(%error, "ignoring an invalid Node"),
+        }
     }
 
-    /// Pods that it selects belong together.
+    #[deprecated(note = "use `insert_service`")]
     pub fn add_service(&mut self, service: Object) {
-        self.decider.workloads.service_changed(&Change { old: None, new: Some(Arc::new(service)) });
+        match Service::from_json(&service) {
+            Ok(service) => self.insert_service(service.into()),
+            Err(error) => warn!(%error, "ignoring an invalid Service"),
+        }
     }
 
-    /// Places the pod; its node's name, or why there is none.
+    #[deprecated(note = "use `schedule`")]
     pub fn add_pod(&mut self, pod: &Object) -> Result<&str, String> {
-        let pod = Pod::read(pod);
-        let slot = self.decider.decide(&pod, 0, &self.profile).map_err(|failure| failure.unfit.message())?;
-        let name = self.decider.cluster.nodes()[slot].name.clone();
-        self.decider.cluster.place(Arc::new(pod), &name);
-        Ok(&self.decider.cluster.nodes()[slot].name)
+        let pod = Pod::from_json(pod).map_err(|error| error.to_string())?;
+        self.schedule(pod.into()).map_err(|error| error.to_string())
     }
 }

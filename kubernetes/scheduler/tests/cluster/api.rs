@@ -30,7 +30,7 @@ impl Api {
         let api = self.clone();
         Client::over(Service::new(tower::service_fn(move |request| {
             let api = api.clone();
-            async move { Ok::<_, BoxError>(api.answer(request).await) }
+            async move { Ok::<_, BoxError>(api.respond(request).await) }
         })))
     }
 
@@ -68,7 +68,7 @@ impl Api {
         self.0.send_modify(|state| state.frozen = plural.into());
     }
 
-    async fn answer(&self, request: Request<Body>) -> Response<Body> {
+    async fn respond(&self, request: Request<Body>) -> Response<Body> {
         let (head, sent) = request.into_parts();
         let sent: Value = serde_json::from_slice(&sent.collect().await.unwrap().to_bytes()).unwrap_or_default();
         let mut parts: Vec<_> = head.uri.path().split('/').skip_while(|part| *part != "v1").skip(1).collect();
@@ -77,7 +77,7 @@ impl Api {
         }
         let query = head.uri.query().unwrap_or("");
         let failure = |code: u16, reason: &str| (code, json!({"kind": "Status", "code": code, "reason": reason}));
-        let (code, answer) = match (head.method, &parts[..]) {
+        let (code, response) = match (head.method, &parts[..]) {
             (_, ["events", ..]) => (200, sent),
             (Method::GET, [plural]) if query.contains("watch=true") => return self.watch(plural, query),
             (Method::GET, [plural]) => {
@@ -92,6 +92,9 @@ impl Api {
             (Method::POST, ["pods", name, "binding"]) => {
                 (201, self.put("pods", name, json!({"spec": {"nodeName": sent["target"]["name"]}})))
             }
+            (Method::DELETE, ["pods", name]) => {
+                (200, self.put("pods", name, json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})))
+            }
             (Method::PUT | Method::PATCH, [plural, name, ..]) => {
                 let there = self.get(plural, name);
                 let holds = |at: &str| sent.text(at).is_empty() || sent.text(at) == there.text(at);
@@ -103,7 +106,7 @@ impl Api {
             }
             (method, _) => panic!("unexpected {method} {}", head.uri),
         };
-        Response::builder().status(code).body(body(answer.to_string())).unwrap()
+        Response::builder().status(code).body(body(response.to_string())).unwrap()
     }
 
     fn watch(&self, plural: &str, query: &str) -> Response<Body> {

@@ -50,7 +50,8 @@ fn add_user(api: &Api, name: &str) {
 
 fn add_volume(api: &Api, name: &str, node: &str, claim: Value) {
     let term = json!({"matchExpressions": [{"key": HOST, "operator": "In", "values": [node]}]});
-    let spec = json!({"storageClassName": "c", "claimRef": claim, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
+    let affinity = json!({"required": {"nodeSelectorTerms": [term]}});
+    let spec = json!({"storageClassName": "c", "claimRef": claim, "nodeAffinity": affinity});
     let phase = if claim.is_null() { "Available" } else { "Released" };
     api.put(VOLUMES, name, json!({"spec": spec, "status": {"phase": phase}}));
 }
@@ -174,7 +175,7 @@ async fn a_volumes_beta_zone_label_matches_a_nodes_current_one() {
     assert_eq!(node_of(&api, "p"), "b");
 }
 
-/// Among the pods `others`, by name and content, the pod with `spec` waits with `reason` until `change`.
+/// Asserts that, next to the pods in `others`, a pod with `spec` is pending with `reason` until `change` runs.
 async fn waits_until(others: &[(&str, Value)], spec: Value, reason: &str, change: impl FnOnce(&Api)) {
     let api = cluster(&["a", "b"], "d");
     api.put("nodes", "b", json!({"spec": {"unschedulable": true}}));
@@ -207,6 +208,31 @@ async fn a_waiting_pod_is_tried_again_when_the_obstacle_goes() {
     term["whenUnsatisfiable"] = "DoNotSchedule".into();
     let spread = json!({"topologySpreadConstraints": [term]});
     waits_until(&others, spread, "topology spread", |api| api.delete("nodes", "b")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_terminal_pod_releases_its_resources() {
+    let containers = json!([{"resources": {"requests": {"cpu": "2"}}}]);
+    let others = [("other", json!({"spec": {"nodeName": "a", "containers": containers}}))];
+    let finish = |api: &Api| drop(api.put("pods", "other", json!({"status": {"phase": "Succeeded"}})));
+    waits_until(&others, json!({"containers": containers}), "Insufficient cpu", finish).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_preemptor_is_nominated_and_then_replaces_its_victim() {
+    let api = running(&["a"], "d").await;
+    let containers = json!([{"resources": {"requests": {"cpu": "2"}}}]);
+    api.put("pods", "victim", json!({"spec": {"nodeName": "a", "containers": containers}}));
+    api.put("pods", "p", json!({"spec": {"priority": 9, "containers": containers}}));
+    settle().await;
+    let victim = api.get("pods", "victim");
+    assert!(victim.is_deleted());
+    assert_eq!(victim.text("/status/conditions/0/reason"), "PreemptionByScheduler");
+    assert_eq!(api.get("pods", "p")["status"]["nominatedNodeName"], "a");
+    assert_pending(&api, "p", "Insufficient cpu");
+    api.delete("pods", "victim");
+    settle().await;
+    assert_eq!(node_of(&api, "p"), "a");
 }
 
 #[tokio::test(start_paused = true)]

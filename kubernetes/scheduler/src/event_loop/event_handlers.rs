@@ -1,0 +1,204 @@
+//! Applies the informers' changes to the cache and the queue (upstream's `eventhandlers.go`).
+
+use std::sync::Arc;
+
+use api_client::{Client, Delta, Informer, Subscription};
+use api_types::{
+    ApiObject, BuiltIn,
+    apps::{ReplicaSet, StatefulSet},
+    core::{Namespace, Node, PersistentVolumeClaim, Pod, ReplicationController, Service},
+    policy::PodDisruptionBudget,
+    storage::VolumeAttachment,
+};
+use futures::future::select_all;
+use tokio::time::Instant;
+
+use super::Scheduler;
+use crate::{
+    cache::{DisruptionBudget, NominatedPod, Storage},
+    framework::{DEFAULT_SCHEDULER_NAME, ObjectKey, parse_selector},
+    plugins::{ClusterEvent, should_requeue},
+};
+
+type AnyDelta = Delta<dyn ApiObject>;
+type Handler = Arc<dyn Fn(&mut Scheduler, AnyDelta) + Send + Sync>;
+
+/// One subscription for each kind. Changes wait in the subscriptions' own bounded queues.
+pub(super) struct Subscriptions(Vec<(Subscription<dyn ApiObject>, Handler)>);
+
+fn on<K: BuiltIn>(client: &Client, handler: fn(&mut Scheduler, &Delta<K>)) -> (Informer<dyn ApiObject>, Handler) {
+    (client.informer::<K>().erase(), Arc::new(move |scheduler, delta| handler(scheduler, &delta.downcast())))
+}
+
+impl Subscriptions {
+    /// Starts the informers and waits for their first lists.
+    pub(super) async fn synced(client: &Client) -> Self {
+        let informers = [
+            on(client, Scheduler::on_node),
+            on(client, Scheduler::on_namespace),
+            on::<Service>(client, |scheduler, delta| scheduler.cache.workloads.update_service(delta)),
+            on::<ReplicaSet>(client, |scheduler, delta| {
+                scheduler.cache.workloads.update_controller(delta, |set| parse_selector(set.spec.selector.as_ref()));
+            }),
+            on::<StatefulSet>(client, |scheduler, delta| {
+                scheduler.cache.workloads.update_controller(delta, |set| parse_selector(set.spec.selector.as_ref()));
+            }),
+            on::<ReplicationController>(client, |scheduler, delta| {
+                scheduler.cache.workloads.update_controller(delta, |controller| controller.spec.selector.to_selector());
+            }),
+            on(client, Scheduler::on_disruption_budget),
+            on(client, |scheduler, delta| scheduler.on_storage(delta, Storage::update_volume)),
+            on(client, |scheduler, delta| scheduler.on_storage(delta, Storage::update_class)),
+            on(client, |scheduler, delta| scheduler.on_storage(delta, Storage::update_csi_driver)),
+            on(client, |scheduler, delta| scheduler.on_storage(delta, Storage::update_csi_node)),
+            on(client, |scheduler, delta| scheduler.on_storage(delta, Storage::update_capacity)),
+            on(client, Scheduler::on_attachment),
+            on(client, Scheduler::on_claim),
+            on(client, Scheduler::on_pod),
+        ];
+        for (informer, _) in &informers {
+            informer.synced().await;
+        }
+        Self(informers.into_iter().map(|(informer, handler)| (informer.subscribe(), handler)).collect())
+    }
+
+    /// Applies all waiting changes.
+    pub(super) fn drain(&mut self, scheduler: &mut Scheduler) {
+        for (subscription, handler) in &mut self.0 {
+            while let Some(delta) = subscription.try_recv() {
+                handler(scheduler, delta);
+            }
+        }
+    }
+
+    /// Waits for a change of any kind. Cancelling the wait loses nothing.
+    pub(super) async fn recv(&mut self) -> (Handler, AnyDelta) {
+        let (delta, index, _) =
+            select_all(self.0.iter_mut().map(|(subscription, _)| Box::pin(subscription.recv()))).await;
+        (self.0[index].1.clone(), delta)
+    }
+}
+
+impl Scheduler {
+    fn on_node(&mut self, delta: &Delta<Node>) {
+        let Some(new) = &delta.new else {
+            self.cache.remove_node(delta.object().name());
+            return self.requeue_for(&ClusterEvent::NodeDeleted);
+        };
+        if let Some(node) = self.cache.set_node(new.clone()) {
+            let has_new_labels_or_taints =
+                delta.old.as_ref().is_none_or(|old| old.labels() != new.labels() || old.spec.taints != new.spec.taints);
+            self.requeue_for(&ClusterEvent::NodeChanged { node, has_new_labels_or_taints });
+        }
+    }
+
+    fn on_namespace(&mut self, delta: &Delta<Namespace>) {
+        let labels = delta.new.as_ref().map(|namespace| namespace.labels());
+        if self.cache.set_namespace_labels(&delta.object().metadata.name, labels) && delta.old.is_some() {
+            self.requeue_for(&ClusterEvent::NamespaceLabelsChanged);
+        }
+    }
+
+    fn on_disruption_budget(&mut self, delta: &Delta<PodDisruptionBudget>) {
+        let key = ObjectKey::of(&**delta.object());
+        match &delta.new {
+            Some(budget) => self.cache.disruption_budgets.insert(key, DisruptionBudget::new(budget.clone())),
+            None => self.cache.disruption_budgets.remove(&key),
+        };
+    }
+
+    fn on_storage<K>(&mut self, delta: &Delta<K>, update: fn(&mut Storage, &Delta<K>)) {
+        update(&mut self.cache.storage, delta);
+        if delta.new.is_some() {
+            self.requeue_for(&ClusterEvent::StorageChanged);
+        }
+    }
+
+    fn on_attachment(&mut self, delta: &Delta<VolumeAttachment>) {
+        self.cache.storage.update_attachment(delta);
+        if delta.new.is_none() {
+            self.requeue_for(&ClusterEvent::VolumeAttachmentDeleted);
+        }
+    }
+
+    fn on_claim(&mut self, delta: &Delta<PersistentVolumeClaim>) {
+        self.cache.storage.update_claim(delta);
+        if let Some(claim) = &delta.new {
+            self.requeue_for(&ClusterEvent::ClaimChanged(&ObjectKey::of(&**claim)));
+        }
+    }
+
+    fn on_pod(&mut self, delta: &Delta<Pod>) {
+        let key = ObjectKey::of(&**delta.object());
+        // The shared informer has terminal pods too. They use no resources, so they count as deleted.
+        match delta.new.as_ref().filter(|pod| !pod.is_terminal()) {
+            Some(pod) if pod.spec.node_name.is_empty() => self.on_pending_pod(key, delta.old.as_deref(), pod),
+            Some(pod) => self.on_assigned_pod(&key, pod),
+            None => {
+                self.remove_pending_pod(&key);
+                self.remove_from_node(&key);
+            }
+        }
+    }
+
+    fn on_assigned_pod(&mut self, key: &ObjectKey, object: &Arc<Pod>) {
+        self.remove_pending_pod(key);
+        let (old, pod) = (self.cache.pod(key), self.parser.parse(object.clone()));
+        if self.cache.set_pod(pod.clone(), &object.spec.node_name) {
+            if let Some((node, old)) = old {
+                self.requeue_for(&ClusterEvent::AssignedPodRemoved(node, &old));
+            }
+            self.requeue_for(&ClusterEvent::AssignedPodAdded(&pod));
+        }
+    }
+
+    fn on_pending_pod(&mut self, key: ObjectKey, old: Option<&Pod>, object: &Arc<Pod>) {
+        if self.profile_index(object.spec.scheduler_name.non_empty().unwrap_or(DEFAULT_SCHEDULER_NAME)).is_none() {
+            return;
+        }
+        let pod = self.parser.parse(object.clone());
+        if !pod.nominated_node_name().is_empty() {
+            let nominated = NominatedPod { node_name: pod.nominated_node_name().clone(), pod: pod.clone() };
+            self.cache.nominated_pods.insert(key.clone(), nominated);
+        } else if old.is_some_and(|old| !old.status.nominated_node_name.is_empty()) {
+            self.clear_nomination(&key);
+        }
+        match self.assumed_pods.get_mut(&key) {
+            Some(assumed) if assumed.pod.uid() == pod.uid() => assumed.pod = pod,
+            _ => self.queue.add(pod, Instant::now()),
+        }
+    }
+
+    fn remove_pending_pod(&mut self, key: &ObjectKey) {
+        self.queue.remove(key);
+        if self.assumed_pods.remove(key).is_some() && self.assumed_pods.is_empty() {
+            self.assumed_pods.shrink_to(super::WRITES_MAX as usize);
+        }
+        self.clear_nomination(key);
+    }
+
+    /// Removes an assigned or assumed pod from the cache.
+    pub(super) fn remove_from_node(&mut self, key: &ObjectKey) {
+        if let Some((node, pod)) = self.cache.remove_pod(key) {
+            self.requeue_for(&ClusterEvent::AssignedPodRemoved(node, &pod));
+        }
+    }
+
+    /// Releases the resources that were held for a nominated pod.
+    pub(super) fn clear_nomination(&mut self, key: &ObjectKey) {
+        if let Some(nominated) = self.cache.nominated_pods.remove(key)
+            && let Some(node) = self.cache.node_index(&nominated.node_name)
+        {
+            self.requeue_for(&ClusterEvent::AssignedPodRemoved(node, &nominated.pod));
+        }
+    }
+
+    fn requeue_for(&mut self, event: &ClusterEvent<'_>) {
+        let (cache, profiles) = (&self.cache, &self.options.profiles);
+        self.queue.requeue_if(Instant::now(), |queued| {
+            let profile = profiles.iter().find(|profile| profile.name == queued.pod.scheduler_name());
+            profile
+                .is_some_and(|profile| should_requeue(event, &queued.pod, queued.unschedulable_plugins, profile, cache))
+        });
+    }
+}

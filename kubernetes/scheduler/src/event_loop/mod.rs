@@ -1,0 +1,143 @@
+//! The task that owns the cache and the queue. It applies events and schedules one pod after another, while other tasks
+//! do the writes.
+
+mod event_handlers;
+mod failure;
+mod schedule_one;
+
+use std::{collections::HashMap, sync::Arc};
+
+use api_client::{Client, EventRecorder, Informer};
+use api_types::core::PersistentVolumeClaim;
+use event_handlers::Subscriptions;
+use schedule_one::FailedBinding;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::{JoinError, JoinSet},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+use tracing::error;
+
+use crate::{
+    cache::Cache,
+    config::Options,
+    framework::{ObjectKey, PodParser},
+    metrics::METRICS,
+    queue::{Backoff, QueuedPod, SchedulingQueue},
+    schedule::Algorithm,
+};
+
+/// No pod is scheduled while this many writes are in flight.
+const WRITES_MAX: u32 = 256;
+/// While the loop is busy, the gauges are updated after this many scheduling cycles.
+const CYCLES_PER_GAUGE_UPDATE: u64 = 64;
+
+/// A binding task returns its failure. Other writes are not retried, and return `None`.
+type WriteResult = Option<Box<FailedBinding>>;
+
+struct Scheduler {
+    client: Client,
+    options: Options,
+    /// One recorder for each profile, which is its source.
+    recorders: Vec<EventRecorder>,
+    cache: Cache,
+    queue: SchedulingQueue,
+    algorithm: Algorithm,
+    parser: PodParser,
+    /// The pods that have a node in the cache, but for which the informer has not reported one yet.
+    assumed_pods: HashMap<ObjectKey, QueuedPod>,
+    write_permits: Arc<Semaphore>,
+    /// Dropping the scheduler aborts the writes, so that none follows the loss of the lease.
+    writes: JoinSet<WriteResult>,
+    claims: Informer<PersistentVolumeClaim>,
+}
+
+pub async fn run(client: Client, options: Options, stop: CancellationToken) {
+    let Some(mut subscriptions) = stop.run_until_cancelled(Subscriptions::synced(&client)).await else { return };
+    let mut scheduler = Scheduler {
+        recorders: options
+            .profiles
+            .iter()
+            .map(|profile| EventRecorder::new(client.clone(), &profile.name, ""))
+            .collect(),
+        cache: Cache::default(),
+        queue: SchedulingQueue::new(Backoff { initial: options.first_backoff, max: options.longest_backoff }),
+        algorithm: Algorithm::default(),
+        parser: PodParser::default(),
+        assumed_pods: HashMap::new(),
+        write_permits: Arc::new(Semaphore::new(WRITES_MAX as usize)),
+        writes: JoinSet::new(),
+        claims: client.informer(),
+        client,
+        options,
+    };
+
+    let mut cycles = 0u64;
+    while !stop.is_cancelled() {
+        subscriptions.drain(&mut scheduler);
+        while let Some(result) = scheduler.writes.try_join_next() {
+            scheduler.finish_write(result);
+        }
+        let can_write = scheduler.write_permits.available_permits() > 0;
+        if can_write && let Some(queued) = scheduler.queue.pop(Instant::now()) {
+            scheduler.schedule_one(queued).await;
+            cycles += 1;
+            if cycles.is_multiple_of(CYCLES_PER_GAUGE_UPDATE) {
+                scheduler.update_gauges();
+            }
+            tokio::task::yield_now().await;
+            continue;
+        }
+        scheduler.update_gauges();
+        let deadline = scheduler.queue.next_deadline().filter(|_| can_write);
+        tokio::select! {
+            (handler, delta) = subscriptions.recv() => handler(&mut scheduler, delta),
+            // A write holds its permit until it ends, so this also signals that a permit is free.
+            Some(result) = scheduler.writes.join_next() => scheduler.finish_write(result),
+            () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
+            () = stop.cancelled() => {}
+        }
+    }
+    // This waits for the requests in flight, but not for bindings that still wait for volumes.
+    let _ = scheduler.write_permits.acquire_many(WRITES_MAX).await;
+}
+
+impl Scheduler {
+    fn profile_index(&self, scheduler_name: &str) -> Option<usize> {
+        self.options.profiles.iter().position(|profile| profile.name == scheduler_name)
+    }
+
+    /// Reserves a permit at once if one is free, so that the loop sees it as taken before the write's task has started.
+    fn reserve_write(&self) -> impl Future<Output = Option<OwnedSemaphorePermit>> + use<> {
+        let permits = self.write_permits.clone();
+        let reserved = permits.clone().try_acquire_owned().ok();
+        async move { if reserved.is_some() { reserved } else { permits.acquire_owned().await.ok() } }
+    }
+
+    fn spawn_write(&mut self, write: impl Future<Output = ()> + Send + 'static) {
+        let permit = self.reserve_write();
+        self.writes.spawn(async move {
+            let _permit = permit.await;
+            write.await;
+            None
+        });
+    }
+
+    fn finish_write(&mut self, result: Result<WriteResult, JoinError>) {
+        match result {
+            Ok(Some(failed)) => self.handle_failed_binding(*failed),
+            Ok(None) => {}
+            Err(error) => error!(%error, "a write task failed"),
+        }
+    }
+
+    fn update_gauges(&self) {
+        METRICS.set_sizes(
+            self.queue.lengths(),
+            self.cache.node_count(),
+            self.cache.pod_count(),
+            self.assumed_pods.len(),
+        );
+    }
+}

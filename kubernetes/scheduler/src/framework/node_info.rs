@@ -1,0 +1,76 @@
+//! A node with its pods, and hypothetical changes to those pods.
+
+use std::sync::Arc;
+
+use api_types::{Str, core::Node};
+
+use super::{
+    PodInfo, Resource,
+    signature::{Disk, HostPort},
+};
+
+/// A node's position in the cache and in every table of per-node results.
+pub type NodeIndex = usize;
+
+#[derive(Default)]
+pub struct NodeInfo {
+    pub name: Str,
+    /// `None` if the index is unused, or if pods refer to a node that does not exist.
+    pub object: Option<Arc<Node>>,
+    pub allocatable: Resource,
+    pub allowed_pods: usize,
+    pub usage: NodeUsage,
+    pub pods: Vec<Arc<PodInfo>>,
+    /// The cache's generation when the node or its pods last changed.
+    pub generation: u64,
+}
+
+/// What the pods on a node use together.
+#[derive(Clone, Debug, Default)]
+pub struct NodeUsage {
+    pub requested: Resource,
+    pub host_ports: Vec<HostPort>,
+    pub disks: Vec<Disk>,
+    pub pod_count: usize,
+}
+
+impl NodeUsage {
+    pub fn add(&mut self, pod: &PodInfo) {
+        self.requested.add(&pod.signature.requests);
+        self.host_ports.extend_from_slice(&pod.signature.host_ports);
+        self.disks.extend_from_slice(&pod.signature.disks);
+        self.pod_count += 1;
+    }
+
+    pub fn remove(&mut self, pod: &PodInfo) {
+        self.requested.subtract(&pod.signature.requests);
+        remove_each_once(&mut self.host_ports, &pod.signature.host_ports);
+        remove_each_once(&mut self.disks, &pod.signature.disks);
+        self.pod_count -= 1;
+    }
+}
+
+fn remove_each_once<T: PartialEq>(list: &mut Vec<T>, removed: &[T]) {
+    for item in removed {
+        if let Some(at) = list.iter().position(|own| own == item) {
+            list.swap_remove(at);
+        }
+    }
+}
+
+/// Changes to one node's pods that a Filter plugin must assume. It replaces upstream's `AddPod` and `RemovePod`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PodDelta<'a> {
+    /// Preemption victims.
+    pub removed: &'a [&'a PodInfo],
+    /// Nominated pods.
+    pub added: &'a [&'a PodInfo],
+}
+
+impl PodDelta<'_> {
+    /// The change in the number of pods that match.
+    pub fn net_count(&self, matches: impl Fn(&PodInfo) -> bool) -> i64 {
+        let count = |pods: &[&PodInfo]| pods.iter().filter(|pod| matches(pod)).count() as i64;
+        count(self.added) - count(self.removed)
+    }
+}

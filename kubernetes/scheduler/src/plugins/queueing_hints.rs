@@ -1,0 +1,48 @@
+//! Queueing hints: which unschedulable pods a cluster event may make schedulable.
+
+use super::{NODE_FILTERS, NodeContext, QUEUEING_HINTS};
+use crate::{
+    cache::Cache,
+    framework::{NodeIndex, ObjectKey, PluginSet, PodInfo, Profile},
+};
+
+pub enum ClusterEvent<'a> {
+    /// A node was added or updated. For a new node, `has_new_labels_or_taints` is true.
+    NodeChanged {
+        node: NodeIndex,
+        has_new_labels_or_taints: bool,
+    },
+    NodeDeleted,
+    NamespaceLabelsChanged,
+    /// A pod was assigned to a node. An update of an assigned pod is a removal followed by an addition.
+    AssignedPodAdded(&'a PodInfo),
+    /// An assigned, assumed or nominated pod left the node.
+    AssignedPodRemoved(NodeIndex, &'a PodInfo),
+    /// A claim was added or updated.
+    ClaimChanged(&'a ObjectKey),
+    /// A PersistentVolume, StorageClass, CSIDriver, CSINode or CSIStorageCapacity was added or updated.
+    StorageChanged,
+    VolumeAttachmentDeleted,
+}
+
+/// Whether the event may change the result of one of the plugins that rejected the pod.
+pub fn should_requeue(
+    event: &ClusterEvent<'_>,
+    pod: &PodInfo,
+    mut rejected_by: PluginSet,
+    profile: &Profile,
+    cache: &Cache,
+) -> bool {
+    for (plugin, hint) in QUEUEING_HINTS {
+        if rejected_by.contains(*plugin) && hint(event, pod, cache) {
+            return true;
+        }
+        rejected_by.remove(*plugin);
+    }
+    let (ClusterEvent::NodeChanged { node, .. } | ClusterEvent::AssignedPodRemoved(node, _)) = event else {
+        return false;
+    };
+    NODE_FILTERS.iter().any(|(plugin, _)| plugin.is_some_and(|plugin| rejected_by.contains(plugin)))
+        && NodeContext::new(profile, &pod.signature, &cache.nodes()[*node])
+            .is_some_and(|context| context.run_filters().is_none())
+}

@@ -1,0 +1,274 @@
+//! The scheduling queue. A pending pod is active, in backoff, unschedulable or gated.
+//!
+//! A pod that plugins rejected stays unschedulable until a queueing hint says that an event may help it. A pod that
+//! failed with an error goes to backoff directly.
+
+mod backoff;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+pub use backoff::Backoff;
+use tokio::time::Instant;
+
+use crate::framework::{ObjectKey, PluginSet, PodInfo};
+
+/// An unschedulable pod is retried after this time even without an event.
+const MAX_UNSCHEDULABLE_DURATION: Duration = Duration::from_secs(300);
+/// The table of pods is not shrunk below this capacity.
+const CAPACITY_MIN: usize = 256;
+
+/// The keys of the ordered maps end with the pod's sequence number, which makes them unique.
+pub struct SchedulingQueue {
+    pods: HashMap<ObjectKey, (QueuedPod, State)>,
+    /// Ordered by priority, then by arrival.
+    active: BTreeMap<(Reverse<i32>, Instant, u64), ObjectKey>,
+    /// Ordered by the end of the backoff.
+    in_backoff: BTreeMap<(Instant, u64), ObjectKey>,
+    /// Ordered by the time of the rejection.
+    unschedulable: BTreeMap<(Instant, u64), ObjectKey>,
+    backoff: Backoff,
+    last_sequence: u64,
+}
+
+pub struct QueuedPod {
+    pub pod: Arc<PodInfo>,
+    pub attempts: u32,
+    pub arrival: Instant,
+    /// The plugins that rejected the pod in its last attempt. The set is empty after an error.
+    pub unschedulable_plugins: PluginSet,
+    last_failure: Instant,
+    sequence: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Active,
+    Backoff,
+    Unschedulable,
+    Gated,
+}
+
+/// The number of pods in each state, for `scheduler_pending_pods`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lengths {
+    pub active: usize,
+    pub backoff: usize,
+    pub unschedulable: usize,
+    pub gated: usize,
+}
+
+impl SchedulingQueue {
+    pub fn new(backoff: Backoff) -> Self {
+        Self {
+            pods: HashMap::new(),
+            active: BTreeMap::new(),
+            in_backoff: BTreeMap::new(),
+            unschedulable: BTreeMap::new(),
+            backoff,
+            last_sequence: 0,
+        }
+    }
+
+    /// Adds or updates a pod. An unschedulable pod is retried if its spec or its labels changed.
+    pub fn add(&mut self, pod: Arc<PodInfo>, now: Instant) {
+        let is_gated = !pod.object.spec.scheduling_gates.is_empty();
+        let Some((mut queued, state)) = self.take(&pod.key()).filter(|(queued, _)| queued.pod.uid() == pod.uid())
+        else {
+            self.last_sequence += 1;
+            let queued = QueuedPod {
+                pod,
+                attempts: 0,
+                arrival: now,
+                unschedulable_plugins: PluginSet::default(),
+                last_failure: now,
+                sequence: self.last_sequence,
+            };
+            return self.insert(queued, if is_gated { State::Gated } else { State::Active });
+        };
+        let has_changed = queued.pod.object.spec != pod.object.spec || queued.pod.labels() != pod.labels();
+        queued.pod = pod;
+        let state = match state {
+            _ if is_gated => State::Gated,
+            State::Gated => State::Active,
+            State::Unschedulable if has_changed => self.active_or_backoff(&queued, now),
+            state => state,
+        };
+        self.insert(queued, state);
+    }
+
+    pub fn remove(&mut self, key: &ObjectKey) -> Option<QueuedPod> {
+        let (queued, _) = self.take(key)?;
+        // A burst of pending pods must not leave a large table behind.
+        if self.pods.capacity() > CAPACITY_MIN.max(8 * self.pods.len()) {
+            self.pods.shrink_to(2 * self.pods.len());
+        }
+        Some(queued)
+    }
+
+    /// Takes the next pod to schedule. If none is active, a rejected pod leaves its backoff early (upstream's
+    /// `SchedulerPopFromBackoffQ`).
+    pub fn pop(&mut self, now: Instant) -> Option<QueuedPod> {
+        self.flush_expired(now);
+        let was_rejected = |key: &&ObjectKey| !self.pods[*key].0.unschedulable_plugins.is_empty();
+        let key = self.active.values().next().or_else(|| self.in_backoff.values().find(was_rejected))?.clone();
+        let mut queued = self.remove(&key)?;
+        queued.attempts += 1;
+        Some(queued)
+    }
+
+    /// Puts a pod back after a failed attempt (upstream's `AddUnschedulableIfNotPresent`). `unschedulable_plugins` is
+    /// empty for an error.
+    pub fn add_failed(&mut self, mut queued: QueuedPod, unschedulable_plugins: PluginSet, now: Instant) {
+        if self.pods.contains_key(&queued.pod.key()) {
+            return;
+        }
+        (queued.unschedulable_plugins, queued.last_failure) = (unschedulable_plugins, now);
+        self.insert(queued, if unschedulable_plugins.is_empty() { State::Backoff } else { State::Unschedulable });
+    }
+
+    /// Retries the unschedulable pods for which `hint` returns true (upstream's `MoveAllToActiveOrBackoffQueue`).
+    pub fn requeue_if(&mut self, now: Instant, mut hint: impl FnMut(&QueuedPod) -> bool) {
+        let keys: Vec<_> = self.unschedulable.values().filter(|key| hint(&self.pods[*key].0)).cloned().collect();
+        keys.iter().for_each(|key| self.requeue(key, now));
+    }
+
+    /// The next time at which [`SchedulingQueue::pop`] may return a pod without any event.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let backoff = self.in_backoff.keys().next().map(|(end, _)| *end);
+        let unschedulable = self.unschedulable.keys().next().map(|(since, _)| *since + MAX_UNSCHEDULABLE_DURATION);
+        backoff.into_iter().chain(unschedulable).min()
+    }
+
+    pub fn lengths(&self) -> Lengths {
+        let (active, backoff, unschedulable) = (self.active.len(), self.in_backoff.len(), self.unschedulable.len());
+        Lengths { active, backoff, unschedulable, gated: self.pods.len() - active - backoff - unschedulable }
+    }
+
+    fn flush_expired(&mut self, now: Instant) {
+        while let Some(((end, _), key)) = self.in_backoff.first_key_value()
+            && *end <= now
+        {
+            self.requeue(&key.clone(), now);
+        }
+        while let Some(((since, _), key)) = self.unschedulable.first_key_value()
+            && *since + MAX_UNSCHEDULABLE_DURATION <= now
+        {
+            self.requeue(&key.clone(), now);
+        }
+    }
+
+    fn requeue(&mut self, key: &ObjectKey, now: Instant) {
+        if let Some((queued, _)) = self.take(key) {
+            let state = self.active_or_backoff(&queued, now);
+            self.insert(queued, state);
+        }
+    }
+
+    fn backoff_end(&self, queued: &QueuedPod) -> Instant {
+        queued.last_failure + self.backoff.after(queued.attempts)
+    }
+
+    fn active_or_backoff(&self, queued: &QueuedPod, now: Instant) -> State {
+        if self.backoff_end(queued) > now { State::Backoff } else { State::Active }
+    }
+
+    fn take(&mut self, key: &ObjectKey) -> Option<(QueuedPod, State)> {
+        let (queued, state) = self.pods.remove(key)?;
+        match state {
+            State::Active => self.active.remove(&(Reverse(queued.pod.priority()), queued.arrival, queued.sequence)),
+            State::Backoff => self.in_backoff.remove(&(self.backoff_end(&queued), queued.sequence)),
+            State::Unschedulable => self.unschedulable.remove(&(queued.last_failure, queued.sequence)),
+            State::Gated => None,
+        };
+        Some((queued, state))
+    }
+
+    fn insert(&mut self, queued: QueuedPod, state: State) {
+        let (key, sequence) = (queued.pod.key(), queued.sequence);
+        match state {
+            State::Active => {
+                self.active.insert((Reverse(queued.pod.priority()), queued.arrival, sequence), key.clone())
+            }
+            State::Backoff => self.in_backoff.insert((self.backoff_end(&queued), sequence), key.clone()),
+            State::Unschedulable => self.unschedulable.insert((queued.last_failure, sequence), key.clone()),
+            State::Gated => None,
+        };
+        self.pods.insert(key, (queued, state));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::framework::{Plugin, fixtures::pod_info};
+
+    const BACKOFF: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(10) };
+
+    fn add(queue: &mut SchedulingQueue, name: &str, spec: Value, now: Instant) {
+        let object = json!({"metadata": {"name": name, "uid": name}, "spec": spec});
+        queue.add(pod_info(&object), now);
+    }
+
+    fn next(queue: &mut SchedulingQueue, now: Instant) -> Option<String> {
+        let queued = queue.pop(now)?;
+        let name = queued.pod.key().name.to_string();
+        queue.add_failed(queued, [Plugin::NodeResourcesFit].into_iter().collect(), now);
+        Some(name)
+    }
+
+    #[test]
+    fn pods_are_popped_by_priority_unless_they_are_gated() {
+        let mut queue = SchedulingQueue::new(BACKOFF);
+        let now = Instant::now();
+        add(&mut queue, "a", json!({}), now);
+        add(&mut queue, "b", json!({"priority": 5}), now);
+        add(&mut queue, "c", json!({"priority": 9, "schedulingGates": [{"name": "x"}]}), now);
+        assert_eq!(
+            [next(&mut queue, now), next(&mut queue, now), next(&mut queue, now)],
+            [Some("b".into()), Some("a".into()), None]
+        );
+        add(&mut queue, "c", json!({"priority": 9}), now);
+        assert_eq!(next(&mut queue, now), Some("c".into()));
+    }
+
+    #[test]
+    fn an_unschedulable_pod_waits_for_an_event_or_five_minutes() {
+        let mut queue = SchedulingQueue::new(BACKOFF);
+        let mut now = Instant::now();
+        add(&mut queue, "a", json!({}), now);
+        assert_eq!(next(&mut queue, now), Some("a".into()));
+        now += Duration::from_secs(60);
+        assert_eq!(next(&mut queue, now), None);
+        queue.requeue_if(now, |queued| queued.unschedulable_plugins.contains(Plugin::NodePorts));
+        assert_eq!(next(&mut queue, now), None);
+        queue.requeue_if(now, |queued| queued.unschedulable_plugins.contains(Plugin::NodeResourcesFit));
+        assert_eq!(next(&mut queue, now), Some("a".into()));
+
+        // The pod is in backoff, but is popped because no other pod is active.
+        queue.requeue_if(now, |_| true);
+        assert_eq!(queue.lengths(), Lengths { backoff: 1, ..Lengths::default() });
+        assert_eq!(next(&mut queue, now), Some("a".into()));
+        assert_eq!(queue.next_deadline(), Some(now + MAX_UNSCHEDULABLE_DURATION));
+        now += MAX_UNSCHEDULABLE_DURATION;
+        assert_eq!(next(&mut queue, now), Some("a".into()));
+    }
+
+    #[test]
+    fn after_an_error_a_pod_waits_for_its_whole_backoff() {
+        let mut queue = SchedulingQueue::new(BACKOFF);
+        let now = Instant::now();
+        add(&mut queue, "a", json!({}), now);
+        let queued = queue.pop(now).unwrap();
+        queue.add_failed(queued, PluginSet::default(), now);
+        assert!(queue.pop(now).is_none());
+        assert_eq!(queue.next_deadline(), Some(now + Duration::from_secs(1)));
+        assert!(queue.pop(now + Duration::from_secs(1)).is_some());
+    }
+}
