@@ -37,6 +37,10 @@ impl Controller for EndpointsController {
         vec![Watch::each::<Service>(), Watch::new(services_to_update), endpoints]
     }
 
+    fn batches_updates(&self) -> bool {
+        true
+    }
+
     fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
         let current = view.by_key::<Endpoints>(key);
         let Some(service) = view.by_key::<Service>(key) else {

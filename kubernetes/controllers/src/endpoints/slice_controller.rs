@@ -42,6 +42,10 @@ impl Controller for EndpointSliceController {
         vec![Watch::each::<Service>(), Watch::new(services_to_update), MANAGER.watch(), Watch::cache_only::<Node>()]
     }
 
+    fn batches_updates(&self) -> bool {
+        true
+    }
+
     fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
         let Some(service) = view.by_key::<Service>(key).filter(|service| has_selector(service)) else {
             return Ok(Plan::none());
