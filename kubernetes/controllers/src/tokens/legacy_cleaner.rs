@@ -113,6 +113,7 @@ fn volume_secret_names(volume: &Volume) -> impl Iterator<Item = &Str> {
     let references = [
         volume.cephfs.as_ref().and_then(|source| source.secret_ref.as_ref()),
         volume.cinder.as_ref().and_then(|source| source.secret_ref.as_ref()),
+        volume.csi.as_ref().and_then(|source| source.node_publish_secret_ref.as_ref()),
         volume.flex_volume.as_ref().and_then(|source| source.secret_ref.as_ref()),
         volume.iscsi.as_ref().and_then(|source| source.secret_ref.as_ref()),
         volume.rbd.as_ref().and_then(|source| source.secret_ref.as_ref()),
@@ -175,6 +176,7 @@ mod tests {
             json!({"containers": [{"env": [{"valueFrom": {"secretKeyRef": token}}]}]}),
             json!({"volumes": [{"secret": {"secretName": "token"}}]}),
             json!({"volumes": [{"projected": {"sources": [{"secret": token}]}}]}),
+            json!({"volumes": [{"csi": {"nodePublishSecretRef": token}}]}),
             json!({"volumes": [{"iscsi": {"secretRef": token}}]}),
         ] {
             assert!(action("2021-01-01", &json!({}), &spec).is_none(), "{spec}");
