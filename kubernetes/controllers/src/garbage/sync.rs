@@ -1,6 +1,8 @@
 //! Checks one object against the API server, and deletes or patches it (upstream's `attemptToDeleteItem` and
 //! `attemptToOrphan`). The graph only says which objects to check.
 
+use std::time::Duration;
+
 use api_client::{DeleteOptions, Error, Kind, Patch, Resource, Selection};
 use api_types::{
     ApiObject, Json, Str,
@@ -19,6 +21,8 @@ use super::{
 
 /// How many dependents of one owner are orphaned concurrently.
 const ORPHAN_CONCURRENCY: usize = 16;
+/// How often an object is checked while the API server has an owner of it that no informer has shown.
+const UNOBSERVED_OWNER_PERIOD: Duration = Duration::from_secs(300);
 
 #[derive(Debug, thiserror::Error)]
 pub enum SyncError {
@@ -73,7 +77,13 @@ impl Collector {
             }
         };
         match decide(object, &owners, dependents) {
-            Decision::Keep => {}
+            Decision::Keep => {
+                // An owner that is deleted before its informer lists it causes no event at all.
+                let graph = self.graph.lock();
+                if object.metadata.owner_references.iter().any(|owner| graph.identity(&owner.uid).is_none()) {
+                    self.queue.add_after(object.metadata.uid.clone(), UNOBSERVED_OWNER_PERIOD);
+                }
+            }
             Decision::Patch(patch) => self.patch(identity, patch).await?,
             Decision::Delete(propagation) => {
                 let options = DeleteOptions {

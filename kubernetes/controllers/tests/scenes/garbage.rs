@@ -151,3 +151,21 @@ fn one_rejected_patch_does_not_keep_the_other_dependents_from_being_orphaned() {
         assert_eq!((names(stage, &CONFIG_MAPS).len(), owned(stage)), (10, 0));
     });
 }
+
+#[test]
+fn dependents_are_deleted_with_an_owner_that_no_watch_ever_showed() {
+    play(CONTROLLERS, async |stage| {
+        let things = custom("a", "v1", "Thing");
+        let served = set_up(stage, &[&things]);
+        // The informer's list fails, while reads of single objects succeed.
+        served.lock().failing = vec![format!("GET {}", things.path("", ""))];
+        let owner = create(stage, &things, "thing", &[]);
+        create(stage, &CONFIG_MAPS, "dependent", &[&owner]);
+        stage.wait(40).await;
+        assert_eq!(names(stage, &CONFIG_MAPS), ["dependent"]);
+        delete(stage, &things, "thing", "Background");
+        served.lock().failing.clear();
+        stage.wait(310).await;
+        assert_eq!(names(stage, &CONFIG_MAPS), [""; 0]);
+    });
+}
