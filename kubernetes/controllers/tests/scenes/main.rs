@@ -16,6 +16,7 @@ mod daemon_set;
 mod deployment;
 mod disruption;
 mod garbage;
+mod informers;
 mod job;
 mod leader;
 mod local_path;

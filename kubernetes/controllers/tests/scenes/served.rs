@@ -37,7 +37,7 @@ pub fn serve(api: &Api, resources: Vec<Resource>) -> Arc<Mutex<Served>> {
 }
 
 impl Served {
-    fn respond(&self, method: &Method, path: &str) -> Option<(u16, Value)> {
+    pub fn respond(&self, method: &Method, path: &str) -> Option<(u16, Value)> {
         if self.failing.iter().any(|start| format!("{method} {path}").starts_with(start)) {
             return Some(status(503, "ServiceUnavailable", "unavailable"));
         }

@@ -144,6 +144,12 @@ pub fn without_controllers(scene: impl AsyncFnOnce(Api)) {
     });
 }
 
+/// Runs the scene without crashes, for a scene that checks what the controllers read.
+pub fn play_once(controllers: &'static [&'static str], scene: impl AsyncFnOnce(&mut Stage)) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+    runtime.expect("a runtime").block_on(async { scene(&mut Stage::new(controllers, usize::MAX)).await });
+}
+
 /// Runs the scene once undisturbed, then with crashes: after the first write of each kind and after the last one, or
 /// after each write if `SCENES=all` is set.
 pub fn play(controllers: &'static [&'static str], scene: impl AsyncFn(&mut Stage)) {
