@@ -34,7 +34,9 @@ fn policies_are_type_checked_against_built_in_and_custom_kinds() {
         });
         let create = |name: &str, group: &str, plural: &str, validations: Value| {
             let spec = json!({
-                "matchConstraints": {"resourceRules": [{"apiGroups": [group], "apiVersions": ["v1"], "resources": [plural]}]},
+                "matchConstraints": {
+                    "resourceRules": [{"apiGroups": [group], "apiVersions": ["v1"], "resources": [plural]}],
+                },
                 "paramKind": {"apiVersion": "a.test/v1", "kind": "CronTab"},
                 "variables": [{"name": "n", "expression": "object.spec.replicas"}],
                 "validations": validations,

@@ -13,7 +13,9 @@ fn pod(name: &str) -> Value {
         "metadata": {"name": name, "labels": {"app": "web"}},
         "spec": {
             "nodeName": "n1",
-            "containers": [{"name": "c", "image": "a", "ports": [{"name": "http", "containerPort": 8080, "protocol": "TCP"}]}],
+            "containers": [{
+                "name": "c", "image": "a", "ports": [{"name": "http", "containerPort": 8080, "protocol": "TCP"}],
+            }],
         },
     })
 }
@@ -75,7 +77,9 @@ fn user_written_endpoints_are_mirrored() {
     play(CONTROLLERS, async |stage| {
         stage.api.create(
             &SERVICES,
-            json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "db"}, "spec": {"ports": [{"port": 1}]}}),
+            json!({
+                "apiVersion": "v1", "kind": "Service", "metadata": {"name": "db"}, "spec": {"ports": [{"port": 1}]},
+            }),
         );
         stage.api.create(
             &ENDPOINTS,
