@@ -10,7 +10,6 @@ use std::net::IpAddr;
 use api_client::{Client, Error};
 use api_types::{
     Json as _,
-    core::Service,
     meta::ObjectMeta,
     rbac::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding},
     storage::StorageClass,
@@ -88,7 +87,7 @@ pub async fn reconcile_admins(client: &Client) -> Result<(), Error> {
 /// Reconciles all other objects. One that is rejected does not hold up the rest; the first error is returned.
 pub async fn reconcile_all(client: &Client, dns: IpAddr) -> Result<(), Error> {
     let storage_class = StorageClass::from_json(&controllers::local_path_class())?;
-    let dns_service = Service::from_json(&network::dns::dns_service(&network::dns::Options::new(dns)))?;
+    let dns_service = network::dns::service(&network::dns::Options::new(dns));
     let (info_role, info_binding) = cluster_info_access();
     let mut results = Vec::new();
     for role in cluster_roles() {

@@ -109,6 +109,7 @@ pub fn start(
         node: loopback.client(&user, &["system:nodes"])?.with_user_agent("kubelet"),
         proxy: loopback.client("system:kube-proxy", &[])?.with_user_agent("kube-proxy"),
         network: loopback.client(addons::NETWORK_USER, &[])?.with_user_agent("rudder-network"),
+        pods: network::policies::PodSource::Pods,
     };
     let hosts = [node.name.clone(), node.address.to_string()];
     let identity = keys.authority.issue(&Subject { user: &user, groups: &["system:nodes"], hosts: &hosts })?;
@@ -117,7 +118,7 @@ pub fn start(
         client_ca: Some(authority.into()),
         ..node.kubelet.clone()
     };
-    let caches = node.start(supervisor, clients, kubelet)?;
-    node::start_load_balancers(supervisor, loopback.service_account("service-controller")?, caches, options.port);
+    node.start(supervisor, clients, kubelet)?;
+    node::start_load_balancers(supervisor, loopback.service_account("service-controller")?, options.port);
     Ok(())
 }

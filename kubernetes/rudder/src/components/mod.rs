@@ -47,7 +47,7 @@ const COMPONENTS: &[Component] = &[
     Component {
         command: "proxy",
         upstream_name: "kube-proxy",
-        declarations: || without_help(network::services::FLAGS),
+        declarations: || network::services::FLAG_DECLARATIONS.to_vec(),
         run: |flags, stop| Box::pin(proxy::run(flags, stop)),
     },
     Component {

@@ -1,9 +1,6 @@
 //! `rudder proxy`.
 
-use std::sync::Arc;
-
 use anyhow::Context as _;
-use api_client::Caches;
 use flags::Flags;
 use tokio_util::sync::CancellationToken;
 
@@ -17,6 +14,5 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
     }
     let path = command.kubeconfig.context("a kubeconfig is needed: it says where the API server is")?;
     let client = connection::connect(Some(&path), command.master.as_deref(), "kube-proxy")?;
-    let caches = Arc::new(Caches::new(client.clone()));
-    Ok(network::services(client, caches, command.options, stop).await?)
+    Ok(network::services::run(client, command.options, stop).await?)
 }

@@ -128,6 +128,7 @@ async fn run_node(
         node: client.clone().with_user_agent("kubelet"),
         proxy: client.clone().with_user_agent("kube-proxy"),
         network: client.clone().with_user_agent("rudder-network"),
+        pods: network::policies::PodSource::PodNetworks,
     };
     let mut supervisor = Supervisor::default();
     node.start(&mut supervisor, clients, kubelet.clone())?;

@@ -2,12 +2,12 @@
 
 pub mod readiness;
 
-use std::{convert::Infallible, net::IpAddr, sync::Arc};
+use std::{convert::Infallible, net::IpAddr};
 
 use anyhow::{Context as _, ensure};
-use api_client::{Caches, Client};
+use api_client::Client;
 use flags::Flags;
-use network::NodeNetwork;
+use network::{NodeNetwork, policies::PodSource};
 use tokio_util::sync::CancellationToken;
 
 use crate::{containerd, host, options::NodeOptions, preflight, ranges::Ranges, supervisor::Supervisor};
@@ -61,6 +61,8 @@ pub struct Clients {
     pub proxy: Client,
     /// The identity that reads the objects for DNS and network policies.
     pub network: Client,
+    /// The informer from which network policies read pods. A worker may not watch whole pods of other nodes.
+    pub pods: PodSource,
 }
 
 /// The kubelet's settings from Rudder's defaults, `--kubelet-arg` and the flags in `fixed`.
@@ -106,14 +108,14 @@ impl Node {
         host::address_changed(self.address, &self.ranges.both()).await
     }
 
-    /// Starts the node's components. Returns the caches that the network reads from.
+    /// Starts the node's components.
     pub fn start(
         &self,
         supervisor: &mut Supervisor,
         clients: Clients,
         kubelet: kubelet::Options,
-    ) -> anyhow::Result<Arc<Caches>> {
-        let Clients { node, proxy, network } = clients;
+    ) -> anyhow::Result<()> {
+        let Clients { node, proxy, network, pods } = clients;
         let Ranges { cluster_cidr, service_cidr, cluster_domain } = self.ranges.clone();
         let dns = self.ranges.dns()?;
         if self.options.container_runtime_endpoint.is_none() {
@@ -125,32 +127,28 @@ impl Node {
             service_ranges: vec![service_cidr],
             ..network::services::Options::new(&self.name)
         };
-        let caches = Arc::new(Caches::new(proxy.clone()));
-        supervisor
-            .spawn("services", move |stop| network::services(proxy.clone(), caches.clone(), services.clone(), stop));
+        supervisor.spawn("services", move |stop| network::services::run(proxy.clone(), services.clone(), stop));
 
-        let caches = Arc::new(Caches::new(network));
         let policies = network::policies::Options { dns: vec![dns], ..network::policies::Options::new(&self.name) };
         // The kubelet starts no container before the rules for its pod's address are in the kernel.
         let gate = network::policies::Gate::default();
-        let (shared, opener) = (caches.clone(), gate.clone());
+        let (client, opener) = (network.clone(), gate.clone());
         supervisor.spawn("network policies", move |stop| {
-            network::policies::gated(shared.clone(), policies.clone(), opener.clone(), stop)
+            network::policies::run(client.clone(), policies.clone(), opener.clone(), pods, stop)
         });
         let network_gate = Some(kubelet::NetworkGate::new(move |pod, addresses| gate.wait(pod, addresses)));
         let kubelet = kubelet::Options { network_gate, ..kubelet };
         let names = network::dns::Options { domain: cluster_domain, ..network::dns::Options::new(dns) };
-        let shared = caches.clone();
-        supervisor.spawn("dns", move |stop| network::dns(shared.clone(), names.clone(), stop));
-        let (client, shared, this) = (node.clone(), caches.clone(), self.clone());
-        supervisor.spawn("pod network", move |stop| this.clone().pod_network(client.clone(), shared.clone(), stop));
+        supervisor.spawn("dns", move |stop| network::dns::run(network.clone(), names.clone(), stop));
+        let (client, this) = (node.clone(), self.clone());
+        supervisor.spawn("pod network", move |stop| this.clone().pod_network(client.clone(), stop));
 
         supervisor.spawn("kubelet", move |stop| kubelet::run(node.clone(), kubelet.clone(), stop));
-        Ok(caches)
+        Ok(())
     }
 
     /// Runs the pod network, with the CNI directories that the runtime uses.
-    async fn pod_network(self, client: Client, caches: Arc<Caches>, stop: CancellationToken) -> anyhow::Result<()> {
+    async fn pod_network(self, client: Client, stop: CancellationToken) -> anyhow::Result<()> {
         let runtime = kubelet::runtime_settings(&self.kubelet.runtime_endpoint);
         let Some(runtime) = stop.run_until_cancelled(runtime).await.transpose()? else { return Ok(()) };
         let defaults = NodeNetwork::new(&self.name);
@@ -163,18 +161,18 @@ impl Node {
             mtu: self.options.mtu,
             ..defaults
         };
-        Ok(network::node_network(client, caches, network, stop).await?)
+        Ok(network::run_node_network(client, network, stop).await?)
     }
 }
 
 /// Starts the controller that gives LoadBalancer Services the nodes' addresses. It runs on the first machine only.
-pub fn start_load_balancers(supervisor: &mut Supervisor, client: Client, caches: Arc<Caches>, api_port: u16) {
+pub fn start_load_balancers(supervisor: &mut Supervisor, client: Client, api_port: u16) {
     supervisor.spawn("load balancers", move |stop| {
-        let (client, caches) = (client.clone(), caches.clone());
+        let client = client.clone();
         async move {
             let mut options = network::balancer::Options::default();
             options.reserved.push(api_port);
-            network::load_balancers(client, caches, options, stop).await;
+            network::balancer::run(client, options, stop).await;
             Ok::<_, Infallible>(())
         }
     });
