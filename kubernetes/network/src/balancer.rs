@@ -207,7 +207,8 @@ mod tests {
         fixture(json!({
             "metadata": {"name": name, "creationTimestamp": format!("2026-01-01T00:00:0{}Z", name.len())},
             "spec": {
-                "type": "LoadBalancer", "externalTrafficPolicy": policy, "clusterIPs": ["10.96.0.1"], "ports": [{"port": port}],
+                "type": "LoadBalancer", "externalTrafficPolicy": policy,
+                "clusterIPs": ["10.96.0.1"], "ports": [{"port": port}],
             },
             "status": {"loadBalancer": {"ingress": ingress}},
         }))

@@ -237,8 +237,8 @@ fn closed_chain_warnings(chains: &[BaseChain], families: &[Family], opened: &[Fa
         let drops = chain.drops || table == "firewalld" && matches!(name.as_str(), "filter_FORWARD" | "filter_INPUT");
         if drops && !is_open && (*family == "inet" || among(families)) {
             warnings.push(format!(
-                "the firewall's nftables chain \"{family} {table} {name}\" drops by default and cannot be opened: pods, \
-                 Services and DNS may fail until it accepts the pod and Service ranges"
+                "the firewall's nftables chain \"{family} {table} {name}\" drops by default and cannot be opened: \
+                 pods, Services and DNS may fail until it accepts the pod and Service ranges"
             ));
         }
     }

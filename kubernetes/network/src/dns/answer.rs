@@ -48,9 +48,10 @@ pub fn answer(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType
         ([], RecordType::SOA) => return Answer::found(vec![soa_record(cluster, zone)]),
         ([], RecordType::NS) => {
             let server = server_name(zone);
-            let backends = zone.addresses.iter().map(|address| address_record(&server, zone.ttl, *address)).collect();
+            let additionals =
+                zone.addresses.iter().map(|address| address_record(&server, zone.ttl, *address)).collect();
             let answers = vec![record(zone.ttl, RData::NS(NS(server)))];
-            return Answer::Found { answers, additionals: backends };
+            return Answer::Found { answers, additionals };
         }
         (["ns", "dns"], _) => return address_records(name, kind, zone.ttl, zone.addresses.iter().copied()),
         (["dns-version"], RecordType::TXT) => {
@@ -311,7 +312,8 @@ mod tests {
             (
                 "_http._tcp.db.a.svc.cluster.local.",
                 SRV,
-                "SRV 0 50 8080 db-0.db.a.svc.cluster.local., SRV 0 50 8080 10-1-0-2.db.a.svc.cluster.local. + A 10.1.0.1, A 10.1.0.2",
+                "SRV 0 50 8080 db-0.db.a.svc.cluster.local., \
+                 SRV 0 50 8080 10-1-0-2.db.a.svc.cluster.local. + A 10.1.0.1, A 10.1.0.2",
             ),
             ("out.a.svc.cluster.local.", A, "CNAME example.org. -> example.org."),
             ("out.a.svc.cluster.local.", CNAME, "CNAME example.org."),

@@ -210,7 +210,8 @@ mod tests {
 
     #[test]
     fn the_nodes_resolvers_are_read() {
-        let text = "# nameserver 1.1.1.1\nsearch x\nnameserver 10.0.0.1\n nameserver\tfd00::1 # second\nnameserver fe80::1%eth0\n";
+        let text = "# nameserver 1.1.1.1\nsearch x\nnameserver 10.0.0.1\n nameserver\tfd00::1 # second\n\
+                    nameserver fe80::1%eth0\n";
         let servers: Vec<String> = name_servers(text).iter().map(SocketAddr::to_string).collect();
         assert_eq!(servers, ["10.0.0.1:53", "[fd00::1]:53"]);
     }

@@ -94,7 +94,7 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
             let at = SocketAddr::new(*address, options.port);
             let (socket, listener) = match listen(at).await {
                 Err(Error::Listen { source, .. }) if source.kind() == ErrorKind::AddrInUse => {
-                    info!(address = %at, "another program has the port, redirecting cluster DNS to port {FALLBACK_PORT}");
+                    info!(address = %at, "the port is in use, redirecting cluster DNS to port {FALLBACK_PORT}");
                     host.redirect(*address, options.port);
                     listen(SocketAddr::new(*address, FALLBACK_PORT)).await?
                 }

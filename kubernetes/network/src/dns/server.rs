@@ -223,7 +223,7 @@ impl Server {
                 Lookup::Response(response)
             }
             Answer::OutOfZone => match self.forwarder.cached(&request) {
-                Some(partial) => Lookup::Response(from_upstream(&request, partial)),
+                Some(cached) => Lookup::Response(from_upstream(&request, cached)),
                 None => Lookup::Forward(request, Answer::OutOfZone),
             },
             external @ Answer::ExternalCname { .. } => Lookup::Forward(request, external),

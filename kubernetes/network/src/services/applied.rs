@@ -23,6 +23,7 @@ pub struct AppliedServices {
     services: BTreeMap<Key, Vec<ServicePort>>,
     /// The Service that owns each frontend. If two claim the same address and port, the first one keeps it.
     owners: HashMap<Frontend, Key>,
+    /// The Services that were denied a frontend because another one owns it.
     waiting: BTreeSet<Key>,
     /// The number of Services that use each local endpoint address.
     hairpins: HashMap<IpAddr, usize>,
@@ -169,6 +170,7 @@ impl AppliedServices {
         ports
     }
 
+    /// Returns whether the element must be deleted. A hairpin element stays until its last Service releases it.
     fn release(&mut self, element: &(Family, Set, String), ports: &[ServicePort]) -> bool {
         let Some(address) = hairpin_of(element, ports) else { return true };
         let Some(users) = self.hairpins.get_mut(&address) else { return true };
@@ -180,6 +182,7 @@ impl AppliedServices {
         true
     }
 
+    /// Returns whether the element must be added. Another Service may have added a hairpin element already.
     fn acquire(&mut self, element: &(Family, Set, String), ports: &[ServicePort]) -> bool {
         let Some(address) = hairpin_of(element, ports) else { return true };
         let users = self.hairpins.entry(address).or_default();
@@ -262,7 +265,8 @@ mod tests {
         let update = change(&mut applied, "web", service(json!({}), &[11, 13, 14]));
         let expected = "\
 delete element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1, 192.168.0.1 . 30080 . 1 }
-add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 8080, 192.168.0.1 . 30080 . 1 : 10.1.0.14 . 8080 }
+add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 8080, \
+192.168.0.1 . 30080 . 1 : 10.1.0.14 . 8080 }
 ";
         assert_eq!(update.commands, expected);
         assert_eq!(change(&mut applied, "web", service(json!({}), &[13, 14, 11])), Update::default());

@@ -295,7 +295,8 @@ mod tests {
     #[test]
     fn kubeadms_configuration_is_understood() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let text = "apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\nclusterCIDR: 10.244.0.0/16\n\
+        let text = "apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\n\
+                    clusterCIDR: 10.244.0.0/16\n\
                     clientConnection:\n  kubeconfig: /var/lib/kube-proxy/kubeconfig.conf\nnodePortAddresses: null\n\
                     metricsBindAddress: \"\"\nmode: \"\"\nnftables:\n  minSyncPeriod: 1s\n";
         fs::write(file.path(), text).unwrap();

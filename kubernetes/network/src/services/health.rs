@@ -224,7 +224,7 @@ impl Health {
                         tasks.push(task.abort_handle());
                     }
                     Err(error) => {
-                        warn!(%service, port = check.port, %error, "load balancers cannot check for endpoints on this node");
+                        warn!(%service, port = check.port, %error, "cannot serve the health check node port");
                     }
                 }
             }

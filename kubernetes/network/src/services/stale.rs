@@ -96,7 +96,7 @@ fn find_stale_sessions(list: &Value, endpoints: &Endpoints) -> Vec<String> {
     let sessions = maps.flat_map(|item| item.items("/map/elem")).filter_map(|session| {
         let key = session.items("/0/elem/val/concat");
         let [client, address, protocol, port] = key else { return None };
-        let protocol = Protocol::ALL.into_iter().find(|affinity_endpoint| *protocol == affinity_endpoint.name())?;
+        let protocol = Protocol::ALL.into_iter().find(|known| *protocol == known.name())?;
         let port = u16::try_from(port.as_u64()?).ok()?;
         let frontend = Frontend { address: address.as_str()?.parse().ok()?, protocol, port };
         let endpoint = session.items("/1/concat");
@@ -124,7 +124,8 @@ mod tests {
     fn flows_to_removed_endpoints_and_untranslated_flows_are_stale() {
         let flow = |from: &str| {
             format!(
-                "udp      17 29 src=10.1.0.9 dst=10.96.0.10 sport=4000 dport=53 [UNREPLIED] src={from} dst=10.1.0.9 sport=5353 dport=4000 mark=0 use=1\n"
+                "udp      17 29 src=10.1.0.9 dst=10.96.0.10 sport=4000 dport=53 [UNREPLIED] \
+                 src={from} dst=10.1.0.9 sport=5353 dport=4000 mark=0 use=1\n"
             )
         };
         let list = flow("10.1.0.5")

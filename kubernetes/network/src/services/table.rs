@@ -37,19 +37,19 @@ impl Chain {
             Self::Pick { protocol, count, sticky, local } => {
                 let endpoints = if local { Set::LocalEndpoints(protocol) } else { Set::Endpoints(protocol) }.name();
                 let protocol = protocol.name();
-                let affinity_endpoint = format!("dnat to {ip} saddr . {ip} daddr . meta l4proto . th dport map @affinity");
+                let remembered = format!("dnat to {ip} saddr . {ip} daddr . meta l4proto . th dport map @affinity");
                 let random_endpoint =
                     format!("dnat to {ip} daddr . {protocol} dport . numgen random mod {count} map @{endpoints}");
                 let mark = format!("ct mark set ct mark | {CONNECTION_MARK:#x}");
-                if sticky { vec![mark, affinity_endpoint, random_endpoint] } else { vec![mark, random_endpoint] }
+                if sticky { vec![mark, remembered, random_endpoint] } else { vec![mark, random_endpoint] }
             }
             // nftables can match a connection's original port only after it has matched the protocol.
             Self::RecordAffinity(seconds) => Protocol::ALL
                 .iter()
                 .map(|protocol| {
                     format!(
-                        "meta l4proto {} update @affinity {{ ct original {ip} saddr . ct original {ip} daddr . meta l4proto . \
-                         ct original proto-dst timeout {seconds}s : {ip} daddr . th dport }}",
+                        "meta l4proto {} update @affinity {{ ct original {ip} saddr . ct original {ip} daddr . \
+                         meta l4proto . ct original proto-dst timeout {seconds}s : {ip} daddr . th dport }}",
                         protocol.name()
                     )
                 })
@@ -106,7 +106,8 @@ pub fn base_table(family: Family, settings: &TableSettings) -> String {
     };
     let mut text = format!(
         "add table {ip} {TABLE}
-add map {ip} {TABLE} affinity {{ type {address} . {frontend} : {address} . inet_service; flags dynamic,timeout; size 1048576; }}
+add map {ip} {TABLE} affinity {{ type {address} . {frontend} : {address} . inet_service; \
+    flags dynamic,timeout; size 1048576; }}
 add set {ip} {TABLE} pods {{ type {address}; flags interval; }}
 flush set {ip} {TABLE} pods
 add set {ip} {TABLE} service-ranges {{ type {address}; flags interval; }}
@@ -189,7 +190,8 @@ flush set {ip} {TABLE} service-ranges
     for (name, kind, hook, priority, rules) in hooks {
         let _ = writeln!(
             text,
-            "add chain {ip} {TABLE} {name} {{ type {kind} hook {hook} priority {priority}; }}\nflush chain {ip} {TABLE} {name}"
+            "add chain {ip} {TABLE} {name} {{ type {kind} hook {hook} priority {priority}; }}\n\
+             flush chain {ip} {TABLE} {name}"
         );
         for rule in rules {
             let _ = writeln!(text, "add rule {ip} {TABLE} {name} {rule}");

@@ -25,7 +25,8 @@ fn cluster_traffic_passes(backend: &str) {
     world.proxy();
     world.dns();
     world.policies();
-    let spec = json!({"clusterIPs": ["10.96.0.1"], "externalIPs": ["192.168.7.1"], "ports": [{"port": 80, "nodePort": 30080}]});
+    let ports = json!([{"port": 80, "nodePort": 30080}]);
+    let spec = json!({"clusterIPs": ["10.96.0.1"], "externalIPs": ["192.168.7.1"], "ports": ports});
     world.service(spec, &["10.1.0.2"]);
     expect(&world.outside, "192.168.7.1:81", "first 192.168.7.9");
 

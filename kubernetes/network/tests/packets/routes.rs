@@ -15,23 +15,28 @@ fn pods_of_other_nodes_are_reached_on_the_link_and_through_a_router() {
     let router = Host::new();
     router.sh("echo 1 >/proc/sys/net/ipv4/ip_forward; ip link add link1 type bridge; ip link set link1 up
          ip addr add 10.0.1.254/24 dev link1");
-    let nodes = [("first", "10.0.1.1", 1), ("near", "10.0.1.2", 2), ("far", "10.0.2.1", 3)].map(|(name, address, number)| {
+    let nodes = [("first", "10.0.1.1", 1), ("near", "10.0.1.2", 2), ("far", "10.0.2.1", 3)];
+    let nodes = nodes.map(|(name, address, number)| {
         let node = Host::new();
         router.connect(name, &node, "eth0");
         let gateway = if name == "far" { "10.0.2.254" } else { "10.0.1.254" };
         node.sh(&format!(
-            "ip addr add {address}/24 dev eth0; ip route add default via {gateway}; ip addr add 10.1.{number}.5/32 dev lo"
+            "ip addr add {address}/24 dev eth0; ip route add default via {gateway}
+             ip addr add 10.1.{number}.5/32 dev lo"
         ));
         router.sh(&if name == "far" {
             format!("ip addr add {gateway}/24 dev {name}")
         } else {
             format!("ip link set {name} master link1")
         });
-        api.put(&resource::NODES, json!({
-            "metadata": {"name": name},
-            "spec": {"podCIDRs": [format!("10.1.{number}.0/24")]},
-            "status": {"addresses": [{"type": "InternalIP", "address": address}]},
-        }));
+        api.put(
+            &resource::NODES,
+            json!({
+                "metadata": {"name": name},
+                "spec": {"podCIDRs": [format!("10.1.{number}.0/24")]},
+                "status": {"addresses": [{"type": "InternalIP", "address": address}]},
+            }),
+        );
         serve(&node, name);
         node
     });
@@ -52,7 +57,8 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
     let switch = Host::new();
     switch.sh("ip link add switch type bridge; ip link set switch up
          nft 'add table bridge cloud; add chain bridge cloud check { type filter hook forward priority 0; }
-              add rule bridge cloud check ip daddr 10.1.0.0/16 drop; add rule bridge cloud check ip6 daddr fd00:1::/48 drop'");
+              add rule bridge cloud check ip daddr 10.1.0.0/16 drop
+              add rule bridge cloud check ip6 daddr fd00:1::/48 drop'");
     let addresses = |number: u8| {
         let addresses = [format!("10.0.1.{number}"), format!("fd00:7::{number}")];
         json!({"addresses": addresses.map(|address| json!({"type": "InternalIP", "address": address}))})
@@ -93,7 +99,8 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
     }
     assert_eq!(first.sh(mac), announced);
 
-    first.sh("ip addr flush dev eth0 scope global; ip addr add 10.0.1.7/24 dev eth0; ip addr add fd00:7::7/64 dev eth0 nodad");
+    first.sh("ip addr flush dev eth0 scope global; ip addr add 10.0.1.7/24 dev eth0
+         ip addr add fd00:7::7/64 dev eth0 nodad");
     api.change_node("first", json!({"status": addresses(7)}));
     connected();
 

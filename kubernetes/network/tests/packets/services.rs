@@ -88,7 +88,10 @@ fn a_load_balancer_accepts_only_its_source_ranges() {
     let service = |range: &str| {
         json!({
             "metadata": {"namespace": "default", "name": "web"},
-            "spec": {"clusterIPs": ["10.96.0.1"], "ports": [{"port": 80}], "loadBalancerSourceRanges": [range, "10.1.0.3/32"]},
+            "spec": {
+                "clusterIPs": ["10.96.0.1"], "ports": [{"port": 80}],
+                "loadBalancerSourceRanges": [range, "10.1.0.3/32"],
+            },
             "status": {"loadBalancer": {"ingress": [{"ip": "10.96.9.9"}]}},
         })
     };

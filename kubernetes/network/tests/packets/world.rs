@@ -139,14 +139,20 @@ impl World {
         for (family, v6) in [("v4", false), ("v6", true)] {
             let pods = pods.iter().filter(|pod| pod.contains(':') == v6);
             let endpoints: Vec<Value> = pods.map(|pod| json!({"addresses": [pod], "nodeName": "node"})).collect();
-            self.api.put(&resource::ENDPOINT_SLICES, json!({
-                "metadata": {
-                    "namespace": "default", "name": format!("web-{family}"),
-                    "labels": {"kubernetes.io/service-name": "web"},
-                },
-                "ports": [{"name": "", "port": 8080, "protocol": "TCP"}, {"name": "udp", "port": 8080, "protocol": "UDP"}],
-                "endpoints": endpoints,
-            }));
+            self.api.put(
+                &resource::ENDPOINT_SLICES,
+                json!({
+                    "metadata": {
+                        "namespace": "default", "name": format!("web-{family}"),
+                        "labels": {"kubernetes.io/service-name": "web"},
+                    },
+                    "ports": [
+                        {"name": "", "port": 8080, "protocol": "TCP"},
+                        {"name": "udp", "port": 8080, "protocol": "UDP"},
+                    ],
+                    "endpoints": endpoints,
+                }),
+            );
         }
     }
 }
@@ -154,7 +160,9 @@ impl World {
 pub fn pod(name: &str, addresses: &[&str]) -> Value {
     let addresses: Vec<Value> = addresses.iter().map(|address| json!({"ip": address})).collect();
     json!({
-        "metadata": {"namespace": "default", "name": name, "uid": name, "resourceVersion": "1", "labels": {"app": name}},
+        "metadata": {
+            "namespace": "default", "name": name, "uid": name, "resourceVersion": "1", "labels": {"app": name},
+        },
         "spec": {"nodeName": "node", "containers": [{"ports": [{"name": "http", "containerPort": 8080}]}]},
         "status": {"podIPs": addresses, "phase": "Running"},
     })
