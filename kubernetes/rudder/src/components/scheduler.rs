@@ -15,7 +15,7 @@ flags::declare! {
 
 pub fn declarations() -> Vec<Declaration> {
     // The first declaration of a name wins, so `--master` and `--tls-min-version`, which the library ignores, work.
-    [FLAGS, connection::FLAGS, logging::FLAGS, serving::FLAGS, &super::without_help(scheduler::FLAGS)].concat()
+    [FLAGS, connection::FLAGS, logging::FLAGS, serving::FLAGS, scheduler::FLAG_DECLARATIONS].concat()
 }
 
 pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
