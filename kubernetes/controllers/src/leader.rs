@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api_client::{LeaderLease, LeaseLost, Term};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Options, list, runner};
+use crate::{Error, Options, run_controllers, runner};
 
 pub async fn run(options: &Options, identity: &str, stop: CancellationToken) -> Result<(), Error> {
     let (namespace, name) = (&options.lease.namespace, &options.lease.name);
@@ -15,7 +15,7 @@ pub async fn run(options: &Options, identity: &str, stop: CancellationToken) -> 
         let (client, client_for) = (term.fence(&options.client), options.client_for.clone());
         let client_for = Arc::new(move |account: &str| term.fence(&client_for(account)));
         leads.set(1);
-        crate::compat::run(&Options { client, client_for, ..options.clone() }, list::ALL, stop.clone()).await;
+        run_controllers(&Options { client, client_for, ..options.clone() }, stop.clone()).await;
     };
     let result = lease.lead(identity, &stop, work).await;
     leads.set(0);

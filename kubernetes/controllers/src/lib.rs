@@ -20,8 +20,8 @@
 mod accounts;
 mod autoscaler;
 mod certificates;
-mod claims;
 mod cluster_roles;
+#[deprecated(note = "controllers work on typed objects now, and their API is private to this crate")]
 mod compat;
 mod cron_job;
 mod daemon_set;
@@ -38,7 +38,6 @@ mod names;
 mod namespace;
 mod nodes;
 mod objects;
-mod pods;
 mod policy_status;
 mod quota;
 mod replica_set;
@@ -47,9 +46,7 @@ mod runner;
 mod scale;
 mod service_account;
 mod service_cidr;
-mod share;
 mod stateful_set;
-mod status;
 mod template;
 mod tokens;
 mod ttl_after_finished;
@@ -64,11 +61,13 @@ use tokio_util::sync::CancellationToken;
 
 pub use accounts::account_client;
 pub use certificates::CertificateOptions;
+#[allow(deprecated)]
 pub use compat::{
-    Action, Answer, Controller, Counter, Event, Outcome, Plan, Planned, Question, Step, Stop, Then, View, Watch, Write,
+    Action, Answer, Controller, Event, Outcome, Plan, Planned, Question, Step, Stop, Then, View, Watch, Write,
     by_controller,
 };
 pub use nodes::{CidrError, NodeOptions};
+pub use runner::Counter;
 pub use tokens::KeyError;
 pub use volumes::local_path_class;
 
@@ -179,11 +178,27 @@ pub fn run(options: Options, stop: CancellationToken) -> BoxFuture<'static, Resu
         match &options.identity {
             Some(identity) => leader::run(&options, identity, stop).await,
             None => {
-                compat::run(&options, list::ALL, stop).await;
+                run_controllers(&options, stop).await;
                 Ok(())
             }
         }
     })
+}
+
+/// Runs the enabled controllers until `stop`.
+async fn run_controllers(options: &Options, stop: CancellationToken) {
+    let mut instances = Vec::new();
+    for entry in list::ALL.iter().filter(|entry| options.wants(entry.name, entry.by_default)) {
+        let Some(controller) = (entry.make)(options) else {
+            tracing::info!(controller = entry.name, "not started: its options are not set");
+            continue;
+        };
+        let client =
+            if entry.account.is_empty() { options.client.clone() } else { (options.client_for)(entry.account) };
+        let (name, queue_name) = (entry.name, names::queue(entry.name));
+        instances.push(runner::Instance { controller, name, queue_name, event_source: entry.source, client });
+    }
+    runner::run(instances, &options.client, options.clock, stop).await;
 }
 
 #[cfg(test)]

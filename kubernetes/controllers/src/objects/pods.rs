@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use api_types::{
     ApiObject, Str,
-    core::{Pod, PodConditionType, PodPhase, PodTemplateSpec},
+    core::{Pod, PodConditionType, PodTemplateSpec},
     meta::ObjectMeta,
 };
 use time::OffsetDateTime;
@@ -14,22 +14,14 @@ use crate::runner::{Event, Plan, Write};
 
 const NAME_LENGTH_MAX: usize = 253;
 
-pub fn is_terminal(pod: &Pod) -> bool {
-    matches!(pod.status.phase, PodPhase::Succeeded | PodPhase::Failed)
-}
-
 /// Whether the pod is neither terminal nor being deleted.
 pub fn is_active(pod: &Pod) -> bool {
-    !is_terminal(pod) && !pod.is_deleted()
+    !pod.is_terminal() && !pod.is_deleted()
 }
 
 /// Whether the pod is being deleted and its containers may still run.
 pub fn is_terminating(pod: &Pod) -> bool {
-    !is_terminal(pod) && pod.is_deleted()
-}
-
-pub fn is_ready(pod: &Pod) -> bool {
-    pod.status.conditions.is_true(PodConditionType::Ready)
+    !pod.is_terminal() && pod.is_deleted()
 }
 
 /// When the Ready condition last changed.
@@ -43,7 +35,7 @@ fn available_at(pod: &Pod, min_ready_seconds: i32) -> Option<OffsetDateTime> {
 
 /// Whether the pod has been ready for `min_ready_seconds`.
 pub fn is_available(pod: &Pod, min_ready_seconds: i32, now: OffsetDateTime) -> bool {
-    is_ready(pod) && (min_ready_seconds == 0 || available_at(pod, min_ready_seconds).is_some_and(|at| at <= now))
+    pod.is_ready() && (min_ready_seconds == 0 || available_at(pod, min_ready_seconds).is_some_and(|at| at <= now))
 }
 
 /// The time until the next of these pods becomes available, if it stays ready.
@@ -52,7 +44,7 @@ pub fn next_available<'a>(
     min_ready_seconds: i32,
     now: OffsetDateTime,
 ) -> Option<Duration> {
-    let ready = pods.into_iter().filter(|pod| is_ready(pod));
+    let ready = pods.into_iter().filter(|pod| pod.is_ready());
     ready.filter_map(|pod| until(available_at(pod, min_ready_seconds)?, now)).min()
 }
 

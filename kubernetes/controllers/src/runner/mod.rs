@@ -31,7 +31,7 @@ use time::OffsetDateTime;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-pub use metrics::{Counter, Metrics, leads};
+pub use metrics::{Counter, leads};
 pub use plan::{Event, Outcome, Plan, Planned, Step, Stop};
 pub use read::{Read, Response, send_all};
 pub use view::View;

@@ -78,15 +78,6 @@ impl View {
         self.by_index(by_controller::<K>, &orphans_of(namespace))
     }
 
-    /// Like [`View::get`], for a resource that is known only at run time.
-    pub fn get_metadata(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<dyn ApiObject>> {
-        match &self.source {
-            Source::Informers(informers) => erased(informers, resource).get(namespace, name),
-            #[cfg(test)]
-            Source::Fixed(_) => self.list_metadata(resource, namespace).into_iter().find(|one| one.name() == name),
-        }
-    }
-
     /// Like [`View::list`], for a resource that is known only at run time.
     pub fn list_metadata(&self, resource: &Resource, namespace: &str) -> Vec<Arc<dyn ApiObject>> {
         match &self.source {
@@ -149,10 +140,6 @@ impl View {
         let Source::Fixed(objects) = &mut self.source else { panic!("the view is not fixed") };
         objects.push(Arc::new(object));
         self
-    }
-
-    pub fn with_state(self, state: impl Send + Sync + 'static) -> Self {
-        Self { state: Some(Arc::new(state)), ..self }
     }
 
     pub fn with_response<T: Send + Sync + 'static>(

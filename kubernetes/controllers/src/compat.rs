@@ -1,25 +1,48 @@
-//! What a controller wants done, as data.
+//! The controller API for JSON objects. Nothing in this crate uses it, and no runner executes it. It remains so that code
+//! which names these items keeps compiling. The typed equivalents, with their documentation, are in `runner/`.
 
 use std::{sync::Arc, time::Duration};
 
-use api_client::{DeleteOptions, Key, Kind, Patch, Resource};
+use api_client::{Change, Client, DeleteOptions, Error, Key, Kind, Patch, Resource};
+use futures::future::BoxFuture;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
+use time::OffsetDateTime;
+use tokio_util::sync::CancellationToken;
 
-use super::Counter;
+use crate::runner::Counter;
 
-/// Steps in their order; the first that fails ends them, unless it is a [`Step::Try`]. Then `then`, in any case.
+pub type Planned = Result<Plan, Stop>;
+
+pub trait Controller: Send + Sync + 'static {
+    fn watches(&self) -> Vec<Watch>;
+
+    fn plan(&self, key: &Key, view: &dyn View, now: OffsetDateTime) -> Planned;
+
+    fn first(&self) -> Vec<Key> {
+        Vec::new()
+    }
+
+    fn workers(&self) -> usize {
+        5
+    }
+
+    fn longest_retry(&self) -> Duration {
+        Duration::from_secs(1000)
+    }
+
+    fn run_alone(&self, _client: Client, _stop: CancellationToken) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+}
+
 #[derive(Default)]
 pub struct Plan {
     pub steps: Vec<Step>,
-    /// Writes that depend on how the steps went. All are tried, in order.
     pub then: Option<Then>,
     pub events: Vec<Event>,
-    /// Plan again after this time, also if nothing changes.
     pub again: Option<Duration>,
-    /// Something went wrong that a later try may mend; the writes are still made.
     pub error: Option<String>,
-    /// For the next plan, where it must know what no object says. Nothing may depend on it but when things happen.
     pub memory: Value,
 }
 
@@ -27,47 +50,33 @@ pub type Then = Box<dyn FnOnce(&Outcome) -> Vec<Write> + Send>;
 
 pub enum Step {
     One(Write),
-    /// In batches of 1, 2, 4, 8…, so that what fails for all is not tried for all.
     Slowly(Vec<Write>),
-    /// At once; all are tried.
     Together(Vec<Write>),
-    /// Like `Together` for sequences of writes: a failure skips the rest of its own sequence only.
     Chains(Vec<Vec<Write>>),
-    /// Like `Slowly` for sequences of writes.
     SlowChains(Vec<Vec<Write>>),
-    /// Steps that the later ones do not depend on: a failure ends only these. The key is still retried.
     Try(Vec<Step>),
 }
 
-/// How the steps went.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     pub created: usize,
     pub deleted: usize,
-    /// Whether a write failed.
     pub failed: bool,
-    /// The API server's words about the first write that failed. What only was done or changed by others in the
-    /// meantime has none: the next plan sees it.
     pub error: Option<String>,
 }
 
 pub struct Write {
     pub resource: Resource,
     pub action: Action,
-    /// Told when it is written, with the name behind its text if the API server made one.
     pub done: Vec<Event>,
-    /// Told with the error's text behind its own.
     pub failed: Option<Event>,
-    /// Counted when it is written: by these labels, so many.
     pub counts: Vec<(Counter, Vec<String>, u64)>,
 }
 
 pub enum Action {
     Create(Object),
-    /// With the resource version it was read at.
     Update(Object),
     UpdateStatus(Object),
-    /// As `finalize`, `approval`, `scale`.
     UpdateSubresource(&'static str, Object),
     Patch(Key, Patch),
     PatchStatus(Key, Patch),
@@ -93,7 +102,6 @@ impl Event {
 }
 
 impl Plan {
-    /// Nothing to do.
     pub fn none() -> Self {
         Self::default()
     }
@@ -102,17 +110,14 @@ impl Plan {
         self.steps.push(Step::One(write));
     }
 
-    /// Adds a step whose failure does not stop the later ones.
     pub fn attempt(&mut self, step: Step) {
         self.steps.push(Step::Try(vec![step]));
     }
 
-    /// Adds a step that also runs if an earlier one failed.
     pub fn regardless(&mut self, step: Step) {
         self.steps = vec![Step::Try(std::mem::take(&mut self.steps)), step];
     }
 
-    /// The earliest time wins.
     pub fn again_in(&mut self, delay: Duration) {
         self.again = Some(self.again.map_or(delay, |earlier| earlier.min(delay)));
     }
@@ -141,17 +146,14 @@ impl Write {
         Self::new(resource, Action::UpdateStatus(object))
     }
 
-    /// The patch carries the object's uid, so it cannot hit a successor with the same name.
     pub fn patch(resource: &Resource, object: &Object, patch: Patch) -> Self {
         Self::new(resource, Action::Patch(Key::of(object), with_uid(patch, object.uid())))
     }
 
-    /// Like [`Write::patch`], for the status.
     pub fn patch_status(resource: &Resource, object: &Object, patch: Patch) -> Self {
         Self::new(resource, Action::PatchStatus(Key::of(object), with_uid(patch, object.uid())))
     }
 
-    /// Only this very object, not a later one of its name.
     pub fn delete(resource: &Resource, object: &Object) -> Self {
         Self::delete_with(resource, object, DeleteOptions::default())
     }
@@ -171,7 +173,6 @@ impl Write {
         self
     }
 
-    /// The object that it is about.
     pub fn key(&self) -> Key {
         match &self.action {
             Action::Create(object)
@@ -196,4 +197,114 @@ fn with_uid(mut patch: Patch, uid: &str) -> Patch {
         }
     }
     patch
+}
+
+pub type Answer = Arc<Result<Value, Error>>;
+
+pub trait View: Send + Sync {
+    fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Option<Arc<Object>>;
+
+    fn list(&self, resource: &Resource, namespace: &str) -> Vec<Arc<Object>>;
+
+    fn find(&self, resource: &Resource, keys: fn(&Object) -> Vec<String>, key: &str) -> Vec<Arc<Object>>;
+
+    fn ask(&self, question: Question) -> Result<Arc<Result<Value, Error>>, Stop>;
+
+    fn ask_all(&self, questions: Vec<Question>) -> Result<Vec<Answer>, Stop> {
+        let (mut answers, mut open) = (Vec::new(), Vec::new());
+        for question in questions {
+            match self.ask(question) {
+                Ok(answer) => answers.push(answer),
+                Err(Stop::Ask(question)) => open.push(question),
+                Err(stop) => return Err(stop),
+            }
+        }
+        if open.is_empty() { Ok(answers) } else { Err(Stop::AskAll(open)) }
+    }
+
+    fn memory(&self) -> &Value {
+        &Value::Null
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Question {
+    Get(String),
+    Metadata(String),
+    Post(String, Value),
+}
+
+impl Question {
+    pub fn object(resource: &Resource, namespace: &str, name: &str) -> Self {
+        Self::Get(resource.path(namespace, name))
+    }
+
+    pub fn list(resource: &Resource, namespace: &str) -> Self {
+        Self::Get(paged(resource, namespace))
+    }
+
+    pub fn list_metadata(resource: &Resource, namespace: &str) -> Self {
+        Self::Metadata(paged(resource, namespace))
+    }
+}
+
+fn paged(resource: &Resource, namespace: &str) -> String {
+    format!("{}?limit=500", resource.path(namespace, ""))
+}
+
+#[derive(Debug)]
+pub enum Stop {
+    Ask(Question),
+    AskAll(Vec<Question>),
+    Retry(String),
+}
+
+pub struct Watch {
+    pub resource: Resource,
+    pub keys: Box<dyn Fn(&Change, &dyn View) -> Vec<Key> + Send + Sync>,
+}
+
+impl Watch {
+    pub fn new(resource: &Resource, keys: impl Fn(&Change, &dyn View) -> Vec<Key> + Send + Sync + 'static) -> Self {
+        Self { resource: resource.clone(), keys: Box::new(keys) }
+    }
+
+    pub fn each(resource: &Resource) -> Self {
+        Self::new(resource, |change, _| vec![change.key()])
+    }
+
+    pub fn silent(resource: &Resource) -> Self {
+        Self::new(resource, |_, _| Vec::new())
+    }
+
+    pub fn namespaces_of(resource: &Resource, name: &'static str) -> Self {
+        Self::new(resource, move |change, _| {
+            let key = change.key();
+            if key.name == name { vec![Key::new("", key.namespace)] } else { Vec::new() }
+        })
+    }
+
+    pub fn owned(resource: &Resource, kind: &'static str) -> Self {
+        Self::new(resource, move |change, _| owners(change, kind))
+    }
+}
+
+fn owners(change: &Change, kind: &str) -> Vec<Key> {
+    let mut keys = Vec::new();
+    for object in [&change.old, &change.new].into_iter().flatten() {
+        if let Some(owner) = object.controller().filter(|owner| owner["kind"] == kind) {
+            let key = Key::new(object.namespace(), owner.text("/name"));
+            if !keys.contains(&key) {
+                keys.push(key);
+            }
+        }
+    }
+    keys
+}
+
+pub fn by_controller(object: &Object) -> Vec<String> {
+    match object.controller() {
+        Some(owner) => vec![owner.text("/uid").to_owned()],
+        None => vec![format!("orphans/{}", object.namespace())],
+    }
 }
