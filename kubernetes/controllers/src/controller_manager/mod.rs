@@ -1,0 +1,74 @@
+//! Starts the enabled controllers, each under its own service account, and optionally behind leader election.
+
+mod accounts;
+mod descriptors;
+mod leader;
+mod names;
+mod options;
+
+use futures::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
+
+use crate::{auth::tokens::KeyError, nodes::CidrError, runner};
+pub use accounts::account_client;
+pub use options::Options;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Another process may lead now. All work has stopped; [`run`] may be called again.
+    #[error("leader lease lost")]
+    LeaseLost,
+    #[error("{0:?} is not in the list of known controllers")]
+    UnknownController(String),
+    #[error("the service account key cannot be used: {0}")]
+    ServiceAccountKey(KeyError),
+    #[error("the authority that signs certificates cannot be used: {0}")]
+    Signer(pki::Error),
+    #[error(transparent)]
+    Cidr(CidrError),
+}
+
+/// Runs the controllers until `stop`, then lets them finish their writes and releases the lease.
+pub fn run(options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move {
+        options.check()?;
+        for name in options.controllers.iter().map(|name| names::canonical(name)).filter(|name| names::is_absent(name))
+        {
+            tracing::warn!(controller = name, "not started: Rudder does not have this controller");
+        }
+        match &options.identity {
+            Some(identity) => leader::run(&options, identity, stop).await,
+            None => {
+                run_controllers(&options, stop).await;
+                Ok(())
+            }
+        }
+    })
+}
+
+/// Runs the enabled controllers until `stop`.
+async fn run_controllers(options: &Options, stop: CancellationToken) {
+    let mut instances = Vec::new();
+    for descriptor in
+        descriptors::ALL.iter().filter(|descriptor| options.is_enabled(descriptor.name, descriptor.by_default))
+    {
+        let Some(controller) = (descriptor.new)(options) else {
+            tracing::info!(controller = descriptor.name, "not started: its options are not set");
+            continue;
+        };
+        let client = if descriptor.account.is_empty() {
+            options.client.clone()
+        } else {
+            (options.client_for)(descriptor.account)
+        };
+        let (name, queue_name) = (descriptor.name, names::queue(descriptor.name));
+        instances.push(runner::Instance {
+            controller,
+            name,
+            queue_name,
+            event_source: descriptor.event_source,
+            client,
+        });
+    }
+    runner::run(instances, &options.client, options.clock, stop).await;
+}

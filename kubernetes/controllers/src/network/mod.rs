@@ -1,0 +1,4 @@
+//! The controllers for the endpoints and the address ranges of Services.
+
+pub mod endpoints;
+pub mod service_cidr;

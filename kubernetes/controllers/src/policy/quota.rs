@@ -1,0 +1,207 @@
+//! Recalculates the usage of ResourceQuotas (`resourcequota/resource_quota_controller.go`). Admission only adds to the
+//! usage; this controller lowers it again when objects are deleted or use less.
+//!
+//! The evaluators are those of the admission plugin, so they take objects as JSON.
+
+use std::time::Duration;
+
+use api_client::{
+    Delta, Key, Resource,
+    resource::{
+        CONFIG_MAPS, CRON_JOBS, DEPLOYMENTS, JOBS, REPLICA_SETS, REPLICATION_CONTROLLERS, RESOURCE_QUOTAS, SECRETS,
+        STATEFUL_SETS,
+    },
+};
+use api_types::{
+    ApiObject, BuiltIn, Json, Str,
+    core::{PersistentVolumeClaim, Pod, ResourceQuota, Service},
+};
+use schema::{
+    Quantity,
+    quota::{Amounts, Kind as Evaluator, amounts},
+};
+use serde_json::Value;
+use time::OffsetDateTime;
+
+use crate::{
+    objects::discovery::{Discovery, ListErrors},
+    runner::{Controller, Plan, Planned, Read, Stop, View, Watch, Write},
+};
+
+/// The period of full recalculations, which find the changes that no event reports.
+const RESYNC_PERIOD: Duration = Duration::from_secs(300);
+/// The same for a quota that limits resources without an informer.
+const UNWATCHED_RESYNC_PERIOD: Duration = Duration::from_secs(30);
+
+/// The watched resources that have only an object count quota, for which their metadata is enough.
+const COUNTED: [&Resource; 8] =
+    [&CONFIG_MAPS, &SECRETS, &REPLICATION_CONTROLLERS, &DEPLOYMENTS, &REPLICA_SETS, &STATEFUL_SETS, &JOBS, &CRON_JOBS];
+
+pub struct ResourceQuotas;
+
+impl Controller for ResourceQuotas {
+    fn watches(&self) -> Vec<Watch> {
+        let mut watches = vec![
+            Watch::new(|delta: &Delta<ResourceQuota>, _: &View| match (&delta.old, &delta.new) {
+                (Some(old), Some(new)) if is_only_charged(old, new) => Vec::new(),
+                _ => vec![delta.key()],
+            }),
+            replenish::<Pod>(|old, new| old.status.phase != new.status.phase || old.spec != new.spec),
+            replenish::<Service>(|old, new| old.spec != new.spec),
+            replenish::<PersistentVolumeClaim>(|old, new| old.status.phase != new.status.phase || old.spec != new.spec),
+        ];
+        watches.extend(COUNTED.map(|resource| {
+            Watch::metadata(resource, |delta, view| match delta.new {
+                None => quotas_in(delta.object().namespace(), view),
+                Some(_) => Vec::new(),
+            })
+        }));
+        watches
+    }
+
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let Some(quota) = view.by_key::<ResourceQuota>(key) else { return Ok(Plan::none()) };
+        let mut usage = Usage { quota: &quota, quota_json: quota.to_json(), now, used: Amounts::new() };
+        usage.add_cached::<Pod>(view);
+        usage.add_cached::<Service>(view);
+        usage.add_cached::<PersistentVolumeClaim>(view);
+        for resource in COUNTED.into_iter().chain([&RESOURCE_QUOTAS]) {
+            usage.add(resource, || view.list_metadata(resource, &key.namespace).into_iter().map(|_| Value::Null));
+        }
+        let has_unwatched = usage.uncounted().next().is_some();
+        let errors = if has_unwatched { usage.add_unwatched(view)? } else { ListErrors::default() };
+
+        // A resource that could not be counted keeps its last usage. Without one, admission rejects all new objects.
+        let last = |name: &Str| quota.status.used.get(name).filter(|_| !errors.is_empty()).cloned();
+        let used = |name: &Str| usage.used.get(name.as_str()).map(|used| (*used).into()).or_else(|| last(name));
+        let mut next = (*quota).clone();
+        next.status.hard = quota.spec.hard.clone();
+        next.status.used = quota.spec.hard.keys().filter_map(|name| Some((name, used(name)?))).collect();
+
+        let mut plan = Plan::none();
+        plan.requeue_after(if has_unwatched { UNWATCHED_RESYNC_PERIOD } else { RESYNC_PERIOD });
+        if next.status != quota.status {
+            plan.write(Write::update_status(next));
+        }
+        if !errors.is_empty() {
+            plan.fail(errors);
+        }
+        Ok(plan)
+    }
+}
+
+/// Admission charges a quota before the object is stored. A recalculation at that moment would undo the charge.
+fn is_only_charged(old: &ResourceQuota, new: &ResourceQuota) -> bool {
+    old.spec == new.spec && new.spec.hard == new.status.hard
+}
+
+/// Queues the quotas of an object's namespace when the object is deleted, or when an update may change its usage.
+fn replenish<K: BuiltIn>(changes_usage: fn(&K, &K) -> bool) -> Watch {
+    Watch::new(move |delta: &Delta<K>, view: &View| match (&delta.old, &delta.new) {
+        (Some(old), new) if new.as_ref().is_none_or(|new| changes_usage(old, new)) => quotas_in(old.namespace(), view),
+        _ => Vec::new(),
+    })
+}
+
+fn quotas_in(namespace: &str, view: &View) -> Vec<Key> {
+    view.list::<ResourceQuota>(namespace).iter().map(|quota| Key::from_object(&**quota)).collect()
+}
+
+fn evaluator(resource: &Resource) -> Evaluator {
+    Evaluator::of(&resource.group, &resource.plural)
+}
+
+/// The usage of one quota, summed over the resources that have been added.
+struct Usage<'a> {
+    quota: &'a ResourceQuota,
+    quota_json: Value,
+    now: OffsetDateTime,
+    used: Amounts,
+}
+
+impl Usage<'_> {
+    /// The names in the quota that no added resource has.
+    fn uncounted(&self) -> impl Iterator<Item = &Str> {
+        self.quota.spec.hard.keys().filter(|name| !self.used.contains_key(name.as_str()))
+    }
+
+    /// Calls `objects` only if the quota limits this resource.
+    fn add<I: Iterator<Item = Value>>(&mut self, resource: &Resource, objects: impl FnOnce() -> I) {
+        let evaluator = evaluator(resource);
+        let limited: Vec<&Str> = self.quota.spec.hard.keys().filter(|name| evaluator.has(name)).collect();
+        if limited.is_empty() {
+            return;
+        }
+        for name in limited {
+            self.used.entry(name.into()).or_insert(Quantity::ZERO);
+        }
+        for usage in objects().map(|object| evaluator.usage(&object, self.now)) {
+            if usage.is_of(&self.quota_json) {
+                amounts::add(&mut self.used, &usage.amounts);
+            }
+        }
+    }
+
+    fn add_cached<K: BuiltIn>(&mut self, view: &View) {
+        let namespace = self.quota.namespace();
+        self.add(&Resource::of::<K>(), || view.list::<K>(namespace).into_iter().map(|object| object.to_json()));
+    }
+
+    /// Lists the resources without an informer, such as custom ones, from the API server.
+    fn add_unwatched(&mut self, view: &View) -> Result<ListErrors, Stop> {
+        let discovery = Discovery::read(view)?;
+        let is_limited = |resource: &&Resource| self.uncounted().any(|name| evaluator(resource).has(name));
+        let listable = discovery.preferred().filter(|served| served.resource.namespaced && served.supports(&["list"]));
+        let limited: Vec<&Resource> = listable.map(|served| &served.resource).filter(is_limited).collect();
+        let reads = limited.iter().map(|resource| Read::json_list(resource, self.quota.namespace())).collect();
+        let mut errors = ListErrors::default();
+        for (resource, response) in limited.into_iter().zip(view.read_all(reads)?) {
+            match response {
+                Ok(objects) => self.add(resource, || objects.iter().cloned()),
+                Err(error) => errors.lists.push(error),
+            }
+        }
+        if self.uncounted().next().is_some() {
+            errors.discovery = discovery.failures;
+        }
+        Ok(errors)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_new_limit_triggers_a_recalculation_and_a_charge_does_not() {
+        let quota = |limit: &str, used: &str| {
+            let status = json!({"hard": {"pods": "1"}, "used": {"pods": used}});
+            ResourceQuota::from_json(&json!({"spec": {"hard": {"pods": limit}}, "status": status})).unwrap()
+        };
+        assert!(is_only_charged(&quota("1", "0"), &quota("1", "1")));
+        assert!(!is_only_charged(&quota("1", "0"), &quota("2", "0")));
+    }
+
+    #[test]
+    fn usage_is_summed_over_the_cached_objects_of_the_namespace() {
+        let pod = |namespace: &str, name: &str, phase: &str| {
+            let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "300m"}}}]});
+            let metadata = json!({"namespace": namespace, "name": name});
+            Pod::from_json(&json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}})).unwrap()
+        };
+        let hard = json!({"cpu": "2", "pods": "5", "resourcequotas": "1", "secrets": "1"});
+        let quota = json!({"metadata": {"namespace": "a", "name": "q"}, "spec": {"hard": hard}});
+        let view = View::fixed()
+            .with(ResourceQuota::from_json(&quota).unwrap())
+            .with(pod("a", "x", "Running"))
+            .with(pod("a", "y", "Pending"))
+            .with(pod("a", "z", "Failed"))
+            .with(pod("b", "x", "Running"));
+        let plan = ResourceQuotas.plan(&Key::new("a", "q"), &view, OffsetDateTime::UNIX_EPOCH).unwrap();
+        let [crate::runner::Step::One(write)] = plan.steps.as_slice() else { panic!("one write is planned") };
+        let used = json!({"cpu": "600m", "pods": "2", "resourcequotas": "1", "secrets": "0"});
+        assert_eq!(write.object::<ResourceQuota>().unwrap().status.to_json(), json!({"hard": hard, "used": used}));
+    }
+}

@@ -1,0 +1,317 @@
+//! The horizontal pod autoscaler (`pkg/controller/podautoscaler/`): scales a workload by its metrics every 15 seconds.
+//!
+//! | step | where |
+//! |---|---|
+//! | reading the metrics APIs | `client.rs` |
+//! | a replica count for each entry of `spec.metrics` | `metrics.rs`, `replicas.rs` |
+//! | stabilization and rate limits | `behavior.rs` |
+//! | autoscalers that control the same pods | `selectors.rs` |
+
+mod behavior;
+mod client;
+mod metrics;
+mod replicas;
+mod selectors;
+#[cfg(test)]
+mod tests;
+
+use std::{sync::Arc, time::Duration};
+
+use api_client::{Key, Resource};
+use api_types::{
+    ApiObject, List, Str,
+    autoscaling::{
+        HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition,
+        HorizontalPodAutoscalerConditionType::{self as ConditionType, AbleToScale, ScalingActive, ScalingLimited},
+        HorizontalPodAutoscalerStatus, MetricStatus,
+    },
+    autoscaling_v1::Scale,
+    core::Pod,
+    meta::ConditionStatus,
+};
+use schema::{LabelSelector, SelectorError};
+use time::OffsetDateTime;
+
+use crate::{
+    objects::{scale, status::until},
+    runner::{Action, Controller, Event, Plan, Planned, Stop, View, Watch, Write},
+};
+use behavior::{DESIRED_WITHIN_RANGE, History, Tolerances};
+use client::MetricsClient;
+use metrics::{Evaluator, Proposal};
+use replicas::ReplicaCalculator;
+use selectors::Selectors;
+
+const SYNC_PERIOD: Duration = Duration::from_secs(15);
+
+#[derive(Default)]
+pub struct Autoscaler {
+    selectors: Selectors,
+}
+
+/// What one sync of an autoscaler passes to the next.
+#[derive(Clone)]
+struct LastSync {
+    at: OffsetDateTime,
+    generation: i64,
+    history: History,
+}
+
+/// Why the target's pods are not known.
+#[derive(Debug, thiserror::Error)]
+enum SelectionError {
+    #[error("selector is required")]
+    Missing,
+    #[error("couldn't convert selector into a corresponding internal selector object: {0}")]
+    Invalid(SelectorError),
+    #[error("the pods selected by {selector} are also controlled by HPA {}", others.join(", "))]
+    Ambiguous { selector: Str, others: Vec<Str> },
+}
+
+impl Controller for Autoscaler {
+    fn watches(&self) -> Vec<Watch> {
+        vec![Watch::each::<HorizontalPodAutoscaler>(), Watch::cache_only::<Pod>()]
+    }
+
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let mut plan = Plan::none();
+        let Some(hpa) = view.by_key::<HorizontalPodAutoscaler>(key) else {
+            self.selectors.set(key, None);
+            return Ok(plan);
+        };
+        // The autoscaler's own status update must not cause an early sync.
+        let last = view.state::<LastSync>();
+        if let Some(last) = last.filter(|last| last.generation == hpa.metadata.generation)
+            && let Some(left) = until(last.at + SYNC_PERIOD, now)
+        {
+            plan.requeue_after(left);
+            plan.set_state(last.clone());
+            return Ok(plan);
+        }
+        plan.requeue_after(SYNC_PERIOD);
+        let history = last.map(|last| last.history.clone()).unwrap_or_default();
+        let status = hpa.status.clone();
+        let mut sync = AutoscalerSync { hpa: &hpa, selectors: &self.selectors, view, now, history, status, plan };
+        let target = sync.get_scale()?;
+        self.selectors.set(key, target.as_ref().and_then(|(_, scale)| scale.status.selector.non_empty()));
+        let mut rescaled_to = None;
+        if let Some((resource, scale)) = target
+            && let Some((replicas, reason)) = sync.decide(&scale)?
+        {
+            sync.rescale(&resource, &scale, replicas, &reason);
+            rescaled_to = Some(replicas);
+        }
+        Ok(sync.finish(rescaled_to))
+    }
+}
+
+struct AutoscalerSync<'a> {
+    hpa: &'a HorizontalPodAutoscaler,
+    selectors: &'a Selectors,
+    view: &'a View,
+    now: OffsetDateTime,
+    history: History,
+    /// The status to write.
+    status: HorizontalPodAutoscalerStatus,
+    plan: Plan,
+}
+
+impl AutoscalerSync<'_> {
+    fn warn(&mut self, reason: &'static str, message: &str) {
+        self.plan.events.push(Event::warning(self.hpa, reason, message));
+    }
+
+    fn set_condition(&mut self, type_: ConditionType, holds: bool, reason: &str, message: &str) {
+        set_condition(&mut self.status, type_, holds, reason, message, self.now);
+    }
+
+    /// The target's resource and scale. A failure is reported in the status.
+    fn get_scale(&mut self) -> Result<Option<(Resource, Arc<Scale>)>, Stop> {
+        let target = &self.hpa.spec.scale_target_ref;
+        let error = match scale::resource(self.view, &target.api_version, &target.kind)? {
+            Ok(resource) => match scale::get(self.view, &resource, self.hpa.namespace(), &target.name)? {
+                Ok(scale) => {
+                    let message = "the HPA controller was able to get the target's current scale";
+                    self.set_condition(AbleToScale, true, "SucceededGetScale", message);
+                    return Ok(Some((resource, scale)));
+                }
+                Err(error) => error.to_string(),
+            },
+            Err(error) => error.to_string(),
+        };
+        self.warn("FailedGetScale", &error);
+        let message = format!("the HPA controller was unable to get the target's current scale: {error}");
+        self.set_condition(AbleToScale, false, "FailedGetScale", &message);
+        Ok(None)
+    }
+
+    /// The new replica count and the reason for it, if the count changes.
+    fn decide(&mut self, scale: &Scale) -> Result<Option<(i32, String)>, Stop> {
+        let (spec, current) = (&self.hpa.spec, scale.spec.replicas);
+        let min = spec.min_replicas.unwrap_or(1);
+        self.history.refresh(current, self.now);
+        self.status.current_replicas = current;
+        self.status.current_metrics = List::new();
+        let (desired, reason) = if current == 0 {
+            let message = "scaling is disabled since the replica count of the target is zero";
+            self.set_condition(ScalingActive, false, "ScalingDisabled", message);
+            (current, String::new())
+        } else if current > spec.max_replicas {
+            (spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".into())
+        } else if current < min {
+            (min, "Current number of replicas below Spec.MinReplicas".into())
+        } else {
+            let Some(proposal) = self.compute_replicas_for_metrics(scale)? else { return Ok(None) };
+            let normalized = self.history.normalize(spec, current, proposal.replicas, self.now);
+            let (reason, message) = normalized.stabilization;
+            self.set_condition(AbleToScale, true, reason, message);
+            let (reason, message) = normalized.limit.unwrap_or(DESIRED_WITHIN_RANGE);
+            self.set_condition(ScalingLimited, normalized.limit.is_some(), reason, message);
+            // Stabilization never moves the count against the proposal.
+            let reason = if proposal.replicas > current {
+                format!("{} above target", proposal.description)
+            } else {
+                "All metrics below target".into()
+            };
+            (normalized.replicas, reason)
+        };
+        self.status.desired_replicas = desired;
+        Ok((desired != current).then_some((desired, reason)))
+    }
+
+    fn select_pods(&self, selector: &Str) -> Result<Vec<Arc<Pod>>, SelectionError> {
+        let text = selector.non_empty().ok_or(SelectionError::Missing)?;
+        let parsed = LabelSelector::parse(text).map_err(SelectionError::Invalid)?;
+        let mut pods = self.view.list::<Pod>(self.hpa.namespace());
+        pods.retain(|pod| pod.labels().matches(&parsed));
+        let others = self.selectors.overlapping(self.hpa, &pods, self.view);
+        if others.is_empty() { Ok(pods) } else { Err(SelectionError::Ambiguous { selector: selector.clone(), others }) }
+    }
+
+    fn report_selection_error(&mut self, error: &SelectionError) {
+        let message = error.to_string();
+        let (event_reason, reason, explanation) = match error {
+            SelectionError::Missing => {
+                ("SelectorRequired", "InvalidSelector", "the HPA target's scale is missing a selector")
+            }
+            SelectionError::Invalid(_) => ("InvalidSelector", "InvalidSelector", message.as_str()),
+            SelectionError::Ambiguous { .. } => ("AmbiguousSelector", "AmbiguousSelector", message.as_str()),
+        };
+        self.warn(event_reason, &message);
+        self.set_condition(ScalingActive, false, reason, explanation);
+        self.warn("FailedComputeMetricsReplicas", &message);
+    }
+
+    /// The highest proposal of all metrics. While any metric fails, the target may scale up but not down.
+    fn compute_replicas_for_metrics(&mut self, scale: &Scale) -> Result<Option<Proposal>, Stop> {
+        let pods = match self.select_pods(&scale.status.selector) {
+            Ok(pods) => pods,
+            Err(error) => {
+                self.report_selection_error(&error);
+                return Ok(None);
+            }
+        };
+        let (hpa, current) = (self.hpa, scale.spec.replicas);
+        let evaluator = Evaluator {
+            client: MetricsClient { view: self.view, namespace: hpa.namespace(), pod_selector: &scale.status.selector },
+            calculator: ReplicaCalculator {
+                pods: &pods,
+                current,
+                status_replicas: scale.status.replicas,
+                tolerances: Tolerances::of(&hpa.spec),
+                now: self.now,
+            },
+        };
+        let (mut highest, mut failures) = (None::<Proposal>, Vec::new());
+        for metric in &hpa.spec.metrics {
+            match evaluator.evaluate(metric)? {
+                Ok(proposal) => {
+                    self.status.current_metrics.push(proposal.status.clone());
+                    if highest.as_ref().is_none_or(|highest| proposal.replicas > highest.replicas) {
+                        highest = Some(proposal);
+                    }
+                }
+                Err(error) => {
+                    // An empty entry keeps the list parallel to `spec.metrics`.
+                    self.status.current_metrics.push(MetricStatus::default());
+                    let (reason, subject) = metrics::describe_failure(metric);
+                    self.warn(reason, &error.to_string());
+                    failures.push((reason, subject, error));
+                }
+            }
+        }
+        if let Some((reason, subject, error)) = failures.first()
+            && highest.as_ref().is_none_or(|highest| highest.replicas < current)
+        {
+            let message = format!("the HPA was unable to compute the replica count: {error}");
+            self.set_condition(ScalingActive, false, reason, &message);
+            let (invalid, all) = (failures.len(), hpa.spec.metrics.len());
+            let message = format!(
+                "invalid metrics ({invalid} invalid out of {all}), first error is: failed to get {subject}: {error}"
+            );
+            self.warn("FailedComputeMetricsReplicas", &message);
+            return Ok(None);
+        }
+        let description = highest.as_ref().map_or("", |highest| &highest.description);
+        let message = format!("the HPA was able to successfully calculate a replica count from {description}");
+        self.set_condition(ScalingActive, true, "ValidMetricFound", &message);
+        Ok(highest)
+    }
+
+    fn rescale(&mut self, resource: &Resource, scale: &Scale, replicas: i32, reason: &str) {
+        self.history.record_scale_event(scale.spec.replicas, replicas, self.now);
+        let (key, mut scale) = (Key::from_object(scale), scale.clone());
+        scale.spec.replicas = replicas;
+        let message = format!("New size: {replicas}; reason: {reason}");
+        let update = Write::new(resource, key, Action::Update { subresource: "scale", object: Arc::new(scale) })
+            .on_success(Event::normal(self.hpa, "SuccessfulRescale", message.clone()))
+            .on_failure(Event::warning(self.hpa, "FailedRescale", message + "; error: "));
+        self.plan.write(update);
+    }
+
+    /// Writes the status after the scale, so that it can report how that update went.
+    fn finish(self, rescaled_to: Option<i32>) -> Plan {
+        let Self { hpa, now, history, mut status, mut plan, .. } = self;
+        plan.set_state(LastSync { at: now, generation: hpa.metadata.generation, history });
+        let hpa = hpa.clone();
+        plan.then(move |outcome| {
+            match rescaled_to {
+                Some(_) if outcome.failed => {
+                    let error = outcome.error.as_ref().map_or("it has just been changed".into(), ToString::to_string);
+                    let message = format!("the HPA controller was unable to update the target scale: {error}");
+                    set_condition(&mut status, AbleToScale, false, "FailedUpdateScale", &message, now);
+                    status.desired_replicas = hpa.status.desired_replicas;
+                }
+                Some(replicas) => {
+                    let message = format!("the HPA controller was able to update the target scale to {replicas}");
+                    set_condition(&mut status, AbleToScale, true, "SucceededRescale", &message, now);
+                    status.last_scale_time = Some(now.into());
+                }
+                None => {}
+            }
+            if status == hpa.status {
+                return Vec::new();
+            }
+            vec![Write::update_status(HorizontalPodAutoscaler { status, ..hpa })]
+        });
+        plan
+    }
+}
+
+/// The transition time changes only with the status.
+fn set_condition(
+    status: &mut HorizontalPodAutoscalerStatus,
+    type_: ConditionType,
+    holds: bool,
+    reason: &str,
+    message: &str,
+    now: OffsetDateTime,
+) {
+    let holds = ConditionStatus::from(holds);
+    let base = match status.conditions.find(&type_) {
+        Some(current) if current.status == holds => current.clone(),
+        _ => HorizontalPodAutoscalerCondition { last_transition_time: Some(now.into()), ..Default::default() },
+    };
+    let (reason, message) = (reason.into(), message.into());
+    status.conditions.set(HorizontalPodAutoscalerCondition { type_, status: holds, reason, message, ..base });
+}

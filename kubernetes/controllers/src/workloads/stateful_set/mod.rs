@@ -1,0 +1,119 @@
+//! The StatefulSet controller (`pkg/controller/statefulset/`). Its pods have ordinals, and keep their names and volumes.
+//!
+//! | file | job |
+//! |---|---|
+//! | `control.rs` | creates, scales down and updates the pods in order |
+//! | `identity.rs` | a pod's ordinal, name and labels |
+//! | `storage.rs` | a pod's claims and their retention policy |
+
+mod control;
+mod identity;
+mod storage;
+
+use std::sync::Arc;
+
+use api_client::Key;
+use api_types::{
+    ApiObject,
+    apps::{ControllerRevision, StatefulSet, StatefulSetStatus, StatefulSetUpdateStrategyType},
+    core::{PersistentVolumeClaim, Pod, PodPhase},
+};
+use time::OffsetDateTime;
+
+use crate::{
+    objects::{
+        controller_ref::{self, Claimed, ControllerRefManager},
+        pods,
+        status::count,
+    },
+    runner::{Controller, Plan, Planned, Step, View, Watch, Write},
+    workloads::history::History,
+};
+use control::Control;
+use identity::revision_of;
+
+pub struct StatefulSets;
+
+impl Controller for StatefulSets {
+    fn watches(&self) -> Vec<Watch> {
+        vec![
+            Watch::each::<StatefulSet>(),
+            controller_ref::watch::<Pod, StatefulSet>(),
+            Watch::cache_only::<PersistentVolumeClaim>(),
+            Watch::cache_only::<ControllerRevision>(),
+        ]
+    }
+
+    fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let Some(set) = view.by_key::<StatefulSet>(key) else { return Ok(Plan::none()) };
+        let history = match History::claim(&*set, view)? {
+            Ok(history) => history,
+            Err(pending) => return Ok(pending),
+        };
+        let is_member = |pod: &Pod| identity::is_member_of(pod, &set);
+        let pods = match ControllerRefManager::new(&*set).claim_matching(view, |_| true, is_member)? {
+            Claimed::Objects(pods) => pods,
+            Claimed::Pending(plan) => return Ok(plan),
+        };
+
+        let update = history.update_revision(&*set, view);
+        let current = history.by_name(&set.status.current_revision).unwrap_or(&update.revision);
+        let mut status = calculate_status(&set, &pods, current, &update.revision, now);
+        status.collision_count = Some(update.collision_count);
+        let writes_revision = update.write.is_some();
+        let mut plan = update.write.map_or_else(Plan::none, Plan::from);
+        if !set.is_deleted() {
+            let control = Control::new(&set, &pods, current, &update.revision, view, now);
+            if control.scale(&mut plan) && control.update_one_pod(&mut plan) {
+                status.current_replicas = (status.current_replicas - 1).max(0);
+            }
+        }
+        let is_live = |revision: &ControllerRevision| {
+            let mut used =
+                [current.name(), update.revision.name()].into_iter().chain(pods.iter().map(|pod| revision_of(pod)));
+            used.any(|name| name == revision.name())
+        };
+        plan.regardless(Step::Parallel(history.truncate(&*set, is_live)));
+        if status.ready_replicas != status.available_replicas {
+            pods::requeue_when_available(&mut plan, &pods, set.spec.min_ready_seconds, now);
+        }
+        plan.then(move |outcome| {
+            // The status must not name a revision that may not have been stored.
+            if status == set.status || outcome.failed && writes_revision {
+                return Vec::new();
+            }
+            vec![Write::update_status(StatefulSet { status, ..(*set).clone() })]
+        });
+        Ok(plan)
+    }
+}
+
+fn calculate_status(
+    set: &StatefulSet,
+    pods: &[Arc<Pod>],
+    current: &ControllerRevision,
+    update: &ControllerRevision,
+    now: OffsetDateTime,
+) -> StatefulSetStatus {
+    let number = |counts: &dyn Fn(&Pod) -> bool| count(pods.iter().filter(|pod| counts(pod)).count());
+    let is_ready = |pod: &Pod| pod.status.phase == PodPhase::Running && pod.is_ready();
+    let at = |revision: &ControllerRevision| number(&|pod| !pod.is_deleted() && revision_of(pod) == revision.name());
+    let mut status = StatefulSetStatus {
+        observed_generation: set.metadata.generation,
+        current_revision: current.metadata.name.clone(),
+        update_revision: update.metadata.name.clone(),
+        replicas: count(pods.len()),
+        ready_replicas: number(&is_ready),
+        available_replicas: number(&|pod| is_ready(pod) && pods::is_available(pod, set.spec.min_ready_seconds, now)),
+        current_replicas: at(current),
+        updated_replicas: at(update),
+        ..set.status.clone()
+    };
+    let is_complete = set.spec.update_strategy.type_ == StatefulSetUpdateStrategyType::RollingUpdate
+        && [status.updated_replicas, status.ready_replicas, status.replicas] == [set.spec.replicas.unwrap_or(1); 3];
+    if is_complete {
+        status.current_replicas = status.updated_replicas;
+        status.current_revision = status.update_revision.clone();
+    }
+    status
+}
