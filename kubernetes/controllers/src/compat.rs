@@ -1,5 +1,5 @@
-//! The controller API for JSON objects. Nothing in this crate uses it, and no runner executes it. It remains so that code
-//! which names these items keeps compiling. The typed equivalents, with their documentation, are in `runner/`.
+//! The controller API for JSON objects. Nothing in this crate uses it, and no runner executes it. It remains so that
+//! code which names these items keeps compiling. The typed equivalents, with their documentation, are in `runner/`.
 
 use std::{sync::Arc, time::Duration};
 

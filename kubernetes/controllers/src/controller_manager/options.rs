@@ -83,7 +83,8 @@ impl Options {
         Ok(())
     }
 
-    /// Whether `--controllers` enables a controller. The first item with its name decides; `*` enables the default ones.
+    /// Whether `--controllers` enables a controller. The first item with its name decides; `*` enables the default
+    /// ones.
     pub(super) fn is_enabled(&self, name: &str, by_default: bool) -> bool {
         for item in &self.controllers {
             let disabled = item.strip_prefix('-');

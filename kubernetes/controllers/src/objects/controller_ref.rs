@@ -1,5 +1,5 @@
-//! The ControllerRef manager (`pkg/controller/controller_ref_manager.go`). An owner adopts the orphans that its selector
-//! matches, and releases its own objects that the selector no longer matches.
+//! The ControllerRef manager (`pkg/controller/controller_ref_manager.go`). An owner adopts the orphans that its
+//! selector matches, and releases its own objects that the selector no longer matches.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ macro_rules! owners_with_label_selector {
 
             fn selects_everything(&self) -> bool {
                 let selector = self.spec.selector.as_deref();
-                selector.is_some_and(|selector| selector.match_labels.is_empty() && selector.match_expressions.is_empty())
+                selector.is_some_and(|own| own.match_labels.is_empty() && own.match_expressions.is_empty())
             }
 
             fn matcher(&self) -> impl Fn(&Labels) -> bool {

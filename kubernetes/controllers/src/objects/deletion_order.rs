@@ -11,8 +11,8 @@ use time::OffsetDateTime;
 
 use super::pods;
 
-/// Puts the pods to delete first. `related` are the pods of the same workload: a pod goes earlier if many of them run on
-/// its node.
+/// Puts the pods to delete first. `related` are the pods of the same workload: a pod goes earlier if many of them run
+/// on its node.
 pub fn sort_for_deletion(pods: &mut [Arc<Pod>], related: &[Arc<Pod>], now: OffsetDateTime) {
     let mut on_node: HashMap<&str, usize> = HashMap::new();
     for pod in related.iter().filter(|pod| pods::is_active(pod)) {

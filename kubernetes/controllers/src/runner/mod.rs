@@ -61,8 +61,8 @@ pub trait Controller: Send + Sync + 'static {
         Duration::from_secs(1000)
     }
 
-    /// Whether a key that keeps causing writes is synced at most 20 times a second. This suits controllers that summarize
-    /// many pods in one object.
+    /// Whether a key that keeps causing writes is synced at most 20 times a second. This suits controllers that
+    /// summarize many pods in one object.
     fn batches_updates(&self) -> bool {
         false
     }

@@ -43,8 +43,8 @@ pub struct Plan {
     pub requeue_after: Option<Duration>,
     /// The writes are still sent, and then the key is retried with backoff.
     pub error: Option<BoxError>,
-    /// What the next plan for this key gets from [`View::state`](super::View::state). A restart loses it, so only timing
-    /// may depend on it.
+    /// What the next plan for this key gets from [`View::state`](super::View::state). A restart loses it, so only
+    /// timing may depend on it.
     pub state: Option<State>,
 }
 

@@ -187,7 +187,8 @@ mod tests {
 
     /// A template as the API server returns it, with a field of a newer version whose keys are not sorted.
     const TEMPLATE: &str = r#"{"metadata":{"labels":{"app":"db"}},"spec":{"containers":[{"name":"c","image":"db:1",
-        "args":["a<b"],"resources":{"limits":{"cpu":"500m","memory":"1Gi"}}}],"securityContext":{},"future":{"z":1,"a":2}}}"#;
+        "args":["a<b"],"resources":{"limits":{"cpu":"500m","memory":"1Gi"}}}],
+        "securityContext":{},"future":{"z":1,"a":2}}}"#;
 
     fn owner<O: Revisioned>() -> O {
         let spec = format!(r#"{{"selector":{{"matchLabels":{{"app":"db"}}}},"template":{TEMPLATE}}}"#);

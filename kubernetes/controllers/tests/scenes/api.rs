@@ -338,7 +338,8 @@ impl State {
         let items: Vec<_> = running
             .map(|(_, pod)| {
                 let time = schema::time::format(now());
-                json!({"metadata": {"name": pod.name()}, "timestamp": time, "window": "0s", "containers": [{"name": "c", "usage": load}]})
+                let containers = json!([{"name": "c", "usage": load}]);
+                json!({"metadata": {"name": pod.name()}, "timestamp": time, "window": "0s", "containers": containers})
             })
             .collect();
         Ok(json!({"items": items}))
@@ -351,9 +352,10 @@ impl State {
             labels.map(|(label, value)| format!("{label}={}", value.as_str().expect("text"))).collect();
         let status = json!({"replicas": object.int("/status/replicas").unwrap_or(0), "selector": selector.join(",")});
         let spec = json!({"replicas": object["spec"]["replicas"]});
-        Ok(
-            json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": object["metadata"], "spec": spec, "status": status}),
-        )
+        Ok(json!({
+            "kind": "Scale", "apiVersion": "autoscaling/v1",
+            "metadata": object["metadata"], "spec": spec, "status": status,
+        }))
     }
 
     fn read_page(&mut self, target: &Target) -> ApiResult {

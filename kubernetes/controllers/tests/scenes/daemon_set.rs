@@ -9,7 +9,8 @@ use crate::stage::{Stage, play};
 const CONTROLLERS: &[&str] = &["daemonset-controller"];
 
 fn node(stage: &Stage, name: &str, labels: Value, taints: Value) {
-    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}, "spec": {"taints": taints}});
+    let metadata = json!({"name": name, "labels": labels});
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": {"taints": taints}});
     stage.api.create(&NODES, node);
 }
 
@@ -20,7 +21,10 @@ fn set(rolling: Value) -> Value {
             "revisionHistoryLimit": 10,
             "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": rolling},
             "selector": {"matchLabels": {"app": "agent"}},
-            "template": {"metadata": {"labels": {"app": "agent"}}, "spec": {"containers": [{"name": "c", "image": "1"}]}},
+            "template": {
+                "metadata": {"labels": {"app": "agent"}},
+                "spec": {"containers": [{"name": "c", "image": "1"}]},
+            },
         },
     })
 }

@@ -1,5 +1,5 @@
-//! A fake scheduler and kubelet for all nodes, controlled by pod annotations. `fake/exit` terminates the containers with
-//! that code, `fake/ready: "false"` keeps the pod unready, and `fake/stay` makes its termination take ten seconds.
+//! A fake scheduler and kubelet for all nodes, controlled by pod annotations. `fake/exit` terminates the containers
+//! with that code, `fake/ready: "false"` keeps the pod unready, and `fake/stay` makes its termination take ten seconds.
 
 use std::time::Duration;
 
@@ -65,9 +65,8 @@ fn wants_ready(pod: &Object) -> bool {
 }
 
 fn node_for(api: &Api, pod: &Object) -> Option<String> {
-    let wanted = pod.pointer(
-        "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0/values/0",
-    );
+    let wanted = pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+        .pointer("/nodeSelectorTerms/0/matchFields/0/values/0");
     match wanted {
         Some(node) => Some(node.as_str()?.to_owned()),
         None => Some(api.list(&NODES).first().map_or("n1".to_owned(), |node| node.name().to_owned())),
@@ -78,7 +77,8 @@ fn start(pod: &mut Object) {
     let time = schema::time::format(now());
     let ready = if wants_ready(pod) { "True" } else { "False" };
     let containers = pod.items("/spec/containers").iter().map(|container| {
-        json!({"name": container["name"], "restartCount": 0, "ready": ready == "True", "state": {"running": {"startedAt": time}}})
+        let state = json!({"running": {"startedAt": time}});
+        json!({"name": container["name"], "restartCount": 0, "ready": ready == "True", "state": state})
     });
     let containers: Vec<Value> = containers.collect();
     pod["status"] = json!({

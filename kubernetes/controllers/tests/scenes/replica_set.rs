@@ -10,7 +10,8 @@ const CONTROLLERS: &[&str] = &["replicaset-controller", "replicationcontroller-c
 fn a_replica_set_adopts_releases_and_scales_down() {
     play(CONTROLLERS, async |stage| {
         let spec = json!({"containers": [{"name": "c", "image": "a"}]});
-        let lone = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "lone", "labels": {"app": "x"}}, "spec": spec});
+        let metadata = json!({"name": "lone", "labels": {"app": "x"}});
+        let lone = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
         stage.api.create(&PODS, lone);
         stage.api.create(
             &REPLICA_SETS,
@@ -49,15 +50,21 @@ fn a_replica_set_adopts_releases_and_scales_down() {
 #[test]
 fn a_replication_controller_keeps_its_pods() {
     play(CONTROLLERS, async |stage| {
-        stage.api.create(&REPLICATION_CONTROLLERS, json!({
-            "apiVersion": "v1", "kind": "ReplicationController", "metadata": {"name": "mysql"},
-            "spec": {
-                "replicas": 2,
-                "minReadySeconds": 30,
-                "selector": {"app": "blog"},
-                "template": {"metadata": {"labels": {"app": "blog"}}, "spec": {"containers": [{"name": "c", "image": "a"}]}},
-            },
-        }));
+        stage.api.create(
+            &REPLICATION_CONTROLLERS,
+            json!({
+                "apiVersion": "v1", "kind": "ReplicationController", "metadata": {"name": "mysql"},
+                "spec": {
+                    "replicas": 2,
+                    "minReadySeconds": 30,
+                    "selector": {"app": "blog"},
+                    "template": {
+                        "metadata": {"labels": {"app": "blog"}},
+                        "spec": {"containers": [{"name": "c", "image": "a"}]},
+                    },
+                },
+            }),
+        );
         stage.wait(20).await;
         assert_eq!(stage.get(&REPLICATION_CONTROLLERS, "mysql").int("/status/readyReplicas"), Some(2));
         assert_eq!(stage.get(&REPLICATION_CONTROLLERS, "mysql").int("/status/availableReplicas"), None);

@@ -54,7 +54,10 @@ impl Served {
         };
         let api_version = first.api_version();
         let verbs = ["get", "list", "watch", "delete", "patch"];
-        let entry = |one: &Resource| json!({"name": one.plural, "kind": one.kind, "namespaced": one.namespaced, "verbs": verbs});
+        let entry = |one: &Resource| {
+            let Resource { plural, kind, namespaced, .. } = one;
+            json!({"name": plural, "kind": kind, "namespaced": namespaced, "verbs": verbs})
+        };
         is_list.then(|| (200, json!({"groupVersion": api_version, "resources": own.map(entry).collect::<Value>()})))
     }
 
@@ -67,7 +70,7 @@ impl Served {
                 versions.push(version);
             }
         }
-        let group = |(name, versions): (_, Vec<_>)| json!({"name": name, "preferredVersion": versions[0], "versions": versions});
+        let group = |(name, all): (_, Vec<_>)| json!({"name": name, "preferredVersion": all[0], "versions": all});
         json!({"groups": groups.into_iter().map(group).collect::<Value>()})
     }
 }

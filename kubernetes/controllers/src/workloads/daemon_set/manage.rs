@@ -56,7 +56,8 @@ pub fn manage(sync: &mut Sync<'_>, nodes: &[NodePods], previous: Option<&FailedP
     }
 }
 
-/// Returns the node's other pods, oldest first. Failed pods are deleted with backoff, to avoid a hot loop with the kubelet.
+/// Returns the node's other pods, oldest first. Failed pods are deleted with backoff, to avoid a hot loop with the
+/// kubelet.
 fn delete_terminal_pods(sync: &mut Sync<'_>, node: &NodePods, backoffs: &mut HashMap<Str, Backoff>) -> Vec<Arc<Pod>> {
     let now = sync.now.unix_timestamp();
     let last = backoffs.get(&node.name).copied();

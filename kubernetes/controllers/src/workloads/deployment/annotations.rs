@@ -1,4 +1,5 @@
-//! The annotations of a Deployment's ReplicaSets: their revision, and the Deployment's replicas when they were last scaled.
+//! The annotations of a Deployment's ReplicaSets: their revision, and the Deployment's replicas when they were last
+//! scaled.
 
 use api_types::{
     ApiObject, Str,

@@ -1,5 +1,5 @@
-//! The Deployment controller (`pkg/controller/deployment/`). A rollout scales one ReplicaSet up while the older ones scale
-//! down. Old ReplicaSets stay, empty, as revisions to roll back to.
+//! The Deployment controller (`pkg/controller/deployment/`). A rollout scales one ReplicaSet up while the older ones
+//! scale down. Old ReplicaSets stay, empty, as revisions to roll back to.
 //!
 //! | file | job |
 //! |---|---|

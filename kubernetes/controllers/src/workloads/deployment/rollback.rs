@@ -1,4 +1,5 @@
-//! Rolls back to the revision that the deprecated annotation names. `kubectl rollout undo` writes the old template itself.
+//! Rolls back to the revision that the deprecated annotation names. `kubectl rollout undo` writes the old template
+//! itself.
 
 use api_types::{ApiObject, apps::Deployment};
 

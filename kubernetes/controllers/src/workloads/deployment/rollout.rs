@@ -1,5 +1,5 @@
-//! A Deployment with its ReplicaSets during one sync. The strategies change copies. [`Rollout::finish`] then writes each
-//! changed ReplicaSet once, and the status after them.
+//! A Deployment with its ReplicaSets during one sync. The strategies change copies. [`Rollout::finish`] then writes
+//! each changed ReplicaSet once, and the status after them.
 
 use std::sync::Arc;
 
@@ -134,8 +134,8 @@ impl Rollout {
         }
     }
 
-    /// Creates the new ReplicaSet if there is none. Returns false if its name is taken: the collision count then goes up,
-    /// and the next sync tries another name.
+    /// Creates the new ReplicaSet if there is none. Returns false if its name is taken: the collision count then goes
+    /// up, and the next sync tries another name.
     pub fn ensure_new_set(&mut self, view: &View) -> bool {
         if self.new.is_some() {
             return true;
@@ -279,7 +279,10 @@ mod tests {
 
     #[test]
     fn the_replica_set_with_the_same_spelling_stays_the_new_one() {
-        let with_memory = |memory: &str| json!({"spec": {"template": {"spec": {"containers": [{"resources": {"limits": {"memory": memory}}}]}}}});
+        let with_memory = |memory: &str| {
+            let container = json!({"resources": {"limits": {"memory": memory}}});
+            json!({"spec": {"template": {"spec": {"containers": [container]}}}})
+        };
         let find = |wanted: &str, stored: &[&str]| {
             let sets: Vec<_> = stored.iter().map(|one| Arc::new(Json::from_json(&with_memory(one)).unwrap())).collect();
             find_new_replica_set(&Deployment::from_json(&with_memory(wanted)).unwrap(), &sets)

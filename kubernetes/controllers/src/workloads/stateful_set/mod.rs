@@ -1,4 +1,5 @@
-//! The StatefulSet controller (`pkg/controller/statefulset/`). Its pods have ordinals, and keep their names and volumes.
+//! The StatefulSet controller (`pkg/controller/statefulset/`). Its pods have ordinals, and keep their names and
+//! volumes.
 //!
 //! | file | job |
 //! |---|---|

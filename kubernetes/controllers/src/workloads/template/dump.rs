@@ -1,9 +1,10 @@
 //! Prints a pod template as Go's `spew` does. Upstream's `ComputeHash` hashes this text, so ReplicaSets get the same
-//! names as from kube-controller-manager. The printer is generic: it walks the template's JSON along a table of Go types.
+//! names as from kube-controller-manager. The printer is generic: it walks the template's JSON along a table of Go
+//! types.
 //!
-//! `types.tsv` has a line for each struct: its name, then its fields with their types, in the order of their declaration.
-//! A slash introduces the field's JSON name if that differs in more than the first letter. An empty JSON name marks an
-//! embedded struct.
+//! `types.tsv` has a line for each struct: its name, then its fields with their types, in the order of their
+//! declaration. A slash introduces the field's JSON name if that differs in more than the first letter. An empty JSON
+//! name marks an embedded struct.
 
 use std::{collections::HashMap, fmt::Write, sync::LazyLock};
 

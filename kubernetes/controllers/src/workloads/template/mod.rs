@@ -7,8 +7,8 @@ use api_types::{Json, core::PodTemplateSpec};
 /// The label that distinguishes the pods of a Deployment's ReplicaSets.
 pub const POD_TEMPLATE_HASH: &str = "pod-template-hash";
 
-/// Upstream's `EqualIgnoreHash`. Equality is semantic: empty lists and maps equal absent ones, and quantities are compared
-/// by their amounts.
+/// Upstream's `EqualIgnoreHash`. Equality is semantic: empty lists and maps equal absent ones, and quantities are
+/// compared by their amounts.
 pub fn equal_ignore_hash(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
     a.spec == b.spec && without_hash(a).metadata == without_hash(b).metadata
 }
