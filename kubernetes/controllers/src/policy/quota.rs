@@ -3,7 +3,7 @@
 //!
 //! The evaluators are those of the admission plugin, so they take objects as JSON.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use api_client::{
     Delta, Key, Resource,
@@ -18,7 +18,7 @@ use api_types::{
 };
 use schema::{
     Quantity,
-    quota::{Amounts, Kind as Evaluator, amounts},
+    quota::{Amounts, Kind as Evaluator, Usage as ObjectUsage, amounts},
 };
 use serde_json::Value;
 use time::OffsetDateTime;
@@ -46,13 +46,14 @@ impl Controller for ResourceQuotas {
                 (Some(old), Some(new)) if is_only_charged(old, new) => Vec::new(),
                 _ => vec![delta.key()],
             }),
-            replenish::<Pod>(|old, new| old.status.phase != new.status.phase || old.spec != new.spec),
-            replenish::<Service>(|old, new| old.spec != new.spec),
-            replenish::<PersistentVolumeClaim>(|old, new| old.status.phase != new.status.phase || old.spec != new.spec),
+            // The informer merges a waiting addition with later updates, so a pod may first appear as finished.
+            replenish::<Pod>(Pod::is_terminal),
+            replenish::<Service>(|_| false),
+            replenish::<PersistentVolumeClaim>(|_| false),
         ];
         watches.extend(COUNTED.map(|resource| {
             Watch::metadata(resource, |delta, view| match delta.new {
-                None => quotas_in(delta.object().namespace(), view),
+                None => keys(&quotas_limiting(resource, delta.object().namespace(), view)),
                 Some(_) => Vec::new(),
             })
         }));
@@ -95,16 +96,43 @@ fn is_only_charged(old: &ResourceQuota, new: &ResourceQuota) -> bool {
     old.spec == new.spec && new.spec.hard == new.status.hard
 }
 
-/// Queues the quotas of an object's namespace when the object is deleted, or when an update may change its usage.
-fn replenish<K: BuiltIn>(changes_usage: fn(&K, &K) -> bool) -> Watch {
-    Watch::new(move |delta: &Delta<K>, view: &View| match (&delta.old, &delta.new) {
-        (Some(old), new) if new.as_ref().is_none_or(|new| changes_usage(old, new)) => quotas_in(old.namespace(), view),
-        _ => Vec::new(),
+/// Queues the quotas that a change of an object affects (`quota/v1/install/update_filter.go`). No other quota may be
+/// queued: a recalculation undoes the charges for objects that the informers do not show yet. `is_released` says
+/// whether a new object already uses less than admission charged for it.
+fn replenish<K: BuiltIn>(is_released: fn(&K) -> bool) -> Watch {
+    let resource = Resource::of::<K>();
+    Watch::new(move |delta: &Delta<K>, view: &View| {
+        let mut quotas = quotas_limiting(&resource, delta.object().namespace(), view);
+        match (&delta.old, &delta.new) {
+            (None, Some(new)) if !is_released(new) => quotas.clear(),
+            (Some(old), Some(new)) if !quotas.is_empty() => {
+                // The time only decides whether a grace period has passed, which the resync finds out.
+                let usage = |object: &K| evaluator(&resource).usage(&object.to_json(), OffsetDateTime::UNIX_EPOCH);
+                let (old, new) = (usage(old), usage(new));
+                quotas.retain(|quota| charge(&old, quota) != charge(&new, quota));
+            }
+            _ => {}
+        }
+        keys(&quotas)
     })
 }
 
-fn quotas_in(namespace: &str, view: &View) -> Vec<Key> {
-    view.list::<ResourceQuota>(namespace).iter().map(|quota| Key::from_object(&**quota)).collect()
+/// The quotas of a namespace that limit this resource.
+fn quotas_limiting(resource: &Resource, namespace: &str, view: &View) -> Vec<Arc<ResourceQuota>> {
+    let mut quotas = view.list::<ResourceQuota>(namespace);
+    quotas.retain(|quota| quota.spec.hard.keys().any(|name| evaluator(resource).has(name)));
+    quotas
+}
+
+fn keys(quotas: &[Arc<ResourceQuota>]) -> Vec<Key> {
+    quotas.iter().map(|quota| Key::from_object(&**quota)).collect()
+}
+
+/// The part of an object's usage that counts against this quota.
+fn charge(usage: &ObjectUsage, quota: &ResourceQuota) -> Amounts {
+    let mut amounts = if usage.is_of(&quota.to_json()) { usage.amounts.clone() } else { Amounts::new() };
+    amounts.retain(|name, _| quota.spec.hard.get(name).is_some());
+    amounts
 }
 
 fn evaluator(resource: &Resource) -> Evaluator {
@@ -170,6 +198,7 @@ impl Usage<'_> {
 
 #[cfg(test)]
 mod tests {
+    use api_types::core::{PodPhase, Secret};
     use serde_json::json;
 
     use super::*;
@@ -182,6 +211,65 @@ mod tests {
         };
         assert!(is_only_charged(&quota("1", "0"), &quota("1", "1")));
         assert!(!is_only_charged(&quota("1", "0"), &quota("2", "0")));
+    }
+
+    fn quota(name: &str, spec: &Value) -> ResourceQuota {
+        ResourceQuota::from_json(&json!({"metadata": {"namespace": "a", "name": name}, "spec": spec})).unwrap()
+    }
+
+    fn pending_pod() -> Pod {
+        let metadata = json!({"namespace": "a", "name": "p"});
+        let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "300m"}}}]});
+        Pod::from_json(&json!({"metadata": metadata, "spec": spec, "status": {"phase": "Pending"}})).unwrap()
+    }
+
+    /// The names of the quotas that a change queues.
+    fn queued<K: BuiltIn>(old: Option<&K>, new: Option<&K>) -> Vec<String> {
+        let view = View::fixed()
+            .with(quota("cpu", &json!({"hard": {"cpu": "2"}})))
+            .with(quota("pods", &json!({"hard": {"pods": "2"}})))
+            .with(quota("secrets", &json!({"hard": {"secrets": "2"}})))
+            .with(quota("terminating", &json!({"hard": {"pods": "2"}, "scopes": ["Terminating"]})));
+        Watch::keys_for(&ResourceQuotas.watches(), old, new, &view).iter().map(|key| key.name.to_string()).collect()
+    }
+
+    #[test]
+    fn binding_and_starting_a_pod_queue_nothing() {
+        let pending = pending_pod();
+        let mut bound = pending.clone();
+        bound.spec.node_name = "n".into();
+        let mut running = bound.clone();
+        running.status.phase = PodPhase::Running;
+        assert_eq!(queued(None, Some(&pending)), [""; 0]);
+        assert_eq!(queued(Some(&pending), Some(&bound)), [""; 0]);
+        assert_eq!(queued(Some(&bound), Some(&running)), [""; 0]);
+    }
+
+    #[test]
+    fn an_update_queues_the_quotas_whose_usage_it_changes() {
+        let pod = pending_pod();
+        let (mut finished, mut with_deadline, mut resized) = (pod.clone(), pod.clone(), pod.clone());
+        finished.status.phase = PodPhase::Succeeded;
+        with_deadline.spec.active_deadline_seconds = Some(5);
+        let statuses = json!([{"name": "c", "resources": {"requests": {"cpu": "1"}}}]);
+        resized.status.container_statuses = Json::from_json(&statuses).unwrap();
+        assert_eq!(queued(Some(&pod), Some(&finished)), ["cpu", "pods"]);
+        assert_eq!(queued(Some(&pod), Some(&with_deadline)), ["terminating"]);
+        assert_eq!(queued(Some(&resized), Some(&pod)), ["cpu"]);
+    }
+
+    #[test]
+    fn a_deletion_queues_only_the_quotas_that_limit_its_resource() {
+        let secret = Secret::from_json(&json!({"metadata": {"namespace": "a", "name": "s"}})).unwrap();
+        assert_eq!(queued(Some(&secret), None), ["secrets"]);
+        assert_eq!(queued(Some(&pending_pod()), None), ["cpu", "pods", "terminating"]);
+    }
+
+    #[test]
+    fn a_pod_that_is_first_seen_finished_releases_its_charge() {
+        let mut pod = pending_pod();
+        pod.status.phase = PodPhase::Failed;
+        assert_eq!(queued(None, Some(&pod)), ["cpu", "pods", "terminating"]);
     }
 
     #[test]

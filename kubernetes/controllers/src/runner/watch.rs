@@ -71,6 +71,17 @@ impl Watch {
     }
 }
 
+#[cfg(test)]
+impl Watch {
+    /// The keys that a controller with these watches queues for a change.
+    pub fn keys_for<K: BuiltIn>(watches: &[Self], old: Option<&K>, new: Option<&K>, view: &View) -> Vec<Key> {
+        let erase = |object: &K| std::sync::Arc::new(object.clone()) as std::sync::Arc<dyn ApiObject>;
+        let delta = Delta { old: old.map(erase), new: new.map(erase) };
+        let of_kind = watches.iter().filter(|watch| watch.resource == Resource::of::<K>());
+        of_kind.filter_map(|watch| watch.handler.as_ref()).flat_map(|handler| handler(delta.clone(), view)).collect()
+    }
+}
+
 /// The keys of the object's controller before and after the change, as far as it is of this kind.
 pub fn controller_keys<K: ApiObject + ?Sized>(delta: &Delta<K>, kind: &str) -> Vec<Key> {
     let mut keys: Vec<Key> = Vec::new();
