@@ -11,7 +11,7 @@ use api_types::{
     core::{ObjectReference, Pod, Protocol, Service, ServicePort, ServiceType},
 };
 
-use crate::runner::View;
+use crate::{objects::pods::ready_transition_time, runner::View};
 
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
@@ -95,6 +95,8 @@ fn is_same_endpoint(old: &Pod, new: &Pod) -> bool {
         && old.status.pod_ips == new.status.pod_ips
         && old.is_terminal() == new.is_terminal()
         && old.is_ready() == new.is_ready()
+        // The informer merges waiting updates, and a sync may have seen a readiness between the two states.
+        && ready_transition_time(old) == ready_transition_time(new)
 }
 
 pub fn pod_addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> {
@@ -199,5 +201,16 @@ mod tests {
         assert_eq!(updated(Some(&pending), &front), ["front"]);
         assert_eq!(updated(Some(&front), &pending), ["front"]);
         assert_eq!(updated(Some(&front), &back), ["back", "front"]);
+    }
+
+    #[test]
+    fn a_readiness_flap_that_the_informer_merged_is_a_change() {
+        let ready_since = |time: &str| {
+            let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": time});
+            Pod::from_json(&json!({"status": {"conditions": [ready]}})).unwrap()
+        };
+        let before = ready_since("2026-01-01T12:00:00Z");
+        assert!(is_same_endpoint(&before, &before));
+        assert!(!is_same_endpoint(&before, &ready_since("2026-01-01T12:05:00Z")));
     }
 }
