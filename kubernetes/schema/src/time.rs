@@ -12,13 +12,14 @@ pub fn now() -> Time {
     OffsetDateTime::now_utc()
 }
 
-/// Parses RFC 3339, with or without fractional seconds.
+/// Parses RFC 3339, with or without fractional seconds. The year in UTC must be from 0 to 9999, because no other time
+/// can be read again after [`format()`].
 pub fn parse(text: &str) -> Option<Time> {
     // RFC 3339 allows a lowercase `t` and `z`, but Go does not.
     if text.as_bytes().get(10) != Some(&b'T') || text.ends_with('z') {
         return None;
     }
-    OffsetDateTime::parse(text, &Rfc3339).ok().map(|time| time.to_offset(UtcOffset::UTC))
+    OffsetDateTime::parse(text, &Rfc3339).ok()?.checked_to_offset(UtcOffset::UTC).filter(|time| time.year() >= 0)
 }
 
 /// `2026-01-02T03:04:05Z`, as `metav1.Time`.

@@ -110,8 +110,11 @@ impl Json for IntOrString {
         if reader.is_at_string()? {
             return reader.string().map(|text| *self = Self::String(text));
         }
-        let mut number = 0_i32;
-        number.read(reader).map(|()| *self = Self::Int(number))
+        // Older versions stored 64 bits from a protobuf body. Protobuf clients read the lower 32, and so does this.
+        #[expect(clippy::cast_possible_truncation, reason = "an error would fail every list of the object's kind")]
+        let number = reader.integer()? as i32;
+        *self = Self::Int(number);
+        Ok(())
     }
 
     fn write(&self, writer: &mut Writer) {

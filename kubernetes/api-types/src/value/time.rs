@@ -9,6 +9,19 @@ use crate::{
     json::{Reader, Writer},
 };
 
+/// Upstream and older versions store times whose year has no four-digit form. Such a time becomes the nearest valid
+/// one, because an error would fail every list of the object's kind.
+fn parse(text: &str) -> Option<OffsetDateTime> {
+    schema::time::parse(text).or_else(|| {
+        let year_end = text.find('T')?.checked_sub("-01-01".len())?;
+        match text.get(..year_end)?.parse::<i64>().ok()? {
+            ..0 => schema::time::parse("0000-01-01T00:00:00Z"),
+            10_000.. => schema::time::parse("9999-12-31T23:59:59Z"),
+            _ => None,
+        }
+    })
+}
+
 macro_rules! timestamp {
     ($(#[$doc:meta])* $name:ident, $nanoseconds:literal, $format:path) => {
         $(#[$doc])*
@@ -47,7 +60,7 @@ macro_rules! timestamp {
 
         impl Json for $name {
             fn read(&mut self, reader: &mut Reader<'_, '_>) -> Result<(), DecodeError> {
-                let time = schema::time::parse(reader.text()?).ok_or_else(|| DecodeError::invalid("RFC 3339 time"))?;
+                let time = parse(reader.text()?).ok_or_else(|| DecodeError::invalid("RFC 3339 time"))?;
                 *self = time.into();
                 Ok(())
             }

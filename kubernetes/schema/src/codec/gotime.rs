@@ -111,6 +111,10 @@ fn parse_error(text: &str, is_micro: bool) -> TimeError {
         _ => return cannot(rest, "Z07:00"),
     };
     match &rest[zone..] {
+        // The offset moves the time out of the years that have four digits.
+        "" if text.starts_with("0000-01-01") || text.starts_with("9999-12-31") => {
+            TimeError::OutOfRange { text: text.to_owned(), name: "year" }
+        }
         "" => TimeError::OutOfRange { text: text.to_owned(), name: "day" },
         extra => TimeError::ExtraText { text: text.to_owned(), extra: extra.to_owned() },
     }

@@ -275,12 +275,13 @@ fn read_scalar_message(bytes: &[u8], shape: &Shape, depth: usize) -> Result<Valu
         Shape::Time | Shape::MicroTime if bytes.is_empty() => Value::Null,
         Shape::Time | Shape::MicroTime => {
             let nanos = i128::from(numbers[0]) * 1_000_000_000 + i128::from(numbers[1]);
-            let time = time::Time::from_unix_timestamp_nanos(nanos).map_err(|_| WireError::TimeOutOfRange)?;
+            let time = time::Time::from_unix_timestamp_nanos(nanos).ok().filter(|time| time.year() >= 0);
+            let time = time.ok_or(WireError::TimeOutOfRange)?;
             Value::from(if matches!(shape, Shape::Time) { time::format(time) } else { time::format_micro(time) })
         }
         Shape::Duration => Value::from(time::format_duration(numbers[0])),
         Shape::IntOrString if numbers[0] == 1 => text(first),
-        Shape::IntOrString => Value::from(numbers[1]),
+        Shape::IntOrString => read_value(WireValue::Number(numbers[1].cast_unsigned()), &Shape::Int32, depth)?,
         Shape::Any if first.is_empty() => Value::Null,
         Shape::Any => json::parse(first).ok_or(WireError::RawNotJson)?,
         Shape::Strings => texts.iter().map(|(_, bytes)| text(bytes)).collect(),
