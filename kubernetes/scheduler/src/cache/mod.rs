@@ -217,8 +217,8 @@ impl Cache {
         let index = self.pod_nodes.remove(key)?;
         let node = &mut self.nodes[index];
         let at = node.pods.iter().position(|pod| pod.has_key(key))?;
+        node.usage = node.usage_without(&[&node.pods[at]]);
         let pod = node.pods.swap_remove(at);
-        node.usage.remove(&pod);
         if let Some(terms) = &pod.affinity {
             self.affinity_index.update(terms, index, -1);
         }

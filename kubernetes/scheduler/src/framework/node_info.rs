@@ -34,6 +34,22 @@ pub struct NodeUsage {
     pub pod_count: usize,
 }
 
+impl NodeInfo {
+    /// The usage that is left without these pods, which must be among the node's.
+    pub fn usage_without(&self, removed: &[&PodInfo]) -> NodeUsage {
+        if !self.usage.requested.is_saturated() {
+            let mut usage = self.usage.clone();
+            removed.iter().for_each(|pod| usage.remove(pod));
+            return usage;
+        }
+        // Subtracting from a saturated sum would give too little, so the remaining pods are summed again.
+        let mut usage = NodeUsage::default();
+        let remaining = self.pods.iter().filter(|pod| !removed.iter().any(|other| std::ptr::eq(*other, &***pod)));
+        remaining.for_each(|pod| usage.add(pod));
+        usage
+    }
+}
+
 impl NodeUsage {
     pub fn add(&mut self, pod: &PodInfo) {
         self.requested.add(&pod.signature.requests);
@@ -42,7 +58,7 @@ impl NodeUsage {
         self.pod_count += 1;
     }
 
-    pub fn remove(&mut self, pod: &PodInfo) {
+    fn remove(&mut self, pod: &PodInfo) {
         self.requested.subtract(&pod.signature.requests);
         remove_each_once(&mut self.host_ports, &pod.signature.host_ports);
         remove_each_once(&mut self.disks, &pod.signature.disks);

@@ -75,6 +75,12 @@ impl Resource {
         self.scalars.iter().find(|(own, _)| own == name).map_or(0, |(_, amount)| *amount)
     }
 
+    /// Whether a sum has reached the limit of its type, so that it may be less than the true sum.
+    pub fn is_saturated(&self) -> bool {
+        [self.cpu, self.memory, self.ephemeral_storage, self.non_zero_cpu, self.non_zero_memory].contains(&i64::MAX)
+            || self.scalars.iter().any(|(_, amount)| *amount == i64::MAX)
+    }
+
     pub fn add(&mut self, other: &Self) {
         self.add_signed(other, 1);
     }

@@ -66,8 +66,7 @@ impl<'a> Filters<'a> {
     fn filter_with_delta(&self, node: NodeIndex, delta: PodDelta<'_>) -> Option<Rejection> {
         let Cycle { profile, pod, cache, .. } = self.cycle;
         let context = NodeContext::new(profile, &pod.signature, &cache.nodes()[node])?;
-        let mut usage = context.usage.clone();
-        delta.removed.iter().for_each(|pod| usage.remove(pod));
+        let mut usage = context.info.usage_without(delta.removed);
         delta.added.iter().for_each(|pod| usage.add(pod));
         NodeContext { usage: &usage, ..context }.run_filters().or_else(|| self.run_cycle_filters(node, delta))
     }

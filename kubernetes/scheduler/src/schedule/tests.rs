@@ -220,3 +220,20 @@ fn preemption_chooses_the_victims_with_the_lowest_priority() {
     assert!(cluster.schedule(&placed("y", 4), &profile).is_err());
     assert!(cluster.schedule(&placed("z", 10), &profile).is_ok());
 }
+
+#[test]
+fn pods_whose_requests_saturate_the_sum_leave_the_usage_correct() {
+    let (mut cluster, profile) = (cluster(&[node("a", "2", json!([]))]), Profile::default());
+    // The API server accepts any amount, and a pod with `nodeName` is not checked against its node.
+    for (name, cpu) in [("small", "1"), ("huge", "8E"), ("huger", "9E")] {
+        cluster.cache.set_pod(pod(name, cpu, json!({})), &"a".into());
+    }
+    // Preemption subtracts all three pods from the saturated sum.
+    let unschedulable = cluster.schedule(&pod("x", "1", json!({"priority": 1})), &profile).unwrap_err();
+    assert!(matches!(unschedulable.nomination, Nomination::Preempt(candidate) if candidate.victims.len() == 2));
+
+    cluster.cache.remove_pod(&key("huge"));
+    assert!(cluster.schedule(&pod("x", "1", json!({})), &profile).is_err());
+    cluster.cache.remove_pod(&key("huger"));
+    assert_eq!(cluster.cache.nodes()[0].usage.requested.cpu, 1000);
+}
