@@ -18,7 +18,8 @@ pub(super) fn score_all_nodes(pod: &Signature, cache: &Cache) -> Option<Vec<i64>
         // An image that few nodes have counts less, so that those nodes do not attract all its pods.
         let spread = image.nodes.len() as f64 / cache.node_count().max(1) as f64;
         let bytes = bytes.get_or_insert_with(|| vec![0; cache.nodes().len()]);
-        image.nodes.iter().for_each(|node| bytes[*node] += (image.size_bytes as f64 * spread) as i64);
+        let size = (image.size_bytes as f64 * spread) as i64;
+        image.nodes.iter().for_each(|node| bytes[*node] = bytes[*node].saturating_add(size));
     }
     Some(bytes?.into_iter().map(|bytes| score(bytes, pod.container_count)).collect())
 }

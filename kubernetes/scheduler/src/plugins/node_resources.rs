@@ -42,9 +42,9 @@ pub(super) fn score(context: &NodeContext<'_>) -> i64 {
         }
         let used = context.usage.requested.get_non_zero(name).saturating_add(request).min(allocatable);
         let score = match &strategy.shape {
-            Shape::LeastAllocated => (allocatable - used) * MAX_NODE_SCORE / allocatable,
-            Shape::MostAllocated => used * MAX_NODE_SCORE / allocatable,
-            Shape::RequestedToCapacityRatio(points) => interpolate(points, used * 100 / allocatable),
+            Shape::LeastAllocated => share(allocatable - used, allocatable, MAX_NODE_SCORE),
+            Shape::MostAllocated => share(used, allocatable, MAX_NODE_SCORE),
+            Shape::RequestedToCapacityRatio(points) => interpolate(points, share(used, allocatable, 100)),
         };
         if !is_ratio || score > 0 {
             sum += score * weight;
@@ -56,6 +56,11 @@ pub(super) fn score(context: &NodeContext<'_>) -> i64 {
         _ if is_ratio => (sum as f64 / weights as f64).round() as i64,
         _ => sum / weights,
     }
+}
+
+/// `part * scale / whole`. The product needs more than 64 bits from 92 petabytes on.
+fn share(part: i64, whole: i64, scale: i64) -> i64 {
+    i64::try_from(i128::from(part) * i128::from(scale) / i128::from(whole)).unwrap_or(scale)
 }
 
 pub(super) fn is_native(resource: &str) -> bool {

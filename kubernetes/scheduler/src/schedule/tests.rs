@@ -237,3 +237,13 @@ fn pods_whose_requests_saturate_the_sum_leave_the_usage_correct() {
     cluster.cache.remove_pod(&key("huger"));
     assert_eq!(cluster.cache.nodes()[0].usage.requested.cpu, 1000);
 }
+
+#[test]
+fn a_node_with_huge_capacity_and_images_is_scored() {
+    let mut huge = node("b", "8E", json!([]));
+    huge["status"]["images"] = json!([{"names": ["app:1"], "sizeBytes": i64::MAX}]);
+    let mut cluster = cluster(&[node("a", "2", json!([])), huge]);
+    let container = json!({"image": "app:1", "resources": {"requests": {"cpu": "100m"}}});
+    let pod = pod_info(&json!({"spec": {"containers": vec![container; 3]}}));
+    assert_eq!(cluster.schedule(&pod, &Profile::default()).unwrap(), 1);
+}
