@@ -87,7 +87,7 @@ impl Schedule {
     pub fn next(&self, time: Time) -> Option<Time> {
         let time = time.replace_nanosecond(0).ok()?;
         match &self.0 {
-            Kind::ConstantDelay(delay) => Some(time + *delay),
+            Kind::ConstantDelay(delay) => time.checked_add((*delay).try_into().ok()?),
             Kind::Fields(fields) => {
                 let start = Timestamp::from_second(time.unix_timestamp() + 1).ok()?;
                 let next = fields.next(start.to_zoned_datetime(fields.zone.clone()))?;
@@ -102,7 +102,7 @@ impl Fields {
     fn next(&self, mut at: ZonedDateTime) -> Option<ZonedDateTime> {
         let last_year = at.year() + SEARCH_YEARS;
         if at.second() != 0 {
-            at = &at + SignedDuration::from_secs(i64::from(60 - at.second()));
+            at = at.checked_add(SignedDuration::from_secs(i64::from(60 - at.second()))).ok()?;
         }
         while at.year() <= last_year {
             if !self.months.has(at.month()) {
@@ -111,9 +111,9 @@ impl Fields {
                 at = at.tomorrow().ok()?.start_of_day().ok()?;
             } else if !self.hours.has(at.hour()) {
                 // Add elapsed time: around a daylight saving change, a local hour may be missing or repeated.
-                at = &at + SignedDuration::from_mins(i64::from(60 - at.minute()));
+                at = at.checked_add(SignedDuration::from_mins(i64::from(60 - at.minute()))).ok()?;
             } else if !self.minutes.has(at.minute()) || self.has_fixed_times && is_repeated(&at) {
-                at = &at + SignedDuration::from_mins(1);
+                at = at.checked_add(SignedDuration::from_mins(1)).ok()?;
             } else {
                 return at.round(Unit::Second).ok();
             }
@@ -176,5 +176,14 @@ mod tests {
     fn an_unknown_time_zone_is_an_error() {
         assert_eq!(time_zone(Some("Mars/Base")).unwrap_err().to_string(), "unknown time zone Mars/Base");
         assert!(check_time_zone("Europe/Berlin").is_ok() && check_time_zone("europe/berlin").is_err());
+    }
+
+    #[test]
+    fn there_is_no_next_time_beyond_the_range_of_times() {
+        let cases = [("@every 48h", "9999-12-30T21:30:00Z"), ("0 23 * * *", "9999-12-30T21:30:00Z")];
+        for (text, time) in cases {
+            let schedule = Schedule::parse(text, TimeZone::UTC).unwrap();
+            assert_eq!(schedule.next(crate::time::parse(time).unwrap()), None, "{text}");
+        }
     }
 }
