@@ -260,7 +260,7 @@ impl fmt::Display for Quantity {
             return write!(out, "{amount}{}", BINARY[power]);
         }
         let (mut amount, mut exponent) = (self.mantissa, self.exponent);
-        while amount % 10 == 0 {
+        while amount % 10 == 0 && exponent < i32::MAX {
             amount /= 10;
             exponent += 1;
         }
@@ -405,5 +405,11 @@ mod tests {
             (2, -2, 1500)
         );
         assert_eq!(quantity("1e30").value(), i64::MAX);
+    }
+
+    #[test]
+    fn the_largest_exponents_are_formatted() {
+        let largest = quantity("100e2147483646");
+        assert_eq!(quantity(&largest.to_string()), largest);
     }
 }
