@@ -1,61 +1,62 @@
 //! The Kubernetes API server: it turns HTTP requests into transactions and watches on the store.
 //!
 //! Invariants: only this crate accesses the store, and only through etcd's API. An upstream kube-apiserver can read
-//! everything that it stores.
+//! everything that it stores. Objects are JSON, so built-in and custom resources take the same path.
+//!
+//! A module imports only from modules further down this table. `tests/layers.rs` checks that.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `server` | [`start`] and [`Handle`]: startup, the listener, shutdown |
+//! | `post_start` | controllers that run in the server: CRDs, APIServices, the `kubernetes` Service, compaction |
+//! | `http` | the handler chain, routing, encodings, discovery, subresources |
+//! | `flow_control` | API Priority and Fairness |
+//! | `registry` | create, update, delete, list and watch, with a strategy for each resource in `strategies/` |
+//! | `bootstrap` | the default objects of a cluster |
+//! | `admission` | admission plugins, webhooks and policies |
+//! | `authorization` | RBAC, Node, ABAC and webhook authorizers; impersonation |
+//! | `authentication` | certificates, tokens and service accounts |
+//! | `audit` | the audit policy and backends |
+//! | `catalog` | the served resources, built-in and custom |
+//! | `storage` | keys, transactions, paginated lists, store watches and encryption at rest |
+//! | `outbound` | clients for webhooks and aggregated API servers; the service resolver |
+//! | `testing` | test doubles |
+//! | `loopback` | [`View`], the loopback client's interface, and informer caches on top of it |
+//! | `config` | [`Config`] |
+//! | `transport` | outgoing TCP, TLS and gRPC connections; the egress selector |
+//! | `config_file` | reading and reloading configuration files |
+//! | `metrics` | the Prometheus metrics |
+//! | `api` | [`Status`], [`User`], [`RequestInfo`], [`Attributes`] |
 
 pub mod admission;
-mod aggregation;
-#[cfg(test)]
-mod answering;
+mod api;
 pub mod audit;
 pub mod authentication;
 pub mod authorization;
 pub mod bootstrap;
-mod cache;
 mod catalog;
 mod config;
-mod connect;
-mod custom;
-mod egress;
-mod flow;
+mod config_file;
+mod flow_control;
 mod http;
-mod inside;
-mod listener;
-mod locate;
-#[cfg(test)]
-mod memory;
+mod loopback;
 mod metrics;
-mod mirror;
-mod node_index;
-mod plugin;
-mod read;
+mod outbound;
+mod post_start;
 mod registry;
-mod remote;
-mod request;
-mod reviewer;
-mod rules;
-mod selection;
 mod server;
-mod status;
 pub mod storage;
-mod subresources;
-mod tls;
-mod upkeep;
-mod view;
-mod watch;
-mod write;
+#[cfg(test)]
+mod testing;
+mod transport;
 
-pub use self::http::{cors::Origins, root::VERSION};
-pub use admission::{Admission, Attributes};
+pub use admission::Admission;
+pub use api::{Attributes, Cause, PeerAddress, PeerCertificates, RequestInfo, Status, User, VERSION, Verb, qualified};
 pub use authentication::Authenticator;
 pub use authorization::{Action, Authorizer};
 pub use config::{
-    AuthorizationMode, AuthorizationWebhook, Config, FrontProxy, Identity, Limits, ServiceAccounts, TokenWebhook,
+    AuthorizationMode, AuthorizationWebhook, Config, FrontProxy, Limits, Origins, Route, ServiceAccounts, TokenWebhook,
 };
-pub use egress::{Egress, Network};
-pub use locate::Route;
-pub use remote::Peer;
-pub use request::{PeerAddress, PeerCertificates, RequestInfo, User, Verb};
+pub use loopback::{Change, Served, View};
 pub use server::{Error, Handle, Service, start};
-pub use status::{Cause, Status, qualified};
-pub use view::{Change, Served, View};
+pub use transport::{Egress, Identity, Network, Peer};

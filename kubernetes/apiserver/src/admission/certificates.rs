@@ -3,11 +3,11 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use schema::ObjectExt;
 
-use super::{
-    Attributes,
-    plugins::{Plugin, Plugins},
+use super::plugins::{Plugin, Plugins};
+use crate::{
+    api::{Attributes, Status},
+    authorization::{Action, Authorizer},
 };
-use crate::{Authorizer, Status, authorization::Action};
 
 const GROUP: &str = "certificates.k8s.io";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";

@@ -7,9 +7,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::configuration::Settings;
 use crate::{
-    Authorizer, Status, View,
-    http::document::type_of,
-    mirror::{Mirror, Objects},
+    api::{Status, type_of},
+    authorization::Authorizer,
+    loopback::{
+        View,
+        informer::{InformerCache, Objects},
+    },
 };
 
 /// How long to wait for the `default` ServiceAccount of a new namespace.
@@ -31,7 +34,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(view: Arc<dyn View>, authorizer: Arc<Authorizer>, settings: Settings) -> Self {
-        let of = |group: &str, resource: &str| Mirror::new(&*view, group, resource);
+        let of = |group: &str, resource: &str| InformerCache::new(&*view, group, resource);
         Self {
             namespaces: of("", "namespaces"),
             service_accounts: of("", "serviceaccounts"),

@@ -11,7 +11,7 @@ use super::{
     resource_quota::Limited,
     webhooks::Credentials,
 };
-use crate::{View, config::file};
+use crate::{config_file, loopback::View};
 
 #[derive(Default)]
 pub struct Settings {
@@ -43,12 +43,13 @@ struct Plugin {
 pub fn read(path: &Path, view: &Arc<dyn View>) -> Result<Settings, String> {
     let failed = |why: String| format!("{}: {why}", path.display());
     let versions = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];
-    let all: Configuration = file::parse(&file::read(path)?, "AdmissionConfiguration", &versions).map_err(failed)?;
+    let all: Configuration =
+        config_file::parse(&config_file::read(path)?, "AdmissionConfiguration", &versions).map_err(failed)?;
     let mut settings = Settings::default();
     for plugin in all.plugins {
         let text = match plugin.configuration {
             Value::Null if plugin.path.is_empty() => continue,
-            Value::Null => file::read(&path.with_file_name(&plugin.path))?,
+            Value::Null => config_file::read(&path.with_file_name(&plugin.path))?,
             given => given.to_string().into_bytes(),
         };
         settings

@@ -2,10 +2,8 @@
 
 use schema::ObjectExt;
 
-use super::{
-    Attributes,
-    cluster::{Cluster, default_class},
-};
+use super::cluster::{Cluster, default_class};
+use crate::api::Attributes;
 
 pub async fn mutate(cluster: &Cluster, attributes: &mut Attributes) {
     if !attributes.is("networking.k8s.io", "ingresses") || !attributes.is_create() {

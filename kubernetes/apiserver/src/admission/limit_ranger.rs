@@ -6,8 +6,11 @@ use schema::{
 };
 use serde_json::{Value, json};
 
-use super::{Attributes, cluster::Cluster};
-use crate::{Status, authentication::aggregate};
+use super::cluster::Cluster;
+use crate::{
+    api::{Attributes, Status},
+    authentication::aggregate,
+};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 

@@ -5,8 +5,12 @@ use std::borrow::Cow;
 use schema::{LabelSelector, Object, ObjectExt};
 use serde_json::Value;
 
-use super::{Attributes, cluster::Cluster};
-use crate::{Served, Status, catalog::api_version};
+use super::cluster::Cluster;
+use crate::{
+    api::{Attributes, Status},
+    catalog::api_version,
+    loopback::Served,
+};
 
 /// The match criteria. A request must satisfy all of them.
 pub struct Matching {

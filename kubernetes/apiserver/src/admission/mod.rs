@@ -2,7 +2,6 @@
 //!
 //! The plugins and their order are upstream's. Each file's header names the plugins that it implements.
 
-mod attributes;
 mod certificates;
 mod cluster;
 mod configuration;
@@ -18,7 +17,6 @@ mod pod_node;
 mod pod_security;
 mod policies;
 mod priority;
-pub(crate) mod references;
 mod resource_quota;
 mod runtime_class;
 mod service_account;
@@ -29,7 +27,6 @@ mod webhooks;
 
 use std::sync::Arc;
 
-pub use attributes::{Attributes, Operation};
 pub(crate) use pod_security::template;
 pub use webhooks::PATCH_ANNOTATION;
 
@@ -40,7 +37,13 @@ use self::{
     resource_quota::Quotas,
     webhooks::{WebhookReinvocation, Webhooks},
 };
-use crate::{Authorizer, Config, Status, View, authorization::rbac};
+pub use crate::api::{Attributes, Operation};
+use crate::{
+    api::Status,
+    authorization::{Authorizer, rbac},
+    config::Config,
+    loopback::View,
+};
 
 /// The chain of admission plugins.
 pub struct Admission {

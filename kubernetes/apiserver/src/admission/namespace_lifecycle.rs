@@ -8,8 +8,8 @@ use std::{
 use parking_lot::Mutex;
 use schema::ObjectExt;
 
-use super::{Attributes, Operation, cluster::Cluster};
-use crate::Status;
+use super::cluster::Cluster;
+use crate::api::{Attributes, Operation, Status};
 
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
 /// For this long after a delete request the namespace is read live, because the informer cache may be stale.

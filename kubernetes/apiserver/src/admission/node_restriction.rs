@@ -6,10 +6,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use schema::{Object, ObjectExt};
 use serde_json::Value;
 
-use super::{Attributes, Operation, certificates::subject, cluster::Cluster, references};
+use super::{certificates::subject, cluster::Cluster};
 use crate::{
-    Authorizer, Status,
-    authorization::{Action, node::node_of},
+    api::{Attributes, Operation, Status, pod_references},
+    authorization::{Action, Authorizer, node::node_name},
 };
 
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
@@ -17,7 +17,7 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 const CERTIFICATES: &str = "certificates.k8s.io";
 
 pub async fn check(cluster: &Cluster, authorizer: &Authorizer, attributes: &Attributes) -> Result<(), Status> {
-    let Some(node) = node_of(&attributes.user) else { return Ok(()) };
+    let Some(node) = node_name(&attributes.user) else { return Ok(()) };
     if attributes.operation == Operation::Connect {
         return Ok(());
     }
@@ -420,10 +420,10 @@ fn api_reference(pod: &Object) -> Option<&'static str> {
     if !pod.text("/spec/serviceAccountName").is_empty() {
         return Some("serviceaccounts");
     }
-    if references::secrets(pod).next().is_some() {
+    if pod_references::secrets(pod).next().is_some() {
         return Some("secrets");
     }
-    if references::config_maps(pod).next().is_some() {
+    if pod_references::config_maps(pod).next().is_some() {
         return Some("configmaps");
     }
     if !pod.items("/spec/resourceClaims").is_empty() {

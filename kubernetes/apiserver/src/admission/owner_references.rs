@@ -4,8 +4,11 @@
 use schema::ObjectExt;
 use serde_json::Value;
 
-use super::{Attributes, cluster::Cluster};
-use crate::{Authorizer, Status, authorization::Action};
+use super::cluster::Cluster;
+use crate::{
+    api::{Attributes, Status},
+    authorization::{Action, Authorizer},
+};
 
 const OWNER_REFERENCES: &str = "/metadata/ownerReferences";
 

@@ -8,8 +8,8 @@ use schema::{
 };
 use serde_json::json;
 
-use super::{Attributes, cluster::Cluster};
-use crate::Status;
+use super::cluster::Cluster;
+use crate::api::{Attributes, Status};
 
 const TOPOLOGY: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
-use super::{Attributes, Operation, cluster::Cluster};
-use crate::Status;
+use super::cluster::Cluster;
+use crate::api::{Attributes, Operation, Status};
 
 /// The `globalDefault` PriorityClass. If there are several, the one with the lowest value wins.
 async fn default_class(cluster: &Cluster) -> Option<Arc<Object>> {

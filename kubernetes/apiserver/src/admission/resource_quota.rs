@@ -19,8 +19,8 @@ use schema::{
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 pub use self::limited::Limited;
-use super::{Attributes, cluster::Cluster};
-use crate::Status;
+use super::cluster::Cluster;
+use crate::api::{Attributes, Status};
 
 /// How often a charge is retried after a conflict.
 const RETRIES: usize = 3;

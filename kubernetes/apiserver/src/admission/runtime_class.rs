@@ -5,8 +5,8 @@ use std::sync::Arc;
 use schema::{Object, ObjectExt, quota::amounts};
 use serde_json::{Value, json};
 
-use super::{Attributes, cluster::Cluster, tolerations::merge};
-use crate::Status;
+use super::{cluster::Cluster, tolerations::merge};
+use crate::api::{Attributes, Status};
 
 const MISMATCH: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
 

@@ -6,8 +6,8 @@ use rand::seq::IndexedRandom;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
-use super::{Attributes, cluster::Cluster, references};
-use crate::Status;
+use super::cluster::Cluster;
+use crate::api::{Attributes, Status, pod_references};
 
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
@@ -76,7 +76,7 @@ fn check_mirror_pod(attributes: &Attributes) -> Result<(), Status> {
     if !pod.text("/spec/serviceAccountName").is_empty() {
         return Err(attributes.forbidden("a mirror pod may not reference service accounts"));
     }
-    if references::secrets(pod).next().is_some() {
+    if pod_references::secrets(pod).next().is_some() {
         return Err(attributes.forbidden("a mirror pod may not reference secrets"));
     }
     if sources().any(|source| source.get("serviceAccountToken").is_some()) {

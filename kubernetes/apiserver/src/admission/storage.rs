@@ -3,11 +3,8 @@
 use schema::{Object, ObjectExt, quota::amounts::quantity};
 use serde_json::{Value, json};
 
-use super::{
-    Attributes,
-    cluster::{Cluster, default_class},
-};
-use crate::Status;
+use super::cluster::{Cluster, default_class};
+use crate::api::{Attributes, Status};
 
 const DEFAULT: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];

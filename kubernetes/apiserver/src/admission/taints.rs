@@ -3,7 +3,7 @@
 use schema::{Taint, taints::NO_SCHEDULE};
 use serde_json::{Value, json};
 
-use super::Attributes;
+use crate::api::Attributes;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";

@@ -3,16 +3,16 @@ use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{User, memory::Memory};
+use crate::{api::User, testing::FakeView};
 
 struct Fixture {
-    memory: Arc<Memory>,
+    memory: Arc<FakeView>,
     admission: Admission,
 }
 
 impl Fixture {
     fn new(objects: &[(&str, Object)]) -> Self {
-        let memory = Memory::new();
+        let memory = FakeView::new();
         memory.put("namespaces", json!({"metadata": {"name": "a"}, "status": {"phase": "Active"}}));
         memory.put("serviceaccounts", json!({"metadata": {"namespace": "a", "name": "default"}}));
         for (resource, object) in objects {
@@ -284,7 +284,7 @@ async fn a_client_csr_for_system_masters_is_rejected() {
 #[tokio::test]
 async fn optional_plugins_work_when_they_are_turned_on() {
     let annotations = json!({"scheduler.alpha.kubernetes.io/node-selector": "pool=a"});
-    let memory = Memory::new();
+    let memory = FakeView::new();
     memory.put("namespaces", json!({"metadata": {"name": "a", "annotations": annotations}}));
     memory.put("serviceaccounts", json!({"metadata": {"namespace": "a", "name": "default"}}));
     let plugins = ["AlwaysPullImages", "PodNodeSelector", "DenyServiceExternalIPs", "NamespaceAutoProvision"];

@@ -20,17 +20,9 @@ use tokio::{
 };
 use tracing::warn;
 
-const GZIP: &str = ".gz";
+use crate::config::audit::Rotation;
 
-/// `--audit-log-maxsize`, `--audit-log-maxbackup` and `--audit-log-maxage`. Zero means no limit.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Rotation {
-    pub megabytes: u64,
-    pub files: usize,
-    pub days: u64,
-    /// `--audit-log-compress`
-    pub is_compressed: bool,
-}
+const GZIP: &str = ".gz";
 
 pub struct Log {
     path: PathBuf,

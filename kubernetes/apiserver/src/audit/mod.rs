@@ -2,45 +2,27 @@
 
 mod file;
 mod policy;
-mod serving;
 mod sink;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use file::Log;
-pub use file::Rotation;
 use http::{HeaderMap, header};
 pub(crate) use policy::{Decision, Level};
 use schema::{Encoding, Object, Strictness, codec, time};
 use serde_json::{Value, json};
-pub(crate) use serving::{Remarks, audited, unauthorized};
-pub use sink::{Delivery, Mode, Truncation};
 use sink::{Queue, Sink};
 use tokio::io::AsyncWriteExt;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::warn;
 
+pub use crate::config::audit::{Audit, Delivery, Mode, Rotation, Truncation};
 use crate::{
-    RequestInfo, User, View,
-    http::document::type_of,
-    remote::{Peer, Remote},
-    write::metadata,
+    api::{RequestInfo, User, paths, type_of},
+    loopback::View,
+    outbound::webhook_client::WebhookClient,
 };
-
-/// The audit configuration: the policy and the backends.
-#[derive(Clone, Default)]
-pub struct Audit {
-    /// An `audit.k8s.io/v1` Policy.
-    pub policy: Object,
-    /// `--audit-log-path`. `-` means standard output.
-    pub log: Option<PathBuf>,
-    pub rotation: Rotation,
-    pub to_log: Delivery,
-    /// `--audit-webhook-config-file`.
-    pub webhook: Option<Peer>,
-    pub to_webhook: Delivery,
-}
 
 /// The timeout of one webhook call.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,7 +60,7 @@ impl Auditor {
             tasks.spawn(write(sink(audit.to_log), opened));
         }
         if let Some(peer) = &audit.webhook {
-            tasks.spawn(send(sink(audit.to_webhook), Remote::new(peer, &view)?));
+            tasks.spawn(send(sink(audit.to_webhook), WebhookClient::new(peer, &view)?));
         }
         Ok(Auditor { policy: audit.policy.clone(), sinks })
     }
@@ -121,7 +103,7 @@ fn staged(decision: &Decision, mut event: Value, stage: &str) -> Option<Arc<Valu
 }
 
 /// Builds an event from what is known when the request arrives.
-fn event(decision: &Decision, id: &str, uri: &str, agent: &str, user: &User, info: &RequestInfo) -> Value {
+pub(crate) fn event(decision: &Decision, id: &str, uri: &str, agent: &str, user: &User, info: &RequestInfo) -> Value {
     let mut event = json!({
         "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": decision.level.as_str(), "auditID": id,
         "requestURI": uri, "verb": info.verb.as_str(), "userAgent": agent,
@@ -145,7 +127,7 @@ fn event(decision: &Decision, id: &str, uri: &str, agent: &str, user: &User, inf
     event
 }
 
-fn user_info(user: &User) -> Value {
+pub(crate) fn user_info(user: &User) -> Value {
     let mut info = json!({});
     if !user.name.is_empty() {
         info["username"] = user.name.as_str().into();
@@ -163,7 +145,7 @@ fn user_info(user: &User) -> Value {
 }
 
 /// Decodes a JSON, YAML or protobuf body for an event. Null if it cannot be decoded.
-fn decode_body(headers: &HeaderMap, body: &[u8], omits_managed_fields: bool) -> Value {
+pub(crate) fn decode_body(headers: &HeaderMap, body: &[u8], omits_managed_fields: bool) -> Value {
     let is_yaml = headers.get(header::CONTENT_TYPE).is_some_and(|name| name.as_bytes().ends_with(b"yaml"));
     let read = if let Some(kind) = codec::protobuf_kind(body) {
         type_of(&kind).and_then(|of| codec::decode(body, &of, Encoding::Protobuf, Strictness::Ignore).ok())
@@ -172,7 +154,7 @@ fn decode_body(headers: &HeaderMap, body: &[u8], omits_managed_fields: bool) -> 
     };
     let mut object = read.map_or_else(|| serde_json::from_slice(body).unwrap_or_default(), |read| read.object);
     if omits_managed_fields {
-        let omit = |object: &mut Value| metadata::remove(object, "metadata.managedFields");
+        let omit = |object: &mut Value| paths::remove(object, "metadata.managedFields");
         object.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(omit);
         omit(&mut object);
     }
@@ -193,7 +175,7 @@ async fn write(mut queue: Queue, mut log: Option<Log>) {
     }
 }
 
-async fn send(mut queue: Queue, webhook: Remote) {
+async fn send(mut queue: Queue, webhook: WebhookClient) {
     while let Some(batch) = queue.next().await {
         let items = batch.events.join(",");
         let list =
@@ -205,7 +187,7 @@ async fn send(mut queue: Queue, webhook: Remote) {
     }
 }
 
-async fn deliver(webhook: &Remote, list: Bytes, stopping: &CancellationToken) -> Result<(), String> {
+async fn deliver(webhook: &WebhookClient, list: Bytes, stopping: &CancellationToken) -> Result<(), String> {
     let mut backoff = INITIAL_BACKOFF;
     for _ in 1..MAX_ATTEMPTS {
         match webhook.tell(list.clone(), WEBHOOK_TIMEOUT).await {

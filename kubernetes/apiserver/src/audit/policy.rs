@@ -3,7 +3,7 @@
 use schema::{Object, ObjectExt};
 use serde_json::Value;
 
-use crate::{RequestInfo, User};
+use crate::api::{RequestInfo, User};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
@@ -108,7 +108,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::Verb;
+    use crate::api::Verb;
 
     #[test]
     fn the_first_matching_rule_decides() {

@@ -13,36 +13,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::config::audit::{Delivery, Mode, Truncation};
+
 /// The capacity of the queue, in events.
 const QUEUE_CAPACITY: usize = 10_000;
 /// The maximum number of events in a batch.
 const MAX_BATCH_SIZE: usize = 400;
-
-/// `--audit-log-mode` and `--audit-webhook-mode`: what happens when events arrive faster than they are written.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Mode {
-    /// Excess events are dropped with a warning.
-    Batch,
-    /// New requests wait for room in the queue, and each response waits until its event is written.
-    #[default]
-    Blocking,
-    /// A request also waits until its `RequestReceived` event is written, and fails if the write fails.
-    BlockingStrict,
-}
-
-/// `--audit-log-truncate-*` and `--audit-webhook-truncate-*`, in bytes.
-#[derive(Debug, Clone, Copy)]
-pub struct Truncation {
-    /// A larger event loses its request and response objects. If it is still too large, it is dropped.
-    pub event: usize,
-    pub batch: usize,
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Delivery {
-    pub mode: Mode,
-    pub truncation: Option<Truncation>,
-}
 
 /// An event, and an optional channel that is notified once the event is written.
 type Entry = (Arc<Value>, Option<oneshot::Sender<()>>);

@@ -5,7 +5,7 @@ use schema::{Object, ObjectExt, time::Time};
 use subtle::ConstantTimeEq;
 
 use super::lookup::{self, Failure};
-use crate::{User, View};
+use crate::{api::User, loopback::View};
 
 const GROUP: &str = "system:bootstrappers";
 

@@ -15,7 +15,10 @@ use rustls::{
 use x509_parser::{pem::Pem, prelude::*};
 
 use super::authenticated;
-use crate::{PeerCertificates, User, metrics::alerts};
+use crate::{
+    api::{PeerCertificates, User},
+    metrics::alerts,
+};
 
 /// The maximum number of cached connections. Closed connections are evicted first.
 const CACHE_SIZE_MAX: usize = 10_000;

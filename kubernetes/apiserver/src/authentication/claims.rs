@@ -5,7 +5,7 @@ use schema::ObjectExt;
 use serde_json::{Value, json};
 
 use super::configuration::{JwtAuthenticator, Mapping, Rule};
-use crate::User;
+use crate::api::User;
 
 /// The CEL variable of claim expressions.
 pub const CLAIMS: &str = "claims";

@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::Deserialize;
 
 use super::claims::{self, CLAIMS, USER};
-use crate::config::file::{Faults, parse};
+use crate::config_file::{ErrorList, parse};
 
 /// The contents of the `--authentication-config` file.
 #[derive(Debug, Default, Deserialize)]
@@ -105,7 +105,7 @@ impl Configuration {
     }
 
     pub fn check(&self, own: &[String]) -> Result<(), String> {
-        let mut errors = Faults::default();
+        let mut errors = ErrorList::default();
         if self.jwt.len() > ISSUERS_MAX {
             return Err(format!("jwt: Too many: {}: must have at most {ISSUERS_MAX} items", self.jwt.len()));
         }
@@ -128,7 +128,7 @@ impl Configuration {
     }
 }
 
-fn check_url(errors: &mut Faults, path: &str, url: &str) {
+fn check_url(errors: &mut ErrorList, path: &str, url: &str) {
     let host_part = url.split_once("://").map_or(url, |(_, rest)| rest).split('/').next().unwrap_or("");
     if url.parse::<Uri>().is_err() {
         errors.invalid(path, url, format!("parse {url:?}: invalid URL"));
@@ -147,7 +147,7 @@ fn check_url(errors: &mut Faults, path: &str, url: &str) {
 }
 
 impl IssuerConfig {
-    fn check(&self, errors: &mut Faults, path: &str, own: &[String]) {
+    fn check(&self, errors: &mut ErrorList, path: &str, own: &[String]) {
         let at = |field: &str| format!("{path}.{field}");
         if self.url.is_empty() {
             errors.required(&at("url"), "");
@@ -210,7 +210,7 @@ fn references_claim(expression: &str, claim: &str) -> bool {
 }
 
 impl JwtAuthenticator {
-    fn check(&self, errors: &mut Faults, path: &str, own: &[String]) {
+    fn check(&self, errors: &mut ErrorList, path: &str, own: &[String]) {
         self.issuer.check(errors, &format!("{path}.issuer"), own);
         self.check_rules(errors, &format!("{path}.claimValidationRules"));
         let mappings = format!("{path}.claimMappings");
@@ -236,7 +236,7 @@ impl JwtAuthenticator {
         }
     }
 
-    fn check_rules(&self, errors: &mut Faults, path: &str) {
+    fn check_rules(&self, errors: &mut ErrorList, path: &str) {
         for (at, rule) in self.claim_validation_rules.iter().enumerate() {
             let (path, before) = (format!("{path}[{at}]"), &self.claim_validation_rules[..at]);
             match (rule.claim.as_str(), rule.expression.as_str()) {
@@ -269,7 +269,7 @@ impl JwtAuthenticator {
 }
 
 impl Mappings {
-    fn check(&self, errors: &mut Faults, path: &str) {
+    fn check(&self, errors: &mut ErrorList, path: &str) {
         self.username.check(errors, &format!("{path}.username"), true);
         self.groups.check(errors, &format!("{path}.groups"), true);
         self.uid.check(errors, &format!("{path}.uid"), false);
@@ -305,7 +305,7 @@ impl Mappings {
 }
 
 impl Mapping {
-    fn check(&self, errors: &mut Faults, path: &str, has_prefix: bool) {
+    fn check(&self, errors: &mut ErrorList, path: &str, has_prefix: bool) {
         let field_path = |field: &str| format!("{path}.{field}");
         match (self.claim.as_str(), self.expression.as_str()) {
             ("", "") => {}

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use serde_json::{Value, json};
 
 use super::{keys::Keys, service_account::ServiceAccounts};
-use crate::Config;
+use crate::config::Config;
 
 const JWKS_PATH: &str = "/openid/v1/jwks";
 

@@ -10,15 +10,15 @@ use super::{
     authenticated,
     certificate::{Authorities, common_name},
 };
-use crate::{PeerCertificates, User};
+use crate::api::{PeerCertificates, User};
 
 pub struct FrontProxy {
     authorities: Authorities,
-    config: crate::FrontProxy,
+    config: crate::config::FrontProxy,
 }
 
 impl FrontProxy {
-    pub fn new(config: &crate::FrontProxy) -> Result<Self, String> {
+    pub fn new(config: &crate::config::FrontProxy) -> Result<Self, String> {
         let mut config = config.clone();
         config.extra_prefixes.iter_mut().for_each(|prefix| prefix.make_ascii_lowercase());
         Ok(Self { authorities: Authorities::new(&config.ca)?, config })
@@ -61,7 +61,7 @@ impl FrontProxy {
 
     /// Removes the identity headers, which aggregated API servers trust when they come from this server.
     pub fn remove(&self, headers: &mut HeaderMap) {
-        let crate::FrontProxy { user_headers, uid_headers, group_headers, extra_prefixes, .. } = &self.config;
+        let crate::config::FrontProxy { user_headers, uid_headers, group_headers, extra_prefixes, .. } = &self.config;
         let names = headers.keys().map(http::HeaderName::as_str);
         let extra: Vec<String> = names
             .filter(|name| extra_prefixes.iter().any(|prefix| name.starts_with(prefix)))

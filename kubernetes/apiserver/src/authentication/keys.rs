@@ -18,7 +18,7 @@ pub enum Keys {
 }
 
 impl Keys {
-    pub fn new(config: &crate::ServiceAccounts) -> Result<Keys, String> {
+    pub fn new(config: &crate::config::ServiceAccounts) -> Result<Keys, String> {
         if let Some(socket) = &config.signer_socket {
             return Ok(Keys::External(ExternalSigner::new(socket)));
         }

@@ -8,8 +8,11 @@ use std::{
 use schema::{Object, ObjectExt};
 
 use crate::{
-    Status, View,
-    mirror::{Keep, Mirror, Table},
+    api::Status,
+    loopback::{
+        View,
+        informer::{Indexer, InformerCache, Table},
+    },
 };
 
 /// Authentication runs before the request deadline is set, so it needs its own timeout.
@@ -56,11 +59,13 @@ pub async fn get(view: &dyn View, resource: &str, namespace: &str, name: &str) -
 /// An informer cache of the UIDs of service accounts and pods that are not being deleted. With it, pod-bound tokens
 /// need no store read and stay valid while the store is unavailable.
 #[derive(Default)]
-pub struct LiveUids(OnceLock<[(&'static str, Mirror<Uids>); 2]>);
+pub struct LiveUids(OnceLock<[(&'static str, InformerCache<Uids>); 2]>);
 
 impl LiveUids {
     pub fn start(&self, view: &dyn View) {
-        self.0.get_or_init(|| ["serviceaccounts", "pods"].map(|resource| (resource, Mirror::new(view, "", resource))));
+        self.0.get_or_init(|| {
+            ["serviceaccounts", "pods"].map(|resource| (resource, InformerCache::new(view, "", resource)))
+        });
     }
 
     /// Also returns false if the cache is stale: the caller must then read the store.
@@ -73,7 +78,7 @@ impl LiveUids {
 #[derive(Clone)]
 struct Uid(Box<str>);
 
-impl crate::mirror::Parse for Uid {
+impl crate::loopback::informer::Parse for Uid {
     fn parse(object: &Arc<Object>) -> Self {
         Self(object.uid().into())
     }
@@ -82,7 +87,7 @@ impl crate::mirror::Parse for Uid {
 #[derive(Default)]
 struct Uids(Table<Uid>);
 
-impl Keep for Uids {
+impl Indexer for Uids {
     const FIELDS: &[&str] = &["/metadata/namespace", "/metadata/name", "/metadata/uid", "/metadata/deletionTimestamp"];
 
     fn insert(&mut self, object: &Arc<Object>) {

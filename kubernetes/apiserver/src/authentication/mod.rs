@@ -34,7 +34,7 @@ pub(crate) use self::{
     certificate::common_name,
     front_proxy::{extra as extra_headers, text as header_text},
     review::user_info,
-    service_account::{groups as groups_of_account, username},
+    service_account::{groups as service_account_groups, username},
 };
 use self::{
     certificate::Certificates,
@@ -44,8 +44,10 @@ use self::{
     tokens::Tokens,
 };
 use crate::{
-    Config, PeerCertificates, Status, User, View,
-    config::file::{Followed, read},
+    api::{PeerCertificates, Status, User},
+    config::Config,
+    config_file::{ReloadableFile, read},
+    loopback::View,
 };
 
 pub(crate) const AUTHENTICATED: &str = "system:authenticated";
@@ -61,7 +63,7 @@ pub struct Authenticator {
     anonymous: Arc<User>,
     /// Whether, and for which paths, anonymous requests are allowed.
     anonymous_config: Anonymous,
-    configuration: Mutex<Option<Followed>>,
+    configuration: Mutex<Option<ReloadableFile>>,
     /// The service account issuers.
     service_account_issuers: Vec<String>,
 }
@@ -75,7 +77,7 @@ impl Authenticator {
             let text = read(path)?;
             let failed = |why| format!("failed to load authentication configuration from file {path:?}: {why}");
             configured = Configuration::read(&text, &service_account_issuers).map_err(failed)?;
-            followed = Some(Followed::new(path, text));
+            followed = Some(ReloadableFile::new(path, text));
         }
         let anonymous_config = match (&configured.anonymous, config.anonymous) {
             (Some(_), Some(_)) => {

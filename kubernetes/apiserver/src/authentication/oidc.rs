@@ -13,8 +13,10 @@ use super::{
     verifier::{Requirements, TIMEOUT, Verifier},
 };
 use crate::{
-    Network, User, View,
-    remote::{Peer, Remote},
+    api::User,
+    loopback::View,
+    outbound::webhook_client::WebhookClient,
+    transport::{Network, Peer},
 };
 
 /// The maximum number of distributed claim issuers whose keys are cached.
@@ -39,7 +41,7 @@ impl JwtIssuer {
             "cluster" => Network::Cluster,
             _ => Network::Outside,
         };
-        let remote = Remote::new(&Peer { url: url.clone(), ca, network, ..Peer::default() }, view)?;
+        let remote = WebhookClient::new(&Peer { url: url.clone(), ca, network, ..Peer::default() }, view)?;
         Ok(Self {
             verifier: Verifier::new(url, &entry.issuer.discovery_url),
             requirements: Requirements {

@@ -7,7 +7,7 @@ use super::{
     Authenticator,
     lookup::{Failure, unavailable},
 };
-use crate::{Status, User};
+use crate::api::{Status, User};
 
 /// Converts a user to a `UserInfo`.
 pub fn user_info(user: &User) -> Value {

@@ -18,7 +18,10 @@ use super::{
     lookup::{self, Failure, LiveUids},
     signer::ExternalSigner,
 };
-use crate::{Status, User, View};
+use crate::{
+    api::{Status, User},
+    loopback::View,
+};
 
 /// The issuer of legacy tokens, which are stored in Secrets and never expire.
 const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
@@ -51,7 +54,7 @@ pub fn groups(namespace: &str) -> Vec<String> {
 }
 
 impl ServiceAccounts {
-    pub fn new(config: &crate::ServiceAccounts, view: Arc<dyn View>) -> Result<Self, String> {
+    pub fn new(config: &crate::config::ServiceAccounts, view: Arc<dyn View>) -> Result<Self, String> {
         let audiences = if config.audiences.is_empty() { &config.issuers } else { &config.audiences };
         Ok(Self {
             view,

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::jwt::PublicKey;
-use crate::plugin::Socket;
+use crate::transport::grpc_socket::Socket;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the signer at startup.

@@ -8,7 +8,10 @@ use schema::ObjectExt;
 use serde_json::{Value, json};
 
 use super::{jwt::Signer, *};
-use crate::{FrontProxy as FrontProxyConfig, ServiceAccounts, TokenWebhook, answering::Answering, memory::Memory};
+use crate::{
+    config::{FrontProxy as FrontProxyConfig, ServiceAccounts, TokenWebhook},
+    testing::{FakeView, MockServer},
+};
 
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
@@ -65,7 +68,7 @@ async fn code(authenticator: &Authenticator, parts: &Parts) -> u16 {
 async fn a_client_certificate_gives_the_user_and_groups() {
     let (own, other) = (Authority::new("own"), Authority::new("other"));
     let config = Config { client_ca: Some(own.pem.clone()), ..Config::default() };
-    let authenticator = Authenticator::new(&config, Memory::new()).unwrap();
+    let authenticator = Authenticator::new(&config, FakeView::new()).unwrap();
 
     let peer = own.issue("alice", "developers", 2099);
     for _ in 0..2 {
@@ -93,7 +96,7 @@ async fn identity_headers_are_trusted_only_from_the_front_proxy() {
         }),
         ..Config::default()
     };
-    let authenticator = Authenticator::new(&config, Memory::new()).unwrap();
+    let authenticator = Authenticator::new(&config, FakeView::new()).unwrap();
     let headers = [
         ("X-Remote-User", "bob"),
         ("X-Team", "a"),
@@ -111,11 +114,11 @@ async fn identity_headers_are_trusted_only_from_the_front_proxy() {
     assert_eq!(forwarded.keys().collect::<Vec<_>>(), ["x-remote-group"]);
 }
 
-fn with_accounts() -> (Authenticator, Arc<Memory>, Vec<u8>) {
+fn with_accounts() -> (Authenticator, Arc<FakeView>, Vec<u8>) {
     let key = KeyPair::generate().unwrap().serialize_pem().into_bytes();
     let accounts =
         ServiceAccounts { issuers: vec![ISSUER.to_owned()], signing_key: key.clone(), ..ServiceAccounts::default() };
-    let memory = Memory::new();
+    let memory = FakeView::new();
     memory.put("serviceaccounts", json!({"metadata": {"namespace": "a", "name": "default", "uid": "1"}}));
     let config = Config { service_accounts: Some(accounts), ..Config::default() };
     (Authenticator::new(&config, memory.clone()).unwrap(), memory, key)
@@ -224,7 +227,7 @@ async fn oidc_claims_are_mapped_to_a_user() {
     let signer = Arc::new(Signer::from_pem(KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap());
     let (key, url) = (signer.public.to_jwk(), Arc::new(std::sync::OnceLock::<String>::new()));
     let own = url.clone();
-    let server = Answering::start(move |path, _| match path {
+    let server = MockServer::start(move |path, _| match path {
         "/keys" => json!({"keys": [key]}),
         _ => json!({"issuer": own.get(), "jwks_uri": format!("{}/keys", own.get().unwrap())}),
     })
@@ -235,7 +238,7 @@ async fn oidc_claims_are_mapped_to_a_user() {
         "claimMappings": {"username": {"claim": "email", "prefix": "oidc:"}, "groups": {"claim": "roles", "prefix": ""}},
     });
     let config = Config { jwt_issuers: vec![issuer], ..Config::default() };
-    let authenticator = Authenticator::new(&config, Memory::new()).unwrap();
+    let authenticator = Authenticator::new(&config, FakeView::new()).unwrap();
     let now = schema::time::now().unix_timestamp();
     let authenticate = async |changes: Value| {
         let mut claims = json!({"iss": server.url(), "aud": "cluster", "exp": now + 60, "email": "a@example.org",
@@ -258,26 +261,26 @@ async fn oidc_claims_are_mapped_to_a_user() {
     {
         assert_eq!(authenticate(wrong).await.unwrap_err().code, 401);
     }
-    assert_eq!(server.asked.lock().len(), 2, "discovery and keys are fetched once");
+    assert_eq!(server.requests.lock().len(), 2, "discovery and keys are fetched once");
 }
 
 #[tokio::test]
 async fn a_webhook_authenticates_tokens() {
-    let server = Answering::start(|_, review| match review.text("/spec/token") {
+    let server = MockServer::start(|_, review| match review.text("/spec/token") {
         "good" => json!({"status": {"authenticated": true, "user": {"username": "alice", "groups": ["a"]}}}),
         _ => json!({"status": {"authenticated": false}}),
     })
     .await;
     let config = Config {
         token_webhook: Some(TokenWebhook {
-            peer: crate::Peer { url: server.url(), ..Default::default() },
+            peer: crate::transport::Peer { url: server.url(), ..Default::default() },
             version: "v1".to_owned(),
             kept_for: Duration::from_secs(60),
         }),
         token_file: Some("known,bob,1".to_owned()),
         ..Config::default()
     };
-    let authenticator = Authenticator::new(&config, Memory::new()).unwrap();
+    let authenticator = Authenticator::new(&config, FakeView::new()).unwrap();
     let authenticate = async |token: &str| {
         let header = format!("Bearer {token}");
         let response = authenticator.authenticate(&request(None, &[("authorization", &header)])).await;
@@ -344,7 +347,7 @@ async fn a_front_proxy_never_runs_a_users_request_as_itself() {
     let authority = Authority::new("both");
     let front_proxy = Some(FrontProxyConfig::usual(authority.pem.clone(), "proxy"));
     let config = Config { client_ca: Some(authority.pem.clone()), front_proxy, ..Config::default() };
-    let authenticator = Authenticator::new(&config, Memory::new()).unwrap();
+    let authenticator = Authenticator::new(&config, FakeView::new()).unwrap();
     let proxy = authority.issue("proxy", "system:masters", 2999);
     let mut parts = request(Some(&proxy), &[("x-remote-user", "jörg"), ("x-remote-extra-city", "Köln")]);
     let user = authenticator.authenticate(&parts).await.unwrap();

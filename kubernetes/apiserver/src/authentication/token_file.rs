@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use super::authenticated;
-use crate::User;
+use crate::api::User;
 
 /// Parses the file. If a token appears twice, the last line wins.
 pub fn parse(text: &str) -> Result<HashMap<String, Arc<User>>, String> {

@@ -12,7 +12,7 @@ use super::{
     Authenticator,
     service_account::{MIN_EXPIRATION_SECONDS, ServiceAccounts, username},
 };
-use crate::{Cause, Status};
+use crate::api::{Cause, Status};
 
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";

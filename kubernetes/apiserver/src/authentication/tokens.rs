@@ -21,7 +21,7 @@ use super::{
     token_file,
     webhook::Webhook,
 };
-use crate::{Config, User, View};
+use crate::{api::User, config::Config, loopback::View};
 
 /// How long a successful authentication is cached, as upstream.
 const CACHE_TTL: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ use schema::{ObjectExt, time::Time};
 use serde_json::Value;
 
 use super::jwt::{PublicKey, Token};
-use crate::remote::Remote;
+use crate::outbound::webhook_client::WebhookClient;
 
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum interval between JWKS fetches, which a token with an unknown key triggers.
@@ -21,7 +21,7 @@ pub struct Requirements {
     pub audiences: Vec<String>,
     /// The allowed signing algorithms. If it is empty, all supported algorithms are allowed.
     pub algorithms: Vec<String>,
-    pub remote: Remote,
+    pub remote: WebhookClient,
 }
 
 /// Verifies tokens against the cached JWKS of one issuer.
@@ -61,7 +61,7 @@ impl Verifier {
     }
 
     /// Fetches the JWKS, unless the last fetch was recent.
-    async fn refresh(&self, remote: &Remote) -> Result<Arc<Vec<PublicKey>>, String> {
+    async fn refresh(&self, remote: &WebhookClient) -> Result<Arc<Vec<PublicKey>>, String> {
         let mut last_fetch = self.last_fetch.lock().await;
         if last_fetch.is_some_and(|last_fetch| last_fetch.elapsed() < REFETCH_INTERVAL_MIN) {
             return Ok(self.keys.read().clone());
@@ -71,7 +71,7 @@ impl Verifier {
         keys
     }
 
-    async fn fetch(&self, remote: &Remote) -> Result<Arc<Vec<PublicKey>>, String> {
+    async fn fetch(&self, remote: &WebhookClient) -> Result<Arc<Vec<PublicKey>>, String> {
         let configuration = remote.get(&self.discovery, TIMEOUT).await?;
         if configuration.text("/issuer") != self.url {
             let issuer = configuration.text("/issuer");

@@ -6,7 +6,7 @@ use ring::digest::{SHA256, digest};
 use schema::ObjectExt;
 use serde_json::{Value, json};
 
-use crate::{TokenWebhook, User, View, reviewer::Reviewer};
+use crate::{api::User, config::TokenWebhook, loopback::View, outbound::review_client::ReviewClient};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -15,14 +15,14 @@ type ReviewResult = Option<(User, Vec<String>)>;
 
 pub struct Webhook {
     /// Errors are not cached.
-    reviewer: Reviewer<[u8; 32], ReviewResult>,
+    reviewer: ReviewClient<[u8; 32], ReviewResult>,
     cache_ttl: Duration,
 }
 
 impl Webhook {
     pub fn new(config: &TokenWebhook, view: &Arc<dyn View>) -> Result<Self, String> {
         let name = ("authenticator", "authentication.k8s.io", config.version.as_str());
-        Ok(Self { reviewer: Reviewer::new(&config.peer, view, name, "TokenReview")?, cache_ttl: config.kept_for })
+        Ok(Self { reviewer: ReviewClient::new(&config.peer, view, name, "TokenReview")?, cache_ttl: config.kept_for })
     }
 
     pub async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<ReviewResult, String> {

@@ -4,7 +4,7 @@ use schema::ObjectExt;
 use serde_json::Value;
 
 use super::{Action, Decision};
-use crate::{User, authentication::AUTHENTICATED};
+use crate::{api::User, authentication::AUTHENTICATED};
 
 pub struct Policies(Vec<Value>);
 

@@ -1,4 +1,4 @@
-use crate::{RequestInfo, Status, User, qualified};
+use crate::api::{RequestInfo, Status, User, qualified};
 
 /// The attributes of an authorization check. Besides request verbs, `verb` can be one that exists only in
 /// authorization, such as `bind`, `escalate`, `impersonate`, `approve`, `sign` or `use`.

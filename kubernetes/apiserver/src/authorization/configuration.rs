@@ -7,8 +7,9 @@ use serde::Deserialize;
 
 use super::webhook::read_condition;
 use crate::{
-    AuthorizationMode, AuthorizationWebhook, Identity, Peer,
-    config::file::{Faults, duration, parse},
+    config::{AuthorizationMode, AuthorizationWebhook},
+    config_file::{ErrorList, duration, parse},
+    transport::{Identity, Peer},
 };
 
 #[derive(Debug, Default, Deserialize)]
@@ -126,7 +127,7 @@ fn mode(entry: Entry) -> Result<AuthorizationMode, String> {
 }
 
 fn check(read: &Configuration) -> Result<(), String> {
-    let mut errors = Faults::default();
+    let mut errors = ErrorList::default();
     if read.authorizers.is_empty() {
         errors.required("authorizers", "at least one authorization mode must be defined");
     }
@@ -172,7 +173,7 @@ fn check(read: &Configuration) -> Result<(), String> {
 
 impl Webhook {
     /// In error paths, a webhook's fields appear directly under the authorizer, without `.webhook`.
-    fn check(&self, errors: &mut Faults, place: &str) {
+    fn check(&self, errors: &mut ErrorList, place: &str) {
         let at = |field: &str| format!("{place}.{field}");
         match self.timeout {
             None => errors.required(&at("timeout"), ""),
@@ -182,7 +183,7 @@ impl Webhook {
             }
             Some(_) => {}
         }
-        let choice = |errors: &mut Faults, field: &str, value: &str, known: &[&str]| {
+        let choice = |errors: &mut ErrorList, field: &str, value: &str, known: &[&str]| {
             if value.is_empty() {
                 errors.required(&at(field), "");
             } else if !known.contains(&value) {
@@ -217,7 +218,7 @@ impl Webhook {
 }
 
 impl Connection {
-    fn check(&self, errors: &mut Faults, place: &str) {
+    fn check(&self, errors: &mut ErrorList, place: &str) {
         let (file, at) = (self.kube_config_file.as_deref().unwrap_or(""), format!("{place}.kubeConfigFile"));
         match self.r#type.as_str() {
             "" => errors.required(&format!("{place}.type"), ""),

@@ -9,8 +9,8 @@ use http::HeaderMap;
 
 use super::{Action, Authorizer};
 use crate::{
-    RequestInfo, Status, User,
-    authentication::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, extra_headers, groups_of_account, header_text},
+    api::{RequestInfo, Status, User},
+    authentication::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, extra_headers, header_text, service_account_groups},
 };
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
@@ -120,7 +120,7 @@ impl Authorizer {
         } else if let Some((namespace, name)) = service_account(&wanted.name) {
             by_name = Action { resource: "serviceaccounts", namespace, name, ..named };
             if wanted.groups.is_empty() {
-                actual.groups = groups_of_account(namespace);
+                actual.groups = service_account_groups(namespace);
             } else if is_constrained {
                 return forbid(by_name, &none("service account"));
             }

@@ -19,8 +19,10 @@ pub use self::{
     configuration::peer,
 };
 use crate::{
-    AuthorizationMode, User, View,
-    config::file::{Followed, read},
+    api::User,
+    config::AuthorizationMode,
+    config_file::{ReloadableFile, read},
+    loopback::View,
 };
 pub use impersonation::Impersonated;
 
@@ -30,7 +32,7 @@ pub struct Authorizer {
     nodes: Nodes,
     rbac: Rbac,
     modes: RwLock<Arc<Vec<Mode>>>,
-    configuration: Mutex<Option<Followed>>,
+    configuration: Mutex<Option<ReloadableFile>>,
 }
 
 enum Mode {
@@ -77,7 +79,7 @@ impl Authorizer {
     pub fn with_file(self, path: &Path) -> Result<Self, String> {
         let text = read(path)?;
         self.replace(&configuration::read(&text)?)?;
-        *self.configuration.lock() = Some(Followed::new(path, text));
+        *self.configuration.lock() = Some(ReloadableFile::new(path, text));
         Ok(self)
     }
 

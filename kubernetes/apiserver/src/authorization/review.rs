@@ -4,7 +4,10 @@ use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
 use super::{Action, Authorizer, Decision, Mode};
-use crate::{Cause, Status, User, authentication::aggregate};
+use crate::{
+    api::{Cause, Status, User},
+    authentication::aggregate,
+};
 
 const GROUP: &str = "authorization.k8s.io";
 

@@ -7,13 +7,16 @@ use schema::{LabelSelector, ObjectExt, selector::Operator};
 use serde_json::{Value, json};
 
 use super::{Action, Decision};
-use crate::{AuthorizationWebhook, User, View, authentication::user_info, reviewer::Reviewer};
+use crate::{
+    api::User, authentication::user_info, config::AuthorizationWebhook, loopback::View,
+    outbound::review_client::ReviewClient,
+};
 
 /// Decisions for attributes of this many bytes or more are not cached, because the client controls their size.
 const MAX_CACHED_ATTRIBUTE_BYTES: usize = 10_000;
 
 pub struct Webhook {
-    reviewer: Reviewer<String, Decision>,
+    reviewer: ReviewClient<String, Decision>,
     timeout: Duration,
     allowed_for: Duration,
     refused_for: Duration,
@@ -114,7 +117,7 @@ impl Webhook {
     pub fn new(config: &AuthorizationWebhook, view: &Arc<dyn View>) -> Result<Self, String> {
         let name = ("authorizer", "authorization.k8s.io", config.version.as_str());
         Ok(Self {
-            reviewer: Reviewer::new(&config.peer, view, name, "SubjectAccessReview")?,
+            reviewer: ReviewClient::new(&config.peer, view, name, "SubjectAccessReview")?,
             timeout: config.timeout,
             allowed_for: config.allowed_for,
             refused_for: config.refused_for,

@@ -3,9 +3,11 @@
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
-use crate::{Status, View};
+use crate::{api::Status, loopback::View};
 
-const GROUP: &str = "flowcontrol.apiserver.k8s.io";
+pub(crate) const GROUP: &str = "flowcontrol.apiserver.k8s.io";
+/// The field manager of the bootstrap FlowSchemas and PriorityLevelConfigurations.
+pub(crate) const CONFIG_PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 
 /// Name, nominal concurrency shares, lendable percent, queues, hand size. A level without queues rejects excess load.

@@ -7,7 +7,7 @@ pub(crate) mod trust;
 use schema::{Object, ObjectExt};
 use serde_json::json;
 
-use crate::{Config, Status, View};
+use crate::{api::Status, config::Config, loopback::View};
 
 const NAMESPACES: [&str; 4] = ["kube-system", "kube-public", "kube-node-lease", "default"];
 
@@ -23,12 +23,6 @@ pub async fn run(config: &Config, view: &dyn View) -> Result<(), Status> {
     rbac::ensure(view).await?;
     flow_control::ensure(view).await?;
     trust::ensure(config, view).await
-}
-
-/// The `system:node` ClusterRole, whose rules the Node authorizer grants to every node.
-pub(crate) fn node_role() -> Object {
-    let is_it = |object: &Object| object["kind"] == "ClusterRole" && object.name() == "system:node";
-    rbac::objects().into_iter().find(is_it).expect("the table has the role")
 }
 
 /// The two system PriorityClasses.
@@ -66,11 +60,11 @@ async fn ensure(view: &dyn View, group: &str, resource: &str, object: Object) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Memory;
+    use crate::testing::FakeView;
 
     #[tokio::test]
     async fn bootstrap_is_idempotent() {
-        let memory = Memory::new();
+        let memory = FakeView::new();
         run(&Config::default(), &*memory).await.unwrap();
         let schemas = memory.list("flowcontrol.apiserver.k8s.io", "flowschemas", "").await.unwrap();
         assert_eq!(schemas.len(), 11);

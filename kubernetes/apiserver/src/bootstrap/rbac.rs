@@ -1,97 +1,18 @@
-//! The default roles and bindings from `rbac.txt`. Reconciliation adds what is missing and keeps users' additions.
+//! Reconciles the default roles and bindings. It adds what is missing and keeps users' additions.
 
 use schema::{Object, ObjectExt};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Status, View,
-    authorization::rbac::{Rule, missing},
+    api::Status,
+    authorization::rbac::{Rule, default_policy::objects, missing},
+    loopback::View,
 };
 
 const GROUP: &str = "rbac.authorization.k8s.io";
-const TABLE: &str = include_str!("rbac.txt");
 /// ClusterRoleBindings that earlier releases created although only OpenShift has them. The first opened
 /// `/.well-known/*` to anonymous clients.
 const RETIRED: [&str; 2] = ["system:openshift:public-info-viewer", "system:controller:service-ca-cert-publisher"];
-
-/// All default RBAC objects, roles before bindings.
-pub fn objects() -> Vec<Object> {
-    let mut objects: Vec<Object> = Vec::new();
-    for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let mut words = line.split_whitespace();
-        let mut word = || words.next().unwrap_or("");
-        if line.starts_with(' ') {
-            let (verbs, groups, items, names) = (word(), word(), word(), word());
-            let rule = match groups {
-                "path" => Rule { verbs: list(verbs), paths: list(items), ..Rule::default() },
-                _ => Rule {
-                    verbs: list(verbs),
-                    groups: list(groups).into_iter().map(|group| group.replace("core", "")).collect(),
-                    resources: list(items),
-                    names: list(names),
-                    paths: Vec::new(),
-                },
-            };
-            let role = objects.last_mut().expect("the table starts with a role");
-            role["rules"].as_array_mut().expect("rules follow a role").push(rule.to_object());
-            continue;
-        }
-        let (kind, name) = (word(), word());
-        let mut object = json!({
-            "apiVersion": "rbac.authorization.k8s.io/v1",
-            "kind": kind,
-            "metadata": {
-                "annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"},
-                "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
-            },
-        });
-        match name.split_once('/') {
-            Some((namespace, name)) => {
-                object["metadata"]["namespace"] = namespace.into();
-                object["metadata"]["name"] = name.into();
-            }
-            None => object["metadata"]["name"] = name.into(),
-        }
-        if kind.ends_with("Binding") {
-            let (role_kind, role) = word().split_once(':').unwrap_or_default();
-            object["roleRef"] = json!({"apiGroup": GROUP, "kind": role_kind, "name": role});
-            let subjects: Vec<Value> = words.map(subject).collect();
-            if !subjects.is_empty() {
-                object["subjects"] = subjects.into();
-            }
-        } else {
-            object["rules"] = json!([]);
-            for word in words {
-                let label = |to: &str| format!("{GROUP}/aggregate-to-{to}");
-                if let Some(to) = word.strip_prefix("to:") {
-                    object["metadata"]["labels"][label(to)] = "true".into();
-                } else if let Some(from) = word.strip_prefix("from:") {
-                    let selector = json!({"matchLabels": {label(from): "true"}});
-                    object["aggregationRule"] = json!({"clusterRoleSelectors": [selector]});
-                    // The aggregation controller fills in the rules.
-                    object["rules"] = Value::Null;
-                }
-            }
-        }
-        objects.push(object);
-    }
-    objects
-}
-
-fn list(words: &str) -> Vec<String> {
-    words.split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect()
-}
-
-/// Parses `Group:system:masters` or `ServiceAccount:kube-system/default`.
-fn subject(word: &str) -> Value {
-    let (kind, name) = word.split_once(':').unwrap_or_default();
-    match name.split_once('/') {
-        Some((namespace, name)) if kind == "ServiceAccount" => {
-            json!({"kind": kind, "name": name, "namespace": namespace})
-        }
-        _ => json!({"apiGroup": GROUP, "kind": kind, "name": name}),
-    }
-}
 
 /// Creates or reconciles every object. It continues after an error and returns the first one.
 pub async fn ensure(view: &dyn View) -> Result<(), Status> {
@@ -184,6 +105,7 @@ fn reconciled(existing: &Object, expected: &Object) -> Option<Object> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::authorization::rbac::default_policy::subject;
 
     fn named(name: &str) -> Object {
         objects().into_iter().find(|object| object.name() == name && object["kind"] == "ClusterRole").expect(name)
@@ -207,7 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_retired_binding_grants_nothing_after_an_upgrade() {
-        let memory = crate::memory::Memory::new();
+        let memory = crate::testing::FakeView::new();
         let annotations = json!({"rbac.authorization.kubernetes.io/autoupdate": "true"});
         let metadata = json!({"name": RETIRED[0], "annotations": annotations});
         let binding = json!({"metadata": metadata, "subjects": [subject("Group:system:unauthenticated")]});

@@ -5,7 +5,7 @@ use schema::{Object, time};
 use serde_json::json;
 use x509_parser::pem::Pem;
 
-use crate::{Config, Status, View};
+use crate::{api::Status, config::Config, loopback::View};
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";

@@ -8,14 +8,18 @@ use schema::{Object, ObjectExt, time};
 use serde_json::json;
 
 use super::{body::Body, document::document, negotiate::Form, resources::Request};
-use crate::{Status, Verb, View, inside::Inside};
+use crate::{
+    api::{Status, Verb},
+    loopback::View,
+    registry::loopback::LoopbackClient,
+};
 
 pub async fn serve(request: &Request<'_>) -> Result<Response<Body>, Status> {
-    let (registry, info) = (&request.server.registry, &request.asked.target.info);
+    let (registry, info) = (&request.server.registry, &request.context.target.info);
     let mut all = Vec::new();
     for name in ["scheduler", "controller-manager"] {
-        let (inside, lease) = (Inside(registry.clone()), format!("kube-{name}"));
-        if let Ok(lease) = inside.get("coordination.k8s.io", "leases", "kube-system", &lease).await {
+        let (loopback, lease) = (LoopbackClient(registry.clone()), format!("kube-{name}"));
+        if let Ok(lease) = loopback.get("coordination.k8s.io", "leases", "kube-system", &lease).await {
             let age = time::parse(lease.text("/spec/renewTime")).map(|renewed| (time::now() - renewed).whole_seconds());
             let is_held = age.is_some() && age <= lease.int("/spec/leaseDurationSeconds");
             all.push(component(name, (!is_held).then(|| "its lease has run out".to_owned())));

@@ -5,8 +5,11 @@ use schema::{
     codec::{decode_untyped, joined},
 };
 
-use super::{Asked, negotiate::Media};
-use crate::{Status, catalog::Resource, custom};
+use super::{RequestContext, negotiate::Media};
+use crate::{
+    api::Status,
+    catalog::{Resource, custom},
+};
 
 impl From<Media> for Encoding {
     fn from(media: Media) -> Encoding {
@@ -19,11 +22,16 @@ impl From<Media> for Encoding {
 }
 
 /// Decodes an object of `resource`. Warnings are added to the request context.
-pub fn object(asked: &Asked, body: &[u8], resource: &Resource, strictness: Strictness) -> Result<Object, Status> {
+pub fn object(
+    context: &RequestContext,
+    body: &[u8],
+    resource: &Resource,
+    strictness: Strictness,
+) -> Result<Object, Status> {
     if resource.built_in.is_some() {
-        return of_type(asked, body, &resource.schema, strictness);
+        return of_type(context, body, &resource.schema, strictness);
     }
-    let encoding = Media::of_body(&asked.parts.headers)?.into();
+    let encoding = Media::of_body(&context.parts.headers)?.into();
     let bad_request = |error: DecodeError| Status::bad_request(error.message(&resource.kind, body));
     // Duplicate fields are reported together with unknown fields.
     let is_strict = strictness == Strictness::Strict;
@@ -45,23 +53,23 @@ pub fn object(asked: &Asked, body: &[u8], resource: &Resource, strictness: Stric
     if is_strict && !decoded.warnings.is_empty() {
         return Err(unfit(format!("strict decoding error: {}", joined(&decoded.warnings))));
     }
-    Ok(record_warnings(asked, decoded))
+    Ok(record_warnings(context, decoded))
 }
 
 /// Decodes an object of the built-in type `name`, such as `core/v1.Binding`.
-pub fn named(asked: &Asked, body: &[u8], name: &str) -> Result<Object, Status> {
+pub fn named(context: &RequestContext, body: &[u8], name: &str) -> Result<Object, Status> {
     let of = builtin(name).ok_or_else(|| Status::internal(&format!("{name} is unknown")))?;
-    of_type(asked, body, &of, Strictness::Ignore)
+    of_type(context, body, &of, Strictness::Ignore)
 }
 
-fn of_type(asked: &Asked, body: &[u8], of: &TypeRef, strictness: Strictness) -> Result<Object, Status> {
-    let encoding = Media::of_body(&asked.parts.headers)?.into();
+fn of_type(context: &RequestContext, body: &[u8], of: &TypeRef, strictness: Strictness) -> Result<Object, Status> {
+    let encoding = Media::of_body(&context.parts.headers)?.into();
     let decoded = schema::decode(body, of, encoding, strictness)
         .map_err(|error| Status::bad_request(error.message(of.short_name(), body)))?;
-    Ok(record_warnings(asked, decoded))
+    Ok(record_warnings(context, decoded))
 }
 
-fn record_warnings(asked: &Asked, decoded: Decoded) -> Object {
-    decoded.warnings.into_iter().for_each(|warning| asked.notes.warn(warning));
+fn record_warnings(context: &RequestContext, decoded: Decoded) -> Object {
+    decoded.warnings.into_iter().for_each(|warning| context.notes.warn(warning));
     decoded.object
 }

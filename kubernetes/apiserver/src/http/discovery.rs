@@ -8,33 +8,33 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha512};
 
 use super::{
-    Asked,
+    RequestContext,
     body::{self, Body},
     document::document,
     negotiate::Offer,
     route,
 };
 use crate::{
-    Status,
-    aggregation::{
-        Remote,
-        served::{Group, Version, groups},
-        unavailable,
-    },
+    api::Status,
     catalog::{Catalog, Resource, Subresource, api_version},
-    server::Server,
+    http::{
+        aggregation::unavailable,
+        api_groups::{Group, Version, groups},
+        state::Server,
+    },
+    outbound::extension_server::ExtensionServer,
 };
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-pub fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Result<Response<Body>, Status> {
+pub fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str]) -> Result<Response<Body>, Status> {
     let (catalog, remotes) = (server.registry.catalog(), server.registry.remotes());
     let is_root = parts.len() == 1;
-    if is_root && wants_aggregated(asked) {
-        return Ok(aggregated(asked, &catalog, &remotes, parts[0] == "api"));
+    if is_root && wants_aggregated(context) {
+        return Ok(aggregated(context, &catalog, &remotes, parts[0] == "api"));
     }
     let found = match parts {
-        ["api"] => Some(versions(asked)),
+        ["api"] => Some(versions(context)),
         ["apis"] => {
             let groups = groups(&catalog, &remotes);
             let named: Vec<Value> = groups.iter().filter(|group| !group.name.is_empty()).map(describe).collect();
@@ -57,14 +57,14 @@ pub fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Result<Resp
         _ => None,
     };
     let Some(found) = found else { return route::unknown(&catalog, if parts[0] == "api" { "" } else { parts[1] }) };
-    let accepted = asked.accepted(Offer { protobuf: false, ..Offer::PLAIN })?;
-    Ok(body::packed(&asked.parts.headers, 200, &accepted.content_type(false), document(&accepted, &found)?))
+    let accepted = context.accepted(Offer { protobuf: false, ..Offer::PLAIN })?;
+    Ok(body::packed(&context.parts.headers, 200, &accepted.content_type(false), document(&accepted, &found)?))
 }
 
 /// Whether the client prefers aggregated discovery. Clients list the newest format first.
-fn wants_aggregated(asked: &Asked) -> bool {
+fn wants_aggregated(context: &RequestContext) -> bool {
     let clauses =
-        asked.header(header::ACCEPT).split(',').map(|clause| clause.split(';').map(str::trim).collect::<Vec<_>>());
+        context.header(header::ACCEPT).split(',').map(|clause| clause.split(';').map(str::trim).collect::<Vec<_>>());
     for clause in clauses {
         let has = |parameter: &str| clause.contains(&parameter);
         if has("as=APIGroupDiscoveryList") && has("g=apidiscovery.k8s.io") && has("v=v2") && has("application/json") {
@@ -77,8 +77,9 @@ fn wants_aggregated(asked: &Asked) -> bool {
     false
 }
 
-fn versions(asked: &Asked) -> Value {
-    let host = asked.parts.uri.authority().map_or_else(|| asked.header(header::HOST), |authority| authority.as_str());
+fn versions(context: &RequestContext) -> Value {
+    let host =
+        context.parts.uri.authority().map_or_else(|| context.header(header::HOST), |authority| authority.as_str());
     json!({
         "kind": "APIVersions", "versions": ["v1"],
         "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": host}],
@@ -144,7 +145,12 @@ fn subresources(resource: &Resource) -> Vec<&Subresource> {
     parts
 }
 
-fn aggregated(asked: &Asked, catalog: &Catalog, remotes: &[Arc<Remote>], is_core: bool) -> Response<Body> {
+fn aggregated(
+    context: &RequestContext,
+    catalog: &Catalog,
+    remotes: &[Arc<ExtensionServer>],
+    is_core: bool,
+) -> Response<Body> {
     let item = |group: &Group<'_>| {
         let local_version = |name: &str| {
             let resources: Vec<Value> =
@@ -166,12 +172,12 @@ fn aggregated(asked: &Asked, catalog: &Catalog, remotes: &[Arc<Remote>], is_core
     let bytes = list.to_string();
     let hash: String = Sha512::digest(bytes.as_bytes()).iter().map(|byte| format!("{byte:02X}")).collect();
     let tag = format!("\"{hash}\"");
-    let mut response = if asked.header(header::IF_NONE_MATCH) == tag {
+    let mut response = if context.header(header::IF_NONE_MATCH) == tag {
         let mut response = Response::new(body::full(bytes::Bytes::new()));
         *response.status_mut() = http::StatusCode::NOT_MODIFIED;
         response
     } else {
-        body::packed(&asked.parts.headers, 200, AGGREGATED, bytes.into())
+        body::packed(&context.parts.headers, 200, AGGREGATED, bytes.into())
     };
     let headers = response.headers_mut();
     headers.insert(header::ETAG, HeaderValue::from_str(&tag).expect("a hash is plain text"));
@@ -207,7 +213,7 @@ fn resource_discovery(resource: &Resource) -> Value {
 }
 
 /// Converts an extension API server's legacy discovery document to the aggregated format.
-fn remote_version(remote: &Remote) -> Value {
+fn remote_version(remote: &ExtensionServer) -> Value {
     let Some(listed) = remote.resources.as_ref().map(|list| list.items("/resources")) else {
         // `Stale` tells the namespace controller that there may be objects that it cannot see.
         return json!({"version": remote.version, "freshness": "Stale"});

@@ -1,22 +1,10 @@
 //! Serializes whole objects as JSON, YAML or protobuf.
 
 use bytes::Bytes;
-use schema::{Object, ObjectExt, TypeRef, builtin, codec};
+use schema::{Object, codec};
 
 use super::negotiate::{Accepted, Media};
-use crate::Status;
-
-/// Returns the built-in type for the object's `apiVersion` and `kind`.
-pub fn type_of(object: &Object) -> Option<TypeRef> {
-    let (version, kind) = (object.text("/apiVersion"), object.text("/kind"));
-    match version {
-        "v1" => builtin(&format!("core/v1.{kind}")).or_else(|| builtin(&format!("meta/v1.{kind}"))),
-        _ => match version.strip_prefix("meta.k8s.io/") {
-            Some(_) => builtin(&format!("meta/v1.{kind}")),
-            None => builtin(&format!("{version}.{kind}")),
-        },
-    }
-}
+use crate::api::{Status, type_of};
 
 /// Serializes an object in the negotiated media type.
 pub fn document(accepted: &Accepted, object: &Object) -> Result<Bytes, Status> {

@@ -17,22 +17,24 @@ use schema::{
 use serde_json::{Value, json};
 
 use super::{
-    document::{document, type_of},
+    document::document,
     negotiate::{Accepted, Form, Media},
     pod_networks,
     query::Query,
 };
 use crate::{
-    Status,
+    api::{Status, type_of},
+    bootstrap::flow_control,
     catalog::Resource,
-    flow,
-    read::ListMeta,
-    registry::Item,
+    registry::{
+        Item,
+        list::ListMeta,
+        watch::{Event, Kind},
+    },
     storage::{
         Stored,
         value::{self, Form as Copied},
     },
-    watch::{Event, Kind},
 };
 
 /// Encodes the objects of one resource in one representation.
@@ -188,7 +190,7 @@ impl Encoder {
     /// Encodes list items of type `of`: as protobuf, or as JSON with a comma before each item.
     pub fn items(&self, mut items: Vec<Stored>, of: Option<&TypeRef>) -> Result<Bytes, Status> {
         let decode = |item: &Stored| self.decode(&item.value, item.revision);
-        if self.accepted.form == Form::Table && self.resource.is(flow::GROUP, "flowschemas") {
+        if self.accepted.form == Form::Table && self.resource.is(flow_control::GROUP, "flowschemas") {
             items.sort_by_cached_key(|item| decode(item).ok()?.int("/spec/matchingPrecedence"));
         }
         let copied = if self.resource.custom.is_some() { Copied::Whole } else { Copied::Item };

@@ -7,11 +7,11 @@ use futures::future::join_all;
 use http::Response;
 
 use super::{
-    Asked,
+    RequestContext,
     body::{self, Body},
     root::page_not_found,
 };
-use crate::server::Server;
+use crate::http::state::Server;
 
 /// The names of upstream's post-start hooks. Here they all pass once startup is complete.
 const POST_START_HOOKS: [&str; 27] = [
@@ -83,7 +83,7 @@ fn checks(server: &Server, path: &str) -> Vec<(&'static str, Check)> {
     checks
 }
 
-pub async fn serve(server: &Server, asked: &Asked, parts: &[&str]) -> Response<Body> {
+pub async fn serve(server: &Server, context: &RequestContext, parts: &[&str]) -> Response<Body> {
     let (path, text) = (parts[0], "text/plain; charset=utf-8");
     let checks = checks(server, path);
     if parts.len() > 1 {
@@ -96,7 +96,7 @@ pub async fn serve(server: &Server, asked: &Asked, parts: &[&str]) -> Response<B
     }
     let mut lines = Vec::new();
     for (name, check) in checks {
-        let is_excluded = asked.query.all("exclude").any(|excluded| excluded == name);
+        let is_excluded = context.query.all("exclude").any(|excluded| excluded == name);
         lines.push(async move {
             if is_excluded {
                 format!("[+]{name} excluded: ok\n")
@@ -111,7 +111,7 @@ pub async fn serve(server: &Server, asked: &Asked, parts: &[&str]) -> Response<B
     if lines.contains("[-]") {
         return body::response(500, text, format!("{lines}{path} check failed\n"));
     }
-    match asked.query.find("verbose") {
+    match context.query.find("verbose") {
         Some(_) => body::response(200, text, format!("{lines}{path} check passed\n")),
         None => body::response(200, text, "ok"),
     }

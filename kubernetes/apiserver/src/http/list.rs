@@ -9,15 +9,18 @@ use schema::{TypeRef, codec};
 
 use super::{
     body::Chunks,
-    document::{document, indent_from, type_of},
+    document::{document, indent_from},
     encode::Encoder,
     negotiate::{Accepted, Media},
 };
-use crate::{Status, read::Listing};
+use crate::{
+    api::{Status, type_of},
+    registry::list::ListResult,
+};
 
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
-pub async fn chunks(encoder: Encoder, mut listing: Listing) -> Result<Chunks, Status> {
+pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks, Status> {
     let (list, field) = encoder.empty_list(&listing.meta);
     let (accepted, of) = (encoder.accepted.clone(), type_of(&list));
     let item_type = of.as_ref().and_then(|of| of.field(field)?.shape.object().cloned());
@@ -49,7 +52,7 @@ pub async fn chunks(encoder: Encoder, mut listing: Listing) -> Result<Chunks, St
     Ok(if accepted.pretty { json.map_ok(move |chunk| indent_from(&mut depth, &chunk).into()).boxed() } else { json })
 }
 
-fn items(encoder: Encoder, listing: Listing, of: Option<TypeRef>) -> Chunks {
+fn items(encoder: Encoder, listing: ListResult, of: Option<TypeRef>) -> Chunks {
     let pages = stream::try_unfold(listing, |mut listing| async move {
         Ok::<_, Status>(listing.next().await?.map(|items| (items, listing)))
     });
@@ -62,7 +65,7 @@ async fn splice_items(empty: Bytes, field: &str, mut items: Chunks) -> Result<Ch
     let Some(first) = items.try_next().await? else { return Ok(stream::iter([Ok(empty)]).boxed()) };
     let opening = format!("\"{field}\":[");
     let at = empty.windows(opening.len()).rposition(|text| text == opening.as_bytes());
-    let inside = at.ok_or_else(|| Status::internal("a list has no place for its items"))? + opening.len();
-    let before = stream::iter([Ok(empty.slice(..inside)), Ok(first.slice(1..))]);
-    Ok(before.chain(items).chain(stream::iter([Ok(empty.slice(inside..))])).boxed())
+    let loopback = at.ok_or_else(|| Status::internal("a list has no place for its items"))? + opening.len();
+    let before = stream::iter([Ok(empty.slice(..loopback)), Ok(first.slice(1..))]);
+    Ok(before.chain(items).chain(stream::iter([Ok(empty.slice(loopback..))])).boxed())
 }

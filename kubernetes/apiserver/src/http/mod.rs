@@ -1,5 +1,8 @@
 //! The handler chain: CORS, authentication, audit, impersonation, flow control, authorization, timeout and routing.
 
+mod aggregation;
+mod api_groups;
+mod audit;
 pub mod body;
 mod components;
 pub mod cors;
@@ -18,7 +21,10 @@ pub mod resources;
 pub mod root;
 mod route;
 mod starting;
+pub mod state;
+mod subresources;
 mod warnings;
+mod watch;
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,30 +35,30 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use self::{
+    audit::{AuditContext, audited, unauthorized},
     body::{Body, BoxError},
     negotiate::{Accepted, Offer},
-    path::Target,
+    path::ParsedPath,
     query::Query,
+    state::Server,
 };
 use crate::{
-    Action, Status, User, Verb, aggregation,
-    audit::{Remarks, audited, unauthorized},
-    inside::Inside,
+    api::{Status, User, Verb},
+    authorization::Action,
     metrics::Labels,
-    server::Server,
-    write::{Notes, metadata::new_uid, patch::APPLY},
+    registry::{RequestState, loopback::LoopbackClient, metadata::new_uid, patch::APPLY},
 };
 
 /// The request context: the parsed request, its user, and what is collected while handling it.
-pub struct Asked {
+pub struct RequestContext {
     pub parts: Parts,
-    pub target: Target,
+    pub target: ParsedPath,
     pub query: Query,
     pub user: Arc<User>,
-    pub notes: Notes,
+    pub notes: RequestState,
 }
 
-impl Asked {
+impl RequestContext {
     pub fn header(&self, name: HeaderName) -> &str {
         self.parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("")
     }
@@ -76,7 +82,7 @@ async fn handle(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
         .get(AUDIT_ID)
         .cloned()
         .unwrap_or_else(|| HeaderValue::from_str(&new_uid()).expect("a UUID is plain text"));
-    let origin = server.registry.config.origins.of(&parts.headers);
+    let origin = server.registry.config.origins.allowed_origin(&parts.headers);
     // A CORS preflight request carries no credentials.
     let mut response = if origin.is_some() && parts.method == http::Method::OPTIONS {
         let mut empty = Response::new(body::full(""));
@@ -131,20 +137,20 @@ async fn authenticated(server: &Arc<Server>, id: &HeaderValue, mut parts: Parts,
     response
 }
 
-pub type Known = (Parts, Target, Query, Arc<User>);
+pub type AuthenticatedRequest = (Parts, ParsedPath, Query, Arc<User>);
 
 /// Handles an authenticated request, and records details for the audit log in `remarks`.
 pub async fn serve(
     server: &Arc<Server>,
-    known: Known,
+    known: AuthenticatedRequest,
     body: Body,
-    remarks: &Remarks,
+    audit_context: &AuditContext,
 ) -> Result<Response<Body>, Status> {
     let (parts, target, query, mut user) = known;
     // This precedes authorization, because on the first start the bootstrap roles are not all written yet.
     starting::check(server, &target)?;
     if let Some(other) = server.guard.authorizer.impersonate(&user, &target.info, &parts.headers).await? {
-        remarks.impersonated(&other);
+        audit_context.impersonated(&other);
         user = other.user;
     }
     let long_running = is_long_running(&target);
@@ -168,37 +174,38 @@ pub async fn serve(
         (action.fields, action.labels) = (query.text("fieldSelector"), query.text("labelSelector"));
     }
     let decision = server.guard.authorizer.authorize(&user, &action).await;
-    remarks.decided(&decision);
+    audit_context.decided(&decision);
     if !decision.allowed {
         debug!(user = user.name, path = target.info.path, reason = decision.reason, "forbidden");
         return Err(action.forbidden(&user, &decision.reason));
     }
     let deadline = if long_running { None } else { Some(Instant::now() + request_timeout(server, &query)?) };
-    let asked = Asked { parts, target, query, user, notes: Notes::until(deadline.map(Instant::into_std)) };
+    let context =
+        RequestContext { parts, target, query, user, notes: RequestState::until(deadline.map(Instant::into_std)) };
     let handling = async {
-        let info = &asked.target.info;
+        let info = &context.target.info;
         let remote = if info.is_resource { server.registry.remote(&info.group, &info.version) } else { None };
         if let Some(remote) = remote {
-            let inside = Inside(server.registry.clone());
-            return aggregation::serve(&inside, &asked, &remote, body).await;
+            let loopback = LoopbackClient(server.registry.clone());
+            return aggregation::serve(&loopback, &context, &remote, body).await;
         }
         let answer: BoxFuture<'_, _> = if info.is_resource {
-            Box::pin(resources::serve(server, &asked, body))
+            Box::pin(resources::serve(server, &context, body))
         } else {
-            Box::pin(root::serve(server, &asked, body))
+            Box::pin(root::serve(server, &context, body))
         };
         let answer = answer.await;
         let mut response = answer.unwrap_or_else(|status| {
-            refusal(&status, &asked.accepted(Offer::PLAIN).unwrap_or_else(|_| Accepted::json()))
+            refusal(&status, &context.accepted(Offer::PLAIN).unwrap_or_else(|_| Accepted::json()))
         });
-        for warning in warnings::headers(&asked.notes.warnings.lock()) {
+        for warning in warnings::headers(&context.notes.warnings.lock()) {
             response.headers_mut().append(header::WARNING, warning);
         }
         response
     };
     let began = Instant::now();
-    let labels = labels(server, &asked.parts, &asked.target);
-    let is_write = !matches!(asked.parts.method, http::Method::GET | http::Method::HEAD);
+    let labels = labels(server, &context.parts, &context.target);
+    let is_write = !matches!(context.parts.method, http::Method::GET | http::Method::HEAD);
     let mut response = if let Some(deadline) = deadline {
         let _running = server.metrics.begin(is_write);
         match tokio::time::timeout_at(deadline, handling).await {
@@ -220,9 +227,9 @@ pub async fn serve(
             counted.boxed_unsync()
         })
     };
-    remarks.annotate(&asked.notes.annotations.lock());
-    let is_dry_run = asked.query.find("dryRun").is_some();
-    let times = [began.elapsed(), *asked.notes.admission.lock()];
+    audit_context.annotate(&context.notes.annotations.lock());
+    let is_dry_run = context.query.find("dryRun").is_some();
+    let times = [began.elapsed(), *context.notes.admission.lock()];
     server.metrics.answered(&labels, response.status().as_u16(), times, is_dry_run);
     if let Some(seat) = &seat {
         for (name, uid) in [(FLOW_SCHEMA, &seat.schema_uid), (PRIORITY_LEVEL, &seat.level_uid)] {
@@ -234,10 +241,15 @@ pub async fn serve(
     Ok(response)
 }
 
-fn labels<'a>(server: &Server, parts: &Parts, target: &'a Target) -> Labels<'a> {
+fn labels<'a>(server: &Server, parts: &Parts, target: &'a ParsedPath) -> Labels<'a> {
     let is_apply =
         parts.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(APPLY.as_bytes()));
-    Labels::new(&server.registry.catalog(), target, is_apply)
+    let (catalog, info) = (server.registry.catalog(), &target.info);
+    let resource = catalog.find(&info.group, &info.version, &info.resource);
+    let is_served = resource
+        .is_some_and(|resource| info.subresource.is_empty() || resource.subresource(&info.subresource).is_some());
+    let is_deprecated = is_served && resource.is_some_and(|resource| !resource.deprecation.is_empty());
+    Labels::new(info, is_apply, is_served, is_deprecated)
 }
 
 /// Returns the request timeout. The `timeout` parameter can only lower the server's limit.
@@ -245,7 +257,7 @@ fn request_timeout(server: &Server, query: &Query) -> Result<Duration, Status> {
     let limit = server.registry.config.limits.request;
     let text = query.text("timeout");
     match flags::duration(text) {
-        Some(asked) if !asked.is_zero() => Ok(asked.min(limit)),
+        Some(context) if !context.is_zero() => Ok(context.min(limit)),
         None if !text.is_empty() => Err(Status::bad_request(format!(
             "invalid timeout specified in the request URL - time: invalid duration {text:?}"
         ))),
@@ -264,7 +276,7 @@ fn too_many_requests() -> Response<Body> {
 }
 
 /// Whether the request is exempt from the timeout and from flow control.
-pub fn is_long_running(target: &Target) -> bool {
+pub fn is_long_running(target: &ParsedPath) -> bool {
     let info = &target.info;
     info.is_resource
         && (info.verb == Verb::Watch
@@ -293,8 +305,8 @@ pub fn incoming(request: Request<hyper::body::Incoming>) -> Request<Body> {
 }
 
 /// Builds the request to proxy, without the impersonation and `X-Remote-*` headers.
-pub fn without_identity(asked: &Asked, path: &str, host: &str, body: Body) -> Result<Request<Body>, Status> {
-    let mut parts = asked.parts.clone();
+pub fn proxy_request(context: &RequestContext, path: &str, host: &str, body: Body) -> Result<Request<Body>, Status> {
+    let mut parts = context.parts.clone();
     parts.uri = path.parse().map_err(|_| Status::bad_request(format!("{path:?} is no path")))?;
     parts.version = http::Version::HTTP_11;
     let is_identity_header = |name: &str| name.starts_with("impersonate-") || name.starts_with("x-remote-");

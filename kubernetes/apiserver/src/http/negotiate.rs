@@ -3,7 +3,7 @@
 use http::{HeaderMap, header};
 
 use super::query::Query;
-use crate::Status;
+use crate::api::Status;
 
 /// A supported media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -15,20 +15,20 @@ use sha2::{Digest, Sha512};
 use time::{Duration, OffsetDateTime, macros::format_description};
 
 use super::{
-    Asked,
+    RequestContext,
     body::{self, Body},
     root::page_not_found,
 };
 use crate::{
-    Status, aggregation,
+    api::Status,
     catalog::{Catalog, Resource, api_version},
-    inside::Inside,
-    server::Server,
+    http::{aggregation, state::Server},
+    registry::loopback::LoopbackClient,
 };
 
 /// The cache of OpenAPI documents.
 #[derive(Default)]
-pub struct Documents {
+pub struct OpenApiCache {
     /// The fingerprint of each v3 document's inputs and the document's hash, by path.
     hashes: Mutex<HashMap<String, (String, String)>>,
     /// The last v2 document, which covers all groups: its format, the fingerprint of its inputs, its bytes and hash.
@@ -44,8 +44,8 @@ enum Format {
 const JSON: &str = "application/json";
 const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2";
 
-pub async fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Result<Response<Body>, Status> {
-    let headers = &asked.parts.headers;
+pub async fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str]) -> Result<Response<Body>, Status> {
+    let headers = &context.parts.headers;
     let (group, version) = match parts {
         ["v2"] => return serve_v2(server, headers).await,
         ["v3"] => {
@@ -63,7 +63,7 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Resul
         _ => return Ok(page_not_found()),
     };
     if let Some(remote) = server.registry.remote(group, version) {
-        return Ok(aggregation::serve(&Inside(server.registry.clone()), asked, &remote, body::full("")).await);
+        return Ok(aggregation::serve(&LoopbackClient(server.registry.clone()), context, &remote, body::full("")).await);
     }
     let resources = resources(&server.registry.catalog(), group, version);
     if resources.is_empty() {
@@ -77,7 +77,7 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, parts: &[&str]) -> Resul
         run_blocking(move || document(&resources, &group, &version, &Descriptions::unpack()).to_string()).await?
     };
     let hash = hash(text.as_bytes());
-    let wanted = asked.query.text("hash");
+    let wanted = context.query.text("hash");
     if !wanted.is_empty() && wanted != hash {
         let mut moved = body::response(301, JSON, Bytes::new());
         let url = HeaderValue::from_str(&url(&path(group, version), &hash));
@@ -104,9 +104,9 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 async fn serve_v2(server: &Arc<Server>, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let form = form(headers, Some(V2_PROTOBUF)).ok_or_else(|| not_acceptable(&[JSON, V2_PROTOBUF]))?;
-    let (of, inside, remotes) = (server.clone(), Inside(server.registry.clone()), server.registry.remotes());
+    let (of, loopback, remotes) = (server.clone(), LoopbackClient(server.registry.clone()), server.registry.remotes());
     let others = remotes.iter().map(|remote| async {
-        Some((format!("/{}/", path(&remote.group, &remote.version)), remote.openapi_v2(&inside).await?))
+        Some((format!("/{}/", path(&remote.group, &remote.version)), remote.openapi_v2(&loopback).await?))
     });
     let others: Vec<(String, Value)> = join_all(others).await.into_iter().flatten().collect();
     let (bytes, hash) = run_blocking(move || of.documents.merged_v2(&of.registry.catalog(), &others, form)).await?;
@@ -148,7 +148,7 @@ fn with_etag(request: &HeaderMap, content_type: &str, bytes: Bytes, hash: &str) 
     response
 }
 
-impl Documents {
+impl OpenApiCache {
     /// Returns the URL of each group version's document.
     fn paths(&self, catalog: &Catalog) -> Map<String, Value> {
         let mut hashes = self.hashes.lock();

@@ -7,11 +7,11 @@ use super::{
     query::Query,
     route::{method_not_allowed, not_found},
 };
-use crate::{RequestInfo, Status, Verb};
+use crate::api::{RequestInfo, Status, Verb};
 
 /// A parsed request path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct ParsedPath {
     pub info: RequestInfo,
     /// The undecoded path after the subresource, which a proxy forwards.
     pub rest: String,
@@ -22,7 +22,7 @@ pub struct Target {
 /// The subresources of a Namespace, which would otherwise parse as namespaced resources.
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
-pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, Status> {
+pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<ParsedPath, Status> {
     let path = percent_decode_str(raw_path).decode_utf8_lossy().into_owned();
     let mut info = RequestInfo {
         verb: non_resource_verb(method),
@@ -49,7 +49,7 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
             parts = &parts[2..];
             group
         }
-        _ => return Ok(Target { info, rest: String::new(), is_in_namespace: false }),
+        _ => return Ok(ParsedPath { info, rest: String::new(), is_in_namespace: false }),
     };
     info.is_resource = true;
     group.clone_into(&mut info.group);
@@ -96,7 +96,7 @@ pub fn read(method: &Method, raw_path: &str, query: &Query) -> Result<Target, St
         Verb::Delete if info.name.is_empty() => info.verb = Verb::DeleteCollection,
         _ => {}
     }
-    Ok(Target { info, rest, is_in_namespace })
+    Ok(ParsedPath { info, rest, is_in_namespace })
 }
 
 /// Returns the name that a field selector requires, if any.
@@ -136,7 +136,7 @@ fn non_resource_verb(method: &Method) -> Verb {
 mod tests {
     use super::*;
 
-    fn read_get(path: &str, query: &str) -> (String, Target) {
+    fn read_get(path: &str, query: &str) -> (String, ParsedPath) {
         let target = read(&Method::GET, path, &Query::read(Some(query))).unwrap();
         let info = &target.info;
         let parts = [info.verb.as_str(), &info.group, &info.resource, &info.subresource, &info.namespace, &info.name];

@@ -9,8 +9,12 @@ use std::sync::LazyLock;
 use schema::{FieldSelector, Object};
 use serde_json::Value;
 
-use super::{Asked, route};
-use crate::{RequestInfo, Status, Verb, catalog::Resource, storage::Projection};
+use super::{RequestContext, route};
+use crate::{
+    api::{RequestInfo, Status, Verb},
+    catalog::Resource,
+    storage::Projection,
+};
 
 /// The exposed fields. A pointer through a list applies to each of its items.
 const EXPOSED: [&str; 15] = [
@@ -36,13 +40,13 @@ pub fn is_requested(info: &RequestInfo) -> bool {
 }
 
 /// Rejects verbs other than list and watch, and field selectors that would reveal a hidden field.
-pub fn check(asked: &Asked, pods: &Resource) -> Result<(), Status> {
-    let info = &asked.target.info;
+pub fn check(context: &RequestContext, pods: &Resource) -> Result<(), Status> {
+    let info = &context.target.info;
     if !matches!(info.verb, Verb::List | Verb::Watch) || !info.subresource.is_empty() {
         return Err(route::method_not_allowed());
     }
     let known = pods.built_in.ok_or_else(|| Status::internal("pods are not built in"))?;
-    let selector = FieldSelector::parse(asked.query.text("fieldSelector"), known);
+    let selector = FieldSelector::parse(context.query.text("fieldSelector"), known);
     let selector = selector.map_err(|error| Status::bad_request(error.to_string()))?;
     match selector.pointers().find(|pointer| !EXPOSED.contains(pointer)) {
         Some(hidden) => {

@@ -11,34 +11,36 @@ use serde_json::json;
 use streams::Framing;
 
 use super::{
-    Asked,
+    RequestContext,
     body::{self, Body},
     components, decode,
     document::document,
     encode::Encoder,
     list,
     negotiate::{Media, Offer, unsupported},
-    pod_networks,
-    query::{ListOptions, WriteOptions},
-    route,
+    pod_networks, route,
 };
 use crate::{
-    Status, Verb,
+    api::{Status, Verb},
     catalog::Resource,
-    read::{self, Listing},
-    selection::Selection,
-    server::Server,
-    storage::{At, Stored, too_new},
-    subresources,
-    watch::{self, Start},
-    write::{
-        self, Call, Change, DeleteOptions, Deleted, Patch, Written,
-        patch::{self, APPLY},
+    http::{
+        state::Server,
+        subresources,
+        watch::{self, Start},
     },
+    registry::{
+        self, Change, DeleteOptions, Deleted, Patch, WriteContext, Written,
+        list::ListResult,
+        options::{ListOptions, WriteOptions},
+        patch::{self, APPLY},
+        selection::SelectionPredicate,
+        strategies::custom_resource_definition::TERMINATING_MESSAGE,
+    },
+    storage::{At, Stored, too_new},
 };
 
-pub async fn serve(server: &Arc<Server>, asked: &Asked, body: Body) -> Result<Response<Body>, Status> {
-    let info = &asked.target.info;
+pub async fn serve(server: &Arc<Server>, context: &RequestContext, body: Body) -> Result<Response<Body>, Status> {
+    let info = &context.target.info;
     let catalog = server.registry.catalog();
     let is_pod_networks = pod_networks::is_requested(info);
     let found = match is_pod_networks {
@@ -49,18 +51,18 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, body: Body) -> Result<Re
         return route::unknown(&catalog, &info.group);
     };
     if is_pod_networks {
-        pod_networks::check(asked, resource)?;
+        pod_networks::check(context, resource)?;
     }
-    route::check(&asked.target, resource)?;
+    route::check(&context.target, resource)?;
     if !resource.deprecation.is_empty() {
-        asked.notes.warn(resource.deprecation.as_ref());
+        context.notes.warn(resource.deprecation.as_ref());
     }
-    let request = Request { server, asked, resource };
+    let request = Request { server, context, resource };
     if let Some(subresource) = resource.subresource(&info.subresource) {
         return subresources::serve(&request, subresource, body).await;
     }
     if info.verb == Verb::Create && resource.custom.as_ref().is_some_and(|custom| custom.is_ending) {
-        return Err(Status::new(405, "MethodNotAllowed", crate::custom::ENDING));
+        return Err(Status::new(405, "MethodNotAllowed", TERMINATING_MESSAGE));
     }
     match info.verb {
         _ if resource.is("", "componentstatuses") => components::serve(&request).await,
@@ -80,7 +82,7 @@ pub async fn serve(server: &Arc<Server>, asked: &Asked, body: Body) -> Result<Re
 /// A request for one resource.
 pub struct Request<'a> {
     pub server: &'a Arc<Server>,
-    pub asked: &'a Asked,
+    pub context: &'a RequestContext,
     pub resource: &'a Arc<Resource>,
 }
 
@@ -92,65 +94,65 @@ impl<'a> Request<'a> {
         // Resources that cannot be listed, such as access reviews, have no table.
         let tables = self.resource.has_verb("list");
         let offer = Offer { protobuf: self.resource.built_in.is_some(), stream, tables, ..Offer::OBJECT };
-        let encoder = Encoder::new(self.resource.clone(), self.asked.accepted(offer)?, &self.asked.query)?;
-        Ok(if pod_networks::is_requested(&self.asked.target.info) { encoder.of_pod_networks() } else { encoder })
+        let encoder = Encoder::new(self.resource.clone(), self.context.accepted(offer)?, &self.context.query)?;
+        Ok(if pod_networks::is_requested(&self.context.target.info) { encoder.of_pod_networks() } else { encoder })
     }
 
     /// Returns the objects' namespace; empty for cluster-scoped resources, including Namespaces.
     pub fn namespace(&self) -> &'a str {
-        if self.resource.namespaced { &self.asked.target.info.namespace } else { "" }
+        if self.resource.namespaced { &self.context.target.info.namespace } else { "" }
     }
 
-    pub fn call(&self, options: &'a WriteOptions) -> Call<'a> {
-        let info = &self.asked.target.info;
-        Call {
+    pub fn call(&self, options: &'a WriteOptions) -> WriteContext<'a> {
+        let info = &self.context.target.info;
+        WriteContext {
             registry: &self.server.registry,
             guard: Some(&self.server.guard),
-            user: &self.asked.user,
+            user: &self.context.user,
             resource: self.resource,
             subresource: &info.subresource,
             // This is also set for a Namespace, because admission needs its name here.
             namespace: &info.namespace,
             name: &info.name,
             options,
-            notes: &self.asked.notes,
+            notes: &self.context.notes,
         }
     }
 
     pub fn options(&self, kind: &str, is_apply: bool) -> Result<WriteOptions, Status> {
-        WriteOptions::read(&self.asked.query, kind, self.asked.header(header::USER_AGENT), is_apply)
+        WriteOptions::read(&self.context.query, kind, self.context.header(header::USER_AGENT), is_apply)
     }
 
     async fn get(&self) -> Result<Response<Body>, Status> {
         let encoder = self.encoder(false)?;
-        if self.asked.query.flag("export") == Some(true) {
+        if self.context.query.flag("export") == Some(true) {
             return Err(Status::bad_request("the export parameter, deprecated since v1.14, is no longer supported"));
         }
-        let version = self.asked.query.text("resourceVersion");
-        let asked = read::revision(version)?;
+        let version = self.context.query.text("resourceVersion");
+        let context = registry::list::revision(version)?;
         let at = if version == "0" { At::Any } else { At::Newest };
-        let key = self.resource.key(self.namespace(), &self.asked.target.info.name);
-        let (found, revision) = self.server.registry.storage.of(self.resource).get(&key, at).await?;
-        if asked > revision {
-            return Err(too_new(asked, revision));
+        let key = self.resource.key(self.namespace(), &self.context.target.info.name);
+        let (found, revision) = self.server.registry.storage_for(self.resource).get(&key, at).await?;
+        if context > revision {
+            return Err(too_new(context, revision));
         }
         let (group, plural) = (&self.resource.group, &self.resource.plural);
-        let found = found.ok_or_else(|| Status::not_found(group, plural, &self.asked.target.info.name))?;
+        let found = found.ok_or_else(|| Status::not_found(group, plural, &self.context.target.info.name))?;
         self.answer(200, &encoder, encoder.item(&found.into())?)
     }
 
     pub fn answer(&self, code: u16, encoder: &Encoder, bytes: Bytes) -> Result<Response<Body>, Status> {
-        Ok(body::packed(&self.asked.parts.headers, code, &encoder.accepted.content_type(false), bytes))
+        Ok(body::packed(&self.context.parts.headers, code, &encoder.accepted.content_type(false), bytes))
     }
 
     pub fn written(&self, encoder: &Encoder, written: &Written) -> Result<Response<Body>, Status> {
         self.answer(if written.created { 201 } else { 200 }, encoder, encoder.item(&written.item)?)
     }
 
-    fn selection(&self, options: &ListOptions) -> Result<(Selection, String), Status> {
-        let info = &self.asked.target.info;
+    fn selection(&self, options: &ListOptions) -> Result<(SelectionPredicate, String), Status> {
+        let info = &self.context.target.info;
         // A name in the path narrows the selection like a field selector.
-        let selection = Selection::read(&options.labels, &options.fields, &info.name, self.resource)?;
+        let selection = SelectionPredicate::read(&options.labels, &options.fields, &info.name, self.resource)?;
         let namespace = match self.namespace() {
             "" if self.resource.namespaced => selection.exact("metadata.namespace").unwrap_or(""),
             namespace => namespace,
@@ -161,40 +163,40 @@ impl<'a> Request<'a> {
 
     async fn list(&self) -> Result<Response<Body>, Status> {
         let encoder = self.encoder(false)?;
-        let options = ListOptions::read(&self.asked.query, false)?;
+        let options = ListOptions::read(&self.context.query, false)?;
         let (selection, prefix) = self.selection(&options)?;
         self.list_response(
             encoder,
-            read::list(&self.server.registry, self.resource, &prefix, selection, &options).await?,
+            registry::list::list(&self.server.registry, self.resource, &prefix, selection, &options).await?,
         )
         .await
     }
 
-    async fn list_response(&self, encoder: Encoder, listing: Listing) -> Result<Response<Body>, Status> {
+    async fn list_response(&self, encoder: Encoder, listing: ListResult) -> Result<Response<Body>, Status> {
         let content_type = encoder.accepted.content_type(false);
-        body::streamed(&self.asked.parts.headers, &content_type, list::chunks(encoder, listing).await?).await
+        body::streamed(&self.context.parts.headers, &content_type, list::chunks(encoder, listing).await?).await
     }
 
     async fn watch(&self) -> Result<Response<Body>, Status> {
         let encoder = self.encoder(true)?;
-        let options = ListOptions::read(&self.asked.query, true)?;
+        let options = ListOptions::read(&self.context.query, true)?;
         let (mut selection, prefix) = self.selection(&options)?;
-        let asked = read::revision(&options.resource_version)?;
+        let context = registry::list::revision(&options.resource_version)?;
         let registry = &self.server.registry;
-        let start = if options.initial_events == Some(true) || asked == 0 {
-            let newest = registry.storage.of(self.resource).revision().await?;
-            if asked > newest {
-                return Err(too_new(asked, newest));
+        let start = if options.initial_events == Some(true) || context == 0 {
+            let newest = registry.storage_for(self.resource).revision().await?;
+            if context > newest {
+                return Err(too_new(context, newest));
             }
             if options.initial_events == Some(true) {
                 let short = selection.shortcut(registry, self.resource, &prefix, At::Newest).await?;
-                let all = || selection.cursor(&registry.storage, self.resource, &prefix, At::Exactly(newest));
+                let all = || selection.cursor(registry, self.resource, &prefix, At::Exactly(newest));
                 Start::Everything(Box::new(short.unwrap_or_else(all)))
             } else {
                 Start::After(newest)
             }
         } else {
-            Start::After(asked)
+            Start::After(context)
         };
         let seconds = options.timeout_seconds.filter(|seconds| *seconds > 0);
         let default_timeout = self.server.registry.config.limits.watch.mul_f64(rand::rng().random_range(1.0..2.0));
@@ -213,24 +215,24 @@ impl<'a> Request<'a> {
         let encoder = self.encoder(false)?;
         let options = self.options("CreateOptions", false)?;
         let bytes = body::read(body).await?;
-        let object = decode::object(self.asked, &bytes, self.resource, options.field_validation)?;
-        *self.asked.notes.body.lock() = bytes;
+        let object = decode::object(self.context, &bytes, self.resource, options.field_validation)?;
+        *self.context.notes.body.lock() = bytes;
         let mut call = self.call(&options);
         let name = object.name().to_owned();
         if self.resource.is("", "namespaces") {
             call.namespace = &name;
         }
         call.name = &name;
-        self.written(&encoder, &write::create(&call, object).await?)
+        self.written(&encoder, &registry::create(&call, object).await?)
     }
 
     async fn update(&self, body: Body) -> Result<Response<Body>, Status> {
         let encoder = self.encoder(false)?;
         let options = self.options("UpdateOptions", false)?;
         let bytes = body::read(body).await?;
-        let object = decode::object(self.asked, &bytes, self.resource, options.field_validation)?;
-        *self.asked.notes.body.lock() = bytes;
-        let written = write::update(&self.call(&options), &Change::Replace(object), false).await?;
+        let object = decode::object(self.context, &bytes, self.resource, options.field_validation)?;
+        *self.context.notes.body.lock() = bytes;
+        let written = registry::update(&self.call(&options), &Change::Replace(object), false).await?;
         self.written(&encoder, &written)
     }
 
@@ -240,13 +242,13 @@ impl<'a> Request<'a> {
         let bytes = body::read(body).await?;
         let call = self.call(&call_options);
         let patch = Patch::read(&call, kind, &bytes)?;
-        let written = write::update(&call, &Change::Patch(patch), kind == APPLY).await?;
+        let written = registry::update(&call, &Change::Patch(patch), kind == APPLY).await?;
         self.written(&encoder, &written)
     }
 
     /// Returns the patch options and the patch type.
     pub fn patch_options(&self) -> Result<(WriteOptions, &'a str), Status> {
-        let kind = self.asked.header(header::CONTENT_TYPE).split(';').next().unwrap_or("").trim();
+        let kind = self.context.header(header::CONTENT_TYPE).split(';').next().unwrap_or("").trim();
         let accepted = patch::accepted(self.resource);
         if !accepted.contains(&kind) {
             return Err(unsupported(accepted));
@@ -256,8 +258,8 @@ impl<'a> Request<'a> {
 
     async fn delete_options(&self, body: Body) -> Result<(DeleteOptions, WriteOptions), Status> {
         let bytes = body::read(body).await?;
-        let query = &self.asked.query;
-        let mut write = WriteOptions::read(query, "DeleteOptions", self.asked.header(header::USER_AGENT), false)?;
+        let query = &self.context.query;
+        let mut write = WriteOptions::read(query, "DeleteOptions", self.context.header(header::USER_AGENT), false)?;
         let object = if bytes.is_empty() {
             let mut object = json!({});
             if let Some(seconds) = query.number("gracePeriodSeconds")? {
@@ -271,7 +273,7 @@ impl<'a> Request<'a> {
             }
             object
         } else {
-            decode::named(self.asked, &bytes, "meta/v1.DeleteOptions")?
+            decode::named(self.context, &bytes, "meta/v1.DeleteOptions")?
         };
         write.dry_run |= !object.items("/dryRun").is_empty();
         write.given = object.as_object().cloned().unwrap_or_default();
@@ -287,7 +289,7 @@ impl<'a> Request<'a> {
         if !self.resource.namespaced {
             call.namespace = if self.resource.is("", "namespaces") { namespace } else { "" };
         }
-        match write::delete(&call, &options).await? {
+        match registry::delete(&call, &options).await? {
             Deleted::Object(item) => self.answer(200, &encoder, encoder.item(&item)?),
             Deleted::Gone { name, uid } => {
                 let mut details = json!({"name": name, "kind": self.resource.plural, "uid": uid});
@@ -304,28 +306,29 @@ impl<'a> Request<'a> {
 
     async fn delete_collection(&self, body: Body) -> Result<Response<Body>, Status> {
         let encoder = self.encoder(false)?;
-        let list_options = ListOptions::read(&self.asked.query, false)?;
+        let list_options = ListOptions::read(&self.context.query, false)?;
         let (options, write_options) = self.delete_options(body).await?;
         let write_options = WriteOptions { is_for_collection: true, ..write_options };
         let (selection, prefix) = self.selection(&list_options)?;
         let registry = &self.server.registry;
-        let mut listing = read::list(registry, self.resource, &prefix, selection, &list_options).await?;
+        let mut listing = registry::list::list(registry, self.resource, &prefix, selection, &list_options).await?;
         let (call, mut deleted) = (self.call(&write_options), Vec::new());
         while let Some(mut items) = listing.next().await? {
             items.retain(|item| {
                 let key = String::from_utf8_lossy(&item.key);
-                !write::is_permanent(self.resource, key.rsplit('/').next().unwrap_or(""))
+                !registry::is_permanent(self.resource, key.rsplit('/').next().unwrap_or(""))
             });
             let deletes = stream::iter(items).map(|item| delete_listed(call, &options, item));
             deleted.extend(deletes.buffered(DELETE_CONCURRENCY).try_collect::<Vec<Stored>>().await?);
         }
-        self.list_response(encoder, Listing::of(deleted, listing.meta)).await
+        self.list_response(encoder, ListResult::of(deleted, listing.meta)).await
     }
 }
 
-async fn delete_listed(call: Call<'_>, options: &DeleteOptions, item: Stored) -> Result<Stored, Status> {
+async fn delete_listed(call: WriteContext<'_>, options: &DeleteOptions, item: Stored) -> Result<Stored, Status> {
     let object = call.resource.decode(&item.value, item.revision)?;
-    match write::delete(&Call { namespace: object.namespace(), name: object.name(), ..call }, options).await {
+    match registry::delete(&WriteContext { namespace: object.namespace(), name: object.name(), ..call }, options).await
+    {
         Err(status) if !status.is_not_found() => Err(status),
         _ => Ok(item.detached()),
     }

@@ -6,7 +6,7 @@ use http::Response;
 use serde_json::json;
 
 use super::{
-    Asked,
+    RequestContext,
     body::{self, Body},
     discovery,
     document::document,
@@ -14,28 +14,31 @@ use super::{
     negotiate::Accepted,
     openapi,
 };
-use crate::{Status, aggregation::served, server::Server};
+use crate::{
+    api::{Status, VERSION},
+    http::{api_groups, state::Server},
+};
 
 const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub async fn serve(server: &Arc<Server>, asked: &Asked, _body: Body) -> Result<Response<Body>, Status> {
-    let path = asked.target.info.path.as_str();
+pub async fn serve(server: &Arc<Server>, context: &RequestContext, _body: Body) -> Result<Response<Body>, Status> {
+    let path = context.target.info.path.as_str();
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
     match parts.as_slice() {
-        ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(server, asked, &parts).await),
+        ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(server, context, &parts).await),
         [""] => {
             let pretty = Accepted { pretty: true, ..Accepted::json() };
             Ok(body::response(200, "application/json", document(&pretty, &json!({"paths": paths(server)}))?))
         }
         ["metrics"] => Ok(metrics(server).await),
         ["metrics", "slis"] => Ok(body::response(200, METRICS_CONTENT_TYPE, server.metrics.health.text())),
-        ["version"] if !asked.parts.method.is_safe() => Err(super::route::method_not_allowed()),
+        ["version"] if !context.parts.method.is_safe() => Err(super::route::method_not_allowed()),
         ["version"] => {
             let pretty = Accepted { pretty: true, ..Accepted::json() };
             Ok(body::response(200, "application/json", document(&pretty, &version())?))
         }
-        ["api" | "apis", ..] => discovery::serve(server, asked, &parts),
-        ["openapi", rest @ ..] => openapi::serve(server, asked, rest).await,
+        ["api" | "apis", ..] => discovery::serve(server, context, &parts),
+        ["openapi", rest @ ..] => openapi::serve(server, context, rest).await,
         _ => match server.authenticator.document(path) {
             Some(found) => {
                 let mut response = body::response(200, found.media_type, found.text);
@@ -63,7 +66,7 @@ fn paths(server: &Server) -> Vec<String> {
         "/version",
     ];
     let mut paths = Vec::from(fixed.map(str::to_owned));
-    for group in served::groups(&server.registry.catalog(), &server.registry.remotes()) {
+    for group in api_groups::groups(&server.registry.catalog(), &server.registry.remotes()) {
         let path = if group.name.is_empty() { "/api".to_owned() } else { format!("/apis/{}", group.name) };
         paths.extend(group.versions.iter().map(|version| format!("{path}/{}", version.name)));
         paths.push(path);
@@ -80,7 +83,7 @@ async fn metrics(server: &Server) -> Response<Body> {
     let stored = catalog.resources().iter().filter(|resource| resource.stored.is_some());
     let each: Vec<_> = stored.filter(|resource| seen.insert(resource.prefix(""))).cloned().collect();
     let counts = each.iter().map(|resource| async {
-        if let Ok(objects) = registry.storage.of(resource).count(&resource.prefix("")).await {
+        if let Ok(objects) = registry.storage_for(resource).count(&resource.prefix("")).await {
             server.metrics.count(&resource.group, &resource.plural, objects);
         }
     });
@@ -98,8 +101,6 @@ async fn metrics(server: &Server) -> Response<Body> {
 pub fn page_not_found() -> Response<Body> {
     body::response(404, "text/plain; charset=utf-8", "404 page not found\n")
 }
-
-pub const VERSION: &str = "v1.36.0";
 
 fn version() -> serde_json::Value {
     let architecture = match std::env::consts::ARCH {

@@ -6,13 +6,13 @@
 use http::Response;
 use serde_json::json;
 
-use super::{body::Body, path::Target, root::page_not_found};
+use super::{body::Body, path::ParsedPath, root::page_not_found};
 use crate::{
-    Status, Verb,
+    api::{Status, Verb},
     catalog::{Catalog, Resource},
 };
 
-pub fn check(target: &Target, resource: &Resource) -> Result<(), Status> {
+pub fn check(target: &ParsedPath, resource: &Resource) -> Result<(), Status> {
     let info = &target.info;
     let is_list_or_watch = matches!(info.verb, Verb::List | Verb::Watch);
     let is_in_scope = target.is_in_namespace == resource.namespaced;

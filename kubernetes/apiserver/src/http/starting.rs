@@ -5,10 +5,10 @@
 
 use serde_json::json;
 
-use super::path::Target;
-use crate::{Status, server::Server};
+use super::path::ParsedPath;
+use crate::{api::Status, http::state::Server};
 
-pub fn check(server: &Server, target: &Target) -> Result<(), Status> {
+pub fn check(server: &Server, target: &ParsedPath) -> Result<(), Status> {
     let first = target.info.path.trim_start_matches('/').split('/').next();
     if server.is_bootstrapped() || matches!(first, Some("healthz" | "livez" | "readyz" | "version")) {
         return Ok(());

@@ -10,7 +10,7 @@ use prometheus::{
     Encoder, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
-use crate::{VERSION, Verb, catalog::Catalog, http::path::Target};
+use crate::api::{RequestInfo, VERSION, Verb};
 
 const REQUEST_LABELS: [&str; 7] = ["component", "group", "resource", "scope", "subresource", "verb", "version"];
 const DURATION_BUCKETS: [f64; 20] =
@@ -33,7 +33,7 @@ pub struct Metrics {
 
 /// The metric labels of a request.
 pub struct Labels<'a> {
-    target: &'a Target,
+    info: &'a RequestInfo,
     /// Unknown resources get empty labels; otherwise clients could create unbounded series.
     is_served: bool,
     is_deprecated: bool,
@@ -42,8 +42,7 @@ pub struct Labels<'a> {
 }
 
 impl<'a> Labels<'a> {
-    pub fn new(catalog: &Catalog, target: &'a Target, is_apply: bool) -> Labels<'a> {
-        let info = &target.info;
+    pub fn new(info: &'a RequestInfo, is_apply: bool, is_served: bool, is_deprecated: bool) -> Labels<'a> {
         let verb = match info.verb {
             _ if matches!(info.subresource.as_str(), "exec" | "attach" | "portforward" | "proxy") => "CONNECT",
             Verb::Get | Verb::Head => "GET",
@@ -64,15 +63,11 @@ impl<'a> Labels<'a> {
             (true, true, false) => "namespace",
             (true, true, true) => "cluster",
         };
-        let resource = catalog.find(&info.group, &info.version, &info.resource);
-        let is_served = resource
-            .is_some_and(|resource| info.subresource.is_empty() || resource.subresource(&info.subresource).is_some());
-        let is_deprecated = is_served && resource.is_some_and(|resource| !resource.deprecation.is_empty());
-        Labels { target, is_served, is_deprecated, verb, scope }
+        Labels { info, is_served, is_deprecated, verb, scope }
     }
 
     fn values(&self) -> [&str; 7] {
-        let info = &self.target.info;
+        let info = self.info;
         if !self.is_served {
             return ["", "", "", "", "", self.verb, ""];
         }
@@ -175,7 +170,7 @@ impl Metrics {
             self.sli_seconds.with_label_values(&values).observe(took.saturating_sub(admission).as_secs_f64());
         }
         if labels.is_deprecated {
-            let info = &labels.target.info;
+            let info = labels.info;
             self.deprecated
                 .with_label_values(&[&info.group, &info.version, &info.resource, &info.subresource, ""])
                 .set(1);
@@ -193,7 +188,7 @@ impl Metrics {
     }
 
     pub fn count(&self, group: &str, resource: &str, objects: i64) {
-        let qualified = crate::qualified(group, resource);
+        let qualified = crate::api::qualified(group, resource);
         self.objects.with_label_values(&[qualified.as_str()]).set(objects);
         self.stored.with_label_values(&[group, resource]).set(objects);
     }

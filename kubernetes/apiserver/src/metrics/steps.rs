@@ -7,7 +7,7 @@ use prometheus::{
 };
 
 use super::{Counted, DURATION_BUCKETS};
-use crate::Attributes;
+use crate::api::Attributes;
 
 struct Steps {
     store_seconds: HistogramVec,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{At, PAGE, Packed, Packer, Page, Storage, Stored, next_key};
-use crate::Status;
+use crate::api::Status;
 
 /// The store limits pages by key count, so after the first page the count adapts to the size of the values.
 const FIRST_KEYS: usize = 500;

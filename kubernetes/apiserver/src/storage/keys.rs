@@ -6,7 +6,7 @@ use bytes::Bytes;
 use schema::{Encoding, Object, ObjectExt, Strictness, codec};
 use serde_json::json;
 
-use crate::http::document::type_of;
+use crate::api::type_of;
 
 /// A built-in resource, or an internal record such as an allocator's bitmap.
 struct GroupResource {

@@ -11,6 +11,7 @@
 //!
 //! Writes encrypt values ([`encryption`]). Reads decrypt them and return JSON in the requested version.
 
+mod converter;
 mod cursor;
 pub mod encryption;
 mod keys;
@@ -26,9 +27,11 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use client::{
-    Client, Compare, Delete, EtcdError, Get, Keys, Op, Put, Txn, Watch, mvccpb, pb, pb::response_op::Response,
+    Client, Compare, Delete, EtcdError, Get, Keys, Op, Put, Txn, Watch, mvccpb,
+    pb::{self, response_op::Response},
 };
 
+pub(crate) use self::converter::Converter;
 pub use self::{
     cursor::Cursor,
     packed::{Packed, Packer},
@@ -36,7 +39,7 @@ pub use self::{
     watcher::Watcher,
 };
 use self::{encryption::Encryption, landmarks::Landmarks, last_written::LastWritten};
-use crate::{Status, catalog::Resource, custom::Conversion, metrics::steps};
+use crate::{api::Status, metrics::steps};
 
 /// The maximum number of keys per range request. Longer lists take several requests at one revision.
 const PAGE: i64 = 1000;
@@ -123,7 +126,7 @@ pub struct Storage {
     /// Resources that have a store of their own.
     overrides: Arc<Vec<Override>>,
     /// The conversion webhook of a custom resource.
-    conversion: Option<Arc<Conversion>>,
+    conversion: Option<Arc<dyn Converter>>,
 }
 
 #[derive(Debug, Clone)]
@@ -169,10 +172,9 @@ impl Storage {
         Some(self)
     }
 
-    /// The storage for one resource. Values are written and returned in that resource's version.
-    pub fn of(&self, resource: &Resource) -> Storage {
-        let conversion = resource.custom.as_ref().and_then(|custom| custom.conversion.clone());
-        let path = resource.stored.as_ref().map_or("", |stored| self.path(stored.prefix.as_bytes()));
+    /// The storage for the resource whose keys start with `prefix`. Values pass through `conversion`, if there is one.
+    pub(crate) fn scoped(&self, prefix: Option<&str>, conversion: Option<Arc<dyn Converter>>) -> Storage {
+        let path = prefix.map_or("", |prefix| self.path(prefix.as_bytes()));
         match self.overrides.iter().find(|other| other.path == path).cloned() {
             Some(Override { client, leases, .. }) => Storage { client, leases, ..self.clone() },
             None => Storage { conversion, ..self.clone() },
@@ -286,7 +288,7 @@ impl Storage {
 
     async fn encrypted_put(&self, key: &Bytes, value: Bytes, ttl_seconds: i64) -> Result<Put, Status> {
         let value = match &self.conversion {
-            Some(conversion) => conversion.stored(value).await?,
+            Some(conversion) => conversion.to_storage_version(value).await?,
             None => value,
         };
         let encrypted = self.encryption.seal(keys::resource(self.path(key)), &value, key);
@@ -390,7 +392,7 @@ impl Storage {
     async fn convert(&self, all: &mut [Stored]) -> Result<(), Status> {
         let Some(conversion) = &self.conversion else { return Ok(()) };
         let values = all.iter().map(|stored| stored.value.clone()).collect();
-        for (stored, value) in all.iter_mut().zip(conversion.shown(values).await?) {
+        for (stored, value) in all.iter_mut().zip(conversion.to_served_version(values).await?) {
             stored.is_stale |= conversion.is_outdated(&stored.value);
             stored.value = value;
         }

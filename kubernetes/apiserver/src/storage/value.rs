@@ -117,18 +117,18 @@ pub fn copy_out(out: &mut Vec<u8>, value: &[u8], revision: i64, form: Form) -> b
             None => false,
         };
     };
-    let inside = at + b"\"metadata\":{".len();
+    let loopback = at + b"\"metadata\":{".len();
     match form {
-        Form::Whole => out.extend_from_slice(&value[..inside]),
+        Form::Whole => out.extend_from_slice(&value[..loopback]),
         Form::Item => out.extend_from_slice(b"{\"metadata\":{"),
     }
     out.extend_from_slice(b"\"resourceVersion\":\"");
     out.extend_from_slice(revision.to_string().as_bytes());
     out.push(b'"');
-    if value.get(inside) != Some(&b'}') {
+    if value.get(loopback) != Some(&b'}') {
         out.push(b',');
     }
-    out.extend_from_slice(&value[inside..]);
+    out.extend_from_slice(&value[loopback..]);
     true
 }
 

@@ -6,7 +6,7 @@ use client::{
 };
 
 use super::{Storage, expired, failure};
-use crate::Status;
+use crate::api::Status;
 
 #[derive(Debug)]
 pub struct Watcher {

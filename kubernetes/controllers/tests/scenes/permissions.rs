@@ -9,7 +9,7 @@ type Rule = [Vec<&'static str>; 3];
 static ROLES: LazyLock<HashMap<&'static str, Vec<Rule>>> = LazyLock::new(|| {
     let mut roles: HashMap<_, Vec<Rule>> = HashMap::new();
     let mut role = "";
-    for line in include_str!("../../../apiserver/src/bootstrap/rbac.txt").lines() {
+    for line in include_str!("../../../apiserver/src/authorization/rbac/default_policy.txt").lines() {
         match line.strip_prefix("  ") {
             None => {
                 // `ClusterRole system:controller:NAME`, or `Role NAMESPACE/system:controller:NAME`.

@@ -6,7 +6,10 @@ use parking_lot::Mutex;
 use schema::ObjectExt;
 use serde::Deserialize;
 
-use crate::{Status, admission::Attributes, config::file};
+use crate::{
+    api::{Attributes, Status},
+    config_file,
+};
 
 const DEFAULT_CACHE_SIZE: usize = 4096;
 
@@ -39,7 +42,8 @@ enum Scope {
 
 impl EventLimits {
     pub fn read(text: &[u8]) -> Result<EventLimits, String> {
-        let read: EventLimits = file::parse(text, "Configuration", &["eventratelimit.admission.k8s.io/v1alpha1"])?;
+        let read: EventLimits =
+            config_file::parse(text, "Configuration", &["eventratelimit.admission.k8s.io/v1alpha1"])?;
         if read.limits.is_empty() || read.limits.iter().any(|limit| limit.qps == 0 || limit.burst == 0) {
             return Err("limits must not be empty, and their qps and burst must be positive".to_owned());
         }

@@ -7,7 +7,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Network, Peer, Status, View, admission::Attributes, authorization::peer, remote::Remote, reviewer::Reviewer,
+    api::{Attributes, Status},
+    authorization::peer,
+    loopback::View,
+    outbound::{review_client::ReviewClient, webhook_client::WebhookClient},
+    transport::{Network, Peer},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,7 +33,7 @@ struct Settings {
 
 pub struct ImagePolicy {
     /// Sends ImageReviews and caches their status by spec.
-    reviewer: Reviewer<String, Value>,
+    reviewer: ReviewClient<String, Value>,
     allow_ttl: Duration,
     deny_ttl: Duration,
     /// Whether pods are admitted when the backend cannot be reached.
@@ -52,9 +56,9 @@ impl ImagePolicy {
         let settings: Settings = serde_json::from_value(settings).map_err(|error| error.to_string())?;
         let backoff = Duration::from_millis(time("retryBackoff", settings.retry_backoff_millis, 500, 1..=300_000)?);
         let peer = Peer { network: Network::Outside, ..peer(&settings.kube_config_file)? };
-        let remote = Remote::new(&peer, view)?.with_first_pause(backoff);
+        let remote = WebhookClient::new(&peer, view)?.with_initial_backoff(backoff);
         Ok(ImagePolicy {
-            reviewer: Reviewer::at(remote, "imagepolicy.k8s.io/v1alpha1".to_owned(), "ImageReview"),
+            reviewer: ReviewClient::at(remote, "imagepolicy.k8s.io/v1alpha1".to_owned(), "ImageReview"),
             allow_ttl: Duration::from_secs(time("allowTTL", settings.allow_seconds, 300, 1..=1800)?),
             deny_ttl: Duration::from_secs(time("denyTTL", settings.deny_seconds, 30, 1..=1800)?),
             fails_open: settings.default_allow,

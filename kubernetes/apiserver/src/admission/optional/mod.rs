@@ -9,11 +9,10 @@ mod pods;
 use schema::ObjectExt;
 
 use super::{
-    Attributes,
     cluster::Cluster,
     plugins::{Plugin, Plugins},
 };
-use crate::Status;
+use crate::api::{Attributes, Status};
 
 pub use events::EventLimits;
 pub use images::ImagePolicy;

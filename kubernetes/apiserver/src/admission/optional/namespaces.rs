@@ -6,11 +6,10 @@ use schema::{Object, ObjectExt, Toleration};
 use serde_json::{Value, json};
 
 use super::super::{
-    Attributes,
     cluster::Cluster,
     tolerations::{covers, merge},
 };
-use crate::Status;
+use crate::api::{Attributes, Status};
 
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/defaultTolerations";
 const ALLOWED: &str = "scheduler.alpha.kubernetes.io/tolerationsWhitelist";

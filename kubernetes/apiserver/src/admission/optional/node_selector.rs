@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 
 use super::namespaces::namespace;
 use crate::{
-    Status,
-    admission::{Attributes, cluster::Cluster},
+    admission::cluster::Cluster,
+    api::{Attributes, Status},
 };
 
 const ANNOTATION: &str = "scheduler.alpha.kubernetes.io/node-selector";

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
-use super::super::{Attributes, references::containers};
-use crate::Status;
+use crate::api::{Attributes, Status, pod_references::containers};
 
 /// Sets the pull policy to `Always`, so that a pod cannot use a cached image without credentials for it.
 pub fn pull_always(attributes: &mut Attributes) {

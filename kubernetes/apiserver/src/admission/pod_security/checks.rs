@@ -5,10 +5,8 @@ use std::collections::BTreeSet;
 use schema::{Object, ObjectExt};
 use serde_json::Value;
 
-use super::{
-    super::references::containers,
-    policy::{Level, Mode, Version},
-};
+use super::policy::{Level, Mode, Version};
+use crate::api::pod_references::containers;
 
 /// The latest minor version that changed a check.
 const LATEST_MINOR: u32 = 35;

@@ -17,8 +17,11 @@ use self::{
     checks::{Pod, Violation, violations},
     policy::{Level, Mode, PREFIX, Policy},
 };
-use super::{Attributes, cluster::Cluster, references::containers};
-use crate::{Status, authentication::aggregate};
+use super::cluster::Cluster;
+use crate::{
+    api::{Attributes, Status, pod_references::containers},
+    authentication::aggregate,
+};
 
 /// How many existing pods are checked when a namespace's enforce level becomes stricter.
 const CHECKED_MAX: usize = 3000;

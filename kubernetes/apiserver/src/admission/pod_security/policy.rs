@@ -4,7 +4,7 @@ use std::fmt;
 
 use schema::{Object, ObjectExt};
 
-use crate::Cause;
+use crate::api::Cause;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {

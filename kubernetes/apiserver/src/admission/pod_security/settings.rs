@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::policy::{Policy, level, version};
-use crate::config::file;
+use crate::config_file;
 
 #[derive(Default)]
 pub struct Settings {
@@ -31,7 +31,7 @@ struct Configuration {
 impl Settings {
     pub fn read(text: &[u8]) -> Result<Settings, String> {
         let versions = ["pod-security.admission.config.k8s.io/v1", "pod-security.admission.config.k8s.io/v1beta1"];
-        let written: Configuration = file::parse(text, "PodSecurityConfiguration", &versions)?;
+        let written: Configuration = config_file::parse(text, "PodSecurityConfiguration", &versions)?;
         let mut defaults = Policy::default();
         for (key, value) in written.defaults.iter().filter(|(_, value)| !value.is_empty()) {
             let invalid = |why: &str| format!("defaults.{key}: Invalid value: {value:?}: {why}");

@@ -8,11 +8,10 @@ use std::{borrow::Cow, fmt, rc::Rc};
 use cel_rules::{Failure, Host, Val};
 use parking_lot::Mutex;
 
-use super::super::Attributes;
 use crate::{
-    Action, Authorizer, User,
-    authentication::{groups_of_account, username},
-    authorization::Decision,
+    api::{Attributes, User},
+    authentication::{service_account_groups, username},
+    authorization::{Action, Authorizer, Decision},
 };
 
 type CelResult<'a> = Result<Val<'a>, Failure>;
@@ -178,7 +177,7 @@ impl<'a> Host<'a> for AuthorizerValue<'a> {
                 let mut next = self.clone();
                 next.user = Cow::Owned(User {
                     name: username(&namespace, &text(1)?),
-                    groups: [groups_of_account(&namespace), vec!["system:authenticated".to_owned()]].concat(),
+                    groups: [service_account_groups(&namespace), vec!["system:authenticated".to_owned()]].concat(),
                     ..User::default()
                 });
                 Ok(Val::Host(Rc::new(next)))

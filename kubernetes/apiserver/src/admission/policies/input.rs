@@ -7,9 +7,10 @@ use schema::Object;
 use serde_json::Value;
 
 use super::{
-    super::{Attributes, webhooks::admission_review},
+    super::webhooks::admission_review,
     cel_authorizer::{AuthorizerValue, DecisionCache},
 };
+use crate::api::Attributes;
 
 /// The `request` variable: an AdmissionRequest without its objects. `sent` is the request before version conversion.
 pub fn request(attributes: &Attributes, sent: &Attributes) -> Value {

@@ -14,10 +14,13 @@ pub use cel_authorizer::DecisionCache;
 use schema::Object;
 
 use self::policy::{Binding, Policy};
-use super::{Attributes, cluster::Cluster, matching::MatchedVersion};
+use super::{cluster::Cluster, matching::MatchedVersion};
 use crate::{
-    Status, View,
-    mirror::{Mirror, Objects},
+    api::{Attributes, Status},
+    loopback::{
+        View,
+        informer::{InformerCache, Objects},
+    },
 };
 
 const GROUP: &str = "admissionregistration.k8s.io";
@@ -71,8 +74,8 @@ struct BindingError {
 impl Engine {
     pub fn new(view: &dyn View) -> Self {
         let of = |kind: &str| Policies {
-            policies: Mirror::new(view, GROUP, &format!("{kind}admissionpolicies")),
-            bindings: Mirror::new(view, GROUP, &format!("{kind}admissionpolicybindings")),
+            policies: InformerCache::new(view, GROUP, &format!("{kind}admissionpolicies")),
+            bindings: InformerCache::new(view, GROUP, &format!("{kind}admissionpolicybindings")),
         };
         Self { mutating: of("mutating"), validating: of("validating") }
     }

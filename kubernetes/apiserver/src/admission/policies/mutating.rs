@@ -3,12 +3,12 @@
 use schema::{Object, ObjectExt};
 
 use super::{
-    super::{Attributes, cluster::Cluster},
+    super::cluster::Cluster,
     DecisionCache, Engine, Invocation, PolicyReinvocation,
     input::{self, Activation},
     merge, namespace,
 };
-use crate::Status;
+use crate::api::{Attributes, Status};
 
 /// A rejection's message, and whether an expression caused it.
 struct Rejection {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use schema::{LabelSelector, Object, ObjectExt};
 
 use super::{
-    super::{Attributes, cluster::Cluster},
+    super::cluster::Cluster,
     policy::{Binding, Policy},
 };
+use crate::api::Attributes;
 
 /// The policy is evaluated once for each returned object. A policy without parameters gets a single null.
 pub async fn collect(

@@ -6,7 +6,7 @@ use schema::{Object, ObjectExt};
 use serde_json::Value;
 
 use super::super::matching::{Matching, texts};
-use crate::mirror::Parse;
+use crate::loopback::informer::Parse;
 
 pub struct Policy {
     pub name: String,

@@ -2,10 +2,10 @@ use schema::ObjectExt;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{Authorizer, memory::Memory};
+use crate::{authorization::Authorizer, testing::FakeView};
 
 async fn admit(objects: Vec<(&str, Object)>, replicas: i64) -> Result<Attributes, Status> {
-    let memory = Memory::new();
+    let memory = FakeView::new();
     memory.put("namespaces", json!({"metadata": {"name": "a", "labels": {"team": "x"}}}));
     for (resource, object) in objects {
         memory.put(resource, object);

@@ -6,12 +6,12 @@ use cel_rules::Denial;
 use serde_json::json;
 
 use super::{
-    super::{Attributes, cluster::Cluster},
+    super::cluster::Cluster,
     DecisionCache, Engine, Invocation,
     input::{self, Activation},
     namespace,
 };
-use crate::Status;
+use crate::api::{Attributes, Status};
 
 /// A rejection's message, which names policy and binding, and its reason, which may be empty.
 struct Rejection(String, String);

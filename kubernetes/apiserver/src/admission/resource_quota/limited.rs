@@ -7,7 +7,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::Charge;
-use crate::{Status, admission::Attributes, config::file};
+use crate::{
+    api::{Attributes, Status},
+    config_file,
+};
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -26,7 +29,7 @@ struct Rule {
 
 impl Limited {
     pub fn read(text: &[u8]) -> Result<Limited, String> {
-        file::parse(text, "ResourceQuotaConfiguration", &["apiserver.config.k8s.io/v1"])
+        config_file::parse(text, "ResourceQuotaConfiguration", &["apiserver.config.k8s.io/v1"])
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use api_client::User;
 use serde::Deserialize;
 
-use crate::{Identity, config::file, remote::Peer};
+use crate::{
+    config_file,
+    transport::{Identity, Peer},
+};
 
 #[derive(Default)]
 pub struct Credentials(Vec<(String, User)>);
@@ -18,7 +21,8 @@ struct Settings {
 
 impl Credentials {
     pub fn read(text: &[u8]) -> Result<Credentials, String> {
-        let settings: Settings = file::parse(text, "WebhookAdmissionConfiguration", &["apiserver.config.k8s.io/v1"])?;
+        let settings: Settings =
+            config_file::parse(text, "WebhookAdmissionConfiguration", &["apiserver.config.k8s.io/v1"])?;
         User::all(&settings.kube_config_file).map(Credentials).map_err(|error| error.to_string())
     }
 

@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use super::super::matching::{Matching, texts};
 use crate::{
-    View,
-    mirror::Parse,
-    remote::{Peer, Remote},
+    loopback::{View, informer::Parse},
+    outbound::webhook_client::WebhookClient,
+    transport::Peer,
 };
 
 pub struct Hook {
@@ -32,7 +32,7 @@ pub struct Hook {
     /// The first supported entry of `admissionReviewVersions`.
     pub version: Option<&'static str>,
     peer: Peer,
-    remote: OnceLock<Result<Remote, String>>,
+    remote: OnceLock<Result<WebhookClient, String>>,
 }
 
 /// The webhooks of one configuration.
@@ -66,8 +66,8 @@ impl Hook {
         }
     }
 
-    pub fn remote(&self, view: &Arc<dyn View>, credentials: &super::Credentials) -> Result<&Remote, String> {
-        let remote = self.remote.get_or_init(|| Remote::new(&credentials.apply_to(&self.peer)?, view));
+    pub fn remote(&self, view: &Arc<dyn View>, credentials: &super::Credentials) -> Result<&WebhookClient, String> {
+        let remote = self.remote.get_or_init(|| WebhookClient::new(&credentials.apply_to(&self.peer)?, view));
         remote.as_ref().map_err(Clone::clone)
     }
 }

@@ -15,7 +15,6 @@ use self::{
     review::Response,
 };
 use super::{
-    Attributes,
     cluster::Cluster,
     matching::MatchedVersion,
     policies::{
@@ -24,9 +23,12 @@ use super::{
     },
 };
 use crate::{
-    Status, View,
+    api::{Attributes, Status},
+    loopback::{
+        View,
+        informer::{InformerCache, Objects},
+    },
     metrics::steps,
-    mirror::{Mirror, Objects},
 };
 
 /// The key prefix of audit annotations that record a webhook's patch.
@@ -68,7 +70,7 @@ async fn hooks(of: &Objects<Hooks>) -> Vec<Arc<Hook>> {
 
 impl Webhooks {
     pub fn new(view: &dyn View) -> Self {
-        let of = |resource: &str| Mirror::new(view, "admissionregistration.k8s.io", resource);
+        let of = |resource: &str| InformerCache::new(view, "admissionregistration.k8s.io", resource);
         Self { mutating: of("mutatingwebhookconfigurations"), validating: of("validatingwebhookconfigurations") }
     }
 
@@ -235,7 +237,8 @@ async fn call(
         .map_err(|error| Failure::Call(format!("could not get REST client: {error}")))?;
     let versioned = matched.of(cluster, attributes).await.map_err(Failure::Status)?;
     let left = attributes.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-    let review = remote.post_within(&review::request(&versioned, attributes, &uid, version), hook.timeout, left).await;
+    let review =
+        remote.post_with_deadline(&review::request(&versioned, attributes, &uid, version), hook.timeout, left).await;
     let review = review.map_err(|error| Failure::Call(format!("failed to call webhook: {error}")))?;
     let response = review::parse_response(&review, &uid, version, is_mutating);
     response.map_err(|error| Failure::Call(format!("received invalid webhook response: {error}")))

@@ -4,8 +4,11 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
-use super::{super::Attributes, hook::Hook};
-use crate::{Status, authentication::user_info};
+use super::hook::Hook;
+use crate::{
+    api::{Attributes, Status},
+    authentication::user_info,
+};
 
 pub struct Response {
     pub allowed: bool,

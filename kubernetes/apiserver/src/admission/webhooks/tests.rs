@@ -6,17 +6,20 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::{Authorizer, answering::Answering, memory::Memory};
+use crate::{
+    authorization::Authorizer,
+    testing::{FakeView, MockServer},
+};
 
 /// Starts a webhook that returns these responses and then allows everything.
-async fn server(responses: Vec<Value>) -> Answering {
+async fn server(responses: Vec<Value>) -> MockServer {
     let responses = Mutex::new(VecDeque::from(responses));
     let response = move |_: &str, review: &Value| {
         let mut response = responses.lock().pop_front().unwrap_or(json!({"allowed": true}));
         response["uid"] = review["request"]["uid"].clone();
         json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response})
     };
-    Answering::start(response).await
+    MockServer::start(response).await
 }
 
 fn configuration(name: &str, address: SocketAddr, changes: Value) -> Object {
@@ -41,7 +44,7 @@ async fn run(
     configurations: &[Object],
     attributes: &mut Attributes,
 ) -> Result<WebhookReinvocation, Status> {
-    let memory = Memory::new();
+    let memory = FakeView::new();
     memory.put("namespaces", json!({"metadata": {"name": "a", "labels": {"team": "x"}}}));
     for configuration in configurations {
         memory.put(&format!("{kind}webhookconfigurations.admissionregistration.k8s.io"), configuration.clone());
@@ -78,9 +81,9 @@ async fn a_mutating_webhook_is_reinvoked_after_a_later_mutation() {
     ];
     run("mutating", &configurations, &mut attributes).await.unwrap();
     assert_eq!(attributes.object["data"], json!({"by": "second"}));
-    assert_eq!((attributes.warnings.as_slice(), second.asked.lock().len()), (&["careful".to_owned()][..], 1));
+    assert_eq!((attributes.warnings.as_slice(), second.requests.lock().len()), (&["careful".to_owned()][..], 1));
     assert_eq!(attributes.annotations["b.example.org/k"], "v");
-    let asked = first.asked.lock();
+    let asked = first.requests.lock();
     assert_eq!((asked.len(), asked[1]["request"]["object"]["data"]["by"].as_str()), (2, Some("second")));
     let request = &asked[0]["request"];
     assert_eq!(request["kind"], json!({"group": "", "version": "v1", "kind": "ConfigMap"}));
@@ -113,7 +116,7 @@ async fn only_matching_webhooks_are_called() {
     for changes in [json!({"namespaceSelector": other}), json!({"objectSelector": other}), json!({"rules": rules})] {
         run("validating", &[configuration("a", server.address, changes)], &mut attributes()).await.unwrap();
     }
-    assert!(server.asked.lock().is_empty());
+    assert!(server.requests.lock().is_empty());
     let mut dry = attributes();
     dry.dry_run = true;
     let configurations = [configuration("a", server.address, json!({"sideEffects": "Some"}))];

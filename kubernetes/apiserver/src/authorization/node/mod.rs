@@ -14,32 +14,35 @@ use self::{
     volumes::Volumes,
 };
 use super::{Action, Decision, rbac::Rule};
-use crate::{Status, User, View, mirror::Mirror};
+use crate::{
+    api::{Status, User},
+    loopback::{View, informer::InformerCache},
+};
 
 /// How long to wait for the informer cache to see a pod that was just bound to the node.
 const CACHE_WAIT: Duration = Duration::from_millis(250);
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The node name, possibly empty, if the user is a node.
-pub fn node_of(user: &User) -> Option<&str> {
+pub fn node_name(user: &User) -> Option<&str> {
     let name = user.name.strip_prefix("system:node:")?;
     user.groups.iter().any(|group| group == "system:nodes").then_some(name)
 }
 
 pub struct Nodes {
     view: Arc<dyn View>,
-    references: Mirror<References>,
-    volumes: Mirror<Volumes>,
+    references: InformerCache<References>,
+    volumes: InformerCache<Volumes>,
     /// The rules of the `system:node` ClusterRole. They apply to all other resources.
     rules: Vec<Rule>,
 }
 
 impl Nodes {
     pub fn new(view: Arc<dyn View>) -> Self {
-        let role = crate::bootstrap::node_role();
+        let role = super::rbac::default_policy::node_role();
         Self {
-            references: Mirror::new(&*view, "", "pods"),
-            volumes: Mirror::new(&*view, "", "persistentvolumes"),
+            references: InformerCache::new(&*view, "", "pods"),
+            volumes: InformerCache::new(&*view, "", "persistentvolumes"),
             rules: role.items("/rules").iter().map(Rule::parse).collect(),
             view,
         }
@@ -47,7 +50,7 @@ impl Nodes {
 
     /// Has no opinion on users that are not nodes.
     pub async fn authorize(&self, user: &User, action: &Action<'_>) -> Decision {
-        let Some(node) = node_of(user) else { return Decision::no_opinion("") };
+        let Some(node) = node_name(user) else { return Decision::no_opinion("") };
         if node.is_empty() {
             return Decision::no_opinion(format!("unknown node for user {:?}", user.name));
         }

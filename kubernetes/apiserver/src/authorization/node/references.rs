@@ -7,7 +7,7 @@ use std::{
 
 use schema::{Object, ObjectExt};
 
-use crate::{admission::references, mirror::Keep};
+use crate::{api::pod_references, loopback::informer::Indexer};
 
 /// The kind of object that a pod references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -48,8 +48,8 @@ fn names(pod: &Object) -> Vec<(Kind, String)> {
         }
     };
     add(Kind::ServiceAccount, pod.text("/spec/serviceAccountName"));
-    references::secrets(pod).for_each(|name| add(Kind::Secret, name));
-    references::config_maps(pod).for_each(|name| add(Kind::ConfigMap, name));
+    pod_references::secrets(pod).for_each(|name| add(Kind::Secret, name));
+    pod_references::config_maps(pod).for_each(|name| add(Kind::ConfigMap, name));
     for volume in pod.items("/spec/volumes") {
         match volume.get("ephemeral") {
             Some(_) => add(Kind::Claim, &format!("{}-{}", pod.name(), volume.text("/name"))),
@@ -66,7 +66,7 @@ fn names(pod: &Object) -> Vec<(Kind, String)> {
     names
 }
 
-impl Keep for References {
+impl Indexer for References {
     const FIELDS: &[&str] = &[
         "/metadata/name",
         "/metadata/namespace",

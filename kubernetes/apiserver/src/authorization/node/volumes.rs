@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use schema::{Object, ObjectExt};
 
-use crate::mirror::Keep;
+use crate::loopback::informer::Indexer;
 
 /// Namespace and name.
 type Named = (String, String);
@@ -18,7 +18,7 @@ struct Volume {
 #[derive(Default)]
 pub struct Volumes(HashMap<String, Volume>);
 
-impl Keep for Volumes {
+impl Indexer for Volumes {
     const FIELDS: &[&str] = &["/metadata/name", "/spec"];
 
     fn insert(&mut self, volume: &Arc<Object>) {

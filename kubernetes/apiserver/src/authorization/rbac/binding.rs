@@ -7,7 +7,7 @@ use std::{
 
 use schema::{Object, ObjectExt};
 
-use crate::{User, authentication::username, mirror::Keep};
+use crate::{api::User, authentication::username, loopback::informer::Indexer};
 
 /// The cached form of a RoleBinding or ClusterRoleBinding.
 pub struct Binding {
@@ -46,7 +46,7 @@ pub struct Bindings {
     by_subject: HashMap<String, Subjects>,
 }
 
-impl Keep for Bindings {
+impl Indexer for Bindings {
     fn insert(&mut self, object: &Arc<Object>) {
         self.remove(object.namespace(), object.name());
         let binding = Arc::new(Binding::parse(object));

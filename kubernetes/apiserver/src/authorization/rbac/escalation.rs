@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 use schema::{Object, ObjectExt};
 
 use super::{GROUP, Rbac, Rule, aggregate, compact, missing, quoted};
-use crate::{Attributes, Authorizer, Status, User, admission::Operation, authorization::Action};
+use crate::{
+    api::{Attributes, Operation, Status, User},
+    authorization::{Action, Authorizer},
+};
 
 /// Rejects a role or binding that grants permissions which the user does not hold. Other requests pass.
 pub async fn check(authorizer: &Authorizer, attributes: &Attributes) -> Result<(), Status> {

@@ -1,6 +1,7 @@
 //! The RBAC authorizer. Permissions are additive: any rule of any role bound to the user can allow a request.
 
 mod binding;
+pub(crate) mod default_policy;
 mod escalation;
 mod rule;
 
@@ -14,9 +15,12 @@ pub(crate) use self::escalation::check_at as check_escalation_at;
 pub use self::rule::{Rule, compact, missing, quoted};
 use super::{Action, Decision};
 use crate::{
-    User, View,
+    api::User,
     authentication::aggregate,
-    mirror::{Mirror, Objects, Parse},
+    loopback::{
+        View,
+        informer::{InformerCache, Objects, Parse},
+    },
 };
 
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
@@ -26,8 +30,8 @@ type Rules = Arc<Vec<Rule>>;
 pub struct Rbac {
     roles: Objects<Rules>,
     cluster_roles: Objects<Rules>,
-    bindings: Mirror<Bindings>,
-    cluster_bindings: Mirror<Bindings>,
+    bindings: InformerCache<Bindings>,
+    cluster_bindings: InformerCache<Bindings>,
 }
 
 impl Parse for Rules {
@@ -39,10 +43,10 @@ impl Parse for Rules {
 impl Rbac {
     pub fn new(view: &dyn View) -> Self {
         Self {
-            roles: Mirror::new(view, GROUP, "roles"),
-            cluster_roles: Mirror::new(view, GROUP, "clusterroles"),
-            bindings: Mirror::new(view, GROUP, "rolebindings"),
-            cluster_bindings: Mirror::new(view, GROUP, "clusterrolebindings"),
+            roles: InformerCache::new(view, GROUP, "roles"),
+            cluster_roles: InformerCache::new(view, GROUP, "clusterroles"),
+            bindings: InformerCache::new(view, GROUP, "rolebindings"),
+            cluster_bindings: InformerCache::new(view, GROUP, "clusterrolebindings"),
         }
     }
 

@@ -5,8 +5,10 @@ use serde_json::json;
 
 use super::*;
 use crate::{
-    Attributes, AuthorizationMode, AuthorizationWebhook, Authorizer, RequestInfo, Verb, answering::Answering,
-    memory::Memory,
+    api::{Attributes, RequestInfo, Verb},
+    authorization::Authorizer,
+    config::{AuthorizationMode, AuthorizationWebhook},
+    testing::{FakeView, MockServer},
 };
 
 fn user(name: &str, groups: &[&str]) -> User {
@@ -38,7 +40,7 @@ async fn eventually(authorizer: &Authorizer, user: &User, action: &Action<'_>, a
 
 #[tokio::test]
 async fn permissions_follow_roles_and_bindings() {
-    let memory = Memory::new();
+    let memory = FakeView::new();
     memory.put("clusterroles.rbac.authorization.k8s.io", role("reader", &["get", "list"], "pods"));
     memory.put("rolebindings.rbac.authorization.k8s.io", binding("a", "read", "reader", "ServiceAccount", "default"));
     let authorizer = Authorizer::new(memory.clone());
@@ -66,7 +68,7 @@ async fn permissions_follow_roles_and_bindings() {
 
 #[tokio::test]
 async fn privilege_escalation_is_rejected() {
-    let memory = Memory::new();
+    let memory = FakeView::new();
     memory.put("clusterroles.rbac.authorization.k8s.io", role("reader", &["get"], "pods"));
     memory.put("clusterroles.rbac.authorization.k8s.io", role("writer", &["get", "update"], "pods"));
     memory.put("clusterrolebindings.rbac.authorization.k8s.io", binding("", "a", "reader", "User", "alice"));
@@ -104,7 +106,7 @@ async fn privilege_escalation_is_rejected() {
 
 #[tokio::test]
 async fn impersonation_needs_a_legacy_or_constrained_permission() {
-    let memory = Memory::new();
+    let memory = FakeView::new();
     memory.put("clusterroles.rbac.authorization.k8s.io", role("as", &["impersonate"], "users"));
     let narrow = json!({"metadata": {"name": "narrow"}, "rules": [
         {"verbs": ["impersonate:user-info"], "apiGroups": ["authentication.k8s.io"], "resources": ["users"]},
@@ -147,7 +149,7 @@ async fn impersonation_needs_a_legacy_or_constrained_permission() {
 
 #[tokio::test]
 async fn access_reviews_report_permissions() {
-    let memory = Memory::new();
+    let memory = FakeView::new();
     memory.put("clusterroles.rbac.authorization.k8s.io", role("reader", &["get"], "pods"));
     memory.put("clusterrolebindings.rbac.authorization.k8s.io", binding("", "a", "reader", "User", "alice"));
     let authorizer = Authorizer::new(memory.clone());
@@ -178,7 +180,7 @@ async fn access_reviews_report_permissions() {
 
 #[tokio::test]
 async fn a_node_reads_the_secret_of_a_volume_that_is_bound_to_its_pods_claim() {
-    let memory = Memory::new();
+    let memory = FakeView::new();
     for name in ["own", "other"] {
         let claim = json!([{"name": "v", "persistentVolumeClaim": {"claimName": name}}]);
         memory.put(
@@ -201,7 +203,7 @@ async fn a_node_reads_the_secret_of_a_volume_that_is_bound_to_its_pods_claim() {
 
 #[tokio::test]
 async fn a_node_reads_what_its_pods_need() {
-    let memory = Memory::new();
+    let memory = FakeView::new();
     let pod = |node: &str| {
         json!({"metadata": {"namespace": "a", "name": "web"}, "spec": {"nodeName": node, "serviceAccountName": "default",
             "volumes": [{"name": "v", "secret": {"secretName": "key"}}]}})
@@ -229,13 +231,13 @@ async fn a_node_reads_what_its_pods_need() {
 
 #[tokio::test]
 async fn a_webhook_decides_when_rbac_has_no_opinion() {
-    let server = Answering::start(|_, review| match review.text("/spec/resourceAttributes/verb") {
+    let server = MockServer::start(|_, review| match review.text("/spec/resourceAttributes/verb") {
         "get" => json!({"status": {"allowed": true, "reason": "fine"}}),
         _ => json!({"status": {"allowed": false, "denied": true, "reason": "never"}}),
     })
     .await;
     let webhook = AuthorizationWebhook {
-        peer: crate::Peer { url: server.url(), ..Default::default() },
+        peer: crate::transport::Peer { url: server.url(), ..Default::default() },
         timeout: Duration::from_secs(5),
         allowed_for: Duration::from_secs(60),
         refused_for: Duration::from_secs(60),
@@ -243,7 +245,7 @@ async fn a_webhook_decides_when_rbac_has_no_opinion() {
         version: "v1".to_owned(),
         conditions: vec!["request.resourceAttributes.resource == 'pods'".to_owned()],
     };
-    let view: Arc<dyn View> = Memory::new();
+    let view: Arc<dyn View> = FakeView::new();
     let authorizer =
         Authorizer::new(view).with(&[AuthorizationMode::Rbac, AuthorizationMode::Webhook(webhook)]).unwrap();
     let get = Action { verb: "get", resource: "pods", namespace: "a", ..Action::default() };
@@ -254,6 +256,6 @@ async fn a_webhook_decides_when_rbac_has_no_opinion() {
     assert_eq!(authorizer.authorize(&user("alice", &[]), &delete).await, Decision::deny("never"));
     let services = Action { resource: "services", ..get };
     assert_eq!(authorizer.authorize(&user("alice", &[]), &services).await, Decision::no_opinion(""));
-    let asked = server.asked.lock();
+    let asked = server.requests.lock();
     assert_eq!((asked.len(), &asked[0]["spec"]["groups"]), (2, &json!(["x"])));
 }

@@ -10,7 +10,9 @@ use aes::{
     Aes128, Aes192, Aes256,
     cipher::{
         BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt, BlockSizeUser, InnerIvInit,
-        KeyInit, KeyIvInit, StreamCipher, block_padding::Pkcs7, consts::U12, consts::U16,
+        KeyInit, KeyIvInit, StreamCipher,
+        block_padding::Pkcs7,
+        consts::{U12, U16},
     },
 };
 use aes_gcm::{

@@ -11,7 +11,7 @@ use super::{
     cipher::{self, AnyCipher},
     kms::Kms,
 };
-use crate::config::file::{Faults, duration, parse};
+use crate::config_file::{ErrorList, duration, parse};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -97,7 +97,7 @@ fn split(resource: &str) -> (&str, &str) {
 }
 
 fn check(file: &File) -> Result<(), String> {
-    let mut errors = Faults::default();
+    let mut errors = ErrorList::default();
     if file.resources.is_empty() {
         errors.required("resources", "at least one resources is required");
     }
@@ -124,7 +124,7 @@ fn check(file: &File) -> Result<(), String> {
     errors.finish()
 }
 
-fn check_overlap(errors: &mut Faults, path: &str, resources: &[String]) {
+fn check_overlap(errors: &mut ErrorList, path: &str, resources: &[String]) {
     let all: Vec<(&str, &str)> = resources.iter().map(|resource| split(resource)).collect();
     let (mut has_duplicate, mut overlaps) = (false, false);
     for (at, one) in all.iter().enumerate() {
@@ -163,7 +163,7 @@ fn resource_name_error(resource: &str) -> Option<&'static str> {
     }
 }
 
-fn check_provider(errors: &mut Faults, path: &str, provider_config: &ProviderConfig, plugins: &mut HashSet<String>) {
+fn check_provider(errors: &mut ErrorList, path: &str, provider_config: &ProviderConfig, plugins: &mut HashSet<String>) {
     let keyed = [
         (&provider_config.aesgcm, "aesgcm"),
         (&provider_config.aescbc, "aescbc"),
@@ -197,7 +197,7 @@ fn check_provider(errors: &mut Faults, path: &str, provider_config: &ProviderCon
     }
 }
 
-fn check_key(errors: &mut Faults, path: &str, key: &Key, lengths: &[usize]) {
+fn check_key(errors: &mut ErrorList, path: &str, key: &Key, lengths: &[usize]) {
     if key.name.is_empty() {
         errors.required(&format!("{path}.name"), "name is a mandatory field for a key");
     }
@@ -216,7 +216,7 @@ fn check_key(errors: &mut Faults, path: &str, key: &Key, lengths: &[usize]) {
     }
 }
 
-fn check_plugin(errors: &mut Faults, path: &str, plugin: &Plugin, plugins: &mut HashSet<String>) {
+fn check_plugin(errors: &mut ErrorList, path: &str, plugin: &Plugin, plugins: &mut HashSet<String>) {
     let (at, name) = (format!("{path}.name"), &plugin.name);
     if name.is_empty() {
         errors.required(&at, "name is a mandatory field for a provider");
@@ -259,7 +259,7 @@ async fn build(file: File) -> Result<Rules, String> {
             let (group, plural) = split(resource);
             let shown = |group: &str, plural: &str| match (group, plural) {
                 ("", "*") => "*.".to_owned(),
-                _ => crate::qualified(group, plural),
+                _ => crate::api::qualified(group, plural),
             };
             // An earlier wildcard entry would mask this resource.
             if let Some((group, wide)) = [(group, "*"), ("*", "*")].into_iter().find(|wide| rules.has(*wide)) {

@@ -21,7 +21,7 @@ use tokio::task::AbortHandle;
 use tracing::warn;
 
 use super::cipher::{AnyCipher, gcm};
-use crate::plugin::Socket;
+use crate::transport::grpc_socket::Socket;
 
 /// The interval between status probes of a healthy plugin, and of an unhealthy one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use self::{cipher::AnyCipher, kms::Kms};
-use crate::config::file::{Followed, read};
+use crate::config_file::{ReloadableFile, read};
 
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 
@@ -128,14 +128,14 @@ impl std::fmt::Debug for Encryption {
 
 impl Encryption {
     /// Loads the configuration file.
-    pub async fn load(path: &Path) -> Result<(Arc<Encryption>, Followed), String> {
+    pub async fn load(path: &Path) -> Result<(Arc<Encryption>, ReloadableFile), String> {
         let text = read(path)?;
         let rules = config::load(&text).await?;
-        Ok((Arc::new(Encryption(RwLock::new(Arc::new(rules)))), Followed::new(path, text)))
+        Ok((Arc::new(Encryption(RwLock::new(Arc::new(rules)))), ReloadableFile::new(path, text)))
     }
 
     /// Reloads the file when it changes. A new configuration takes effect only if its KMS plugins are healthy.
-    pub async fn follow(self: Arc<Self>, mut file: Followed) {
+    pub async fn follow(self: Arc<Self>, mut file: ReloadableFile) {
         loop {
             let text = file.changed().await;
             match config::load(&text).await.and_then(|rules| check_health(&rules).map(|()| rules)) {

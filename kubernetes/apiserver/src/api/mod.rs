@@ -1,0 +1,19 @@
+//! The types that every layer uses: errors, users, request and admission attributes, and access to object fields.
+
+mod attributes;
+mod conditions;
+mod kinds;
+pub mod paths;
+pub mod pod_references;
+mod request;
+mod status;
+
+pub use self::{
+    attributes::{Attributes, Operation},
+    conditions::set_condition,
+    kinds::type_of,
+    request::{PeerAddress, PeerCertificates, RequestInfo, User, Verb},
+    status::{Cause, Status, qualified},
+};
+
+pub const VERSION: &str = "v1.36.0";

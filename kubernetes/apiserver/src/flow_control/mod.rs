@@ -1,0 +1,238 @@
+//! API Priority and Fairness (flow control): a flood of one kind of request cannot starve the others.
+//!
+//! Each request is classified into a FlowSchema by its user and attributes. If the schema's priority level has no free
+//! seat, the request waits in a bounded queue or is rejected.
+
+mod rules;
+mod seats;
+
+use std::{
+    collections::{HashMap, HashSet},
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+    time::Instant,
+};
+
+use futures::StreamExt;
+use parking_lot::RwLock;
+use schema::{Object, ObjectExt, time};
+use seats::Seats;
+pub use seats::TooMany;
+use serde_json::{Value, json};
+use tokio_util::task::TaskTracker;
+use tracing::warn;
+
+use crate::{
+    api::{RequestInfo, User},
+    bootstrap::flow_control::GROUP,
+    loopback::{Change, View},
+    metrics::{Counted, steps},
+    registry::{Registry, loopback::LoopbackClient},
+};
+
+/// The field manager of a FlowSchema's status.
+const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
+
+#[derive(Debug, Default)]
+struct State {
+    /// Sorted by matching precedence.
+    schemas: Vec<Arc<Object>>,
+    /// The UIDs of the priority levels, by name.
+    levels: HashMap<String, String>,
+}
+
+/// Classifies requests and limits their concurrency.
+#[derive(Debug)]
+pub struct FlowController {
+    state: RwLock<Arc<State>>,
+    seats: Arc<Seats>,
+}
+
+/// The seat of an executing request, released on drop.
+pub struct Seat {
+    pub schema_uid: String,
+    pub level_uid: String,
+    _seat: (seats::Seat, Counted),
+}
+
+impl FlowController {
+    pub fn new(seats: usize) -> FlowController {
+        FlowController { state: RwLock::default(), seats: Arc::new(Seats::new(seats)) }
+    }
+
+    /// Waits for a seat. Returns `None` if no known FlowSchema and priority level apply.
+    pub async fn enter(&self, user: &User, info: &RequestInfo) -> Result<Option<Seat>, TooMany> {
+        let state = self.state.read().clone();
+        let Some(schema) = state.schemas.iter().find(|schema| rules::matches(schema, user, info)) else {
+            return Ok(None);
+        };
+        let level = schema.text("/spec/priorityLevelConfiguration/name");
+        let Some(level_uid) = state.levels.get(level) else { return Ok(None) };
+        let mut flow = DefaultHasher::new();
+        let distinguisher = match schema.text("/spec/distinguisherMethod/type") {
+            "ByUser" => user.name.as_str(),
+            "ByNamespace" => info.namespace.as_str(),
+            _ => "",
+        };
+        (schema.name(), distinguisher).hash(&mut flow);
+        let (began, _waiting) = (Instant::now(), steps::waiting(schema.name(), level));
+        let seat = self.seats.take(level, flow.finish()).await.inspect_err(|why| {
+            let reason = if *why == TooMany::TimeOut { "time-out" } else { "queue-full" };
+            steps::sent_away(schema.name(), level, began, reason);
+        })?;
+        let seat = (seat, steps::seated(schema.name(), level, began));
+        Ok(Some(Seat { schema_uid: schema.uid().to_owned(), level_uid: level_uid.clone(), _seat: seat }))
+    }
+
+    fn replace(&self, schemas: &HashMap<String, Arc<Object>>, levels: &HashMap<String, Arc<Object>>) {
+        let mut sorted: Vec<Arc<Object>> = schemas.values().cloned().collect();
+        sorted.sort_by_key(|schema| (schema.int("/spec/matchingPrecedence").unwrap_or(0), schema.name().to_owned()));
+        self.seats.configure(levels);
+        let levels = levels.iter().map(|(name, level)| (name.clone(), level.uid().to_owned())).collect();
+        *self.state.write() = Arc::new(State { schemas: sorted, levels });
+    }
+}
+
+/// Returns the status to apply if the schema's `Dangling` condition is out of date.
+fn dangling(schema: &Object, levels: &HashMap<String, Arc<Object>>) -> Option<Object> {
+    let level = schema.text("/spec/priorityLevelConfiguration/name");
+    let (value, reason, end) = match levels.contains_key(level) {
+        true => ("False", "Found", "and it exists"),
+        false => ("True", "NotFound", "but there is no such object"),
+    };
+    let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {end}");
+    let is_current = |condition: &Value| {
+        condition["status"] == value && condition["reason"] == reason && condition["message"] == message
+    };
+    if schema.condition("Dangling").is_some_and(is_current) {
+        return None;
+    }
+    let now = time::format(time::now());
+    Some(json!({
+        "apiVersion": format!("{GROUP}/v1"), "kind": "FlowSchema", "metadata": {"name": schema.name()},
+        "status": {"conditions": [
+            {"type": "Dangling", "status": value, "lastTransitionTime": now, "reason": reason, "message": message},
+        ]},
+    }))
+}
+
+/// Starts the controller that watches FlowSchemas and PriorityLevelConfigurations.
+pub fn start(registry: &Arc<Registry>, flow: &Arc<FlowController>, tasks: &TaskTracker) {
+    let loopback = LoopbackClient(registry.clone());
+    let flow = flow.clone();
+    tasks.spawn(async move {
+        let changes = |plural: &'static str| loopback.watch(GROUP, plural).map(move |change| (plural, change));
+        let mut changes = futures::stream::select(changes("flowschemas"), changes("prioritylevelconfigurations"));
+        let (mut schemas, mut levels) = (HashMap::new(), HashMap::new());
+        let mut synced = HashSet::new();
+        while let Some((plural, change)) = changes.next().await {
+            let objects = if plural == "flowschemas" { &mut schemas } else { &mut levels };
+            match change {
+                Change::Reset => {
+                    objects.clear();
+                    synced.remove(plural);
+                }
+                Change::Applied(object) => drop(objects.insert(object.name().to_owned(), object)),
+                Change::Deleted(object) => drop(objects.remove(object.name())),
+                Change::Synced => drop(synced.insert(plural)),
+            }
+            // During a relist, schemas and levels would appear to be missing.
+            if synced.len() < 2 {
+                continue;
+            }
+            flow.replace(&schemas, &levels);
+            for schema in schemas.values() {
+                if let Some(status) = dangling(schema, &levels)
+                    && let Err(status) = loopback.apply((GROUP, "flowschemas", "status"), status, CONSUMER).await
+                {
+                    warn!(%status, schema = schema.name(), "failed to update the FlowSchema's Dangling condition");
+                }
+            }
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::api::Verb;
+
+    fn flow() -> FlowController {
+        let level =
+            |name: &str, spec: Object| (name.to_owned(), Arc::new(json!({"metadata": {"name": name}, "spec": spec})));
+        let limited = |shares: i64| {
+            let queuing = json!({"queues": 1, "handSize": 1, "queueLengthLimit": 1});
+            json!({"type": "Limited", "limited": {
+                "nominalConcurrencyShares": shares, "limitResponse": {"type": "Queue", "queuing": queuing}}})
+        };
+        let levels = [level("few", limited(1)), level("many", limited(199)), level("all", json!({"type": "Exempt"}))];
+        let schema = |level: &str, group: &str, precedence: i64| {
+            let everything = json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]});
+            let rule =
+                json!({"subjects": [{"kind": "Group", "group": {"name": group}}], "resourceRules": [everything]});
+            let spec = json!({
+                "priorityLevelConfiguration": {"name": level}, "matchingPrecedence": precedence, "rules": [rule],
+            });
+            (group.to_owned(), Arc::new(json!({"metadata": {"name": group}, "spec": spec})))
+        };
+        let schemas = [schema("few", "system:nodes", 2), schema("all", "system:masters", 1)];
+        let flow = FlowController::new(600);
+        flow.replace(&schemas.into(), &levels.into());
+        flow
+    }
+
+    fn info(path: &str, is_resource: bool) -> RequestInfo {
+        RequestInfo {
+            verb: Verb::Get,
+            is_resource,
+            path: path.to_owned(),
+            group: String::new(),
+            version: "v1".to_owned(),
+            resource: "pods".to_owned(),
+            subresource: String::new(),
+            namespace: "a".to_owned(),
+            name: "b".to_owned(),
+        }
+    }
+
+    #[test]
+    fn the_dangling_condition_reports_a_missing_level() {
+        let mut schema = json!({"metadata": {"name": "a"}, "spec": {"priorityLevelConfiguration": {"name": "few"}}});
+        let missing = dangling(&schema, &HashMap::new()).unwrap();
+        assert!(missing.is_condition_true("Dangling"));
+        schema["status"] = missing["status"].clone();
+        assert_eq!(dangling(&schema, &HashMap::new()), None);
+    }
+
+    #[tokio::test]
+    async fn a_full_level_rejects_requests_without_affecting_others() {
+        let flow = flow();
+        let groups = |groups: &[&str]| groups.iter().map(|&group| group.to_owned()).collect();
+        let nobody = User { name: "x".to_owned(), ..User::default() };
+        assert!(flow.enter(&nobody, &info("/", true)).await.unwrap().is_none());
+        let node = User { name: "system:node:n".to_owned(), groups: groups(&["system:nodes"]), ..User::default() };
+        // The level has 1 of 200 shares of 600 seats: 3 seats.
+        let mut seats = Vec::new();
+        for _ in 0..3 {
+            seats.push(flow.enter(&node, &info("/", true)).await.unwrap());
+        }
+        let request = info("/", true);
+        let next = tokio::time::timeout(Duration::from_millis(20), flow.enter(&node, &request));
+        let mut next = Box::pin(next);
+        let next_but_one = async {
+            tokio::task::yield_now().await;
+            flow.enter(&node, &request).await
+        };
+        let (first, second) = futures::join!(&mut next, next_but_one);
+        assert!(first.is_err(), "the request stays queued");
+        assert!(second.is_err(), "the queue is full");
+        let admin = User { groups: groups(&["system:masters"]), ..User::default() };
+        assert!(flow.enter(&admin, &info("/", true)).await.unwrap().is_some());
+        // A cancelled request leaves the queue.
+        drop(next);
+        seats.pop();
+        assert!(flow.enter(&node, &info("/", true)).await.unwrap().is_some());
+    }
+}

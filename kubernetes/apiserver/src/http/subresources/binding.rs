@@ -1,0 +1,72 @@
+//! Assigns a pod to a node: `pods/NAME/binding` and the `bindings` resource.
+
+use http::Response;
+use schema::{Object, ObjectExt};
+use serde_json::json;
+
+use crate::{
+    api::{Cause, Status, paths},
+    http::{
+        body::{self, Body},
+        decode,
+        document::document,
+        resources::Request,
+    },
+    registry::{self, Change, WriteContext, metadata, strategies::pod::set_condition},
+};
+
+pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, Status> {
+    let encoder = request.encoder(false)?;
+    let options = request.options("CreateOptions", false)?;
+    let bytes = body::read(body).await?;
+    let mut binding = decode::named(request.context, &bytes, "core/v1.Binding")?;
+    metadata::place(&mut binding, request.namespace())?;
+    let name = binding.name().to_owned();
+    if !["", &name].contains(&request.context.target.info.name.as_str()) {
+        return Err(Status::bad_request("name in URL does not match name in Binding object"));
+    }
+    let call = WriteContext { name: &name, ..request.call(&options) };
+    let binding = call.admit_create(binding).await?;
+    let node = binding.text("/target/name").to_owned();
+    if node.is_empty() {
+        return Err(Status::invalid("", "Binding", &name, &[Cause::required("target.name", "")]));
+    }
+    let catalog = request.server.registry.catalog();
+    let pods = catalog.find("", "v1", "pods").ok_or_else(|| Status::not_found("", "pods", &name))?;
+    // Admission has run on the Binding and does not run on the pod update.
+    let call = WriteContext { resource: pods, subresource: "binding", guard: None, ..call };
+    let edit = |pod: &Object| {
+        let conflict = |why: &str| Status::conflict("", "pods/binding", call.name, why);
+        let mut pod = pod.clone();
+        let given = binding.uid();
+        if !given.is_empty() && given != pod.uid() {
+            let why = format!("Precondition failed: UID in precondition: {given}, UID in object meta: {}", pod.uid());
+            return Err(conflict(&why));
+        }
+        if pod.is_deleted() {
+            return Err(conflict(&format!("pod {} is being deleted, cannot be assigned to a host", pod.name())));
+        }
+        if !pod.text("/spec/nodeName").is_empty() {
+            let why = format!("pod {} is already assigned to node {:?}", pod.name(), pod.text("/spec/nodeName"));
+            return Err(conflict(&why));
+        }
+        if !pod.items("/spec/schedulingGates").is_empty() {
+            return Err(conflict(&format!("pod {} has non-empty .spec.schedulingGates", pod.name())));
+        }
+        paths::put(&mut pod, "spec.nodeName", node.as_str().into());
+        for kind in ["labels", "annotations"] {
+            for (key, value) in binding["metadata"][kind].as_object().into_iter().flatten() {
+                if !pod["metadata"][kind].is_object() {
+                    pod["metadata"][kind] = json!({});
+                }
+                pod["metadata"][kind][key] = value.clone();
+            }
+        }
+        paths::remove(&mut pod, "status.nominatedNodeName");
+        set_condition(&mut pod, json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null}));
+        Ok(pod)
+    };
+    registry::update(&call, &Change::Edit(&edit), false).await?;
+    let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
+    request.answer(201, &encoder, document(&encoder.accepted, &status)?)
+}

@@ -1,0 +1,158 @@
+//! Informer caches for the small resources that most requests need, such as roles, namespaces and limit ranges.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use futures::StreamExt;
+use parking_lot::{RwLock, RwLockReadGuard};
+use schema::{Object, ObjectExt};
+use tokio::{sync::watch, task::AbortHandle};
+
+use super::{Change, View};
+
+/// The data structure in which an informer cache stores objects.
+pub trait Indexer: Default + Send + Sync + 'static {
+    /// JSON pointers to the fields that are read. Empty means the whole object.
+    const FIELDS: &[&str] = &[];
+
+    /// Adds or replaces an object.
+    fn insert(&mut self, object: &Arc<Object>);
+    fn remove(&mut self, namespace: &str, name: &str);
+}
+
+/// An informer cache of one resource, stored in a `K`. A watch keeps it current until it is dropped.
+pub struct InformerCache<K> {
+    store: Arc<RwLock<K>>,
+    synced: watch::Receiver<bool>,
+    changes: watch::Receiver<()>,
+    task: AbortHandle,
+}
+
+impl<K: Indexer> InformerCache<K> {
+    /// Must be called in a Tokio runtime.
+    pub fn new(view: &dyn View, group: &str, resource: &str) -> Self {
+        let store: Arc<RwLock<K>> = Arc::default();
+        let (sender, synced) = watch::channel(false);
+        let (notifier, seen) = watch::channel(());
+        let mut changes = view.watch_fields(group, resource, K::FIELDS);
+        let current = store.clone();
+        let task = tokio::spawn(async move {
+            // During a relist, readers see the old state until the new one is complete.
+            let mut relisted: Option<K> = None;
+            while let Some(change) = changes.next().await {
+                match change {
+                    Change::Reset => relisted = Some(K::default()),
+                    Change::Synced => {
+                        if let Some(relisted) = relisted.take() {
+                            *current.write() = relisted;
+                        }
+                        sender.send_replace(true);
+                    }
+                    Change::Applied(object) => match &mut relisted {
+                        Some(relisted) => relisted.insert(&object),
+                        None => current.write().insert(&object),
+                    },
+                    Change::Deleted(object) => match &mut relisted {
+                        Some(relisted) => relisted.remove(object.namespace(), object.name()),
+                        None => current.write().remove(object.namespace(), object.name()),
+                    },
+                }
+                notifier.send_replace(());
+            }
+        });
+        Self { store, synced, changes: seen, task: task.abort_handle() }
+    }
+
+    /// Waits until the initial list is complete.
+    pub async fn synced(&self) {
+        if !*self.synced.borrow() {
+            // An error means that the watch has ended, which happens only at shutdown.
+            let _ = self.synced.clone().wait_for(|synced| *synced).await;
+        }
+    }
+
+    /// Waits for the first watch event after this call.
+    pub fn changed(&self) -> impl Future<Output = ()> + Send + use<K> {
+        let mut changes = self.changes.clone();
+        changes.mark_unchanged();
+        async move {
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Locks the cache for reading. Do not hold the guard across an await.
+    pub fn read(&self) -> RwLockReadGuard<'_, K> {
+        self.store.read()
+    }
+}
+
+impl<K> Drop for InformerCache<K> {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The cached form of one object.
+pub trait Parse: Clone + Send + Sync + 'static {
+    fn parse(object: &Arc<Object>) -> Self;
+}
+
+/// Caches the whole object.
+impl Parse for Arc<Object> {
+    fn parse(object: &Arc<Object>) -> Self {
+        object.clone()
+    }
+}
+
+/// Objects by namespace (empty for cluster-scoped kinds) and name.
+pub struct Table<V>(HashMap<String, BTreeMap<String, V>>);
+
+impl<V> Default for Table<V> {
+    fn default() -> Self {
+        Self(HashMap::new())
+    }
+}
+
+impl<V: Parse> Indexer for Table<V> {
+    fn insert(&mut self, object: &Arc<Object>) {
+        let value = V::parse(object);
+        self.0.entry(object.namespace().to_owned()).or_default().insert(object.name().to_owned(), value);
+    }
+
+    fn remove(&mut self, namespace: &str, name: &str) {
+        if let Some(objects) = self.0.get_mut(namespace) {
+            objects.remove(name);
+            if objects.is_empty() {
+                self.0.remove(namespace);
+            }
+        }
+    }
+}
+
+impl<V: Parse> Table<V> {
+    pub fn get(&self, namespace: &str, name: &str) -> Option<&V> {
+        self.0.get(namespace)?.get(name)
+    }
+
+    /// The objects of one namespace, sorted by name. Pass an empty namespace for cluster-scoped resources.
+    pub fn list(&self, namespace: &str) -> impl Iterator<Item = &V> {
+        self.0.get(namespace).into_iter().flat_map(BTreeMap::values)
+    }
+}
+
+/// An informer cache indexed by namespace and name.
+pub type Objects<V = Arc<Object>> = InformerCache<Table<V>>;
+
+impl<V: Parse> Objects<V> {
+    pub async fn get(&self, namespace: &str, name: &str) -> Option<V> {
+        self.synced().await;
+        self.read().get(namespace, name).cloned()
+    }
+
+    pub async fn list(&self, namespace: &str) -> Vec<V> {
+        self.synced().await;
+        self.read().list(namespace).cloned().collect()
+    }
+}

@@ -1,0 +1,99 @@
+//! The loopback client interface that authentication, authorization and admission use to read and write objects.
+
+pub mod informer;
+
+use std::sync::Arc;
+
+use futures::{future::BoxFuture, stream::BoxStream};
+use schema::Object;
+
+use crate::{api::Status, config::Route, transport::Egress};
+
+/// An event from [`View::watch`].
+#[derive(Debug, Clone)]
+pub enum Change {
+    /// A relist begins: discard the cached objects. It is the first event, and recurs after a gap in the history.
+    Reset,
+    /// An object was created or updated.
+    Applied(Arc<Object>),
+    /// An object was deleted. This is its last state.
+    Deleted(Arc<Object>),
+    /// The list that began with `Reset` is complete.
+    Synced,
+}
+
+/// A version of a resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Served {
+    pub group: String,
+    pub version: String,
+    /// The plural.
+    pub resource: String,
+}
+
+/// A loopback client. Its requests skip authentication, authorization and admission. Objects are in their group's
+/// preferred version.
+pub trait View: Send + Sync + 'static {
+    /// Gets the latest state, or fails with a 404 [`Status`]. `namespace` is empty for cluster-scoped resources.
+    fn get<'a>(
+        &'a self,
+        group: &'a str,
+        resource: &'a str,
+        namespace: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<Object>, Status>>;
+
+    /// Lists the latest state of one namespace, or of all if `namespace` is empty.
+    fn list<'a>(
+        &'a self,
+        group: &'a str,
+        resource: &'a str,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Object>>, Status>>;
+
+    /// Lists and then watches a resource until the stream is dropped.
+    fn watch(&self, group: &str, resource: &str) -> BoxStream<'static, Change>;
+
+    /// Like [`watch`](Self::watch), but objects may contain only the fields at these JSON pointers.
+    fn watch_fields(&self, group: &str, resource: &str, _pointers: &[&str]) -> BoxStream<'static, Change> {
+        self.watch(group, resource)
+    }
+
+    /// Creates an object with the usual defaulting, UID and validation.
+    fn create<'a>(
+        &'a self,
+        group: &'a str,
+        resource: &'a str,
+        object: Object,
+    ) -> BoxFuture<'a, Result<Arc<Object>, Status>>;
+
+    /// Updates an object or its `subresource`. A stale `resourceVersion` is a conflict.
+    fn update<'a>(
+        &'a self,
+        group: &'a str,
+        resource: &'a str,
+        subresource: &'a str,
+        object: Object,
+    ) -> BoxFuture<'a, Result<Arc<Object>, Status>>;
+
+    /// How webhooks behind a service are reached.
+    fn route(&self) -> Route {
+        Route::ClusterIp
+    }
+
+    /// The egress selector for outbound connections.
+    fn egress(&self) -> Egress {
+        Egress::default()
+    }
+
+    /// The other group versions that serve the same stored objects, for `matchPolicy: Equivalent`.
+    fn equivalents(&self, _group: &str, _version: &str, _resource: &str) -> Vec<Served> {
+        Vec::new()
+    }
+
+    /// Converts an object to another version of its kind.
+    fn convert<'a>(&'a self, mut object: Object, api_version: &'a str) -> BoxFuture<'a, Result<Object, Status>> {
+        schema::convert(&mut object, api_version);
+        Box::pin(std::future::ready(Ok(object)))
+    }
+}

@@ -1,0 +1,306 @@
+//! An HTTP client for webhooks and token issuers.
+
+use std::{
+    io,
+    sync::{Arc, Weak},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{HeaderValue, Method, Request, Uri, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::{
+    client::legacy::{Client, connect::HttpConnector},
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+};
+use serde_json::Value;
+
+use super::service_resolver::resolve_service;
+use crate::{
+    loopback::View,
+    transport::{
+        Egress, Network, Peer,
+        dial::{CONNECT, Connection, Trust, client_config, host_and_port},
+        egress::{Proxy, Tunnel},
+    },
+};
+
+/// The maximum size of a response body, in bytes.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+
+/// The number of attempts after transient failures, and the initial backoff.
+const ATTEMPTS_MAX: u32 = 5;
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A client for one server, with a connection pool.
+pub struct WebhookClient {
+    client: Client<HttpsConnector<Connector>, Full<Bytes>>,
+    url: String,
+    authorization: Option<HeaderValue>,
+    initial_backoff: Duration,
+}
+
+/// Opens connections. Names like `web.default.svc` go through the service resolver.
+#[derive(Clone)]
+struct Connector {
+    /// Weak, to avoid a reference cycle: the view may own this client.
+    view: Weak<dyn View>,
+    egress: Egress,
+    network: Network,
+    tcp: HttpConnector,
+}
+
+impl Connector {
+    async fn connect(mut self, url: Uri) -> Result<Connection, BoxError> {
+        let (host, port) = host_and_port(&url);
+        if let Some((name, namespace)) = host.strip_suffix(".svc").and_then(|host| host.split_once('.')) {
+            let view = self.view.upgrade().ok_or("the server is stopping")?;
+            let (host, port) =
+                resolve_service(&*view, namespace, name, port, view.route()).await.map_err(|(_, why)| why)?;
+            return Ok(self.egress.to_cluster(&host, port).await?);
+        }
+        if let Some(proxy) = self.egress.proxy(self.network) {
+            return Ok(proxy.connect(host, port).await?);
+        }
+        match Tunnel::of_environment(&url)? {
+            Some(tunnel) => Ok(Proxy::HttpConnect(tunnel).connect(host, port).await?),
+            None => Ok(Box::new(tower::Service::call(&mut self.tcp, url).await?.into_inner())),
+        }
+    }
+}
+
+impl tower::Service<Uri> for Connector {
+    type Response = TokioIo<Connection>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, url: Uri) -> Self::Future {
+        let connecting = tokio::time::timeout(CONNECT, self.clone().connect(url));
+        Box::pin(async move { connecting.await.map_err(|_| "i/o timeout")?.map(TokioIo::new) })
+    }
+}
+
+impl WebhookClient {
+    /// The client holds `view` weakly, so the caller must keep it alive.
+    pub fn new(peer: &Peer, view: &Arc<dyn View>) -> Result<Self, String> {
+        let mut tcp = HttpConnector::new();
+        tcp.set_nodelay(true);
+        tcp.enforce_http(false);
+        let otherwise = if peer.trusts_anyone { Trust::Insecure } else { Trust::System };
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(client_config(
+                peer.ca.as_deref().map_or(otherwise, Trust::CaBundle),
+                peer.identity.as_ref(),
+            )?)
+            .https_or_http()
+            .enable_all_versions()
+            .wrap_connector(Connector {
+                view: Arc::downgrade(view),
+                egress: view.egress(),
+                network: peer.network,
+                tcp,
+            });
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .timer(TokioTimer::new())
+            .build(connector);
+        let authorization = peer.token.as_deref().map(bearer).transpose()?;
+        Ok(Self { client, url: with_clean_path(&peer.url), authorization, initial_backoff: INITIAL_BACKOFF })
+    }
+
+    pub fn with_initial_backoff(self, initial_backoff: Duration) -> Self {
+        Self { initial_backoff, ..self }
+    }
+
+    /// Posts JSON and ignores the response body.
+    pub async fn tell(&self, json: Bytes, timeout: Duration) -> Result<(), String> {
+        let result = self.send(Method::POST, &self.url, self.authorization.as_ref(), json, timeout).await;
+        result.map(drop).map_err(|failure| failure.why)
+    }
+
+    /// Posts an object and decodes the response. Error messages match those of Go's clients.
+    pub async fn post(&self, object: &Value, timeout: Duration) -> Result<Value, String> {
+        let result = self.request_json(Method::POST, &self.url, Bytes::from(object.to_string()), timeout).await;
+        result.map_err(|failure| failure.why)
+    }
+
+    /// Like [`post`](Self::post), but retries transient failures with backoff. `timeout` applies to each attempt.
+    pub async fn post_with_retries(&self, object: &Value, timeout: Duration) -> Result<Value, String> {
+        let body = Bytes::from(object.to_string());
+        let mut backoff = self.initial_backoff;
+        for _ in 1..ATTEMPTS_MAX {
+            match self.request_json(Method::POST, &self.url, body.clone(), timeout).await {
+                Err(failure) if failure.is_transient => {
+                    tracing::warn!(error = failure.why, url = self.url, "the webhook request failed; retrying");
+                }
+                result => return result.map_err(|failure| failure.why),
+            }
+            // There is no event for the server's recovery, so back off with jitter.
+            tokio::time::sleep(backoff.mul_f64(rand::random_range(1.0..1.2))).await;
+            backoff = backoff.mul_f64(1.5);
+        }
+        self.request_json(Method::POST, &self.url, body, timeout).await.map_err(|failure| failure.why)
+    }
+
+    /// Posts an object once, with a `timeout` query parameter. `left` is the time until the request's deadline.
+    pub async fn post_with_deadline(
+        &self,
+        object: &Value,
+        timeout: Duration,
+        left: Option<Duration>,
+    ) -> Result<Value, String> {
+        let seconds = left.unwrap_or(timeout).min(timeout).as_secs_f64().ceil();
+        let url = format!("{}?timeout={seconds}s", self.url);
+        let result = self.request_json(Method::POST, &url, Bytes::from(object.to_string()), timeout).await;
+        result.map_err(|failure| failure.why)
+    }
+
+    /// Gets a JSON object from `url`, which may be on another server.
+    pub async fn get(&self, url: &str, timeout: Duration) -> Result<Value, String> {
+        self.request_json(Method::GET, url, Bytes::new(), timeout).await.map_err(|failure| failure.why)
+    }
+
+    /// Gets a text from `url`, with `token` as the bearer token unless it is empty.
+    pub async fn get_text(&self, url: &str, token: &str, timeout: Duration) -> Result<String, String> {
+        let authorization = (!token.is_empty()).then(|| bearer(token)).transpose()?;
+        let result = self.send(Method::GET, url, authorization.as_ref(), Bytes::new(), timeout).await;
+        Ok(String::from_utf8_lossy(&result.map_err(|failure| failure.why)?).into_owned())
+    }
+
+    async fn request_json(&self, method: Method, url: &str, body: Bytes, timeout: Duration) -> Result<Value, Failure> {
+        let result = self.send(method, url, self.authorization.as_ref(), body, timeout).await?;
+        serde_json::from_slice(&result).map_err(|error| format!("the answer is no JSON object: {error}").into())
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        url: &str,
+        authorization: Option<&HeaderValue>,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, Failure> {
+        let verb = if method == Method::POST { "Post" } else { "Get" };
+        let failed = |error: &dyn std::fmt::Display| Failure::from(format!("{verb} {url:?}: {error}"));
+        let mut request = Request::builder().method(method).uri(url).header(header::ACCEPT, "application/json, */*");
+        if !body.is_empty() {
+            request = request.header(header::CONTENT_TYPE, "application/json");
+        }
+        if let Some(value) = authorization {
+            request = request.header(header::AUTHORIZATION, value);
+        }
+        let request = request.body(Full::new(body)).map_err(|error| failed(&error))?;
+        let result = async {
+            let response = self.client.request(request).await.map_err(|error| {
+                let is_transient = has_kind(&error, io::ErrorKind::ConnectionReset);
+                Failure { is_transient, ..failed(&root_cause(&error, url)) }
+            })?;
+            let status = response.status();
+            let has_retry_after = response.headers().contains_key(header::RETRY_AFTER);
+            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
+            Ok::<_, Failure>((status, has_retry_after, body.map_err(|error| failed(&error))?.to_bytes()))
+        };
+        let (status, has_retry_after, body) =
+            tokio::time::timeout(timeout, result).await.map_err(|_| failed(&"context deadline exceeded"))??;
+        if !status.is_success() {
+            let why = match status.as_u16() {
+                400 => "the server rejected our request for an unknown reason".to_owned(),
+                401 => "the server has asked for the client to provide credentials".to_owned(),
+                404 => "the server could not find the requested resource".to_owned(),
+                422 => "the server rejected our request due to an error in our request".to_owned(),
+                _ => {
+                    let text = String::from_utf8_lossy(&body[..body.len().min(1024)]);
+                    format!("an error on the server ({:?}) has prevented the request from succeeding", text.trim())
+                }
+            };
+            let is_transient = has_retry_after || matches!(status.as_u16(), 429 | 500..=502 | 504..);
+            return Err(Failure { why, is_transient });
+        }
+        Ok(body)
+    }
+}
+
+/// Normalizes the path as Go's clients do: it starts with a slash and has no empty segments.
+fn with_clean_path(url: &str) -> String {
+    let (base, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let Some((scheme, rest)) = base.split_once("://") else { return url.to_owned() };
+    let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+    format!("{scheme}://{host}/{}{query}", parts.join("/"))
+}
+
+fn bearer(token: &str) -> Result<HeaderValue, String> {
+    let value = HeaderValue::from_str(&format!("Bearer {token}"));
+    let mut value = value.map_err(|_| "the token has letters that no header can have")?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+/// A failed request.
+struct Failure {
+    why: String,
+    /// Whether a retry may succeed.
+    is_transient: bool,
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self { why, is_transient: false }
+    }
+}
+
+fn has_kind(error: &(dyn std::error::Error + 'static), kind: io::ErrorKind) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == kind)
+        || error.source().is_some_and(|cause| has_kind(cause, kind))
+}
+
+/// The root cause of an error: `connect: connection refused` rather than `client error`.
+fn root_cause(error: &(dyn std::error::Error + 'static), url: &str) -> String {
+    if let Some(cause) = error.source() {
+        return root_cause(cause, url);
+    }
+    if !has_kind(error, io::ErrorKind::ConnectionRefused) {
+        return error.to_string();
+    }
+    let address = url.split_once("://").map_or(url, |(_, rest)| rest).split('/').next().unwrap_or("");
+    format!("dial tcp {address}: connect: connection refused")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{FakeView, MockServer};
+
+    #[tokio::test]
+    async fn transient_failures_are_retried() {
+        let (codes, times) = ([500, 200, 400], AtomicUsize::new(0));
+        let server = MockServer::start(move |_, _| json!({"code": codes[times.fetch_add(1, Relaxed)]}));
+        let server = server.await;
+        let view: Arc<dyn View> = FakeView::new();
+        let remote = WebhookClient::new(&Peer { url: server.url(), ..Peer::default() }, &view).unwrap();
+        let within = Duration::from_secs(9);
+        assert_eq!(remote.post_with_retries(&json!({}), within).await, Ok(json!({"code": 200})));
+        // A 400 is not retried.
+        remote.post_with_retries(&json!({}), within).await.unwrap_err();
+        assert_eq!(server.requests.lock().len(), 3);
+    }
+
+    #[test]
+    fn a_path_is_never_empty_and_has_no_empty_part() {
+        assert_eq!(with_clean_path("https://a:1"), "https://a:1/");
+        assert_eq!(with_clean_path("https://a//b/c/?d=//"), "https://a/b/c?d=//");
+    }
+}

@@ -1,0 +1,194 @@
+//! The CRD controller: serves the kinds that CustomResourceDefinitions (CRDs) add at run time.
+//!
+//! One task watches all CRDs. It accepts their names, publishes established CRDs to the catalog, and deletes the custom
+//! resources of terminating CRDs.
+
+mod conditions;
+mod names;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures::StreamExt;
+use schema::{Object, ObjectExt};
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use crate::{
+    api::Status,
+    catalog::{Resource, custom::resource},
+    loopback::{Change, View},
+    registry::{Registry, loopback::LoopbackClient, strategies::custom_resource_definition::FINALIZER},
+    storage::At,
+};
+
+const GROUP: &str = "apiextensions.k8s.io";
+const PLURAL: &str = "customresourcedefinitions";
+/// The poll interval while waiting for the finalizers of custom resources.
+const CLEANUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Watches CRDs until shutdown. Returns once all CRDs of the initial list are served.
+pub async fn start(registry: &Arc<Registry>, tasks: &tokio_util::task::TaskTracker) {
+    let (sender, ready) = oneshot::channel();
+    tasks.spawn(run_controller(LoopbackClient(registry.clone()), sender));
+    // An error means that the server is already shutting down.
+    let _ = ready.await;
+}
+
+async fn run_controller(loopback: LoopbackClient, ready: oneshot::Sender<()>) {
+    let view: Arc<dyn View> = Arc::new(loopback.clone());
+    let mut known: BTreeMap<String, Arc<Object>> = BTreeMap::new();
+    let (mut ready, mut is_synced) = (Some(ready), false);
+    let mut changes = loopback.watch(GROUP, PLURAL);
+    while let Some(change) = changes.next().await {
+        match change {
+            Change::Reset => {
+                known.clear();
+                is_synced = false;
+                continue;
+            }
+            Change::Applied(definition) => {
+                let name = definition.name().to_owned();
+                if definition.is_deleted() {
+                    let is_new = known.get(&name).is_none_or(|before| !before.is_deleted());
+                    if is_new {
+                        tokio::spawn(finalize(loopback.clone(), definition.clone()));
+                    }
+                }
+                known.insert(name.clone(), definition);
+                // With a partial list, names that another CRD holds would appear to be free.
+                if is_synced {
+                    sync_status(&loopback, &name, &mut known).await;
+                }
+            }
+            Change::Deleted(definition) => {
+                known.remove(definition.name());
+                // The deleted CRD's names may resolve conflicts.
+                let waiting = known.iter().filter(|(_, other)| !other.is_condition_true("NamesAccepted"));
+                for name in waiting.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+                    sync_status(&loopback, &name, &mut known).await;
+                }
+            }
+            Change::Synced => {
+                is_synced = true;
+                for name in known.keys().cloned().collect::<Vec<_>>() {
+                    sync_status(&loopback, &name, &mut known).await;
+                }
+                publish(&loopback.0, &known, &view);
+                if let Some(ready) = ready.take() {
+                    let _ = ready.send(());
+                }
+                continue;
+            }
+        }
+        // Publishing a partial list would stop serving the other CRDs.
+        if is_synced {
+            publish(&loopback.0, &known, &view);
+        }
+    }
+}
+
+/// Publishes the established CRDs to the catalog.
+fn publish(registry: &Registry, known: &BTreeMap<String, Arc<Object>>, view: &Arc<dyn View>) {
+    let prefix = format!("/{}", registry.config.store_prefix.trim_matches('/'));
+    let established = known.values().filter(|definition| definition.is_condition_true("Established"));
+    let before = registry.catalog();
+    let before = || before.resources().iter().filter_map(|resource| Some((resource, resource.custom.as_ref()?)));
+    let resources = established.flat_map(|definition| {
+        // Compiling a schema and its CEL rules is slow, so reuse the resources of unchanged CRDs.
+        let same = before().filter(|(_, custom)| Arc::ptr_eq(&custom.definition, definition));
+        let same: Vec<Arc<Resource>> = same.map(|(resource, _)| resource.clone()).collect();
+        if !same.is_empty() {
+            return same;
+        }
+        let equivalent = before().find(|(_, custom)| is_served_identically(&custom.definition, definition));
+        resource::resources(
+            definition,
+            &prefix,
+            view,
+            &equivalent.map(|(_, custom)| custom.retired.clone()).unwrap_or_default(),
+        )
+    });
+    registry.serve_custom(resources.collect());
+    for (_, custom) in before() {
+        if !known.get(custom.definition.name()).is_some_and(|now| is_served_identically(&custom.definition, now)) {
+            custom.retired.cancel();
+        }
+    }
+}
+
+fn is_served_identically(a: &Arc<Object>, b: &Arc<Object>) -> bool {
+    let names = |definition: &Object| definition.pointer("/status/acceptedNames").cloned();
+    Arc::ptr_eq(a, b) || a.uid() == b.uid() && a["spec"] == b["spec"] && names(a) == names(b)
+}
+
+/// Updates a CRD's accepted names and conditions.
+async fn sync_status(loopback: &LoopbackClient, name: &str, known: &mut BTreeMap<String, Arc<Object>>) {
+    let Some(definition) = known.get(name).filter(|definition| !definition.is_deleted()).cloned() else { return };
+    let mut status = names::status(&definition, known.values().map(AsRef::as_ref));
+    conditions::update(&definition, &mut status);
+    if status == definition["status"] {
+        return;
+    }
+    let mut changed = Object::clone(&definition);
+    changed["status"] = status;
+    match loopback.update(GROUP, PLURAL, "status", changed).await {
+        // A watch event for the newer state will follow.
+        Err(status) if status.is_conflict() || status.is_not_found() => {}
+        Err(status) => warn!(%status, definition = definition.name(), "failed to update the CRD's status"),
+        // The next CRD may be synced before this write's event arrives.
+        Ok(updated) => drop(known.insert(name.to_owned(), updated)),
+    }
+}
+
+/// Deletes all custom resources of a CRD, then removes its finalizer.
+async fn finalize(loopback: LoopbackClient, definition: Arc<Object>) {
+    let view: Arc<dyn View> = Arc::new(loopback.clone());
+    let prefix = format!("/{}", loopback.0.config.store_prefix.trim_matches('/'));
+    let resource = resource::stored(&definition, &prefix, &view);
+    loop {
+        match try_finalize(&loopback, &definition, resource.as_ref()).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(status) => {
+                warn!(%status, definition = definition.name(), "failed to delete the CRD's custom resources; retrying")
+            }
+        }
+        tokio::select! {
+            () = loopback.0.stopping.cancelled() => return,
+            // Other controllers remove the objects' finalizers, so poll.
+            () = tokio::time::sleep(CLEANUP_POLL_INTERVAL) => {}
+        }
+    }
+}
+
+/// Makes one cleanup attempt. Returns true once the CRD's finalizer is removed or the CRD is gone.
+async fn try_finalize(
+    loopback: &LoopbackClient,
+    definition: &Object,
+    resource: Option<&Arc<Resource>>,
+) -> Result<bool, Status> {
+    if let Some(resource) = resource {
+        let page = loopback.0.storage_for(resource).list(&resource.prefix(""), &[], 0, At::Newest).await?;
+        for item in &page.items {
+            let object = resource.decode(&item.value, item.revision)?;
+            if !object.is_deleted() {
+                loopback.delete(resource, object.namespace(), object.name()).await?;
+            }
+        }
+        if loopback.0.storage.count(&resource.prefix("")).await? > 0 {
+            return Ok(false);
+        }
+    }
+    let newest = match loopback.get(GROUP, PLURAL, "", definition.name()).await {
+        Err(status) if status.is_not_found() => return Ok(true),
+        newest => newest?,
+    };
+    let mut last = Object::clone(&newest);
+    let finalizers = newest.items("/metadata/finalizers").iter().filter(|finalizer| *finalizer != FINALIZER);
+    last["metadata"]["finalizers"] = finalizers.cloned().collect::<Vec<_>>().into();
+    match loopback.update(GROUP, PLURAL, "", last).await {
+        Err(status) if status.is_conflict() => Ok(false),
+        Err(status) if status.is_not_found() => Ok(true),
+        done => done.map(|_| true),
+    }
+}

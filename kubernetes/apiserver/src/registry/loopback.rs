@@ -1,0 +1,209 @@
+//! The loopback client: in-process access to the registry that skips authorization and admission.
+
+use std::sync::{Arc, LazyLock};
+
+use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
+use schema::{Object, ObjectExt};
+
+use super::{Item, Registry, RequestState, WriteContext, options::WriteOptions, watch};
+use crate::{
+    api::{Status, User},
+    bootstrap::flow_control,
+    catalog::{Resource, custom::Custom},
+    loopback::{Change, Served, View},
+    registry,
+    storage::{At, Projection},
+};
+
+/// The user of the server's own writes.
+static LOOPBACK_USER: LazyLock<Arc<User>> = LazyLock::new(|| {
+    let groups = vec!["system:masters".to_owned()];
+    Arc::new(User { name: "system:apiserver".to_owned(), groups, ..User::default() })
+});
+
+const MANAGER: &str = "kube-apiserver";
+
+fn options(manager: &str) -> WriteOptions {
+    WriteOptions { field_manager: manager.to_owned(), ..WriteOptions::default() }
+}
+
+/// The loopback client. Authorizers and admission plugins may hold it, because it does not refer back to them.
+#[derive(Clone)]
+pub struct LoopbackClient(pub Arc<Registry>);
+
+impl LoopbackClient {
+    fn resource(&self, group: &str, plural: &str) -> Result<Arc<Resource>, Status> {
+        let catalog = self.0.catalog();
+        catalog.preferred(group, plural).cloned().ok_or_else(|| {
+            Status::new(404, "NotFound", format!("{} is not served", crate::api::qualified(group, plural)))
+        })
+    }
+
+    fn object(resource: &Resource, item: &Item) -> Result<Arc<Object>, Status> {
+        resource.decode(&item.value, item.revision).map(Arc::new)
+    }
+
+    fn call<'a>(
+        &'a self,
+        resource: &'a Arc<Resource>,
+        subresource: &'a str,
+        (namespace, name): (&'a str, &'a str),
+        options: &'a WriteOptions,
+        notes: &'a RequestState,
+    ) -> WriteContext<'a> {
+        let (registry, user) = (&self.0, &*LOOPBACK_USER);
+        WriteContext { registry, guard: None, user, resource, subresource, namespace, name, options, notes }
+    }
+
+    async fn write(
+        &self,
+        (group, plural, subresource): (&str, &str, &str),
+        object: Object,
+        is_new: bool,
+    ) -> Result<Arc<Object>, Status> {
+        let resource = self.resource(group, plural)?;
+        let (namespace, name) = (object.namespace().to_owned(), object.name().to_owned());
+        let options = options(if group == flow_control::GROUP { flow_control::CONFIG_PRODUCER } else { MANAGER });
+        let (target, notes) = ((namespace.as_str(), if is_new { "" } else { name.as_str() }), RequestState::default());
+        let call = self.call(&resource, subresource, target, &options, &notes);
+        let written = if is_new {
+            registry::create(&call, object).await?
+        } else {
+            registry::update(&call, &registry::Change::Replace(object), false).await?
+        };
+        Self::object(&resource, &written.item)
+    }
+}
+
+impl LoopbackClient {
+    /// Server-side applies `object` as the field manager `manager`, with force. A missing object is ignored.
+    pub async fn apply(
+        &self,
+        (group, plural, subresource): (&str, &str, &str),
+        object: Object,
+        manager: &str,
+    ) -> Result<(), Status> {
+        let resource = self.resource(group, plural)?;
+        let (namespace, name) = (object.namespace().to_owned(), object.name().to_owned());
+        let (options, notes) = (WriteOptions { force: Some(true), ..options(manager) }, RequestState::default());
+        let call = self.call(&resource, subresource, (&namespace, &name), &options, &notes);
+        match registry::update(&call, &registry::Change::Patch(registry::Patch::Apply(object)), false).await {
+            Err(status) if !status.is_not_found() => Err(status),
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes an object. A missing object is ignored.
+    pub async fn delete(&self, resource: &Arc<Resource>, namespace: &str, name: &str) -> Result<(), Status> {
+        let (options, notes) = (options(MANAGER), RequestState::default());
+        let call = self.call(resource, "", (namespace, name), &options, &notes);
+        match registry::delete(&call, &registry::DeleteOptions::default()).await {
+            Err(status) if !status.is_not_found() => Err(status),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl View for LoopbackClient {
+    fn route(&self) -> crate::config::Route {
+        self.0.config.webhook_route
+    }
+
+    fn egress(&self) -> crate::transport::Egress {
+        self.0.config.egress.clone()
+    }
+
+    fn get<'a>(
+        &'a self,
+        group: &'a str,
+        resource: &'a str,
+        namespace: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
+        Box::pin(async move {
+            let resource = self.resource(group, resource)?;
+            Self::object(&resource, &self.0.get(&resource, namespace, name, At::Newest).await?)
+        })
+    }
+
+    fn list<'a>(
+        &'a self,
+        group: &'a str,
+        resource: &'a str,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Object>>, Status>> {
+        Box::pin(async move {
+            let resource = self.resource(group, resource)?;
+            let page = self.0.storage_for(&resource).list(&resource.prefix(namespace), &[], 0, At::Newest).await?;
+            page.items.into_iter().map(|stored| Self::object(&resource, &stored.into())).collect()
+        })
+    }
+
+    fn watch(&self, group: &str, resource: &str) -> BoxStream<'static, Change> {
+        self.watch_fields(group, resource, &[])
+    }
+
+    fn watch_fields(&self, group: &str, resource: &str, pointers: &[&str]) -> BoxStream<'static, Change> {
+        let Ok(resource) = self.resource(group, resource) else {
+            return futures::stream::iter([Change::Reset, Change::Synced]).chain(futures::stream::pending()).boxed();
+        };
+        let fields = (!pointers.is_empty()).then(|| Projection::of(pointers.iter().copied()));
+        watch::changes(self.0.clone(), resource, fields)
+    }
+
+    fn create<'a>(
+        &'a self,
+        group: &'a str,
+        resource: &'a str,
+        object: Object,
+    ) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
+        Box::pin(self.write((group, resource, ""), object, true))
+    }
+
+    fn update<'a>(
+        &'a self,
+        group: &'a str,
+        resource: &'a str,
+        subresource: &'a str,
+        object: Object,
+    ) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
+        Box::pin(self.write((group, resource, subresource), object, false))
+    }
+
+    fn equivalents(&self, group: &str, version: &str, resource: &str) -> Vec<Served> {
+        let catalog = self.0.catalog();
+        let key_prefix = |resource: &Resource| resource.stored.as_ref().map(|stored| stored.prefix.clone());
+        let Some(prefix) = catalog.find(group, version, resource).and_then(|own| key_prefix(own)) else {
+            return Vec::new();
+        };
+        let is_other = |other: &&Arc<Resource>| {
+            key_prefix(other).as_ref() == Some(&prefix) && (&*other.group, &*other.version) != (group, version)
+        };
+        let others = catalog.resources().iter().filter(is_other).map(|other| Served {
+            group: other.group.to_string(),
+            version: other.version.to_string(),
+            resource: other.plural.to_string(),
+        });
+        others.collect()
+    }
+
+    fn convert<'a>(&'a self, mut object: Object, api_version: &'a str) -> BoxFuture<'a, Result<Object, Status>> {
+        Box::pin(async move {
+            let catalog = self.0.catalog();
+            let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+            let kind = object.text("/kind");
+            let matches_kind =
+                |known: &&Arc<Resource>| known.group == group && known.version == version && known.kind == kind;
+            let resource = catalog.resources().iter().find(matches_kind);
+            match resource.and_then(|resource| resource.custom.as_ref()) {
+                None => schema::convert(&mut object, api_version),
+                Some(Custom { conversion: Some(conversion), .. }) if object["apiVersion"] != api_version => {
+                    let mut converted = conversion.convert(vec![object], api_version).await?;
+                    return converted.pop().ok_or_else(|| Status::internal("a converted object is missing"));
+                }
+                Some(_) => object["apiVersion"] = api_version.into(),
+            }
+            Ok(object)
+        })
+    }
+}

@@ -1,0 +1,255 @@
+//! The registry: the REST verbs on the served resources. [`strategies`] has what is specific to one resource.
+//!
+//! Every write takes the same steps:
+//!
+//! 1. Read the current object.
+//! 2. Apply the change.
+//! 3. Apply defaults.
+//! 4. Run mutating admission.
+//! 5. Run the resource's strategy and validation.
+//! 6. Run validating admission.
+//! 7. Commit the transaction. If a concurrent write won, start again with the object that it stored.
+
+mod cache;
+mod conversions;
+mod create;
+mod delete;
+pub mod list;
+pub mod loopback;
+pub mod metadata;
+mod node_index;
+pub mod options;
+pub mod patch;
+pub mod selection;
+mod sent;
+pub mod strategies;
+mod update;
+pub mod watch;
+mod write_context;
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
+};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use schema::{Object, ObjectExt};
+use tokio_util::sync::CancellationToken;
+
+use self::{
+    cache::Cache,
+    node_index::NodeIndex,
+    watch::{SharedWatch, WatchReader},
+};
+pub use self::{
+    create::create,
+    delete::{DeleteOptions, Deleted, delete, is_permanent},
+    patch::Patch,
+    update::{Change, check_name, update},
+    write_context::{AccessControl, RequestState, WriteContext, Written},
+};
+use crate::{
+    api::Status,
+    catalog::{Catalog, Resource},
+    config::Config,
+    outbound::extension_server::ExtensionServer,
+    storage::{At, Storage, Stored, value},
+    transport::Identity,
+};
+
+pub struct Registry {
+    pub config: Config,
+    pub storage: Storage,
+    catalog: RwLock<Arc<Catalog>>,
+    /// Notified whenever the catalog changes.
+    changed: tokio::sync::watch::Sender<()>,
+    /// The aggregated API servers.
+    remotes: RwLock<Arc<[Arc<ExtensionServer>]>>,
+    /// The client certificate for aggregated API servers.
+    pub proxy_client: RwLock<Option<Identity>>,
+    /// The shared store watches, by key prefix.
+    hubs: Mutex<HashMap<Arc<str>, Arc<SharedWatch>>>,
+    pub cache: Cache,
+    /// Whether the store sends a progress notification only after all events up to its revision. If not, progress is
+    /// never requested and no list is served from memory.
+    pub is_progress_reliable: Arc<AtomicBool>,
+    /// Built on first use.
+    pub node_index: OnceLock<NodeIndex>,
+    /// Cancelled when shutdown begins: the server reports that it is not ready, so that clients move elsewhere.
+    pub leaving: CancellationToken,
+    /// Cancelled when the server stops. It ends watches and background tasks.
+    pub stopping: CancellationToken,
+}
+
+/// An encoded object with its revision.
+#[derive(Debug, Clone)]
+pub struct Item {
+    pub value: Bytes,
+    /// 0 if a dry run did not store the object.
+    pub revision: i64,
+}
+
+impl From<Stored> for Item {
+    fn from(stored: Stored) -> Item {
+        Item { value: stored.value, revision: stored.revision }
+    }
+}
+
+impl Registry {
+    pub fn new(config: Config, storage: Storage) -> Registry {
+        let catalog = RwLock::new(Arc::new(Catalog::new(&config)));
+        Registry {
+            proxy_client: RwLock::new(config.proxy_client.clone()),
+            config,
+            storage,
+            catalog,
+            changed: tokio::sync::watch::Sender::new(()),
+            remotes: RwLock::new(Arc::new([])),
+            hubs: Mutex::default(),
+            cache: Cache::default(),
+            is_progress_reliable: Arc::default(),
+            node_index: OnceLock::new(),
+            leaving: CancellationToken::new(),
+            stopping: CancellationToken::new(),
+        }
+    }
+
+    /// Replaces the custom resources in the catalog.
+    pub fn serve_custom(&self, resources: Vec<Arc<Resource>>) {
+        let mut catalog = self.catalog.write();
+        let built_in: Vec<Arc<Resource>> =
+            catalog.resources().iter().filter(|it| it.built_in.is_some()).cloned().collect();
+        // A CRD cannot add resources to a built-in group version.
+        let versions: HashSet<(&str, &str)> = built_in.iter().map(|it| (&*it.group, &*it.version)).collect();
+        let custom = resources.into_iter().filter(|it| !versions.contains(&(&*it.group, &*it.version)));
+        let all = built_in.iter().cloned().chain(custom).collect();
+        *catalog = Arc::new(all);
+        drop(catalog);
+        self.changed.send_replace(());
+    }
+
+    pub fn catalog_changed(&self) -> tokio::sync::watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    pub fn serve_remote(&self, remotes: Vec<Arc<ExtensionServer>>) {
+        *self.remotes.write() = remotes.into();
+    }
+
+    /// The aggregated API servers.
+    pub fn remotes(&self) -> Arc<[Arc<ExtensionServer>]> {
+        self.remotes.read().clone()
+    }
+
+    /// The aggregated API server for a group version; `None` if this server handles it.
+    pub fn remote(&self, group: &str, version: &str) -> Option<Arc<ExtensionServer>> {
+        self.remotes().iter().find(|remote| remote.group == group && remote.version == version).cloned()
+    }
+
+    /// The current catalog.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.catalog.read().clone()
+    }
+
+    /// The storage for one resource. Values are written and returned in that resource's version.
+    pub fn storage_for(&self, resource: &Resource) -> Storage {
+        let conversion = resource.custom.as_ref().and_then(|custom| custom.conversion.clone());
+        let prefix = resource.stored.as_ref().map(|stored| &*stored.prefix);
+        self.storage.scoped(prefix, conversion.map(|conversion| conversion as _))
+    }
+
+    pub async fn get(&self, resource: &Resource, namespace: &str, name: &str, at: At) -> Result<Item, Status> {
+        let (found, _) = self.storage_for(resource).get(&resource.key(namespace, name), at).await?;
+        found.map(Item::from).ok_or_else(|| Status::not_found(&resource.group, &resource.plural, name))
+    }
+
+    /// Requests a progress notification for the resource's shared watch. Does nothing with a conversion webhook.
+    pub fn request_progress(&self, resource: &Resource) {
+        if let Some(hub) = self.hubs.lock().get(resource.prefix("").as_str()) {
+            hub.request_progress();
+        }
+    }
+
+    /// Watches the changes after `revision` under `prefix`, which must belong to `resource`.
+    pub fn follow(&self, resource: &Resource, prefix: String, revision: i64) -> WatchReader {
+        let all = resource.stored.as_ref().map(|stored| stored.prefix.clone()).unwrap_or_default();
+        let storage = self.storage_for(resource);
+        let mut hubs = self.hubs.lock();
+        let name = match resource.custom.as_ref().filter(|custom| custom.conversion.is_some()) {
+            None => all.clone(),
+            // Converted values depend on the version and on the CRD, so each combination needs its own hub.
+            Some(custom) => {
+                let version = format!("{all} {} ", resource.version);
+                let name: Arc<str> = format!("{version}{}", custom.definition.resource_version()).into();
+                hubs.retain(|known, _| !known.starts_with(&version) || *known == name);
+                name
+            }
+        };
+        let hub = hubs.entry(name).or_insert_with(|| {
+            Arc::new(SharedWatch::start(storage.clone(), all.to_string(), revision, self.is_progress_reliable.clone()))
+        });
+        let hub = hub.clone();
+        drop(hubs);
+        WatchReader::new(hub, storage, prefix, revision)
+    }
+}
+
+impl Resource {
+    /// Decodes a stored value and converts it to this resource's version.
+    pub fn decode(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
+        let unreadable = || Status::internal(&format!("a stored {} cannot be read", self.kind));
+        let mut object = value::decode(value, revision).ok_or_else(unreadable)?;
+        match &self.custom {
+            None if !value.starts_with(&self.head) => schema::convert(&mut object, &self.api_version()),
+            // With a conversion webhook, the storage layer has already done this.
+            Some(custom) if !custom.is_settled && custom.conversion.is_none() => {
+                custom.schemas.read(&mut object);
+                custom.schemas.rename(&mut object, &self.api_version());
+            }
+            Some(_) if !value.starts_with(&self.head) => object["apiVersion"] = self.api_version().into(),
+            _ => {}
+        }
+        Ok(object)
+    }
+
+    /// Appends a stored value as a protobuf list item. Returns false if the value must be decoded first.
+    pub fn transcode_item(&self, stored: &Stored, out: &mut Vec<u8>) -> bool {
+        if self.built_in.is_none() || !stored.value.starts_with(&self.head) {
+            return false;
+        }
+        if !stored.protobuf.is_empty() {
+            out.extend_from_slice(&stored.protobuf);
+            return true;
+        }
+        let mut json = Vec::with_capacity(stored.value.len() + 32);
+        value::copy_out(&mut json, &stored.value, stored.revision, value::Form::Item)
+            && schema::codec::transcode_item(&json, &self.schema, out)
+    }
+
+    /// Converts an object from this resource's version to the storage version and encodes it.
+    pub fn encode(&self, object: &mut Object) -> Bytes {
+        if let (Some(custom), Some(stored)) = (&self.custom, &self.stored) {
+            if object["apiVersion"] == *stored.api_version {
+                return value::encode(object);
+            }
+            let mut converted = object.clone();
+            custom.schemas.rename(&mut converted, &stored.api_version);
+            return value::encode(&converted);
+        }
+        let metadata = object.get_mut("metadata").and_then(|metadata| metadata.as_object_mut());
+        let version = metadata.and_then(|metadata| metadata.remove("resourceVersion"));
+        let encoded = match &self.stored {
+            Some(stored) if stored.api_version != self.api_version() => {
+                let mut converted = object.clone();
+                schema::convert(&mut converted, &stored.api_version);
+                schema::encode_json(&converted, &stored.schema)
+            }
+            _ => schema::encode_json(object, &self.schema),
+        };
+        if let Some(version) = version {
+            object["metadata"]["resourceVersion"] = version;
+        }
+        encoded.into()
+    }
+}

@@ -1,0 +1,118 @@
+//! The label and field selectors of a list or watch (upstream's `SelectionPredicate`).
+
+use std::sync::{Arc, atomic::Ordering};
+
+use schema::{FieldSelector, LabelSelector, Object};
+
+use super::{Registry, cache, node_index};
+use crate::{
+    api::Status,
+    catalog::Resource,
+    storage::{At, Cursor, Projection, Stored},
+};
+
+/// Labels and fields that objects must have. The default selects everything.
+#[derive(Debug, Clone, Default)]
+pub struct SelectionPredicate {
+    labels: LabelSelector,
+    fields: FieldSelector,
+    /// The fields that the selectors read.
+    projection: Projection,
+    /// Set if the cursor comes from an index and returns only matching objects.
+    is_prefiltered: bool,
+}
+
+impl SelectionPredicate {
+    /// Parses the selectors of a query. `name` is the name in the path, for a watch of one object.
+    pub fn read(labels: &str, fields: &str, name: &str, resource: &Resource) -> Result<SelectionPredicate, Status> {
+        let bad_request = |error: schema::SelectorError| Status::bad_request(error.to_string());
+        let labels = LabelSelector::parse(labels).map_err(bad_request)?;
+        let fields = match resource.built_in {
+            Some(info) if resource.is("events.k8s.io", "events") => {
+                FieldSelector::parse(fields, info).and_then(|fields| of_core_events(&fields))
+            }
+            Some(info) => FieldSelector::parse(fields, info),
+            None => {
+                let paths: Vec<&str> = resource.field_selectors.iter().map(AsRef::as_ref).collect();
+                FieldSelector::parse_custom(fields, resource.namespaced, &paths)
+            }
+        };
+        let mut fields = fields.map_err(bad_request)?;
+        if !name.is_empty() {
+            if fields.is_everything() {
+                fields = FieldSelector::by_name(name);
+            } else if fields.exact("metadata.name") != Some(name) {
+                return Err(Status::bad_request("fieldSelector metadata.name doesn't match requested name"));
+            }
+        }
+        let of_labels = (!labels.is_everything()).then_some("/metadata/labels");
+        let projection = Projection::of(fields.pointers().chain(of_labels));
+        Ok(SelectionPredicate { labels, fields, projection, is_prefiltered: false })
+    }
+
+    pub fn is_everything(&self) -> bool {
+        self.labels.is_everything() && self.fields.is_everything()
+    }
+
+    pub fn selects(&self, object: &Object) -> bool {
+        self.labels.matches(object) && self.fields.matches(object)
+    }
+
+    /// Whether an item from this selection's cursor matches.
+    pub fn selects_stored(&self, stored: &Stored) -> bool {
+        self.is_everything()
+            || self.is_prefiltered
+            || self.projection.read(&stored.value).is_some_and(|part| self.selects(&part))
+    }
+
+    /// A cursor over the candidates: one key if the selector fixes the name, otherwise all of `prefix`.
+    pub fn cursor(&self, registry: &Registry, resource: &Resource, prefix: &str, at: At) -> Cursor {
+        match self.only_name(resource, prefix) {
+            Some(name) => Cursor::single(registry.storage_for(resource), format!("{prefix}{name}"), at),
+            None => Cursor::below(registry.storage_for(resource), prefix.to_owned(), at),
+        }
+    }
+
+    fn only_name(&self, resource: &Resource, prefix: &str) -> Option<&str> {
+        let is_single_scope = !resource.namespaced || prefix != resource.prefix("");
+        self.exact("metadata.name").filter(|name| is_single_scope && !name.contains('/'))
+    }
+
+    /// A faster cursor over the current state, from the list cache or the index of pods by node, if one applies.
+    pub async fn shortcut(
+        &mut self,
+        registry: &Arc<Registry>,
+        resource: &Arc<Resource>,
+        prefix: &str,
+        at: At,
+    ) -> Result<Option<Cursor>, Status> {
+        let is_direct = matches!(at, At::Exactly(_)) || self.only_name(resource, prefix).is_some();
+        if is_direct || !registry.is_progress_reliable.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let node = self.exact("spec.nodeName").filter(|node| !node.is_empty() && resource.is("", "pods"));
+        let cursor = match (cache::cursor(registry, resource, prefix, node, at).await?, node) {
+            (None, Some(node)) => node_index::cursor(registry, resource, prefix, node).await?,
+            (cursor, _) => cursor,
+        };
+        let is_only_node = node.is_some() && self.labels.is_everything() && self.fields.pointers().count() == 1;
+        self.is_prefiltered = is_only_node && cursor.is_some();
+        Ok(cursor)
+    }
+
+    /// The value that the field selector requires for `field`, if any.
+    pub fn exact(&self, field: &str) -> Option<&str> {
+        self.fields.exact(field)
+    }
+}
+
+/// Selectors are matched against stored objects, and all events are stored with the core group's field names.
+fn of_core_events(fields: &FieldSelector) -> Result<FieldSelector, schema::SelectorError> {
+    let terms = fields.terms().iter().map(|term| {
+        let field = term.field.replace("regarding.", "involvedObject.").replace("Controller", "Component");
+        let value = term.value.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
+        format!("{field}{}{value}", if term.is_equal { "=" } else { "!=" })
+    });
+    let core = schema::resource("", "v1", "events").expect("events are built in");
+    FieldSelector::parse(&terms.collect::<Vec<String>>().join(","), core)
+}

@@ -1,0 +1,211 @@
+//! The validation step of the strategies, for built-in and custom resources.
+
+use std::borrow::Cow;
+
+use schema::{
+    Object, ObjectExt, ResourceInfo,
+    validate::{Change, Rules, blocks_expressions, finalizer_warnings, schema_place},
+};
+
+use super::{
+    certificate_signing_request, custom_resource_definition::has_valid_ca_bundle, device_selectors, policy_params,
+    resource_claim, tls_secret,
+};
+use crate::{
+    admission::template,
+    api::{Cause, Status},
+    bootstrap::flow_control,
+    catalog::custom::Custom,
+    registry::{WriteContext, sent},
+};
+
+/// These groups are validated in one version, whatever the version of the request.
+const VALIDATION_VERSIONS: [(&str, &str); 2] = [("autoscaling", "v2"), ("resource.k8s.io", "v1")];
+
+/// Validates an object before it is stored. `old` is `None` for a create.
+pub async fn validate(call: &WriteContext<'_>, new: &Object, old: Option<&Object>) -> Result<(), Status> {
+    check(call, new, old)?;
+    let denied = match (call.resource.group.as_ref(), call.resource.plural.as_ref()) {
+        ("admissionregistration.k8s.io", _) => {
+            Vec::from_iter(Box::pin(policy_params::authorization_error(call, new, old)).await)
+        }
+        ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates") => {
+            Box::pin(resource_claim::authorization_errors(call, new, old)).await?
+        }
+        _ => Vec::new(),
+    };
+    reject(call, denied)
+}
+
+/// The validation that does not depend on the user.
+fn check(call: &WriteContext<'_>, new: &Object, old: Option<&Object>) -> Result<(), Status> {
+    let Some(subresource) = validated_subresource(call) else { return Ok(()) };
+    let resource = call.resource;
+    if let Some(custom) = &resource.custom {
+        return judge(call, custom, subresource, new, old);
+    }
+    let Some(info) = resource.built_in else { return Ok(()) };
+    let (info, [new, old]) = in_validation_version(info, [Some(new), old]);
+    let Some(new) = new else { return Ok(()) };
+    let change = Change { resource: info, subresource, new: &new, old: old.as_deref() };
+    let mut faults = as_sent(call, &change, change.faults());
+    if faults.is_empty() && resource.is("apiextensions.k8s.io", "customresourcedefinitions") && subresource.is_empty() {
+        faults = rule_compile_errors(change.new, change.old);
+    }
+    match (info.group, subresource) {
+        ("apiextensions.k8s.io", "") => {
+            faults.extend(change.old.and_then(|old| invalidated_ca_bundle(change.new, old)))
+        }
+        ("admissionregistration.k8s.io", "") => faults.extend(cel_rules::unreadable(change.new, change.old)),
+        ("certificates.k8s.io", _) if faults.is_empty() => {
+            faults.extend(certificate_signing_request::validate_pem(change.new, change.old))
+        }
+        ("flowcontrol.apiserver.k8s.io", "") => faults.extend(flow_control::changed_mandatory(change.new)),
+        ("resource.k8s.io", "") => faults.extend(device_selectors::compile_errors(info, change.new, change.old)),
+        _ => {}
+    }
+    if !call.registry.config.allow_privileged && subresource != "status" {
+        faults.splice(0..0, privileged(info, change.new));
+    }
+    reject(call, faults)?;
+    change.warnings().into_iter().for_each(|warning| call.notes.warn(warning));
+    if resource.is("", "secrets") {
+        tls_secret::warning(change.new).into_iter().for_each(|warning| call.notes.warn(warning));
+    }
+    Ok(())
+}
+
+/// Returns errors for privileged and HostProcess containers.
+fn privileged(info: &ResourceInfo, object: &Object) -> Vec<schema::Cause> {
+    let path = if (info.group, info.plural) == ("", "pods") { Some("") } else { template(info.group, info.plural) };
+    let Some(path) = path else { return Vec::new() };
+    let (mut faults, spec) = (Vec::new(), format!("{path}/spec"));
+    let is_on_host = |part: &Object| part.flag("/securityContext/windowsOptions/hostProcess");
+    let mut has_host_process = object.pointer(&spec).is_some_and(is_on_host);
+    for list in ["containers", "initContainers", "ephemeralContainers"] {
+        let list = format!("{spec}/{list}");
+        has_host_process |= object.items(&list).iter().any(is_on_host);
+        let containers = object.items(&list).iter().enumerate();
+        faults.extend(containers.filter(|(_, one)| one.flag("/securityContext/privileged")).map(|(at, _)| {
+            schema::Cause {
+                reason: "FieldValueForbidden",
+                field: format!("{}[{at}].securityContext.privileged", list[1..].replace('/', ".")),
+                message: "Forbidden: disallowed by cluster policy".to_owned(),
+            }
+        }));
+    }
+    faults.extend(has_host_process.then(|| schema::Cause {
+        reason: "FieldValueForbidden",
+        field: spec[1..].replace('/', "."),
+        message: "Forbidden: hostProcess containers are disallowed by cluster policy".to_owned(),
+    }));
+    faults
+}
+
+/// Rewrites the errors so that they quote empty lists and maps as the client sent them, instead of as null.
+fn as_sent(call: &WriteContext<'_>, change: &Change<'_>, faults: Vec<schema::Cause>) -> Vec<schema::Cause> {
+    if faults.is_empty() {
+        return faults;
+    }
+    let Ok(body) = serde_json::from_slice(&call.notes.body.lock()) else { return faults };
+    let mut new = change.new.clone();
+    sent::restore(&body, &mut new, &change.resource.schema, |_| true);
+    let shown = Change { new: &new, ..*change }.faults();
+    let is_same = |(a, b): (&schema::Cause, &schema::Cause)| a.field == b.field && a.reason == b.reason;
+    if shown.len() == faults.len() && shown.iter().zip(&faults).all(is_same) { shown } else { faults }
+}
+
+fn reject(call: &WriteContext<'_>, faults: Vec<impl Into<Cause>>) -> Result<(), Status> {
+    reject_as(call, &call.resource.kind, faults)
+}
+
+fn reject_as(call: &WriteContext<'_>, kind: &str, faults: Vec<impl Into<Cause>>) -> Result<(), Status> {
+    if faults.is_empty() {
+        return Ok(());
+    }
+    let faults: Vec<Cause> = faults.into_iter().map(Into::into).collect();
+    Err(Status::invalid(&call.resource.group, kind, call.name, &faults))
+}
+
+/// Validates a custom resource against its CRD: first the schema, then the CEL rules.
+fn judge(
+    call: &WriteContext<'_>,
+    custom: &Custom,
+    subresource: &str,
+    new: &Object,
+    old: Option<&Object>,
+) -> Result<(), Status> {
+    let mut faults = custom.checks.faults(new, old, subresource);
+    let mut warnings = finalizer_warnings(new, old);
+    if let Some(rules) = &custom.rules {
+        match blocks_expressions(&faults) {
+            Some(cause) => faults.push(cause),
+            None => {
+                let judgement = rules.judge(custom.checks.rules(), new, old);
+                faults.extend(judgement.faults);
+                warnings.extend(judgement.warnings);
+            }
+        }
+    }
+    reject_as(call, new.text("/kind"), faults)?;
+    warnings.into_iter().for_each(|warning| call.notes.warn(warning));
+    Ok(())
+}
+
+/// Rejects an update that replaces the valid conversion `caBundle` of an established CRD with an invalid one.
+fn invalidated_ca_bundle(new: &Object, old: &Object) -> Option<schema::Cause> {
+    let is_used = old.is_condition_true("Established") && new.text("/spec/conversion/strategy") == "Webhook";
+    let is_lost = is_used && has_valid_ca_bundle(old) && !has_valid_ca_bundle(new);
+    let bundle = new.text("/spec/conversion/webhook/clientConfig/caBundle");
+    is_lost.then(|| schema::Cause {
+        reason: "FieldValueInvalid",
+        field: "spec.conversion.webhookClientConfig.caBundle".to_owned(),
+        message: format!(
+            "Invalid value: {bundle:?}: unable to load root certificates: unable to parse bytes as PEM block"
+        ),
+    })
+}
+
+/// Returns the errors of a CRD's CEL rules that do not compile. Unchanged schemas are exempt.
+fn rule_compile_errors(new: &Object, old: Option<&Object>) -> Vec<schema::Cause> {
+    let mut faults = Vec::new();
+    for (at, version) in new.items("/spec/versions").iter().enumerate() {
+        let before = old.and_then(|old| old.items("/spec/versions").iter().find(|row| row["name"] == version["name"]));
+        if before.is_some_and(|before| before["schema"] == version["schema"]) {
+            continue;
+        }
+        let Some(path) = schema_place(new, at) else { continue };
+        faults.extend(cel_rules::rule_faults(&Rules::new(&version["schema"]["openAPIV3Schema"]), &path));
+    }
+    faults
+}
+
+/// The subresource whose validation applies. `None` for a binding or an eviction, which was validated as its own kind
+/// before it became an update.
+fn validated_subresource<'a>(call: &WriteContext<'a>) -> Option<&'a str> {
+    let is_own = |part: &crate::catalog::Subresource| part.kind == call.resource.kind;
+    match call.subresource {
+        "" | "scale" => Some(""),
+        name => call.resource.subresource(name).is_some_and(is_own).then_some(name),
+    }
+}
+
+type Converted<'a> = Option<Cow<'a, Object>>;
+
+fn in_validation_version<'a>(
+    info: &'static ResourceInfo,
+    objects: [Option<&'a Object>; 2],
+) -> (&'static ResourceInfo, [Converted<'a>; 2]) {
+    let version = VALIDATION_VERSIONS.iter().find(|(group, version)| info.group == *group && info.version != *version);
+    match version.and_then(|(group, version)| schema::resource(group, version, info.plural)) {
+        None => (info, objects.map(|object| object.map(Cow::Borrowed))),
+        Some(target) => {
+            let converted = |object: &Object| {
+                let mut object = object.clone();
+                schema::convert(&mut object, &target.api_version());
+                Cow::Owned(object)
+            };
+            (target, objects.map(|object| object.map(converted)))
+        }
+    }
+}

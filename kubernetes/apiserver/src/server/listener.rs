@@ -1,0 +1,223 @@
+//! Accepts client connections: TLS, then HTTP/1.1 or HTTP/2.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto::Builder,
+};
+use parking_lot::Mutex;
+use tokio::{
+    net::{TcpListener, TcpSocket, TcpStream},
+    time::Instant,
+};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::debug;
+
+use super::Error;
+use crate::{
+    api::{PeerAddress, PeerCertificates},
+    http::{answer, body::Body, incoming, state::Server},
+    transport::dial::Stream,
+};
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for a connection's first request, and for the headers of each HTTP/1 request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
+/// How long a connection stays open after its last response.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long an idle client gets to acknowledge the shutdown.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+/// The listen backlog. It is large because all kubelets reconnect at once after a restart.
+const BACKLOG: u32 = 4096;
+
+/// Binds `address` and serves in the background until the server stops. Returns the bound address.
+pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTracker) -> Result<SocketAddr, Error> {
+    let listener =
+        bind(address, server.registry.config.shares_port).map_err(|source| Error::Listen { address, source })?;
+    let bound = listener.local_addr().map_err(|source| Error::Listen { address, source })?;
+    let (server, all) = (server.clone(), tasks.clone());
+    tasks.spawn(async move {
+        loop {
+            let accepted = tokio::select! {
+                () = server.registry.stopping.cancelled() => return,
+                accepted = listener.accept() => accepted,
+            };
+            match accepted {
+                Ok((stream, _)) => drop(all.spawn(serve(stream, server.clone()))),
+                Err(error) => {
+                    // The usual cause is running out of file descriptors, so wait for some connections to close.
+                    debug!(%error, "failed to accept a connection");
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            }
+        }
+    });
+    Ok(bound)
+}
+
+fn bind(address: SocketAddr, is_shared: bool) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(is_shared)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+async fn serve(stream: TcpStream, server: Arc<Server>) {
+    let Some(acceptor) = server.serving.read().clone().map(TlsAcceptor::from) else { return };
+    let _ = stream.set_nodelay(true);
+    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return debug!(%error, "TLS handshake failed"),
+        Err(_late) => return debug!("TLS handshake timed out"),
+    };
+    let address = stream.get_ref().0.peer_addr().ok().map(|address| PeerAddress(address.ip()));
+    let certificates = stream.get_ref().1.peer_certificates();
+    let certificates =
+        certificates.map(|chain| PeerCertificates(chain.iter().map(|one| one.clone().into_owned()).collect()));
+    let closing = server.registry.stopping.child_token();
+    let (limits, close) = (server.registry.config.limits.clone(), closing.clone());
+    let streams = limits.streams;
+    let handle = move |mut request: Request<Incoming>| {
+        let server = server.clone();
+        if request.version() == http::Version::HTTP_2 && rand::random::<f64>() < limits.goaway_chance {
+            close.cancel();
+        }
+        if let Some(certificates) = &certificates {
+            request.extensions_mut().insert(certificates.clone());
+        }
+        if let Some(address) = address {
+            request.extensions_mut().insert(address);
+        }
+        answer(server, incoming(request))
+    };
+    serve_http(stream, streams, closing, handle).await;
+}
+
+/// The requests in progress on a connection, and when it becomes idle if there are none.
+struct Activity(Mutex<(usize, Instant)>);
+
+/// Counts a request as in progress until its response body is dropped.
+struct InProgress(Arc<Activity>);
+
+impl Activity {
+    fn begin(self: &Arc<Self>) -> InProgress {
+        self.0.lock().0 += 1;
+        InProgress(self.clone())
+    }
+
+    async fn idle(&self) {
+        loop {
+            let (requests, deadline) = *self.0.lock();
+            if requests == 0 && deadline <= Instant::now() {
+                return;
+            }
+            tokio::time::sleep_until(if requests == 0 { deadline } else { Instant::now() + IDLE_TIMEOUT }).await;
+        }
+    }
+}
+
+impl InProgress {
+    fn until_end_of(self, body: Body) -> Body {
+        // Unlike `map_frame`, `map_err` keeps the body's length known.
+        let hold = move |error| {
+            let _ = &self;
+            error
+        };
+        body.map_err(hold).boxed_unsync()
+    }
+}
+
+impl Drop for InProgress {
+    fn drop(&mut self) {
+        let mut state = self.0.0.lock();
+        *state = (state.0 - 1, Instant::now() + IDLE_TIMEOUT);
+    }
+}
+
+/// Serves until the client disconnects or the connection is idle. hyper has no timeout for the first byte, or for an
+/// HTTP/2 connection without requests, so unauthenticated clients could otherwise exhaust the file descriptors.
+async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
+    stream: impl Stream + 'static,
+    streams: u32,
+    closing: CancellationToken,
+    handle: impl Fn(Request<Incoming>) -> F,
+) {
+    let activity = Arc::new(Activity(Mutex::new((0, Instant::now() + HEADER_TIMEOUT))));
+    let service = service_fn(|request| {
+        let (in_progress, response) = (activity.begin(), handle(request));
+        async move { Ok::<_, std::convert::Infallible>(response.await.map(|body| in_progress.until_end_of(body))) }
+    });
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(streams)
+        .keep_alive_interval(Duration::from_secs(30))
+        .initial_stream_window_size(256 * 1024)
+        .initial_connection_window_size(4 * 1024 * 1024);
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    tokio::pin!(connection);
+    let ended = tokio::select! {
+        ended = connection.as_mut() => ended,
+        _ = closing.run_until_cancelled(activity.idle()) => {
+            connection.as_mut().graceful_shutdown();
+            let abandoned = async {
+                // A request may still be in flight.
+                tokio::time::sleep(SHUTDOWN_GRACE).await;
+                activity.idle().await;
+            };
+            tokio::select! {
+                ended = connection => ended,
+                () = abandoned => Ok(()),
+            }
+        }
+    };
+    if let Err(error) = ended {
+        debug!(error, "the connection failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::StreamBody;
+    use tokio::io::{AsyncWriteExt, DuplexStream};
+
+    use super::*;
+
+    /// Serves responses that never end, like watches.
+    fn served() -> (DuplexStream, tokio::task::JoinHandle<()>) {
+        let (client, server) = tokio::io::duplex(1 << 16);
+        let endless = |_| async { Response::new(StreamBody::new(futures::stream::pending()).boxed_unsync()) };
+        (client, tokio::spawn(serve_http(server, 100, CancellationToken::new(), endless)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_without_a_request_is_closed() {
+        for sent in ["", "PRI * HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "GET / HTTP/1.1\r\n"] {
+            let (mut client, serving) = served();
+            client.write_all(sent.as_bytes()).await.unwrap();
+            tokio::time::timeout(HEADER_TIMEOUT + 2 * SHUTDOWN_GRACE, serving).await.expect(sent).unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_is_idle_only_after_its_last_response() {
+        let (client, mut serving) = served();
+        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
+        let (mut sender, connection) = handshake.await.unwrap();
+        tokio::spawn(connection);
+        let request = || Request::get("https://localhost/").body(String::new()).unwrap();
+        let watch = sender.send_request(request()).await.unwrap();
+        tokio::time::sleep(10 * IDLE_TIMEOUT).await;
+        drop((watch, sender.send_request(request()).await.expect("the connection takes further requests")));
+        assert!(tokio::time::timeout(IDLE_TIMEOUT / 2, &mut serving).await.is_err());
+        tokio::time::timeout(IDLE_TIMEOUT, serving).await.unwrap().unwrap();
+    }
+}

@@ -1,0 +1,218 @@
+//! Server startup and shutdown.
+
+mod listener;
+mod tls;
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use client::{Client, Options};
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use parking_lot::RwLock;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tower::util::BoxCloneSyncService;
+use tracing::{info, warn};
+
+use crate::{
+    admission::Admission,
+    audit::Auditor,
+    authentication::Authenticator,
+    authorization::Authorizer,
+    config::Config,
+    flow_control::{self, FlowController},
+    http::{
+        answer,
+        body::{Body, BoxError},
+        openapi::OpenApiCache,
+        state::{KubeletTls, Server},
+    },
+    metrics::Metrics,
+    post_start,
+    registry::{AccessControl, Registry, loopback::LoopbackClient},
+    storage::{Storage, encryption::Encryption},
+    transport::dial,
+};
+
+/// The service that in-process clients send requests to.
+pub type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
+
+/// An error during startup or certificate renewal.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the store: {0}")]
+    Store(#[from] client::Error),
+    #[error("{0:?} is no built-in resource that can have a store of its own")]
+    Override(String),
+    #[error("encryption: {0}")]
+    Encryption(String),
+    #[error("certificates: {0}")]
+    Tls(String),
+    #[error("authentication: {0}")]
+    Authentication(String),
+    #[error("authorization: {0}")]
+    Authorization(String),
+    #[error("admission: {0}")]
+    Admission(String),
+    #[error("the audit log: {0}")]
+    Audit(String),
+    #[error("cannot listen on {address}: {source}")]
+    Listen { address: SocketAddr, source: std::io::Error },
+    #[error("what every cluster has could not be written: {0}")]
+    Bootstrap(#[from] crate::api::Status),
+}
+
+/// A running server. Dropping it does not stop it: [`Handle::stop`] does.
+pub struct Handle {
+    server: Arc<Server>,
+    address: Option<SocketAddr>,
+    tasks: TaskTracker,
+    /// The audit backends' tasks, which stop after the last request.
+    audit_writers: (TaskTracker, CancellationToken),
+}
+
+/// How long shutdown waits for requests in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of store requests.
+const STORE_TIMEOUT: Duration = Duration::from_secs(34);
+
+/// Starts a server. When this returns, the server is serving and the bootstrap objects exist.
+pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
+    Box::pin(async move {
+        let options = Options { tls: config.store_tls.clone(), request_timeout: STORE_TIMEOUT, ..Options::default() };
+        let client = Client::with_options(config.store.clone(), options.clone())?;
+        let mut storage = Storage::new(client, &config.store_prefix);
+        for (resource, urls) in &config.store_overrides {
+            let client = Client::with_options(urls.clone(), options.clone())?;
+            storage = storage.with_override(resource, client).ok_or_else(|| Error::Override(resource.clone()))?;
+        }
+        let mut encryption = None;
+        if let Some((path, reloads)) = &config.encryption {
+            let (rules, file) = Encryption::load(path).await.map_err(Error::Encryption)?;
+            encryption = reloads.then(|| rules.clone().follow(file));
+            storage = storage.with_encryption(rules);
+        }
+        let registry = Arc::new(Registry::new(config, storage));
+        let config = &registry.config;
+        let view: Arc<dyn crate::loopback::View> = Arc::new(LoopbackClient(registry.clone()));
+        let authorizer = Authorizer::new(view.clone());
+        let authorizer = match &config.authorization_file {
+            Some(path) => authorizer.with_file(path),
+            None => authorizer.with(&config.authorization),
+        };
+        let authorizer = Arc::new(authorizer.map_err(Error::Authorization)?);
+        let tasks = TaskTracker::new();
+        let audit_writers = (TaskTracker::new(), CancellationToken::new());
+        let audit = match &config.audit {
+            Some(audit) => {
+                let started = Auditor::start(audit, view.clone(), &audit_writers.0, audit_writers.1.clone()).await;
+                Some(started.map_err(Error::Audit)?)
+            }
+            None => None,
+        };
+        let server = Arc::new(Server {
+            authenticator: Authenticator::new(config, view.clone()).map_err(Error::Authentication)?,
+            guard: AccessControl {
+                admission: Admission::new(config, view.clone(), authorizer.clone()).map_err(Error::Admission)?,
+                authorizer,
+            },
+            serving: RwLock::new(tls::serving(config)?),
+            kubelet_tls: RwLock::new(KubeletTls::new(config).map_err(Error::Tls)?),
+            insecure_tls: dial::tls(None, None).map_err(Error::Tls)?,
+            registry: registry.clone(),
+            audit,
+            flow: Arc::new(FlowController::new(config.limits.seats)),
+            metrics: Metrics::default(),
+            documents: OpenApiCache::default(),
+            bootstrapped: AtomicBool::new(false),
+        });
+        server.authenticator.start().await.map_err(Error::Authentication)?;
+        let address = match config.listen {
+            Some(address) => Some(listener::listen(address, &server, &tasks).await?),
+            None => None,
+        };
+        reload_files(&server, encryption, &tasks);
+        crate::bootstrap::run(config, &*view).await?;
+        post_start::crds::start(&registry, &tasks).await;
+        post_start::api_services::start(&registry, &tasks).await;
+        flow_control::start(&registry, &server.flow, &tasks);
+        post_start::start(&registry, address.map(|address| address.port()), &tasks).await?;
+        server.bootstrapped.store(true, Ordering::Relaxed);
+        if let Some(address) = address {
+            info!(%address, "the API server is ready");
+        }
+        Ok(Handle { server, address, tasks, audit_writers })
+    })
+}
+
+/// Reloads the encryption, authentication and authorization files when they change.
+fn reload_files(
+    server: &Arc<Server>,
+    encryption: Option<impl Future<Output = ()> + Send + 'static>,
+    tasks: &TaskTracker,
+) {
+    let stopping = server.registry.stopping.clone();
+    let server = server.clone();
+    tasks.spawn(async move {
+        let encryption = async {
+            if let Some(follow) = encryption {
+                follow.await;
+            }
+        };
+        let all = async { tokio::join!(encryption, server.authenticator.follow(), server.guard.authorizer.follow()) };
+        stopping.run_until_cancelled(all).await
+    });
+}
+
+impl Handle {
+    /// The service for in-process clients. They are authenticated like any other: a client certificate goes into the
+    /// request's extensions as [`PeerCertificates`](crate::api::PeerCertificates).
+    pub fn service(&self) -> Service {
+        let server = self.server.clone();
+        let service = tower::service_fn(move |request| {
+            let server = server.clone();
+            async move { Ok::<_, BoxError>(answer(server, request).await) }
+        });
+        BoxCloneSyncService::new(service)
+    }
+
+    /// Reloads the server's certificates and CAs from `config`. If one is invalid, none is replaced.
+    pub async fn renew(&self, config: &Config) -> Result<(), Error> {
+        let (serving, kubelet_tls) = (tls::serving(config)?, KubeletTls::new(config).map_err(Error::Tls)?);
+        dial::tls(config.proxy_client.as_ref(), None).map_err(Error::Tls)?;
+        self.server.authenticator.renew(config).map_err(Error::Authentication)?;
+        *self.server.serving.write() = serving;
+        *self.server.kubelet_tls.write() = kubelet_tls;
+        self.server.registry.proxy_client.write().clone_from(&config.proxy_client);
+        Ok(crate::bootstrap::trust::ensure(config, &LoopbackClient(self.server.registry.clone())).await?)
+    }
+
+    /// The listen address, if there is a listener.
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// Shuts down gracefully: fails readiness, ends watches, waits for requests in flight, and flushes audit events.
+    pub async fn stop(self) {
+        self.server.registry.leaving.cancel();
+        // There is no event for load balancers noticing the failed readiness, so wait a fixed time.
+        tokio::time::sleep(self.server.registry.config.limits.shutdown_delay).await;
+        self.server.registry.stopping.cancel();
+        self.tasks.close();
+        if tokio::time::timeout(DRAIN_TIMEOUT, self.tasks.wait()).await.is_err() {
+            warn!("timed out waiting for requests in flight");
+        }
+        let (writers, end) = self.audit_writers;
+        end.cancel();
+        writers.close();
+        if tokio::time::timeout(DRAIN_TIMEOUT, writers.wait()).await.is_err() {
+            warn!("timed out flushing audit events");
+        }
+    }
+}

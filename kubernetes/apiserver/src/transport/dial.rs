@@ -1,0 +1,187 @@
+//! Outbound connections to kubelets, pods, Services and aggregated API servers.
+
+use std::{sync::Arc, time::Duration};
+
+use http::Uri;
+use hyper_util::client::legacy::{connect as pool, connect::Connected};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+    },
+    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    server::ParsedCertificate,
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsConnector;
+
+use super::{Egress, Identity};
+use crate::api::Status;
+
+/// A byte stream that can carry HTTP.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+pub type Connection = Box<dyn Stream>;
+
+impl pool::Connection for Connection {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+pub const CONNECT: Duration = Duration::from_secs(30);
+
+/// The host and port of a URL. IPv6 addresses are returned without brackets.
+pub fn host_and_port(url: &Uri) -> (&str, u16) {
+    let default_port = if url.scheme_str() == Some("http") { 80 } else { 443 };
+    (url.host().unwrap_or("").trim_matches(['[', ']']), url.port_u16().unwrap_or(default_port))
+}
+
+/// Connects to a host in the cluster, with TLS if `tls` is given. `name` is the TLS server name.
+pub async fn connect(
+    egress: &Egress,
+    (host, port): (&str, u16),
+    tls: Option<&Arc<ClientConfig>>,
+    name: &str,
+) -> Result<Connection, Status> {
+    let failed = |why: &dyn std::fmt::Display| {
+        Status::new(503, "ServiceUnavailable", format!("error trying to reach service: dial tcp {host}:{port}: {why}"))
+    };
+    let connecting = async {
+        let stream = egress.to_cluster(host, port).await.map_err(|error| failed(&error))?;
+        let Some(tls) = tls else { return Ok(stream) };
+        let name = ServerName::try_from(name.to_owned()).map_err(|error| failed(&error))?;
+        let stream = TlsConnector::from(tls.clone()).connect(name, stream).await.map_err(|error| failed(&error))?;
+        Ok(Box::new(stream) as Connection)
+    };
+    tokio::time::timeout(CONNECT, connecting).await.unwrap_or_else(|_| Err(failed(&"i/o timeout")))
+}
+
+/// Which server certificates are trusted.
+#[derive(Clone, Copy)]
+pub enum Trust<'a> {
+    /// No verification. Upstream does this for pods, and for kubelets if no CA is configured.
+    Insecure,
+    System,
+    /// A PEM bundle of CA certificates.
+    CaBundle(&'a [u8]),
+}
+
+/// Builds a TLS client configuration. Without `ca`, the server certificate is not verified.
+pub fn tls(identity: Option<&Identity>, ca: Option<&[u8]>) -> Result<Arc<ClientConfig>, String> {
+    client_config(ca.map_or(Trust::Insecure, Trust::CaBundle), identity).map(Arc::new)
+}
+
+pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<ClientConfig, String> {
+    let text = |error: &dyn std::fmt::Display| format!("the client certificate cannot be used: {error}");
+    let provider = Arc::new(ring::default_provider());
+    let trusted: Option<Vec<CertificateDer<'static>>> = match trust {
+        Trust::Insecure => None,
+        Trust::System => Some(rustls_native_certs::load_native_certs().certs),
+        Trust::CaBundle(pem) => {
+            let read = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
+            Some(
+                read.filter(|read| !read.is_empty())
+                    .ok_or("unable to load root certificates: unable to parse bytes as PEM block")?,
+            )
+        }
+    };
+    let trusted = trusted.map(|trusted| {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        (roots, trusted.into_iter().collect())
+    });
+    let verifier = Verifier { trusted, algorithms: provider.signature_verification_algorithms };
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("the provider has the default versions")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
+    let chain = CertificateDer::pem_slice_iter(&identity.certificates)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| text(&error))?;
+    let key = PrivateKeyDer::from_pem_slice(&identity.key).map_err(|error| text(&error))?;
+    builder.with_client_auth_cert(chain, key).map_err(|error| text(&error))
+}
+
+/// Verifies by Go's rules, which accept a CA certificate as the leaf. Many webhooks serve one from `openssl req -x509`.
+#[derive(Debug)]
+struct Verifier {
+    trusted: Option<(RootCertStore, trust::Authorities)>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        if let Some((roots, authorities)) = &self.trusted {
+            let parsed = ParsedCertificate::try_from(certificate)?;
+            let shown = trust::Shown { certificate, intermediates, wanted: trust::Use::Server, now };
+            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)
+                .or_else(|refused| authorities.reconsider(refused, shown, &self.algorithms))?;
+            verify_server_name(&parsed, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_self_signed_ca_is_accepted_as_leaf_for_its_own_name() {
+        let [(own, key), (other, _)] = [(); 2].map(|()| {
+            let (mut params, key) =
+                (CertificateParams::new(["hook".to_owned()]).unwrap(), KeyPair::generate().unwrap());
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            (params.self_signed(&key).unwrap(), key)
+        });
+        let server = rustls::ServerConfig::builder().with_no_client_auth();
+        let server = server.with_single_cert(vec![own.der().clone()], key.serialize_der().try_into().unwrap());
+        let server = tokio_rustls::TlsAcceptor::from(Arc::new(server.unwrap()));
+        for (trusted, name, is_accepted) in [(&own, "hook", true), (&own, "elsewhere", false), (&other, "hook", false)]
+        {
+            let (client_io, server_io) = tokio::io::duplex(1 << 16);
+            let client = TlsConnector::from(tls(None, Some(trusted.pem().as_bytes())).unwrap());
+            let (connected, _) =
+                tokio::join!(client.connect(name.try_into().unwrap(), client_io), server.accept(server_io));
+            assert_eq!(connected.is_ok(), is_accepted, "{name}");
+        }
+    }
+}

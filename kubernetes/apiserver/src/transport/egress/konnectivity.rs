@@ -1,0 +1,123 @@
+//! The konnectivity gRPC client. Each streaming call tunnels one connection as packets.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::{SinkExt, channel::mpsc};
+use http::uri::PathAndQuery;
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tonic::Streaming;
+use tonic_prost::ProstCodec;
+
+use crate::transport::{dial::Connection, grpc_socket::Socket};
+
+const BUFFER_BYTES: usize = 32 << 10;
+/// How long to wait for the server's close response.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+const DIAL_REQUEST: i32 = 0;
+const CLOSE_REQUEST: i32 = 2;
+const CLOSE_RESPONSE: i32 = 3;
+const DATA: i32 = 4;
+
+/// `kind` determines which of the other fields is set.
+#[derive(Message)]
+struct Packet {
+    #[prost(int32, tag = "1")]
+    kind: i32,
+    #[prost(message, optional, tag = "2")]
+    dial: Option<DialRequest>,
+    #[prost(message, optional, tag = "3")]
+    dial_response: Option<DialResponse>,
+    #[prost(message, optional, tag = "4")]
+    data: Option<Data>,
+    #[prost(message, optional, tag = "5")]
+    close: Option<CloseRequest>,
+}
+
+#[derive(Message)]
+struct DialRequest {
+    #[prost(string, tag = "1")]
+    protocol: String,
+    #[prost(string, tag = "2")]
+    address: String,
+    /// The ID by which the server matches its agent's dial response to this call.
+    #[prost(int64, tag = "3")]
+    random: i64,
+}
+
+#[derive(Message)]
+struct DialResponse {
+    #[prost(string, tag = "1")]
+    error: String,
+    #[prost(int64, tag = "2")]
+    connection: i64,
+}
+
+#[derive(Message)]
+struct Data {
+    #[prost(int64, tag = "1")]
+    connection: i64,
+    #[prost(bytes = "bytes", tag = "3")]
+    bytes: Bytes,
+}
+
+#[derive(Message)]
+struct CloseRequest {
+    #[prost(int64, tag = "1")]
+    connection: i64,
+}
+
+/// Dials `address`, a `host:port`. Each tunnel has its own gRPC connection, so a slow reader blocks no other.
+pub async fn open(socket: &str, address: String) -> Result<Connection, String> {
+    let (mut sender, packets) = mpsc::channel(1);
+    let dial = DialRequest { protocol: "tcp".to_owned(), address, random: rand::random_range(1..i64::MAX) };
+    let first = Packet { kind: DIAL_REQUEST, dial: Some(dial), ..Packet::default() };
+    sender.feed(first).await.map_err(|error| error.to_string())?;
+    let failed = |status: tonic::Status| format!("its proxy: {}", status.message());
+    let (mut client, path) = (Socket::new(socket).client().await?, PathAndQuery::from_static("/ProxyService/Proxy"));
+    let call = client.streaming(tonic::Request::new(packets), path, ProstCodec::<Packet, Packet>::default());
+    let mut responses = call.await.map_err(failed)?.into_inner();
+    let dial_response = responses.message().await.map_err(failed)?.and_then(|packet| packet.dial_response);
+    let dial_response = dial_response.ok_or("dial closed")?;
+    if !dial_response.error.is_empty() {
+        return Err(dial_response.error);
+    }
+    let (local, tunneled) = tokio::io::duplex(BUFFER_BYTES);
+    tokio::spawn(relay(tunneled, dial_response.connection, sender, responses));
+    Ok(Box::new(local))
+}
+
+/// Copies data in both directions until either side closes.
+async fn relay(
+    stream: DuplexStream,
+    connection: i64,
+    mut sender: mpsc::Sender<Packet>,
+    mut responses: Streaming<Packet>,
+) {
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let outbound = async {
+        let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
+        while reader.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
+            let data = Data { connection, bytes: buffer.split().freeze() };
+            sender.send(Packet { kind: DATA, data: Some(data), ..Packet::default() }).await?;
+            buffer.reserve(BUFFER_BYTES);
+        }
+        sender.send(Packet { kind: CLOSE_REQUEST, close: Some(CloseRequest { connection }), ..Packet::default() }).await
+    };
+    let inbound = async {
+        while let Ok(Some(packet)) = responses.message().await {
+            let bytes = packet.data.map(|data| data.bytes).unwrap_or_default();
+            if packet.kind == CLOSE_RESPONSE || writer.write_all(&bytes).await.is_err() {
+                break;
+            }
+        }
+    };
+    tokio::pin!(inbound);
+    tokio::select! {
+        // The last data sent may still be in flight.
+        _ = outbound => drop(tokio::time::timeout(CLOSE_TIMEOUT, inbound).await),
+        () = &mut inbound => {}
+    }
+}

@@ -1,0 +1,39 @@
+//! The address and credentials of a webhook.
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use schema::ObjectExt;
+use serde_json::Value;
+
+use crate::transport::{Identity, Network};
+
+/// A webhook's URL and the credentials of both sides.
+#[derive(Clone, Default)]
+pub struct Peer {
+    /// `https://10.0.0.1:8443/authorize`
+    pub url: String,
+    /// A PEM bundle of CA certificates. `None` uses the system roots.
+    pub ca: Option<Vec<u8>>,
+    /// Skips verification of the server certificate, unless `ca` is set.
+    pub trusts_anyone: bool,
+    pub identity: Option<Identity>,
+    pub token: Option<String>,
+    /// The egress network. It is ignored if the URL names a Service.
+    pub network: Network,
+}
+
+impl Peer {
+    /// Reads a webhook's `clientConfig`, which has a URL or a Service reference.
+    pub fn of_webhook(client: &Value) -> Peer {
+        let url = match client.get("service").filter(|service| service.is_object()) {
+            None => client.text("/url").to_owned(),
+            Some(service) => {
+                let (name, namespace, path) =
+                    (service.text("/name"), service.text("/namespace"), service.text("/path"));
+                let (port, path) = (service.int("/port").unwrap_or(443), path.trim_start_matches('/'));
+                format!("https://{name}.{namespace}.svc:{port}/{path}")
+            }
+        };
+        let authority = BASE64_STANDARD.decode(client.text("/caBundle")).unwrap_or_default();
+        Peer { url, ca: (!authority.is_empty()).then_some(authority), ..Peer::default() }
+    }
+}
