@@ -1,4 +1,4 @@
-//! A kubelet alone, with the stock kubelet's flags: `node --kubeconfig FILE --hostname-override h1 …`
+//! A standalone kubelet with upstream's flags: `node --kubeconfig FILE --hostname-override h1 …`
 
 use std::error::Error;
 
@@ -12,10 +12,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     let options = Options::from_flags(&Flags::read(&FLAGS, std::env::args().skip(1))?)?;
     let stop = CancellationToken::new();
-    let mut end = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let stopping = stop.clone();
     tokio::spawn(async move {
-        end.recv().await;
+        terminate.recv().await;
         stopping.cancel();
     });
     Ok(kubelet::run_alone(options, stop).await?)

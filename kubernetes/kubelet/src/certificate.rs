@@ -1,5 +1,5 @@
-//! Certificates that the cluster signs for this node: by one it is known to the API server, by another to those who ask the
-//! node itself. Files and names are the stock ones, so either kubelet goes on with the other's.
+//! The node's client and serving certificates, which the cluster signs. The files have upstream's names, so either
+//! kubelet can continue with the other's.
 
 use std::{
     collections::BTreeSet,
@@ -10,19 +10,40 @@ use std::{
     time::Duration,
 };
 
-use api_client::{BoxError, Client, Selection, WatchEvent, resource::CERTIFICATE_SIGNING_REQUESTS as REQUESTS};
-use base64::{Engine, prelude::BASE64_STANDARD};
+use api_client::{Client, Resource, Selection, WatchEvent};
+use api_types::{
+    ApiObject, Json, Str,
+    certificates::{CertificateSigningRequest, KeyUsage, RequestConditionType},
+};
 use rand::Rng;
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
-use schema::{Object, ObjectExt};
+
 use serde_json::json;
 use time::{OffsetDateTime, macros::format_description};
 use tracing::{info, warn};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, pem::Pem};
 
-use crate::Options;
+use crate::{Options, tree::at};
 
 pub const RETRY: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Generate(#[from] rcgen::Error),
+    #[error("{0}")]
+    Api(#[from] api_client::Error),
+    #[error("the request was denied: {0}")]
+    Denied(Str),
+    #[error("the request was failed: {0}")]
+    Failed(Str),
+    #[error("the request was deleted")]
+    Deleted,
+    #[error("the issued certificate is not PEM: {0}")]
+    NotPem(#[from] std::string::FromUtf8Error),
+    #[error("{0}")]
+    Io(#[from] io::Error),
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
@@ -45,33 +66,33 @@ impl Purpose {
         }
     }
 
-    fn usage(self) -> &'static str {
+    fn usage(self) -> KeyUsage {
         match self {
-            Self::Client => "client auth",
-            Self::Server => "server auth",
+            Self::Client => KeyUsage::ClientAuth,
+            Self::Server => KeyUsage::ServerAuth,
         }
     }
 
-    /// Certificate and key together.
+    /// The file that holds both the certificate and the key.
     pub fn file(self, options: &Options) -> PathBuf {
         options.cert_dir.join(format!("{}-current.pem", self.name()))
     }
 }
 
-/// When a certificate's time begins and ends, in seconds since 1970.
-fn life(file: &Path) -> Option<(i64, i64)> {
+/// A certificate's `notBefore` and `notAfter`, in seconds since 1970.
+fn validity(file: &Path) -> Option<(i64, i64)> {
     inspect(&fs::read(file).ok()?, |found| {
         (found.validity().not_before.timestamp(), found.validity().not_after.timestamp())
     })
 }
 
-/// Looks at the first certificate in a PEM text.
-fn inspect<T>(pem: &[u8], look: impl FnOnce(&X509Certificate) -> T) -> Option<T> {
+/// Applies a function to the first certificate in a PEM text.
+fn inspect<T>(pem: &[u8], read: impl FnOnce(&X509Certificate) -> T) -> Option<T> {
     let block = Pem::iter_from_buffer(pem).flatten().find(|block| block.label == "CERTIFICATE")?;
-    block.parse_x509().ok().map(|certificate| look(&certificate))
+    block.parse_x509().ok().map(|certificate| read(&certificate))
 }
 
-/// A certificate that is not valid yet counts as valid: then it is this machine's clock that is wrong.
+/// A certificate that is not valid yet counts as valid, because then this machine's clock is wrong.
 pub fn has_expired(pem: &[u8]) -> bool {
     let end = inspect(pem, |certificate| certificate.validity().not_after.timestamp());
     end.is_none_or(|end| end < OffsetDateTime::now_utc().unix_timestamp())
@@ -98,35 +119,31 @@ pub fn names_exactly(file: &Path, name: &str, addresses: &[IpAddr]) -> bool {
     fs::read(file).ok().and_then(|pem| inspect(&pem, compare)).unwrap_or(false)
 }
 
-/// Returns when a new certificate is in place of the one that has used up most of its time. Never, if there is none.
+/// Rotates the certificate once most of its lifetime has passed, and then returns. Without a certificate it never
+/// returns.
 pub async fn renewed(client: &Client, options: &Options, purpose: Purpose, addresses: &[IpAddr]) {
-    let Some((begin, end)) = life(&purpose.file(options)) else { return std::future::pending().await };
-    let part = rand::rng().random_range(70..90);
-    let due = begin + (end - begin) / 100 * part;
+    let Some((begin, end)) = validity(&purpose.file(options)) else { return std::future::pending().await };
+    let percent = rand::rng().random_range(70..90);
+    let due = begin + (end - begin) / 100 * percent;
     while OffsetDateTime::now_utc().unix_timestamp() < due {
-        // The clock may be set meanwhile.
+        // The sleep is short because the clock may be changed in the meantime.
         tokio::time::sleep(Duration::from_secs(60)).await;
     }
     get(client, options, purpose, addresses).await;
 }
 
-/// Asks until the certificate is there.
+/// Requests a certificate until one is issued.
 pub async fn get(client: &Client, options: &Options, purpose: Purpose, addresses: &[IpAddr]) {
     loop {
         match request(client, options, purpose, addresses).await {
             Ok(()) => return info!(purpose = purpose.name(), "a certificate was issued"),
-            Err(error) => warn!(purpose = purpose.name(), %error, "no certificate yet, asking again"),
+            Err(error) => warn!(purpose = purpose.name(), %error, "no certificate yet, retrying"),
         }
         tokio::time::sleep(RETRY).await;
     }
 }
 
-pub async fn request(
-    client: &Client,
-    options: &Options,
-    purpose: Purpose,
-    addresses: &[IpAddr],
-) -> Result<(), BoxError> {
+pub async fn request(client: &Client, options: &Options, purpose: Purpose, addresses: &[IpAddr]) -> Result<(), Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
@@ -136,40 +153,36 @@ pub async fn request(
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
     }
     let key = KeyPair::generate()?;
-    let wanted = json!({
-        "kind": "CertificateSigningRequest",
-        "apiVersion": "certificates.k8s.io/v1",
-        "metadata": {"generateName": "csr-"},
-        "spec": {
-            "request": BASE64_STANDARD.encode(params.serialize_request(&key)?.pem()?),
-            "signerName": purpose.signer(),
-            "usages": ["digital signature", purpose.usage()],
-        },
-    });
-    let asked = client.create(&REQUESTS, &wanted).await?;
-    let chain = issued(client, asked).await?;
-    Ok(keep(options, purpose, &chain, &key.serialize_pem())?)
+    let mut request = CertificateSigningRequest::default();
+    request.metadata.generate_name = "csr-".into();
+    request.spec.request = params.serialize_request(&key)?.pem()?.into_bytes().into();
+    request.spec.signer_name = purpose.signer().into();
+    request.spec.usages = [KeyUsage::DigitalSignature, purpose.usage()].into();
+    let chain = wait_for_certificate(client, client.api().create(&request).await?).await?;
+    Ok(store(options, purpose, &chain, &key.serialize_pem()).map_err(at(&options.cert_dir))?)
 }
 
-async fn issued(client: &Client, mut request: Object) -> Result<String, BoxError> {
+async fn wait_for_certificate(client: &Client, mut request: CertificateSigningRequest) -> Result<String, Error> {
+    let resource = Resource::of::<CertificateSigningRequest>();
     let selection = Selection::all().fields(format!("metadata.name={}", request.name()));
     loop {
-        let mut changes = client.watch(&REQUESTS, &selection, request.resource_version()).await?;
+        let mut changes = client.watch(&resource, &selection, request.resource_version()).await?;
         loop {
-            for refusal in ["Denied", "Failed"] {
-                if let Some(condition) = request.condition(refusal) {
-                    return Err(
-                        format!("the request was {}: {}", refusal.to_lowercase(), condition.text("/message")).into()
-                    );
-                }
+            if let Some(condition) = request.status.conditions.find(RequestConditionType::Denied) {
+                return Err(Error::Denied(condition.message.clone()));
             }
-            if let Some(certificate) = request["status"]["certificate"].as_str() {
-                return Ok(String::from_utf8(BASE64_STANDARD.decode(certificate)?)?);
+            if let Some(condition) = request.status.conditions.find(RequestConditionType::Failed) {
+                return Err(Error::Failed(condition.message.clone()));
+            }
+            if !request.status.certificate.is_empty() {
+                return Ok(String::from_utf8(request.status.certificate.to_vec())?);
             }
             match changes.next().await {
-                Some(Ok(WatchEvent::Added(new) | WatchEvent::Modified(new))) => request = new,
-                Some(Ok(WatchEvent::Bookmark(version))) => request["metadata"]["resourceVersion"] = version.into(),
-                Some(Ok(WatchEvent::Deleted(_))) => return Err("the request was deleted".into()),
+                Some(Ok(WatchEvent::Added(new) | WatchEvent::Modified(new))) => {
+                    request = CertificateSigningRequest::from_json(&new).map_err(api_client::Error::from)?;
+                }
+                Some(Ok(WatchEvent::Bookmark(version))) => request.metadata.resource_version = version.into(),
+                Some(Ok(WatchEvent::Deleted(_))) => return Err(Error::Deleted),
                 Some(Err(error)) => return Err(error.into()),
                 // The server ends watches after some minutes.
                 None => break,
@@ -178,7 +191,7 @@ async fn issued(client: &Client, mut request: Object) -> Result<String, BoxError
     }
 }
 
-fn keep(options: &Options, purpose: Purpose, chain: &str, key: &str) -> io::Result<()> {
+fn store(options: &Options, purpose: Purpose, chain: &str, key: &str) -> io::Result<()> {
     fs::create_dir_all(&options.cert_dir)?;
     let stamp = format_description!("[year]-[month]-[day]-[hour]-[minute]-[second]");
     let stamp = OffsetDateTime::now_utc().format(&stamp).map_err(io::Error::other)?;
@@ -191,7 +204,8 @@ fn keep(options: &Options, purpose: Purpose, chain: &str, key: &str) -> io::Resu
     fs::File::open(&options.cert_dir)?.sync_all()
 }
 
-/// After a power cut the file is whole or as it was before: the token that got the certificate may have expired by then.
+/// After a power failure the file is complete or unchanged. That matters because the bootstrap token may have expired
+/// by then.
 fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let _ = fs::remove_file(&temporary);
@@ -203,9 +217,9 @@ fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// The node's own kubeconfig, made of the one that it began with.
-pub fn write_kubeconfig(options: &Options, first: &Path, own: &Path) -> Result<(), BoxError> {
-    let cluster = api_client::Kubeconfig::current_cluster(first)?;
+/// Writes the node's kubeconfig, with the cluster of the bootstrap kubeconfig.
+pub fn write_kubeconfig(options: &Options, bootstrap: &Path, own: &Path) -> Result<(), Error> {
+    let cluster = api_client::Kubeconfig::current_cluster(bootstrap)?;
     let file = Purpose::Client.file(options);
     let config = json!({
         "apiVersion": "v1",
@@ -227,20 +241,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_for_the_next_start() {
-        let folder = tempfile::tempdir().unwrap();
-        let options = Options { cert_dir: folder.path().join("pki"), ..Options::default() };
+    fn certificate_and_kubeconfig_are_stored_for_the_next_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = Options { cert_dir: directory.path().join("pki"), ..Options::default() };
         let key = KeyPair::generate().unwrap();
         let certificate = CertificateParams::new(vec!["n".into()]).unwrap().self_signed(&key).unwrap();
         let file = Purpose::Client.file(&options);
         assert!(!is_valid(&file));
-        keep(&options, Purpose::Client, &certificate.pem(), &key.serialize_pem()).unwrap();
-        keep(&options, Purpose::Client, &certificate.pem(), &key.serialize_pem()).unwrap();
+        store(&options, Purpose::Client, &certificate.pem(), &key.serialize_pem()).unwrap();
+        store(&options, Purpose::Client, &certificate.pem(), &key.serialize_pem()).unwrap();
         assert!(is_valid(&file));
 
-        let (first, own) = (folder.path().join("bootstrap"), folder.path().join("kubeconfig"));
+        let (first, own) = (directory.path().join("bootstrap"), directory.path().join("kubeconfig"));
         let text = "current-context: c\ncontexts: [{name: c, context: {cluster: k, user: t}}]\n\
-                    clusters: [{name: k, cluster: {server: 'http://127.0.0.1:1'}}]\nusers: [{name: t, user: {token: x}}]\n";
+                    clusters: [{name: k, cluster: {server: 'http://127.0.0.1:1'}}]\n\
+                    users: [{name: t, user: {token: x}}]\n";
         fs::write(&first, text).unwrap();
         write_kubeconfig(&options, &first, &own).unwrap();
         Client::from_kubeconfig(&own).unwrap();

@@ -1,29 +1,41 @@
-//! Lets the node's network hold back a pod's containers, so that a NetworkPolicy holds from their first packet.
+//! Lets the node's network delay a pod's containers, so that a NetworkPolicy applies from their first packet.
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use api_types::{Json, core::Pod};
 use futures::future::BoxFuture;
 use schema::Object;
 
-/// After this time the pod's status says what it waits for, and the kubelet asks again.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// After this time the pod's status says what it waits for, and the kubelet tries again.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the node has not applied the pod's network policies yet")]
+pub(crate) struct GateTimeout;
 
 #[derive(Clone)]
-pub struct NetworkGate(Arc<dyn Fn(&Object, &[String]) -> BoxFuture<'static, ()> + Send + Sync>);
+pub struct NetworkGate(Arc<dyn Fn(&Pod, &[String]) -> BoxFuture<'static, ()> + Send + Sync>);
 
 impl NetworkGate {
-    /// `wait` gets a pod and the addresses of its sandbox before each of its containers is created. Pods on the host's
-    /// network do not pass the gate.
-    pub fn new<F>(wait: impl Fn(&Object, &[String]) -> F + Send + Sync + 'static) -> Self
+    /// `wait` gets a pod and the addresses of its sandbox before each of its containers is created. It is not called
+    /// for pods on the host network.
+    pub fn typed<F>(wait: impl Fn(&Pod, &[String]) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
     {
         Self(Arc::new(move |pod, addresses| Box::pin(wait(pod, addresses))))
     }
 
-    pub(crate) async fn pass(&self, pod: &Object, addresses: &[String]) -> Result<(), String> {
-        let passed = tokio::time::timeout(PATIENCE, self.0(pod, addresses)).await;
-        passed.map_err(|_| "the node has not applied the pod's network policies yet".into())
+    /// Like [`NetworkGate::typed`], but `wait` gets the pod as JSON.
+    pub fn new<F>(wait: impl Fn(&Object, &[String]) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        Self::typed(move |pod, addresses| wait(&pod.to_json(), addresses))
+    }
+
+    pub(crate) async fn pass(&self, pod: &Pod, addresses: &[String]) -> Result<(), GateTimeout> {
+        tokio::time::timeout(TIMEOUT, self.0(pod, addresses)).await.map_err(|_| GateTimeout)
     }
 }
 

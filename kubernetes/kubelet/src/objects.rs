@@ -1,5 +1,5 @@
-//! The Secrets and ConfigMaps that this node's pods refer to, kept so that containers can start without the API server.
-//! A node may read only those objects, and only by name, so each has a watch of its own.
+//! A cache of the Secrets and ConfigMaps that this node's pods refer to, so that containers can start without the API
+//! server. A node may read only those objects, and only by name, so each has a watch of its own.
 
 use std::{
     collections::HashMap,
@@ -7,40 +7,41 @@ use std::{
     time::Duration,
 };
 
-use api_client::{Cache, Client, Error, Key, Resource, Selection};
+use api_client::{Cached, Client, Error, Informer, Key, Selection};
+use api_types::{ApiObject, BuiltIn};
 use parking_lot::Mutex;
-use schema::Object;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The watches share one HTTP/2 connection with all other requests, and a server may allow as few as 100 streams on it.
 /// Further objects are fetched each time, and their last state is used while the server is unavailable.
-const MOST_WATCHES: usize = 64;
-/// How long a new watch may take to load its object. After that a plain request gets the object or the reason.
-const FIRST_LIST: Duration = Duration::from_secs(1);
+const MAX_WATCHES: usize = 64;
+/// How long a new watch may take to load its object. After that a GET request fetches the object or the error.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the server may take to respond when there is a last state to fall back on.
-const REFRESH: Duration = Duration::from_secs(5);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct ObjectCache {
     client: Client,
-    entries: Mutex<HashMap<(Resource, Key), Weak<Entry>>>,
+    /// The entries by kind, namespace and name.
+    entries: Mutex<HashMap<(&'static str, Key), Weak<Entry>>>,
     watches: Arc<Semaphore>,
 }
 
 /// One object. It is cached for as long as a pod holds its entry.
 pub struct Entry {
-    watch: Option<(Cache, OwnedSemaphorePermit)>,
-    /// The result of the last plain request, in which the object may be absent.
-    fetched: Mutex<Option<Option<Arc<Object>>>>,
+    watch: Option<(Informer<dyn ApiObject>, OwnedSemaphorePermit)>,
+    /// The result of the last GET request, which may have found no object.
+    fetched: Mutex<Option<Option<Arc<dyn ApiObject>>>>,
 }
 
 impl ObjectCache {
     pub fn new(client: Client) -> Self {
-        Self { client, entries: Mutex::default(), watches: Arc::new(Semaphore::new(MOST_WATCHES)) }
+        Self { client, entries: Mutex::default(), watches: Arc::new(Semaphore::new(MAX_WATCHES)) }
     }
 
     /// Caches the object until the last holder drops the entry.
-    pub fn hold(&self, resource: &Resource, namespace: &str, name: &str) -> Arc<Entry> {
-        let key = (resource.clone(), Key::new(namespace, name));
+    pub fn hold<K: BuiltIn>(&self, namespace: &str, name: &str) -> Arc<Entry> {
+        let key = (K::KIND, Key::new(namespace, name));
         let mut entries = self.entries.lock();
         if let Some(entry) = entries.get(&key).and_then(Weak::upgrade) {
             return entry;
@@ -48,36 +49,36 @@ impl ObjectCache {
         entries.retain(|_, entry| entry.strong_count() > 0);
         let permit = self.watches.clone().try_acquire_owned().ok().filter(|_| is_object_name(name));
         let selection = Selection::all().namespace(namespace).fields(format!("metadata.name={name}"));
-        let watch = permit.map(|permit| (Cache::start(self.client.clone(), resource.clone(), selection), permit));
+        let watch = permit.map(|permit| (Informer::<K>::start(self.client.clone(), selection).erase(), permit));
         let entry = Arc::new(Entry { watch, fetched: Mutex::default() });
         entries.insert(key, Arc::downgrade(&entry));
         entry
     }
 
-    /// The object, or none if it does not exist. One that nobody holds is fetched from the server.
-    pub async fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Option<Arc<Object>>, Error> {
+    /// Returns the object, or `None` if it does not exist. An object that no pod holds is fetched from the server.
+    pub async fn get<K: BuiltIn>(&self, namespace: &str, name: &str) -> Result<Option<Arc<K>>, Error> {
         if !is_object_name(name) {
             return Ok(None);
         }
-        let entry = self.entries.lock().get(&(resource.clone(), Key::new(namespace, name))).and_then(Weak::upgrade);
+        let entry = self.entries.lock().get(&(K::KIND, Key::new(namespace, name))).and_then(Weak::upgrade);
         let fetch = async {
-            match self.client.get(resource, namespace, name).await {
+            match self.client.api::<K>().get(namespace, name).await {
                 Err(error) if error.is_not_found() => Ok(None),
                 object => object.map(|object| Some(Arc::new(object))),
             }
         };
         let Some(entry) = entry else { return fetch.await };
-        if let Some((cache, _)) = &entry.watch
-            && tokio::time::timeout(FIRST_LIST, cache.synced()).await.is_ok()
+        if let Some((informer, _)) = &entry.watch
+            && tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await.is_ok()
         {
-            return Ok(cache.get(namespace, name));
+            return Ok(informer.get(namespace, name).map(K::downcast));
         }
-        let last = entry.fetched.lock().clone();
+        let last = entry.fetched.lock().clone().map(|last| last.map(K::downcast));
         let object = match last {
             None => fetch.await?,
-            Some(last) => tokio::time::timeout(REFRESH, fetch).await.ok().and_then(Result::ok).unwrap_or(last),
+            Some(last) => tokio::time::timeout(REFRESH_TIMEOUT, fetch).await.ok().and_then(Result::ok).unwrap_or(last),
         };
-        *entry.fetched.lock() = Some(object.clone());
+        *entry.fetched.lock() = Some(object.clone().map(|object| object as Arc<dyn ApiObject>));
         Ok(object)
     }
 }
@@ -92,9 +93,10 @@ fn is_object_name(name: &str) -> bool {
 mod tests {
     use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
-    use api_client::{Body, BoxError, Service, body, resource::SECRETS};
+    use api_client::{Body, BoxError, Service, body};
+    use api_types::core::Secret;
     use http::{Request, Response};
-    use schema::ObjectExt;
+
     use serde_json::json;
 
     use super::*;
@@ -122,19 +124,19 @@ mod tests {
             Ok(Response::new(body(response.to_string())))
         });
         let cache = ObjectCache::new(Client::over(Service::new(server)));
-        let names: Vec<String> = (0..MOST_WATCHES + 2).map(|index| format!("s{index}")).collect();
-        let held: Vec<_> = names.iter().chain(&names).map(|name| cache.hold(&SECRETS, "n", name)).collect();
+        let names: Vec<String> = (0..MAX_WATCHES + 2).map(|index| format!("s{index}")).collect();
+        let held: Vec<_> = names.iter().chain(&names).map(|name| cache.hold::<Secret>("n", name)).collect();
         for down in [false, true] {
             DOWN.store(down, Relaxed);
             for name in &names {
-                assert_eq!(cache.get(&SECRETS, "n", name).await.unwrap().unwrap().name(), name);
+                assert_eq!(cache.get::<Secret>("n", name).await.unwrap().unwrap().name(), name);
             }
         }
-        assert!((1..=MOST_WATCHES).contains(&WATCHES.load(Relaxed)));
-        assert!(cache.get(&SECRETS, "n", "../../other/secrets/s0").await.unwrap().is_none());
+        assert!((1..=MAX_WATCHES).contains(&WATCHES.load(Relaxed)));
+        assert!(cache.get::<Secret>("n", "../../other/secrets/s0").await.unwrap().is_none());
 
         drop(held);
-        assert!(cache.get(&SECRETS, "n", "s0").await.is_err());
-        assert_eq!(cache.watches.available_permits(), MOST_WATCHES);
+        assert!(cache.get::<Secret>("n", "s0").await.is_err());
+        assert_eq!(cache.watches.available_permits(), MAX_WATCHES);
     }
 }

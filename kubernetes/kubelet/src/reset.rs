@@ -1,33 +1,53 @@
-//! Takes everything off the node that a kubelet has put there, and nothing else.
+//! Removes everything that a kubelet has put on the node, and nothing else.
 
 use std::{collections::HashSet, fs, io, path::Path, time::Duration};
 
 use futures::future::BoxFuture;
-use tonic::Code;
+use tonic::{Code, Status};
 use tracing::info;
 
 use crate::{
-    Error, Options, remove_tree,
+    Error, Options,
     runtime::{Runtime, cri, labels},
+    tree::remove_tree,
     volume::{self, directories},
 };
 
 /// How long a runtime that is just starting may take to respond.
 const RUNTIME_START: Duration = Duration::from_secs(30);
 
-/// How the names of the kubelet's own files in the root directory begin. The rest there is the user's, such as
+/// The name prefixes of the kubelet's own files in the root directory. The rest there is the user's, such as
 /// `config.json` and `seccomp`, or another program's, such as `plugins`.
 const OWN: [&str; 1] = ["image-pulls.json"];
-/// The same in the certificate directory.
+/// The name prefixes of the kubelet's files in the certificate directory.
 const CERTIFICATES: [&str; 2] = ["kubelet-client-", "kubelet-server-"];
 
-/// Ends all pods at once, and removes their volumes, their logs and the kubelet's own files. Data behind a mount stays,
-/// and so do the files of others in the same directories. If a sandbox or a pod's mount cannot be removed, that is an
-/// error, and the certificates and logs are kept. No kubelet may run meanwhile.
+#[derive(Debug, thiserror::Error)]
+enum RuntimeError {
+    #[error("{0}")]
+    Endpoint(#[from] tonic::transport::Error),
+    #[error("it does not serve CRI: {}", .0.message())]
+    NoCri(Status),
+    #[error("not ready after {} s: {}", RUNTIME_START.as_secs(), .0.as_ref().map_or("no response", Status::message))]
+    NotReady(Option<Status>),
+    #[error("{}", .0.iter().map(describe_failure).collect::<Vec<_>>().join("; "))]
+    SandboxesRemain(Vec<(cri::PodSandboxMetadata, Status)>),
+}
+
+fn describe_failure((pod, status): &(cri::PodSandboxMetadata, Status)) -> String {
+    format!("pod {}/{} stays: {}", pod.namespace, pod.name, status.message())
+}
+
+/// Stops all pods at once, and removes their volumes, their logs and the kubelet's own files. Data behind a mount
+/// stays, and so do the files of others in the same directories. If a sandbox or a pod's mount cannot be removed, that
+/// is an error, and the certificates and logs are kept. No kubelet may run meanwhile.
 pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
-        let failed = |error: String| Error::Runtime { endpoint: options.runtime_endpoint.clone(), error };
-        let runtime = Runtime::new(&options.runtime_endpoint).map_err(|error| failed(error.to_string()))?;
+        let failed = |error: RuntimeError| Error::Runtime {
+            endpoint: options.runtime_endpoint.clone(),
+            error: error.to_string(),
+        };
+        let runtime = Runtime::new(&options.runtime_endpoint).map_err(|error| failed(error.into()))?;
         let sandboxes = list_sandboxes(&runtime).await.map_err(failed)?;
         remove_sandboxes(&runtime, sandboxes).await.map_err(failed)?;
 
@@ -38,7 +58,7 @@ pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
             first_error = first_error.or(torn_down.and_then(|()| volume::forget(options, uid)).err());
         }
         first_error.map_or(Ok(()), Err)?;
-        // The driver may have been either.
+        // The kubelet may have used either cgroup driver.
         for systemd in [false, true] {
             if let Err(error) = crate::cgroup::Cgroups::new(systemd).remove_all() {
                 tracing::warn!(%error, "the pods' cgroups stay until the next reboot");
@@ -48,33 +68,34 @@ pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
         remove_files(&options.cert_dir, &CERTIFICATES)?;
         remove_files(&options.root_dir, &OWN)?;
         for directory in [options.root_dir.join("pods"), options.root_dir.join("pki")] {
-            // This succeeds only for a directory that is empty and no mount point; any other is not the kubelet's alone.
+            // This succeeds only for a directory that is empty and no mount point; any other is not the kubelet's
+            // alone.
             let _ = fs::remove_dir(directory);
         }
         Ok(())
     })
 }
 
-async fn list_sandboxes(runtime: &Runtime) -> Result<Vec<cri::PodSandbox>, String> {
-    let mut last_error = "no response".to_owned();
+async fn list_sandboxes(runtime: &Runtime) -> Result<Vec<cri::PodSandbox>, RuntimeError> {
+    let mut last_error = None;
     let list = async {
         loop {
             match runtime.sandboxes(None).await {
                 Ok(sandboxes) => return Ok(sandboxes),
                 Err(status) if status.code() == Code::Unimplemented => {
-                    return Err(format!("it does not serve CRI: {}", status.message()));
+                    return Err(RuntimeError::NoCri(status));
                 }
-                Err(status) => status.message().clone_into(&mut last_error),
+                Err(status) => last_error = Some(status),
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
     let listed = tokio::time::timeout(RUNTIME_START, list).await;
-    listed.unwrap_or_else(|_| Err(format!("not ready after {} s: {last_error}", RUNTIME_START.as_secs())))
+    listed.unwrap_or(Err(RuntimeError::NotReady(last_error)))
 }
 
 /// Removes the sandboxes that a kubelet made, with their containers.
-async fn remove_sandboxes(runtime: &Runtime, sandboxes: Vec<cri::PodSandbox>) -> Result<(), String> {
+async fn remove_sandboxes(runtime: &Runtime, sandboxes: Vec<cri::PodSandbox>) -> Result<(), RuntimeError> {
     let mut failures = Vec::new();
     for sandbox in sandboxes.into_iter().filter(|sandbox| sandbox.labels.contains_key(labels::POD_UID)) {
         let removed = async {
@@ -85,10 +106,10 @@ async fn remove_sandboxes(runtime: &Runtime, sandboxes: Vec<cri::PodSandbox>) ->
         let pod = sandbox.metadata.unwrap_or_default();
         match removed {
             Ok(()) => info!(pod = pod.name, namespace = pod.namespace, "removed"),
-            Err(status) => failures.push(format!("pod {}/{} stays: {}", pod.namespace, pod.name, status.message())),
+            Err(status) => failures.push((pod, status)),
         }
     }
-    if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
+    if failures.is_empty() { Ok(()) } else { Err(RuntimeError::SandboxesRemain(failures)) }
 }
 
 fn remove_logs(options: &Options, uids: &HashSet<String>) -> io::Result<()> {
@@ -98,7 +119,7 @@ fn remove_logs(options: &Options, uids: &HashSet<String>) -> io::Result<()> {
             remove_tree(&entry.path())?;
         }
     }
-    // The kubelet's links are those that led to the logs just removed.
+    // The kubelet's links are those that pointed to the logs just removed.
     for link in directories::entries(&options.container_logs_dir).map(|entry| entry.path()) {
         if fs::read_link(&link).is_ok_and(|target| target.starts_with(&options.pod_logs_dir)) && !link.exists() {
             remove_tree(&link)?;

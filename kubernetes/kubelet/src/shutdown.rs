@@ -1,10 +1,10 @@
-//! When the machine shuts down, pods get their time to end first: systemd is held back until they have, or until it is up.
-//!
-//! systemd's own tools talk to it, so no library for its bus is needed.
+//! Graceful node shutdown. The kubelet holds an inhibitor lock of logind, which delays a shutdown until the pods have
+//! stopped or their time is up. It reaches logind through `busctl` and `systemd-inhibit`.
 
 use std::{fs, io, process::Stdio, sync::Arc, time::Duration};
 
-use schema::{Object, ObjectExt};
+use api_types::{ApiObject, core::Pod};
+use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
@@ -12,33 +12,33 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{Options, host::Host, pod::Verdict};
+use crate::{Options, host::Host, termination::Termination};
 
-/// Pods of this priority end last.
+/// Pods from this priority on are stopped last.
 const CRITICAL: i64 = 2_000_000_000;
 const SIGNAL: &str = "type='signal',interface='org.freedesktop.login1.Manager',member='PrepareForShutdown'";
-const LIMIT: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";
-const AGAIN: Duration = Duration::from_secs(30);
+const LOGIND_CONFIG: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";
+const RETRY_PERIOD: Duration = Duration::from_secs(30);
 
-/// Runs until the caller drops it.
-pub async fn hold_back(host: Arc<Host>, shutting_down: watch::Sender<bool>) {
+/// Runs until the caller drops the future.
+pub async fn run(host: Arc<Host>, shutting_down: watch::Sender<bool>) {
     if total(&host.options).is_zero() {
         return std::future::pending().await;
     }
-    let mut told = false;
+    let mut logged = false;
     loop {
-        if let Err(error) = follow(&host, &shutting_down).await
-            && !std::mem::replace(&mut told, true)
+        if let Err(error) = monitor_logind(&host, &shutting_down).await
+            && !std::mem::replace(&mut logged, true)
         {
-            warn!(%error, "pods will get no time when the machine shuts down");
+            warn!(%error, "graceful node shutdown is not available");
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_PERIOD).await;
     }
 }
 
-async fn follow(host: &Host, shutting_down: &watch::Sender<bool>) -> io::Result<()> {
-    allow(total(&host.options)).await?;
-    let mut lock = Some(lock()?);
+async fn monitor_logind(host: &Host, shutting_down: &watch::Sender<bool>) -> io::Result<()> {
+    raise_inhibit_delay(total(&host.options)).await?;
+    let mut lock = Some(inhibit_shutdown()?);
     let mut monitor = Command::new("busctl")
         .args(["--system", "--json=short", "monitor", &format!("--match={SIGNAL}")])
         .stdout(Stdio::piped())
@@ -48,26 +48,26 @@ async fn follow(host: &Host, shutting_down: &watch::Sender<bool>) -> io::Result<
     let output = monitor.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let mut lines = BufReader::new(output).lines();
     while let Some(line) = lines.next_line().await? {
-        match begins(&line) {
+        match parse_signal(&line) {
             Some(true) => {
-                info!("the machine shuts down");
+                info!("the machine is shutting down");
                 shutting_down.send_replace(true);
-                end_pods(host).await;
-                // This lets it go on.
+                stop_pods(host).await;
+                // Releasing the lock lets the shutdown continue.
                 drop(lock.take());
             }
             Some(false) => {
-                info!("the machine does not shut down after all");
+                info!("the shutdown was cancelled");
                 shutting_down.send_replace(false);
-                lock = Some(self::lock()?);
+                lock = Some(inhibit_shutdown()?);
             }
             None => {}
         }
     }
-    Err(io::Error::other("systemd tells nothing more"))
+    Err(io::Error::other("busctl monitor has exited"))
 }
 
-fn lock() -> io::Result<Child> {
+fn inhibit_shutdown() -> io::Result<Child> {
     let why = "--why=Kubelet needs time to handle node shutdown";
     Command::new("systemd-inhibit")
         .args(["--what=shutdown", "--mode=delay", "--who=kubelet", why, "sleep", "infinity"])
@@ -77,31 +77,31 @@ fn lock() -> io::Result<Child> {
         .spawn()
 }
 
-/// Whether a message says that a shutdown begins, or that it was called off.
-fn begins(line: &str) -> Option<bool> {
-    let message: Object = serde_json::from_str(line).ok()?;
+/// Parses a line of `busctl monitor`: true if a shutdown begins, and false if it was cancelled.
+fn parse_signal(line: &str) -> Option<bool> {
+    let message: Value = serde_json::from_str(line).ok()?;
     if message["member"] != "PrepareForShutdown" {
         return None;
     }
     message.pointer("/payload/data/0")?.as_bool()
 }
 
-/// Makes systemd wait for so long, if it would not.
-async fn allow(time: Duration) -> io::Result<()> {
-    let place = ["org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"];
-    let asked = Command::new("busctl").arg("get-property").args(place).arg("InhibitDelayMaxUSec").output().await?;
-    let answer = String::from_utf8_lossy(&asked.stdout).into_owned();
-    let limit = answer.split_whitespace().nth(1).and_then(|number| number.parse().ok()).map(Duration::from_micros);
-    let limit = limit.ok_or_else(|| io::Error::other(String::from_utf8_lossy(&asked.stderr).trim().to_owned()))?;
+/// Raises logind's `InhibitDelayMaxSec` to `time` if it is lower.
+async fn raise_inhibit_delay(time: Duration) -> io::Result<()> {
+    let logind = ["org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"];
+    let output = Command::new("busctl").arg("get-property").args(logind).arg("InhibitDelayMaxUSec").output().await?;
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let limit = stdout.split_whitespace().nth(1).and_then(|number| number.parse().ok()).map(Duration::from_micros);
+    let limit = limit.ok_or_else(|| io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))?;
     if limit >= time {
         return Ok(());
     }
     fs::create_dir_all("/etc/systemd/logind.conf.d")?;
-    fs::write(LIMIT, format!("# Kubelet logind override\n[Login]\nInhibitDelayMaxSec={}\n", time.as_secs()))?;
+    fs::write(LOGIND_CONFIG, format!("# Kubelet logind override\n[Login]\nInhibitDelayMaxSec={}\n", time.as_secs()))?;
     Command::new("systemctl").args(["kill", "-s", "HUP", "systemd-logind"]).status().await.map(drop)
 }
 
-/// The time for the pods from each priority on, in ascending order.
+/// The grace period of the pods from each priority on, in ascending order.
 fn stages(options: &Options) -> Vec<(i64, Duration)> {
     let (total, critical) = options.shutdown_grace;
     match options.shutdown_by_priority.as_slice() {
@@ -114,57 +114,58 @@ fn total(options: &Options) -> Duration {
     stages(options).into_iter().map(|(_, time)| time).sum()
 }
 
-/// The pods that end together, and the time they have. Those below the first stage belong to it.
-fn groups(pods: Vec<Arc<Object>>, options: &Options) -> Vec<(Duration, Vec<Arc<Object>>)> {
+/// Groups the pods that are stopped together, with their grace period. Pods below the first stage belong to it.
+fn groups(pods: Vec<Arc<Pod>>, options: &Options) -> Vec<(Duration, Vec<Arc<Pod>>)> {
     let stages = stages(options);
     let mut groups: Vec<_> = stages.iter().map(|(_, time)| (*time, Vec::new())).collect();
     for pod in pods {
-        let priority = pod.int("/spec/priority").unwrap_or(0);
+        let priority = i64::from(pod.priority());
         groups[stages.iter().rposition(|(from, _)| *from <= priority).unwrap_or(0)].1.push(pod);
     }
     groups
 }
 
-async fn end_pods(host: &Host) {
-    for (time, pods) in groups(host.shown.list(), &host.options) {
+async fn stop_pods(host: &Host) {
+    for (time, pods) in groups(host.status_cache.list(), &host.options) {
         let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-        let ends = pods.iter().map(|pod| async {
-            let own = pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(seconds);
-            let verdict = Verdict {
+        let stops = pods.iter().map(|pod| async {
+            let own = pod.spec.termination_grace_period_seconds.unwrap_or(seconds);
+            let termination = Termination {
                 reason: "Terminated".into(),
                 message: "Pod was terminated in response to imminent node shutdown.".into(),
-                grace: Some(own.min(seconds)),
+                grace_period: Some(own.min(seconds)),
                 disrupted: true,
-                refused: false,
+                rejected: false,
             };
-            let shown = host.shown.find(pod.namespace(), pod.name());
-            if host.orders.send((pod.uid().to_owned(), verdict)).await.is_ok()
-                && let Some(mut shown) = shown
+            let status = host.status_cache.find(pod.namespace(), pod.name());
+            if host.terminations.send((pod.uid().to_owned(), termination)).await.is_ok()
+                && let Some(mut status) = status
             {
-                let _ = shown.wait_for(|pod| crate::pod::spec::is_finished(pod)).await;
+                let _ = status.wait_for(|pod| pod.is_terminal()).await;
             }
         });
-        let _ = tokio::time::timeout(time, futures::future::join_all(ends)).await;
+        let _ = tokio::time::timeout(time, futures::future::join_all(stops)).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use api_types::Json;
     use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn what_systemd_says() {
+    fn shutdown_signals_are_parsed() {
         let signal = r#"{"type":"signal","member":"PrepareForShutdown","payload":{"type":"b","data":[true]}}"#;
-        assert_eq!(begins(signal), Some(true));
-        assert_eq!(begins(&signal.replace("true", "false")), Some(false));
-        assert_eq!(begins(r#"{"type":"method_call","member":"Hello","payload":{}}"#), None);
+        assert_eq!(parse_signal(signal), Some(true));
+        assert_eq!(parse_signal(&signal.replace("true", "false")), Some(false));
+        assert_eq!(parse_signal(r#"{"type":"method_call","member":"Hello","payload":{}}"#), None);
     }
 
     #[test]
-    fn the_critical_end_last() {
-        let pod = |priority: i64| Arc::new(json!({"spec": {"priority": priority}}));
+    fn critical_pods_are_stopped_last() {
+        let pod = |priority: i64| Arc::new(Pod::from_json(&json!({"spec": {"priority": priority}})).unwrap());
         let sizes = |options: &Options| -> Vec<(u64, usize)> {
             let groups = groups(vec![pod(CRITICAL), pod(-5), pod(1000)], options);
             groups.iter().map(|(time, pods)| (time.as_secs(), pods.len())).collect()

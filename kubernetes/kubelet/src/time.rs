@@ -1,10 +1,10 @@
-//! Moments as the container runtime counts them, written as the API does.
+//! Timestamps as the container runtime reports them, and their conversion to the API's.
 
 use std::{ops::Add, time::Duration};
 
 use ::time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-/// Nanoseconds since 1970. Zero: never.
+/// Nanoseconds since the Unix epoch. Zero means unset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Time(pub i64);
 
@@ -13,31 +13,42 @@ impl Time {
         Self(i64::try_from(OffsetDateTime::now_utc().unix_timestamp_nanos()).unwrap_or(i64::MAX))
     }
 
-    /// `Time(0)` for what is no timestamp of the API.
+    /// An absent timestamp becomes `Time(0)`.
+    pub fn from_api(time: Option<api_types::Time>) -> Self {
+        Self(time.and_then(|time| i64::try_from(time.datetime().unix_timestamp_nanos()).ok()).unwrap_or(0))
+    }
+
+    /// Truncates to whole seconds.
+    pub fn api(self) -> api_types::Time {
+        self.datetime().into()
+    }
+
+    pub fn api_micro(self) -> api_types::MicroTime {
+        self.datetime().into()
+    }
+
+    fn datetime(self) -> OffsetDateTime {
+        OffsetDateTime::UNIX_EPOCH + ::time::Duration::nanoseconds(self.0)
+    }
+
+    /// Returns `Time(0)` if the text is not in RFC 3339 format.
     pub fn parse(text: &str) -> Self {
         let parsed = OffsetDateTime::parse(text, &Rfc3339).map_or(0, OffsetDateTime::unix_timestamp_nanos);
         Self(i64::try_from(parsed).unwrap_or_default())
     }
 
-    /// In whole seconds, as `metav1.Time`.
+    /// Formats whole seconds, like `metav1.Time`.
     pub fn rfc3339(self) -> String {
-        let seconds = OffsetDateTime::from_unix_timestamp(self.0.div_euclid(1_000_000_000));
-        seconds.ok().and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
+        self.api().to_string()
     }
 
-    /// In microseconds, as `metav1.MicroTime`.
-    pub fn rfc3339_micros(self) -> String {
-        let whole = self.rfc3339();
-        format!("{}.{:06}Z", whole.trim_end_matches('Z'), self.0.rem_euclid(1_000_000_000) / 1000)
-    }
-
-    /// Zero if `earlier` is later.
+    /// Returns zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
     }
 }
 
-/// As Go writes it, `1m30s`, in whole milliseconds.
+/// Formats a duration in whole milliseconds as Go does: `1m30s`.
 pub fn duration_text(duration: Duration) -> String {
     schema::time::format_duration(i64::try_from(duration.as_millis()).unwrap_or(i64::MAX).saturating_mul(1_000_000))
 }
@@ -55,10 +66,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts() {
+    fn timestamps_are_formatted_as_in_the_api() {
         let time = Time::parse("2026-01-02T03:04:05Z") + Duration::from_micros(70);
         assert_eq!(time.rfc3339(), "2026-01-02T03:04:05Z");
-        assert_eq!(time.rfc3339_micros(), "2026-01-02T03:04:05.000070Z");
+        assert_eq!(time.api_micro().to_string(), "2026-01-02T03:04:05.000070Z");
         assert_eq!(Time::parse("soon"), Time(0));
     }
 }

@@ -22,7 +22,7 @@ use test_machine::image;
 use tokio_util::sync::CancellationToken;
 use tower::util::BoxCloneSyncService;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const ENDPOINT: &str = "unix:///run/containerd/containerd.sock";
 const CONFIG: &str = "/etc/containerd/config.toml";
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
@@ -62,13 +62,13 @@ impl Drop for Containerd {
     }
 }
 
-async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
-        assert!(begun.elapsed() < PATIENCE, "never happened: {what}");
+        assert!(begun.elapsed() < TIMEOUT, "never happened: {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -76,12 +76,12 @@ async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> 
 struct Api {
     authority: CertifiedIssuer<'static, KeyPair>,
     node: Mutex<Option<Object>>,
-    /// Reads of the Node that were answered with 404.
+    /// The number of GET requests for the Node that got a 404.
     misses: Mutex<usize>,
 }
 
 impl Api {
-    fn answer(&self, method: &Method, path: &str, mut sent: Object) -> Option<Object> {
+    fn handle(&self, method: &Method, path: &str, mut sent: Object) -> Option<Object> {
         let mut node = self.node.lock();
         match (method.as_str(), path) {
             ("GET", "/api/v1/nodes/test") => {
@@ -111,15 +111,15 @@ impl Api {
             async move {
                 let (parts, sent) = request.into_parts();
                 let sent = serde_json::from_slice(&sent.collect().await?.to_bytes()).unwrap_or_default();
-                let answer = api.answer(&parts.method, parts.uri.path(), sent);
-                let response = Response::builder().status(if answer.is_some() { 200 } else { 404 });
+                let object = api.handle(&parts.method, parts.uri.path(), sent);
+                let response = Response::builder().status(if object.is_some() { 200 } else { 404 });
                 let missing = || r#"{"kind": "Status", "reason": "NotFound", "code": 404}"#.to_owned();
-                Ok::<_, BoxError>(response.body(body(answer.map_or_else(missing, |answer| answer.to_string())))?)
+                Ok::<_, BoxError>(response.body(body(object.map_or_else(missing, |object| object.to_string())))?)
             }
         })))
     }
 
-    /// Waits until the kubelet has twice more found no Node, so has acted on the first.
+    /// Waits for two more 404s for the Node, so that the kubelet has acted on the first.
     async fn stays_without_node(&self) {
         let before = *self.misses.lock();
         eventually("two reads of the Node", async || {
@@ -182,10 +182,10 @@ async fn settings_come_from_the_runtime() {
     let runc = "[plugins.'io.containerd.grpc.v1.cri'.containerd.runtimes.runc]\nruntime_type = 'io.containerd.runc.v2'\n\
                 [plugins.'io.containerd.grpc.v1.cri'.containerd.runtimes.runc.options]\nSystemdCgroup = true\n";
     fs::write(CONFIG, format!("{original}{}", runc.replace('\'', "\""))).unwrap();
-    // Asked before the runtime is there.
-    let asked = tokio::spawn(kubelet::runtime_settings(ENDPOINT));
+    // The settings are requested before the runtime is up.
+    let request = tokio::spawn(kubelet::runtime_settings(ENDPOINT));
     let containerd = Containerd::start();
-    let settings = tokio::time::timeout(PATIENCE, asked).await.unwrap().unwrap().unwrap();
+    let settings = tokio::time::timeout(TIMEOUT, request).await.unwrap().unwrap().unwrap();
     assert_eq!(settings.systemd_cgroups, Some(true));
     assert_eq!(
         (settings.cni_bin_dirs, settings.cni_conf_dir),
@@ -195,7 +195,7 @@ async fn settings_come_from_the_runtime() {
 
     fs::write(CONFIG, format!("disabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n{original}")).unwrap();
     let _containerd = Containerd::start();
-    let error = tokio::time::timeout(PATIENCE, Kubelet::start("").running).await.unwrap().unwrap().unwrap_err();
+    let error = tokio::time::timeout(TIMEOUT, Kubelet::start("").running).await.unwrap().unwrap().unwrap_err();
     assert!(error.to_string().contains("disabled_plugins"), "{error}");
     fs::write(CONFIG, original).unwrap();
 }
@@ -220,7 +220,7 @@ async fn a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(container
     fs::write(&manifest, pod.to_string()).unwrap();
     kubelet.container_state("running").await;
 
-    // Nothing is read during the rotations, as by a client that is slow.
+    // Like a slow client, the test reads nothing during the rotations.
     let path = "/containerLogs/default/talker-test/c?follow=true";
     let mut log = kubelet.get(test_machine::ADDRESS, Method::GET, path).await.unwrap().into_body();
     fs::write(signals.join("go"), "").unwrap();
@@ -229,7 +229,7 @@ async fn a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(container
     fs::write(signals.join("quiet"), "").unwrap();
     let mut text = Vec::new();
     while !text.ends_with(b"end\n") {
-        let frame = tokio::time::timeout(PATIENCE, log.frame()).await.unwrap().unwrap().unwrap();
+        let frame = tokio::time::timeout(TIMEOUT, log.frame()).await.unwrap().unwrap().unwrap();
         text.extend(frame.into_data().unwrap());
     }
     for (line, number) in String::from_utf8(text).unwrap().lines().filter(|line| *line != "end").zip(1..) {

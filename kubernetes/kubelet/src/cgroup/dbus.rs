@@ -1,4 +1,4 @@
-//! As much of D-Bus as method calls to systemd need.
+//! The part of D-Bus that method calls to systemd need.
 //!
 //! The calls go to systemd's private socket, as those of `systemctl` do, so they work without a bus daemon.
 
@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
-/// systemd does not answer during a reload.
+/// systemd does not respond during a reload.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const LONGEST_MESSAGE: usize = 1 << 24;
+const MAX_MESSAGE_SIZE: usize = 1 << 24;
 
 const METHOD_CALL: u8 = 1;
 const METHOD_RETURN: u8 = 2;
@@ -31,7 +31,7 @@ pub enum Error {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{message} ({name})")]
-    Refused { name: String, message: String },
+    Method { name: String, message: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub enum Value {
     Signature(String),
     Variant(Box<Value>),
     Struct(Vec<Value>),
-    /// With the signature of an element.
+    /// The string is the signature of an element.
     Array(String, Vec<Value>),
 }
 
@@ -188,7 +188,7 @@ struct Message {
     kind: u8,
     serial: u32,
     fields: Vec<(u8, Value)>,
-    /// Empty also if it has types that [`Value`] lacks, as some signals do.
+    /// The body is also empty if it has types that [`Value`] lacks, as some signals do.
     body: Vec<Value>,
 }
 
@@ -220,7 +220,7 @@ impl Message {
         let number = |at| Reader { data: &data, at }.number().unwrap_or_default();
         let (serial, body_at) = (number(8), (16 + number(12) as usize).next_multiple_of(8));
         let length = body_at + number(4) as usize;
-        if data[0] != BYTE_ORDER || length > LONGEST_MESSAGE {
+        if data[0] != BYTE_ORDER || length > MAX_MESSAGE_SIZE {
             return Err(invalid());
         }
         data.resize(length, 0);
@@ -288,7 +288,7 @@ impl Connection {
             match reply.kind {
                 METHOD_RETURN => return Ok(reply.body),
                 ERROR => {
-                    return Err(Error::Refused {
+                    return Err(Error::Method {
                         name: text(reply.field(ERROR_NAME)),
                         message: text(reply.body.first()),
                     });
@@ -299,11 +299,12 @@ impl Connection {
     }
 }
 
-/// The server's side, for a mock of systemd. `answer` gets path, member and arguments, and returns a body or an error name.
+/// The server's side, for a mock of systemd. `handle` gets path, member and arguments, and returns a body or an error
+/// name.
 #[cfg(test)]
 pub fn serve(
     stream: UnixStream,
-    mut answer: impl FnMut(&str, &str, &[Value]) -> Result<Vec<Value>, &'static str>,
+    mut handle: impl FnMut(&str, &str, &[Value]) -> Result<Vec<Value>, &'static str>,
 ) -> io::Result<()> {
     const SIGNAL: u8 = 4;
     let mut stream = BufReader::new(stream);
@@ -317,7 +318,7 @@ pub fn serve(
             return Err(io::ErrorKind::InvalidData.into());
         };
         let mut fields = vec![(REPLY_SERIAL, Value::U32(call.serial))];
-        let (kind, body) = match answer(path, member, &call.body) {
+        let (kind, body) = match handle(path, member, &call.body) {
             Ok(body) => (METHOD_RETURN, body),
             Err(name) => {
                 fields.push((ERROR_NAME, Value::Text(name.into())));

@@ -1,16 +1,16 @@
-//! Control groups: what the kernel gives to all containers of a pod together, and what it counts of their use.
+//! The cgroups of pods and QoS classes: their limits and their usage.
 //!
 //! ```text
-//! kubepods                        all pods, what the node can spare for them
+//! kubepods                        all pods, limited to the node's capacity less its reservations
 //! ├── pod<uid>                    Guaranteed
-//! ├── burstable/pod<uid>          together as many shares as they ask for
-//! └── besteffort/pod<uid>         together next to nothing
+//! ├── burstable/pod<uid>          the class has CPU shares for its pods' requests
+//! └── besteffort/pod<uid>         the class has the minimum of CPU shares
 //! ```
-//! systemd has the same tree with other names. The runtime makes the groups of containers below a pod's.
+//! The systemd driver has the same tree with other names. The runtime creates the containers' cgroups below a pod's.
 
 mod dbus;
+mod reconcile;
 mod systemd;
-mod upkeep;
 mod usage;
 
 use std::{
@@ -20,38 +20,35 @@ use std::{
     sync::Arc,
 };
 
+use api_types::{
+    ApiObject,
+    core::{Pod, PodQOSClass},
+};
 use parking_lot::Mutex;
-use schema::{Object, ObjectExt};
+
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use crate::pod::resources::{self, Qos};
+use crate::{
+    spec::resources::{self, Limits},
+    tree::at,
+};
+pub use reconcile::{kubepods_limits, reconcile};
 use systemd::Systemd;
-pub use upkeep::{keep, of_all_pods};
 pub use usage::Usage;
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// Of version 1, each has a tree of its own.
+/// In cgroup v1, each of these controllers has its own hierarchy.
 const CONTROLLERS: [&str; 7] = ["cpu", "cpuacct", "memory", "pids", "cpuset", "blkio", "systemd"];
-
-/// Unlimited and default where nothing is said.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Limits {
-    pub shares: Option<i64>,
-    /// Microseconds a [`resources::PERIOD`].
-    pub quota: Option<i64>,
-    pub memory: Option<i64>,
-    pub processes: Option<i64>,
-}
 
 #[derive(Clone, Debug)]
 pub struct Cgroups {
     root: PathBuf,
-    /// Version 2: one tree for all controllers.
+    /// Whether the machine has cgroup v2, with one hierarchy for all controllers.
     unified: bool,
-    /// With the systemd driver.
+    /// Set if the cgroup driver is systemd.
     systemd: Option<Systemd>,
     cpu_quota: bool,
-    /// What was last set for each path. Locked during a change, so that changes of one cgroup do not overtake each other.
+    /// The limits that were last applied to each path. The lock is held during a change, so that changes stay in order.
     applied: Arc<Mutex<HashMap<String, Limits>>>,
 }
 
@@ -62,12 +59,12 @@ impl Cgroups {
         Self { root, unified, systemd, cpu_quota: true, applied: Arc::default() }
     }
 
-    /// False: pods' CPU limits are not enforced.
+    /// With false, pods' CPU limits are not enforced.
     pub fn with_cpu_quota(self, cpu_quota: bool) -> Self {
         Self { cpu_quota, ..self }
     }
 
-    /// `classes` lead from all pods to the group: none, `burstable`, `burstable` and a pod's.
+    /// `classes` are the levels below `kubepods`: none, a QoS class, or a QoS class and a pod.
     fn path(&self, classes: &[&str]) -> String {
         let mut path = String::from("kubepods");
         if self.systemd.is_none() {
@@ -83,8 +80,8 @@ impl Cgroups {
         path
     }
 
-    /// Where the pod's group is, below the root.
-    pub fn of_pod(&self, pod: &Object) -> String {
+    /// The path of the pod's cgroup, relative to the root.
+    pub fn of_pod(&self, pod: &Pod) -> String {
         let own = format!("pod{}", pod.uid());
         match class(pod) {
             "" => self.path(&[&own]),
@@ -92,20 +89,20 @@ impl Cgroups {
         }
     }
 
-    /// The pod's group as the runtime is told it.
-    pub fn name(&self, pod: &Object) -> String {
+    /// The pod's cgroup in the form that the runtime takes as `cgroup_parent`.
+    pub fn name(&self, pod: &Pod) -> String {
         let path = self.of_pod(pod);
         if self.systemd.is_some() { path.rsplit('/').next().unwrap_or_default().to_owned() } else { format!("/{path}") }
     }
 
-    /// The groups above those of pods.
+    /// Creates `kubepods` with these limits, and the cgroups of the QoS classes.
     pub fn prepare(&self, all: &Limits) -> io::Result<()> {
         self.set(&self.path(&[]), all)?;
         self.set(&self.path(&["besteffort"]), &Limits { shares: Some(resources::shares(0)), ..Limits::default() })?;
         self.set(&self.path(&["burstable"]), &Limits::default())
     }
 
-    /// False after a failed [`Self::prepare`], and when something has removed those groups.
+    /// False after a failed [`Self::prepare`], and when something has removed those cgroups.
     fn is_prepared(&self) -> bool {
         let applied = self.applied.lock();
         let paths = [self.path(&[]), self.path(&["besteffort"]), self.path(&["burstable"])];
@@ -116,30 +113,32 @@ impl Cgroups {
         if self.unified { self.root.join(path).exists() } else { self.root.join("memory").join(path).exists() }
     }
 
-    /// Sets the limits of a pod whose group an earlier kubelet has made, once.
-    fn adopt(&self, pod: &Object, processes: Option<i64>) -> io::Result<()> {
+    /// Sets the limits of a pod whose cgroup an earlier kubelet created. It does so only once.
+    fn adopt(&self, pod: &Pod, processes: Option<i64>) -> io::Result<()> {
         let (path, mut applied) = (self.of_pod(pod), self.applied.lock());
         if applied.contains_key(&path) || !self.exists(&path) {
             return Ok(());
         }
-        self.apply(&mut applied, &path, &Limits { processes, ..resources::of_pod(pod) })
+        self.apply(&mut applied, &path, &Limits { processes, ..resources::cgroup_limits(pod) })
     }
 
-    /// What the burstable pods ask for together counts against the Guaranteed.
-    pub fn share(&self, burstable_cpu: i64) -> io::Result<()> {
+    /// Gives the Burstable class the CPU shares for its pods' requests, which weighs it against the Guaranteed pods.
+    pub fn update_qos(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
+        let burstable = pods.iter().filter(|pod| !pod.is_terminal() && pod.qos_class() == PodQOSClass::Burstable);
+        let burstable_cpu = burstable.map(|pod| resources::pod_request(pod, "cpu")).sum();
         let shares = Some(resources::shares(burstable_cpu));
         self.set(&self.path(&["burstable"]), &Limits { shares, ..Limits::default() })
     }
 
-    pub fn set_pod(&self, pod: &Object, processes: Option<i64>) -> io::Result<()> {
-        self.set_limits(pod, &Limits { processes, ..resources::of_pod(pod) })
+    pub fn set_pod(&self, pod: &Pod, processes: Option<i64>) -> io::Result<()> {
+        self.set_limits(pod, &Limits { processes, ..resources::cgroup_limits(pod) })
     }
 
-    pub fn set_limits(&self, pod: &Object, limits: &Limits) -> io::Result<()> {
+    pub fn set_limits(&self, pod: &Pod, limits: &Limits) -> io::Result<()> {
         self.set(&self.of_pod(pod), limits)
     }
 
-    /// Makes the group if it is not there, and sets its limits where they differ.
+    /// Creates the cgroup if it is missing, and sets the limits that differ.
     fn set(&self, path: &str, limits: &Limits) -> io::Result<()> {
         blocking(|| self.apply(&mut self.applied.lock(), path, limits))
     }
@@ -154,7 +153,8 @@ impl Cgroups {
             limits.quota = limits.quota.map(systemd::round_quota);
             systemd.set(path, &limits, self.unified)?;
         }
-        // Also with systemd, as runc does: it applies properties later, and only logs what the kernel refuses.
+        // The files are also written with the systemd driver, as runc does: systemd applies properties later, and only
+        // logs what the kernel rejects.
         self.write(path, &limits)?;
         applied.insert(path.to_owned(), *wanted);
         Ok(())
@@ -162,56 +162,60 @@ impl Cgroups {
 
     fn write(&self, path: &str, limits: &Limits) -> io::Result<()> {
         if self.unified {
-            let mut folder = self.root.clone();
+            let mut directory = self.root.clone();
             for part in Path::new(path) {
-                // A controller that the machine lacks is no reason to do without the others.
+                // A controller that the machine lacks must not keep the others from being enabled.
                 for controller in ["+cpu", "+memory", "+pids", "+cpuset", "+io"] {
-                    let _ = fs::write(folder.join("cgroup.subtree_control"), controller);
+                    let _ = fs::write(directory.join("cgroup.subtree_control"), controller);
                 }
-                folder.push(part);
-                make(&folder)?;
+                directory.push(part);
+                create(&directory)?;
             }
             let quota = limits.quota.map(|quota| match quota {
                 0 => format!("max {}", resources::PERIOD),
                 quota => format!("{quota} {}", resources::PERIOD),
             });
-            put(&folder, "cpu.weight", limits.shares.map(|shares| weight(shares).to_string()))?;
-            put(&folder, "cpu.max", quota)?;
-            put(&folder, "memory.max", limits.memory.map(|memory| most(memory, "max")))?;
-            return put(&folder, "pids.max", limits.processes.map(|processes| processes.to_string()));
+            write_file(&directory, "cpu.weight", limits.shares.map(|shares| weight(shares).to_string()))?;
+            write_file(&directory, "cpu.max", quota)?;
+            write_file(&directory, "memory.max", limits.memory.map(|memory| limit_text(memory, "max")))?;
+            return write_file(&directory, "pids.max", limits.processes.map(|processes| processes.to_string()));
         }
         for controller in CONTROLLERS.map(|controller| self.root.join(controller)).iter().filter(|path| path.exists()) {
-            let mut folder = controller.clone();
+            let mut directory = controller.clone();
             for part in Path::new(path) {
-                let parent = folder.clone();
-                folder.push(part);
-                if !folder.exists() {
-                    make(&folder)?;
-                    // A group without processors and memory nodes takes no process.
+                let parent = directory.clone();
+                directory.push(part);
+                if !directory.exists() {
+                    create(&directory)?;
+                    // A cpuset without CPUs and memory nodes accepts no process.
                     for file in ["cpuset.cpus", "cpuset.mems"].iter().filter(|file| parent.join(file).exists()) {
-                        fs::write(folder.join(file), fs::read(parent.join(file))?)?;
+                        fs::write(directory.join(file), fs::read(parent.join(file))?)?;
                     }
                 }
             }
         }
-        let folder = |controller: &str| self.root.join(controller).join(path);
-        put(&folder("cpu"), "cpu.shares", limits.shares.map(|shares| shares.to_string()))?;
+        let directory = |controller: &str| self.root.join(controller).join(path);
+        write_file(&directory("cpu"), "cpu.shares", limits.shares.map(|shares| shares.to_string()))?;
         let period = limits.quota.map(|_| resources::PERIOD.to_string());
-        put(&folder("cpu"), "cpu.cfs_period_us", period)?;
-        put(&folder("cpu"), "cpu.cfs_quota_us", limits.quota.map(|quota| most(quota, "-1")))?;
-        put(&folder("memory"), "memory.limit_in_bytes", limits.memory.map(|memory| most(memory, "-1")))?;
-        put(&folder("pids"), "pids.max", limits.processes.map(|processes| processes.to_string()))
+        write_file(&directory("cpu"), "cpu.cfs_period_us", period)?;
+        write_file(&directory("cpu"), "cpu.cfs_quota_us", limits.quota.map(|quota| limit_text(quota, "-1")))?;
+        write_file(
+            &directory("memory"),
+            "memory.limit_in_bytes",
+            limits.memory.map(|memory| limit_text(memory, "-1")),
+        )?;
+        write_file(&directory("pids"), "pids.max", limits.processes.map(|processes| processes.to_string()))
     }
 
-    /// Removes the pod's group and those below it. There must be no process left in it.
-    pub fn remove_pod(&self, pod: &Object) -> io::Result<()> {
-        // Its class may not be known any more.
+    /// Removes the pod's cgroup and those below it. There must be no process left in them.
+    pub fn remove_pod(&self, pod: &Pod) -> io::Result<()> {
+        // The pod's QoS class may no longer be known.
         let own = format!("pod{}", pod.uid());
         let paths = [self.path(&[&own]), self.path(&["burstable", &own]), self.path(&["besteffort", &own])];
         blocking(|| paths.iter().try_for_each(|path| self.remove(path)))
     }
 
-    /// Removes the groups of all pods and those above them. There must be no process left in them.
+    /// Removes the cgroups of all pods and those above them. There must be no process left in them.
     pub fn remove_all(&self) -> io::Result<()> {
         // systemd stops the slices below along with this one.
         blocking(|| self.remove(&self.path(&[])))
@@ -226,15 +230,15 @@ impl Cgroups {
             }
             systemd.stop(path)?;
         }
-        self.trees().iter().try_for_each(|tree| remove(&tree.join(path)))
+        self.hierarchies().iter().try_for_each(|tree| remove(&tree.join(path)))
     }
 
-    fn trees(&self) -> Vec<PathBuf> {
+    fn hierarchies(&self) -> Vec<PathBuf> {
         if self.unified {
             return vec![self.root.clone()];
         }
-        let trees = fs::read_dir(&self.root).into_iter().flatten().flatten();
-        trees.map(|tree| tree.path()).filter(|tree| tree.is_dir() && !tree.is_symlink()).collect()
+        let hierarchies = fs::read_dir(&self.root).into_iter().flatten().flatten();
+        hierarchies.map(|tree| tree.path()).filter(|tree| tree.is_dir() && !tree.is_symlink()).collect()
     }
 }
 
@@ -251,52 +255,53 @@ fn weight(shares: i64) -> i64 {
     1 + (shares - 2) * 9999 / 262_142
 }
 
-fn class(pod: &Object) -> &'static str {
-    match Qos::of(pod) {
-        Qos::Guaranteed => "",
-        Qos::Burstable => "burstable",
-        Qos::BestEffort => "besteffort",
+fn class(pod: &Pod) -> &'static str {
+    match pod.qos_class() {
+        PodQOSClass::Guaranteed => "",
+        PodQOSClass::Burstable => "burstable",
+        _ => "besteffort",
     }
 }
 
-/// Zero is no limit.
-fn most(value: i64, unlimited: &str) -> String {
+/// Zero means no limit.
+fn limit_text(value: i64, unlimited: &str) -> String {
     if value == 0 { unlimited.to_owned() } else { value.to_string() }
 }
 
-fn make(folder: &Path) -> io::Result<()> {
-    match fs::create_dir(folder) {
+fn create(directory: &Path) -> io::Result<()> {
+    match fs::create_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        other => other,
+        other => other.map_err(at(directory)),
     }
 }
 
-fn put(folder: &Path, file: &str, value: Option<String>) -> io::Result<()> {
+fn write_file(directory: &Path, file: &str, value: Option<String>) -> io::Result<()> {
     let Some(value) = value else { return Ok(()) };
-    let path = folder.join(file);
+    let path = directory.join(file);
     match fs::read_to_string(&path) {
         Ok(old) if old.trim() == value => Ok(()),
-        // The machine does without this controller.
+        // The machine lacks this controller.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         _ => fs::write(&path, &value)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {value}: {error}", path.display()))),
     }
 }
 
-fn remove(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn remove(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type()?.is_dir() {
             remove(&entry.path())?;
         }
     }
-    match fs::remove_dir(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+    match fs::remove_dir(directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at(directory)(error)),
         _ => Ok(()),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use api_types::Json;
     use serde_json::json;
 
     use super::*;
@@ -306,8 +311,8 @@ mod tests {
     }
 
     #[test]
-    fn names() {
-        let pod = json!({"metadata": {"uid": "a-b"}, "status": {"qosClass": "BestEffort"}});
+    fn each_driver_has_its_names() {
+        let pod = Pod::from_json(&json!({"metadata": {"uid": "a-b"}, "status": {"qosClass": "BestEffort"}})).unwrap();
         let plain = cgroups(Path::new("/"), true, false);
         assert_eq!(plain.name(&pod), "/kubepods/besteffort/poda-b");
         let systemd = cgroups(Path::new("/"), true, true);
@@ -318,22 +323,22 @@ mod tests {
 
     #[test]
     fn limits_of_both_versions() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let limits = Limits { shares: Some(1024), quota: Some(0), memory: Some(4096), processes: None };
-        // As the kernel would, the files are there with the group.
+        // The kernel would create these files with the cgroup.
         let with = |group: &str, files: &[&str]| {
-            fs::create_dir_all(folder.path().join(group)).unwrap();
-            files.iter().for_each(|file| fs::write(folder.path().join(group).join(file), "").unwrap());
+            fs::create_dir_all(directory.path().join(group)).unwrap();
+            files.iter().for_each(|file| fs::write(directory.path().join(group).join(file), "").unwrap());
         };
-        let read = |path: &str| fs::read_to_string(folder.path().join(path)).unwrap();
+        let read = |path: &str| fs::read_to_string(directory.path().join(path)).unwrap();
         with("kubepods", &["cpu.weight", "cpu.max", "memory.max", "pids.max"]);
-        cgroups(folder.path(), true, false).set("kubepods", &limits).unwrap();
+        cgroups(directory.path(), true, false).set("kubepods", &limits).unwrap();
         assert_eq!((read("kubepods/cpu.weight"), read("kubepods/cpu.max")), ("39".into(), "max 100000".into()));
         assert_eq!((read("kubepods/memory.max"), read("kubepods/pids.max")), ("4096".into(), String::new()));
 
         with("cpu/kubepods", &["cpu.shares", "cpu.cfs_quota_us"]);
         with("memory/kubepods", &["memory.limit_in_bytes"]);
-        cgroups(folder.path(), false, false).set("kubepods", &limits).unwrap();
+        cgroups(directory.path(), false, false).set("kubepods", &limits).unwrap();
         assert_eq!(
             (read("cpu/kubepods/cpu.shares"), read("cpu/kubepods/cpu.cfs_quota_us")),
             ("1024".into(), "-1".into())
@@ -342,7 +347,7 @@ mod tests {
 
         let limited = Limits { quota: Some(50_000), ..limits };
         for (enforced, quota) in [(true, "50000 100000"), (false, "max 100000")] {
-            cgroups(folder.path(), true, false).with_cpu_quota(enforced).set("kubepods", &limited).unwrap();
+            cgroups(directory.path(), true, false).with_cpu_quota(enforced).set("kubepods", &limited).unwrap();
             assert_eq!(read("kubepods/cpu.max"), quota);
         }
     }

@@ -1,4 +1,5 @@
-//! Slices, made and changed by systemd. It overwrites what others write into a slice's files, at the latest on a reload.
+//! The systemd cgroup driver. Slices are created and changed through systemd, because it overwrites what others write
+//! into a slice's files, at the latest on a reload.
 
 use std::{
     io,
@@ -7,20 +8,27 @@ use std::{
 };
 
 use super::{
-    Limits,
     dbus::{Connection, Error, Value},
     weight,
 };
-use crate::pod::resources::PERIOD;
+use crate::spec::resources::{Limits, PERIOD};
 
 const SOCKET: &str = "/run/systemd/private";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 const UNIT_EXISTS: &str = "org.freedesktop.systemd1.UnitExists";
 const NO_SUCH_UNIT: &str = "org.freedesktop.systemd1.NoSuchUnit";
-/// What starting or stopping a slice may take.
-const JOB: Duration = Duration::from_secs(30);
+/// How long starting or stopping a slice may take.
+const JOB_TIMEOUT: Duration = Duration::from_secs(30);
 const INFINITY: u64 = u64::MAX;
+
+#[derive(Debug, thiserror::Error)]
+#[error("systemd ({}): {unit}: {source}", socket.display())]
+struct UnitError {
+    socket: PathBuf,
+    unit: String,
+    source: Error,
+}
 
 #[derive(Clone, Debug)]
 pub struct Systemd {
@@ -50,11 +58,11 @@ impl Systemd {
         })
     }
 
-    /// systemd kills what still runs in the slice.
+    /// Stops the slice. systemd kills whatever still runs in it.
     pub fn stop(&self, path: &str) -> io::Result<()> {
         let unit = path.rsplit('/').next().unwrap_or(path);
         self.with_connection(unit, |bus| match manager(bus, "StopUnit", vec![text(unit), text("replace")]) {
-            Err(Error::Refused { name, .. }) if name == NO_SUCH_UNIT => Ok(()),
+            Err(Error::Method { name, .. }) if name == NO_SUCH_UNIT => Ok(()),
             stopping => stopping.and_then(|()| wait(bus, unit, false)),
         })
     }
@@ -62,7 +70,9 @@ impl Systemd {
     /// A connection is cheap, and a kept one would break whenever systemd is upgraded.
     fn with_connection(&self, unit: &str, work: impl FnOnce(&mut Connection) -> Result<(), Error>) -> io::Result<()> {
         let done = Connection::open(&self.socket).map_err(Error::from).and_then(|mut bus| work(&mut bus));
-        done.map_err(|error| io::Error::other(format!("systemd ({}): {unit}: {error}", self.socket.display())))
+        done.map_err(|source| {
+            io::Error::other(UnitError { socket: self.socket.clone(), unit: unit.to_owned(), source })
+        })
     }
 }
 
@@ -80,7 +90,7 @@ fn start(
     ]);
     let auxiliary = Value::Array("(sa(sv))".into(), Vec::new());
     match manager(bus, "StartTransientUnit", vec![text(unit), text("replace"), list(properties), auxiliary]) {
-        Err(Error::Refused { name, .. }) if name == UNIT_EXISTS => {
+        Err(Error::Method { name, .. }) if name == UNIT_EXISTS => {
             manager(bus, "StartUnit", vec![text(unit), text("replace")])?;
         }
         started => started?,
@@ -89,18 +99,18 @@ fn start(
 }
 
 fn wait(bus: &mut Connection, unit: &str, active: bool) -> Result<(), Error> {
-    let (begun, mut pause) = (Instant::now(), Duration::from_millis(1));
+    let (begun, mut backoff) = (Instant::now(), Duration::from_millis(1));
     while is_active(bus, unit)? != active {
-        if begun.elapsed() > JOB {
+        if begun.elapsed() > JOB_TIMEOUT {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the job did not finish").into());
         }
-        std::thread::sleep(pause);
-        pause = (pause * 2).min(Duration::from_millis(200));
+        std::thread::sleep(backoff);
+        backoff = (backoff * 2).min(Duration::from_millis(200));
     }
     Ok(())
 }
 
-/// Asking for a unit's object loads the unit, so this works for slices that systemd does not know yet.
+/// Requesting a unit's object loads the unit, so this works for slices that systemd does not know yet.
 fn is_active(bus: &mut Connection, unit: &str) -> Result<bool, Error> {
     let arguments = vec![text("org.freedesktop.systemd1.Unit"), text("ActiveState")];
     let state = bus.call(&object_path(unit), "org.freedesktop.DBus.Properties", "Get", arguments)?;
@@ -155,6 +165,7 @@ pub fn round_quota(quota: i64) -> i64 {
 mod tests {
     use std::{collections::BTreeMap, fs, os::unix::net::UnixListener, path::Path, sync::Arc};
 
+    use api_types::{Json, core::Pod};
     use parking_lot::Mutex;
     use serde_json::json;
 
@@ -174,14 +185,14 @@ mod tests {
         let (listener, state) = (UnixListener::bind(&socket).unwrap(), units.clone());
         std::thread::spawn(move || {
             for stream in listener.incoming() {
-                let _ = dbus::serve(stream.unwrap(), |path, member, arguments| answer(&state, path, member, arguments));
+                let _ = dbus::serve(stream.unwrap(), |path, member, arguments| handle(&state, path, member, arguments));
             }
         });
         let systemd = Some(Systemd { socket });
         (Cgroups { root: root.to_owned(), unified: true, systemd, ..Cgroups::new(false) }, units)
     }
 
-    fn answer(units: &Units, path: &str, member: &str, arguments: &[Value]) -> Result<Vec<Value>, &'static str> {
+    fn handle(units: &Units, path: &str, member: &str, arguments: &[Value]) -> Result<Vec<Value>, &'static str> {
         use Value::{Array, Bool, Struct, Text, Variant};
         let mut units = units.lock();
         let pairs = |list: &[Value]| -> Vec<(String, Value)> {
@@ -201,7 +212,7 @@ mod tests {
             }
             ("StartTransientUnit", [Text(unit), Text(_), Array(_, properties), Array(auxiliary, _)]) => {
                 assert_eq!((auxiliary.as_str(), units.contains_key(unit)), ("(sa(sv))", false));
-                // As if the administrator had written a unit file for this one.
+                // This slice behaves as if the administrator had written a unit file for it.
                 if unit == "kubepods-besteffort.slice" {
                     return Err(UNIT_EXISTS);
                 }
@@ -217,9 +228,10 @@ mod tests {
         Ok(Vec::new())
     }
 
-    fn pod(memory: &str) -> schema::Object {
+    fn pod(memory: &str) -> Pod {
         let resources = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "1255m", "memory": memory}});
-        json!({"metadata": {"uid": "a-b"}, "spec": {"containers": [{"resources": resources}]}, "status": {"qosClass": "Burstable"}})
+        let spec = json!({"containers": [{"resources": resources}]});
+        Pod::from_json(&json!({"metadata": {"uid": "a-b"}, "spec": spec, "status": {"qosClass": "Burstable"}})).unwrap()
     }
 
     #[test]

@@ -1,44 +1,46 @@
+//! Reads a cgroup's counters, in v1 and v2.
+
 use std::{fs, io, path::Path};
 
 use super::Cgroups;
 
-/// What a group's processes use. Zero for what the machine does not count.
+/// The usage of a cgroup's processes. A counter that the machine lacks is zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Nanoseconds of processors since the group was made.
+    /// The CPU time since the cgroup was created, in nanoseconds.
     pub cpu: u64,
     pub memory: u64,
-    /// Without what the kernel could drop at once.
+    /// The memory usage without inactive file pages, which the kernel can drop at once.
     pub working_set: u64,
     pub rss: u64,
     pub page_faults: u64,
     pub major_page_faults: u64,
-    /// Zero for none.
+    /// Zero if there is no limit.
     pub memory_limit: u64,
     pub processes: u64,
     pub threads: u64,
-    /// How often the kernel has ended something because memory was short.
-    pub kills: u64,
+    /// The number of processes that the OOM killer has killed.
+    pub oom_kills: u64,
     pub swap: u64,
 }
 
-/// Limits from here on are none.
+/// cgroup v1 reports the absence of a limit as a value above this.
 const UNLIMITED: u64 = 1 << 62;
 
 impl Cgroups {
     pub fn usage(&self, path: &str) -> io::Result<Usage> {
-        let folder = |controller: &str| {
+        let directory = |controller: &str| {
             if self.unified { self.root.join(path) } else { self.root.join(controller).join(path) }
         };
-        let (cpu, memory, pids) = (folder("cpuacct"), folder("memory"), folder("pids"));
+        let (cpu, memory, pids) = (directory("cpuacct"), directory("memory"), directory("pids"));
         if !memory.exists() {
             return Err(io::ErrorKind::NotFound.into());
         }
         let stat = fs::read_to_string(memory.join("memory.stat")).unwrap_or_default();
         let counted = |name: &str| field(&stat, name);
         let (processes, threads) = (processes(&memory), number(&pids.join("pids.current")));
-        let kills = if self.unified { "memory.events" } else { "memory.oom_control" };
-        let kills = field(&fs::read_to_string(memory.join(kills)).unwrap_or_default(), "oom_kill");
+        let oom_kills = if self.unified { "memory.events" } else { "memory.oom_control" };
+        let oom_kills = field(&fs::read_to_string(memory.join(oom_kills)).unwrap_or_default(), "oom_kill");
         if self.unified {
             let used = number(&memory.join("memory.current"));
             let cpu = fs::read_to_string(cpu.join("cpu.stat")).unwrap_or_default();
@@ -53,7 +55,7 @@ impl Cgroups {
                 swap: number(&memory.join("memory.swap.current")),
                 processes,
                 threads,
-                kills,
+                oom_kills,
             });
         }
         let used = number(&memory.join("memory.usage_in_bytes"));
@@ -70,11 +72,11 @@ impl Cgroups {
             swap: counted("total_swap"),
             processes,
             threads,
-            kills,
+            oom_kills,
         })
     }
 
-    /// The group that the runtime has made for a container below its pod's.
+    /// The path of the cgroup that the runtime has created for a container below its pod's.
     pub fn of_container(&self, pod: &str, id: &str) -> Option<String> {
         let tree = if self.unified { self.root.clone() } else { self.root.join("memory") };
         let names =
@@ -82,23 +84,23 @@ impl Cgroups {
         names.into_iter().map(|name| format!("{pod}/{name}")).find(|path| tree.join(path).exists())
     }
 
-    /// Some process of the group or of those right below it.
-    pub fn a_process(&self, path: &str) -> Option<u32> {
-        let folder = if self.unified { self.root.join(path) } else { self.root.join("memory").join(path) };
-        let below = fs::read_dir(&folder).into_iter().flatten().flatten().map(|entry| entry.path());
-        let mut groups = std::iter::once(folder.clone()).chain(below.filter(|path| path.is_dir()));
-        groups.find_map(|group| fs::read_to_string(group.join("cgroup.procs")).ok()?.lines().next()?.parse().ok())
+    /// Any process of the cgroup or its direct children.
+    pub fn any_process(&self, path: &str) -> Option<u32> {
+        let directory = if self.unified { self.root.join(path) } else { self.root.join("memory").join(path) };
+        let below = fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        let mut cgroups = std::iter::once(directory.clone()).chain(below.filter(|path| path.is_dir()));
+        cgroups.find_map(|cgroup| fs::read_to_string(cgroup.join("cgroup.procs")).ok()?.lines().next()?.parse().ok())
     }
 }
 
-/// Of the group and those below it.
-fn processes(folder: &Path) -> u64 {
-    let own = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default().lines().count() as u64;
-    let below = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+/// Counts the processes of the cgroup and its descendants.
+fn processes(directory: &Path) -> u64 {
+    let own = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default().lines().count() as u64;
+    let below = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     own + below.filter(|path| path.is_dir()).map(|path| processes(&path)).sum::<u64>()
 }
 
-/// Zero for `max` and for a file that is not there.
+/// Reads a number. It is zero for `max` and for a missing file.
 fn number(path: &Path) -> u64 {
     fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }

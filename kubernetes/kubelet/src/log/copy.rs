@@ -1,4 +1,4 @@
-//! Sends what somebody wants to see of a log.
+//! Reads the requested part of a log, and follows it.
 
 use std::{
     fs::File,
@@ -20,54 +20,54 @@ use super::{
 use crate::time::Time;
 
 const BLOCK: usize = 64 << 10;
-/// A line of a log file is never longer: runtimes cut before.
-const LONGEST_LINE: usize = 1 << 20;
-/// A rotated file counts as complete after this long without news, in case its closing was not seen.
-const QUIET: Duration = Duration::from_secs(5);
+/// No line of a log file is longer, because runtimes split lines before that.
+const MAX_LINE_LENGTH: usize = 1 << 20;
+/// A rotated file counts as complete after this long without a write, in case its closing was not seen.
+const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
-/// Which part of a log, and how it is shown.
+/// Selects a part of a log and its format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Excerpt {
-    /// Lines from the end.
+pub struct LogOptions {
+    /// The number of lines from the end.
     pub tail: Option<u64>,
-    /// Nothing older.
+    /// Older lines are skipped.
     pub since: Time,
-    /// Bytes at most.
+    /// The most bytes to send.
     pub limit: Option<u64>,
     pub timestamps: bool,
-    /// None: both.
+    /// `None` selects both streams.
     pub stream: Option<Stream>,
 }
 
-/// Sends the log, and what is added to it until `ended`. Ends sooner when nobody receives any more.
+/// Sends the log, and with `ended` also what is appended until then. It stops early if the receiver is dropped.
 pub async fn copy(
     path: &Path,
-    excerpt: &Excerpt,
+    options: &LogOptions,
     ended: Option<impl Future<Output = ()>>,
     out: &mpsc::Sender<Bytes>,
 ) -> io::Result<()> {
     let mut file = files::open(path).await?;
-    if let Some(lines) = excerpt.tail {
+    if let Some(lines) = options.tail {
         let start = tail(&mut file, lines)?;
         file.seek(SeekFrom::Start(start))?;
     }
     let mut writer =
-        Writer { excerpt, left: excerpt.limit, in_line: false, lines: excerpt.tail.filter(|_| ended.is_none()) };
+        Writer { options, left: options.limit, in_line: false, lines: options.tail.filter(|_| ended.is_none()) };
     let Some(ended) = ended else {
         return to_end(&mut file, &mut Vec::new(), &mut writer, out).await.map(drop);
     };
-    let news = Notify::new();
+    let changed = Notify::new();
     let (tracker, first, later) = Tracker::new(path, file)?;
     tokio::select! {
-        failed = tracker.run(&news) => failed,
-        done = follow(first, later, &news, ended, &mut writer, out) => done,
+        failed = tracker.run(&changed) => failed,
+        done = follow(first, later, &changed, ended, &mut writer, out) => done,
     }
 }
 
 async fn follow(
     mut part: Part,
     mut later: mpsc::Receiver<Part>,
-    news: &Notify,
+    changed: &Notify,
     ended: impl Future<Output = ()>,
     writer: &mut Writer<'_>,
     out: &mpsc::Sender<Bytes>,
@@ -97,9 +97,10 @@ async fn follow(
                 }
                 rotated.get_or_insert_with(Instant::now);
             }
+            let deadline = rotated.unwrap_or_else(Instant::now) + QUIET_PERIOD;
             tokio::select! {
-                () = news.notified() => {}
-                () = sleep_until(rotated.unwrap_or_else(Instant::now) + QUIET), if rotated.is_some() => quiet = true,
+                () = changed.notified() => {}
+                () = sleep_until(deadline), if rotated.is_some() => quiet = true,
                 () = &mut ended => over = true,
                 () = out.closed() => return Ok(()),
             }
@@ -107,7 +108,7 @@ async fn follow(
     }
 }
 
-/// False if no more is wanted.
+/// Sends the file up to its current end. Returns false if no more output is wanted.
 async fn to_end(
     file: &mut File,
     read: &mut Vec<u8>,
@@ -121,28 +122,28 @@ async fn to_end(
             return Ok(true);
         }
         read.extend_from_slice(&block[..length]);
-        let (text, more) = writer.show(read);
+        let (text, more) = writer.render(read);
         if !text.is_empty() && out.send(text.into()).await.is_err() || !more {
             return Ok(false);
         }
-        if read.len() > LONGEST_LINE {
+        if read.len() > MAX_LINE_LENGTH {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a line of the log has no end"));
         }
     }
 }
 
 struct Writer<'a> {
-    excerpt: &'a Excerpt,
+    options: &'a LogOptions,
     left: Option<u64>,
-    /// The last piece had no line end.
+    /// Whether the last entry was a partial line.
     in_line: bool,
-    /// Lines still to come.
+    /// The number of lines still to send.
     lines: Option<u64>,
 }
 
 impl Writer<'_> {
-    /// Takes whole lines from the front and gives what is to be seen of them. False: that was all.
-    fn show(&mut self, read: &mut Vec<u8>) -> (Vec<u8>, bool) {
+    /// Consumes the complete lines in `read` and returns their output, and whether more is wanted.
+    fn render(&mut self, read: &mut Vec<u8>) -> (Vec<u8>, bool) {
         let (mut text, mut done) = (Vec::new(), 0);
         let mut more = self.lines != Some(0) && self.left != Some(0);
         while more && let Some(end) = read[done..].iter().position(|byte| *byte == b'\n') {
@@ -160,12 +161,12 @@ impl Writer<'_> {
     }
 
     fn add(&mut self, line: Line, text: &mut Vec<u8>) {
-        let wanted = self.excerpt.stream.is_none_or(|stream| stream == line.stream);
-        if !wanted || (self.excerpt.since != Time(0) && Time::parse(line.time) < self.excerpt.since) {
+        let wanted = self.options.stream.is_none_or(|stream| stream == line.stream);
+        if !wanted || (self.options.since != Time(0) && Time::parse(line.time) < self.options.since) {
             return;
         }
         let from = text.len();
-        if self.excerpt.timestamps && !self.in_line {
+        if self.options.timestamps && !self.in_line {
             text.extend_from_slice(line.full_time().as_bytes());
             text.push(b' ');
         }
@@ -179,7 +180,7 @@ impl Writer<'_> {
     }
 }
 
-/// Where the last lines begin.
+/// The offset at which the last `lines` lines begin.
 fn tail(file: &mut File, lines: u64) -> io::Result<u64> {
     let mut end = file.seek(SeekFrom::End(0))?;
     if lines == 0 {
@@ -192,7 +193,7 @@ fn tail(file: &mut File, lines: u64) -> io::Result<u64> {
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(block)?;
         for (index, _) in block.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
-            // The first one ends the last line.
+            // The first newline from the end terminates the last line.
             if found == lines {
                 return Ok(start + index as u64 + 1);
             }
@@ -212,12 +213,12 @@ mod tests {
     const LOG: &str = "2026-01-01T00:00:01Z stdout F one\n2026-01-01T00:00:02Z stderr P tw\n\
                        2026-01-01T00:00:02Z stderr F o\n2026-01-01T00:00:03Z stdout F three\n";
 
-    async fn shown(excerpt: Excerpt) -> String {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("0.log");
+    async fn output(options: LogOptions) -> String {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("0.log");
         fs::write(&path, LOG).unwrap();
         let (sender, receiver) = mpsc::channel(16);
-        copy(&path, &excerpt, None::<future::Ready<()>>, &sender).await.unwrap();
+        copy(&path, &options, None::<future::Ready<()>>, &sender).await.unwrap();
         drop(sender);
         text(receiver).await
     }
@@ -231,36 +232,36 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn excerpts() {
-        assert_eq!(shown(Excerpt::default()).await, "one\ntwo\nthree\n");
-        assert_eq!(shown(Excerpt { tail: Some(1), ..Default::default() }).await, "three\n");
-        assert_eq!(shown(Excerpt { tail: Some(0), ..Default::default() }).await, "");
-        assert_eq!(shown(Excerpt { tail: Some(9), ..Default::default() }).await, "one\ntwo\nthree\n");
-        assert_eq!(shown(Excerpt { limit: Some(5), ..Default::default() }).await, "one\nt");
-        assert_eq!(shown(Excerpt { stream: Some(Stream::Stderr), ..Default::default() }).await, "two\n");
+    async fn options_select_lines() {
+        assert_eq!(output(LogOptions::default()).await, "one\ntwo\nthree\n");
+        assert_eq!(output(LogOptions { tail: Some(1), ..Default::default() }).await, "three\n");
+        assert_eq!(output(LogOptions { tail: Some(0), ..Default::default() }).await, "");
+        assert_eq!(output(LogOptions { tail: Some(9), ..Default::default() }).await, "one\ntwo\nthree\n");
+        assert_eq!(output(LogOptions { limit: Some(5), ..Default::default() }).await, "one\nt");
+        assert_eq!(output(LogOptions { stream: Some(Stream::Stderr), ..Default::default() }).await, "two\n");
         let since = Time::parse("2026-01-01T00:00:02Z");
         assert_eq!(
-            shown(Excerpt { since, timestamps: true, ..Default::default() }).await,
+            output(LogOptions { since, timestamps: true, ..Default::default() }).await,
             "2026-01-01T00:00:02.000000000Z two\n2026-01-01T00:00:03.000000000Z three\n"
         );
     }
 
     #[tokio::test]
-    async fn follows_an_exchanged_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("0.log");
+    async fn a_rotated_file_is_followed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("0.log");
         let line = |text: &str| format!("2026-01-01T00:00:01Z stdout F {text}\n");
         let mut old = File::create(&path).unwrap();
         old.write_all(line("old").as_bytes()).unwrap();
         let (sender, mut receiver) = mpsc::channel(16);
         let (end, ended) = tokio::sync::oneshot::channel::<()>();
-        let (from, excerpt) = (path.clone(), Excerpt::default());
+        let (from, options) = (path.clone(), LogOptions::default());
         let copying = tokio::spawn(async move {
             let ended = async { drop(ended.await) };
-            copy(&from, &excerpt, Some(ended), &sender).await.unwrap();
+            copy(&from, &options, Some(ended), &sender).await.unwrap();
         });
         assert_eq!(receiver.recv().await.unwrap(), "old\n");
-        fs::rename(&path, folder.path().join("0.log.1")).unwrap();
+        fs::rename(&path, directory.path().join("0.log.1")).unwrap();
         fs::write(&path, line("new")).unwrap();
         // As containerd does, the writer finishes the old file after it has begun the new one.
         for late in ["late", "later"] {

@@ -16,8 +16,8 @@ use futures::StreamExt;
 use inotify::{EventMask, EventStream, Inotify, WatchDescriptor, WatchMask};
 use tokio::sync::{Notify, mpsc};
 
-/// How many rotations a reader may be behind without losing lines. Its files keep their disk space that long.
-const BEHIND: usize = 8;
+/// How many rotations a reader may fall behind without losing lines. The files keep their disk space that long.
+const MAX_ROTATIONS_BEHIND: usize = 8;
 
 /// Opens a log, which is missing for a moment during each rotation.
 pub async fn open(path: &Path) -> io::Result<File> {
@@ -55,19 +55,19 @@ pub struct Tracker {
 }
 
 impl Tracker {
-    /// Also returns the first part, and where the later ones arrive.
+    /// Also returns the first part, and a receiver for the later ones.
     pub fn new(path: &Path, first: File) -> io::Result<(Self, Part, mpsc::Receiver<Part>)> {
         let events = Inotify::init()?.into_event_stream([0; 1024])?;
         let directory = path.parent().unwrap_or(Path::new("."));
         events.watches().add(directory, WatchMask::CREATE | WatchMask::MOVED_TO)?;
-        let (later, parts) = mpsc::channel(BEHIND);
+        let (later, parts) = mpsc::channel(MAX_ROTATIONS_BEHIND);
         let mut tracker = Self { path: path.into(), events, newest: first.try_clone()?, unclosed: Vec::new(), later };
         let first = tracker.watch(first)?;
         Ok((tracker, first, parts))
     }
 
     fn watch(&mut self, file: File) -> io::Result<Part> {
-        // By descriptor, since the file may have been renamed already.
+        // The watch goes through the descriptor, since the file may have been renamed already.
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let watch = self.events.watches().add(path, WatchMask::MODIFY | WatchMask::CLOSE_WRITE)?;
         let closed = Arc::new(AtomicBool::new(false));
@@ -76,8 +76,8 @@ impl Tracker {
         Ok(Part { file, closed })
     }
 
-    /// Notifies `news` of each change. Returns only with an error.
-    pub async fn run(mut self, news: &Notify) -> io::Result<()> {
+    /// Notifies `changed` of each change. Returns only with an error.
+    pub async fn run(mut self, changed: &Notify) -> io::Result<()> {
         loop {
             let newest = self.newest.metadata()?.ino();
             if self.later.capacity() > 0
@@ -89,7 +89,7 @@ impl Tracker {
                 let part = self.watch(file)?;
                 let _ = self.later.try_send(part);
             }
-            news.notify_one();
+            changed.notify_one();
             let event = tokio::select! {
                 event = self.events.next() => event.ok_or(io::ErrorKind::BrokenPipe)??,
                 _ = self.later.reserve(), if self.later.capacity() == 0 => continue,

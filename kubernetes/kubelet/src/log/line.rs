@@ -1,9 +1,11 @@
+//! The lines of a CRI log file.
+
 /// One line of a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Line<'a> {
     pub time: &'a str,
     pub stream: Stream,
-    /// What the container wrote, with its line end if it had one.
+    /// What the container wrote, with its newline if it had one.
     pub text: &'a [u8],
 }
 
@@ -14,7 +16,7 @@ pub enum Stream {
 }
 
 impl<'a> Line<'a> {
-    /// Of a line with its end.
+    /// Parses a line that includes its newline.
     pub fn parse(line: &'a [u8]) -> Option<Self> {
         let mut parts = line.splitn(4, |byte| *byte == b' ');
         let time = std::str::from_utf8(parts.next()?).ok()?;
@@ -24,9 +26,9 @@ impl<'a> Line<'a> {
             _ => return None,
         };
         // More tags may follow the first after a colon.
-        let goes_on = parts.next()?.split(|byte| *byte == b':').next() == Some(b"P");
+        let is_partial = parts.next()?.split(|byte| *byte == b':').next() == Some(b"P");
         let text = parts.next()?;
-        Some(Self { time, stream, text: if goes_on { text.strip_suffix(b"\n").unwrap_or(text) } else { text } })
+        Some(Self { time, stream, text: if is_partial { text.strip_suffix(b"\n").unwrap_or(text) } else { text } })
     }
 
     /// The time with all nine digits of its nanoseconds, as `kubectl logs --timestamps` shows it.
@@ -43,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines() {
+    fn full_and_partial_lines_are_parsed() {
         let line = Line::parse(b"2026-01-02T03:04:05.12Z stdout F a b\n").unwrap();
         assert_eq!((line.stream, line.text), (Stream::Stdout, &b"a b\n"[..]));
         assert_eq!(line.full_time(), "2026-01-02T03:04:05.120000000Z");

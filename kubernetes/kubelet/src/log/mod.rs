@@ -1,10 +1,10 @@
-//! Containers' log files, as runtimes write them: `<time> stdout|stderr F|P <text>`, where P says that the line goes on.
+//! Container log files in CRI's format: `<time> stdout|stderr F|P <text>`, where P marks a partial line.
 
 mod copy;
 mod files;
 mod line;
 mod rotate;
 
-pub use copy::{Excerpt, copy};
+pub use copy::{LogOptions, copy};
 pub use line::{Line, Stream};
-pub use rotate::{keep_small, remove};
+pub use rotate::{remove, rotate_logs};

@@ -1,5 +1,4 @@
-//! Keeps containers' logs from filling the disk. The names are the stock ones: `0.log.20060102-150405`, and `.gz` for all but
-//! the newest of them.
+//! Log rotation. The file names are upstream's: `0.log.20060102-150405`, with `.gz` for all but the newest.
 
 use std::{
     fs::{self, File},
@@ -9,42 +8,42 @@ use std::{
 };
 
 use flate2::{Compression, write::GzEncoder};
-use schema::ObjectExt;
+
 use time::{OffsetDateTime, macros::format_description};
 use tracing::{debug, warn};
 
-use crate::{host::Host, pod::config::log_directory};
+use crate::{host::Host, paths::log_directory, spec};
 
-/// Runs until the caller drops it.
-pub async fn keep_small(host: Arc<Host>) {
+/// Runs until the caller drops the future.
+pub async fn rotate_logs(host: Arc<Host>) {
     let options = &host.options;
     loop {
         tokio::time::sleep(options.log_interval).await;
-        for (id, path) in running(&host) {
+        for (id, path) in running_logs(&host) {
             let reopen =
                 async { host.runtime.reopen_log(&id).await.map_err(|status| io::Error::other(status.message())) };
             if let Err(error) = rotate(&path, options.log_size, options.log_files, reopen).await {
-                warn!(log = %path.display(), %error, "the log goes on growing");
+                warn!(log = %path.display(), %error, "failed to rotate a log");
             }
         }
     }
 }
 
-/// `reopen` has the runtime continue in a new file at the log's path.
+/// `reopen` makes the runtime continue in a new file at the log's path.
 async fn rotate(log: &Path, size: u64, files: usize, reopen: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     match fs::metadata(log) {
         Ok(found) if found.len() < size => return Ok(()),
         Ok(_) => {}
-        // An interrupted rotation, or somebody removed it. The runtime still writes to the old file.
+        // A rotation was interrupted, or the file was removed. The runtime still writes to the old file.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // It also fails for a container that has just ended.
+            // Reopening also fails for a container that has just exited.
             let _ = reopen.await.inspect_err(|error| debug!(log = %log.display(), %error, "missing log not reopened"));
             return Ok(());
         }
         Err(error) => return Err(error),
     }
     let path = log.to_owned();
-    let renamed = tokio::task::spawn_blocking(move || put_away(&path, files)).await??;
+    let renamed = tokio::task::spawn_blocking(move || archive(&path, files)).await??;
     let reopened = reopen.await;
     // A call that timed out may have succeeded.
     if reopened.is_err() && !log.exists() {
@@ -53,36 +52,36 @@ async fn rotate(log: &Path, size: u64, files: usize, reopen: impl Future<Output 
     reopened
 }
 
-fn running(host: &Host) -> Vec<(String, PathBuf)> {
+fn running_logs(host: &Host) -> Vec<(String, PathBuf)> {
     let mut logs = Vec::new();
-    for pod in host.shown.list() {
-        let folder = log_directory(&host.options, &pod);
-        for list in ["/status/containerStatuses", "/status/initContainerStatuses", "/status/ephemeralContainerStatuses"]
-        {
-            for status in pod.items(list).iter().filter(|status| status["state"].get("running").is_some()) {
-                let Some((_, id)) = status.text("/containerID").split_once("://") else { continue };
-                let restarts = status.int("/restartCount").unwrap_or(0);
-                logs.push((id.to_owned(), folder.join(status.text("/name")).join(format!("{restarts}.log"))));
-            }
+    for pod in host.status_cache.list() {
+        let directory = log_directory(&host.options, &pod);
+        for status in spec::container_statuses(&pod).filter(|status| status.state.running.is_some()) {
+            let Some((_, id)) = status.container_id.split_once("://") else { continue };
+            logs.push((
+                id.to_owned(),
+                directory.join(status.name.as_str()).join(format!("{}.log", status.restart_count)),
+            ));
         }
     }
     logs
 }
 
-/// Older parts of a log, the oldest first.
-fn parts(log: &Path) -> Vec<PathBuf> {
+/// The rotated files of a log, oldest first.
+fn rotated_files(log: &Path) -> Vec<PathBuf> {
     let start = format!("{}.", log.file_name().unwrap_or_default().to_string_lossy());
-    let entries = log.parent().and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
+    let entries = log.parent().and_then(|directory| fs::read_dir(directory).ok()).into_iter().flatten().flatten();
     let own = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&start));
     let mut parts: Vec<PathBuf> = own.map(|entry| entry.path()).collect();
     parts.sort();
     parts
 }
 
-/// Renames the log, packs the one before, and leaves room for so many files at most. Returns the new name.
-fn put_away(log: &Path, files: usize) -> io::Result<PathBuf> {
-    let mut old = parts(log);
-    // The current one and the one from before stay as they are.
+/// Renames the log, compresses the earlier files, and removes the oldest so that at most `files` remain. Returns the
+/// new name.
+fn archive(log: &Path, files: usize) -> io::Result<PathBuf> {
+    let mut old = rotated_files(log);
+    // Two of the files are the one that is renamed now and its successor.
     let surplus = old.len().saturating_sub(files.saturating_sub(2));
     for part in old.drain(..surplus) {
         fs::remove_file(part)?;
@@ -90,9 +89,9 @@ fn put_away(log: &Path, files: usize) -> io::Result<PathBuf> {
     for part in old.iter().filter(|part| part.extension().is_none_or(|end| end != "gz")) {
         let mut name = part.clone().into_os_string();
         name.push(".gz");
-        let mut packed = GzEncoder::new(File::create(&name)?, Compression::default());
-        io::copy(&mut File::open(part)?, &mut packed)?;
-        packed.finish()?;
+        let mut compressed = GzEncoder::new(File::create(&name)?, Compression::default());
+        io::copy(&mut File::open(part)?, &mut compressed)?;
+        compressed.finish()?;
         fs::remove_file(part)?;
     }
     let stamp = format_description!("[year][month][day]-[hour][minute][second]");
@@ -104,16 +103,16 @@ fn put_away(log: &Path, files: usize) -> io::Result<PathBuf> {
     Ok(name.into())
 }
 
-/// Removes the log of a container that is gone, with all its parts.
+/// Removes the log of a container that is gone, with its rotated files.
 pub fn remove(log: &Path) {
     if log.as_os_str().is_empty() {
         return;
     }
-    for part in parts(log).into_iter().chain([log.to_owned()]) {
+    for part in rotated_files(log).into_iter().chain([log.to_owned()]) {
         if let Err(error) = fs::remove_file(&part)
             && error.kind() != io::ErrorKind::NotFound
         {
-            warn!(log = %part.display(), %error, "log not removed");
+            warn!(log = %part.display(), %error, "failed to remove a log");
         }
     }
 }
@@ -123,22 +122,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_files_at_most() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = folder.path().join("0.log");
+    fn the_oldest_files_are_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("0.log");
         for name in ["0.log", "0.log.20260101-000000.gz", "0.log.20260102-000000.gz", "0.log.20260103-000000", "1.log"]
         {
-            fs::write(folder.path().join(name), name).unwrap();
+            fs::write(directory.path().join(name), name).unwrap();
         }
-        put_away(&log, 4).unwrap();
+        archive(&log, 4).unwrap();
         let mut left: Vec<String> =
-            parts(&log).iter().map(|part| part.file_name().unwrap().to_string_lossy().into()).collect();
+            rotated_files(&log).iter().map(|part| part.file_name().unwrap().to_string_lossy().into()).collect();
         let newest = left.pop().unwrap();
         assert_eq!(left, ["0.log.20260102-000000.gz", "0.log.20260103-000000.gz"]);
-        assert_eq!(fs::read_to_string(folder.path().join(newest)).unwrap(), "0.log");
+        assert_eq!(fs::read_to_string(directory.path().join(newest)).unwrap(), "0.log");
         assert!(!log.exists());
         remove(&log);
-        assert_eq!((parts(&log).len(), folder.path().join("1.log").exists()), (0, true));
+        assert_eq!((rotated_files(&log).len(), directory.path().join("1.log").exists()), (0, true));
     }
 
     #[tokio::test]
@@ -147,9 +146,9 @@ mod tests {
         let log = directory.path().join("0.log");
         fs::write(&log, "full").unwrap();
         rotate(&log, 4, 5, async { Err(io::Error::other("the runtime is down")) }).await.unwrap_err();
-        assert_eq!((fs::read_to_string(&log).unwrap().as_str(), parts(&log).len()), ("full", 0));
+        assert_eq!((fs::read_to_string(&log).unwrap().as_str(), rotated_files(&log).len()), ("full", 0));
         rotate(&log, 4, 5, async { fs::write(&log, "") }).await.unwrap();
-        assert_eq!((fs::read_to_string(&log).unwrap().as_str(), parts(&log).len()), ("", 1));
+        assert_eq!((fs::read_to_string(&log).unwrap().as_str(), rotated_files(&log).len()), ("", 1));
 
         fs::remove_file(&log).unwrap();
         rotate(&log, 4, 5, async { fs::write(&log, "") }).await.unwrap();

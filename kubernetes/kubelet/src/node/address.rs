@@ -7,10 +7,10 @@ use tokio::net::{UdpSocket, lookup_host};
 use crate::{Error, Options};
 
 /// Documentation addresses, which only the default route covers.
-const ELSEWHERE: [IpAddr; 2] =
+const DEFAULT_ROUTE_TARGETS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1))];
 
-/// `--node-ip=0.0.0.0` and `--node-ip=::` only choose a family.
+/// Whether `--node-ip` gives the addresses. `0.0.0.0` and `::` only choose a family.
 pub fn is_fixed(options: &Options) -> bool {
     options.node_ips.first().is_some_and(|address| !address.is_unspecified())
 }
@@ -27,7 +27,8 @@ fn is_usable(address: &IpAddr) -> bool {
     !address.is_loopback() && !address.is_unspecified() && !link_local
 }
 
-/// Those given, else this machine's address that the node's name resolves to, else that of the default route.
+/// Chooses the addresses of `--node-ip`, else the local address that the node's name resolves to, else the source
+/// address of the default route.
 pub async fn choose(options: &Options) -> Result<Vec<IpAddr>, Error> {
     if is_fixed(options) {
         return Ok(options.node_ips.clone());
@@ -35,7 +36,7 @@ pub async fn choose(options: &Options) -> Result<Vec<IpAddr>, Error> {
     let named = lookup_host((options.node_name.as_str(), 0)).await.into_iter().flatten().map(|found| found.ip());
     let local = local()?;
     let mut found: Vec<IpAddr> = named.filter(|address| local.contains(address)).collect();
-    for target in ELSEWHERE {
+    for target in DEFAULT_ROUTE_TARGETS {
         found.extend(source_towards(target).await.ok());
     }
     found.retain(is_usable);
@@ -52,7 +53,8 @@ async fn source_towards(target: IpAddr) -> std::io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// Whether the machine has lost the chosen address and has another. A further address or a new route changes nothing.
+/// Whether the machine has lost the chosen address and has another. An additional address or a new route changes
+/// nothing.
 pub async fn has_changed(options: &Options, current: &[IpAddr]) -> bool {
     !is_fixed(options)
         && local().is_ok_and(|local| current.iter().any(|address| !local.contains(address)))

@@ -1,12 +1,14 @@
-//! What this machine is.
+//! Facts about the machine: its identity, memory and file systems.
 
-use std::{fs, io, os::unix::ffi::OsStrExt, path::Path};
+use std::{fs, io, path::Path};
 
-/// Read once at the start.
+use procfs::{Current, Meminfo};
+
+/// The facts that are read once at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
     pub cpus: i64,
-    /// Bytes.
+    /// The memory capacity in bytes.
     pub memory: i64,
     pub machine_id: String,
     pub system_uuid: String,
@@ -26,7 +28,7 @@ impl Machine {
         let machine_id = first(&["/etc/machine-id", "/var/lib/dbus/machine-id"]);
         Ok(Self {
             cpus: i64::try_from(std::thread::available_parallelism()?.get()).map_err(io::Error::other)?,
-            memory: memory("MemTotal")?,
+            memory: saturate(Meminfo::current().map_err(io::Error::other)?.mem_total),
             system_uuid: match first(&["/sys/class/dmi/id/product_uuid", "/proc/device-tree/vm,uuid"]) {
                 text if text.is_empty() => machine_id.clone(),
                 text => text,
@@ -39,42 +41,35 @@ impl Machine {
     }
 }
 
-/// A line of /proc/meminfo in bytes.
-pub fn memory(line: &str) -> io::Result<i64> {
-    let table = fs::read_to_string("/proc/meminfo")?;
-    let value = table.lines().find_map(|text| text.strip_prefix(line)?.strip_prefix(':')?.split_whitespace().next());
-    let kilobytes: i64 = value.unwrap_or("0").parse().map_err(io::Error::other)?;
-    Ok(kilobytes * 1024)
+/// The swap space in bytes, or zero if it is unknown.
+pub fn swap_capacity() -> i64 {
+    Meminfo::current().map_or(0, |memory| saturate(memory.swap_total))
 }
 
-/// Room and files of the file system that holds a path.
+/// Converts a counter of the kernel to the signed type of resource amounts.
+pub fn saturate(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+/// The bytes and inodes of a file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Disk {
     pub capacity: i64,
     pub free: i64,
-    /// Free, and not only for root.
+    /// The free bytes that are not reserved for root.
     pub available: i64,
     pub inodes: i64,
     pub inodes_free: i64,
 }
 
 pub fn disk(path: &Path) -> io::Result<Disk> {
-    let path = std::ffi::CString::new(path.as_os_str().as_bytes()).map_err(io::Error::other)?;
-    // SAFETY: zeroes are a valid `statvfs`, and the text ends with zero.
-    let found = unsafe {
-        let mut found: libc::statvfs = std::mem::zeroed();
-        if libc::statvfs(path.as_ptr(), &raw mut found) != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        found
-    };
-    let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(found.f_frsize)).unwrap_or(i64::MAX);
-    let count = |files: u64| i64::try_from(files).unwrap_or(i64::MAX);
+    let found = rustix::fs::statvfs(path)?;
+    let bytes = |blocks: u64| saturate(blocks.saturating_mul(found.f_frsize));
     Ok(Disk {
         capacity: bytes(found.f_blocks),
         free: bytes(found.f_bfree),
         available: bytes(found.f_bavail),
-        inodes: count(found.f_files),
-        inodes_free: count(found.f_favail),
+        inodes: saturate(found.f_files),
+        inodes_free: saturate(found.f_favail),
     })
 }

@@ -1,25 +1,33 @@
-//! The Node object, and the lease that says the node lives.
+//! The Node object, its Lease, and the facts about the machine that they report.
 
 pub mod address;
+mod conditions;
 mod lease;
 pub mod machine;
 pub mod preflight;
 pub mod resolver;
-mod runtime;
+mod runtime_state;
 mod status;
+mod sync;
 
-pub use lease::keep as keep_lease;
-pub use runtime::{Health, follow as follow_runtime};
-pub use status::{Node, allocatable, keep as keep_status, own_labels};
+use api_types::core::ObjectReference;
 
-use schema::Object;
-use serde_json::json;
+pub use lease::renew_lease;
+pub use runtime_state::{RuntimeState, monitor_runtime};
+pub use status::{StatusSources, allocatable, own_labels};
+pub use sync::sync_status;
 
-/// The optional features that this kubelet implements, sorted. The scheduler keeps pods that need others away.
+/// The optional features that this kubelet implements, sorted. The scheduler keeps away pods that need others.
 pub const DECLARED_FEATURES: &[&str] =
     &["InPlacePodVerticalScalingInitContainers", "RestartAllContainersOnContainerExits"];
 
-/// What events about the node name. Its uid is its name, as in the stock kubelet.
-pub fn reference(name: &str) -> Object {
-    json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": name, "uid": name}})
+/// The object that events about the node refer to. As upstream, it has the node's name as its uid.
+pub fn reference(name: &str) -> ObjectReference {
+    ObjectReference {
+        kind: "Node".into(),
+        api_version: "v1".into(),
+        name: name.into(),
+        uid: name.into(),
+        ..ObjectReference::default()
+    }
 }

@@ -1,4 +1,4 @@
-//! What the settings demand of the machine and of this process at the start.
+//! Checks at startup that the machine meets the kubelet's settings.
 
 use std::{fs, path::Path};
 
@@ -16,7 +16,7 @@ const SYSCTLS: [(&str, &str); 6] = [
     ("kernel.keys.root_maxbytes", "25000000"),
 ];
 
-/// `root` is the directory that has `proc` and `sys`.
+/// `root` is the directory that contains `proc` and `sys`.
 pub fn check(options: &Options, root: &Path) -> Result<(), Error> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     // The first line is a heading.
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_name_their_setting() {
+    fn errors_name_their_setting() {
         let root = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
             fs::create_dir_all(root.path().join(path).parent().unwrap()).unwrap();
@@ -55,14 +55,14 @@ mod tests {
         };
         let strict =
             Options { fail_swap_on: true, fail_cgroup_v1: true, protect_kernel_defaults: true, ..Options::default() };
-        let refusal = || check(&strict, root.path()).unwrap_err().to_string();
+        let error = || check(&strict, root.path()).unwrap_err().to_string();
         write("proc/swaps", "Filename Type\n/swap file\n");
         check(&Options::default(), root.path()).unwrap();
-        assert!(refusal().contains("--fail-swap-on"));
+        assert!(error().contains("--fail-swap-on"));
         write("proc/swaps", "Filename Type\n");
-        assert!(refusal().contains("failCgroupV1"));
+        assert!(error().contains("failCgroupV1"));
         write("sys/fs/cgroup/cgroup.controllers", "");
-        assert!(refusal().contains("kernel.panic=10"));
+        assert!(error().contains("kernel.panic=10"));
         for (name, value) in SYSCTLS {
             write(&format!("proc/sys/{}", name.replace('.', "/")), &format!("{value}\n"));
         }

@@ -1,6 +1,10 @@
 //! The resolv.conf that pods inherit.
 
-use std::{fs, net::IpAddr, path::Path};
+use std::{
+    fs, io,
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 
 use crate::Options;
 
@@ -8,15 +12,23 @@ const DEFAULT: &str = "/etc/resolv.conf";
 /// Where local resolvers list the servers that they forward to.
 const UPSTREAM: [&str; 2] = ["/run/systemd/resolve/resolv.conf", "/run/NetworkManager/no-stub-resolv.conf"];
 
-/// The file's text; none if pods inherit nothing. Read for each sandbox, since the network may come up after the kubelet.
-pub fn for_pod(options: &Options, host_network: bool) -> Result<Option<String>, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {source}", path.display())]
+pub struct Error {
+    path: PathBuf,
+    source: io::Error,
+}
+
+/// Returns the file's text, or `None` if pods inherit nothing. It is read for each sandbox, since the network may come
+/// up after the kubelet.
+pub fn for_pod(options: &Options, host_network: bool) -> Result<Option<String>, Error> {
     let Some(path) = &options.resolv_conf else { return Ok(None) };
     // On the host's network a resolver on loopback is reachable, and knows more (split DNS) than its upstream servers.
     let may_replace = !options.resolv_conf_given && !host_network && path == Path::new(DEFAULT);
     read(path, if may_replace { &UPSTREAM } else { &[] }).map(Some)
 }
 
-fn read(path: &Path, alternatives: &[&str]) -> Result<String, String> {
+fn read(path: &Path, alternatives: &[&str]) -> Result<String, Error> {
     let own = fs::read_to_string(path);
     if !own.as_deref().is_ok_and(has_remote_server) {
         let mut others = alternatives.iter().filter_map(|path| fs::read_to_string(path).ok());
@@ -24,7 +36,7 @@ fn read(path: &Path, alternatives: &[&str]) -> Result<String, String> {
             return Ok(other);
         }
     }
-    own.map_err(|error| format!("{}: {error}", path.display()))
+    own.map_err(|source| Error { path: path.to_owned(), source })
 }
 
 fn has_remote_server(text: &str) -> bool {
@@ -34,7 +46,7 @@ fn has_remote_server(text: &str) -> bool {
     })
 }
 
-/// Resolvers take 0.0.0.0 for the local machine too.
+/// Resolvers also treat 0.0.0.0 as the local machine.
 pub fn is_loopback(server: &str) -> bool {
     server.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback() || address.is_unspecified())
 }

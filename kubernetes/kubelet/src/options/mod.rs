@@ -1,7 +1,10 @@
-//! What a kubelet is told at its start.
+//! The kubelet's options, and their validation. `table` declares every flag and field of `KubeletConfiguration`,
+//! `settings` reads them, and `support` rejects those that are not implemented.
 
+pub mod eviction;
 mod settings;
 mod support;
+mod table;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -12,10 +15,12 @@ use flags::Flags;
 use schema::{Object, ObjectExt};
 
 use crate::{
-    pod::resources::{self, Amounts},
-    pressure::Thresholds,
+    network_gate::NetworkGate,
+    spec::resources::{self, Amounts},
 };
-pub use settings::{FLAGS, Settings};
+use eviction::Thresholds;
+pub use settings::Settings;
+pub use table::{FLAG_DECLARATIONS, FLAGS};
 pub use tls::Tls;
 
 const RESERVED: [&str; 2] = ["kubeReserved", "systemReserved"];
@@ -40,81 +45,84 @@ pub struct Options {
     pub node_name: String,
     /// One of each family at most; the first is the node's main address.
     pub node_ips: Vec<IpAddr>,
-    /// For the one who makes the client.
+    /// The kubeconfig from which [`crate::connect`] creates the client.
     pub kubeconfig: Option<PathBuf>,
-    /// With which the first certificate is asked for, if there is no kubeconfig yet.
+    /// The kubeconfig with which the first certificate is requested, if `kubeconfig` does not exist yet.
     pub bootstrap_kubeconfig: Option<PathBuf>,
-    /// Certificates that the cluster has issued.
+    /// The directory of the certificates that the cluster has issued.
     pub cert_dir: PathBuf,
     /// `unix://` and the path of the runtime's socket.
     pub runtime_endpoint: String,
-    /// How cgroups are named if the runtime cannot say.
+    /// The cgroup driver to use if the runtime does not report one.
     pub systemd_cgroups: bool,
-    /// Volumes and files of pods.
+    /// The directory for the volumes and files of pods.
     pub root_dir: PathBuf,
-    /// Logs of pods.
+    /// The directory for the logs of pods.
     pub pod_logs_dir: PathBuf,
-    /// One link for each container's log, as log collectors want them.
+    /// The directory with one link for each container's log, where log collectors look.
     pub container_logs_dir: PathBuf,
-    /// Bytes after which a container's log begins anew, and how many files it has at most.
+    /// The size in bytes at which a container's log is rotated, and the most files that it may have.
     pub log_size: u64,
     pub log_files: usize,
-    /// Manifests of static pods: a folder or one file.
+    /// The manifests of static pods: a directory or one file.
     pub manifest_dir: Option<PathBuf>,
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: String,
     /// Awaited before a container is created.
-    pub network_gate: Option<crate::NetworkGate>,
-    /// What pods inherit. None: no name resolution but the cluster's.
+    pub network_gate: Option<NetworkGate>,
+    /// The resolv.conf that pods inherit. With `None`, they have only the cluster's DNS.
     pub resolv_conf: Option<PathBuf>,
-    /// Certificate chain and key in PEM. None: made at the start, signed by nobody else.
+    /// The serving certificate chain and key in PEM. With `None`, a self-signed one is generated at startup.
     pub server_identity: Option<(Vec<u8>, Vec<u8>)>,
-    /// Whether the cluster is asked for that certificate.
+    /// Whether the serving certificate is requested from the cluster.
     pub server_bootstrap: bool,
-    /// Who signs client certificates, in PEM. None: only tokens count.
+    /// The CA of client certificates, in PEM. With `None`, only tokens are accepted.
     pub client_ca: Option<Vec<u8>>,
-    /// Whether the API server is asked about tokens, and about rights. Without the latter everyone known may do everything.
+    /// Whether the API server reviews tokens, and access. Without the latter, every authenticated user may do
+    /// everything.
     pub token_review: bool,
     pub access_review: bool,
-    /// Whether those who do not say who they are are let through to the question of rights.
+    /// Whether requests without credentials go on to authorization as `system:anonymous`.
     pub anonymous: bool,
-    /// Where the server listens; none for port 0.
+    /// The address of the server. Port 0 turns it off.
     pub address: IpAddr,
     pub port: u16,
-    /// `/healthz`, mostly on loopback; none for port 0.
+    /// The address of `/healthz`, usually on loopback. Port 0 turns it off.
     pub healthz_address: IpAddr,
     pub healthz_port: u16,
     pub max_pods: u32,
-    /// Processes of one pod; none: as many as the machine allows.
+    /// The PID limit of each pod. With `None`, only the machine's limit applies.
     pub max_pod_processes: Option<i64>,
-    /// Containers without a seccomp profile get the runtime's, instead of none.
+    /// Whether containers without a seccomp profile get the runtime's default instead of none.
     pub seccomp_default: bool,
-    /// Kernel settings that pods may change beside the safe ones. A `*` at the end stands for all that begin so.
+    /// The sysctls that pods may set besides the safe ones. A trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
     /// Whether the node registers itself.
     pub register: bool,
-    /// Further labels of a node that registers for the first time.
+    /// Additional labels for the node's first registration.
     pub node_labels: BTreeMap<String, String>,
-    /// Taints of a node that registers for the first time, as in its spec.
+    /// The taints for the node's first registration, in the JSON form of `spec.taints`.
     pub node_taints: Vec<Object>,
     pub provider_id: String,
-    /// Kept from pods for the system and the cluster's own parts.
+    /// The resources reserved for the system and for Kubernetes' own components.
     pub reserved: Amounts,
+    /// The eviction thresholds.
     pub pressure: Thresholds,
-    /// Per cent of the disk: where images begin to be removed, and where that ends.
+    /// The high and low thresholds of image garbage collection, in percent of the disk.
     pub image_removal: (u8, u8),
-    /// Images that were used in this time stay.
+    /// The minimum age of an image before it is garbage collected.
     pub image_age: Duration,
-    /// How many images are pulled at once.
+    /// The most images that are pulled in parallel.
     pub pulls: usize,
+    /// The maximum backoff between restarts of a container.
     pub restart_longest: Duration,
-    /// What pods get when the node shuts down, and how much of it is for critical pods alone. Zero: nothing is done.
+    /// The grace period of a node shutdown, and the part of it for critical pods. Zero turns graceful shutdown off.
     pub shutdown_grace: (Duration, Duration),
-    /// Replaces `shutdown_grace` if not empty: the time for the pods from each priority on, in ascending order.
+    /// Replaces `shutdown_grace` if not empty: the grace period of the pods from each priority on, in ascending order.
     pub shutdown_by_priority: Vec<(i64, Duration)>,
     /// A separate socket for the runtime's image service.
     pub image_endpoint: Option<String>,
-    /// False: `resolv_conf` is the default, and a resolver on loopback is replaced by its upstream servers.
+    /// False if `resolv_conf` is the default. Then a resolver on loopback is replaced by its upstream servers.
     pub resolv_conf_given: bool,
     pub tls: Tls,
     /// How long token reviews, granted access and denied access are cached.
@@ -131,13 +139,13 @@ pub struct Options {
     pub limited_swap: bool,
     /// Whether the cgroup of all pods is limited to the capacity less what is reserved.
     pub enforce_allocatable: bool,
-    /// Process ids kept from pods.
+    /// The number of reserved PIDs.
     pub reserved_pids: i64,
-    /// Zero: `max_pods` alone counts.
+    /// The most pods for each CPU. With zero, only `max_pods` applies.
     pub pods_per_core: u32,
     /// Whether a cloud controller manager initializes the Node and maintains its addresses.
     pub external_cloud: bool,
-    /// Of this process.
+    /// The OOM score adjustment of this process.
     pub oom_score_adj: i32,
     /// Conditions of the machine under which the kubelet refuses to start.
     pub fail_swap_on: bool,
@@ -152,7 +160,7 @@ pub struct Options {
     /// How often the sizes of logs and of volumes are measured.
     pub log_interval: Duration,
     pub volume_stats_interval: Duration,
-    /// About settings without effect. Logged at the start.
+    /// Warnings about settings without effect, which are logged at startup.
     pub warnings: Vec<String>,
     /// The settings as they were read. `/configz` shows those that are in force.
     pub document: Object,
@@ -167,8 +175,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The stock kubelet's flags and its `KubeletConfiguration` file. What is true without a file is what is true with an
-    /// empty one.
+    /// Reads upstream's flags and its `KubeletConfiguration` file. Without a file, the defaults are those of an empty
+    /// one.
     pub fn from_flags(flags: &Flags) -> Result<Self, BadOption> {
         let mut options = Self::of(&Settings::read(flags)?)?;
         if options.node_name.is_empty() {
@@ -179,7 +187,7 @@ impl Options {
             })?;
             options.node_name = name.trim().to_lowercase();
         }
-        // The API server would refuse the registration again and again.
+        // The API server would reject every attempt to register.
         if let Some(key) = options.node_labels.keys().find(|key| !may_set_label(key)) {
             return Err(BadOption::Value(format!("--node-labels: a node may not give itself the label {key}")));
         }
@@ -195,12 +203,12 @@ impl Options {
             fs::read(&path).map(Some).map_err(|error| BadOption::File { path, why: error.to_string() })
         };
         let number = |pointer: &str| document.int(pointer).unwrap_or(0);
-        let wrong = |pointer: &str| BadOption::Value(format!("{} is out of range", &pointer[1..]));
-        let port = |pointer: &str| u16::try_from(number(pointer)).map_err(|_| wrong(pointer));
+        let out_of_range = |pointer: &str| BadOption::Value(format!("{} is out of range", &pointer[1..]));
+        let port = |pointer: &str| u16::try_from(number(pointer)).map_err(|_| out_of_range(pointer));
         let percent = |pointer: &str| {
-            u8::try_from(number(pointer)).ok().filter(|percent| *percent <= 100).ok_or_else(|| wrong(pointer))
+            u8::try_from(number(pointer)).ok().filter(|percent| *percent <= 100).ok_or_else(|| out_of_range(pointer))
         };
-        let address = |pointer: &str| document.text(pointer).parse().map_err(|_| wrong(pointer));
+        let address = |pointer: &str| document.text(pointer).parse().map_err(|_| out_of_range(pointer));
         let addresses = |name: &str, texts: Vec<&str>| {
             let parse = |text: &&str| {
                 text.trim()
@@ -222,7 +230,7 @@ impl Options {
         };
         let interval = |pointer: &str, range: std::ops::RangeInclusive<u64>| {
             let time = settings.duration(pointer);
-            if range.contains(&time.as_secs()) { Ok(time) } else { Err(wrong(pointer)) }
+            if range.contains(&time.as_secs()) { Ok(time) } else { Err(out_of_range(pointer)) }
         };
         let access_review = one_of("/authorization/mode", &["Webhook", "AlwaysAllow"])? == "Webhook";
         one_of("/imagePullCredentialsVerificationPolicy", &["NeverVerify", "NeverVerifyPreloadedImages"])?;
@@ -243,7 +251,7 @@ impl Options {
             other => return Err(BadOption::Unsupported(vec![format!("--cloud-provider={other}")])),
         };
         let status_interval = interval("/nodeStatusUpdateFrequency", 1..=DAY)?;
-        // Who sets only the update frequency expects a write each time, as before there were leases.
+        // If only the update frequency is set, each update is written, as it was before there were leases.
         let status_report_interval = if settings.given.contains("nodeStatusUpdateFrequency")
             && !settings.given.contains("nodeStatusReportFrequency")
         {
@@ -279,11 +287,11 @@ impl Options {
             container_logs_dir: "/var/log/containers".into(),
             log_size: resources::parse("", document.text("/containerLogMaxSize"))
                 .and_then(|size| u64::try_from(size).ok())
-                .ok_or_else(|| wrong("/containerLogMaxSize"))?,
+                .ok_or_else(|| out_of_range("/containerLogMaxSize"))?,
             log_files: usize::try_from(number("/containerLogMaxFiles"))
                 .ok()
                 .filter(|files| *files > 1)
-                .ok_or_else(|| wrong("/containerLogMaxFiles"))?,
+                .ok_or_else(|| out_of_range("/containerLogMaxFiles"))?,
             manifest_dir: path(document.text("/staticPodPath")),
             network_gate: None,
             cluster_dns: addresses(
@@ -302,7 +310,7 @@ impl Options {
             port: if document.flag("/enableServer") { port("/port")? } else { 0 },
             healthz_address: address("/healthzBindAddress")?,
             healthz_port: port("/healthzPort")?,
-            max_pods: u32::try_from(number("/maxPods")).map_err(|_| wrong("/maxPods"))?,
+            max_pods: u32::try_from(number("/maxPods")).map_err(|_| out_of_range("/maxPods"))?,
             max_pod_processes: document.int("/podPidsLimit").filter(|limit| *limit > 0),
             seccomp_default: document.flag("/seccompDefault"),
             unsafe_sysctls: texts(document, "/allowedUnsafeSysctls"),
@@ -313,19 +321,19 @@ impl Options {
             node_taints: document.items("/registerWithTaints").to_vec(),
             provider_id: document.text("/providerID").to_owned(),
             reserved: reserved(document)?,
-            pressure: Thresholds::of(settings).map_err(BadOption::Value)?,
+            pressure: Thresholds::of(settings)?,
             image_removal,
             image_age: settings.duration("/imageMinimumGCAge"),
             pulls: usize::try_from(pulls)
                 .ok()
                 .filter(|pulls| *pulls > 0)
-                .ok_or_else(|| wrong("/maxParallelImagePulls"))?,
+                .ok_or_else(|| out_of_range("/maxParallelImagePulls"))?,
             restart_longest: interval("/crashLoopBackOff/maxContainerRestartPeriod", 1..=300)?,
             shutdown_grace: (total, critical),
             shutdown_by_priority: shutdown_by_priority(document, total)?,
             image_endpoint: Some(document.text("/imageServiceEndpoint").to_owned()).filter(|text| !text.is_empty()),
             resolv_conf_given: settings.given.contains("resolvConf"),
-            tls: Tls::of(document).map_err(BadOption::Value)?,
+            tls: Tls::of(document)?,
             token_ttl: interval("/authentication/webhook/cacheTTL", 0..=YEAR)?,
             allowed_ttl: interval("/authorization/webhook/cacheAuthorizedTTL", 0..=YEAR)?,
             denied_ttl: interval("/authorization/webhook/cacheUnauthorizedTTL", 0..=YEAR)?,
@@ -335,23 +343,23 @@ impl Options {
             limited_swap: one_of("/memorySwap/swapBehavior", &["", "NoSwap", "LimitedSwap"])? == "LimitedSwap",
             enforce_allocatable: enforce_allocatable(document)?,
             reserved_pids: reserved_amount(document, "pid")?,
-            pods_per_core: u32::try_from(number("/podsPerCore")).map_err(|_| wrong("/podsPerCore"))?,
+            pods_per_core: u32::try_from(number("/podsPerCore")).map_err(|_| out_of_range("/podsPerCore"))?,
             external_cloud,
             oom_score_adj: i32::try_from(number("/oomScoreAdj"))
                 .ok()
                 .filter(|score| (-1000..=1000).contains(score))
-                .ok_or_else(|| wrong("/oomScoreAdj"))?,
+                .ok_or_else(|| out_of_range("/oomScoreAdj"))?,
             fail_swap_on: document.flag("/failSwapOn"),
             fail_cgroup_v1: document.flag("/failCgroupV1"),
             protect_kernel_defaults: document.flag("/protectKernelDefaults"),
             lease_duration: u32::try_from(number("/nodeLeaseDurationSeconds"))
                 .map(|seconds| Duration::from_secs(seconds.into()))
-                .map_err(|_| wrong("/nodeLeaseDurationSeconds"))?,
+                .map_err(|_| out_of_range("/nodeLeaseDurationSeconds"))?,
             status_interval,
             status_report_interval,
             status_images: match number("/nodeStatusMaxImages") {
                 -1 => usize::MAX,
-                count => usize::try_from(count).map_err(|_| wrong("/nodeStatusMaxImages"))?,
+                count => usize::try_from(count).map_err(|_| out_of_range("/nodeStatusMaxImages"))?,
             },
             log_interval: interval("/containerLogMonitorInterval", 3..=DAY)?,
             volume_stats_interval: settings.duration("/volumeStatsAggPeriod"),
@@ -361,7 +369,7 @@ impl Options {
     }
 }
 
-/// In Kubernetes' own namespaces only some labels are a node's to set.
+/// In Kubernetes' own label namespaces, a node may set only some labels.
 fn may_set_label(key: &str) -> bool {
     let Some((namespace, name)) = key.split_once('/') else { return true };
     let within =

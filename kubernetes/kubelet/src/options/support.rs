@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::{
     BadOption, Options,
-    settings::{Row, Settings, is_zero, place, rows},
+    settings::{Settings, field_mut},
+    table::{Kind, Row, Support, rows},
 };
 
 /// Feature gates that decide what pods get or who has access, with the only state that this kubelet has.
@@ -48,9 +49,9 @@ const GATES: [(&str, bool); 26] = [
 /// Refuses unsupported settings, and returns warnings about those without effect.
 pub fn check(settings: &Settings) -> Result<Vec<String>, BadOption> {
     let (mut refused, mut ignored) = (Vec::new(), Vec::new());
-    for row in rows().filter(|row| row.support != "used") {
+    for row in rows().filter(|row| row.support != Support::Used) {
         if settings.value(row).is_some_and(|value| !is_harmless(row, value)) {
-            if row.support == "ignored" { &mut ignored } else { &mut refused }.push(name(row));
+            if row.support == Support::Ignored { &mut ignored } else { &mut refused }.push(name(row));
         }
     }
     for (gate, state) in settings.document["featureGates"].as_object().into_iter().flatten() {
@@ -72,17 +73,17 @@ fn is_harmless(row: Row, value: &Value) -> bool {
     let time = |value: &Value| value.as_str().and_then(flags::duration);
     let equals = |cell| {
         row.cell(cell)
-            .is_some_and(|known| if row.kind == "duration" { time(&known) == time(value) } else { known == *value })
+            .is_some_and(|known| if row.kind == Kind::Duration { time(&known) == time(value) } else { known == *value })
     };
     let is_unset = match value {
         // `cpu: "0"` in a map is a setting.
-        Value::Object(map) if row.kind == "map" => map.is_empty(),
-        _ => is_zero(row.kind, value),
+        Value::Object(map) if row.kind == Kind::Map => map.is_empty(),
+        _ => row.kind.is_zero(value),
     };
     equals(row.default) || equals(row.fixed) || (row.default == "-" && is_unset)
 }
 
-/// Without the value, which may be a credential.
+/// Names the setting without its value, which may be a credential.
 fn name(row: Row) -> String {
     match (row.field, row.flag) {
         ("-", flag) => format!("--{flag}"),
@@ -92,14 +93,14 @@ fn name(row: Row) -> String {
 }
 
 impl Options {
-    /// The settings that are in force, as `/configz` shows them.
-    pub(crate) fn in_force(&self) -> Value {
-        let mut shown = self.document.clone();
-        for row in rows().filter(|row| row.support != "used" && row.field != "-") {
-            let default = row.cell(row.default).filter(|_| row.support == "refused");
-            *place(&mut shown, row.field) = row.cell(row.fixed).or(default).unwrap_or_default();
+    /// The effective configuration, as `/configz` shows it.
+    pub(crate) fn effective_config(&self) -> Value {
+        let mut config = self.document.clone();
+        for row in rows().filter(|row| row.support != Support::Used && row.field != "-") {
+            let default = row.cell(row.default).filter(|_| row.support == Support::Refused);
+            *field_mut(&mut config, row.field) = row.cell(row.fixed).or(default).unwrap_or_default();
         }
-        if let Some(gates) = shown["featureGates"].as_object_mut() {
+        if let Some(gates) = config["featureGates"].as_object_mut() {
             gates.retain(|gate, _| GATES.iter().any(|(known, _)| known == gate));
         }
         // The runtime, the machine, or a program that embeds the kubelet may have changed these.
@@ -129,11 +130,11 @@ impl Options {
             ("tlsMinVersion", json!(if self.tls.only_tls13 { "VersionTLS13" } else { "VersionTLS12" })),
         ];
         for (field, value) in actual {
-            *place(&mut shown, field) = value;
+            *field_mut(&mut config, field) = value;
         }
-        if let Some(fields) = shown.as_object_mut() {
+        if let Some(fields) = config.as_object_mut() {
             fields.retain(|_, value| !value.is_null());
         }
-        shown
+        config
     }
 }

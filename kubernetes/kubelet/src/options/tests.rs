@@ -3,7 +3,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::{
-    settings::{Row, place, rows},
+    settings::field_mut,
+    table::{Kind, Row, Support, rows},
     *,
 };
 
@@ -48,12 +49,12 @@ fn other_value(row: Row) -> Value {
         ("tlsCipherSuites", _) => json!(["TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"]),
         ("tlsCurvePreferences", _) => json!([23]),
         ("tlsMinVersion", _) => json!("VersionTLS13"),
-        (_, "bool") if row.fixed == "false" && row.default == "true" => json!("other"),
-        (_, "bool") => json!(row.default != "true"),
-        (_, "int" | "number") => json!(82),
-        (_, "duration") => json!("7s"),
-        (_, "list") => json!(["a"]),
-        (_, "map" | "any") => json!({"cpu": "1"}),
+        (_, Kind::Bool) if row.fixed == "false" && row.default == "true" => json!("other"),
+        (_, Kind::Bool) => json!(row.default != "true"),
+        (_, Kind::Int | Kind::Number) => json!(82),
+        (_, Kind::Duration) => json!("7s"),
+        (_, Kind::List) => json!(["a"]),
+        (_, Kind::Map | Kind::Any) => json!({"cpu": "1"}),
         _ => json!("other"),
     }
 }
@@ -74,7 +75,7 @@ fn every_setting_takes_effect_or_is_named() {
     for row in rows() {
         let name = if row.field == "-" { row.flag } else { row.field };
         let mut settings = Settings::default();
-        // What some settings need beside them.
+        // Some settings are valid only together with others.
         settings.document["evictionSoftGracePeriod"] = json!({"memory.available": "1s"});
         match name {
             "tlsCertFile" | "tlsPrivateKeyFile" => {
@@ -88,14 +89,13 @@ fn every_setting_takes_effect_or_is_named() {
         let before = effect(&settings).unwrap();
         match row.field {
             "-" => drop(settings.flags.insert(row.flag, other_value(row))),
-            field => *place(&mut settings.document, field) = other_value(row),
+            field => *field_mut(&mut settings.document, field) = other_value(row),
         }
         match row.support {
-            "used" if elsewhere.contains(&name) => {}
-            "used" => assert_ne!(effect(&settings).unwrap(), before, "{name} has no effect"),
-            "refused" => assert!(effect(&settings).unwrap_err().to_string().contains(name), "{name}"),
-            "ignored" => assert!(Options::of(&settings).unwrap().warnings.concat().contains(name), "{name}"),
-            other => panic!("{name} is classified as {other:?}"),
+            Support::Used if elsewhere.contains(&name) => {}
+            Support::Used => assert_ne!(effect(&settings).unwrap(), before, "{name} has no effect"),
+            Support::Refused => assert!(effect(&settings).unwrap_err().to_string().contains(name), "{name}"),
+            Support::Ignored => assert!(Options::of(&settings).unwrap().warnings.concat().contains(name), "{name}"),
         }
     }
 }
@@ -189,12 +189,12 @@ fn files_are_combined_as_upstream_does() {
 }
 
 #[test]
-fn configz_shows_what_is_in_force() {
+fn configz_shows_the_effective_configuration() {
     let text = "kubeAPIQPS: 7\nfeatureGates: {Other: true}\ntlsMinVersion: VersionTLS10\nmaxPods: 9\ntlsCipherSuites: \
                 [TLS_RSA_WITH_AES_128_CBC_SHA, TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305]";
     let options = Options { cluster_domain: "own.example".into(), ..read(text, &[]).unwrap() };
     assert_eq!(options.warnings.len(), 2);
-    let shown = options.in_force();
+    let shown = options.effective_config();
     assert_eq!((shown.get("kubeAPIQPS"), &shown["featureGates"]), (None, &json!({})));
     assert_eq!((shown.text("/clusterDomain"), shown.text("/tlsMinVersion")), ("own.example", "VersionTLS12"));
     assert_eq!((shown.int("/maxPods"), &shown["enableProfilingHandler"]), (Some(9), &json!(false)));

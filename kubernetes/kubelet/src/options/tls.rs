@@ -5,29 +5,32 @@ use std::path::PathBuf;
 use rustls::{SupportedCipherSuite, crypto::CryptoProvider};
 use schema::{Object, ObjectExt};
 
+use super::BadOption;
+
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     pub only_tls13: bool,
-    /// The TLS 1.2 cipher suites by their IANA names; empty: all. As in Go, those of TLS 1.3 cannot be restricted.
+    /// The TLS 1.2 cipher suites by their IANA names; empty allows all. As in Go, those of TLS 1.3 cannot be
+    /// restricted.
     suites: Vec<String>,
-    /// Key exchange groups by their IANA numbers; empty: all.
+    /// The key exchange groups by their IANA numbers; empty allows all.
     curves: Vec<i64>,
-    /// The server reads these again while it runs: certificate and key, and the CA of clients.
+    /// The files of the certificate and key, and of the client CA. The server reloads them while it runs.
     pub identity_files: Option<(PathBuf, PathBuf)>,
     pub client_ca_file: Option<PathBuf>,
 }
 
 impl Tls {
-    pub(super) fn of(document: &Object) -> Result<Self, String> {
+    pub(super) fn of(document: &Object) -> Result<Self, BadOption> {
         let path = |pointer| Some(document.text(pointer)).filter(|text| !text.is_empty()).map(PathBuf::from);
         let only_tls13 = match document.text("/tlsMinVersion") {
             "" | "VersionTLS10" | "VersionTLS11" | "VersionTLS12" => false,
             "VersionTLS13" => true,
-            other => return Err(format!("tlsMinVersion: unknown version {other:?}")),
+            other => return Err(BadOption::Value(format!("tlsMinVersion: unknown version {other:?}"))),
         };
         let suites = super::texts(document, "/tlsCipherSuites");
         if let Some(unknown) = suites.iter().find(|name| !GO_SUITES.split_whitespace().any(|known| known == *name)) {
-            return Err(format!("tlsCipherSuites: unknown cipher suite {unknown:?}"));
+            return Err(BadOption::Value(format!("tlsCipherSuites: unknown cipher suite {unknown:?}")));
         }
         let curves = match &document["tlsCurvePreferences"] {
             Object::Null => Some(Vec::new()),
@@ -40,12 +43,12 @@ impl Tls {
                 .into_iter()
                 .map(|name| if name.ends_with("POLY1305") { name + "_SHA256" } else { name })
                 .collect(),
-            curves: curves.ok_or("tlsCurvePreferences must be a list of numbers")?,
+            curves: curves.ok_or_else(|| BadOption::Value("tlsCurvePreferences must be a list of numbers".into()))?,
             identity_files: path("/tlsCertFile").zip(path("/tlsPrivateKeyFile")),
             client_ca_file: path("/authentication/x509/clientCAFile"),
         };
         if tls.provider().kx_groups.is_empty() {
-            return Err("tlsCurvePreferences has none of the supported groups 23, 24 and 29".into());
+            return Err(BadOption::Value("tlsCurvePreferences has none of the supported groups 23, 24 and 29".into()));
         }
         Ok(tls)
     }

@@ -1,165 +1,28 @@
-//! Whether a pod that was sent here may begin. The scheduler has looked before, but not everyone asks it, and two of its
-//! decisions may cross.
+//! Admission: whether a pod that is bound to this node may start. It repeats some of the scheduler's checks, because a
+//! pod can be bound without the scheduler, and two bindings can race.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::Arc,
-    time::Duration,
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use api_types::{
+    ApiObject,
+    core::{
+        ContainerPort, Node, NodeConditionType, OSName, Pod, PodQOSClass, Protocol, SupplementalGroupsPolicy, Taint,
+        TaintEffect,
+    },
+    rules::{PodResourcesOptions, RequiredNodeAffinity, find_untolerated_taint},
 };
 
-use api_client::resource::NODES;
-use parking_lot::Mutex;
-use schema::{
-    Object, ObjectExt,
-    taints::{NO_EXECUTE, NO_SCHEDULE, Taint, Toleration, untolerated},
+use super::cri_config::security;
+use crate::{
+    host::Host,
+    spec::{self, resources::amount},
+    termination::Termination,
 };
-
-use super::{manifest, memory::Verdict, resources, security, spec};
-use crate::host::Host;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Admission cannot be decided now. A rejection is final, so it is never based on a guess.
-#[derive(Debug, thiserror::Error)]
-pub enum Undecided {
-    #[error("cannot read the node: {0}")]
-    Node(#[from] api_client::Error),
-    #[error("cannot read the node: {0}")]
-    Timeout(#[from] tokio::time::error::Elapsed),
-    #[error("cannot ask the runtime for its features: {0}")]
-    Runtime(#[from] tonic::Status),
-}
-
-/// Admits the pod, or returns why it is rejected.
-pub async fn decide(host: &Host, pod: &Object) -> Result<Option<Verdict>, Undecided> {
-    if pod.text("/spec/securityContext/supplementalGroupsPolicy") == "Strict"
-        && !host.runtime.status().await?.features.is_some_and(|features| features.supplemental_groups_policy)
-    {
-        let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
-        return Ok(Some(rejection("SupplementalGroupsPolicyNotSupported".into(), message)));
-    }
-    if security::needs_apparmor(pod) && !security::has_apparmor() {
-        return Ok(Some(rejection("AppArmor".into(), "Cannot enforce AppArmor: AppArmor is not enabled on the host")));
-    }
-    let admit = |node: &Object| {
-        let pressure = host.pressure.borrow().clone();
-        let shutting_down = *host.shutting_down.borrow();
-        let place = Place { node, pressure: &pressure, unsafe_sysctls: &host.options.unsafe_sysctls, shutting_down };
-        host.admitted.admit(pod, &place).err()
-    };
-    let Some(rejected) = admit(&host.node_now()) else { return Ok(None) };
-    // The scheduler may have seen a label, a removed taint or a resource that the cached node does not show yet.
-    let read =
-        async { Ok(tokio::time::timeout(NODE_TIMEOUT, host.client.get(&NODES, "", &host.options.node_name)).await??) };
-    match read.await {
-        Ok(node) => Ok(admit(&node)),
-        Err(Undecided::Node(error)) if error.is_not_found() => Ok(Some(rejected)),
-        // Static pods do not depend on the API server.
-        Err(_) if manifest::is_static(pod) => Ok(Some(rejected)),
-        Err(error) => Err(error),
-    }
-}
-
-fn rejection(reason: String, message: &str) -> Verdict {
-    Verdict { reason, message: format!("Pod was rejected: {message}"), refused: true, ..Verdict::default() }
-}
-
-/// What the node is like when a pod asks.
-pub struct Place<'a> {
-    pub node: &'a Object,
-    /// Conditions like `MemoryPressure` that hold.
-    pub pressure: &'a [&'static str],
-    pub unsafe_sysctls: &'a [String],
-    pub shutting_down: bool,
-}
-
-/// By uid: the pods whose requests count.
-#[derive(Default)]
-pub struct Admitted(Mutex<HashMap<String, Arc<Object>>>);
-
-impl Admitted {
-    /// One after the other, so that of two that fit only alone one gets in.
-    pub fn admit(&self, pod: &Object, place: &Place) -> Result<(), Verdict> {
-        let mut admitted = self.0.lock();
-        let others: Vec<Arc<Object>> =
-            admitted.iter().filter(|(uid, _)| *uid != pod.uid()).map(|(_, pod)| pod.clone()).collect();
-        match refusal(pod, place, &others) {
-            None => {
-                admitted.insert(pod.uid().to_owned(), Arc::new(pod.clone()));
-                Ok(())
-            }
-            Some((reason, message)) => Err(rejection(reason, &message)),
-        }
-    }
-
-    /// A pod that runs already, or whose requests have changed.
-    pub fn put(&self, pod: &Object) {
-        self.0.lock().insert(pod.uid().to_owned(), Arc::new(pod.clone()));
-    }
-
-    /// A pod that uses nothing any more.
-    pub fn remove(&self, uid: &str) {
-        self.0.lock().remove(uid);
-    }
-
-    pub fn others(&self, uid: &str) -> Vec<Arc<Object>> {
-        self.0.lock().iter().filter(|(other, _)| *other != uid).map(|(_, pod)| pod.clone()).collect()
-    }
-}
-
-fn failed(predicate: &str, why: &str) -> Option<(String, String)> {
-    Some((predicate.to_owned(), format!("Predicate {predicate} failed: {why}")))
-}
-
-fn refusal(pod: &Object, place: &Place, others: &[Arc<Object>]) -> Option<(String, String)> {
-    if place.shutting_down {
-        return Some(("NodeShutdown".into(), "Pod was rejected as the node is shutting down.".into()));
-    }
-    under_pressure(pod, place.pressure)
-        .or_else(|| sysctls(pod, place.unsafe_sysctls))
-        .or_else(|| {
-            let other = pod.pointer("/spec/os/name").is_some_and(|name| name != "linux");
-            let text = "Failed to admit pod as the OS field doesn't match node OS";
-            other.then(|| ("PodOSNotSupported".into(), text.into()))
-        })
-        .or_else(|| {
-            let other = pod.label("kubernetes.io/os").is_some_and(|name| name != "linux");
-            let text = "the pod's kubernetes.io/os label differs from the node's";
-            other.then(|| ("PodOSSelectorNodeLabelDoesNotMatch".into(), text.into()))
-        })
-        .or_else(|| fits(pod, place.node, others))
-        .or_else(|| {
-            let free = selected(pod, place.node);
-            if free { None } else { failed("NodeAffinity", "node(s) didn't match Pod's node affinity/selector") }
-        })
-        .or_else(|| {
-            let taken: BTreeSet<_> = others.iter().flat_map(|other| ports(other)).collect();
-            let free = !ports(pod).iter().any(|port| taken.iter().any(|other| collide(port, other)));
-            if free { None } else { failed("NodePorts", "node(s) didn't have free ports for the requested pod ports") }
-        })
-        .or_else(|| {
-            let (taints, tolerations) = (Taint::of_node(place.node), Toleration::of_pod(pod));
-            let bad = untolerated(&taints, &tolerations, &[NO_EXECUTE]).is_some() && !manifest::is_static(pod);
-            if bad { failed("TaintToleration", "node(s) had taints that the pod didn't tolerate") } else { None }
-        })
-}
-
-/// Short memory keeps out those who ask for none; a short disk or few process numbers all but the critical.
-fn under_pressure(pod: &Object, pressure: &[&str]) -> Option<(String, String)> {
-    if pressure.is_empty() || spec::is_critical(pod) {
-        return None;
-    }
-    let taint = Taint::new("node.kubernetes.io/memory-pressure", "", NO_SCHEDULE);
-    let tolerates = Toleration::of_pod(pod).iter().any(|toleration| toleration.tolerates(&taint));
-    let modest = resources::Qos::of(pod) != resources::Qos::BestEffort || tolerates;
-    if pressure == ["MemoryPressure"] && modest {
-        return None;
-    }
-    Some(("Evicted".into(), format!("The node had condition: [{}]. ", pressure.join(" "))))
-}
-
-/// Kernel settings that belong to a pod's own namespaces and harm nobody else.
-const SAFE: [&str; 12] = [
+/// Sysctls that are namespaced and cannot affect other pods or the node.
+const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.tcp_syncookies",
@@ -174,105 +37,184 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-fn sysctls(pod: &Object, unsafe_ones: &[String]) -> Option<(String, String)> {
-    let may = |name: &str| {
-        let listed = |entry: &String| match entry.strip_suffix('*') {
-            Some(start) => name.starts_with(start),
-            None => name == entry,
-        };
-        SAFE.contains(&name) || unsafe_ones.iter().any(listed)
+/// Admission cannot be decided now. A rejection is final, so it is never based on a guess.
+#[derive(Debug, thiserror::Error)]
+pub enum Undecided {
+    #[error("cannot read the node: {0}")]
+    Node(#[from] api_client::Error),
+    #[error("cannot read the node: {0}")]
+    Timeout(#[from] tokio::time::error::Elapsed),
+    #[error("cannot get the runtime's features: {0}")]
+    Runtime(#[from] tonic::Status),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Rejection {
+    pub reason: String,
+    pub message: String,
+}
+
+impl Rejection {
+    fn new(reason: impl Into<String>, message: impl Into<String>) -> Self {
+        Self { reason: reason.into(), message: message.into() }
+    }
+
+    fn predicate(name: &str, message: &str) -> Self {
+        Self::new(name, format!("Predicate {name} failed: {message}"))
+    }
+}
+
+impl From<Rejection> for Termination {
+    fn from(Rejection { reason, message }: Rejection) -> Self {
+        Self { reason, message: format!("Pod was rejected: {message}"), rejected: true, ..Self::default() }
+    }
+}
+
+/// The state of the node at the time of an admission.
+struct NodeState<'a> {
+    node: &'a Node,
+    /// The pressure conditions that are true.
+    pressure: &'a [NodeConditionType],
+    allowed_unsafe_sysctls: &'a [String],
+    shutting_down: bool,
+}
+
+/// Adds the pod to the admitted pods, or returns why it is rejected.
+pub async fn admit(host: &Host, pod: &Pod) -> Result<Option<Rejection>, Undecided> {
+    let groups_policy = pod.spec.security_context.as_ref().and_then(|pod| pod.supplemental_groups_policy.as_ref());
+    if groups_policy == Some(&SupplementalGroupsPolicy::Strict)
+        && !host.runtime.status().await?.features.is_some_and(|features| features.supplemental_groups_policy)
+    {
+        let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
+        return Ok(Some(Rejection::new("SupplementalGroupsPolicyNotSupported", message)));
+    }
+    if security::needs_apparmor(pod) && !security::has_apparmor() {
+        return Ok(Some(Rejection::new("AppArmor", "Cannot enforce AppArmor: AppArmor is not enabled on the host")));
+    }
+    let admit_to = |node: &Node| {
+        let (pressure, shutting_down) = (host.pressure.borrow().clone(), *host.shutting_down.borrow());
+        let allowed_unsafe_sysctls = &host.options.unsafe_sysctls;
+        let state = NodeState { node, pressure: &pressure, allowed_unsafe_sysctls, shutting_down };
+        host.admitted.admit(pod, |others| check(pod, &state, others)).err()
     };
-    for sysctl in pod.items("/spec/securityContext/sysctls") {
-        let name = security::sysctl_name(sysctl.text("/name"));
-        let shared = (name.starts_with("net.") && spec::is_host_network(pod))
-            || ((name.starts_with("kernel.") || name.starts_with("fs.mqueue.")) && pod.flag("/spec/hostIPC"));
-        let why = if shared {
+    let Some(rejection) = admit_to(&host.cached_node()) else { return Ok(None) };
+    // The scheduler may have seen a label, a removed taint or a resource that the cached node does not show yet.
+    let get = host.client.api::<Node>().get("", &host.options.node_name);
+    match async { Ok(tokio::time::timeout(NODE_TIMEOUT, get).await??) }.await {
+        Ok(node) => Ok(admit_to(&node)),
+        Err(Undecided::Node(error)) if error.is_not_found() => Ok(Some(rejection)),
+        // Static pods do not depend on the API server.
+        Err(_) if spec::is_static(pod) => Ok(Some(rejection)),
+        Err(error) => Err(error),
+    }
+}
+
+fn check(pod: &Pod, state: &NodeState, others: &[Arc<Pod>]) -> Result<(), Rejection> {
+    if state.shutting_down {
+        return Err(Rejection::new("NodeShutdown", "Pod was rejected as the node is shutting down."));
+    }
+    check_pressure(pod, state.pressure)?;
+    check_sysctls(pod, state.allowed_unsafe_sysctls)?;
+    if pod.spec.os.as_ref().is_some_and(|os| os.name != OSName::Linux) {
+        return Err(Rejection::new("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS"));
+    }
+    if pod.label("kubernetes.io/os").is_some_and(|name| name != "linux") {
+        let message = "the pod's kubernetes.io/os label differs from the node's";
+        return Err(Rejection::new("PodOSSelectorNodeLabelDoesNotMatch", message));
+    }
+    check_resources(pod, state.node, others)?;
+    if !RequiredNodeAffinity::new(&pod.spec).matches(state.node) {
+        return Err(Rejection::predicate("NodeAffinity", "node(s) didn't match Pod's node affinity/selector"));
+    }
+    let is_used = |port| others.iter().flat_map(|other| host_ports(other)).any(|used| ports_conflict(port, used));
+    if host_ports(pod).any(is_used) {
+        return Err(Rejection::predicate("NodePorts", "node(s) didn't have free ports for the requested pod ports"));
+    }
+    let no_execute = |taint: &Taint| taint.effect == TaintEffect::NoExecute;
+    let untolerated = find_untolerated_taint(&state.node.spec.taints, &pod.spec.tolerations, no_execute);
+    if untolerated.is_some() && !spec::is_static(pod) {
+        return Err(Rejection::predicate("TaintToleration", "node(s) had taints that the pod didn't tolerate"));
+    }
+    Ok(())
+}
+
+/// Memory pressure rejects BestEffort pods that do not tolerate it. Disk and PID pressure reject all but critical pods.
+fn check_pressure(pod: &Pod, pressure: &[NodeConditionType]) -> Result<(), Rejection> {
+    if pressure.is_empty() || spec::is_critical(pod) {
+        return Ok(());
+    }
+    let key = "node.kubernetes.io/memory-pressure".into();
+    let taint = Taint { key, effect: TaintEffect::NoSchedule, ..Taint::default() };
+    if pressure == [NodeConditionType::MemoryPressure]
+        && (pod.qos_class() != PodQOSClass::BestEffort || taint.is_tolerated_by(&pod.spec.tolerations))
+    {
+        return Ok(());
+    }
+    let conditions: Vec<&str> = pressure.iter().map(NodeConditionType::as_str).collect();
+    Err(Rejection::new("Evicted", format!("The node had condition: [{}]. ", conditions.join(" "))))
+}
+
+fn check_sysctls(pod: &Pod, allowed_unsafe: &[String]) -> Result<(), Rejection> {
+    let is_allowed = |name: &str| {
+        let matches =
+            |pattern: &String| pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix));
+        SAFE_SYSCTLS.contains(&name) || allowed_unsafe.iter().any(matches)
+    };
+    for sysctl in pod.spec.security_context.iter().flat_map(|context| &context.sysctls) {
+        let name = security::sysctl_name(&sysctl.name);
+        let in_host_namespace = (name.starts_with("net.") && pod.spec.host_network)
+            || ((name.starts_with("kernel.") || name.starts_with("fs.mqueue.")) && pod.spec.host_ipc);
+        let why = if in_host_namespace {
             "not allowed with host net or host ipc enabled"
-        } else if !may(&name) {
+        } else if !is_allowed(&name) {
             "not allowlisted"
         } else {
             continue;
         };
-        return Some(("SysctlForbidden".into(), format!("forbidden sysctl: \"{name}\" {why}")));
+        return Err(Rejection::new("SysctlForbidden", format!("forbidden sysctl: \"{name}\" {why}")));
     }
-    None
+    Ok(())
 }
 
-pub fn fits(pod: &Object, node: &Object, others: &[Arc<Object>]) -> Option<(String, String)> {
-    let lacks = |resource: &str, requested: i64, used: i64, capacity: i64| {
-        let text = "Node didn't have enough resource";
-        let text = format!("{text}: {resource}, requested: {requested}, used: {used}, capacity: {capacity}");
-        (requested > capacity - used).then(|| (format!("OutOf{resource}"), text))
-    };
-    let allocatable = |resource: &str| match &node["status"]["allocatable"][resource] {
-        Object::String(text) => resources::parse(resource, text),
-        _ => None,
-    };
-    if let Some(most) = allocatable("pods") {
-        let running = i64::try_from(others.len()).unwrap_or(i64::MAX);
-        if let Some(lack) = lacks("pods", 1, running, most) {
-            return Some(lack);
+/// Checks that the pod's requests fit into the node's allocatable resources beside those of `others`.
+pub fn check_resources(pod: &Pod, node: &Node, others: &[Arc<Pod>]) -> Result<(), Rejection> {
+    let check = |resource: &str, requested: i64, used: i64, capacity: i64| {
+        if requested == 0 || requested <= capacity - used {
+            return Ok(());
         }
+        let amounts = format!("requested: {requested}, used: {used}, capacity: {capacity}");
+        let message = format!("Node didn't have enough resource: {resource}, {amounts}");
+        Err(Rejection::new(format!("OutOf{resource}"), message))
+    };
+    let allocatable = &node.status.allocatable;
+    if let Some(capacity) = amount(allocatable, "pods") {
+        check("pods", 1, i64::try_from(others.len()).unwrap_or(i64::MAX), capacity)?;
     }
-    let containers = spec::containers(pod).filter_map(|(_, container)| container.map("/resources/requests"));
-    let own = pod.map("/spec/resources/requests");
-    let names: BTreeSet<&String> = containers.chain(own).flatten().map(|(name, _)| name).collect();
-    names.into_iter().find_map(|resource| {
-        let requested = resources::total(pod, "requests", resource);
+    let requests = |pod: &Pod| pod.requests(&PodResourcesOptions::default());
+    let (requested, used) = (requests(pod), others.iter().map(|other| requests(other)).collect::<Vec<_>>());
+    let requirements = pod.spec.all_containers().map(|container| &container.resources);
+    let requirements = requirements.chain(pod.spec.resources.as_deref());
+    for resource in requirements.flat_map(|requirements| requirements.requests.keys()).collect::<BTreeSet<_>>() {
         // An extended resource that the node does not list is managed elsewhere in the cluster. Huge pages never are.
-        let capacity = allocatable(resource).or_else(|| resource.starts_with("hugepages-").then_some(0))?;
-        let used = others.iter().map(|other| resources::total(other, "requests", resource)).sum();
-        if requested == 0 { None } else { lacks(resource, requested, used, capacity) }
-    })
-}
-
-fn selected(pod: &Object, node: &Object) -> bool {
-    let plain = pod.map("/spec/nodeSelector").into_iter().flatten();
-    if !plain.into_iter().all(|(key, value)| node.label(key) == value.as_str()) {
-        return false;
+        let capacity = amount(allocatable, resource).or_else(|| resource.starts_with("hugepages-").then_some(0));
+        let Some(capacity) = capacity else { continue };
+        let used = used.iter().filter_map(|requests| amount(requests, resource)).sum();
+        check(resource, amount(&requested, resource).unwrap_or(0), used, capacity)?;
     }
-    let affinity = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution";
-    let Some(required) = pod.pointer(affinity).filter(|required| required.is_object()) else { return true };
-    required.items("/nodeSelectorTerms").iter().any(|term| matches_term(term, node))
+    Ok(())
 }
 
-pub fn matches_term(term: &Object, node: &Object) -> bool {
-    let (labels, fields) = (term.items("/matchExpressions"), term.items("/matchFields"));
-    let nothing = labels.is_empty() && fields.is_empty();
-    !nothing
-        && labels.iter().all(|requirement| meets(requirement, node.label(requirement.text("/key"))))
-        && fields.iter().all(|requirement| meets(requirement, Some(node.name())))
-}
-
-fn meets(requirement: &Object, value: Option<&str>) -> bool {
-    let mut values = requirement.items("/values").iter().filter_map(Object::as_str);
-    let number = |text: Option<&str>| text.and_then(|text| text.parse::<i64>().ok());
-    match requirement.text("/operator") {
-        "In" => value.is_some_and(|value| values.any(|other| other == value)),
-        "NotIn" => value.is_none_or(|value| values.all(|other| other != value)),
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => number(value).zip(number(values.next())).is_some_and(|(value, least)| value > least),
-        "Lt" => number(value).zip(number(values.next())).is_some_and(|(value, most)| value < most),
-        _ => false,
-    }
+fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+    pod.spec.all_containers().flat_map(|container| &container.ports).filter(|port| port.host_port > 0)
 }
 
 /// A port without an address, or with the wildcard address, is taken on all addresses.
-fn collide(one: &(String, String, i64), other: &(String, String, i64)) -> bool {
-    let any = |address: &str| matches!(address, "" | "0.0.0.0");
-    (&one.0, one.2) == (&other.0, other.2) && (one.1 == other.1 || any(&one.1) || any(&other.1))
-}
-
-/// Protocol, address and number of the node's ports that a pod takes.
-fn ports(pod: &Object) -> BTreeSet<(String, String, i64)> {
-    let ports = spec::containers(pod).flat_map(|(_, container)| container.items("/ports"));
-    let taken = ports.filter_map(|port| {
-        let number = port.int("/hostPort").filter(|number| *number > 0)?;
-        let protocol = port["protocol"].as_str().unwrap_or("TCP");
-        Some((protocol.to_owned(), port.text("/hostIP").to_owned(), number))
-    });
-    taken.collect()
+fn ports_conflict(one: &ContainerPort, other: &ContainerPort) -> bool {
+    let is_wildcard = |port: &ContainerPort| matches!(port.host_ip.as_str(), "" | "0.0.0.0");
+    let is_tcp = |port: &ContainerPort| matches!(port.protocol, Protocol::TCP | Protocol::Unset);
+    one.host_port == other.host_port
+        && (one.protocol == other.protocol || (is_tcp(one) && is_tcp(other)))
+        && (one.host_ip == other.host_ip || is_wildcard(one) || is_wildcard(other))
 }
 
 #[cfg(test)]
@@ -280,25 +222,27 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::{host::AdmittedPods, spec::fixture};
 
-    fn pod(uid: &str, cpu: &str, spec: Value) -> Object {
-        let mut pod = json!({"metadata": {"uid": uid}, "spec": spec});
-        pod["spec"]["containers"] = json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
-        pod
+    fn pod(uid: &str, cpu: &str, mut spec: Value) -> Pod {
+        spec["containers"] = json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
+        fixture(json!({"metadata": {"uid": uid}, "spec": spec}))
     }
 
-    fn place(node: &Object) -> Place<'_> {
-        Place { node, pressure: &[], unsafe_sysctls: &[], shutting_down: false }
+    fn state(node: &Node) -> NodeState<'_> {
+        NodeState { node, pressure: &[], allowed_unsafe_sysctls: &[], shutting_down: false }
     }
 
     #[test]
-    fn only_what_fits() {
-        let node = json!({
+    fn only_pods_that_fit_are_admitted() {
+        let node = fixture(json!({
             "metadata": {"labels": {"disk": "ssd"}}, "status": {"allocatable": {"cpu": "2", "pods": "2"}},
-        });
-        let admitted = Admitted::default();
-        let admit =
-            |pod: Object| admitted.admit(&pod, &place(&node)).map_err(|verdict| (verdict.reason, verdict.message));
+        }));
+        let admitted = AdmittedPods::default();
+        let admit = |pod: Pod| {
+            let result = admitted.admit(&pod, |others| check(&pod, &state(&node), others));
+            result.map_err(Termination::from).map_err(|termination| (termination.reason, termination.message))
+        };
         assert_eq!(admit(pod("a", "1500m", json!({}))), Ok(()));
         let text = "Node didn't have enough resource: cpu, requested: 1000, used: 1500, capacity: 2000";
         assert_eq!(admit(pod("b", "1", json!({}))), Err(("OutOfcpu".into(), format!("Pod was rejected: {text}"))));
@@ -312,31 +256,35 @@ mod tests {
     }
 
     #[test]
-    fn kernel_settings_and_pressure() {
-        let node = json!({});
+    fn unsafe_sysctls_must_be_allowed() {
+        let node = Node::default();
         let with = |name: &str| pod("a", "0", json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}));
-        assert_eq!(refusal(&with("net.ipv4.tcp_syncookies"), &place(&node), &[]), None);
+        assert_eq!(check(&with("net.ipv4.tcp_syncookies"), &state(&node), &[]), Ok(()));
         let text = "forbidden sysctl: \"kernel.msgmax\" not allowlisted";
-        assert_eq!(refusal(&with("kernel.msgmax"), &place(&node), &[]), Some(("SysctlForbidden".into(), text.into())));
-        let allowing = Place { unsafe_sysctls: &["kernel.msg*".into()], ..place(&node) };
-        assert_eq!(refusal(&with("kernel.msgmax"), &allowing, &[]), None);
+        assert_eq!(check(&with("kernel.msgmax"), &state(&node), &[]), Err(Rejection::new("SysctlForbidden", text)));
+        let allowing = NodeState { allowed_unsafe_sysctls: &["kernel.msg*".into()], ..state(&node) };
+        assert_eq!(check(&with("kernel.msgmax"), &allowing, &[]), Ok(()));
+    }
 
-        let short = Place { pressure: &["MemoryPressure"], ..place(&node) };
-        assert_eq!(refusal(&pod("a", "1", json!({})), &short, &[]), None);
+    #[test]
+    fn memory_pressure_rejects_best_effort_pods() {
+        let node = Node::default();
+        let pressure = NodeState { pressure: &[NodeConditionType::MemoryPressure], ..state(&node) };
+        assert_eq!(check(&pod("a", "1", json!({})), &pressure, &[]), Ok(()));
         let text = "The node had condition: [MemoryPressure]. ";
-        assert_eq!(refusal(&pod("a", "0", json!({})), &short, &[]), Some(("Evicted".into(), text.into())));
+        assert_eq!(check(&pod("a", "0", json!({})), &pressure, &[]), Err(Rejection::new("Evicted", text)));
     }
 
     #[test]
     fn host_ports_collide_through_the_wildcard_address() {
-        let with = |ip: &str| json!({"spec": {"containers": [{"ports": [{"hostPort": 80, "hostIP": ip}]}]}});
-        let collides = |one, other| refusal(&with(one), &place(&json!({})), &[Arc::new(with(other))]).is_some();
+        let with = |ip: &str| fixture(json!({"spec": {"containers": [{"ports": [{"hostPort": 80, "hostIP": ip}]}]}}));
+        let collides = |one, other| check(&with(one), &state(&Node::default()), &[Arc::new(with(other))]).is_err();
         assert!(collides("", "10.0.0.1") && collides("10.0.0.1", "0.0.0.0") && !collides("10.0.0.1", "10.0.0.2"));
     }
 
     #[test]
     fn huge_pages_of_an_unlisted_size_do_not_fit() {
-        let pod = json!({"spec": {"containers": [{"resources": {"requests": {"hugepages-32Mi": "32Mi"}}}]}});
-        assert_eq!(fits(&pod, &json!({}), &[]).unwrap().0, "OutOfhugepages-32Mi");
+        let pod = fixture(json!({"spec": {"containers": [{"resources": {"requests": {"hugepages-32Mi": "32Mi"}}}]}}));
+        assert_eq!(check_resources(&pod, &Node::default(), &[]).unwrap_err().reason, "OutOfhugepages-32Mi");
     }
 }

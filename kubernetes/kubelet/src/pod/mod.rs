@@ -1,79 +1,35 @@
-//! The pods of this node: one [`worker`] each, which repeats *observe, decide, do one step*.
+//! Runs the pods of this node. The pod manager starts one worker per pod, which repeats: observe, plan, take one step.
 //!
-//! | file | |
-//! |---|---|
-//! | `plan` | the state machine, a pure function |
-//! | `observed`, `memory` | its arguments: what the runtime has, what only the worker knows |
-//! | `roster` | which pods there are |
-//! | `manifest`, `mirror`, `left_behind` | those that do not come from the API |
-//! | `admission` | which of them may begin |
-//! | `support` | the fields that are refused |
-//! | `worker` | does the steps |
-//! | `start`, `stop`, `hooks`, `image`, `storage` | the longer steps |
-//! | `config`, `environment`, `fields`, `dns`, `hosts`, `security`, `resources` | from a pod's spec to the runtime's words |
-//! | `credentials`, `pull_records` | who may pull and use an image |
-//! | `garbage`, `cni_state` | remove dead containers, old sandboxes, logs, and what a power cut left |
-//! | `monitor`, `status`, `lost`, `conditions`, `report` | from what there is to the API |
+//! | module | job | upstream's `pkg/kubelet/` |
+//! |---|---|---|
+//! | `manager`, `orphans` | which pods there are | `pod/`, `kubelet_pods.go` |
+//! | `source` | static pods and their mirror pods | `config/`, `pod/mirror_client.go` |
+//! | `admission`, `support` | which pods may start, and which fields are refused | `lifecycle/predicate.go` |
+//! | `lifecycle` | the worker, its state machine and its steps | `pod_workers.go`, `kuberuntime/` |
+//! | `state`, `restart_all` | what a worker knows beyond the runtime's state | `reason_cache.go` |
+//! | `cri_config` | from a pod's spec to CRI requests | `kuberuntime/` |
+//! | `image` | pulls and credentials | `images/` |
+//! | `volumes` | mounts a pod's volumes with `crate::volume` | `volumemanager/` |
+//! | `probe` | startup, liveness and readiness probes | `prober/` |
+//! | `status` | computes the status and writes it | `status/` |
+//! | `gc`, `log_links` | removes dead containers, sandboxes and logs | `kuberuntime/kuberuntime_gc.go` |
 
-pub mod admission;
-mod cni_state;
-mod conditions;
-pub mod config;
-mod credentials;
-mod dns;
-mod env_file;
-pub mod environment;
-pub mod expansion;
-pub mod fields;
-pub mod garbage;
-mod hooks;
-mod hosts;
-mod http;
+mod admission;
+mod cri_config;
+pub mod gc;
 pub mod image;
-mod left_behind;
-mod lost;
-mod manifest;
-mod memory;
-mod mirror;
-mod monitor;
-pub mod observed;
-mod plan;
+mod lifecycle;
+mod log_links;
+mod manager;
+mod orphans;
 mod probe;
-pub mod pull_records;
-mod report;
-mod resize;
-pub mod resources;
 mod restart_all;
-mod roster;
-mod security;
-mod shown;
-pub mod spec;
-mod start;
+mod source;
+mod state;
 mod status;
-mod stop;
-mod storage;
 mod support;
-mod tokens;
 #[cfg(test)]
 mod upgrade;
-mod users;
-mod worker;
+mod volumes;
 
-pub use memory::Verdict;
-pub use roster::{Order, run};
-pub use shown::Shown;
-pub use storage::ExclusiveVolumes;
-
-use schema::{Object, ObjectExt};
-
-use crate::time::Time;
-
-/// The pod as if somebody had just deleted it.
-fn deleted(mut pod: Object) -> Object {
-    if !pod.is_deleted() {
-        pod["metadata"]["deletionTimestamp"] = Time::now().rfc3339().into();
-        let grace = stop::pod_grace(&pod);
-        pod["metadata"]["deletionGracePeriodSeconds"] = grace.into();
-    }
-    pod
-}
+pub use manager::run;

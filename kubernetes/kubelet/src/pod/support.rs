@@ -3,7 +3,7 @@
 //! A container that needs one waits with the reason in its status. Rejecting the pod instead would make its controller
 //! create failed pods without end.
 
-use schema::{Object, ObjectExt};
+use api_types::core::{Container, LifecycleHandler, Pod};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unsupported {
@@ -15,19 +15,19 @@ pub enum Unsupported {
     TcpSocketHook,
 }
 
-pub fn check_container(pod: &Object, container: &Object) -> Result<(), Unsupported> {
-    if !pod.items("/spec/resourceClaims").is_empty() || !container.items("/resources/claims").is_empty() {
+pub fn check_container(pod: &Pod, container: &Container) -> Result<(), Unsupported> {
+    if !pod.spec.resource_claims.is_empty() || !container.resources.claims.is_empty() {
         return Err(Unsupported::ResourceClaims);
     }
-    if !container.items("/volumeDevices").is_empty() {
+    if !container.volume_devices.is_empty() {
         return Err(Unsupported::VolumeDevices);
     }
     Ok(())
 }
 
-/// As upstream, such a hook fails when it is due.
-pub fn check_hook(handler: &Object) -> Result<(), Unsupported> {
-    if handler.get("tcpSocket").is_some() { Err(Unsupported::TcpSocketHook) } else { Ok(()) }
+/// As upstream, a hook with an unsupported handler fails when it is due.
+pub fn check_hook(handler: &LifecycleHandler) -> Result<(), Unsupported> {
+    if handler.tcp_socket.is_some() { Err(Unsupported::TcpSocketHook) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -1,8 +1,12 @@
-//! What the runtime keeps for the kubelet, under the stock names: another kubelet goes on from these.
+//! The labels and annotations in which the runtime keeps the kubelet's state. They have upstream's names, so that
+//! either kubelet can take over the other's containers.
 
 use std::collections::HashMap;
 
-use schema::{Object, ObjectExt};
+use api_types::{
+    ApiObject, Json, Labels,
+    core::{Container, Pod},
+};
 use serde_json::json;
 
 pub const POD_NAME: &str = "io.kubernetes.pod.name";
@@ -19,53 +23,53 @@ const DELETION_GRACE_PERIOD: &str = "io.kubernetes.pod.deletionGracePeriod";
 pub const PRE_STOP: &str = "io.kubernetes.container.preStopHandler";
 pub const PORTS: &str = "io.kubernetes.container.ports";
 
-fn strings(pod: &Object, pointer: &str) -> HashMap<String, String> {
-    let entries = pod.map(pointer).into_iter().flatten();
-    entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+fn strings(map: &Labels) -> HashMap<String, String> {
+    map.iter().map(|(key, value)| (key.into(), value.into())).collect()
 }
 
-fn identity(pod: &Object) -> [(String, String); 3] {
+fn identity(pod: &Pod) -> [(String, String); 3] {
     [(POD_NAME, pod.name()), (POD_NAMESPACE, pod.namespace()), (POD_UID, pod.uid())]
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
 }
 
-pub fn of_sandbox(pod: &Object) -> HashMap<String, String> {
-    let mut labels = strings(pod, "/metadata/labels");
+pub fn of_sandbox(pod: &Pod) -> HashMap<String, String> {
+    let mut labels = strings(&pod.metadata.labels);
     labels.extend(identity(pod));
     labels
 }
 
-pub fn sandbox_annotations(pod: &Object) -> HashMap<String, String> {
-    strings(pod, "/metadata/annotations")
+pub fn sandbox_annotations(pod: &Pod) -> HashMap<String, String> {
+    strings(&pod.metadata.annotations)
 }
 
-pub fn of_container(pod: &Object, container: &Object) -> HashMap<String, String> {
+pub fn of_container(pod: &Pod, container: &Container) -> HashMap<String, String> {
     let mut labels = HashMap::from(identity(pod));
-    labels.insert(CONTAINER_NAME.into(), container.text("/name").into());
+    labels.insert(CONTAINER_NAME.into(), container.name.to_string());
     labels
 }
 
-pub fn container_annotations(pod: &Object, container: &Object, restarts: u32) -> HashMap<String, String> {
+pub fn container_annotations(pod: &Pod, container: &Container, restarts: u32) -> HashMap<String, String> {
     let mut annotations = HashMap::from([
         (HASH.to_owned(), hash(container)),
         (RESTART_COUNT.to_owned(), restarts.to_string()),
-        (MESSAGE_PATH.to_owned(), container.text("/terminationMessagePath").to_owned()),
-        (MESSAGE_POLICY.to_owned(), container.text("/terminationMessagePolicy").to_owned()),
+        (MESSAGE_PATH.to_owned(), container.termination_message_path.to_string()),
+        (MESSAGE_POLICY.to_owned(), container.termination_message_policy.to_string()),
     ]);
     let mut put = |key: &str, value: Option<String>| {
         annotations.extend(value.map(|value| (key.to_owned(), value)));
     };
-    put(DELETION_GRACE_PERIOD, pod.int("/metadata/deletionGracePeriodSeconds").map(|seconds| seconds.to_string()));
-    put(GRACE_PERIOD, pod.int("/spec/terminationGracePeriodSeconds").map(|seconds| seconds.to_string()));
-    put(PRE_STOP, container.pointer("/lifecycle/preStop").map(ToString::to_string));
-    put(PORTS, container.get("ports").map(ToString::to_string));
+    put(DELETION_GRACE_PERIOD, pod.metadata.deletion_grace_period_seconds.map(|seconds| seconds.to_string()));
+    put(GRACE_PERIOD, pod.spec.termination_grace_period_seconds.map(|seconds| seconds.to_string()));
+    let pre_stop = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref());
+    put(PRE_STOP, pre_stop.map(|handler| handler.to_json().to_string()));
+    put(PORTS, (!container.ports.is_empty()).then(|| container.ports.to_json().to_string()));
     annotations
 }
 
-/// Changes when a container must be made anew: with its image. The stock kubelet's own function, FNV-1a over how Go
-/// prints the bytes of a JSON document.
-pub fn hash(container: &Object) -> String {
-    let document = json!({"image": container["image"], "name": container["name"]}).to_string();
+/// Upstream's `HashContainer`: FNV-1a over Go's debug print of a JSON document with the image and the name. A running
+/// container with another hash is restarted, so the result must never change.
+pub fn hash(container: &Container) -> String {
+    let document = json!({"image": container.image.as_str(), "name": container.name.as_str()}).to_string();
     // Go's encoder escapes these for HTML.
     let document = document.replace('&', "\\u0026").replace('<', "\\u003c").replace('>', "\\u003e");
     let bytes: Vec<String> = document.bytes().map(|byte| byte.to_string()).collect();
@@ -79,8 +83,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stock_kubelet_knows_our_containers() {
-        // Computed by the stock function.
+    fn the_hash_is_that_of_upstream() {
+        let hash = |json: &serde_json::Value| hash(&Container::from_json(json).unwrap());
+        // Upstream's function computed these values.
         assert_eq!(hash(&json!({"name": "c<&", "image": "busybox:1.36"})), "52881e21");
         assert_eq!(hash(&json!({"name": "a", "image": "nginx", "command": ["x"]})), "9a9f78b");
     }

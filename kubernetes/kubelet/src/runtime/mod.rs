@@ -1,11 +1,13 @@
-//! The container runtime, through CRI. What it says is what is true: this crate keeps no list of containers of its own.
+//! The client of the container runtime (CRI). The runtime is the source of truth: the kubelet stores no containers.
 
-mod events;
 pub mod labels;
-mod message;
+pub mod observed;
 mod observer;
+mod pleg;
+mod rpc_error;
 mod settings;
 pub mod snapshots;
+mod termination_message;
 
 use std::{collections::HashMap, time::Duration};
 
@@ -21,13 +23,14 @@ mod containerd {
 }
 
 use cri::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
-pub use events::Events;
 pub use observer::Observer;
+pub use pleg::Events;
+pub use rpc_error::{RpcError, rpc_text};
 pub use settings::{RuntimeSettings, runtime_settings};
 
-/// What most calls may take.
-const CALL: Duration = Duration::from_secs(120);
-const LARGEST_ANSWER: usize = 16 << 20;
+/// The timeout of most calls.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_RESPONSE_SIZE: usize = 16 << 20;
 
 /// Cheap to clone; clones share the connection.
 #[derive(Clone)]
@@ -37,11 +40,11 @@ pub struct Runtime {
     images: ImageServiceClient<Channel>,
 }
 
-fn quick<T>(message: T) -> Request<T> {
-    within(CALL, message)
+fn with_default_timeout<T>(message: T) -> Request<T> {
+    with_timeout(CALL_TIMEOUT, message)
 }
 
-fn within<T>(limit: Duration, message: T) -> Request<T> {
+fn with_timeout<T>(limit: Duration, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(limit);
     request
@@ -53,12 +56,12 @@ fn connect(endpoint: &str) -> Result<Channel, tonic::transport::Error> {
 }
 
 impl Runtime {
-    /// Connects with the first call, and again when the runtime has been away.
+    /// The connection is made on the first call, and again after the runtime has restarted.
     pub fn new(endpoint: &str) -> Result<Self, tonic::transport::Error> {
         let channel = connect(endpoint)?;
         Ok(Self {
-            runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(LARGEST_ANSWER),
-            images: ImageServiceClient::new(channel.clone()).max_decoding_message_size(LARGEST_ANSWER),
+            runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MAX_RESPONSE_SIZE),
+            images: ImageServiceClient::new(channel.clone()).max_decoding_message_size(MAX_RESPONSE_SIZE),
             channel,
         })
     }
@@ -66,33 +69,33 @@ impl Runtime {
     /// Uses a separate socket for images, if there is one.
     pub fn with_image_service(mut self, endpoint: Option<&str>) -> Result<Self, tonic::transport::Error> {
         if let Some(endpoint) = endpoint {
-            self.images = ImageServiceClient::new(connect(endpoint)?).max_decoding_message_size(LARGEST_ANSWER);
+            self.images = ImageServiceClient::new(connect(endpoint)?).max_decoding_message_size(MAX_RESPONSE_SIZE);
         }
         Ok(self)
     }
 
     pub async fn version(&self) -> Result<cri::VersionResponse, Status> {
-        let request = quick(cri::VersionRequest { version: "0.1.0".into() });
+        let request = with_default_timeout(cri::VersionRequest { version: "0.1.0".into() });
         Ok(self.runtime.clone().version(request).await?.into_inner())
     }
 
     pub async fn status(&self) -> Result<cri::StatusResponse, Status> {
-        Ok(self.runtime.clone().status(quick(cri::StatusRequest { verbose: false })).await?.into_inner())
+        Ok(self.runtime.clone().status(with_default_timeout(cri::StatusRequest { verbose: false })).await?.into_inner())
     }
 
-    /// What sandboxes are made of. No container uses it, and it must stay.
+    /// The pause image. No container refers to it, but image garbage collection must keep it.
     pub async fn sandbox_image(&self) -> Result<Option<String>, Status> {
-        let request = quick(cri::StatusRequest { verbose: true });
+        let request = with_default_timeout(cri::StatusRequest { verbose: true });
         let info = self.runtime.clone().status(request).await?.into_inner().info;
-        let config = info.get("config").and_then(|text| serde_json::from_str::<schema::Object>(text).ok());
+        let config = info.get("config").and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok());
         Ok(config.and_then(|config| Some(config["sandboxImage"].as_str()?.to_owned())))
     }
 
-    /// Whether the runtime names cgroups as systemd does. Older runtimes cannot say.
+    /// Whether the runtime uses the systemd cgroup driver. Older runtimes do not report it.
     pub async fn systemd_cgroups(&self) -> Result<Option<bool>, Status> {
-        match self.runtime.clone().runtime_config(quick(cri::RuntimeConfigRequest {})).await {
-            Ok(answer) => {
-                let linux = answer.into_inner().linux;
+        match self.runtime.clone().runtime_config(with_default_timeout(cri::RuntimeConfigRequest {})).await {
+            Ok(response) => {
+                let linux = response.into_inner().linux;
                 Ok(linux.map(|linux| linux.cgroup_driver() == cri::CgroupDriver::Systemd))
             }
             Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
@@ -102,51 +105,52 @@ impl Runtime {
 
     /// All sandboxes, or those of one pod.
     pub async fn sandboxes(&self, uid: Option<&str>) -> Result<Vec<cri::PodSandbox>, Status> {
-        let filter = cri::PodSandboxFilter { label_selector: of_pod(uid), ..Default::default() };
-        let request = quick(cri::ListPodSandboxRequest { filter: Some(filter) });
+        let filter = cri::PodSandboxFilter { label_selector: pod_selector(uid), ..Default::default() };
+        let request = with_default_timeout(cri::ListPodSandboxRequest { filter: Some(filter) });
         Ok(self.runtime.clone().list_pod_sandbox(request).await?.into_inner().items)
     }
 
     pub async fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus, Status> {
-        let request = quick(cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false });
-        let answer = self.runtime.clone().pod_sandbox_status(request).await?.into_inner();
-        answer.status.ok_or_else(|| Status::internal("the runtime answered without a status"))
+        let request =
+            with_default_timeout(cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false });
+        let response = self.runtime.clone().pod_sandbox_status(request).await?.into_inner();
+        response.status.ok_or_else(|| Status::internal("the response of the runtime has no status"))
     }
 
     pub async fn run_sandbox(&self, config: cri::PodSandboxConfig, handler: &str) -> Result<String, Status> {
         let request = cri::RunPodSandboxRequest { config: Some(config), runtime_handler: handler.to_owned() };
-        let answer = self.runtime.clone().run_pod_sandbox(within(CALL * 2, request)).await?;
-        Ok(answer.into_inner().pod_sandbox_id)
+        let response = self.runtime.clone().run_pod_sandbox(with_timeout(CALL_TIMEOUT * 2, request)).await?;
+        Ok(response.into_inner().pod_sandbox_id)
     }
 
     pub async fn stop_sandbox(&self, id: &str) -> Result<(), Status> {
-        let request = quick(cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() });
+        let request = with_default_timeout(cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() });
         self.runtime.clone().stop_pod_sandbox(request).await.map(drop)
     }
 
     pub async fn remove_sandbox(&self, id: &str) -> Result<(), Status> {
-        let request = quick(cri::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() });
+        let request = with_default_timeout(cri::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() });
         self.runtime.clone().remove_pod_sandbox(request).await.map(drop)
     }
 
     /// All containers, or those of one pod.
     pub async fn containers(&self, uid: Option<&str>) -> Result<Vec<cri::Container>, Status> {
-        let filter = cri::ContainerFilter { label_selector: of_pod(uid), ..Default::default() };
-        let request = quick(cri::ListContainersRequest { filter: Some(filter) });
+        let filter = cri::ContainerFilter { label_selector: pod_selector(uid), ..Default::default() };
+        let request = with_default_timeout(cri::ListContainersRequest { filter: Some(filter) });
         Ok(self.runtime.clone().list_containers(request).await?.into_inner().containers)
     }
 
-    /// One container as the list shows it; nothing if it is gone.
+    /// The list entry of one container, or `None` if it is gone.
     pub async fn container(&self, id: &str) -> Result<Option<cri::Container>, Status> {
         let filter = cri::ContainerFilter { id: id.to_owned(), ..Default::default() };
-        let request = quick(cri::ListContainersRequest { filter: Some(filter) });
+        let request = with_default_timeout(cri::ListContainersRequest { filter: Some(filter) });
         Ok(self.runtime.clone().list_containers(request).await?.into_inner().containers.pop())
     }
 
     pub async fn container_status(&self, id: &str) -> Result<cri::ContainerStatus, Status> {
-        let request = quick(cri::ContainerStatusRequest { container_id: id.to_owned(), verbose: false });
-        let answer = self.runtime.clone().container_status(request).await?.into_inner();
-        answer.status.ok_or_else(|| Status::internal("the runtime answered without a status"))
+        let request = with_default_timeout(cri::ContainerStatusRequest { container_id: id.to_owned(), verbose: false });
+        let response = self.runtime.clone().container_status(request).await?.into_inner();
+        response.status.ok_or_else(|| Status::internal("the response of the runtime has no status"))
     }
 
     pub async fn create_container(
@@ -155,7 +159,7 @@ impl Runtime {
         config: cri::ContainerConfig,
         sandbox_config: cri::PodSandboxConfig,
     ) -> Result<String, Status> {
-        let request = quick(cri::CreateContainerRequest {
+        let request = with_default_timeout(cri::CreateContainerRequest {
             pod_sandbox_id: sandbox.to_owned(),
             config: Some(config),
             sandbox_config: Some(sandbox_config),
@@ -164,27 +168,27 @@ impl Runtime {
     }
 
     pub async fn start_container(&self, id: &str) -> Result<(), Status> {
-        let request = quick(cri::StartContainerRequest { container_id: id.to_owned() });
+        let request = with_default_timeout(cri::StartContainerRequest { container_id: id.to_owned() });
         self.runtime.clone().start_container(request).await.map(drop)
     }
 
-    /// Returns when the container has ended: by itself after its stop signal, or killed after `grace`.
+    /// Returns when the container has exited after its stop signal, or has been killed after `grace`.
     pub async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), Status> {
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
         let request = cri::StopContainerRequest { container_id: id.to_owned(), timeout };
-        match self.runtime.clone().stop_container(within(CALL.saturating_add(grace), request)).await {
+        match self.runtime.clone().stop_container(with_timeout(CALL_TIMEOUT.saturating_add(grace), request)).await {
             Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
             other => other.map(drop),
         }
     }
 
     pub async fn remove_container(&self, id: &str) -> Result<(), Status> {
-        let request = quick(cri::RemoveContainerRequest { container_id: id.to_owned() });
+        let request = with_default_timeout(cri::RemoveContainerRequest { container_id: id.to_owned() });
         self.runtime.clone().remove_container(request).await.map(drop)
     }
 
     pub async fn update_resources(&self, id: &str, linux: cri::LinuxContainerResources) -> Result<(), Status> {
-        let request = quick(cri::UpdateContainerResourcesRequest {
+        let request = with_default_timeout(cri::UpdateContainerResourcesRequest {
             container_id: id.to_owned(),
             linux: Some(linux),
             annotations: HashMap::new(),
@@ -193,7 +197,7 @@ impl Runtime {
     }
 
     pub async fn reopen_log(&self, id: &str) -> Result<(), Status> {
-        let request = quick(cri::ReopenContainerLogRequest { container_id: id.to_owned() });
+        let request = with_default_timeout(cri::ReopenContainerLogRequest { container_id: id.to_owned() });
         self.runtime.clone().reopen_container_log(request).await.map(drop)
     }
 
@@ -205,41 +209,42 @@ impl Runtime {
     ) -> Result<cri::ExecSyncResponse, Status> {
         let timeout = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX);
         let request = cri::ExecSyncRequest { container_id: id.to_owned(), cmd: command, timeout };
-        // The runtime ends the program at its limit; ours only guards against a runtime that hangs.
-        let answer = self.runtime.clone().exec_sync(within(limit.saturating_add(CALL), request)).await?;
-        Ok(answer.into_inner())
+        // The runtime enforces `limit`. The longer timeout only guards against a runtime that hangs.
+        let response =
+            self.runtime.clone().exec_sync(with_timeout(limit.saturating_add(CALL_TIMEOUT), request)).await?;
+        Ok(response.into_inner())
     }
 
-    /// Where the runtime serves the command's streams.
+    /// Returns the URL at which the runtime serves the streams.
     pub async fn exec(&self, request: cri::ExecRequest) -> Result<String, Status> {
-        Ok(self.runtime.clone().exec(quick(request)).await?.into_inner().url)
+        Ok(self.runtime.clone().exec(with_default_timeout(request)).await?.into_inner().url)
     }
 
     pub async fn attach(&self, request: cri::AttachRequest) -> Result<String, Status> {
-        Ok(self.runtime.clone().attach(quick(request)).await?.into_inner().url)
+        Ok(self.runtime.clone().attach(with_default_timeout(request)).await?.into_inner().url)
     }
 
     pub async fn port_forward(&self, request: cri::PortForwardRequest) -> Result<String, Status> {
-        Ok(self.runtime.clone().port_forward(quick(request)).await?.into_inner().url)
+        Ok(self.runtime.clone().port_forward(with_default_timeout(request)).await?.into_inner().url)
     }
 
     pub async fn container_stats(&self) -> Result<Vec<cri::ContainerStats>, Status> {
-        let request = quick(cri::ListContainerStatsRequest { filter: None });
+        let request = with_default_timeout(cri::ListContainerStatsRequest { filter: None });
         Ok(self.runtime.clone().list_container_stats(request).await?.into_inner().stats)
     }
 
-    /// Nothing if the image is not there.
+    /// Returns `None` if the image is not on the node.
     pub async fn image(&self, name: &str) -> Result<Option<cri::Image>, Status> {
-        let request = quick(cri::ImageStatusRequest { image: Some(image_spec(name)), verbose: false });
+        let request = with_default_timeout(cri::ImageStatusRequest { image: Some(image_spec(name)), verbose: false });
         Ok(self.images.clone().image_status(request).await?.into_inner().image)
     }
 
     pub async fn images(&self) -> Result<Vec<cri::Image>, Status> {
-        let request = quick(cri::ListImagesRequest { filter: None });
+        let request = with_default_timeout(cri::ListImagesRequest { filter: None });
         Ok(self.images.clone().list_images(request).await?.into_inner().images)
     }
 
-    /// Takes as long as it takes; the runtime gives up when nothing comes any more.
+    /// A pull has no timeout here, because the runtime cancels one that makes no progress.
     pub async fn pull_image(
         &self,
         name: &str,
@@ -251,17 +256,17 @@ impl Runtime {
     }
 
     pub async fn remove_image(&self, name: &str) -> Result<(), Status> {
-        let request = quick(cri::RemoveImageRequest { image: Some(image_spec(name)) });
+        let request = with_default_timeout(cri::RemoveImageRequest { image: Some(image_spec(name)) });
         self.images.clone().remove_image(request).await.map(drop)
     }
 
     pub async fn image_filesystems(&self) -> Result<Vec<cri::FilesystemUsage>, Status> {
-        let answer = self.images.clone().image_fs_info(quick(cri::ImageFsInfoRequest {})).await?;
-        Ok(answer.into_inner().image_filesystems)
+        let response = self.images.clone().image_fs_info(with_default_timeout(cri::ImageFsInfoRequest {})).await?;
+        Ok(response.into_inner().image_filesystems)
     }
 }
 
-fn of_pod(uid: Option<&str>) -> HashMap<String, String> {
+fn pod_selector(uid: Option<&str>) -> HashMap<String, String> {
     uid.map(|uid| (labels::POD_UID.to_owned(), uid.to_owned())).into_iter().collect()
 }
 

@@ -1,21 +1,22 @@
-//! Reads what the runtime has of one pod.
+//! Reads one pod's sandboxes and containers from the runtime.
 
 use std::{cmp::Reverse, collections::HashMap};
 
 use tonic::Status;
 
-use super::{Runtime, cri, labels, message::termination_message};
-use crate::{
-    pod::observed::{Container, Observed, Sandbox, State},
-    time::Time,
+use super::{
+    Runtime, cri, labels,
+    observed::{Observed, RuntimeContainer, RuntimeState, Sandbox},
+    termination_message::termination_message,
 };
+use crate::time::Time;
 
-/// Asks only for what can have changed since the last time.
+/// Caches statuses, and requests one again only when the listed state has changed.
 pub struct Observer {
     runtime: Runtime,
     runtime_name: String,
     uid: String,
-    containers: HashMap<String, Container>,
+    containers: HashMap<String, RuntimeContainer>,
     sandboxes: HashMap<String, Sandbox>,
 }
 
@@ -69,13 +70,13 @@ impl Observer {
         Ok(sandbox)
     }
 
-    /// None if it has been removed since it was listed.
-    async fn container(&mut self, listed: cri::Container) -> Result<Option<Container>, Status> {
+    /// Returns `None` if the container has been removed since it was listed.
+    async fn container(&mut self, listed: cri::Container) -> Result<Option<RuntimeContainer>, Status> {
         let state = match listed.state() {
-            cri::ContainerState::ContainerCreated => State::Created,
-            cri::ContainerState::ContainerRunning => State::Running,
-            cri::ContainerState::ContainerExited => State::Exited,
-            cri::ContainerState::ContainerUnknown => State::Unknown,
+            cri::ContainerState::ContainerCreated => RuntimeState::Created,
+            cri::ContainerState::ContainerRunning => RuntimeState::Running,
+            cri::ContainerState::ContainerExited => RuntimeState::Exited,
+            cri::ContainerState::ContainerUnknown => RuntimeState::Unknown,
         };
         if let Some(known) = self.containers.get(&listed.id)
             && known.state == state
@@ -90,7 +91,7 @@ impl Observer {
         let annotation = |key: &str| status.annotations.get(key).cloned().unwrap_or_default();
         let attempt = status.metadata.as_ref().map_or(0, |metadata| metadata.attempt);
         let recursive = status.mounts.iter().filter(|mount| mount.recursive_read_only);
-        let container = Container {
+        let container = RuntimeContainer {
             id: listed.id.clone(),
             reference: format!("{}://{}", self.runtime_name, listed.id),
             sandbox: listed.pod_sandbox_id,
@@ -103,7 +104,7 @@ impl Observer {
             finished: Time(status.finished_at),
             exit_code: status.exit_code,
             reason: status.reason.clone(),
-            message: if state == State::Exited { termination_message(&status) } else { status.message.clone() },
+            message: if state == RuntimeState::Exited { termination_message(&status) } else { status.message.clone() },
             image: status.image.as_ref().map(|image| image.image.clone()).unwrap_or_default(),
             image_ref: status.image_ref.clone(),
             log_path: status.log_path.clone(),
@@ -144,11 +145,11 @@ mod tests {
             host_network: true,
             ..Sandbox::default()
         };
-        let container = |name: &str, restarts, created| Container {
+        let container = |name: &str, restarts, created| RuntimeContainer {
             name: name.into(),
             restarts,
             created: Time(created),
-            ..Container::default()
+            ..RuntimeContainer::default()
         };
         let mut observed = Observed {
             sandboxes: vec![sandbox(0, 100, false), sandbox(1, 10, true)],

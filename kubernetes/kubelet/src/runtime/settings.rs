@@ -6,14 +6,14 @@ use schema::{Object, ObjectExt};
 use tonic::{Code, Status};
 use tracing::warn;
 
-use super::{Runtime, cri, quick};
+use super::{Runtime, cri, with_default_timeout};
 use crate::Error;
 
 const RETRY: Duration = Duration::from_millis(100);
 /// Attempts before the wait for the runtime is logged.
 const QUIET_ATTEMPTS: u32 = 20;
 
-/// What a container runtime reports of its configuration. Fields are empty where it reports nothing.
+/// What a container runtime reports of its configuration. A field is empty if the runtime does not report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuntimeSettings {
     /// Where it reads CNI configuration files.
@@ -53,14 +53,14 @@ impl Runtime {
     }
 
     pub async fn settings(&self) -> Result<RuntimeSettings, Status> {
-        let status = self.runtime.clone().status(quick(cri::StatusRequest { verbose: true })).await?;
-        let settings = of_containerd(&status.into_inner().info);
+        let status = self.runtime.clone().status(with_default_timeout(cri::StatusRequest { verbose: true })).await?;
+        let settings = from_containerd(&status.into_inner().info);
         Ok(RuntimeSettings { systemd_cgroups: self.systemd_cgroups().await?.or(settings.systemd_cgroups), ..settings })
     }
 }
 
 /// containerd puts its CRI plugin's configuration into the verbose status, as JSON.
-fn of_containerd(info: &HashMap<String, String>) -> RuntimeSettings {
+fn from_containerd(info: &HashMap<String, String>) -> RuntimeSettings {
     let config: Object = info.get("config").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
     let path = |value: &Object| value.as_str().filter(|text| !text.is_empty()).map(PathBuf::from);
     // `binDirs` replaced `binDir` in 2.1.
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     fn read(config: &Object) -> RuntimeSettings {
-        of_containerd(&HashMap::from([("config".to_owned(), config.to_string())]))
+        from_containerd(&HashMap::from([("config".to_owned(), config.to_string())]))
     }
 
     #[test]
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!((old.cni_bin_dirs, old.cni_conf_dir), (vec!["/usr/lib/cni".into()], Some("/etc/cni/net.d".into())));
         let new = read(&json!({"cni": {"binDir": "", "binDirs": ["/a", "/b"], "confDir": ""}}));
         assert_eq!((new.cni_bin_dirs, new.cni_conf_dir), (vec!["/a".into(), "/b".into()], None));
-        assert_eq!(of_containerd(&HashMap::new()), RuntimeSettings::default());
+        assert_eq!(from_containerd(&HashMap::new()), RuntimeSettings::default());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{collections::HashMap, path::Path};
 use schema::{Object, ObjectExt};
 use tonic::{Code, Request, Status, metadata::MetadataValue};
 
-use super::{Runtime, cri, image_spec, quick};
+use super::{Runtime, cri, image_spec, with_default_timeout};
 use crate::time::Time;
 
 #[allow(clippy::all, reason = "generated")]
@@ -21,13 +21,14 @@ const GC_ROOT: &str = "containerd.io/gc.root";
 
 /// A request in the namespace that has CRI's images.
 fn namespaced<T>(message: T) -> Request<T> {
-    let mut request = quick(message);
+    let mut request = with_default_timeout(message);
     request.metadata_mut().insert("containerd-namespace", MetadataValue::from_static("k8s.io"));
     request
 }
 
 impl Runtime {
-    /// How to mount the view with this key. It is made of `image` unless it exists, and stays until it is removed.
+    /// Returns the mounts of the view with this key. The view is created from `image` unless it exists, and stays until
+    /// it is removed.
     pub async fn view_image(&self, key: &str, image: &str) -> Result<Vec<Mount>, Status> {
         let (snapshotter, key) = (self.snapshotter().await?, key.to_owned());
         let view = ViewRequest {
@@ -67,7 +68,7 @@ impl Runtime {
 
     /// The name of the snapshot that has all layers of the image.
     async fn chain_id(&self, image: &str) -> Result<String, Status> {
-        let request = quick(cri::ImageStatusRequest { image: Some(image_spec(image)), verbose: true });
+        let request = with_default_timeout(cri::ImageStatusRequest { image: Some(image_spec(image)), verbose: true });
         let info = self.images.clone().image_status(request).await?.into_inner().info;
         let info = info.get("info").and_then(|text| serde_json::from_str::<Object>(text).ok()).unwrap_or_default();
         match info.text("/chainID") {

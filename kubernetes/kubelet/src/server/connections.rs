@@ -1,4 +1,5 @@
-//! Listening, and the life of a connection. Clients without credentials cannot keep others out or hold on to descriptors.
+//! Listening, and the lifetime of a connection. Clients without credentials cannot lock others out or hold on to
+//! descriptors.
 
 use std::{
     collections::VecDeque,
@@ -28,14 +29,14 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-/// Connections that have had no authorized request. One more closes the oldest.
-const UNTRUSTED: usize = 256;
-/// For the TLS handshake, and for a request's headers.
-pub const HANDSHAKE: Duration = Duration::from_secs(10);
+/// The most connections that have had no authorized request. One more closes the oldest.
+const MAX_UNTRUSTED: usize = 256;
+/// The time for the TLS handshake, and for a request's headers.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without an authorized request in progress is closed after this time.
-const IDLE: Duration = Duration::from_secs(90);
-/// What a slow reader gets to take the rest of its last response.
-const DRAIN: Duration = Duration::from_secs(4 * 3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// The time that a slow reader gets for the rest of its last response.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The state of one connection.
@@ -46,7 +47,7 @@ pub struct Activity {
     requests: watch::Sender<usize>,
 }
 
-/// Keeps a connection open.
+/// A guard that keeps a connection open.
 pub struct InProgress(watch::Sender<usize>);
 
 impl Drop for InProgress {
@@ -83,7 +84,7 @@ impl Activity {
         let mut requests = self.requests.subscribe();
         loop {
             let is_idle = *requests.borrow_and_update() == 0;
-            if tokio::time::timeout(IDLE, requests.changed()).await.is_err() && is_idle {
+            if tokio::time::timeout(IDLE_TIMEOUT, requests.changed()).await.is_err() && is_idle {
                 return;
             }
         }
@@ -121,10 +122,10 @@ pub async fn listen(address: SocketAddr) -> TcpListener {
                 info!(listen = %address, "listening");
                 return listener;
             }
-            // The kubelet before this one may be about to end.
+            // The previous kubelet may still hold the port.
             Err(_) if logged => {}
             Err(error) => {
-                warn!(listen = %address, %error, "cannot listen, trying again: until then no logs, exec or metrics of this node");
+                warn!(listen = %address, %error, "failed to listen, retrying; logs, exec and metrics are unavailable");
                 logged = true;
             }
         }
@@ -132,7 +133,7 @@ pub async fn listen(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// Runs `serve` for each connection, until the caller drops it. The connections end then too.
+/// Runs `serve` for each connection until the caller drops the future, which also closes the connections.
 pub async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream, Activity) -> F)
 where
     F: Future<Output = Result<(), BoxError>> + Send + 'static,
@@ -143,14 +144,14 @@ where
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                warn!(%error, "no connection accepted");
+                warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }
         };
         while connections.try_join_next().is_some() {}
         untrusted.retain(|(activity, task)| !activity.is_trusted() && !task.is_finished());
-        if untrusted.len() >= UNTRUSTED
+        if untrusted.len() >= MAX_UNTRUSTED
             && let Some((_, oldest)) = untrusted.pop_front()
         {
             oldest.abort();
@@ -170,21 +171,21 @@ where
 }
 
 /// Serves HTTP until the connection is closed, upgraded or idle.
-pub async fn talk<S, F>(
+pub async fn serve_http<S, F>(
     stream: S,
     activity: Activity,
-    answer: impl Fn(Request<Body>) -> F + Clone + Send + 'static,
+    handle: impl Fn(Request<Body>) -> F + Clone + Send + 'static,
 ) -> Result<(), BoxError>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     F: Future<Output = Response<Body>> + Send + 'static,
 {
     let service = service_fn(move |request: Request<hyper::body::Incoming>| {
-        let answer = answer(request.map(|body| body.map_err(BoxError::from).boxed_unsync()));
-        async { Ok::<_, std::convert::Infallible>(answer.await) }
+        let response = handle(request.map(|body| body.map_err(BoxError::from).boxed_unsync()));
+        async { Ok::<_, std::convert::Infallible>(response.await) }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE_TIMEOUT);
     let mut connection = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     tokio::select! {
         ended = &mut connection => return ended,
@@ -194,7 +195,7 @@ where
         return Ok(());
     }
     connection.as_mut().graceful_shutdown();
-    tokio::time::timeout(DRAIN, connection).await?
+    tokio::time::timeout(DRAIN_TIMEOUT, connection).await?
 }
 
 #[cfg(test)]
@@ -215,10 +216,10 @@ mod tests {
         for sent in [&b""[..], b"PRI", http2] {
             let (mut client, server) = duplex(4096);
             client.write_all(sent).await.unwrap();
-            let served = talk(server, Activity::default(), |_| async { Response::new(body("")) });
+            let served = serve_http(server, Activity::default(), |_| async { Response::new(body("")) });
             let begun = Instant::now();
-            timeout(IDLE * 2, served).await.expect("it stays open").unwrap();
-            assert!(begun.elapsed() >= IDLE);
+            timeout(IDLE_TIMEOUT * 2, served).await.expect("it stays open").unwrap();
+            assert!(begun.elapsed() >= IDLE_TIMEOUT);
         }
     }
 
@@ -226,16 +227,16 @@ mod tests {
     async fn a_quiet_response_keeps_its_connection() {
         let (mut client, server) = duplex(4096);
         let activity = Activity::default();
-        let served = talk(server, activity.clone(), move |_| {
+        let served = serve_http(server, activity.clone(), move |_| {
             let endless = futures::stream::pending::<Result<hyper::body::Frame<bytes::Bytes>, BoxError>>();
             let response = Response::new(http_body_util::StreamBody::new(endless).boxed_unsync());
             std::future::ready(activity.authorized().until_end_of(response))
         });
         client.write_all(REQUEST).await.unwrap();
-        assert!(timeout(DRAIN * 2, served).await.is_err());
+        assert!(timeout(DRAIN_TIMEOUT * 2, served).await.is_err());
     }
 
-    async fn ask(stream: &mut TcpStream) -> bool {
+    async fn gets_response(stream: &mut TcpStream) -> bool {
         stream.write_all(REQUEST).await.is_ok() && stream.read(&mut [0; 1024]).await.is_ok_and(|length| length > 0)
     }
 
@@ -251,14 +252,14 @@ mod tests {
             Ok(())
         }));
         let mut trusted = TcpStream::connect(address).await.unwrap();
-        assert!(ask(&mut trusted).await);
+        assert!(gets_response(&mut trusted).await);
         let mut silent = Vec::new();
-        for _ in 0..=UNTRUSTED {
+        for _ in 0..=MAX_UNTRUSTED {
             silent.push(TcpStream::connect(address).await.unwrap());
         }
-        assert!(ask(&mut TcpStream::connect(address).await.unwrap()).await);
-        assert!(ask(&mut trusted).await);
-        assert_eq!(timeout(IDLE, silent[0].read(&mut [0])).await.unwrap().unwrap(), 0);
+        assert!(gets_response(&mut TcpStream::connect(address).await.unwrap()).await);
+        assert!(gets_response(&mut trusted).await);
+        assert_eq!(timeout(IDLE_TIMEOUT, silent[0].read(&mut [0])).await.unwrap().unwrap(), 0);
         server.abort();
     }
 }

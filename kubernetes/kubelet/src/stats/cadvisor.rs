@@ -1,54 +1,55 @@
-//! `/metrics/cadvisor`: the series that dashboards are made of, under the names that cAdvisor gave them.
+//! `/metrics/cadvisor`: the series that dashboards use, under cAdvisor's names.
 
-use schema::ObjectExt;
+use api_types::{ApiObject, core::Pod};
+use prometheus::proto::MetricType::{self, COUNTER, GAUGE};
 
-use super::{
-    disk::Space,
-    exposition::{Exposition, number, seconds},
-    meter::{Measured, Snapshot},
+use super::{DiskUsage, Snapshot};
+use crate::{
+    cgroup::Usage,
+    metrics::exposition::{Page, number, seconds},
+    node::machine::Machine,
+    time::Time,
 };
-use crate::{host::Host, time::Time};
 
-/// One group: the machine's, a pod's or a container's.
-struct Group<'a> {
+/// The cgroup of the machine, a pod or a container.
+struct Cgroup<'a> {
     labels: [(&'a str, &'a str); 6],
-    measured: &'a Measured,
+    usage: Usage,
     started: Time,
-    root: Option<Space>,
+    root: Option<DiskUsage>,
 }
 
-/// Its name, its kind, what it says, and where from; nothing where a group has no such thing.
-type Series = (&'static str, &'static str, &'static str, fn(&Group) -> Option<f64>);
+/// A metric's name, type, help and value. The value is `None` for a cgroup that the metric does not apply to.
+type Series = (&'static str, MetricType, &'static str, fn(&Cgroup) -> Option<f64>);
+
+const CPU_USAGE: &str = "container_cpu_usage_seconds_total";
 
 const SERIES: [Series; 14] = [
-    ("container_cpu_usage_seconds_total", "counter", "Processor time", |group| Some(seconds(group.measured.usage.cpu))),
-    ("container_memory_usage_bytes", "gauge", "Memory in use", |group| Some(number(group.measured.usage.memory))),
-    ("container_memory_working_set_bytes", "gauge", "Memory that cannot be dropped", |group| {
-        Some(number(group.measured.usage.working_set))
+    (CPU_USAGE, COUNTER, "CPU time", |cgroup| Some(seconds(cgroup.usage.cpu))),
+    ("container_memory_usage_bytes", GAUGE, "Memory in use", |cgroup| Some(number(cgroup.usage.memory))),
+    ("container_memory_working_set_bytes", GAUGE, "Working set", |cgroup| Some(number(cgroup.usage.working_set))),
+    ("container_memory_rss", GAUGE, "Anonymous memory", |cgroup| Some(number(cgroup.usage.rss))),
+    ("container_memory_cache", GAUGE, "Page cache", |cgroup| {
+        Some(number(cgroup.usage.memory.saturating_sub(cgroup.usage.rss)))
     }),
-    ("container_memory_rss", "gauge", "Memory without files", |group| Some(number(group.measured.usage.rss))),
-    ("container_memory_cache", "gauge", "Memory that holds files", |group| {
-        let usage = group.measured.usage;
-        Some(number(usage.memory.saturating_sub(usage.rss)))
+    ("container_memory_swap", GAUGE, "Swap in use", |cgroup| Some(number(cgroup.usage.swap))),
+    ("container_processes", GAUGE, "Processes", |cgroup| Some(number(cgroup.usage.processes))),
+    ("container_last_seen", GAUGE, "Time of this measurement", |_| {
+        Some(seconds(u64::try_from(Time::now().0).ok()?).floor())
     }),
-    ("container_memory_swap", "gauge", "Memory on disk", |group| Some(number(group.measured.usage.swap))),
-    ("container_processes", "gauge", "Processes", |group| Some(number(group.measured.usage.processes))),
-    ("container_last_seen", "gauge", "When it was read", |_| Some(seconds(u64::try_from(Time::now().0).ok()?).floor())),
-    ("container_start_time_seconds", "gauge", "When it started", |group| {
-        let started = u64::try_from(group.started.0).ok().filter(|started| *started > 0)?;
-        Some(seconds(started))
+    ("container_start_time_seconds", GAUGE, "Start time", |cgroup| {
+        u64::try_from(cgroup.started.0).ok().filter(|started| *started > 0).map(seconds)
     }),
-    ("container_spec_memory_limit_bytes", "gauge", "Memory that it may use, 0 for no limit", |group| {
-        Some(number(group.measured.usage.memory_limit))
+    ("container_spec_memory_limit_bytes", GAUGE, "Memory limit, 0 for none", |cgroup| {
+        Some(number(cgroup.usage.memory_limit))
     }),
-    ("container_fs_usage_bytes", "gauge", "Bytes that it has written", |group| Some(number(group.root?.bytes))),
-    ("container_fs_inodes_total", "gauge", "Files that it has made", |group| Some(number(group.root?.files))),
-    ("container_threads", "gauge", "Threads", |group| Some(number(group.measured.usage.threads))),
-    ("container_oom_events_total", "counter", "Processes ended because memory ran out", |group| {
-        Some(number(group.measured.usage.kills))
-    }),
+    ("container_fs_usage_bytes", GAUGE, "Bytes in the writable layer", |cgroup| Some(number(cgroup.root?.bytes))),
+    ("container_fs_inodes_total", GAUGE, "Inodes in the writable layer", |cgroup| Some(number(cgroup.root?.files))),
+    ("container_threads", GAUGE, "Threads", |cgroup| Some(number(cgroup.usage.threads))),
+    ("container_oom_events_total", COUNTER, "OOM kills", |cgroup| Some(number(cgroup.usage.oom_kills))),
 ];
 
+/// The names of an interface's counters, in their order.
 const NETWORK: [&str; 8] = [
     "container_network_receive_bytes_total",
     "container_network_receive_packets_total",
@@ -60,43 +61,34 @@ const NETWORK: [&str; 8] = [
     "container_network_transmit_packets_dropped_total",
 ];
 
-pub fn text(host: &Host, snapshot: &Snapshot) -> String {
-    let mut page = Exposition::default();
-    let groups = groups(snapshot);
+pub fn text(machine: &Machine, snapshot: &Snapshot) -> String {
+    let mut page = Page::default();
+    let cgroups = cgroups(snapshot);
     let time = Some(snapshot.time);
     for (name, kind, help, value) in SERIES {
-        page.family(name, kind, help);
-        for group in &groups {
-            let Some(value) = value(group) else { continue };
-            if name == "container_cpu_usage_seconds_total" {
-                let mut labels = group.labels.to_vec();
+        let mut family = page.family(name, kind, help);
+        for cgroup in &cgroups {
+            let Some(value) = value(cgroup) else { continue };
+            let mut labels = cgroup.labels.to_vec();
+            if name == CPU_USAGE {
                 labels.insert(1, ("cpu", "total"));
-                page.sample(name, &labels, value, time);
-            } else {
-                page.sample(name, &group.labels, value, time);
             }
+            family.sample(&labels, value, time);
         }
     }
     for (index, name) in NETWORK.into_iter().enumerate() {
-        page.family(name, "counter", "Of an interface");
+        let mut family = page.family(name, COUNTER, "A counter of a pod's network interface");
         for pod in &snapshot.pods {
             for interface in &pod.interfaces {
-                let mut labels = labels(&pod.group, "", "", "", &pod.pod).to_vec();
+                let mut labels = labels(&pod.cgroup, "", "", "", Some(&pod.pod)).to_vec();
                 labels.insert(3, ("interface", &interface.name));
-                page.sample(name, &labels, number(interface.counters[index]), time);
+                family.sample(&labels, number(interface.counters[index]), time);
             }
         }
     }
-    let machine = &host.machine;
-    let whole = |value: i64| number(u64::try_from(value).unwrap_or(0));
-    page.family("machine_cpu_cores", "gauge", "Processors").sample("machine_cpu_cores", &[], whole(machine.cpus), None);
-    page.family("machine_memory_bytes", "gauge", "Memory").sample(
-        "machine_memory_bytes",
-        &[],
-        whole(machine.memory),
-        None,
-    );
-    page.text()
+    page.gauge("machine_cpu_cores", "Logical CPUs").sample(&[], number(machine.cpus.unsigned_abs()), None);
+    page.gauge("machine_memory_bytes", "Memory capacity").sample(&[], number(machine.memory.unsigned_abs()), None);
+    page.encode()
 }
 
 fn labels<'a>(
@@ -104,36 +96,23 @@ fn labels<'a>(
     container: &'a str,
     name: &'a str,
     image: &'a str,
-    pod: &'a schema::Object,
+    pod: Option<&'a Pod>,
 ) -> [(&'a str, &'a str); 6] {
-    [
-        ("container", container),
-        ("id", id),
-        ("image", image),
-        ("name", name),
-        ("namespace", pod.namespace()),
-        ("pod", pod.name()),
-    ]
+    let (namespace, pod) = pod.map_or(("", ""), |pod| (pod.namespace(), pod.name()));
+    [("container", container), ("id", id), ("image", image), ("name", name), ("namespace", namespace), ("pod", pod)]
 }
 
-fn groups(snapshot: &Snapshot) -> Vec<Group<'_>> {
-    const NOBODY: &schema::Object = &schema::Object::Null;
-    let node =
-        Group { labels: labels("/", "", "", "", NOBODY), measured: &snapshot.node, started: Time(0), root: None };
-    let pods = snapshot.pods.iter().flat_map(|pod| {
-        let whole = Group {
-            labels: labels(&pod.group, "", "", "", &pod.pod),
-            measured: &pod.measured,
-            started: Time(0),
-            root: None,
-        };
-        let containers = pod.containers.iter().map(|container| Group {
-            labels: labels(&container.group, &container.name, &container.id, &container.image, &pod.pod),
-            measured: &container.measured,
+fn cgroups(snapshot: &Snapshot) -> Vec<Cgroup<'_>> {
+    let parent = |id, pod, usage| Cgroup { labels: labels(id, "", "", "", pod), usage, started: Time(0), root: None };
+    let mut cgroups = vec![parent("/", None, snapshot.node.usage)];
+    for pod in &snapshot.pods {
+        cgroups.push(parent(&pod.cgroup, Some(&pod.pod), pod.measured.usage));
+        cgroups.extend(pod.containers.iter().map(|container| Cgroup {
+            labels: labels(&container.cgroup, &container.name, &container.id, &container.image, Some(&pod.pod)),
+            usage: container.measured.usage,
             started: container.started,
             root: Some(container.root),
-        });
-        std::iter::once(whole).chain(containers)
-    });
-    std::iter::once(node).chain(pods).collect()
+        }));
+    }
+    cgroups
 }

@@ -1,4 +1,4 @@
-//! Room that files take.
+//! Measures disk usage.
 
 use std::{
     collections::HashSet,
@@ -14,13 +14,14 @@ use rustix::fs::{AtFlags, StatxFlags};
 
 use crate::{
     node::machine::{Disk, disk},
+    runtime::cri,
     tree::{self, Kind},
 };
 
 /// How long a file system that may be on the network gets to report its size.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks file systems that may hang, so that a dead NFS server stops neither eviction nor statistics.
+/// Queries file systems that may hang, so that a dead NFS server blocks neither eviction nor statistics.
 #[derive(Default)]
 pub struct RemoteDisks {
     /// The paths whose last query has not returned. Each blocks one thread.
@@ -29,10 +30,10 @@ pub struct RemoteDisks {
 
 impl RemoteDisks {
     pub fn get(&self, path: &Path) -> Option<Disk> {
-        self.ask(path, disk)
+        self.query_with(path, disk)
     }
 
-    fn ask(&self, path: &Path, query: fn(&Path) -> io::Result<Disk>) -> Option<Disk> {
+    fn query_with(&self, path: &Path, query: fn(&Path) -> io::Result<Disk>) -> Option<Disk> {
         if !self.pending.lock().insert(path.to_owned()) {
             return None;
         }
@@ -45,17 +46,24 @@ impl RemoteDisks {
         if thread.is_err() {
             self.pending.lock().remove(path);
         }
-        receiver.recv_timeout(PATIENCE).ok()?.ok()
+        receiver.recv_timeout(REMOTE_TIMEOUT).ok()?.ok()
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskUsage {
     pub bytes: u64,
     pub files: u64,
 }
 
-impl std::ops::Add for Space {
+impl From<cri::FilesystemUsage> for DiskUsage {
+    fn from(usage: cri::FilesystemUsage) -> Self {
+        let value = |value: Option<cri::UInt64Value>| value.map_or(0, |value| value.value);
+        Self { bytes: value(usage.used_bytes), files: value(usage.inodes_used) }
+    }
+}
+
+impl std::ops::Add for DiskUsage {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
@@ -63,25 +71,25 @@ impl std::ops::Add for Space {
     }
 }
 
-impl std::iter::Sum for Space {
-    fn sum<I: Iterator<Item = Self>>(spaces: I) -> Self {
-        spaces.fold(Self::default(), |sum, space| sum + space)
+impl std::iter::Sum for DiskUsage {
+    fn sum<I: Iterator<Item = Self>>(usages: I) -> Self {
+        usages.fold(Self::default(), |sum, usage| sum + usage)
     }
 }
 
-/// All below a directory that lies on the same mount. A pod may be changing the tree, and may have made it deeper than
-/// any path can reach. Files that come and go meanwhile are no error.
-pub fn used(path: &Path) -> Space {
-    let Ok(root) = fs::symlink_metadata(path) else { return Space::default() };
-    let mut total = Space { bytes: root.blocks() * 512, files: 1 };
+/// Measures everything below a directory that is on the same mount. A pod may be changing the tree, and may have made
+/// it deeper than any path can reach. Files that appear or vanish in the meantime are no error.
+pub fn disk_usage(path: &Path) -> DiskUsage {
+    let Ok(root) = fs::symlink_metadata(path) else { return DiskUsage::default() };
+    let mut total = DiskUsage { bytes: root.blocks() * 512, files: 1 };
     let Some(directory) = tree::open_directory(path).ok().filter(|_| root.is_dir()) else { return total };
     let _ = tree::walk(directory, path, |parent, name, kind| {
         if kind != Kind::Mount {
             let wanted = StatxFlags::BLOCKS | StatxFlags::NLINK;
             let found = rustix::fs::statx(parent, name, AtFlags::SYMLINK_NOFOLLOW, wanted)?;
-            // A file with more names counts for each of them in part.
-            let names = if kind == Kind::Directory { 1 } else { u64::from(found.stx_nlink).max(1) };
-            total = total + Space { bytes: found.stx_blocks * 512 / names, files: 1 };
+            // The size of a file with hard links is divided among them.
+            let links = if kind == Kind::Directory { 1 } else { u64::from(found.stx_nlink).max(1) };
+            total = total + DiskUsage { bytes: found.stx_blocks * 512 / links, files: 1 };
         }
         Ok(())
     });
@@ -102,28 +110,28 @@ mod tests {
             directory = tree::open_child(&directory, name.as_ref()).unwrap();
         }
         fs::write(tree::proc_path(&directory).join("file"), vec![1; 1 << 20]).unwrap();
-        let found = used(volume.path());
+        let found = disk_usage(volume.path());
         assert!(found.files == 32 && found.bytes >= 1 << 20, "{found:?}");
     }
 
     #[test]
-    fn of_a_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        let empty = used(folder.path());
-        fs::write(folder.path().join("a"), vec![1; 10_000]).unwrap();
-        let full = used(folder.path());
+    fn a_new_file_adds_its_size() {
+        let directory = tempfile::tempdir().unwrap();
+        let empty = disk_usage(directory.path());
+        fs::write(directory.path().join("a"), vec![1; 10_000]).unwrap();
+        let full = disk_usage(directory.path());
         assert_eq!(full.files, empty.files + 1);
         assert!((10_000..20_000).contains(&(full.bytes - empty.bytes)));
-        assert_eq!(used(Path::new("/nowhere")), Space::default());
+        assert_eq!(disk_usage(Path::new("/nowhere")), DiskUsage::default());
     }
 
     #[test]
-    fn a_hanging_file_system_is_asked_once() {
+    fn a_hanging_file_system_is_queried_once() {
         let remote = RemoteDisks::default();
         let hang = |_: &Path| loop {
             std::thread::park();
         };
-        assert!(remote.ask(Path::new("/share"), hang).is_none());
-        assert!(remote.ask(Path::new("/share"), |_| Ok(Disk::default())).is_none());
+        assert!(remote.query_with(Path::new("/share"), hang).is_none());
+        assert!(remote.query_with(Path::new("/share"), |_| Ok(Disk::default())).is_none());
     }
 }

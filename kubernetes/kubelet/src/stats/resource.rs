@@ -1,60 +1,52 @@
-//! `/metrics/resource`, from which metrics-server makes `kubectl top`.
+//! `/metrics/resource`, which metrics-server scrapes for `kubectl top`.
 
-use schema::ObjectExt;
+use api_types::ApiObject;
+use prometheus::proto::MetricType::{self, COUNTER, GAUGE};
 
-use super::{
-    exposition::{Exposition, number, seconds},
-    meter::{Measured, Snapshot},
+use super::Snapshot;
+use crate::{
+    cgroup::Usage,
+    metrics::exposition::{Page, number, seconds},
+    time::Time,
 };
-use crate::time::Time;
 
-type Value = fn(&Measured) -> f64;
+/// A metric's name without its prefix, its type, its subject and its value.
+type Series = (&'static str, MetricType, &'static str, fn(&Usage) -> f64);
 
-const CPU: (&str, &str, Value) = ("cpu_usage_seconds_total", "counter", |measured| seconds(measured.usage.cpu));
-const MEMORY: (&str, &str, Value) =
-    ("memory_working_set_bytes", "gauge", |measured| number(measured.usage.working_set));
-const SWAP: (&str, &str, Value) = ("swap_usage_bytes", "gauge", |measured| number(measured.usage.swap));
+const SERIES: [Series; 3] = [
+    ("cpu_usage_seconds_total", COUNTER, "CPU time", |usage| seconds(usage.cpu)),
+    ("memory_working_set_bytes", GAUGE, "Working set", |usage| number(usage.working_set)),
+    ("swap_usage_bytes", GAUGE, "Swap usage", |usage| number(usage.swap)),
+];
 
 pub fn text(snapshot: &Snapshot) -> String {
-    let mut page = Exposition::default();
+    let mut page = Page::default();
     let time = Some(snapshot.time);
-    page.family("container_start_time_seconds", "gauge", "[STABLE] When the container started");
-    for pod in &snapshot.pods {
-        for container in pod.containers.iter().filter(|container| container.started > Time(0)) {
-            let labels =
-                [("container", container.name.as_str()), ("namespace", pod.pod.namespace()), ("pod", pod.pod.name())];
-            let started = seconds(u64::try_from(container.started.0).unwrap_or(0));
-            page.sample("container_start_time_seconds", &labels, started, None);
-        }
+    let containers = snapshot.pods.iter().flat_map(|usage| {
+        let (namespace, pod) = (usage.pod.namespace(), usage.pod.name());
+        usage.containers.iter().map(move |container| {
+            ([("container", container.name.as_str()), ("namespace", namespace), ("pod", pod)], container)
+        })
+    });
+    let mut family = page.gauge("container_start_time_seconds", "[STABLE] Start time of a container");
+    for (labels, container) in containers.clone().filter(|(_, container)| container.started > Time(0)) {
+        family.sample(&labels, seconds(container.started.0.unsigned_abs()), None);
     }
-    for (what, kind, value) in [CPU, MEMORY, SWAP] {
-        let name = format!("container_{what}");
-        page.family(&name, kind, "[STABLE] Of a container");
-        for pod in &snapshot.pods {
-            for container in &pod.containers {
-                let labels = [
-                    ("container", container.name.as_str()),
-                    ("namespace", pod.pod.namespace()),
-                    ("pod", pod.pod.name()),
-                ];
-                page.sample(&name, &labels, value(&container.measured), time);
-            }
+    for (name, kind, subject, value) in SERIES {
+        let mut family = page.family(&format!("container_{name}"), kind, &format!("[STABLE] {subject} of a container"));
+        for (labels, container) in containers.clone() {
+            family.sample(&labels, value(&container.measured.usage), time);
         }
-        let name = format!("node_{what}");
-        page.family(&name, kind, "[STABLE] Of the node").sample(&name, &[], value(&snapshot.node), time);
-        let name = format!("pod_{what}");
-        page.family(&name, kind, "[STABLE] Of a pod");
-        for pod in &snapshot.pods {
-            page.sample(
-                &name,
-                &[("namespace", pod.pod.namespace()), ("pod", pod.pod.name())],
-                value(&pod.measured),
-                time,
-            );
+        let mut family = page.family(&format!("node_{name}"), kind, &format!("[STABLE] {subject} of the node"));
+        family.sample(&[], value(&snapshot.node.usage), time);
+        let mut family = page.family(&format!("pod_{name}"), kind, &format!("[STABLE] {subject} of a pod"));
+        for usage in &snapshot.pods {
+            let labels = [("namespace", usage.pod.namespace()), ("pod", usage.pod.name())];
+            family.sample(&labels, value(&usage.measured.usage), time);
         }
     }
     for name in ["resource_scrape_error", "scrape_error"] {
-        page.family(name, "gauge", "[STABLE] 1 if not all could be read").sample(name, &[], 0.0, None);
+        page.gauge(name, "[STABLE] 1 if some metrics could not be read").sample(&[], 0.0, None);
     }
-    page.text()
+    page.encode()
 }

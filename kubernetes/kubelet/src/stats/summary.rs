@@ -1,59 +1,57 @@
-//! `/stats/summary`.
+//! `/stats/summary`. Its format is the kubelet's node_fs and not a kind of the API, so it is written as JSON.
 
-use std::{path::Path, sync::Arc};
+use std::path::Path;
 
-use schema::{Object, ObjectExt};
+use api_types::{ApiObject, core::Pod};
+use procfs::{Current, Uptime, sys::kernel::pid_max};
 use serde_json::{Value, json};
 
 use super::{
-    disk::Space,
-    meter::{ContainerUsage, Interface, Measured, PodUsage, Snapshot, Volume, interfaces},
+    DiskUsage,
+    proc::interfaces,
+    snapshot::{ContainerUsage, Interface, Measured, PodUsage, Snapshot, VolumeUsage},
 };
 use crate::{
     host::Host,
-    node::machine::{Disk, disk},
+    node::machine::{Disk, disk, saturate},
     time::Time,
 };
 
-pub async fn summary(host: &Arc<Host>) -> Object {
-    let snapshot = Snapshot::take(host).await;
+pub async fn summary(host: &Host, snapshot: &Snapshot) -> Value {
     let time = snapshot.time.rfc3339();
-    let own = disk(&host.options.root_dir).unwrap_or_default();
+    let node_fs = disk(&host.options.root_dir).unwrap_or_default();
     let images = host.image_disk().await;
     let mut node = json!({
         "nodeName": host.options.node_name,
-        "startTime": (Time(snapshot.time.0 - uptime())).rfc3339(),
+        "startTime": (Time(snapshot.time.0 - uptime_nanoseconds())).rfc3339(),
         "cpu": cpu(&snapshot.node, &time),
         "memory": memory(&snapshot.node, u64::try_from(host.machine.memory).unwrap_or(0), &time),
         "network": network(&interfaces(Path::new("/proc/net/dev")), &time),
-        "fs": room(&own, None, &time),
-        "runtime": {"imageFs": room(&images, None, &time), "containerFs": room(&images, None, &time)},
+        "fs": fs_stats(&node_fs, None, &time),
+        "runtime": {"imageFs": fs_stats(&images, None, &time), "containerFs": fs_stats(&images, None, &time)},
         "swap": {"time": time, "swapUsageBytes": snapshot.node.usage.swap},
     });
-    let most =
-        std::fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|text| text.trim().parse::<u64>().ok());
-    if let Some(most) = most {
-        node["rlimit"] = json!({"time": time, "maxpid": most, "curproc": snapshot.node.usage.processes});
+    if let Ok(max_pid) = pid_max() {
+        node["rlimit"] = json!({"time": time, "maxpid": max_pid, "curproc": snapshot.node.usage.processes});
     }
-    let pods: Vec<Value> = snapshot.pods.iter().map(|pod| of_pod(pod, &own, &time)).collect();
+    let pods: Vec<Value> = snapshot.pods.iter().map(|pod| pod_stats(pod, &node_fs, &time)).collect();
     json!({"node": node, "pods": pods})
 }
 
-fn uptime() -> i64 {
-    let text = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
-    let seconds = text.split('.').next().and_then(|seconds| seconds.parse::<i64>().ok());
-    seconds.unwrap_or(0).saturating_mul(1_000_000_000)
+fn uptime_nanoseconds() -> i64 {
+    let seconds = Uptime::current().map_or(0, |uptime| uptime.uptime_duration().as_secs());
+    saturate(seconds).saturating_mul(1_000_000_000)
 }
 
 fn cpu(measured: &Measured, time: &str) -> Value {
     let mut cpu = json!({"time": time, "usageCoreNanoSeconds": measured.usage.cpu});
-    if let Some(rate) = measured.rate {
-        cpu["usageNanoCores"] = rate.into();
+    if let Some(nano_cores) = measured.nano_cores {
+        cpu["usageNanoCores"] = nano_cores.into();
     }
     cpu
 }
 
-/// `limit` is zero for none.
+/// `limit` is zero if there is none.
 fn memory(measured: &Measured, limit: u64, time: &str) -> Value {
     let usage = measured.usage;
     let mut memory = json!({
@@ -74,7 +72,8 @@ fn network(interfaces: &[Interface], time: &str) -> Value {
     let one = |interface: &Interface| {
         let [received, _, receive_errors, _, sent, _, send_errors, _] = interface.counters;
         json!({
-            "name": interface.name, "rxBytes": received, "rxErrors": receive_errors, "txBytes": sent, "txErrors": send_errors,
+            "name": interface.name, "rxBytes": received, "rxErrors": receive_errors,
+            "txBytes": sent, "txErrors": send_errors,
         })
     };
     let main = interfaces.iter().find(|interface| interface.name == "eth0").or(interfaces.first());
@@ -84,10 +83,11 @@ fn network(interfaces: &[Interface], time: &str) -> Value {
     network
 }
 
-/// A disk, with what is used of it by the one who is asked about.
-fn room(disk: &Disk, used: Option<Space>, time: &str) -> Value {
+/// Upstream's FsStats. `used` is the share of one container, volume or pod; without it, the whole file system's usage
+/// is stats.
+fn fs_stats(disk: &Disk, used: Option<DiskUsage>, time: &str) -> Value {
     let (bytes, files) = match used {
-        Some(space) => (json!(space.bytes), json!(space.files)),
+        Some(usage) => (json!(usage.bytes), json!(usage.files)),
         None => (json!(disk.capacity - disk.free), json!(disk.inodes - disk.inodes_free)),
     };
     json!({
@@ -101,42 +101,43 @@ fn room(disk: &Disk, used: Option<Space>, time: &str) -> Value {
     })
 }
 
-fn of_pod(usage: &PodUsage, own: &Disk, time: &str) -> Value {
+fn pod_stats(usage: &PodUsage, node_fs: &Disk, time: &str) -> Value {
     let pod = &usage.pod;
-    let mut shown = json!({
+    let containers = usage.containers.iter().map(|container| container_stats(container, node_fs, time));
+    let mut stats = json!({
         "podRef": {"name": pod.name(), "namespace": pod.namespace(), "uid": pod.uid()},
-        "startTime": pod.text("/status/startTime"),
-        "containers": usage.containers.iter().map(|container| of_container(container, own, time)).collect::<Vec<_>>(),
+        "startTime": pod.status.start_time.map(|time| time.to_string()).unwrap_or_default(),
+        "containers": containers.collect::<Vec<_>>(),
         "cpu": cpu(&usage.measured, time),
         "memory": memory(&usage.measured, usage.measured.usage.memory_limit, time),
-        "volume": usage.volumes.iter().map(|volume| of_volume(volume, pod, time)).collect::<Vec<_>>(),
-        "ephemeral-storage": room(own, Some(usage.storage()), time),
+        "volume": usage.volumes.iter().map(|volume| volume_stats(volume, pod, time)).collect::<Vec<_>>(),
+        "ephemeral-storage": fs_stats(node_fs, Some(usage.storage()), time),
         "process_stats": {"process_count": usage.measured.usage.processes},
         "swap": {"time": time, "swapUsageBytes": usage.measured.usage.swap},
     });
     if !usage.interfaces.is_empty() {
-        shown["network"] = network(&usage.interfaces, time);
+        stats["network"] = network(&usage.interfaces, time);
     }
-    shown
+    stats
 }
 
-fn of_container(container: &ContainerUsage, own: &Disk, time: &str) -> Value {
+fn container_stats(container: &ContainerUsage, node_fs: &Disk, time: &str) -> Value {
     json!({
-        "name": container.name,
+        "name": container.name.as_str(),
         "startTime": container.started.rfc3339(),
         "cpu": cpu(&container.measured, time),
         "memory": memory(&container.measured, container.measured.usage.memory_limit, time),
-        "rootfs": room(own, Some(container.root), time),
-        "logs": room(own, Some(container.logs), time),
+        "rootfs": fs_stats(node_fs, Some(container.root), time),
+        "logs": fs_stats(node_fs, Some(container.logs), time),
         "swap": {"time": time, "swapUsageBytes": container.measured.usage.swap},
     })
 }
 
-fn of_volume(volume: &Volume, pod: &Object, time: &str) -> Value {
-    let mut shown = room(&volume.disk, Some(volume.used), time);
-    shown["name"] = volume.name.as_str().into();
+fn volume_stats(volume: &VolumeUsage, pod: &Pod, time: &str) -> Value {
+    let mut stats = fs_stats(&volume.disk, Some(volume.used), time);
+    stats["name"] = volume.name.as_str().into();
     if let Some(claim) = &volume.claim {
-        shown["pvcRef"] = json!({"name": claim, "namespace": pod.namespace()});
+        stats["pvcRef"] = json!({"name": claim.as_str(), "namespace": pod.namespace()});
     }
-    shown
+    stats
 }

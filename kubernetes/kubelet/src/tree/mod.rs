@@ -1,5 +1,5 @@
-//! Directory trees that a pod can change while root works on them. Everything here goes from descriptor to descriptor,
-//! so that a directory exchanged for a symbolic link cannot lead out of the tree.
+//! Directory trees that a pod can change while root works on them. Every step goes from descriptor to descriptor, so
+//! that a directory replaced by a symbolic link cannot lead out of the tree.
 
 mod open;
 mod remove;

@@ -32,7 +32,8 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     unless_missing(remove())
 }
 
-/// Removes all that is in a directory, as [`remove_tree`] does. The directory stays, and may be a link or a mount point.
+/// Removes all that is in a directory, as [`remove_tree`] does. The directory stays, and may be a link or a mount
+/// point.
 pub fn empty_directory(path: &Path) -> io::Result<()> {
     unless_missing(open_directory(path).and_then(|root| walk(root, path, unlink)))
 }

@@ -1,21 +1,21 @@
-//! The kubelet's own directories and their modes. Volumes are open to every user, because containers run as any user:
-//! only the closed directories above them keep the machine's users away from Secrets and data.
+//! The kubelet's own directories and their modes. Volumes are open to every user, because containers run as any user.
+//! Only the restricted directories above them keep the machine's users away from Secrets and data.
 
 use std::{
     collections::HashSet,
     fs::{self, DirBuilder, DirEntry, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, PermissionsExt, chown},
     path::Path,
 };
 
 use super::host_path;
-use crate::{Options, pod::config::pod_directory, tree::at};
+use crate::{Options, paths::pod_directory, tree::at};
 
 pub const PRIVATE: u32 = 0o750;
 pub const PUBLIC: u32 = 0o755;
 
-/// Creates the kubelet's directories, and closes those of an earlier release, which left them open.
+/// Creates the kubelet's directories, and restricts those that an earlier release left open.
 pub fn prepare(options: &Options) -> io::Result<()> {
     let pods = options.root_dir.join("pods");
     for directory in [&options.root_dir, &pods, &options.pod_logs_dir] {
@@ -24,7 +24,7 @@ pub fn prepare(options: &Options) -> io::Result<()> {
     }
     create(&options.container_logs_dir, PUBLIC)?;
 
-    // A configured directory may be shared with other programs, whose access is not the kubelet's to take away.
+    // A configured directory may be shared with other programs, which must keep their access.
     let defaults = Options::default();
     let is_own = |entry: &DirEntry| entry.file_name() == "pods" || entry.path() == options.cert_dir;
     if options.root_dir == defaults.root_dir || holds_only(&options.root_dir, is_own) {
@@ -39,10 +39,11 @@ pub fn prepare(options: &Options) -> io::Result<()> {
     {
         restrict(&entry.path(), PRIVATE)?;
     }
-    host_path::close_default_parent()
+    host_path::restrict_default_parent()
 }
 
-/// Creates a directory and its missing parents with exactly this mode, whatever the umask. False if it was there.
+/// Creates a directory and its missing parents with exactly this mode, regardless of the umask. Returns false if it
+/// already existed.
 pub fn create(path: &Path, mode: u32) -> io::Result<bool> {
     let missing: Vec<&Path> = path.ancestors().take_while(|path| *path != Path::new("") && !path.exists()).collect();
     for directory in missing.iter().rev() {
@@ -50,7 +51,7 @@ pub fn create(path: &Path, mode: u32) -> io::Result<bool> {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => continue,
             created => created.map_err(at(directory))?,
         }
-        // The parent may be a hostPath in which a pod has exchanged the new directory for a link.
+        // The parent may be a hostPath in which a pod has replaced the new directory with a link.
         let flags = rustix::fs::OFlags::DIRECTORY | rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::CLOEXEC;
         let opened = rustix::fs::open(*directory, flags, rustix::fs::Mode::empty()).map_err(at(directory))?;
         fs::File::from(opened).set_permissions(Permissions::from_mode(mode)).map_err(at(directory))?;
@@ -58,7 +59,14 @@ pub fn create(path: &Path, mode: u32) -> io::Result<bool> {
     Ok(!missing.is_empty())
 }
 
-/// Takes away the permissions that `mode` does not have.
+/// Opens a volume to all users, since containers run as any user. The pod's directory keeps the machine's users out.
+pub(super) fn open_to_containers(path: &Path, group: Option<u32>) -> io::Result<()> {
+    let setgid = if group.is_some() { 0o2000 } else { 0 };
+    chown(path, None, group).map_err(at(path))?;
+    fs::set_permissions(path, Permissions::from_mode(0o777 | setgid)).map_err(at(path))
+}
+
+/// Removes the permissions that `mode` does not have.
 pub fn restrict(path: &Path, mode: u32) -> io::Result<()> {
     let present = match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -68,7 +76,7 @@ pub fn restrict(path: &Path, mode: u32) -> io::Result<()> {
     if wanted == present { Ok(()) } else { fs::set_permissions(path, Permissions::from_mode(wanted)).map_err(at(path)) }
 }
 
-/// The entries of a directory; none if it cannot be read.
+/// The entries of a directory, or nothing if it cannot be read.
 pub fn entries(directory: &Path) -> impl Iterator<Item = DirEntry> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten()
 }
@@ -90,7 +98,7 @@ pub fn left_behind(options: &Options) -> HashSet<String> {
     pods.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-/// A static pod may name its own uid, so a directory is also recognized by what is in it.
+/// A static pod may set its own uid, so a directory is also recognized by its contents.
 fn is_pod_directory(entry: &DirEntry) -> bool {
     let named = entry.file_name().to_str().is_some_and(is_uid);
     is_directory(entry) && (named || entry.path().join("etc-hosts").is_file() || has_volumes(&entry.path()))
@@ -100,7 +108,7 @@ fn has_volumes(pod: &Path) -> bool {
     entries(&pod.join("volumes")).any(|plugin| plugin.file_name().to_string_lossy().starts_with("kubernetes.io~"))
 }
 
-/// `<namespace>_<name>_<uid>`
+/// Whether the entry is a directory named `<namespace>_<name>_<uid>`.
 pub fn is_pod_log_directory(entry: &DirEntry) -> bool {
     log_directory_uid(entry).is_some_and(|uid| is_uid(&uid))
 }
@@ -115,7 +123,7 @@ fn is_directory(entry: &DirEntry) -> bool {
     entry.file_type().is_ok_and(|kind| kind.is_dir())
 }
 
-/// A UUID, or the hash of a static pod.
+/// Whether the text is a UUID or the hash of a static pod.
 fn is_uid(text: &str) -> bool {
     matches!(text.len(), 32 | 36) && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
 }

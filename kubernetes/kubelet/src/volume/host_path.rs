@@ -7,52 +7,56 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use schema::{Object, ObjectExt};
+use api_types::core::{HostPathType, HostPathVolumeSource};
 use tracing::warn;
 
-use super::{Error, Mounted, Request, directories, users};
+use super::{Error, Mounted, Request, directories, in_use, plugin::VolumePlugin};
 use crate::tree::at;
 
 /// Where the default storage class keeps its volumes.
 const DEFAULT_PARENT: &str = "/var/lib/rudder/volumes";
-const CLOSED: u32 = 0o700;
+const OWNER_ONLY: u32 = 0o700;
 
-pub fn mount(request: &Request, source: &Object) -> Result<Mounted, Error> {
-    let path = PathBuf::from(source.text("/path"));
-    if path.components().any(|part| part == Component::ParentDir) {
-        return Err(Error::Invalid(format!("the hostPath {} must not contain '..'", path.display())));
-    }
-    if request.first_use && request.persistent.is_some_and(|persistent| !persistent.mount_options.is_empty()) {
-        return Err(Error::Unsupported("mountOptions on hostPath volumes".into()));
-    }
-    let kind = source.text("/type");
-    let local_path = request.persistent.filter(|persistent| persistent.local_path && kind == "DirectoryOrCreate");
-    let Some(persistent) = local_path else {
-        create(&path, kind)?;
+impl VolumePlugin for HostPathVolumeSource {
+    fn set_up(&self, request: &Request) -> Result<Mounted, Error> {
+        let path = PathBuf::from(self.path.as_str());
+        if path.components().any(|part| part == Component::ParentDir) {
+            return Err(Error::HostPathBackstep(path));
+        }
+        if request.first_use && request.persistent.is_some_and(|persistent| !persistent.mount_options.is_empty()) {
+            return Err(Error::Unsupported("mountOptions on hostPath volumes".into()));
+        }
+        let kind = self.type_.as_ref().unwrap_or(&HostPathType::Unset);
+        let local_path =
+            request.persistent.filter(|persistent| persistent.local_path && *kind == HostPathType::DirectoryOrCreate);
+        let Some(persistent) = local_path else {
+            create(&path, kind)?;
+            check_type(&path, kind)?;
+            return Ok(Mounted { path, ..Mounted::default() });
+        };
+
+        if let Some(parent) = path.parent() {
+            parent.parent().map_or(Ok(false), |above| directories::create(above, directories::PUBLIC))?;
+            directories::create(parent, OWNER_ONLY)?;
+            restrict_parent(parent, request.first_use)?;
+        }
+        // The claim's pods need not run as root.
+        let is_new = directories::create(&path, 0o777)?;
         check_type(&path, kind)?;
-        return Ok(Mounted { path, ..Mounted::default() });
-    };
-
-    if let Some(parent) = path.parent() {
-        parent.parent().map_or(Ok(false), |above| directories::create(above, directories::PUBLIC))?;
-        directories::create(parent, CLOSED)?;
-        close_parent(parent, request.first_use)?;
+        in_use::register(request, &path, (is_new || request.first_use) && !persistent.read_only)?;
+        Ok(Mounted { path, relabel: true, ..Mounted::default() })
     }
-    // The claim's pods need not run as root.
-    let is_new = directories::create(&path, 0o777)?;
-    check_type(&path, kind)?;
-    users::join(request, &path, (is_new || request.first_use) && !persistent.read_only)?;
-    Ok(Mounted { path, relabel: true, ..Mounted::default() })
 }
 
-/// Closes the default class's directory, also when no pod uses a volume in it now.
-pub fn close_default_parent() -> io::Result<()> {
+/// Restricts the default class's directory, even if no pod uses a volume in it now.
+pub fn restrict_default_parent() -> io::Result<()> {
     let parent = Path::new(DEFAULT_PARENT);
-    if parent.is_dir() { close_parent(parent, true) } else { Ok(()) }
+    if parent.is_dir() { restrict_parent(parent, true) } else { Ok(()) }
 }
 
-/// A directory that holds nothing but volumes is the provisioner's. Any other belongs to the administrator.
-fn close_parent(parent: &Path, warn_if_open: bool) -> io::Result<()> {
+/// Restricts a directory that holds nothing but volumes, and so belongs to the provisioner. Any other belongs to the
+/// administrator.
+fn restrict_parent(parent: &Path, warn_if_open: bool) -> io::Result<()> {
     let is_default = parent == Path::new(DEFAULT_PARENT) && !parent.is_symlink();
     let mode = fs::metadata(parent).map_err(at(parent))?.permissions().mode();
     // The sticky bit marks a directory for everyone, such as /tmp, even while it is empty.
@@ -61,7 +65,7 @@ fn close_parent(parent: &Path, warn_if_open: bool) -> io::Result<()> {
             && directories::holds_only(parent, |entry| entry.file_name().to_string_lossy().starts_with("pvc-"))
     };
     if mode & 0o077 != 0 && (is_default || is_dedicated()) {
-        return directories::restrict(parent, CLOSED);
+        return directories::restrict(parent, OWNER_ONLY);
     }
     if warn_if_open && mode & 0o001 != 0 {
         let directory = parent.display();
@@ -70,10 +74,10 @@ fn close_parent(parent: &Path, warn_if_open: bool) -> io::Result<()> {
     Ok(())
 }
 
-fn create(path: &Path, kind: &str) -> io::Result<()> {
+fn create(path: &Path, kind: &HostPathType) -> io::Result<()> {
     match kind {
-        "DirectoryOrCreate" => directories::create(path, directories::PUBLIC).map(drop),
-        "FileOrCreate" => match File::create_new(path) {
+        HostPathType::DirectoryOrCreate => directories::create(path, directories::PUBLIC).map(drop),
+        HostPathType::FileOrCreate => match File::create_new(path) {
             Ok(file) => file.set_permissions(Permissions::from_mode(0o644)).map_err(at(path)),
             Err(_) if path.exists() => Ok(()),
             Err(error) => Err(at(path)(error)),
@@ -82,15 +86,15 @@ fn create(path: &Path, kind: &str) -> io::Result<()> {
     }
 }
 
-fn check_type(path: &Path, kind: &str) -> Result<(), Error> {
+fn check_type(path: &Path, kind: &HostPathType) -> Result<(), Error> {
     let (test, expected): (fn(&FileType) -> bool, _) = match kind {
-        "" => return Ok(()),
-        "Directory" | "DirectoryOrCreate" => (FileType::is_dir, "a directory"),
-        "File" | "FileOrCreate" => (FileType::is_file, "a file"),
-        "Socket" => (FileTypeExt::is_socket, "a socket file"),
-        "CharDevice" => (FileTypeExt::is_char_device, "a character device"),
-        "BlockDevice" => (FileTypeExt::is_block_device, "a block device"),
-        _ => return Err(Error::Unsupported(format!("hostPath volumes of type \"{kind}\""))),
+        HostPathType::Unset => return Ok(()),
+        HostPathType::Directory | HostPathType::DirectoryOrCreate => (FileType::is_dir, "a directory"),
+        HostPathType::File | HostPathType::FileOrCreate => (FileType::is_file, "a file"),
+        HostPathType::Socket => (FileTypeExt::is_socket, "a socket file"),
+        HostPathType::CharDevice => (FileTypeExt::is_char_device, "a character device"),
+        HostPathType::BlockDevice => (FileTypeExt::is_block_device, "a block device"),
+        HostPathType::Other(_) => return Err(Error::Unsupported(format!("hostPath volumes of type \"{kind}\""))),
     };
     if fs::metadata(path).is_ok_and(|found| test(&found.file_type())) {
         return Ok(());

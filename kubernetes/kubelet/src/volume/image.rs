@@ -1,9 +1,12 @@
-//! Image volumes. A runtime that can mount an image is asked to. Where containerd cannot, the kubelet mounts a read-only
-//! snapshot of the image in the pod's directory, and passes that on like any other volume.
+//! image volumes. A runtime that can mount an image does so itself. Where containerd cannot, the kubelet mounts a
+//! read-only snapshot of the image in the pod's directory and passes it on like any other volume.
 
 use std::{io, path::Path};
 
-use super::{Error, Mounted, directories, directory, plugin_directory, system};
+use super::{
+    Error, Mounted, directories, mounter,
+    plugin::{plugin_directory, volume_directory},
+};
 use crate::{
     Options,
     runtime::{Runtime, cri, snapshots},
@@ -12,12 +15,12 @@ use crate::{
 
 const PLUGIN: &str = "image";
 /// mount(2) reads one page of options.
-const LONGEST_OPTIONS: usize = 4095;
+const MAX_OPTIONS_LENGTH: usize = 4095;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
     pub id: String,
-    /// As the pod names it.
+    /// The reference in the pod's spec.
     pub reference: String,
 }
 
@@ -41,11 +44,11 @@ fn snapshot_key(uid: &str, name: &str) -> String {
 
 /// The volume, if the kubelet has already mounted it for another container or an earlier run.
 pub fn existing(options: &Options, uid: &str, name: &str) -> Result<Option<Mounted>, Error> {
-    let path = directory(options, uid, PLUGIN, name)?;
-    Ok(system::is_mounted(&path)?.then(|| Mounted { path, read_only: true, ..Mounted::default() }))
+    let path = volume_directory(options, uid, PLUGIN, name)?;
+    Ok(mounter::is_mounted(&path)?.then(|| Mounted { path, read_only: true, ..Mounted::default() }))
 }
 
-/// The volume `name` of a pod, made of an image that has been pulled.
+/// Mounts an image that has been pulled as the volume `name` of a pod.
 pub async fn mount(
     options: &Options,
     runtime: &Runtime,
@@ -58,7 +61,7 @@ pub async fn mount(
         return Ok(Mounted { read_only: true, image: Some(image), ..Mounted::default() });
     }
     // The directory comes first: it is the record that there may be a snapshot to release.
-    let path = directory(options, uid, PLUGIN, name)?;
+    let path = volume_directory(options, uid, PLUGIN, name)?;
     directories::create(&path, directories::PRIVATE)?;
     match runtime.view_image(&snapshot_key(uid, name), &image.id).await?.as_slice() {
         [snapshot] => mount_snapshot(snapshot, &path)?,
@@ -69,17 +72,17 @@ pub async fn mount(
 
 fn mount_snapshot(snapshot: &snapshots::Mount, target: &Path) -> Result<(), Error> {
     let source = Path::new(&snapshot.source);
-    // An image with one layer. The layer must not stay writable here: containers run from it.
+    // The image has one layer. That layer must not stay writable here, because containers run from it.
     if snapshot.r#type == "bind" {
-        system::bind(source, target, false)?;
-        return system::apply_bind_options(target, &["ro", "nodev"], true)
-            .inspect_err(|_| drop(system::unmount_below(target)));
+        mounter::bind(source, target, false)?;
+        return mounter::apply_bind_options(target, &["ro", "nodev"], true)
+            .inspect_err(|_| drop(mounter::unmount_below(target)));
     }
     let mut options: Vec<String> = snapshot.options.clone();
-    options.retain(|option| system::flag_of(option).is_none());
-    // The paths of many layers do not fit, so descriptors stand for them until the mount is made.
+    options.retain(|option| mounter::flag_of(option).is_none());
+    // The paths of many layers do not fit, so open descriptors replace them until the mount is made.
     let mut layers = Vec::new();
-    for option in options.iter_mut().filter(|option| option.len() > LONGEST_OPTIONS / 2) {
+    for option in options.iter_mut().filter(|option| option.len() > MAX_OPTIONS_LENGTH / 2) {
         if let Some(paths) = option.strip_prefix("lowerdir=") {
             layers = paths.split(':').map(|path| open_directory(Path::new(path))).collect::<io::Result<_>>()?;
             let short: Vec<String> = layers.iter().map(|layer| proc_path(layer).display().to_string()).collect();
@@ -87,10 +90,10 @@ fn mount_snapshot(snapshot: &snapshots::Mount, target: &Path) -> Result<(), Erro
         }
     }
     let options = options.join(",");
-    if options.len() > LONGEST_OPTIONS {
+    if options.len() > MAX_OPTIONS_LENGTH {
         return Err(Error::Unsupported(format!("image volumes with {} layers", layers.len())));
     }
-    Ok(system::mount(source, target, &snapshot.r#type, libc::MS_RDONLY | libc::MS_NODEV, &options)?)
+    Ok(mounter::mount(source, target, &snapshot.r#type, libc::MS_RDONLY | libc::MS_NODEV, &options)?)
 }
 
 /// Removes the snapshots of a pod's image volumes, which must be unmounted.
@@ -107,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_mounts_the_image() {
+    fn the_runtime_mounts_images_from_certain_versions_on() {
         let by_runtime = |name: &str, version: &str, with_sub_path: bool| {
             let version = cri::VersionResponse {
                 runtime_name: name.into(),
@@ -124,7 +127,7 @@ mod tests {
             assert_eq!(by_runtime("containerd", version, true), Ok(false));
         }
         assert_eq!(by_runtime("cri-o", "1.36.0", true), Ok(true));
-        let refusal = "image volumes with the container runtime docker 27.1 are not supported";
-        assert_eq!(by_runtime("docker", "27.1", false), Err(refusal.into()));
+        let rejection = "image volumes with the container runtime docker 27.1 are not supported";
+        assert_eq!(by_runtime("docker", "27.1", false), Err(rejection.into()));
     }
 }

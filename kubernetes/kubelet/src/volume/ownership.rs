@@ -1,4 +1,4 @@
-//! `fsGroup`: gives the files of a volume to the pod's group. Other pods may be changing the volume meanwhile.
+//! Applies `fsGroup` to the files of a volume. Other pods may be changing the volume at the same time.
 
 use std::{io, os::fd::OwnedFd, path::Path};
 
@@ -9,7 +9,8 @@ use crate::tree::{Kind, at, mount_id, open_directory, proc_path, walk};
 const DIRECTORY_BITS: u32 = 0o2770;
 const FILE_BITS: u32 = 0o660;
 
-/// Mounts below `path` are left alone. With `on_root_mismatch`, so is everything if the root is already right.
+/// Skips the mounts below `path`. With `on_root_mismatch`, nothing is changed if the root's group and mode already
+/// match.
 pub fn apply(path: &Path, group: u32, on_root_mismatch: bool) -> io::Result<()> {
     let root = open_directory(path)?;
     let stat = rustix::fs::fstat(&root).map_err(at(path))?;
@@ -22,13 +23,13 @@ pub fn apply(path: &Path, group: u32, on_root_mismatch: bool) -> io::Result<()> 
             return Ok(());
         }
         let file = rustix::fs::openat(parent, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-        if mount_id(&file)? == mount { give(&file, group) } else { Ok(()) }
+        if mount_id(&file)? == mount { change_ownership(&file, group) } else { Ok(()) }
     })?;
     // The root comes last, so that OnRootMismatch repeats a walk that was interrupted.
-    give(&root, group).map_err(at(path))
+    change_ownership(&root, group).map_err(at(path))
 }
 
-fn give(file: &OwnedFd, group: u32) -> io::Result<()> {
+fn change_ownership(file: &OwnedFd, group: u32) -> io::Result<()> {
     let stat = rustix::fs::fstat(file)?;
     let other_group = stat.st_gid != group;
     if other_group {

@@ -1,4 +1,4 @@
-//! One file or directory of a volume as the source of a mount.
+//! `subPath` and `subPathExpr`: one file or directory of a volume as the source of a mount.
 
 use std::{
     cell::RefCell,
@@ -9,22 +9,26 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use api_types::{
+    ApiObject,
+    core::{Pod, VolumeMount},
+};
 use rustix::{
     fs::{FileType, Mode},
     io::Errno,
 };
-use schema::{Object, ObjectExt};
 
-use super::{Mounted, directories, propagates_to_host, system};
+use super::{Error, Mounted, directories, mounter, plugin::propagates_to_host};
 use crate::{
     Options,
-    pod::{config::pod_directory, expansion::expand},
+    paths::pod_directory,
+    spec::expansion::expand,
     tree::{open_beneath, open_child, open_directory, proc_path, remove_tree},
 };
 
-/// The path in the volume that a volume mount asks for; empty for the whole volume. A variable without a value is an
-/// error, because leaving it out would show the container more of the volume than was meant.
-pub fn of_mount(mount: &Object, variables: &BTreeMap<String, String>) -> Result<String, String> {
+/// The path that a volume mount selects, which is empty for the whole volume. A variable without a value is an error,
+/// because omitting it would show the container more of the volume than intended.
+pub fn of_mount(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<String, Error> {
     let missing = RefCell::new(BTreeSet::new());
     let value = |name: &str| {
         let value = variables.get(name).map(String::as_str).filter(|value| !value.is_empty());
@@ -33,47 +37,46 @@ pub fn of_mount(mount: &Object, variables: &BTreeMap<String, String>) -> Result<
         }
         value
     };
-    let path = match mount.text("/subPathExpr") {
-        "" => mount.text("/subPath").to_owned(),
+    let path = match mount.sub_path_expr.as_str() {
+        "" => mount.sub_path.to_string(),
         expression => expand(expression, value),
     };
     let missing: Vec<String> = missing.into_inner().into_iter().collect();
     if !missing.is_empty() {
-        return Err(format!("missing value for {}", missing.join(", ")));
+        return Err(Error::SubPathVariables(missing));
     }
     if Path::new(&path).is_absolute() {
-        return Err(format!("error SubPath `{path}` must not be an absolute path"));
+        return Err(Error::SubPathAbsolute(path));
     }
     if Path::new(&path).components().any(|part| part == Component::ParentDir) {
-        return Err(format!("unable to provision SubPath `{path}`: must not contain '..'"));
+        return Err(Error::SubPathBackstep(path));
     }
     Ok(path)
 }
 
-/// Binds `path` of the volume in the pod's directory, where no pod can exchange it for a link, and returns that place.
+/// Bind-mounts `path` of the volume in the pod's directory, where no pod can replace it with a link. Returns the mount
+/// point.
 pub fn mount(
     options: &Options,
-    pod: &Object,
+    pod: &Pod,
     container: &str,
     index: usize,
     volume: (&str, &Mounted),
     path: &str,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, Error> {
     let (name, volume) = volume;
     let parent = pod_directory(options, pod.uid()).join("volume-subpaths").join(name).join(container);
     let target = parent.join(index.to_string());
-    // What went wrong could tell about the node.
-    let failed = |what: &'static str| {
-        move |error: io::Error| {
-            let message = format!("failed to {what} for volumeMount \"{name}\" of container \"{container}\"");
-            tracing::warn!(%error, path, "{message}");
-            message
+    let failed = |action: &'static str| {
+        move |source: io::Error| {
+            tracing::warn!(error = %source, path, volume = name, container, "failed to {action}");
+            Error::SubPathMount { action, volume: name.to_owned(), container: container.to_owned(), source }
         }
     };
     let source = open_or_create(&volume.path, Path::new(path)).map_err(failed("create subPath directory"))?;
     let bind = || {
         // The container's last run may have found a file where there is now a directory.
-        system::unmount_below(&target)?;
+        mounter::unmount_below(&target)?;
         remove_tree(&target)?;
         directories::create(&parent, directories::PRIVATE)?;
         if FileType::from_raw_mode(rustix::fs::fstat(&source)?.st_mode) == FileType::Directory {
@@ -81,7 +84,7 @@ pub fn mount(
         } else {
             File::create_new(&target)?;
         }
-        system::bind(&proc_path(&source), &target, propagates_to_host(pod))
+        mounter::bind(&proc_path(&source), &target, propagates_to_host(pod))
     };
     bind().map_err(failed("prepare subPath"))?;
     Ok(target)
@@ -96,11 +99,12 @@ fn open_or_create(volume: &Path, path: &Path) -> io::Result<OwnedFd> {
         reached.push(part);
         current = match open_beneath(&root, &reached) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => match rustix::fs::mkdirat(&current, part, mode) {
-                // Another pod was faster.
+                // Another pod has created it in the meantime.
                 Err(Errno::EXIST) => open_beneath(&root, &reached)?,
                 made => {
                     made?;
-                    // The umask has cut the mode. It is set through a descriptor: the name may be a link by now.
+                    // The umask has reduced the mode. It is set through a descriptor, since the name may be a link by
+                    // now.
                     let directory = open_child(&current, part)?;
                     rustix::fs::chmod(proc_path(&directory), mode)?;
                     directory
@@ -121,7 +125,6 @@ mod tests {
     };
 
     use rustix::fs::{CWD, RenameFlags};
-    use serde_json::json;
 
     use super::*;
 
@@ -135,7 +138,10 @@ mod tests {
             [("A", "a"), ("EMPTY", ""), ("UP", ".."), ("ROOT", "/")]
                 .map(|(name, value)| (name.to_owned(), value.to_owned())),
         );
-        let path = |expression: &str| of_mount(&json!({"subPathExpr": expression}), &variables);
+        let path = |expression: &str| {
+            let mount = VolumeMount { sub_path_expr: expression.into(), ..VolumeMount::default() };
+            of_mount(&mount, &variables).map_err(|error| error.to_string())
+        };
         assert_eq!(path("x/$(A)/$$(B)").unwrap(), "x/a/$(B)");
         assert_eq!(path("$(EMPTY)").unwrap_err(), "missing value for EMPTY");
         assert_eq!(path("$(A)/$(X)/$(EMPTY)/$(X)").unwrap_err(), "missing value for EMPTY, X");

@@ -1,4 +1,4 @@
-//! As much of an API server as a kubelet needs, in memory.
+//! An in-memory API server with as much as a kubelet needs.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-/// Seconds that a token is valid, whatever was asked for.
+/// The lifetime of a token in seconds, regardless of the request.
 const TOKEN_LIFE: i64 = 4;
 
 #[derive(Clone, Default)]
@@ -23,7 +23,7 @@ pub struct Api(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// By plural and name. There is one namespace.
+    /// The objects by plural and name. There is one namespace.
     objects: BTreeMap<(String, String), Object>,
     /// The plural and the watch event of each revision.
     history: Vec<(String, Object)>,
@@ -95,7 +95,7 @@ impl Api {
         events.map(|event| event.text("/message").to_owned()).collect()
     }
 
-    /// Refused ones included.
+    /// The count includes rejected requests.
     pub fn token_requests(&self) -> usize {
         self.0.lock().token_requests
     }

@@ -1,7 +1,7 @@
 //! Volumes with a real containerd and real mounts, and an API server in memory.
 //!
-//! The machine has what makes volumes hard: a kubelet directory that is a symbolic link, shared mounts as under systemd,
-//! a strict umask, and what an earlier release has left.
+//! The machine has what makes volumes hard: a kubelet directory that is a symbolic link, shared mounts as under
+//! systemd, a strict umask, and what an earlier release has left.
 
 mod api;
 mod pods;
@@ -24,9 +24,9 @@ use tokio_util::sync::CancellationToken;
 
 use api::Api;
 
-/// What nobody should have to wait longer for, on a machine that does other things too.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// Where the link that is the kubelet's directory leads.
+/// The limit of every wait. It is generous because the machine may be busy.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// The target of the link that is the kubelet's directory.
 const ROOT: &str = "/run/disk/kubelet";
 
 fn main() {
@@ -75,7 +75,7 @@ async fn run() {
     containerd.wait().expect("it ends");
 }
 
-/// Runs cases at the same time, each to its end, and then names those that failed.
+/// Runs the cases concurrently, each to its end, and then names those that failed.
 async fn together(cases: Vec<(&str, LocalBoxFuture<'_, ()>)>) {
     let outcomes = cases.into_iter().map(|(name, case)| async move {
         let passed = std::panic::AssertUnwindSafe(case).catch_unwind().await.is_ok();
@@ -141,10 +141,10 @@ fn mounts(text: &str) -> Vec<String> {
     table.lines().filter(|line| line.contains(text)).map(str::to_owned).collect()
 }
 
-async fn until<T>(what: impl Fn() -> String, look: impl Fn() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+async fn until<T>(what: impl Fn() -> String, poll: impl Fn() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(Instant::now() < deadline, "waited in vain for {}", what());

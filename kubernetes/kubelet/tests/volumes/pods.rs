@@ -67,7 +67,7 @@ pub async fn a_read_only_claim_cannot_be_written(api: &Api) {
     for directory in ["ro-claim", "ro-option", "ro-paths/pvc-1"] {
         assert_eq!(mode(&format!("/run/data/{directory}")), "755 0");
     }
-    // It holds only volumes, so it is closed although it was there before.
+    // The directory holds only volumes, so its mode is restricted although it existed before.
     assert_eq!(mode("/run/data/ro-paths"), "700 0");
     pod.delete().await;
 }
@@ -236,7 +236,9 @@ pub async fn a_restart_changes_no_ownership(api: &Api, kubelet: &mut Kubelet) {
         local_path(api, "database", "/var/lib/rudder/volumes/pvc-1"),
         claim(api, "kept", json!({}), json!({"local": {"path": "/run/data/kept"}})),
         json!({"name": "image", "image": {"reference": image::NAME, "pullPolicy": "Never"}}),
-        json!({"name": "labels", "downwardAPI": {"items": [{"path": "all", "fieldRef": {"fieldPath": "metadata.labels"}}]}}),
+        json!({"name": "labels", "downwardAPI": {"items": [
+            {"path": "all", "fieldRef": {"fieldPath": "metadata.labels"}},
+        ]}}),
     ];
     let mut pod =
         Pod::new(api, "database", "mkdir -m 700 /database/own /kept/own; chmod g-s /database/own /kept/own", volumes)

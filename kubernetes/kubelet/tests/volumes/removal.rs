@@ -1,4 +1,4 @@
-//! What is removed, and what stays.
+//! What teardown and reset remove, and what they keep.
 
 use std::{fs::File, io::ErrorKind, path::Path, process::Child, time::Duration};
 
@@ -23,7 +23,8 @@ pub async fn removal_stops_at_mounts(_: &Api) {
     assert!(exists("/run/removal/c") && !exists("/run/removal/data/file"));
 }
 
-/// Open directories, and the mounts of a pod that is gone: a recursive bind, and one that was repeated on top of itself.
+/// Open directories, and the mounts of a pod that is gone: a recursive bind, and one that was repeated on top of
+/// itself.
 pub fn leave_what_an_earlier_release_left() {
     sh(&format!(
         "mkdir -p /var/lib/rudder/volumes /var/log/pods/default_old_{OLD_POD} /run/data/old/inner /run/data/twice

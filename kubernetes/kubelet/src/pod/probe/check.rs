@@ -1,149 +1,135 @@
-//! One try of a probe.
+//! A single exec, HTTP, TCP or gRPC check (`pkg/probe`).
 
-use std::{io, time::Duration};
+use std::time::Duration;
 
-use schema::{Object, ObjectExt};
-use tokio::net::TcpStream;
-use tonic::transport::Endpoint;
+use api_types::core::{Container, ExecAction, HTTPGetAction, Probe};
+use tokio::{net::TcpStream, time::timeout};
+use tonic::{Code, transport::Endpoint};
+use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
+use super::http;
 use crate::{
     host::Host,
-    pod::{expansion::expand, hooks::output, http, image::rpc_text},
+    runtime::{cri, rpc_text},
+    spec::expansion::expand,
     time::duration_text,
 };
 
-#[allow(clippy::all, reason = "generated")]
-mod health {
-    tonic::include_proto!("grpc.health.v1");
-}
+const USER_AGENT: &str = "kube-probe/1.36";
+/// Bytes.
+const MAX_OUTPUT: usize = 10 << 10;
 
-const AGENT: &str = "kube-probe/1.36";
-const LONGEST_OUTPUT: usize = 10 << 10;
-
+/// Upstream's `probe.Result`, with the text for the event. A warning counts as success.
 pub enum Outcome {
-    /// With what is doubtful about it.
-    Passed(Option<String>),
-    Failed(String),
+    Success,
+    Warning(String),
+    Failure(String),
     Unknown(String),
 }
 
-pub async fn run(host: &Host, probe: &Object, container: &Object, id: &str, address: &str, limit: Duration) -> Outcome {
-    if let Some(action) = probe.get("exec") {
-        return exec(host, action, container, id, limit).await;
-    }
-    if let Some(action) = probe.get("httpGet") {
-        return get(action, container, address, limit).await;
-    }
-    if let Some(action) = probe.get("tcpSocket") {
-        let target = match action.text("/host") {
-            "" => address,
-            host => host,
-        };
-        return match http::port(&action["port"], container) {
-            Ok(port) => connect(target, port, limit).await.map_or_else(Outcome::Failed, |_| Outcome::Passed(None)),
+pub async fn run(
+    host: &Host,
+    probe: &Probe,
+    container: &Container,
+    id: &str,
+    address: &str,
+    limit: Duration,
+) -> Outcome {
+    if let Some(action) = &probe.exec {
+        exec(host, action, container, id, limit).await
+    } else if let Some(action) = &probe.http_get {
+        http_get(action, container, address, limit).await
+    } else if let Some(action) = &probe.tcp_socket {
+        match http::resolve_port(&action.port, container) {
+            Ok(port) => tcp(action.host.non_empty().unwrap_or(address), port, limit).await,
             Err(error) => Outcome::Unknown(error.to_string()),
-        };
+        }
+    } else if let Some(action) = &probe.grpc {
+        let target = http::join_host_port(address, u16::try_from(action.port).unwrap_or(0));
+        grpc(&target, action.service.as_deref().unwrap_or_default(), limit).await
+    } else {
+        Outcome::Unknown(format!("missing probe handler for {}", container.name))
     }
-    if let Some(action) = probe.get("grpc") {
-        let port = action.int("/port").and_then(|port| u16::try_from(port).ok()).unwrap_or(0);
-        return ask(address, port, action.text("/service"), limit).await;
-    }
-    Outcome::Unknown(format!("missing probe handler for {}", container.text("/name")))
 }
 
-async fn exec(host: &Host, action: &Object, container: &Object, id: &str, limit: Duration) -> Outcome {
-    // Only variables that stand in the spec as they are.
+/// Standard output, then standard error.
+pub fn exec_output(response: &cri::ExecSyncResponse) -> String {
+    String::from_utf8_lossy(&[response.stdout.as_slice(), response.stderr.as_slice()].concat()).into_owned()
+}
+
+async fn exec(host: &Host, action: &ExecAction, container: &Container, id: &str, limit: Duration) -> Outcome {
+    // Only variables with a literal value are expanded.
     let variable = |name: &str| {
-        let entry = container.items("/env").iter().find(|entry| entry["name"] == name)?;
-        entry["value"].as_str().or_else(|| entry.get("valueFrom").is_none().then_some(""))
+        let variable = container.env.iter().find(|variable| variable.name == name)?;
+        (!variable.value.is_empty() || variable.value_from.is_none()).then_some(variable.value.as_str())
     };
-    let words = action.items("/command").iter().filter_map(Object::as_str);
-    let command = words.map(|word| expand(word, variable)).collect();
+    let command = action.command.iter().map(|argument| expand(argument, variable)).collect();
     match host.runtime.exec_sync(id, command, limit).await {
-        Ok(answer) if answer.exit_code == 0 => Outcome::Passed(None),
-        Ok(answer) => {
-            let mut text = output(&answer);
-            if text.len() > LONGEST_OUTPUT {
-                let whole = (0..=LONGEST_OUTPUT).rev().find(|end| text.is_char_boundary(*end));
-                text.truncate(whole.unwrap_or_default());
-            }
-            Outcome::Failed(text)
+        Ok(response) if response.exit_code == 0 => Outcome::Success,
+        Ok(response) => {
+            let mut output = exec_output(&response);
+            output.truncate((0..=MAX_OUTPUT).rfind(|end| output.is_char_boundary(*end)).unwrap_or_default());
+            Outcome::Failure(output)
         }
-        Err(status) if status.code() == tonic::Code::DeadlineExceeded => {
-            Outcome::Failed(format!("command timed out: {}", rpc_text(&status)))
+        Err(status) if status.code() == Code::DeadlineExceeded => {
+            Outcome::Failure(format!("command timed out: {}", rpc_text(&status)))
         }
         Err(status) => Outcome::Unknown(rpc_text(&status)),
     }
 }
 
-async fn get(action: &Object, container: &Object, address: &str, limit: Duration) -> Outcome {
-    if let Err(error) = http::port(&action["port"], container) {
-        return Outcome::Unknown(error.to_string());
-    }
-    match tokio::time::timeout(limit, http::get(action, container, address, AGENT)).await {
-        Ok(Ok(answer)) if answer.status.is_redirection() => {
-            Outcome::Passed(Some(format!("Probe terminated redirects, Response body: {}", answer.body)))
-        }
-        Ok(Ok(answer)) if answer.status.is_success() => Outcome::Passed(None),
-        Ok(Ok(answer)) => Outcome::Failed(format!("HTTP probe failed with statuscode: {}", answer.status.as_u16())),
-        Ok(Err(error)) => Outcome::Failed(error.to_string()),
-        Err(_) => {
-            let url = http::url(action, container, address);
-            let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
-            Outcome::Failed(format!("Get \"{url}\": {late}"))
-        }
-    }
-}
-
-/// The error is in Go's words.
-async fn connect(host: &str, port: u16, limit: Duration) -> Result<TcpStream, String> {
-    match tokio::time::timeout(limit, TcpStream::connect((host, port))).await {
-        Ok(connected) => connected.map_err(|error| dialed(host, port, &error)),
-        Err(_) => Err(format!("dial tcp {}: i/o timeout", http::join(host, port))),
-    }
-}
-
-/// As Go says that there was no connection.
-pub fn dialed(host: &str, port: u16, error: &io::Error) -> String {
-    let what = match error.kind() {
-        io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
-        io::ErrorKind::HostUnreachable => "no route to host".to_owned(),
-        io::ErrorKind::NetworkUnreachable => "network is unreachable".to_owned(),
-        io::ErrorKind::ConnectionReset => "connection reset by peer".to_owned(),
-        _ => error.to_string(),
+async fn http_get(action: &HTTPGetAction, container: &Container, address: &str, limit: Duration) -> Outcome {
+    let url = match http::first_url(action, container, address) {
+        Ok(url) => url,
+        Err(error) => return Outcome::Unknown(error.to_string()),
     };
-    format!("dial tcp {}: connect: {what}", http::join(host, port))
+    match timeout(limit, http::get(action, container, address, USER_AGENT)).await {
+        Ok(Ok(response)) if response.status.is_redirection() => {
+            Outcome::Warning(format!("Probe terminated redirects, Response body: {}", response.body))
+        }
+        Ok(Ok(response)) if response.status.is_success() => Outcome::Success,
+        Ok(Ok(response)) => {
+            Outcome::Failure(format!("HTTP probe failed with statuscode: {}", response.status.as_u16()))
+        }
+        Ok(Err(error)) => Outcome::Failure(error.to_string()),
+        Err(_) => Outcome::Failure(format!(
+            "Get \"{url}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
+        )),
+    }
 }
 
-async fn ask(host: &str, port: u16, service: &str, limit: Duration) -> Outcome {
-    let (place, limit_text) = (http::join(host, port), duration_text(limit));
-    let late = format!("timeout: failed to connect service \"{place}\" within {limit_text}: context deadline exceeded");
-    let asked = async {
-        let endpoint = Endpoint::from_shared(format!("http://{place}")).and_then(|endpoint| endpoint.user_agent(AGENT));
-        // A refusal is tried again until the time is over, as gRPC does it.
-        let channel = match endpoint.map_err(|error| error.to_string())?.connect().await {
-            Ok(channel) => channel,
-            Err(_) => {
-                tokio::time::sleep(limit).await;
-                return Err(late.clone());
-            }
+async fn tcp(host: &str, port: u16, limit: Duration) -> Outcome {
+    match timeout(limit, TcpStream::connect((host, port))).await {
+        Ok(Ok(_)) => Outcome::Success,
+        Ok(Err(error)) => Outcome::Failure(http::DialError::new(host, port, error).to_string()),
+        Err(_) => Outcome::Failure(format!("dial tcp {}: i/o timeout", http::join_host_port(host, port))),
+    }
+}
+
+async fn grpc(target: &str, service: &str, limit: Duration) -> Outcome {
+    let check = async {
+        let endpoint = Endpoint::from_shared(format!("http://{target}"));
+        let endpoint = match endpoint.and_then(|endpoint| endpoint.user_agent(USER_AGENT)) {
+            Ok(endpoint) => endpoint,
+            Err(error) => return Outcome::Failure(error.to_string()),
         };
-        let request = health::HealthCheckRequest { service: service.to_owned() };
-        let answer = health::health_client::HealthClient::new(channel).check(request).await.map_err(|status| {
-            if status.code() == tonic::Code::Unimplemented {
-                let about = "error: this server does not implement the grpc health protocol (grpc.health.v1.Health)";
-                return format!("{about}: {}", status.message());
-            }
-            format!("error: health rpc probe failed: {}", rpc_text(&status))
-        })?;
-        match answer.into_inner().status() {
-            health::health_check_response::ServingStatus::Serving => Ok(()),
-            other => Err(format!("service unhealthy (responded with \"{}\")", other.as_str_name())),
-        }
+        // grpc-go retries a refused connection, so upstream reports it as a timeout.
+        let Ok(channel) = endpoint.connect().await else { return std::future::pending().await };
+        let response = HealthClient::new(channel).check(HealthCheckRequest { service: service.to_owned() }).await;
+        Outcome::Failure(match response.map(|response| response.into_inner().status()) {
+            Ok(ServingStatus::Serving) => return Outcome::Success,
+            Ok(other) => format!("service unhealthy (responded with \"{}\")", other.as_str_name()),
+            Err(status) if status.code() == Code::Unimplemented => format!(
+                "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}",
+                status.message()
+            ),
+            Err(status) => format!("error: health rpc probe failed: {}", rpc_text(&status)),
+        })
     };
-    match tokio::time::timeout(limit, asked).await {
-        Ok(Ok(())) => Outcome::Passed(None),
-        Ok(Err(error)) => Outcome::Failed(error),
-        Err(_) => Outcome::Failed(late.clone()),
-    }
+    timeout(limit, check).await.unwrap_or_else(|_| {
+        let limit = duration_text(limit);
+        Outcome::Failure(format!(
+            "timeout: failed to connect service \"{target}\" within {limit}: context deadline exceeded"
+        ))
+    })
 }

@@ -1,52 +1,51 @@
-//! Whether containers have started, live, and are ready: one task for each probe of a running container.
+//! Startup, liveness and readiness probes. Each probe of a running container has a task of its own.
 
 mod check;
+pub mod http;
+mod worker;
 
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
-    time::Duration,
 };
 
-use api_client::Kind as EventKind;
+use api_types::{
+    ApiObject,
+    core::{Container, Pod, Probe},
+};
 use parking_lot::Mutex;
-use rand::Rng;
-use schema::{Object, ObjectExt};
-use tokio::{
-    sync::Notify,
-    task::AbortHandle,
-    time::{Instant, sleep, sleep_until},
-};
+use tokio::sync::Notify;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    memory::Health,
-    observed::{Container, Observed, State},
+pub use check::exec_output;
+
+use super::state::ProbeResults;
+use crate::{
+    host::Host,
+    runtime::observed::{Observed, RuntimeContainer, RuntimeState},
     spec,
-    worker::part,
 };
-use crate::{host::Host, time::Time};
-use check::Outcome;
-pub use check::dialed;
+use worker::ProbeWorker;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Kind {
+enum ProbeType {
     Startup,
     Liveness,
     Readiness,
 }
 
-impl Kind {
+impl ProbeType {
     const ALL: [Self; 3] = [Self::Startup, Self::Liveness, Self::Readiness];
 
-    fn field(self) -> &'static str {
+    fn spec(self, container: &Container) -> Option<&Probe> {
         match self {
-            Self::Startup => "startupProbe",
-            Self::Liveness => "livenessProbe",
-            Self::Readiness => "readinessProbe",
+            Self::Startup => container.startup_probe.as_deref(),
+            Self::Liveness => container.liveness_probe.as_deref(),
+            Self::Readiness => container.readiness_probe.as_deref(),
         }
     }
 
-    pub fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Startup => "Startup",
             Self::Liveness => "Liveness",
@@ -54,230 +53,96 @@ impl Kind {
         }
     }
 
-    fn of(self, health: &mut Health) -> &mut Option<bool> {
+    fn result(self, results: &mut ProbeResults) -> &mut Option<bool> {
         match self {
-            Self::Startup => &mut health.started,
-            Self::Liveness => &mut health.alive,
-            Self::Readiness => &mut health.ready,
+            Self::Startup => &mut results.startup,
+            Self::Liveness => &mut results.liveness,
+            Self::Readiness => &mut results.readiness,
         }
     }
 }
 
-/// By container id.
-type Results = Arc<Mutex<HashMap<String, Health>>>;
-
-/// The probes of one pod.
+/// The probes of one pod. Dropping it stops them.
 pub struct Probes {
-    results: Results,
-    /// Wakes the pod's worker.
-    nudge: Arc<Notify>,
-    running: HashMap<(String, Kind), AbortHandle>,
+    /// By container id.
+    results: Arc<Mutex<HashMap<String, ProbeResults>>>,
+    /// Wakes the pod's worker when a result changes.
+    wake: Arc<Notify>,
+    tasks: HashMap<(String, ProbeType), AbortOnDropHandle<()>>,
 }
 
 impl Probes {
-    pub fn new(nudge: Arc<Notify>) -> Self {
-        Self { results: Results::default(), nudge, running: HashMap::new() }
+    pub fn new(wake: Arc<Notify>) -> Self {
+        Self { results: Arc::default(), wake, tasks: HashMap::new() }
     }
 
-    pub fn health(&self) -> HashMap<String, Health> {
+    pub fn results(&self) -> HashMap<String, ProbeResults> {
         self.results.lock().clone()
     }
 
-    /// Starts and ends probes, as the pod's containers have started and ended.
-    pub fn follow(&mut self, host: &Arc<Host>, pod: &Object, observed: &Observed) {
-        let mut wanted = HashSet::new();
-        for (role, container) in spec::containers(pod) {
-            let running = observed.latest(container.text("/name")).filter(|latest| latest.state == State::Running);
-            let Some(running) = running.filter(|_| role != spec::Role::Ephemeral) else { continue };
-            if Kind::ALL.iter().all(|kind| container.get(kind.field()).is_none()) {
-                continue;
-            }
+    /// Starts and stops probes according to which containers are running.
+    pub fn sync(&mut self, host: &Arc<Host>, pod: &Pod, observed: &Observed) {
+        // A pod whose sandbox has died has no address. Its probes must not go to the node's instead.
+        let node_address = host.node_addresses.first().map(String::as_str);
+        let address = if pod.spec.host_network { node_address } else { observed.pod_address() };
+        let mut active = HashSet::new();
+        for container in pod.spec.init_containers.iter().chain(&pod.spec.containers) {
+            let running = observed.latest(&container.name).filter(|latest| latest.state == RuntimeState::Running);
+            let Some(running) = running else { continue };
             let started = self.is_started(pod, container, running);
-            for kind in Kind::ALL {
-                let due = match kind {
-                    Kind::Startup => !started && !pod.is_deleted(),
-                    Kind::Liveness => started && !pod.is_deleted(),
-                    Kind::Readiness => started,
+            for type_ in ProbeType::ALL {
+                let due = match type_ {
+                    ProbeType::Startup => !started && !pod.is_deleted(),
+                    ProbeType::Liveness => started && !pod.is_deleted(),
+                    ProbeType::Readiness => started,
                 };
-                if due && container.get(kind.field()).is_some() {
-                    wanted.insert((running.id.clone(), kind));
-                    self.start(host, pod, container, observed, running, kind);
+                let Some(probe) = type_.spec(container).filter(|_| due) else { continue };
+                let key = (running.id.clone(), type_);
+                active.insert(key.clone());
+                if !self.tasks.contains_key(&key) {
+                    let task = self.spawn(ProbeWorker {
+                        host: host.clone(),
+                        pod: pod.clone(),
+                        container: container.clone(),
+                        probe: probe.clone(),
+                        type_,
+                        container_id: running.id.clone(),
+                        container_started: running.started,
+                        address: address.unwrap_or_default().to_owned(),
+                    });
+                    self.tasks.insert(key, task);
                 }
             }
         }
-        self.running.retain(|key, task| {
-            let keep = wanted.contains(key);
-            if !keep {
-                task.abort();
-            }
-            keep
-        });
+        self.tasks.retain(|key, _| active.contains(key));
         self.results.lock().retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
     }
 
-    fn is_started(&self, pod: &Object, container: &Object, running: &Container) -> bool {
-        if container.get(Kind::Startup.field()).is_none() {
+    fn is_started(&self, pod: &Pod, container: &Container, running: &RuntimeContainer) -> bool {
+        if container.startup_probe.is_none() {
             return true;
         }
         let mut results = self.results.lock();
-        let health = results.entry(running.id.clone()).or_insert_with(|| {
-            // It may have started before this kubelet has.
-            let lists = ["/status/containerStatuses", "/status/initContainerStatuses"];
-            let mut old = lists.into_iter().flat_map(|list| pod.items(list));
-            let known = old.any(|old| old["containerID"] == running.reference.as_str() && old.flag("/started"));
-            Health { started: known.then_some(true), ..Health::default() }
+        let results = results.entry(running.id.clone()).or_insert_with(|| {
+            // The startup probe may have passed before this kubelet started.
+            let passed = spec::container_statuses(pod)
+                .any(|status| status.container_id == running.reference && status.started == Some(true));
+            ProbeResults { startup: passed.then_some(true), ..ProbeResults::default() }
         });
-        health.started == Some(true)
+        results.startup == Some(true)
     }
 
-    fn start(
-        &mut self,
-        host: &Arc<Host>,
-        pod: &Object,
-        container: &Object,
-        observed: &Observed,
-        running: &Container,
-        kind: Kind,
-    ) {
-        let key = (running.id.clone(), kind);
-        if self.running.contains_key(&key) {
-            return;
-        }
-        let own = observed.sandboxes.first().and_then(|sandbox| sandbox.addresses.first());
-        // A pod whose sandbox has died has no address. Its probes must not go to the node's instead.
-        let address = if spec::is_host_network(pod) { host.node_addresses.first() } else { own };
-        let probe = Probe {
-            host: host.clone(),
-            pod: pod.clone(),
-            container: container.clone(),
-            id: running.id.clone(),
-            started: running.started,
-            address: address.cloned().unwrap_or_default(),
-            kind,
-        };
-        let (results, nudge) = (self.results.clone(), self.nudge.clone());
-        let task = tokio::spawn(async move {
-            probe
-                .run(|result| {
-                    let mut results = results.lock();
-                    let place = kind.of(results.entry(probe.id.clone()).or_default());
-                    if place.replace(result) != Some(result) {
-                        nudge.notify_one();
-                    }
-                })
-                .await;
-        });
-        self.running.insert(key, task.abort_handle());
-    }
-}
-
-impl Drop for Probes {
-    fn drop(&mut self) {
-        self.running.values().for_each(AbortHandle::abort);
-    }
-}
-
-struct Probe {
-    host: Arc<Host>,
-    pod: Object,
-    container: Object,
-    id: String,
-    started: Time,
-    address: String,
-    kind: Kind,
-}
-
-/// What is asked over the network may be asked more often until it is there for the first time: a server that needs half a
-/// second is not left waiting for a whole period. Such early failures count for nothing.
-const EARLY: [u64; 6] = [50, 100, 200, 400, 800, 1600];
-
-impl Probe {
-    fn seconds(&self, field: &str, least: i64) -> u64 {
-        let value = self.container[self.kind.field()][field].as_i64().unwrap_or(0).max(least);
-        u64::try_from(value).unwrap_or(0)
-    }
-
-    /// Tells results as often as they come. Returns when there is nothing more to find out.
-    async fn run(&self, tell: impl Fn(bool)) {
-        let period = Duration::from_secs(self.seconds("periodSeconds", 1));
-        let up = Time::now().since(self.started);
-        sleep(Duration::from_secs(self.seconds("initialDelaySeconds", 0)).saturating_sub(up)).await;
-        if self.host.started.elapsed() < period && up > period {
-            // After a restart of the kubelet not all probes at once.
-            let part = rand::rng().random::<f64>();
-            sleep(period.mul_f64(part)).await;
-        }
-        if self.kind == Kind::Liveness {
-            // Nobody is dead before it has begun.
-            sleep(period.min(Duration::from_secs(1))).await;
-        }
-        let mut next = Instant::now();
-        if self.kind != Kind::Liveness && self.container[self.kind.field()].get("exec").is_none() {
-            for pause in EARLY.map(Duration::from_millis) {
-                if next.elapsed() + pause > period {
-                    break;
+    fn spawn(&self, worker: ProbeWorker) -> AbortOnDropHandle<()> {
+        let (results, wake) = (self.results.clone(), self.wake.clone());
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let report = |result| {
+                let mut results = results.lock();
+                let stored = worker.type_.result(results.entry(worker.container_id.clone()).or_default());
+                if stored.replace(result) != Some(result) {
+                    wake.notify_one();
                 }
-                if matches!(self.check().await, Outcome::Passed(_)) {
-                    next = Instant::now();
-                    break;
-                }
-                sleep(pause).await;
-            }
-        }
-        let (mut last, mut same) = (None, 0);
-        loop {
-            if let Some(passed) = self.once().await {
-                same = if last == Some(passed) { same + 1 } else { 1 };
-                last = Some(passed);
-                let threshold = if passed { "successThreshold" } else { "failureThreshold" };
-                if same >= self.seconds(threshold, 1) {
-                    tell(passed);
-                    if self.kind == Kind::Startup || (self.kind == Kind::Liveness && !passed) {
-                        return;
-                    }
-                }
-            }
-            next = (next + period).max(Instant::now());
-            sleep_until(next).await;
-        }
-    }
-
-    async fn check(&self) -> Outcome {
-        let limit = Duration::from_secs(self.seconds("timeoutSeconds", 1));
-        let probe = &self.container[self.kind.field()];
-        check::run(&self.host, probe, &self.container, &self.id, &self.address, limit).await
-    }
-
-    /// One try that counts. None: it could not be found out.
-    async fn once(&self) -> Option<bool> {
-        let begun = Instant::now();
-        let mut outcome = self.check().await;
-        for _ in 0..2 {
-            if matches!(outcome, Outcome::Unknown(_)) {
-                outcome = self.check().await;
-            }
-        }
-        let name = self.kind.name();
-        let say = |reason, message| {
-            let part = part(&self.pod, self.container.text("/name"));
-            self.host.events.event_at(&self.pod, &part, EventKind::Warning, reason, message);
-        };
-        let passed = match outcome {
-            Outcome::Passed(None) => Some(true),
-            Outcome::Passed(Some(doubt)) => {
-                say("ProbeWarning", format!("{name} probe warning: {doubt}"));
-                Some(true)
-            }
-            Outcome::Failed(output) => {
-                say("Unhealthy", format!("{name} probe failed: {output}"));
-                Some(false)
-            }
-            Outcome::Unknown(error) => {
-                say("Unhealthy", format!("{name} probe errored and resulted in unknown state: {error}"));
-                None
-            }
-        };
-        self.host.metrics.probed(&self.pod, self.container.text("/name"), name, passed, begun.elapsed());
-        passed
+            };
+            worker.run(report).await;
+        }))
     }
 }

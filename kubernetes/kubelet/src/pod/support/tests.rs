@@ -1,11 +1,14 @@
-//! Every field of PodSpec, by type: handled by the kubelet, the business of another component, or refused.
+//! Every field of PodSpec, by type: handled by the kubelet, left to another component, or refused.
 
 use std::collections::BTreeSet;
 
 use serde_json::json;
 
 use super::*;
-use crate::volume::{self, files};
+use crate::{
+    spec::fixture,
+    volume::{self, files},
+};
 
 #[derive(Clone, Copy, Debug)]
 enum Support {
@@ -114,29 +117,31 @@ const FIELDS: &[(&str, Support, &str)] = &[
 ];
 
 fn in_spec(field: &str) -> Option<String> {
-    check_container(&json!({"spec": {field: [{}]}}), &json!({})).err().map(|error| error.to_string())
+    let pod = fixture(json!({"spec": {field: [{}]}}));
+    check_container(&pod, &Container::default()).err().map(|error| error.to_string())
 }
 
 fn in_container(field: &str) -> Option<String> {
-    check_container(&json!({}), &json!({field: [{}]})).err().map(|error| error.to_string())
+    check_container(&Pod::default(), &fixture(json!({field: [{}]}))).err().map(|error| error.to_string())
 }
 
 fn in_resources(field: &str) -> Option<String> {
-    check_container(&json!({}), &json!({"resources": {field: [{}]}})).err().map(|error| error.to_string())
+    check_container(&Pod::default(), &fixture(json!({"resources": {field: [{}]}}))).err().map(|error| error.to_string())
 }
 
 fn in_hook(field: &str) -> Option<String> {
-    check_hook(&json!({field: {}})).err().map(|error| error.to_string())
+    check_hook(&fixture(json!({field: {}}))).err().map(|error| error.to_string())
 }
 
 fn in_volume(field: &str) -> Option<String> {
-    volume::check_source(&json!({"name": "v", field: {}})).err().map(|error| error.to_string())
+    volume::check_source(&fixture(json!({"name": "v", field: {}}))).err().map(|error| error.to_string())
 }
 
 fn in_projection(field: &str) -> Option<String> {
     let (sources, tokens, facts) = Default::default();
     let content = files::Content { sources: &sources, tokens: &tokens, facts: &facts, user: None, has_group: false };
-    files::of_volume(&json!({}), &json!({"name": "v", "projected": {"sources": [{field: {}}]}}), &content)?.err()
+    let source = fixture(json!({"sources": [{field: {}}]}));
+    volume::projected_payload(&Pod::default(), &source, &content).err().map(|error| error.to_string())
 }
 
 fn rows() -> impl Iterator<Item = (&'static str, &'static str, Support)> {
@@ -166,7 +171,7 @@ fn every_field_of_a_pod_spec_is_listed() {
 
 #[test]
 fn refused_fields_are_refused_by_name() {
-    assert_eq!(check_container(&json!({}), &json!({})), Ok(()));
+    assert_eq!(check_container(&Pod::default(), &Container::default()), Ok(()));
     for (kind, field, support) in rows() {
         let Refused(error) = support else { continue };
         let error = error(field).unwrap_or_else(|| panic!("{kind}.{field} is accepted"));

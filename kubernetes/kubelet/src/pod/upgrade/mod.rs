@@ -9,20 +9,23 @@ use std::{
     path::Path,
 };
 
-use api_types::{
-    Json,
-    core::{Pod, PodStatus},
-};
-use schema::{Object, ObjectExt};
+use api_types::{ApiObject, Json, core::Pod};
 use serde_json::json;
 
 use super::{
-    config, dns, environment, fields::Facts, hosts, manifest, memory::Memory, mirror, observed, resources, spec,
-    status, users,
+    cri_config::{self, ContainerInputs, dns, environment, hosts, mounts, resources, user_namespace},
+    source::{decode, mirror},
+    state::WorkerState,
+    status,
 };
 use crate::{
-    Options,
-    runtime::{cri, labels},
+    options::Options,
+    paths,
+    runtime::{
+        cri, labels,
+        observed::{Observed, RuntimeContainer, RuntimeState, Sandbox},
+    },
+    spec::{self, downward_api, fixture},
     time::Time,
 };
 
@@ -50,31 +53,33 @@ impl Record {
         self.0.push(format!("== {title}\n{}", value.to_json()));
     }
 
-    fn add_pod(&mut self, pod: &Object, options: &Options) {
-        let names = dns::Names {
+    fn add_pod(&mut self, pod: &Pod, options: &Options) {
+        let names = dns::Settings {
             resolv_conf: Some("nameserver 10.0.0.2"),
             cluster_dns: &[[10, 96, 0, 10].into()],
             cluster_domain: "c",
         };
-        let users = users::of_pod(options, pod).unwrap();
+        let users = user_namespace::of_pod(options, pod).unwrap();
         let mut sandbox =
-            config::sandbox(pod, 1, dns::of_pod(pod, &names).0, "/g".into(), users.as_ref(), options).unwrap();
+            cri_config::sandbox(pod, 1, dns::of_pod(pod, &names).0, "/g".into(), users.as_ref(), options).unwrap();
         self.add_map("sandbox labels", &mut sandbox.labels);
         self.add_map("sandbox annotations", &mut sandbox.annotations);
         self.add("sandbox", &sandbox);
         let addresses = vec!["10.244.0.5".to_owned()];
         self.add("hosts", &hosts::file(pod, &addresses, "c", "node\n"));
-        let limits = resources::of_pod(pod);
+        let limits = spec::resources::cgroup_limits(pod);
         self.add("cgroup", &(limits.shares, limits.quota, limits.memory));
 
-        let mut observed = observed::Observed::default();
-        let facts = Facts { pod_addresses: addresses.clone(), ..Facts::default() };
+        let mut observed = Observed::default();
+        let (services, sources, volumes) = Default::default();
+        let context = downward_api::Context { pod_addresses: addresses.clone(), ..Default::default() };
+        let inputs =
+            environment::Inputs { services: &services, sources: &sources, volumes: &volumes, context: &context };
         for (role, container) in spec::containers(pod) {
-            let variables =
-                environment::variables(pod, container, &BTreeMap::new(), &Default::default(), &facts).unwrap();
+            let variables = environment::variables(pod, container, &inputs).unwrap();
             let mounts =
-                container.items("/volumeMounts").iter().map(|mount| config::mount(mount, Path::new("/v"), false));
-            let mut config = config::container(config::Making {
+                container.volume_mounts.iter().map(|mount| mounts::of_volume_mount(mount, Path::new("/v"), false));
+            let mut config = cri_config::container(ContainerInputs {
                 pod,
                 container,
                 restarts: 2,
@@ -82,7 +87,7 @@ impl Record {
                 variables: &variables,
                 mounts: mounts.collect(),
                 target: (role == spec::Role::Ephemeral).then(|| "target".into()),
-                machine_memory: 4 << 30,
+                resources: resources::of_container(pod, container, 4 << 30),
                 options,
             })
             .unwrap();
@@ -95,22 +100,21 @@ impl Record {
             self.add_map("container labels", &mut config.labels);
             self.add_map("container annotations", &mut config.annotations);
             self.add("container", &(config, variables));
-            observed.containers.push(observed::Container {
-                name: container.text("/name").into(),
-                reference: format!("containerd://{}", container.text("/name")),
+            observed.containers.push(RuntimeContainer {
+                name: container.name.to_string(),
+                reference: format!("containerd://{}", container.name),
                 hash: labels::hash(container),
-                state: if role == spec::Role::Init { observed::State::Exited } else { observed::State::Running },
+                state: if role == spec::Role::Init { RuntimeState::Exited } else { RuntimeState::Running },
                 started: NOW,
                 user: Some((1, 2, vec![3])),
                 ..Default::default()
             });
         }
-        let status = |observed| status::of_pod(pod, observed, &Memory::default(), &["10.0.0.1".into()], NOW);
-        let status = |observed| PodStatus::from_json(&status(observed)).unwrap();
-        let nothing = observed::Observed::default();
+        let status = |observed| status::generate(pod, observed, &WorkerState::default(), &["10.0.0.1".into()], NOW);
+        let nothing = Observed::default();
         self.add_json("first status", &status(&nothing));
-        let host_network = spec::is_host_network(pod);
-        observed.sandboxes.push(observed::Sandbox { ready: true, addresses, host_network, ..Default::default() });
+        let host_network = pod.spec.host_network;
+        observed.sandboxes.push(Sandbox { ready: true, addresses, host_network, ..Default::default() });
         self.add_json("running status", &status(&observed));
     }
 }
@@ -121,14 +125,14 @@ fn pods_look_the_same_as_in_earlier_releases() {
     let options = Options { root_dir: root.path().to_owned(), ..Options::default() };
     let mut record = Record::default();
 
-    let pod: Object = serde_json::from_slice(include_bytes!("deployment-pod.json")).unwrap();
+    let pod = Pod::from_slice(include_bytes!("deployment-pod.json")).unwrap();
     record.add_pod(&pod, &options);
-    record.add("userns", &fs::read_to_string(config::pod_directory(&options, pod.uid()).join("userns")).unwrap());
+    record.add("userns", &fs::read_to_string(paths::pod_directory(&options, pod.uid()).join("userns")).unwrap());
 
     let file = Path::new("/etc/kubernetes/manifests/etcd.yaml");
-    let (pod, _) = manifest::decode::pod(include_bytes!("static-pod.yaml"), file, "n1").unwrap();
-    let node = json!({"metadata": {"name": "n1", "uid": "node-uid"}});
-    record.add_json("mirror pod", &Pod::from_json(&mirror::mirror(&pod, &node)).unwrap());
+    let (pod, _) = decode::pod(include_bytes!("static-pod.yaml"), file, "n1").unwrap();
+    let node = fixture(json!({"metadata": {"name": "n1", "uid": "node-uid"}}));
+    record.add_json("mirror pod", &mirror::build(&pod, &node));
     record.add_pod(&pod, &options);
 
     let actual = record.0.join("\n").replace(root.path().to_str().unwrap(), "ROOT");

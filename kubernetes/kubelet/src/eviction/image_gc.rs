@@ -1,0 +1,103 @@
+//! Image garbage collection: removes unused images when the disk is full, least recently used first.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use api_client::Kind;
+
+use tonic::Status;
+use tracing::{info, warn};
+
+use crate::{host::Host, node, pod::image::pull_records::Records, runtime::cri, time::Time};
+
+#[derive(Clone, Copy, Debug)]
+struct ImageRecord {
+    first_detected: Time,
+    last_used: Time,
+}
+
+/// What is known of each image, by image id.
+#[derive(Default)]
+pub struct ImageGc(HashMap<String, ImageRecord>);
+
+impl ImageGc {
+    /// Records which images are in use, and frees space if the disk usage is above the high threshold.
+    pub async fn garbage_collect(&mut self, host: &Arc<Host>) {
+        let disk = host.image_disk().await;
+        let (high, low) = host.options.image_removal;
+        let (capacity, available) = (disk.capacity, disk.available);
+        let full = capacity > 0 && (capacity - available) * 100 / capacity >= i64::from(high);
+        // New images are recorded even if nothing has to be freed.
+        let wanted = if full { capacity / 100 * (100 - i64::from(low)) - available } else { 0 };
+        match self.free_space(host, wanted).await {
+            Ok(freed) if freed < wanted => {
+                let text = "Failed to garbage collect required amount of images.";
+                let text =
+                    format!("{text} Attempted to free {wanted} bytes, but only found {freed} bytes eligible to free.");
+                host.events.record_for(
+                    node::reference(&host.options.node_name),
+                    Kind::Warning,
+                    "FreeDiskSpaceFailed",
+                    text,
+                );
+            }
+            Ok(_) => {}
+            Err(status) => warn!(error = status.message(), "image garbage collection failed"),
+        }
+    }
+
+    /// Removes unused images until `wanted` bytes are freed. Returns the bytes freed.
+    pub async fn free_space(&mut self, host: &Host, wanted: i64) -> Result<i64, Status> {
+        let now = Time::now();
+        let images = host.runtime.images().await?;
+        let listed = images.clone();
+        if let Err(error) = Records::update(&host.options.root_dir, move |records| records.prune(&listed, now)).await {
+            warn!(%error, "failed to prune the pull records of removed images");
+        }
+        let mut used: HashSet<String> = HashSet::new();
+        for container in host.runtime.containers(None).await? {
+            used.insert(container.image_ref);
+            used.extend(container.image.map(|image| image.image));
+        }
+        used.extend(host.runtime.sandbox_image().await?);
+        // No container refers to the image of a volume.
+        for pod in host.status_cache.list().iter().filter(|pod| !pod.is_terminal()) {
+            for source in pod.spec.volumes.iter().filter_map(|volume| volume.image.as_ref()) {
+                used.extend(host.runtime.image(&source.reference).await.ok().flatten().map(|image| image.id));
+            }
+        }
+        let records = std::mem::take(&mut self.0);
+        for image in &images {
+            let mut record =
+                records.get(&image.id).copied().unwrap_or(ImageRecord { first_detected: now, last_used: Time(0) });
+            if image.pinned || names(image).any(|name| used.contains(name)) {
+                record.last_used = now;
+            }
+            self.0.insert(image.id.clone(), record);
+        }
+        let record = |image: &cri::Image| self.0[&image.id];
+        let mut free: Vec<&cri::Image> = images.iter().filter(|image| record(image).last_used != now).collect();
+        free.retain(|image| now.since(record(image).first_detected) >= host.options.image_age);
+        free.sort_by_key(|image| (record(image).last_used, record(image).first_detected));
+        let mut freed = 0;
+        for image in free {
+            if freed >= wanted {
+                break;
+            }
+            match host.runtime.remove_image(&image.id).await {
+                Ok(()) => {
+                    info!(image = image.repo_tags.first().unwrap_or(&image.id), "unused image removed");
+                    freed += i64::try_from(image.size).unwrap_or(0);
+                }
+                Err(status) => warn!(error = status.message(), image = image.id, "failed to remove an image"),
+            }
+        }
+        Ok(freed)
+    }
+}
+
+fn names(image: &cri::Image) -> impl Iterator<Item = &String> {
+    std::iter::once(&image.id).chain(&image.repo_tags).chain(&image.repo_digests)
+}

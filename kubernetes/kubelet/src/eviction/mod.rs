@@ -1,0 +1,130 @@
+//! The eviction manager, and the image garbage collection that it uses.
+//!
+//! Every ten seconds, and at once when memory is nearly exhausted, it observes the signals and compares them with the
+//! thresholds. Under pressure it first reclaims unused containers and images, and then evicts one pod.
+
+mod image_gc;
+mod observe;
+mod plan;
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use api_client::Kind;
+use api_types::{ApiObject, core::NodeConditionType};
+use procfs::{Current, Meminfo};
+use tokio::{sync::watch, time::Instant};
+use tracing::{info, warn};
+
+use crate::{
+    host::Host,
+    node::{self, machine::saturate},
+    options::eviction::{Signal, Thresholds},
+    pod::gc,
+    stats::{PodUsage, StatsProvider},
+    termination::Termination,
+    time::Time,
+};
+use image_gc::ImageGc;
+use observe::{exited_containers, observe};
+use plan::State;
+
+const MONITORING_PERIOD: Duration = Duration::from_secs(10);
+/// Memory can run out within one monitoring period, so it is polled more often.
+const POLL_PERIOD: Duration = Duration::from_secs(1);
+const IMAGE_GC_PERIOD: Duration = Duration::from_secs(300);
+/// How long an evicted pod may take to free its resources before the next one is evicted.
+const POD_CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Publishes the pressure conditions and evicts pods, until the caller drops the future.
+pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::Sender<Vec<NodeConditionType>>) {
+    let thresholds = &host.options.pressure;
+    let (mut state, mut images) = (State::default(), ImageGc::default());
+    let mut next_image_gc = Instant::now() + IMAGE_GC_PERIOD;
+    let mut disk_pressure_since = None;
+    loop {
+        wait_for_next_round(thresholds).await;
+        if Instant::now() >= next_image_gc {
+            images.garbage_collect(&host).await;
+            next_image_gc = Instant::now() + IMAGE_GC_PERIOD;
+        }
+        let measured = Instant::now();
+        let snapshot = stats.snapshot().await;
+        let observations = observe(&host, &snapshot).await;
+        let (current, met) = state.next(thresholds, &observations, snapshot.time);
+        conditions.send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
+        for usage in snapshot.pods.iter().filter(|usage| !usage.pod.is_terminal()) {
+            if let Some(termination) = plan::local_storage_eviction(usage) {
+                evict(&host, usage, termination, "ephemeralpodfs.limit").await;
+            }
+        }
+        let on_disk = met.is_some_and(|threshold| threshold.signal.condition() == NodeConditionType::DiskPressure);
+        if !on_disk {
+            disk_pressure_since = None;
+        }
+        let Some(threshold) = met else { continue };
+        let resource = threshold.signal.resource();
+        warn!(resource, "an eviction threshold is met");
+        let message = format!("Attempting to reclaim {resource}");
+        host.events.record_for(
+            node::reference(&host.options.node_name),
+            Kind::Warning,
+            "EvictionThresholdMet",
+            message,
+        );
+        let mut exited = HashMap::new();
+        if on_disk {
+            gc::reclaim(&host).await;
+            if let Err(status) = images.free_space(&host, i64::MAX).await {
+                warn!(error = status.message(), "failed to remove unused images");
+            }
+            // The runtime frees space in the background and measures containers every ten seconds. Figures from before
+            // the disk filled up would select the wrong pod.
+            stats.invalidate_volumes();
+            if measured < *disk_pressure_since.get_or_insert_with(Instant::now) + MONITORING_PERIOD {
+                continue;
+            }
+            let observations = observe(&host, &snapshot).await;
+            if state.next(thresholds, &observations, Time::now()).1.is_none() {
+                continue;
+            }
+            exited = exited_containers(&host, &snapshot).await;
+        }
+        match plan::select_victim(threshold.signal, &snapshot.pods, &exited) {
+            Some(usage) => {
+                let observation = observations[&threshold.signal];
+                let termination = plan::pressure_eviction(&threshold, observation, usage, thresholds.pod_grace);
+                evict(&host, usage, termination, resource).await;
+            }
+            None => warn!(resource, "no pod can be evicted"),
+        }
+    }
+}
+
+/// Waits for one monitoring period, or until the hard memory threshold is met.
+async fn wait_for_next_round(thresholds: &Thresholds) {
+    let end = Instant::now() + MONITORING_PERIOD;
+    while Instant::now() < end {
+        tokio::time::sleep(POLL_PERIOD).await;
+        if let Ok(Meminfo { mem_total, mem_available: Some(available), .. }) = Meminfo::current()
+            && saturate(available) < thresholds.hard(Signal::MemoryAvailable, saturate(mem_total))
+        {
+            return;
+        }
+    }
+}
+
+async fn evict(host: &Host, usage: &PodUsage, termination: Termination, signal: &str) {
+    let pod = &*usage.pod;
+    info!(pod = pod.name(), namespace = pod.namespace(), why = termination.message, "evicting a pod");
+    host.events.record(pod, Kind::Warning, "Evicted", termination.message.clone());
+    host.metrics.evicted(signal);
+    if host.terminations.send((pod.uid().to_owned(), termination)).await.is_ok() {
+        // The sandbox of an evicted pod is removed last, after its volumes, logs and containers.
+        let cleaned_up = async {
+            while !host.runtime.sandboxes(Some(pod.uid())).await.is_ok_and(|sandboxes| sandboxes.is_empty()) {
+                tokio::time::sleep(POLL_PERIOD).await;
+            }
+        };
+        let _ = tokio::time::timeout(POD_CLEANUP_TIMEOUT, cleaned_up).await;
+    }
+}

@@ -1,0 +1,49 @@
+//! Reads the eviction signals.
+
+use std::collections::HashMap;
+
+use procfs::sys::kernel::{pid_max, threads_max};
+
+use super::plan::{Observation, Observations};
+use crate::{
+    host::Host,
+    node::machine::{disk, saturate},
+    options::eviction::Signal,
+    runtime::labels,
+    stats::{DiskUsage, Snapshot},
+};
+
+pub async fn observe(host: &Host, snapshot: &Snapshot) -> Observations {
+    let (usage, memory) = (&snapshot.node.usage, host.machine.memory);
+    let node_fs = disk(&host.options.root_dir).unwrap_or_default();
+    let image_fs = host.image_disk().await;
+    let mut observations = Observations::new();
+    let mut add = |signal, available, capacity| observations.insert(signal, Observation { available, capacity });
+    add(Signal::MemoryAvailable, memory - saturate(usage.working_set), memory);
+    add(Signal::NodeFsAvailable, node_fs.available, node_fs.capacity);
+    add(Signal::ImageFsAvailable, image_fs.available, image_fs.capacity);
+    for (signal, file_system) in [(Signal::NodeFsInodesFree, node_fs), (Signal::ImageFsInodesFree, image_fs)] {
+        // Some file systems have no inode limit.
+        if file_system.inodes > 0 {
+            add(signal, file_system.inodes_free, file_system.inodes);
+        }
+    }
+    if let Some(limit) = pid_max().map(i64::from).into_iter().chain(threads_max().map(i64::from)).min() {
+        add(Signal::PidAvailable, limit - saturate(usage.processes), limit);
+    }
+    observations
+}
+
+/// The writable layers of exited containers, by pod uid. A pod that crashed on a full disk has its data there.
+pub async fn exited_containers(host: &Host, snapshot: &Snapshot) -> HashMap<String, DiskUsage> {
+    let mut exited: HashMap<String, DiskUsage> = HashMap::new();
+    for stats in host.runtime.container_stats().await.unwrap_or_default() {
+        let Some((mut container, layer)) = stats.attributes.zip(stats.writable_layer) else { continue };
+        let counted = snapshot.pods.iter().flat_map(|pod| &pod.containers).any(|running| running.id == container.id);
+        if let Some(uid) = container.labels.remove(labels::POD_UID).filter(|_| !counted) {
+            let sum = exited.entry(uid).or_default();
+            *sum = *sum + DiskUsage::from(layer);
+        }
+    }
+    exited
+}

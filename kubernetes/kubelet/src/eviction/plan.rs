@@ -1,0 +1,232 @@
+//! The eviction manager's decisions, as pure functions.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
+
+use api_types::{ApiObject, core::NodeConditionType};
+use schema::{Format, Quantity};
+
+use crate::{
+    node::machine::saturate,
+    options::eviction::{Signal, Threshold, Thresholds},
+    spec::{self, resources},
+    stats::{DiskUsage, PodUsage},
+    termination::Termination,
+    time::Time,
+};
+
+/// The current value of a signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Observation {
+    pub available: i64,
+    pub capacity: i64,
+}
+
+pub type Observations = BTreeMap<Signal, Observation>;
+
+/// The state that is kept from one round to the next.
+#[derive(Debug, Default)]
+pub struct State {
+    /// When each threshold that is met was first observed, by its index.
+    first_observed: BTreeMap<usize, Time>,
+    /// When a threshold of each signal was last met.
+    last_observed: BTreeMap<Signal, Time>,
+}
+
+impl State {
+    /// Returns the node's pressure conditions, and the threshold to reclaim for first.
+    pub fn next(
+        &mut self,
+        thresholds: &Thresholds,
+        observed: &Observations,
+        now: Time,
+    ) -> (Vec<NodeConditionType>, Option<Threshold>) {
+        let known = std::mem::take(&mut self.first_observed);
+        for (index, threshold) in thresholds.list.iter().enumerate() {
+            let Some(observed) = observed.get(&threshold.signal) else { continue };
+            // A threshold that is met stays so until the minimum reclaim is reached.
+            let reclaim = if known.contains_key(&index) { threshold.reclaim.of(observed.capacity) } else { 0 };
+            if observed.available < threshold.least.of(observed.capacity) + reclaim {
+                self.first_observed.insert(index, known.get(&index).copied().unwrap_or(now));
+                self.last_observed.insert(threshold.signal, now);
+            }
+        }
+        self.last_observed.retain(|_, last| *last == now || now.since(*last) < thresholds.shown);
+        let due = self
+            .first_observed
+            .iter()
+            .filter(|(index, since)| now.since(**since) >= thresholds.list[**index].grace.unwrap_or(Duration::ZERO));
+        let first = due.map(|(index, _)| thresholds.list[*index]).min_by_key(|threshold| threshold.signal);
+        let mut conditions: Vec<_> = self.last_observed.keys().map(|signal| signal.condition()).collect();
+        conditions.sort_by(|one, other| one.as_str().cmp(other.as_str()));
+        conditions.dedup();
+        (conditions, first)
+    }
+}
+
+/// Returns a pod's usage and request of the signal's resource.
+fn usage_and_request(signal: Signal, usage: &PodUsage, exited: DiskUsage) -> (i64, i64) {
+    let request = |resource| resources::pod_request(&usage.pod, resource);
+    match signal {
+        Signal::MemoryAvailable => (saturate(usage.measured.usage.working_set), request("memory")),
+        Signal::NodeFsAvailable | Signal::ImageFsAvailable => {
+            (saturate(usage.storage().bytes + exited.bytes), request("ephemeral-storage"))
+        }
+        Signal::NodeFsInodesFree | Signal::ImageFsInodesFree => (saturate(usage.storage().files + exited.files), 0),
+        Signal::PidAvailable => (saturate(usage.measured.usage.processes), 0),
+    }
+}
+
+/// Ranks the pods: first those that exceed their requests, then by lower priority, then by larger excess.
+pub fn select_victim<'a>(
+    signal: Signal,
+    pods: &'a [PodUsage],
+    exited: &HashMap<String, DiskUsage>,
+) -> Option<&'a PodUsage> {
+    let is_evictable =
+        |usage: &&PodUsage| !spec::is_critical(&usage.pod) && !usage.pod.is_terminal() && !usage.pod.is_deleted();
+    pods.iter().filter(is_evictable).min_by_key(|usage| {
+        let (used, request) =
+            usage_and_request(signal, usage, exited.get(usage.pod.uid()).copied().unwrap_or_default());
+        (used <= request, usage.pod.priority(), Reverse(used - request))
+    })
+}
+
+fn bytes(value: i64) -> String {
+    Quantity::new(value, Format::Binary).to_string()
+}
+
+pub fn pressure_eviction(
+    threshold: &Threshold,
+    observed: Observation,
+    usage: &PodUsage,
+    pod_grace: i64,
+) -> Termination {
+    let resource = threshold.signal.resource();
+    let amount = |value: i64| if matches!(resource, "inodes" | "pids") { value.to_string() } else { bytes(value) };
+    let (least, available) = (amount(threshold.least.of(observed.capacity)), amount(observed.available));
+    let mut message =
+        format!("The node was low on resource: {resource}. Threshold quantity: {least}, available: {available}. ");
+    for container in &usage.containers {
+        let Some((_, spec)) = spec::container(&usage.pod, &container.name) else { continue };
+        let used = match resource {
+            "memory" => container.measured.usage.working_set,
+            "ephemeral-storage" => container.root.bytes + container.logs.bytes,
+            _ => continue,
+        };
+        let used = saturate(used);
+        if used > spec.resources.requests.amount(resource).value() {
+            let request = spec.resources.requests.get(resource).map_or_else(|| "0".to_owned(), ToString::to_string);
+            let (name, used) = (&container.name, bytes(used));
+            message.push_str(&format!(
+                "Container {name} was using {used}, request is {request}, has larger consumption of {resource}. "
+            ));
+        }
+    }
+    let own = usage.pod.spec.termination_grace_period_seconds.unwrap_or(i64::MAX);
+    let grace = if threshold.grace.is_some() { own.min(pod_grace) } else { 1 };
+    Termination { reason: "Evicted".into(), message, grace_period: Some(grace), disrupted: true, rejected: false }
+}
+
+/// Evicts a pod that exceeds one of its own storage limits, regardless of node pressure.
+pub fn local_storage_eviction(usage: &PodUsage) -> Option<Termination> {
+    let pod = &usage.pod;
+    let exceeds = |used: u64, limit: i64| limit > 0 && saturate(used) > limit;
+    let volume = pod.spec.volumes.iter().find_map(|volume| {
+        let limit = volume.empty_dir.as_ref()?.size_limit.as_ref()?;
+        let name = volume.name.as_str();
+        let used = usage.volumes.iter().find(|used| used.name == name)?.used.bytes;
+        let full = exceeds(used, limit.value());
+        full.then(|| format!("Usage of EmptyDir volume \"{name}\" exceeds the limit \"{limit}\". "))
+    });
+    let total = || {
+        let limit = resources::pod_limit(pod, "ephemeral-storage");
+        let text = bytes(limit);
+        exceeds(usage.storage().bytes, limit)
+            .then(|| format!("Pod ephemeral local storage usage exceeds the total limit of containers {text}. "))
+    };
+    let container = || {
+        usage.containers.iter().find_map(|container| {
+            let (_, spec) = spec::container(pod, &container.name)?;
+            let limit = spec.resources.limits.get("ephemeral-storage")?;
+            exceeds(container.root.bytes + container.logs.bytes, limit.value()).then(|| {
+                format!("Container {} exceeded its local ephemeral storage limit \"{limit}\". ", container.name)
+            })
+        })
+    };
+    let message = volume.or_else(total).or_else(container).filter(|_| !spec::is_critical(pod))?;
+    Some(Termination { reason: "Evicted".into(), message, grace_period: Some(1), ..Termination::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use api_types::{Json, core::Pod};
+    use serde_json::json;
+
+    use super::*;
+    use crate::options::Settings;
+
+    fn pod(name: &str, priority: i64, request: &str, used: u64) -> PodUsage {
+        let containers = json!([{"name": "c", "resources": {"requests": {"memory": request}}}]);
+        let pod =
+            json!({"metadata": {"name": name, "uid": name}, "spec": {"priority": priority, "containers": containers}});
+        PodUsage::of_memory(Arc::new(Pod::from_json(&pod).unwrap()), used)
+    }
+
+    #[test]
+    fn pressure_follows_grace_and_transition_periods() {
+        let mut settings = Settings::default();
+        settings.document["evictionSoft"] = json!({"memory.available": "1Gi"});
+        settings.document["evictionSoftGracePeriod"] = json!({"memory.available": "1m"});
+        let thresholds = Thresholds::of(&settings).unwrap();
+        let mut state = State::default();
+        let mut at = |seconds: u64, available: i64| {
+            let observed = BTreeMap::from([(Signal::MemoryAvailable, Observation { available, capacity: 8 << 30 })]);
+            let (conditions, first) = state.next(&thresholds, &observed, Time(1) + Duration::from_secs(seconds));
+            (conditions, first.map(|threshold| threshold.grace.is_some()))
+        };
+        let pressure = vec![NodeConditionType::MemoryPressure];
+        assert_eq!(at(0, 2 << 30), (vec![], None));
+        assert_eq!(at(10, 1 << 29), (pressure.clone(), None));
+        assert_eq!(at(70, 1 << 29), (pressure.clone(), Some(true)));
+        assert_eq!(at(80, 2 << 30), (pressure.clone(), None));
+        assert_eq!(at(90, 1 << 20), (pressure.clone(), Some(false)));
+        assert_eq!(at(100, 2 << 30), (pressure, None));
+        assert_eq!(at(500, 2 << 30), (vec![], None));
+    }
+
+    #[test]
+    fn the_largest_excess_at_the_lowest_priority_is_evicted() {
+        let first = |pods: &[PodUsage]| {
+            select_victim(Signal::MemoryAvailable, pods, &HashMap::new()).map(|usage| usage.pod.name().to_owned())
+        };
+        let modest = pod("modest", 0, "1Gi", 1 << 29);
+        let (small, large) = (pod("small", 0, "0", 1 << 20), pod("large", 0, "0", 1 << 25));
+        let (important, system) = (pod("important", 100, "0", 1 << 29), pod("system", 2_000_000_001, "0", 1 << 30));
+        assert_eq!(first(&[modest, important, small, large, system]), Some("large".into()));
+        assert_eq!(first(&[pod("system", 2_000_000_001, "0", 1 << 30)]), None);
+    }
+
+    #[test]
+    fn the_message_names_threshold_and_container() {
+        let usage = pod("p", 0, "1Mi", 3 << 20);
+        let threshold = Thresholds::of(&Settings::default()).unwrap().list[0];
+        let observed = Observation { available: 1 << 20, capacity: 1 << 30 };
+        let text = "The node was low on resource: memory. Threshold quantity: 100Mi, available: 1Mi. \
+                    Container c was using 3Mi, request is 1Mi, has larger consumption of memory. ";
+        assert_eq!(pressure_eviction(&threshold, observed, &usage, 0).message, text);
+    }
+
+    #[test]
+    fn exited_containers_count_towards_disk_usage() {
+        let mut pods = [pod("idle", 0, "0", 0), pod("crashed", 0, "0", 0)];
+        pods[0].containers[0].root.bytes = 4096;
+        let exited = HashMap::from([("crashed".to_owned(), DiskUsage { bytes: 1 << 30, files: 1 })]);
+        assert_eq!(select_victim(Signal::NodeFsAvailable, &pods, &exited).unwrap().pod.name(), "crashed");
+    }
+}

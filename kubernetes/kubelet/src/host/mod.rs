@@ -1,0 +1,111 @@
+//! The state and the clients that the pod workers and the node's background tasks share.
+
+mod admitted;
+mod exclusive_volumes;
+
+use std::{path::Path, sync::Arc, time::Instant};
+
+use api_client::{Client, EventRecorder, Informer, Kind};
+use api_types::{
+    core::{Node, NodeConditionType, Pod, Service},
+    meta::ObjectMeta,
+};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tracing::debug;
+
+pub use admitted::AdmittedPods;
+pub use exclusive_volumes::ExclusiveVolumes;
+
+use crate::{
+    cgroup::Cgroups,
+    metrics::Metrics,
+    node::{
+        machine::{Disk, Machine, disk},
+        own_labels,
+    },
+    objects::ObjectCache,
+    options::Options,
+    runtime::Runtime,
+    spec::{self, downward_api, resources::Amounts},
+    status_cache::StatusCache,
+    termination::TerminationRequest,
+    time::Time,
+};
+
+pub struct Host {
+    pub options: Options,
+    pub client: Client,
+    pub events: EventRecorder,
+    pub runtime: Runtime,
+    /// The scheme of container ids, such as `containerd`.
+    pub runtime_name: String,
+    pub cgroups: Cgroups,
+    pub admitted: AdmittedPods,
+    pub metrics: Metrics,
+    pub status_cache: StatusCache,
+    /// When this kubelet started, on the monotonic clock.
+    pub started: Instant,
+    /// When this kubelet started, on the wall clock.
+    pub start_time: Time,
+    pub machine: Machine,
+    pub allocatable: Amounts,
+    pub node_addresses: Vec<String>,
+    pub services: Informer<Service>,
+    pub objects: ObjectCache,
+    pub exclusive_volumes: ExclusiveVolumes,
+    /// Limits the number of parallel image pulls.
+    pub image_pulls: Semaphore,
+    /// `None` until the node is registered.
+    pub node: watch::Receiver<Option<Arc<Node>>>,
+    /// The pressure conditions that are true.
+    pub pressure: watch::Receiver<Vec<NodeConditionType>>,
+    pub shutting_down: watch::Receiver<bool>,
+    /// Requests to the pod manager. A sender waits while the channel is full.
+    pub terminations: mpsc::Sender<TerminationRequest>,
+    /// Why the pod network is not ready, if it is not.
+    pub network_error: watch::Receiver<Option<String>>,
+}
+
+impl Host {
+    pub fn downward_context(&self, pod_addresses: Vec<String>) -> downward_api::Context {
+        let node_addresses = self.node_addresses.clone();
+        downward_api::Context { node_addresses, pod_addresses, allocatable: self.allocatable }
+    }
+
+    /// Records an event about one container of a pod.
+    pub fn container_event(&self, pod: &Pod, container: &str, kind: Kind, reason: &str, message: impl Into<String>) {
+        self.events.record_for(spec::container_reference(pod, container), kind, reason, message);
+    }
+
+    /// The node as last seen in the API or, before registration, with the labels and resources that it will have.
+    pub fn cached_node(&self) -> Arc<Node> {
+        self.node.borrow().clone().unwrap_or_else(|| {
+            let mut node = Node { metadata: ObjectMeta::named("", &self.options.node_name), ..Node::default() };
+            node.metadata.labels.extend(&self.options.node_labels);
+            node.metadata.labels.extend(own_labels(&self.options));
+            let allocatable = [
+                ("cpu", format!("{}m", self.allocatable.cpu)),
+                ("memory", self.allocatable.memory.to_string()),
+                ("ephemeral-storage", self.allocatable.storage.to_string()),
+                ("pods", self.options.max_pods.to_string()),
+            ];
+            let parse = |(name, text): (_, String)| Some((name, text.parse::<api_types::Quantity>().ok()?));
+            node.status.allocatable = allocatable.into_iter().filter_map(parse).collect();
+            Arc::new(node)
+        })
+    }
+
+    /// Sets the CPU shares of the Burstable cgroup to the sum of its pods' requests (upstream's `UpdateQOSCgroups`).
+    pub fn update_qos_cgroups(&self) {
+        if let Err(error) = self.cgroups.update_qos(&self.status_cache.list()) {
+            debug!(%error, "cannot update the CPU shares of the QoS cgroups");
+        }
+    }
+
+    /// The file system on which the runtime keeps images and writable layers.
+    pub async fn image_disk(&self) -> Disk {
+        let filesystems = self.runtime.image_filesystems().await.unwrap_or_default();
+        let found = filesystems.into_iter().find_map(|usage| disk(Path::new(&usage.fs_id?.mountpoint)).ok());
+        found.or_else(|| disk(&self.options.root_dir).ok()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,108 @@
+//! The kubelet's own metrics: `/metrics` and `/metrics/probes`.
+
+pub mod exposition;
+
+use std::{sync::Arc, time::Duration};
+
+use api_types::{
+    ApiObject,
+    core::{Pod, PodConditionType},
+};
+use prometheus::{CounterVec, HistogramOpts, HistogramVec, Opts, Registry};
+
+use crate::spec;
+use exposition::{Page, encode, number};
+
+const SUCCESSFUL: &str = "successful";
+const FAILED: &str = "failed";
+const UNKNOWN: &str = "unknown";
+
+pub struct Metrics {
+    own: Registry,
+    probing: Registry,
+    probes: CounterVec,
+    probe_seconds: HistogramVec,
+    start_seconds: HistogramVec,
+    evictions: CounterVec,
+}
+
+impl Metrics {
+    pub fn new() -> Result<Self, prometheus::Error> {
+        let (own, probing) = (Registry::new(), Registry::new());
+        let labels = ["container", "namespace", "pod", "pod_uid", "probe_type", "result"];
+        let probes = CounterVec::new(Opts::new("prober_probe_total", "Probes by their result"), &labels)?;
+        let options = HistogramOpts::new("prober_probe_duration_seconds", "How long probes take");
+        let probe_seconds = HistogramVec::new(options, &["container", "namespace", "pod", "probe_type"])?;
+        probing.register(Box::new(probes.clone()))?;
+        probing.register(Box::new(probe_seconds.clone()))?;
+
+        let buckets = vec![0.25, 0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 300.0];
+        let options = HistogramOpts::new(
+            "kubelet_pod_start_total_duration_seconds",
+            "From a pod's creation until all its containers run",
+        );
+        let start_seconds = HistogramVec::new(options.buckets(buckets), &[])?;
+        let evictions = CounterVec::new(Opts::new("kubelet_evictions", "Evicted pods"), &["eviction_signal"])?;
+        own.register(Box::new(start_seconds.clone()))?;
+        own.register(Box::new(evictions.clone()))?;
+        own.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
+        Ok(Self { own, probing, probes, probe_seconds, start_seconds, evictions })
+    }
+
+    /// Records a probe. `passed` is `None` if the result is unknown.
+    pub fn probed(&self, pod: &Pod, container: &str, kind: &str, passed: Option<bool>, took: Duration) {
+        let result = match passed {
+            Some(true) => SUCCESSFUL,
+            Some(false) => FAILED,
+            None => UNKNOWN,
+        };
+        let (name, namespace) = (pod.name(), pod.namespace());
+        self.probes.with_label_values(&[container, namespace, name, pod.uid(), kind, result]).inc();
+        self.probe_seconds.with_label_values(&[container, namespace, name, kind]).observe(took.as_secs_f64());
+    }
+
+    /// Removes the series of a pod that is gone.
+    pub fn forget(&self, pod: &Pod) {
+        let (name, namespace) = (pod.name(), pod.namespace());
+        for (_, container) in spec::containers(pod) {
+            let container = container.name.as_str();
+            for kind in ["Startup", "Liveness", "Readiness"] {
+                for result in [SUCCESSFUL, FAILED, UNKNOWN] {
+                    let _ = self.probes.remove_label_values(&[container, namespace, name, pod.uid(), kind, result]);
+                }
+                let _ = self.probe_seconds.remove_label_values(&[container, namespace, name, kind]);
+            }
+        }
+    }
+
+    pub fn started(&self, took: Duration) {
+        self.start_seconds.with_label_values::<&str>(&[]).observe(took.as_secs_f64());
+    }
+
+    pub fn evicted(&self, signal: &str) {
+        self.evictions.with_label_values(&[signal]).inc();
+    }
+
+    pub fn probes(&self) -> String {
+        encode(self.probing.gather())
+    }
+
+    pub fn text(&self, node_name: &str, pods: &[Arc<Pod>]) -> String {
+        let (mut sandboxes, mut running, mut exited) = (0, 0, 0);
+        for pod in pods {
+            sandboxes += u64::from(pod.status.conditions.is_true(PodConditionType::PodReadyToStartContainers));
+            for status in pod.status.container_statuses.iter().chain(&pod.status.init_container_statuses) {
+                running += u64::from(status.state.running.is_some());
+                exited += u64::from(status.state.terminated.is_some());
+            }
+        }
+        let mut page = Page::default();
+        page.gauge("kubelet_node_name", "The node's name").sample(&[("node", node_name)], 1.0, None);
+        page.gauge("kubelet_running_pods", "Pods with a running sandbox").sample(&[], number(sandboxes), None);
+        page.gauge("kubelet_running_containers", "Containers by their state")
+            .sample(&[("container_state", "running")], number(running), None)
+            .sample(&[("container_state", "exited")], number(exited), None);
+        page.gauge("kubelet_desired_pods", "Pods that are to run here").sample(&[], number(pods.len() as u64), None);
+        page.encode() + &encode(self.own.gather())
+    }
+}

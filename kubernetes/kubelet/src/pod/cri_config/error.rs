@@ -1,0 +1,44 @@
+//! Why no CRI configuration can be built for a pod. The messages appear in its events and container statuses.
+
+use std::{io, path::PathBuf};
+
+use api_types::Str;
+
+use crate::volume;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(
+        "failed to construct FQDN from pod hostname and cluster domain, FQDN {0} is too long (64 is the max characters \
+         allowed, current size is {length})",
+        length = .0.len()
+    )]
+    FqdnTooLong(String),
+    #[error("create user namespace: no users are left on this node")]
+    UserNamespacesExhausted,
+    #[error("create user namespace: {}: {source}", path.display())]
+    UserNamespaceFile { path: PathBuf, source: io::Error },
+
+    #[error("localhostProfile must be set if seccompProfile type is Localhost.")]
+    MissingLocalhostProfile,
+    #[error("container's runAsUser breaks non-root policy (pod: \"{pod}\", container: {container})")]
+    RootUser { pod: String, container: Str },
+    #[error("container has runAsNonRoot and image will run as root (pod: \"{pod}\", container: {container})")]
+    RootImage { pod: String, container: Str },
+    #[error(
+        "container has runAsNonRoot and image has non-numeric user ({user}), cannot verify user is non-root \
+         (pod: \"{pod}\", container: {container})"
+    )]
+    NonNumericUser { user: String, pod: String, container: Str },
+    #[error("unknown stopSignal {0}")]
+    StopSignal(String),
+
+    #[error("cannot find volume \"{volume}\" to mount into container \"{container}\"")]
+    MissingVolume { volume: Str, container: Str },
+    #[error("volume \"{0}\" requested recursiveReadOnly, which the container runtime does not support")]
+    RecursiveReadOnly(Str),
+    #[error(transparent)]
+    SubPath(#[from] volume::Error),
+    #[error("{}: {source}", path.display())]
+    File { path: PathBuf, source: io::Error },
+}

@@ -1,0 +1,138 @@
+//! A container's mounts: its volumes, `/etc/hosts`, and the file for its termination message (upstream's `makeMounts`).
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt,
+    path::Path,
+};
+
+use api_types::{
+    ApiObject,
+    core::{Container, MountPropagationMode, Pod, RecursiveReadOnlyMode, VolumeMount},
+};
+
+use super::{Error, hosts};
+use crate::{
+    options::Options,
+    paths,
+    runtime::cri::{self, MountPropagation},
+    volume::{Volumes, subpath},
+};
+
+const ETC_HOSTS: &str = "/etc/hosts";
+
+/// Also creates the files and the `subPath` bind mounts that the result refers to.
+pub fn of_container(
+    options: &Options,
+    pod: &Pod,
+    container: &Container,
+    volumes: &Volumes,
+    variables: &BTreeMap<String, String>,
+    addresses: &[String],
+) -> Result<Vec<cri::Mount>, Error> {
+    let mut mounts = Vec::new();
+    for (index, mount) in container.volume_mounts.iter().enumerate() {
+        let missing = || Error::MissingVolume { volume: mount.name.clone(), container: container.name.clone() };
+        let mounted = volumes.get(mount.name.as_str()).ok_or_else(missing)?;
+        let sub_path = subpath::of_mount(mount, variables)?;
+        let source = if sub_path.is_empty() || mounted.image.is_some() {
+            mounted.path.clone()
+        } else {
+            subpath::mount(options, pod, &container.name, index, (&mount.name, mounted), &sub_path)?
+        };
+        mounts.push(mounted.complete(of_volume_mount(mount, &source, mounted.read_only), sub_path));
+    }
+    let directory = paths::pod_directory(options, pod.uid());
+    if mounts.iter().all(|mount| mount.container_path != ETC_HOSTS) {
+        let node_file = if pod.spec.host_network { fs::read_to_string(ETC_HOSTS) } else { Ok(String::new()) };
+        let node_file = node_file.map_err(|source| Error::File { path: ETC_HOSTS.into(), source })?;
+        let contents = hosts::file(pod, addresses, &options.cluster_domain, &node_file);
+        mounts.push(managed_file(ETC_HOSTS, &directory, "etc-hosts", &contents, 0o644)?);
+    }
+    if let Some(path) = container.termination_message_path.non_empty() {
+        let directory = directory.join("containers").join(&container.name);
+        // The container may run as any user, and must be able to write the file.
+        mounts.push(managed_file(path, &directory, &format!("{:08x}", rand::random::<u32>()), "", 0o666)?);
+    }
+    Ok(mounts)
+}
+
+/// Writes a file on the node, and returns its mount.
+fn managed_file(target: &str, directory: &Path, name: &str, contents: &str, mode: u32) -> Result<cri::Mount, Error> {
+    let path = directory.join(name);
+    let host_path = path.to_string_lossy().into_owned();
+    fs::create_dir_all(directory)
+        .and_then(|()| fs::write(&path, contents))
+        .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(mode)))
+        .map_err(|source| Error::File { path, source })?;
+    Ok(cri::Mount { container_path: target.to_owned(), host_path, selinux_relabel: true, ..Default::default() })
+}
+
+pub fn of_volume_mount(mount: &VolumeMount, host_path: &Path, read_only: bool) -> cri::Mount {
+    cri::Mount {
+        container_path: container_path(mount),
+        host_path: host_path.to_string_lossy().into_owned(),
+        readonly: read_only || mount.read_only,
+        propagation: match mount.mount_propagation {
+            Some(MountPropagationMode::HostToContainer) => MountPropagation::PropagationHostToContainer,
+            Some(MountPropagationMode::Bidirectional) => MountPropagation::PropagationBidirectional,
+            _ => MountPropagation::PropagationPrivate,
+        }
+        .into(),
+        ..Default::default()
+    }
+}
+
+/// The `mountPath` as an absolute path.
+pub fn container_path(mount: &VolumeMount) -> String {
+    if mount.mount_path.starts_with('/') { mount.mount_path.to_string() } else { format!("/{}", mount.mount_path) }
+}
+
+pub fn wants_recursive_read_only(mount: &VolumeMount) -> bool {
+    matches!(mount.recursive_read_only, Some(RecursiveReadOnlyMode::Enabled | RecursiveReadOnlyMode::IfPossible))
+}
+
+/// Sets `recursiveReadOnly` as far as the runtime supports it. A runtime that does not would ignore the field.
+pub fn set_recursive_read_only(container: &Container, mounts: &mut [cri::Mount], supported: bool) -> Result<(), Error> {
+    for wanted in container.volume_mounts.iter().filter(|mount| wants_recursive_read_only(mount)) {
+        if !supported && wanted.recursive_read_only == Some(RecursiveReadOnlyMode::Enabled) {
+            return Err(Error::RecursiveReadOnly(wanted.name.clone()));
+        }
+        let path = container_path(wanted);
+        for mount in mounts.iter_mut().filter(|mount| mount.container_path == path) {
+            mount.recursive_read_only = supported;
+        }
+    }
+    Ok(())
+}
+
+/// Adds the groups that the pod's PersistentVolumes require to a container's supplemental groups.
+pub fn add_volume_groups(config: &mut cri::ContainerConfig, volumes: &Volumes) {
+    let Some(security) = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut()) else { return };
+    for group in volumes.values().filter_map(|volume| volume.group) {
+        if !security.supplemental_groups.contains(&group) {
+            security.supplemental_groups.push(group);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::spec::fixture;
+
+    #[test]
+    fn recursive_read_only_depends_on_the_runtime() {
+        let with = |mode: &str, supported| {
+            let container = json!({"volumeMounts": [{"name": "v", "mountPath": "v", "recursiveReadOnly": mode}]});
+            let mut mounts = [cri::Mount { container_path: "/v".into(), ..Default::default() }];
+            set_recursive_read_only(&fixture(container), &mut mounts, supported).map(|()| mounts[0].recursive_read_only)
+        };
+        assert!(with("Enabled", true).unwrap() && with("IfPossible", true).unwrap());
+        assert!(!with("Disabled", true).unwrap() && !with("IfPossible", false).unwrap());
+        assert!(with("Enabled", false).unwrap_err().to_string().contains("recursiveReadOnly"));
+    }
+}

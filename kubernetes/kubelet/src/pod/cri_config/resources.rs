@@ -1,0 +1,187 @@
+//! The cgroup settings and the OOM score that the runtime applies to containers.
+
+use std::{collections::HashMap, path::Path};
+
+use api_types::{
+    ResourceList,
+    core::{Container, Pod, PodQOSClass},
+    rules::PodResourcesOptions,
+};
+
+use crate::{
+    host::Host,
+    node::machine,
+    options::Options,
+    runtime::cri,
+    spec::{
+        self, Role,
+        resources::{PERIOD, amount, pod_level_limit, quota, shares},
+    },
+};
+
+/// A container's resources, with this node's settings and kernel features.
+pub fn on_node(host: &Host, pod: &Pod, container: &Container) -> cri::LinuxContainerResources {
+    let mut resources = of_container(pod, container, host.machine.memory);
+    resources.unified = memory_controls(&Path::new("/sys/fs/cgroup").join(host.cgroups.of_pod(pod)));
+    let swap = || swap_share(pod, container, host.machine.memory, machine::swap_capacity());
+    apply_options(&mut resources, &host.options, swap);
+    resources
+}
+
+/// A limit that the container lacks defaults to the pod-level limit.
+pub fn of_container(pod: &Pod, container: &Container, machine_memory: i64) -> cri::LinuxContainerResources {
+    let limit = |resource| {
+        let own = amount(&container.resources.limits, resource).filter(|limit| *limit != 0);
+        own.or_else(|| pod_level_limit(pod, resource)).unwrap_or(0)
+    };
+    let request = amount(&container.resources.requests, "cpu").unwrap_or_else(|| limit("cpu"));
+    cri::LinuxContainerResources {
+        oom_score_adj: oom_score_adjust(pod, container, machine_memory),
+        ..linux_resources(request, limit("cpu"), limit("memory"))
+    }
+}
+
+/// The pod's resources and its overhead, from which runtimes such as Kata size a virtual machine.
+pub fn of_sandbox(pod: &Pod) -> (cri::LinuxContainerResources, cri::LinuxContainerResources) {
+    let get = |list: &ResourceList, resource| amount(list, resource).unwrap_or(0);
+    let options = PodResourcesOptions { exclude_overhead: true, ..PodResourcesOptions::default() };
+    let (requests, limits) = (pod.requests(&options), pod.limits(&options));
+    let overhead = match (get(&pod.spec.overhead, "cpu"), get(&pod.spec.overhead, "memory")) {
+        (0, 0) => cri::LinuxContainerResources::default(),
+        (cpu, memory) => linux_resources(cpu, cpu, memory),
+    };
+    (linux_resources(get(&requests, "cpu"), get(&limits, "cpu"), get(&limits, "memory")), overhead)
+}
+
+fn linux_resources(cpu_request: i64, cpu_limit: i64, memory_limit: i64) -> cri::LinuxContainerResources {
+    cri::LinuxContainerResources {
+        cpu_shares: shares(cpu_request),
+        cpu_quota: quota(cpu_limit),
+        cpu_period: PERIOD,
+        memory_limit_in_bytes: memory_limit,
+        ..Default::default()
+    }
+}
+
+/// Settings of cgroup v2 for a container: an OOM kill ends all of its processes, and it does not swap. runc fails on a
+/// setting that the kernel lacks, so only those that exist in `pod_cgroup` are returned.
+fn memory_controls(pod_cgroup: &Path) -> HashMap<String, String> {
+    let controls = [("memory.oom.group", "1"), ("memory.swap.max", "0")];
+    let known = controls.into_iter().filter(|(file, _)| pod_cgroup.join(file).exists());
+    known.map(|(file, value)| (file.to_owned(), value.to_owned())).collect()
+}
+
+/// Applies `cpuCFSQuota`, `singleProcessOOMKill` and `memorySwap`.
+fn apply_options(limits: &mut cri::LinuxContainerResources, options: &Options, swap_share: impl FnOnce() -> i64) {
+    if !options.cpu_quota {
+        (limits.cpu_quota, limits.cpu_period) = (0, 0);
+    }
+    if options.single_process_oom_kill {
+        limits.unified.remove("memory.oom.group");
+    }
+    if let Some(swap) = limits.unified.get_mut("memory.swap.max").filter(|_| options.limited_swap) {
+        *swap = swap_share().to_string();
+    }
+}
+
+/// With `LimitedSwap`, a burstable container gets the same part of the swap space as it requests of the memory.
+fn swap_share(pod: &Pod, container: &Container, machine_memory: i64, machine_swap: i64) -> i64 {
+    let request = memory_request(container);
+    if pod.qos_class() != PodQOSClass::Burstable
+        || spec::is_critical(pod)
+        || amount(&container.resources.limits, "memory") == Some(request)
+    {
+        return 0;
+    }
+    let share = i128::from(request.min(machine_memory)) * i128::from(machine_swap) / i128::from(machine_memory.max(1));
+    i64::try_from(share).unwrap_or(0)
+}
+
+fn memory_request(container: &Container) -> i64 {
+    amount(&container.resources.requests, "memory").unwrap_or(0)
+}
+
+/// Upstream's `GetContainerOOMScoreAdjust`. The kernel kills the process with the highest score first.
+fn oom_score_adjust(pod: &Pod, container: &Container, machine_memory: i64) -> i64 {
+    const GUARANTEED: i64 = -997;
+    const BEST_EFFORT: i64 = 1000;
+    match pod.qos_class() {
+        _ if pod.spec.priority_class_name == "system-node-critical" => GUARANTEED,
+        PodQOSClass::Guaranteed => GUARANTEED,
+        PodQOSClass::BestEffort => BEST_EFFORT,
+        _ => {
+            let mut request = memory_request(container);
+            if spec::role(pod, &container.name) == Some(Role::Sidecar) {
+                // A sidecar must not be killed before all of the containers that it serves.
+                request = request.max(pod.spec.containers.iter().map(memory_request).min().unwrap_or(0));
+            }
+            let score = 1000 - request.saturating_mul(1000) / machine_memory.max(1);
+            score.clamp(1000 + GUARANTEED, BEST_EFFORT - 1)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    use crate::spec::fixture;
+
+    fn pod(resources: Value) -> Pod {
+        fixture(json!({"spec": {"containers": [{"name": "a", "resources": resources}]}}))
+    }
+
+    #[test]
+    fn the_qos_class_determines_shares_quota_and_oom_score() {
+        let both = json!({"cpu": "500m", "memory": "1Gi"});
+        let guaranteed = pod(json!({"limits": both.clone(), "requests": both.clone()}));
+        let burstable = pod(json!({"requests": both}));
+        let best_effort = pod(json!({}));
+        let settings = |pod: &Pod| of_container(pod, &pod.spec.containers[0], 4 << 30);
+        assert_eq!(guaranteed.qos_class(), PodQOSClass::Guaranteed);
+        let resources = settings(&guaranteed);
+        assert_eq!((resources.cpu_shares, resources.cpu_quota), (512, 50_000));
+        assert_eq!((resources.memory_limit_in_bytes, resources.oom_score_adj), (1 << 30, -997));
+        assert_eq!(burstable.qos_class(), PodQOSClass::Burstable);
+        assert_eq!((settings(&burstable).oom_score_adj, settings(&burstable).cpu_quota), (750, 0));
+        assert_eq!(best_effort.qos_class(), PodQOSClass::BestEffort);
+        assert_eq!((settings(&best_effort).oom_score_adj, settings(&best_effort).cpu_shares), (1000, 2));
+    }
+
+    #[test]
+    fn memory_controls_are_those_that_the_kernel_has() {
+        let cgroup = tempfile::tempdir().unwrap();
+        assert!(memory_controls(cgroup.path()).is_empty());
+        std::fs::write(cgroup.path().join("memory.oom.group"), "0").unwrap();
+        assert_eq!(memory_controls(cgroup.path()), HashMap::from([("memory.oom.group".into(), "1".into())]));
+        std::fs::write(cgroup.path().join("memory.swap.max"), "max").unwrap();
+        assert_eq!(memory_controls(cgroup.path())["memory.swap.max"], "0");
+    }
+
+    #[test]
+    fn the_nodes_settings_change_limits() {
+        let applied = |options: &Options| {
+            let unified =
+                HashMap::from([("memory.oom.group".into(), "1".into()), ("memory.swap.max".into(), "0".into())]);
+            let mut limits = cri::LinuxContainerResources { cpu_quota: 5000, unified, ..Default::default() };
+            apply_options(&mut limits, options, || 7);
+            (
+                limits.cpu_quota,
+                limits.unified.contains_key("memory.oom.group"),
+                limits.unified["memory.swap.max"].clone(),
+            )
+        };
+        assert_eq!(applied(&Options::default()), (5000, true, "0".into()));
+        let other =
+            Options { cpu_quota: false, single_process_oom_kill: true, limited_swap: true, ..Options::default() };
+        assert_eq!(applied(&other), (0, false, "7".into()));
+
+        let share = |class: &str, limit: &str| {
+            let container = json!({"resources": {"requests": {"memory": "1Gi"}, "limits": {"memory": limit}}});
+            swap_share(&fixture(json!({"status": {"qosClass": class}})), &fixture(container), 4 << 30, 2 << 30)
+        };
+        assert_eq!([share("Burstable", "2Gi"), share("Burstable", "1Gi"), share("Guaranteed", "2Gi")], [1 << 29, 0, 0]);
+    }
+}

@@ -1,0 +1,195 @@
+//! Pulls images according to their pull policy, with backoff (`pkg/kubelet/images`).
+
+mod credentials;
+pub mod pull_records;
+mod reference;
+
+use std::time::Duration;
+
+use api_client::Kind;
+use api_types::{
+    ApiObject,
+    core::{Pod, PullPolicy},
+};
+use tonic::Status;
+
+use super::state::{Backoff, SyncError, WorkerState};
+use crate::{
+    host::Host,
+    runtime::{RpcError, cri, rpc_text},
+    time::{Time, duration_text},
+};
+use pull_records::{Pull, Records};
+
+/// How long a container shows `ErrImagePull` before it shows `ImagePullBackOff`.
+const ERROR_SHOWN: Duration = Duration::from_secs(2);
+
+/// The image of a container, or of an image volume that the container mounts.
+pub struct Request<'a> {
+    pub container: &'a str,
+    pub image: &'a str,
+    pub policy: &'a PullPolicy,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum InspectError {
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+    #[error(transparent)]
+    Records(#[from] pull_records::Error),
+}
+
+/// Upstream's `EnsureImageExists`.
+pub async fn ensure(
+    host: &Host,
+    pod: &Pod,
+    request: &Request<'_>,
+    sandbox: &cri::PodSandboxConfig,
+    state: &mut WorkerState,
+) -> Result<cri::Image, SyncError> {
+    let Request { container, image, policy } = *request;
+    let record = |kind, reason, message: &str| host.container_event(pod, container, kind, reason, message);
+    let retry_at = Time::now() + Backoff::INITIAL;
+    let failed = |event_reason, reason, message: String| {
+        record(Kind::Warning, event_reason, &message);
+        SyncError { reason, message, retry_at }
+    };
+    let tagged = reference::with_default_tag(image).map_err(|error| {
+        failed("InspectFailed", "InvalidImageName", format!("Failed to apply default image tag \"{image}\": {error}"))
+    })?;
+    if *policy != PullPolicy::Always {
+        match find_usable(host, pod, &tagged).await {
+            Ok(Some(found)) => {
+                let message =
+                    format!("Container image \"{image}\" already present on machine and can be accessed by the pod");
+                record(Kind::Normal, "Pulled", &message);
+                return Ok(found);
+            }
+            Ok(None) if *policy == PullPolicy::Never => {
+                let message = format!("Container image \"{image}\" is not present with pull policy of Never");
+                return Err(failed("ErrImageNeverPull", "ErrImageNeverPull", message));
+            }
+            Ok(None) => {}
+            Err(error) => {
+                let message = format!("Failed to inspect image \"{image}\": {error}");
+                return Err(failed("InspectFailed", "ImageInspectError", message));
+            }
+        }
+    }
+
+    if let Some((backoff, last_error)) = state.pull_backoff.get(image) {
+        let retry_at = backoff.updated + backoff.delay;
+        if retry_at > Time::now() {
+            let message = format!("Back-off pulling image \"{image}\"");
+            record(Kind::Normal, "BackOff", &message);
+            return Err(SyncError {
+                reason: "ImagePullBackOff",
+                message: format!("{message}: {last_error}"),
+                retry_at,
+            });
+        }
+    }
+    record(Kind::Normal, "Pulling", &format!("Pulling image \"{image}\""));
+    match pull(host, pod, &tagged, sandbox).await {
+        Ok((found, summary)) => {
+            state.pull_backoff.remove(image);
+            record(Kind::Normal, "Pulled", &format!("Successfully pulled image \"{image}\" in {summary}"));
+            Ok(found)
+        }
+        Err(status) => {
+            let message = rpc_text(&status);
+            record(Kind::Warning, "Failed", &format!("Failed to pull image \"{image}\": {message}"));
+            let now = Time::now();
+            let backoff = Backoff::next(state.pull_backoff.get(image).map(|(backoff, _)| backoff), now, now);
+            state.pull_backoff.insert(image.to_owned(), (backoff, format!("ErrImagePull: {message}")));
+            Err(SyncError { reason: "ErrImagePull", message, retry_at: now + ERROR_SHOWN })
+        }
+    }
+}
+
+/// The image, if it is on the node and this pod may use it without a request to the registry.
+async fn find_usable(host: &Host, pod: &Pod, image: &str) -> Result<Option<cri::Image>, InspectError> {
+    let Some(found) = host.runtime.image(image).await.map_err(RpcError)? else { return Ok(None) };
+    if host.options.document["imagePullCredentialsVerificationPolicy"] == "NeverVerify" {
+        return Ok(Some(found));
+    }
+    let records = Records::read(&host.options.root_dir)?;
+    let repository = credentials::repository(image);
+    let allowed = records.is_open(&found, &repository)
+        || records.admits(&found, &repository, pod.namespace(), &credentials::of_pod(host, pod, &repository).await);
+    Ok(allowed.then_some(found))
+}
+
+/// Returns the image, and the durations and the size for the `Pulled` event.
+async fn pull(
+    host: &Host,
+    pod: &Pod,
+    image: &str,
+    sandbox: &cri::PodSandboxConfig,
+) -> Result<(cri::Image, String), Status> {
+    let requested = Time::now();
+    let secrets = credentials::of_pod(host, pod, &credentials::repository(image)).await.matching;
+    let _permit = host.image_pulls.acquire().await;
+    let started = Time::now();
+    let found = pull_with_any(host, pod, image, &secrets, sandbox).await?;
+    let now = Time::now();
+    let (pulled, waited) = (duration_text(now.since(started)), duration_text(now.since(requested)));
+    let summary = format!("{pulled} ({waited} including waiting). Image size: {} bytes.", found.size);
+    Ok((found, summary))
+}
+
+/// Tries the pod's secrets, then the node's credentials, and records which pods may use the image.
+async fn pull_with_any(
+    host: &Host,
+    pod: &Pod,
+    image: &str,
+    secrets: &[credentials::FromSecret],
+    sandbox: &cri::PodSandboxConfig,
+) -> Result<cri::Image, Status> {
+    let (root_dir, repository) = (&host.options.root_dir, credentials::repository(image));
+    let unrecorded = |error: pull_records::Error| Status::internal(format!("cannot record the pull: {error}"));
+    let mut first_error = None;
+    if !secrets.is_empty() {
+        let mut images = host.runtime.images().await?;
+        images.retain(|image| pull_records::repositories(image).any(|other| other == repository));
+        let present = images.into_iter().map(|image| image.id).collect();
+        let pull = Pull { repository: repository.clone(), reference: image.to_owned(), present, begun: Time::now().0 };
+        let begun = pull.clone();
+        Records::update(root_dir, move |records| records.begin(&begun)).await.map_err(unrecorded)?;
+        for secret in secrets {
+            match host.runtime.pull_image(image, Some(secret.auth.clone()), Some(sandbox.clone())).await {
+                Ok(reference) => {
+                    let found = pulled(host, &reference).await?;
+                    let (image, namespace, secret) = (found.clone(), pod.namespace().to_owned(), secret.clone());
+                    let recorded = Records::update(root_dir, move |records| {
+                        records.end(&pull);
+                        records.pulled_with(&pull, &image, &namespace, &secret);
+                    });
+                    return recorded.await.map(|()| found).map_err(unrecorded);
+                }
+                Err(status) => first_error = first_error.or(Some(status)),
+            }
+        }
+        Records::update(root_dir, move |records| records.end(&pull)).await.map_err(unrecorded)?;
+    }
+    // An expired `docker login` on the node must not block public images.
+    let anonymous = secrets.is_empty().then_some(None);
+    for auth in credentials::of_node(root_dir, &repository).into_iter().map(Some).chain(anonymous) {
+        match host.runtime.pull_image(image, auth, Some(sandbox.clone())).await {
+            Ok(reference) => {
+                let found = pulled(host, &reference).await?;
+                let image = found.clone();
+                Records::update(root_dir, move |records| records.pulled_openly(&image, &repository))
+                    .await
+                    .map_err(unrecorded)?;
+                return Ok(found);
+            }
+            Err(status) => first_error = first_error.or(Some(status)),
+        }
+    }
+    Err(first_error.unwrap_or_else(|| Status::internal("no way to pull was tried")))
+}
+
+async fn pulled(host: &Host, reference: &str) -> Result<cri::Image, Status> {
+    host.runtime.image(reference).await?.ok_or_else(|| Status::not_found("the image is gone right after its pull"))
+}

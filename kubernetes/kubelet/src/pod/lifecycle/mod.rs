@@ -1,0 +1,12 @@
+//! The life of one pod: its worker, the state machine that the worker follows, and the steps that it takes.
+
+pub mod cni_state;
+mod hooks;
+mod plan;
+mod resize;
+mod runtime_features;
+mod start;
+mod stop;
+mod worker;
+
+pub use worker::{Signals, Worker};

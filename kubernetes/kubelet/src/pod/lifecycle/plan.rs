@@ -1,0 +1,285 @@
+//! The pod's state machine (upstream's `computePodActions`): a pure function from the desired and the observed state to
+//! the next step. It does not depend on earlier steps, so a restarted kubelet continues where the last one stopped.
+
+use std::{cell::Cell, time::Duration};
+
+use api_types::{
+    ApiObject,
+    core::{Container, Pod, RestartPolicy},
+};
+
+use crate::{
+    pod::state::{Backoff, VolumeState, WorkerState},
+    runtime::{
+        labels,
+        observed::{Observed, RuntimeContainer, RuntimeState},
+    },
+    spec::{self, Role},
+    termination::Termination,
+    time::Time,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// There is nothing to do until something changes or this time is reached.
+    Wait(Option<Time>),
+    /// The pod has to fail for this reason.
+    Fail(Termination),
+    MountVolumes,
+    CreateSandbox {
+        attempt: u32,
+    },
+    Start {
+        container: String,
+    },
+    /// Stops one container. The next step decides whether it restarts.
+    Stop {
+        id: String,
+        container: String,
+        message: String,
+        reason: StopReason,
+    },
+    /// Stops all containers, then the sandbox. With `recreate` the pod continues in a new sandbox.
+    StopPod {
+        recreate: bool,
+    },
+    UnmountVolumes,
+    /// Removes the containers, sandboxes and logs of an evicted pod, whose object stays.
+    Purge,
+    /// Everything is stopped and unmounted, so the pod object can be deleted.
+    Finish,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopReason {
+    Changed,
+    LivenessProbe,
+    StartupProbe,
+    RestartAll,
+    Unknown,
+}
+
+pub fn next(pod: &Pod, observed: &Observed, state: &WorkerState, now: Time) -> Step {
+    if state.is_terminating(pod) {
+        return terminate(pod, observed, state);
+    }
+    if active_deadline(pod).is_some_and(|deadline| deadline <= now) {
+        return Step::Fail(Termination {
+            reason: "DeadlineExceeded".into(),
+            message: "Pod was active on the node longer than the specified deadline".into(),
+            ..Termination::default()
+        });
+    }
+    let retry_at = state.pod_error.as_ref().map(|error| error.retry_at).filter(|retry_at| *retry_at > now);
+    if state.volumes != VolumeState::Mounted {
+        return retry_at.map_or(Step::MountVolumes, |retry_at| Step::Wait(Some(retry_at)));
+    }
+    let Some(sandbox) = observed.usable_sandbox(pod.spec.host_network) else {
+        return without_sandbox(pod, observed, state, retry_at);
+    };
+    // The newest container is stopped first, so that sidecars outlive the containers that they serve.
+    if let Some(outdated) = observed.containers.iter().find(|one| one.may_run() && state.outdated.contains(&one.id)) {
+        let message = format!("Stopping container {} to restart all containers", outdated.name);
+        return stop(outdated, message, StopReason::RestartAll);
+    }
+    let planner = Planner { pod, observed, state, now, sandbox: &sandbox.id, wake_at: active_deadline(pod).into() };
+    planner.ephemeral_containers().or_else(|| planner.init_containers()).unwrap_or_else(|| planner.regular_containers())
+}
+
+/// Plans for the containers of a pod that has a usable sandbox.
+struct Planner<'a> {
+    pod: &'a Pod,
+    observed: &'a Observed,
+    state: &'a WorkerState,
+    now: Time,
+    sandbox: &'a str,
+    /// The earliest time at which a backoff or the active deadline expires.
+    wake_at: Cell<Option<Time>>,
+}
+
+impl Planner<'_> {
+    fn ephemeral_containers(&self) -> Option<Step> {
+        let containers = self.pod.spec.ephemeral_containers.iter();
+        containers.filter(|one| self.observed.latest(&one.name).is_none()).find_map(|one| self.start(one, None))
+    }
+
+    /// Returns `None` if the init containers need nothing and do not hold back the regular containers.
+    fn init_containers(&self) -> Option<Step> {
+        let Self { pod, observed, state, .. } = *self;
+        // Only containers in this sandbox count: a new sandbox starts from the first init container.
+        let current = |container: &Container| {
+            let latest = observed.latest(&container.name);
+            latest.filter(|latest| latest.sandbox == self.sandbox && !state.outdated.contains(&latest.id))
+        };
+        let initialized = pod.spec.containers.iter().any(|container| current(container).is_some());
+        // Init containers that have completed may have been garbage collected.
+        let reached = pod.spec.init_containers.iter().rposition(|container| current(container).is_some());
+        for (index, container) in pod.spec.init_containers.iter().enumerate() {
+            let sidecar = container.is_sidecar();
+            let passed = initialized || reached.is_some_and(|reached| index < reached);
+            if passed && !sidecar {
+                continue;
+            }
+            let step = match current(container) {
+                Some(last) if last.state == RuntimeState::Running => {
+                    if let Some(step) = self.stop_if_needed(container, last) {
+                        return Some(step);
+                    }
+                    if passed || (sidecar && state.is_started(container, last)) {
+                        continue;
+                    }
+                    return Some(self.wait());
+                }
+                Some(last) if last.state == RuntimeState::Unknown => return Some(stop_unknown(last)),
+                Some(last) if last.state == RuntimeState::Exited && !sidecar => {
+                    if last.exit_code == 0 {
+                        continue;
+                    }
+                    if !spec::should_restart(pod, container, last.exit_code) {
+                        return Some(terminate(pod, observed, state));
+                    }
+                    self.start(container, Some(last))
+                }
+                // An init container that keeps restarting the whole pod backs off like any other.
+                None => {
+                    let outdated = observed.latest(&container.name).filter(|last| state.outdated.contains(&last.id));
+                    self.start(container, outdated)
+                }
+                last => self.start(container, last),
+            };
+            // A sidecar in backoff does not hold back containers that have already started.
+            if step.is_some() || !passed {
+                return Some(step.unwrap_or_else(|| self.wait()));
+            }
+        }
+        None
+    }
+
+    fn regular_containers(&self) -> Step {
+        let mut keep_running = false;
+        for container in &self.pod.spec.containers {
+            let last = self.observed.latest(&container.name);
+            let step = match last.map(|last| (last, last.state)) {
+                Some((last, RuntimeState::Running)) => self.stop_if_needed(container, last),
+                Some((last, RuntimeState::Unknown)) => Some(stop_unknown(last)),
+                Some((last, RuntimeState::Exited)) if !self.state.should_restart(self.pod, container, last) => continue,
+                _ => self.start(container, last),
+            };
+            if let Some(step) = step {
+                return step;
+            }
+            keep_running = true;
+        }
+        if keep_running { self.wait() } else { terminate(self.pod, self.observed, self.state) }
+    }
+
+    fn wait(&self) -> Step {
+        Step::Wait(self.wake_at.get())
+    }
+
+    /// Returns `None` if the container is in backoff.
+    fn start(&self, container: &Container, last: Option<&RuntimeContainer>) -> Option<Step> {
+        let at = self.earliest_start(container, last);
+        if at <= self.now {
+            return Some(Step::Start { container: container.name.to_string() });
+        }
+        self.wake_at.set(Some(self.wake_at.get().map_or(at, |wake_at| wake_at.min(at))));
+        None
+    }
+
+    /// An exit in the future, or a retry beyond the maximum backoff, means that the clock was set back. Neither delays
+    /// the start.
+    fn earliest_start(&self, container: &Container, last: Option<&RuntimeContainer>) -> Time {
+        let name = container.name.as_str();
+        let retry_at = self.state.container_errors.get(name).map(|error| error.retry_at);
+        let retry_at = retry_at.filter(|retry_at| *retry_at <= self.now + Backoff::MAX).unwrap_or(Time(0));
+        // A container with a new image starts without backoff.
+        let failed = last.filter(|last| last.state == RuntimeState::Exited && last.hash == labels::hash(container));
+        let failed = failed.filter(|last| last.finished <= self.now);
+        retry_at.max(failed.map_or(Time(0), |last| Backoff::until(self.state.restart_backoff.get(name), last.finished)))
+    }
+
+    /// Stops a running container whose spec has changed or whose probe has failed.
+    fn stop_if_needed(&self, container: &Container, running: &RuntimeContainer) -> Option<Step> {
+        let probes = self.state.probes.get(&running.id).copied().unwrap_or_default();
+        let (what, reason) = if running.hash != labels::hash(container) {
+            ("definition changed", StopReason::Changed)
+        } else if probes.liveness == Some(false) {
+            ("failed liveness probe", StopReason::LivenessProbe)
+        } else if probes.startup == Some(false) {
+            ("failed startup probe", StopReason::StartupProbe)
+        } else {
+            return None;
+        };
+        let restarts =
+            reason == StopReason::Changed || spec::restart_policy(self.pod, container) != RestartPolicy::Never;
+        let (subject, suffix) = match spec::role(self.pod, &running.name) {
+            Some(Role::Regular) if restarts => ("Container", ", will be restarted"),
+            Some(Role::Regular) => ("Container", ""),
+            _ => ("Init container", ""),
+        };
+        Some(stop(running, format!("{subject} {} {what}{suffix}", running.name), reason))
+    }
+}
+
+fn terminate(pod: &Pod, observed: &Observed, state: &WorkerState) -> Step {
+    if needs_stop(observed, state) {
+        Step::StopPod { recreate: false }
+    } else if state.is_terminating(pod) && state.volumes != VolumeState::Unmounted {
+        Step::UnmountVolumes
+    } else if pod.is_deleted() {
+        Step::Finish
+    } else if spec::is_evicted(pod) && !observed.is_new() {
+        Step::Purge
+    } else {
+        Step::Wait(None)
+    }
+}
+
+/// Whether anything of the pod runs, or a sandbox may still hold its address.
+fn needs_stop(observed: &Observed, state: &WorkerState) -> bool {
+    observed.is_alive() || observed.sandboxes.iter().any(|sandbox| !state.stopped_sandboxes.contains(&sandbox.id))
+}
+
+fn active_deadline(pod: &Pod) -> Option<Time> {
+    let seconds = u64::try_from(pod.spec.active_deadline_seconds?).ok()?;
+    let started = Time::from_api(pod.status.start_time);
+    (started != Time(0)).then(|| started + Duration::from_secs(seconds))
+}
+
+fn without_sandbox(pod: &Pod, observed: &Observed, state: &WorkerState, retry_at: Option<Time>) -> Step {
+    let ran_before = !observed.sandboxes.is_empty() && !observed.containers.is_empty();
+    let containers = &pod.spec.containers;
+    // The result is `None` for a container that has not exited.
+    let restarts = |container: &Container| {
+        let last = observed.latest(&container.name).filter(|last| last.state == RuntimeState::Exited)?;
+        Some(state.should_restart(pod, container, last))
+    };
+    let all_done = containers.iter().all(|container| restarts(container) == Some(false));
+    // A container's own policy and rules take precedence over the pod's.
+    let never = pod.spec.restart_policy == RestartPolicy::Never
+        && containers.iter().all(|container| restarts(container) != Some(true));
+    if ran_before && (all_done || never) {
+        return terminate(pod, observed, state);
+    }
+    if needs_stop(observed, state) {
+        return Step::StopPod { recreate: true };
+    }
+    match retry_at {
+        Some(retry_at) => Step::Wait(Some(retry_at)),
+        None => Step::CreateSandbox {
+            attempt: observed.sandboxes.first().map_or(0, |sandbox| sandbox.attempt.saturating_add(1)),
+        },
+    }
+}
+
+fn stop(container: &RuntimeContainer, message: String, reason: StopReason) -> Step {
+    Step::Stop { id: container.id.clone(), container: container.name.clone(), message, reason }
+}
+
+fn stop_unknown(container: &RuntimeContainer) -> Step {
+    stop(container, "Container is in \"unknown\" state, try killing it before restart".into(), StopReason::Unknown)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,329 @@
+//! Runs pods through the state machine, with a simulated runtime in which each step succeeds immediately.
+
+use api_types::core::PodConditionType;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{
+    pod::{gc::evictable_containers, restart_all, state::ProbeResults, status},
+    runtime::observed::Sandbox,
+    spec::fixture,
+};
+
+struct World {
+    pod: Pod,
+    observed: Observed,
+    state: WorkerState,
+    now: Time,
+}
+
+impl World {
+    /// A pod with this spec. Each container's image is its name.
+    fn new(mut spec: Value) -> Self {
+        for list in ["containers", "initContainers", "ephemeralContainers"] {
+            for container in spec[list].as_array_mut().into_iter().flatten() {
+                container["image"] = container["name"].clone();
+            }
+        }
+        spec.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        let pod = fixture(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}));
+        Self { pod, observed: Observed::default(), state: WorkerState::default(), now: Time(1_000_000_000_000_000_000) }
+    }
+
+    /// Takes all steps up to the next wait, and describes them. A wait with a deadline is listed with its seconds.
+    fn run(&mut self) -> Vec<String> {
+        let mut steps = Vec::new();
+        loop {
+            assert!(steps.len() < 50, "it never waits: {steps:?}");
+            self.state.outdated = restart_all::outdated(&self.pod, &self.observed, self.now);
+            self.pod.status = status::generate(&self.pod, &self.observed, &self.state, &[], self.now);
+            let step = next(&self.pod, &self.observed, &self.state, self.now);
+            steps.push(match &step {
+                Step::Wait(None) => return steps,
+                Step::Wait(Some(until)) => {
+                    steps.push(format!("wait {}", until.since(self.now).as_secs()));
+                    return steps;
+                }
+                Step::Fail(termination) => format!("fail {}", termination.reason),
+                Step::MountVolumes => "mount".into(),
+                Step::CreateSandbox { attempt } => format!("sandbox {attempt}"),
+                Step::Start { container } => format!("start {container}"),
+                Step::Stop { message, .. } => message.clone(),
+                Step::StopPod { recreate } => if *recreate { "stop all, go on" } else { "stop all" }.into(),
+                Step::UnmountVolumes => "unmount".into(),
+                Step::Purge => "purge".into(),
+                Step::Finish => {
+                    steps.push("finish".into());
+                    return steps;
+                }
+            });
+            self.take(step);
+            self.now = self.now + Duration::from_millis(1);
+        }
+    }
+
+    fn take(&mut self, step: Step) {
+        match step {
+            Step::Fail(termination) => self.state.termination = Some(termination),
+            Step::MountVolumes => self.state.volumes = VolumeState::Mounted,
+            Step::UnmountVolumes => self.state.volumes = VolumeState::Unmounted,
+            Step::CreateSandbox { attempt } => {
+                let sandbox = Sandbox {
+                    id: format!("s{attempt}"),
+                    attempt,
+                    ready: true,
+                    addresses: vec!["10.0.0.1".into()],
+                    ..Sandbox::default()
+                };
+                self.observed.sandboxes.insert(0, sandbox);
+            }
+            Step::Start { container: name } => {
+                let last = self.observed.latest(&name);
+                if let Some(last) = last.filter(|last| last.finished != Time(0)) {
+                    let backoff = Backoff::next(self.state.restart_backoff.get(&name), last.finished, self.now);
+                    self.state.restart_backoff.insert(name.clone(), backoff);
+                }
+                let restarts = last.map_or(0, |last| last.restarts + 1);
+                let (_, spec) = spec::container(&self.pod, &name).unwrap();
+                let container = RuntimeContainer {
+                    id: format!("{name}{restarts}"),
+                    reference: format!("r://{name}{restarts}"),
+                    sandbox: self.observed.sandboxes[0].id.clone(),
+                    hash: labels::hash(spec),
+                    state: RuntimeState::Running,
+                    created: self.now,
+                    started: self.now,
+                    name,
+                    restarts,
+                    ..RuntimeContainer::default()
+                };
+                self.observed.containers.insert(0, container);
+            }
+            Step::Stop { container, id, reason, .. } => {
+                if reason == StopReason::Changed {
+                    self.state.replaced.insert(id);
+                }
+                self.exit(&container, 137);
+            }
+            Step::StopPod { .. } => {
+                for container in self.observed.containers.iter_mut().filter(|one| one.state == RuntimeState::Running) {
+                    (container.state, container.exit_code, container.finished) = (RuntimeState::Exited, 137, self.now);
+                }
+                self.observed.sandboxes.iter_mut().for_each(|sandbox| sandbox.ready = false);
+                self.state.stopped_sandboxes.extend(self.observed.sandboxes.iter().map(|sandbox| sandbox.id.clone()));
+            }
+            Step::Purge => self.observed = Observed::default(),
+            Step::Wait(_) | Step::Finish => {}
+        }
+    }
+
+    fn exit(&mut self, name: &str, code: i32) {
+        let latest = self.observed.containers.iter_mut().find(|container| container.name == name).unwrap();
+        (latest.state, latest.exit_code, latest.finished) = (RuntimeState::Exited, code, self.now);
+        self.now = self.now + Duration::from_millis(1);
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        self.now = self.now + Duration::from_secs(seconds);
+    }
+
+    fn phase(&self) -> String {
+        let status = status::generate(&self.pod, &self.observed, &self.state, &[], self.now);
+        status.phase.to_string()
+    }
+}
+
+#[test]
+fn init_containers_come_first_and_run_once() {
+    let mut world =
+        World::new(json!({"initContainers": [{"name": "i"}, {"name": "j"}], "containers": [{"name": "c"}]}));
+    assert_eq!(world.run(), ["mount", "sandbox 0", "start i"]);
+    assert_eq!(world.phase(), "Pending");
+    world.exit("i", 0);
+    assert_eq!(world.run(), ["start j"]);
+    world.exit("j", 1);
+    assert_eq!(world.run(), ["start j"]);
+    world.exit("j", 0);
+    assert_eq!(world.run(), ["start c"]);
+    assert_eq!(world.phase(), "Running");
+    // The pod keeps running after its init containers have been garbage collected.
+    world.observed.containers.retain(|container| container.name == "c");
+    assert_eq!(world.run(), Vec::<String>::new());
+}
+
+#[test]
+fn containers_wait_for_the_startup_probe_of_a_sidecar() {
+    let side = json!({"name": "s", "restartPolicy": "Always", "startupProbe": {}});
+    let mut world =
+        World::new(json!({"restartPolicy": "Never", "initContainers": [side], "containers": [{"name": "c"}]}));
+    assert_eq!(world.run(), ["mount", "sandbox 0", "start s"]);
+    world.state.probes.insert("s0".into(), ProbeResults { startup: Some(true), ..Default::default() });
+    assert_eq!(world.run(), ["start c"]);
+    world.exit("s", 1);
+    assert_eq!(world.run(), ["start s"]);
+    world.exit("c", 0);
+    assert_eq!(world.run(), ["stop all", "unmount"]);
+    assert_eq!(world.phase(), "Succeeded");
+}
+
+#[test]
+fn the_restart_backoff_doubles_up_to_its_maximum() {
+    let mut world = World::new(json!({"containers": [{"name": "c"}]}));
+    assert_eq!(world.run(), ["mount", "sandbox 0", "start c"]);
+    world.exit("c", 1);
+    assert_eq!(world.run(), ["start c"]);
+    for seconds in [10, 20, 40, 80, 160, 300, 300] {
+        world.exit("c", 1);
+        world.pass(1);
+        assert_eq!(world.run(), [format!("wait {}", seconds - 2)]);
+        assert_eq!(world.phase(), "Running");
+        assert_eq!(world.pod.status.container_statuses[0].state.waiting.as_ref().unwrap().reason, "CrashLoopBackOff");
+        world.pass(seconds);
+        assert_eq!(world.run(), ["start c"]);
+    }
+    // The backoff is reset after a long run.
+    world.pass(3600);
+    world.exit("c", 1);
+    assert_eq!(world.run(), ["start c"]);
+    // There is no backoff either if the clock was set back after the exit.
+    world.exit("c", 1);
+    world.now = Time(world.now.0 - 3_600_000_000_000);
+    assert_eq!(world.run(), ["start c"]);
+}
+
+#[test]
+fn the_restart_policy_decides_on_restarts() {
+    for (policy, code, step, phase) in [
+        ("Never", 0, "stop all", "Succeeded"),
+        ("Never", 3, "stop all", "Failed"),
+        ("OnFailure", 0, "stop all", "Succeeded"),
+        ("OnFailure", 3, "start c", "Running"),
+        ("Always", 0, "start c", "Running"),
+    ] {
+        let mut world = World::new(json!({"restartPolicy": policy, "containers": [{"name": "c"}]}));
+        world.run();
+        world.exit("c", code);
+        let taken = world.run();
+        assert_eq!((taken[0].as_str(), world.phase().as_str()), (step, phase), "{policy} {code}");
+    }
+}
+
+#[test]
+fn a_new_image_restarts_whatever_the_policy() {
+    let mut world = World::new(json!({"restartPolicy": "Never", "containers": [{"name": "c"}]}));
+    world.run();
+    world.pod.spec.containers[0].image = "other".into();
+    assert_eq!(world.run(), ["Container c definition changed, will be restarted", "start c"]);
+}
+
+#[test]
+fn a_deleted_pod_leaves_nothing() {
+    let mut world = World::new(json!({"containers": [{"name": "c"}]}));
+    world.run();
+    world.pod.metadata.deletion_timestamp = Some(world.now.api());
+    assert_eq!(world.run(), ["stop all", "unmount", "finish"]);
+}
+
+#[test]
+fn a_new_sandbox_starts_from_the_first_init_container() {
+    let mut world = World::new(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
+    world.run();
+    world.exit("i", 0);
+    world.run();
+    world.observed.sandboxes[0].ready = false;
+    assert_eq!(world.run(), ["stop all, go on", "sandbox 1", "start i"]);
+}
+
+#[test]
+fn a_restarted_kubelet_continues_from_the_runtime_state() {
+    let mut world = World::new(json!({"containers": [{"name": "c"}, {"name": "d"}]}));
+    world.run();
+    world.state = WorkerState::default();
+    assert_eq!(world.run(), ["mount"]);
+    world.exit("d", 1);
+    world.state = WorkerState::default();
+    assert_eq!(world.run(), ["mount", "start d"]);
+}
+
+#[test]
+fn a_pod_fails_at_its_active_deadline() {
+    let mut world = World::new(json!({"activeDeadlineSeconds": 60, "containers": [{"name": "c"}]}));
+    assert_eq!(world.run().last().unwrap(), "wait 59");
+    world.pass(60);
+    assert_eq!(world.run(), ["fail DeadlineExceeded", "stop all", "unmount"]);
+    assert_eq!((world.phase().as_str(), world.pod.status.reason.as_str()), ("Failed", "DeadlineExceeded"));
+}
+
+#[test]
+fn only_the_last_exited_instance_of_each_container_is_kept() {
+    let mut world = World::new(json!({"containers": [{"name": "c"}]}));
+    world.run();
+    for _ in 0..3 {
+        world.exit("c", 1);
+        world.pass(1000);
+        world.run();
+    }
+    let ids: Vec<&str> =
+        evictable_containers(&world.pod, &world.observed).iter().map(|container| container.id.as_str()).collect();
+    assert_eq!(ids, ["c1", "c0"]);
+}
+
+#[test]
+fn after_a_reboot_the_dead_sandbox_is_stopped_first() {
+    let own_policy = json!({"name": "c", "restartPolicy": "Always"});
+    for (policy, container, steps) in [
+        ("Always", json!({"name": "c"}), &["mount", "stop all, go on", "sandbox 1", "start c"][..]),
+        ("Never", own_policy, &["mount", "stop all, go on", "sandbox 1", "start c"]),
+        ("Never", json!({"name": "c"}), &["stop all", "unmount"]),
+    ] {
+        let mut world = World::new(json!({"restartPolicy": policy, "containers": [container]}));
+        world.run();
+        world.exit("c", 255);
+        world.observed.sandboxes[0].ready = false;
+        world.state = WorkerState::default();
+        assert_eq!(world.run(), steps);
+    }
+}
+
+#[test]
+fn a_pod_fails_only_when_its_containers_have_ended() {
+    let mut world = World::new(json!({"containers": [{"name": "c"}]}));
+    world.run();
+    world.state.termination = Some(Termination { reason: "Evicted".into(), disrupted: true, ..Termination::default() });
+    world.pod.status = status::generate(&world.pod, &world.observed, &world.state, &[], world.now);
+    assert_eq!((world.pod.status.phase.as_str(), world.pod.is_ready()), ("Running", false));
+    assert_eq!(world.run(), ["stop all", "unmount", "purge"]);
+    assert!(spec::is_evicted(&world.pod) && world.pod.status.conditions.is_true(PodConditionType::DisruptionTarget));
+    assert_eq!(world.pod.status.container_statuses[0].state.terminated.as_ref().unwrap().exit_code, 137);
+
+    let init = json!([{"name": "s", "restartPolicy": "Always"}, {"name": "i"}]);
+    let mut world =
+        World::new(json!({"restartPolicy": "Never", "initContainers": init, "containers": [{"name": "c"}]}));
+    world.run();
+    world.exit("i", 1);
+    assert_eq!(world.phase(), "Pending");
+    assert_eq!(world.run(), ["stop all", "unmount"]);
+    assert_eq!(world.phase(), "Failed");
+}
+
+#[test]
+fn a_rule_restarts_all_containers_in_the_same_sandbox() {
+    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
+    let containers = json!([{"name": "c", "restartPolicy": "Never", "restartPolicyRules": rules}, {"name": "d"}]);
+    let mut world =
+        World::new(json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": containers}));
+    world.run();
+    world.exit("i", 0);
+    world.run();
+    world.exit("c", 42);
+    assert_eq!(world.run(), ["Stopping container d to restart all containers", "start i"]);
+    assert_eq!(world.phase(), "Pending");
+    world.exit("i", 0);
+    world.state = WorkerState::default();
+    assert_eq!(world.run(), ["mount", "start c", "start d"]);
+    world.exit("c", 0);
+    assert_eq!(world.run(), Vec::<String>::new());
+    world.exit("d", 0);
+    assert_eq!(world.run(), ["stop all", "unmount"]);
+    assert_eq!(world.phase(), "Succeeded");
+}

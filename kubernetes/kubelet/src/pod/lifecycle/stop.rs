@@ -1,0 +1,142 @@
+//! Stops containers gracefully: the `preStop` hook, then the stop signal, then SIGKILL when the grace period is over.
+
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
+
+use api_client::Kind;
+use api_types::{
+    ApiObject,
+    core::{Container, Pod},
+};
+use futures::future::join_all;
+use tokio::{sync::watch, time::Instant};
+use tonic::Status;
+
+use super::{hooks, plan::StopReason};
+use crate::{
+    host::Host,
+    runtime::observed::{Observed, RuntimeContainer},
+    spec,
+};
+
+/// Every container gets at least this time between the stop signal and SIGKILL.
+const MIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
+
+/// When each container's stop began, by container id. A repeated stop with a shorter grace period counts from that
+/// time, and does not run the hook again.
+pub type StopTimes = HashMap<String, Instant>;
+
+fn grace_period(pod: &Pod, container: Option<&Container>, reason: StopReason) -> i64 {
+    let own = match reason {
+        StopReason::LivenessProbe => {
+            container.and_then(|container| container.liveness_probe.as_ref()?.termination_grace_period_seconds)
+        }
+        StopReason::StartupProbe => {
+            container.and_then(|container| container.startup_probe.as_ref()?.termination_grace_period_seconds)
+        }
+        StopReason::RestartAll => Some(0),
+        StopReason::Changed | StopReason::Unknown => None,
+    };
+    own.filter(|_| !pod.is_deleted()).unwrap_or_else(|| spec::grace_period(pod))
+}
+
+/// Stops one container of a pod that keeps running.
+pub async fn container(
+    host: &Host,
+    pod: &Pod,
+    id: &str,
+    name: &str,
+    address: Option<&str>,
+    message: &str,
+    reason: StopReason,
+) -> Result<(), Status> {
+    let container = spec::container(pod, name).map(|(_, container)| container);
+    host.container_event(pod, name, Kind::Normal, "Killing", message);
+    let grace = grace_period(pod, container, reason);
+    let left = pre_stop(host, pod, container, id, address, grace, Instant::now()).await;
+    host.runtime.stop_container(id, if reason == StopReason::RestartAll { Duration::ZERO } else { left }).await
+}
+
+/// Runs the container's hook if it has one and time is left. Returns the rest of the grace period.
+async fn pre_stop(
+    host: &Host,
+    pod: &Pod,
+    container: Option<&Container>,
+    id: &str,
+    address: Option<&str>,
+    grace: i64,
+    since: Instant,
+) -> Duration {
+    let grace = Duration::from_secs(u64::try_from(grace).unwrap_or(0));
+    let left = || grace.saturating_sub(since.elapsed());
+    if let Some(container) = container
+        && let Some(handler) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref())
+        && !left().is_zero()
+    {
+        let hook = hooks::run(host, pod, container, id, address, handler);
+        if let Ok(Err(error)) = tokio::time::timeout(left(), hook).await {
+            tracing::debug!(%error, pod = pod.name(), "the preStop hook failed");
+            host.container_event(pod, &container.name, Kind::Warning, "FailedPreStopHook", "PreStopHook failed");
+        }
+    }
+    left().max(MIN_GRACE_PERIOD)
+}
+
+/// Stops all containers in parallel. Sidecars get their signal after the other containers have exited, in reverse
+/// order. Then it stops the sandboxes, dead ones too, because only that releases their addresses, and adds their ids to
+/// `stopped_sandboxes`.
+pub async fn pod(
+    host: &Host,
+    pod: &Pod,
+    observed: &Observed,
+    grace: i64,
+    stop_times: &mut StopTimes,
+    stopped_sandboxes: &mut HashSet<String>,
+) -> Result<(), Status> {
+    let running: Vec<&RuntimeContainer> = observed.containers.iter().filter(|container| container.may_run()).collect();
+    let sidecar_index = |name: &str| pod.spec.sidecars().position(|sidecar| sidecar.name == name);
+    let exited = watch::Sender::new(Vec::<String>::new());
+
+    let stops = running.iter().map(|container| {
+        let repeated = stop_times.contains_key(&container.id);
+        let since = *stop_times.entry(container.id.clone()).or_insert_with(Instant::now);
+        if !repeated {
+            let message = format!("Stopping container {}", container.name);
+            host.container_event(pod, &container.name, Kind::Normal, "Killing", message);
+        }
+        let wait_for: Vec<&String> = running
+            .iter()
+            .filter(|other| match (sidecar_index(&container.name), sidecar_index(&other.name)) {
+                (Some(own), Some(other)) => other > own,
+                (Some(_), None) => true,
+                (None, _) => false,
+            })
+            .map(|other| &other.id)
+            .collect();
+        let (exited, mut exits) = (&exited, exited.subscribe());
+        let with_hook = spec::container(pod, &container.name).map(|(_, container)| container).filter(|_| !repeated);
+        async move {
+            let left = pre_stop(host, pod, with_hook, &container.id, observed.pod_address(), grace, since).await;
+            let waiting_since = Instant::now();
+            let all_exited = exits.wait_for(|exited| wait_for.iter().all(|id| exited.contains(id)));
+            let _ = tokio::time::timeout(left, all_exited).await;
+            let left = left.saturating_sub(waiting_since.elapsed()).max(MIN_GRACE_PERIOD);
+            let stopped = host.runtime.stop_container(&container.id, left).await;
+            exited.send_modify(|exited| exited.push(container.id.clone()));
+            stopped
+        }
+    });
+    let stops: Vec<_> = stops.collect();
+    for stopped in join_all(stops).await {
+        stopped?;
+    }
+    for sandbox in &observed.sandboxes {
+        if sandbox.ready || !stopped_sandboxes.contains(&sandbox.id) {
+            host.runtime.stop_sandbox(&sandbox.id).await?;
+            stopped_sandboxes.insert(sandbox.id.clone());
+        }
+    }
+    Ok(())
+}

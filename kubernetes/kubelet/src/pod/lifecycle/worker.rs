@@ -1,0 +1,340 @@
+//! The pod worker. It observes the runtime, gets the next step from [`plan::next`], takes it, and observes again.
+//!
+//! An interrupted step (the pod is deleted, the kubelet dies) needs no rollback: the next observation shows its effect.
+
+use std::{sync::Arc, time::Duration};
+
+use api_client::Kind;
+use api_types::{
+    ApiObject,
+    core::{Pod, PodPhase},
+};
+use rand::Rng;
+use tokio::sync::{Notify, watch};
+use tonic::Status;
+use tracing::{debug, info, warn};
+
+use super::{
+    plan::{self, Step, StopReason},
+    resize, start, stop,
+};
+use crate::{
+    host::Host,
+    pod::{
+        admission, gc, restart_all, source,
+        state::{SyncError, VolumeState, WorkerState},
+        status::{Monitor, StatusWriter, StepStart},
+        volumes::VolumeManager,
+    },
+    runtime::observed::Observed,
+    spec,
+    termination::Termination,
+    time::Time,
+};
+
+/// The wait after the runtime failed to remove a container or a sandbox.
+const REMOVE_RETRY: Duration = Duration::from_secs(10);
+const RETRY: Duration = Duration::from_secs(1);
+const INITIAL_MOUNT_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_MOUNT_BACKOFF: Duration = Duration::from_secs(122);
+/// The jittered period, in seconds, in which the files in volumes are updated.
+const RESYNC_SECONDS: std::ops::Range<u64> = 60..90;
+
+/// A worker's inputs from the pod manager.
+pub struct Signals {
+    /// The pod as its source has it.
+    pub desired: watch::Receiver<Arc<Pod>>,
+    /// Set when the pod is evicted or the node shuts down.
+    pub termination: watch::Receiver<Option<Termination>>,
+    /// Notified for a PLEG event or a new probe result.
+    pub wake: Arc<Notify>,
+    pub mirror_changed: Arc<Notify>,
+}
+
+pub struct Worker {
+    host: Arc<Host>,
+    signals: Signals,
+    state: WorkerState,
+    volumes: VolumeManager,
+    admission_done: bool,
+    /// The creation time of a pod that this kubelet admitted, until its start latency is recorded.
+    created: Option<Time>,
+    cgroup_removed: bool,
+    stop_times: stop::StopTimes,
+    next_resync: Time,
+    mount_backoff: Duration,
+}
+
+impl Worker {
+    pub fn new(host: Arc<Host>, signals: Signals) -> Self {
+        Self {
+            state: WorkerState { kubelet_start: host.start_time, ..WorkerState::default() },
+            host,
+            signals,
+            volumes: VolumeManager::default(),
+            admission_done: false,
+            created: None,
+            cgroup_removed: false,
+            stop_times: stop::StopTimes::new(),
+            next_resync: Time::now(),
+            mount_backoff: INITIAL_MOUNT_BACKOFF,
+        }
+    }
+
+    /// Returns when nothing of the pod is left.
+    pub async fn run(mut self) {
+        let (wake, mirror_changed) = (self.signals.wake.clone(), self.signals.mirror_changed.clone());
+        let mut monitor = Monitor::new(self.host.clone(), &self.desired(), wake, mirror_changed);
+        loop {
+            let pod = monitor.with_status(self.desired());
+            let observed = match monitor.observe().await {
+                Ok(observed) => observed,
+                Err(status) => {
+                    // The node's health check already logs that the runtime is down.
+                    debug!(error = %status.message(), pod = pod.name(), "cannot get the pod's runtime status");
+                    tokio::time::sleep(RETRY).await;
+                    continue;
+                }
+            };
+            if let Err(error) = self.admit(&pod, &observed).await {
+                debug!(%error, pod = pod.name(), "admission is postponed");
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
+            let pod = resize::sync(&self.host, pod, &observed, &mut self.state).await;
+            let now = Time::now();
+            self.state.outdated = restart_all::outdated(&pod, &observed, now);
+            let status = monitor.status(&pod, &observed, &mut self.state, now);
+            if status.phase == PodPhase::Running
+                && let Some(created) = self.created.take()
+            {
+                self.host.metrics.started(now.since(created));
+            }
+            let delayed_until = monitor.publish(&pod, &observed, status, now);
+            // The phase may have just become terminal.
+            let pod = monitor.with_status(pod);
+
+            match plan::next(&pod, &observed, &self.state, now) {
+                Step::Wait(until) => {
+                    self.collect_garbage(&pod, &observed).await;
+                    self.wait(&pod, [until, delayed_until].into_iter().flatten().min()).await;
+                }
+                Step::Finish => {
+                    if self.finish(&pod, &observed, &mut monitor.writer).await {
+                        return;
+                    }
+                }
+                step => {
+                    let (mut desired, mut termination) =
+                        (self.signals.desired.clone(), self.signals.termination.clone());
+                    let terminating = self.state.termination.is_some();
+                    let start = StepStart {
+                        pod: &pod,
+                        observed: &observed,
+                        state: self.state.clone(),
+                        starting: if let Step::Start { container } = &step { Some(container.clone()) } else { None },
+                        desired: desired.clone(),
+                    };
+                    tokio::select! {
+                        () = self.take(step, &pod, &observed) => {}
+                        () = monitor.follow_step(start) => {}
+                        () = deleted_or_grace_shortened(&mut desired, &pod) => {}
+                        Ok(_) = termination.wait_for(Option::is_some), if !terminating => {}
+                    }
+                }
+            }
+        }
+    }
+
+    /// Picks up a termination request, and runs admission once, before anything of the pod is created.
+    async fn admit(&mut self, pod: &Pod, observed: &Observed) -> Result<(), admission::Undecided> {
+        if self.state.termination.is_none() {
+            self.state.termination.clone_from(&self.signals.termination.borrow_and_update());
+        }
+        if pod.is_terminal() || self.state.termination.as_ref().is_some_and(|termination| termination.rejected) {
+            self.host.admitted.remove(pod.uid());
+        } else if !self.admission_done && observed.is_new() && !pod.is_deleted() {
+            self.created = Some(Time::from_api(pod.metadata.creation_timestamp)).filter(|time| *time != Time(0));
+            if let Some(rejection) = admission::admit(&self.host, pod).await? {
+                self.host.events.record(pod, Kind::Warning, &rejection.reason, &rejection.message);
+                self.state.termination = Some(rejection.into());
+            }
+        } else if !self.admission_done {
+            self.host.admitted.insert(pod);
+        }
+        self.admission_done = true;
+        Ok(())
+    }
+
+    async fn collect_garbage(&mut self, pod: &Pod, observed: &Observed) {
+        gc::collect(&self.host, pod, observed, &mut self.state).await;
+        if pod.is_terminal() && !self.cgroup_removed {
+            self.remove_cgroup(pod);
+            self.host.update_qos_cgroups();
+        }
+    }
+
+    fn remove_cgroup(&mut self, pod: &Pod) {
+        match self.host.cgroups.remove_pod(pod) {
+            Ok(()) => self.cgroup_removed = true,
+            Err(error) => warn!(%error, pod = pod.name(), "cannot remove the pod's cgroup"),
+        }
+    }
+
+    fn desired(&mut self) -> Pod {
+        Pod::clone(&self.signals.desired.borrow_and_update())
+    }
+
+    async fn wait(&mut self, pod: &Pod, until: Option<Time>) {
+        let resync = self.volumes.renew_at().map_or(self.next_resync, |renew| renew.min(self.next_resync));
+        let mounted = self.state.volumes == VolumeState::Mounted;
+        let next = until.map_or(resync, |until| if mounted { until.min(resync) } else { until });
+        // The upper bound keeps the worker going if the clock is set back.
+        let delay = next.since(Time::now()).min(Duration::from_secs(RESYNC_SECONDS.end));
+        tokio::select! {
+            _ = self.signals.desired.changed() => {}
+            Ok(()) = self.signals.termination.changed() => {}
+            () = self.signals.wake.notified() => {}
+            () = tokio::time::sleep(delay), if until.is_some() || mounted => {}
+        }
+        // Downward API volumes may contain the labels and annotations.
+        let metadata_changed = {
+            let new = &self.signals.desired.borrow().metadata;
+            new.labels != pod.metadata.labels || new.annotations != pod.metadata.annotations
+        };
+        if mounted && (resync <= Time::now() || metadata_changed) {
+            let pod = self.desired();
+            self.mount(&pod).await;
+        }
+    }
+
+    async fn take(&mut self, step: Step, pod: &Pod, observed: &Observed) {
+        match step {
+            Step::Wait(_) | Step::Finish => {}
+            Step::Fail(termination) => {
+                self.host.events.record(pod, Kind::Normal, &termination.reason, &termination.message);
+                self.state.termination = Some(termination);
+            }
+            Step::MountVolumes => self.mount(pod).await,
+            Step::CreateSandbox { attempt } => self.create_sandbox(pod, attempt).await,
+            Step::Start { container } => self.start(pod, observed, container).await,
+            Step::Stop { id, container, message, reason } => {
+                if reason == StopReason::Changed {
+                    self.state.replaced.insert(id.clone());
+                }
+                let address = observed.pod_address();
+                let stopped = stop::container(&self.host, pod, &id, &container, address, &message, reason).await;
+                back_off_on_error(pod, stopped).await;
+            }
+            Step::StopPod { recreate } => back_off_on_error(pod, self.stop_pod(pod, observed, recreate).await).await,
+            Step::Purge => {
+                gc::remove_logs(&self.host.options, pod);
+                if !gc::remove_from_runtime(&self.host, observed).await {
+                    tokio::time::sleep(REMOVE_RETRY).await;
+                }
+            }
+            Step::UnmountVolumes => self.unmount(pod).await,
+        }
+    }
+
+    async fn stop_pod(&mut self, pod: &Pod, observed: &Observed, recreate: bool) -> Result<(), Status> {
+        let (host, state) = (&self.host, &mut self.state);
+        if recreate && !observed.sandboxes.is_empty() {
+            let message = "Pod sandbox changed, it will be killed and re-created.";
+            host.events.record(pod, Kind::Normal, "SandboxChanged", message);
+        }
+        let grace_override = state.termination.as_ref().and_then(|termination| termination.grace_period);
+        let grace = grace_override.unwrap_or_else(|| spec::grace_period(pod));
+        let stopped = stop::pod(host, pod, observed, grace, &mut self.stop_times, &mut state.stopped_sandboxes).await;
+        stopped.inspect_err(|status| {
+            host.events.record(pod, Kind::Warning, "FailedKillPod", format!("error killing pod: {}", status.message()));
+        })
+    }
+
+    async fn mount(&mut self, pod: &Pod) {
+        let period = rand::rng().random_range(RESYNC_SECONDS);
+        match self.volumes.mount(&self.host, pod).await {
+            Ok(()) => {
+                self.state.volumes = VolumeState::Mounted;
+                self.state.pod_error = None;
+                self.mount_backoff = INITIAL_MOUNT_BACKOFF;
+                self.next_resync = Time::now() + Duration::from_secs(period);
+            }
+            Err(errors) => {
+                let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+                for message in &messages {
+                    self.host.events.record(pod, Kind::Warning, "FailedMount", message);
+                }
+                let retry_at = Time::now() + self.mount_backoff;
+                self.mount_backoff = (self.mount_backoff * 2).min(MAX_MOUNT_BACKOFF);
+                self.next_resync = retry_at;
+                self.state.pod_error = Some(SyncError { reason: "", message: messages.join("; "), retry_at });
+            }
+        }
+    }
+
+    async fn unmount(&mut self, pod: &Pod) {
+        match self.volumes.unmount(&self.host, pod).await {
+            Ok(()) => self.state.volumes = VolumeState::Unmounted,
+            Err(error) => {
+                warn!(%error, pod = pod.name(), namespace = pod.namespace(), "cannot unmount volumes, retrying");
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+
+    async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) {
+        let mut network_error = self.host.network_error.clone();
+        let error = network_error.borrow().clone().filter(|_| !pod.spec.host_network);
+        if let Some(error) = error {
+            self.host.events.record(pod, Kind::Warning, "NetworkNotReady", format!("network is not ready: {error}"));
+            let _ = network_error.wait_for(Option::is_none).await;
+        }
+        self.state.pod_error = start::sandbox(&self.host, pod, attempt).await.err();
+    }
+
+    async fn start(&mut self, pod: &Pod, observed: &Observed, name: String) {
+        match start::container(&self.host, pod, observed, &self.volumes.mounted, &name, &mut self.state).await {
+            Ok(()) => self.state.container_errors.remove(&name),
+            Err(error) => self.state.container_errors.insert(name, error),
+        };
+    }
+
+    /// Deletes the pod object and what is left of the pod on the node. Returns false if that has to be retried.
+    async fn finish(&mut self, pod: &Pod, observed: &Observed, writer: &mut StatusWriter) -> bool {
+        // A changed manifest must not wait for the API server: it may be the API server's own.
+        let exists = !spec::is_static(pod) && writer.flush().await;
+        // The pod's resources are released first, because a client that sees the deletion may reuse them.
+        self.remove_cgroup(pod);
+        self.host.admitted.remove(pod.uid());
+        if exists && let Err(error) = source::force_delete(&self.host.client, pod).await {
+            warn!(%error, pod = pod.name(), namespace = pod.namespace(), "cannot delete the pod, retrying");
+            tokio::time::sleep(RETRY).await;
+            return false;
+        }
+        gc::remove_pod(&self.host, pod.uid(), observed).await;
+        self.host.status_cache.remove(pod.uid());
+        self.host.update_qos_cgroups();
+        self.host.metrics.forget(pod);
+        gc::remove_logs(&self.host.options, pod);
+        info!(pod = pod.name(), namespace = pod.namespace(), "pod removed");
+        true
+    }
+}
+
+async fn back_off_on_error(pod: &Pod, result: Result<(), Status>) {
+    if let Err(status) = result {
+        let error = status.message();
+        warn!(%error, pod = pod.name(), namespace = pod.namespace(), "a request to the runtime failed, retrying");
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// Returns when the running step must be interrupted.
+async fn deleted_or_grace_shortened(desired: &mut watch::Receiver<Arc<Pod>>, pod: &Pod) {
+    let grace = spec::grace_period(pod);
+    let sooner = |new: &Arc<Pod>| new.is_deleted() && (!pod.is_deleted() || spec::grace_period(new) < grace);
+    if desired.wait_for(sooner).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}

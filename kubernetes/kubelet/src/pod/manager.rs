@@ -1,0 +1,260 @@
+//! The pod manager. It merges the pods from the API server and from manifests, and runs one worker for each.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api_client::{Delta, Informer};
+use api_types::{ApiObject, Str, core::Pod};
+use tokio::{
+    sync::{Notify, mpsc, watch},
+    task::JoinSet,
+};
+use tracing::{debug, info, warn};
+
+use super::{
+    gc,
+    lifecycle::{Signals, Worker, cni_state},
+    orphans,
+    source::{self, file, mark_deleted},
+};
+use crate::{
+    host::Host,
+    runtime::{Events, labels},
+    spec,
+    termination::{Termination, TerminationRequest},
+    volume,
+};
+
+/// How often the manager looks for orphaned sandboxes, directories and logs.
+const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(60);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The sending side of a worker's [`Signals`].
+struct WorkerHandle {
+    desired: watch::Sender<Arc<Pod>>,
+    termination: watch::Sender<Option<Termination>>,
+    wake: Arc<Notify>,
+    mirror_changed: Arc<Notify>,
+}
+
+/// Namespace and name.
+type Name = (Str, Str);
+
+fn name(pod: &Pod) -> Name {
+    (pod.metadata.namespace.clone(), pod.metadata.name.clone())
+}
+
+struct PodManager {
+    host: Arc<Host>,
+    informer: Informer<Pod>,
+    /// By pod uid.
+    workers: HashMap<String, WorkerHandle>,
+    /// Each task returns its pod's uid.
+    tasks: JoinSet<String>,
+    /// Static pods whose manifest has changed. They start when the old pod has stopped, which may hold the same ports.
+    waiting: HashMap<Name, Arc<Pod>>,
+    /// `None` until the manifests have been read.
+    static_pods: Option<Vec<Arc<Pod>>>,
+}
+
+/// Runs the pods until the caller drops the future. `informer` has the pods that are bound to this node.
+pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mpsc::Receiver<TerminationRequest>) {
+    cni_state::remove_truncated(cni_state::DIRECTORY.as_ref());
+    let mut pleg_events = host.runtime.events();
+    let mut deltas = informer.subscribe();
+    let (sender, mut static_pods) = watch::channel(None);
+    let file_source = async {
+        match &host.options.manifest_dir {
+            Some(path) => file::watch(path.clone(), host.options.node_name.clone(), sender).await,
+            None => {
+                sender.send_replace(Some(Vec::new()));
+                std::future::pending().await
+            }
+        }
+    };
+    let mut manager = PodManager {
+        host: host.clone(),
+        informer: informer.clone(),
+        workers: HashMap::new(),
+        tasks: JoinSet::new(),
+        waiting: HashMap::new(),
+        static_pods: None,
+    };
+    let sync_loop = async {
+        let (mut synced, mut sources_ready) = (false, false);
+        let mut housekeeping = tokio::time::interval(HOUSEKEEPING_PERIOD);
+        housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            // A pod counts as orphaned only when both sources have been read.
+            if synced && !sources_ready && manager.static_pods.is_some() {
+                manager.terminate_orphans().await;
+                sources_ready = true;
+            }
+            tokio::select! {
+                () = informer.synced(), if !synced => synced = true,
+                _ = housekeeping.tick(), if sources_ready => manager.housekeeping().await,
+                delta = deltas.recv() => manager.on_api_delta(&delta),
+                Ok(()) = static_pods.changed() => {
+                    let found = static_pods.borrow_and_update().clone().unwrap_or_default();
+                    manager.on_static_pods(found);
+                }
+                Some((uid, termination)) = terminations.recv() => {
+                    if let Some(worker) = manager.workers.get(&uid) {
+                        worker.termination.send_replace(Some(termination));
+                    }
+                }
+                Some(event) = pleg_events.recv() => match event {
+                    Events::Pod(uid) => manager.wake(&uid),
+                    Events::All => manager.wake_all(),
+                },
+                Some(result) = manager.tasks.join_next() => match result {
+                    Ok(uid) => manager.on_worker_finished(&uid),
+                    Err(error) => warn!(%error, "a pod worker failed"),
+                },
+            }
+        }
+    };
+    tokio::join!(file_source, sync_loop);
+}
+
+impl PodManager {
+    fn on_api_delta(&mut self, delta: &Delta<Pod>) {
+        if delta.states().any(spec::is_mirror) {
+            return self.on_mirror_pod(delta.object());
+        }
+        match (&delta.old, &delta.new) {
+            (_, Some(new)) => self.update(source::from_api(new)),
+            // The pod was force-deleted while its worker was still running.
+            (Some(old), None) if self.workers.contains_key(old.uid()) => {
+                self.update(mark_deleted(source::from_api(old)));
+            }
+            _ => {}
+        }
+    }
+
+    /// The worker of a static pod maintains its mirror pod. A mirror pod without a static pod is deleted.
+    fn on_mirror_pod(&self, pod: &Arc<Pod>) {
+        let Some(static_pods) = &self.static_pods else { return };
+        if let Some(static_pod) = static_pods.iter().find(|static_pod| name(static_pod) == name(pod)) {
+            if let Some(worker) = self.workers.get(static_pod.uid()) {
+                worker.mirror_changed.notify_one();
+            }
+        } else if self.informer.get(pod.namespace(), pod.name()).is_some() {
+            let (client, pod) = (self.host.client.clone(), pod.clone());
+            tokio::spawn(async move {
+                if let Err(error) = source::force_delete(&client, &pod).await {
+                    // The next change or relist causes another attempt.
+                    debug!(%error, pod = pod.name(), "cannot delete an orphaned mirror pod");
+                }
+            });
+        }
+    }
+
+    fn on_static_pods(&mut self, found: Vec<Arc<Pod>>) {
+        let old = self.static_pods.replace(found.clone()).unwrap_or_default();
+        for removed in old.iter().filter(|old| !found.iter().any(|new| new.uid() == old.uid())) {
+            self.waiting.remove(&name(removed));
+            if self.workers.contains_key(removed.uid()) {
+                self.update(mark_deleted(removed.clone()));
+            }
+        }
+        for pod in found {
+            let has_predecessor = self.workers.values().any(|worker| {
+                let other = worker.desired.borrow();
+                // A manifest that is moved away and back has the same uid as the pod that is still stopping.
+                name(&other) == name(&pod) && (other.uid() != pod.uid() || other.is_deleted())
+            });
+            if has_predecessor {
+                self.waiting.insert(name(&pod), pod);
+            } else if self.workers.get(pod.uid()).is_none_or(|worker| *worker.desired.borrow() != pod) {
+                self.update(pod);
+            }
+        }
+        self.sync_mirror_pods();
+    }
+
+    fn sync_mirror_pods(&self) {
+        self.informer.list("").iter().filter(|pod| spec::is_mirror(pod)).for_each(|pod| self.on_mirror_pod(pod));
+    }
+
+    /// Hands the pod to its worker, and starts the worker if there is none.
+    fn update(&mut self, pod: Arc<Pod>) {
+        let uid = pod.uid().to_owned();
+        if let Some(worker) = self.workers.get(&uid) {
+            worker.desired.send_replace(pod);
+            return;
+        }
+        let handle = WorkerHandle {
+            desired: watch::Sender::new(pod),
+            termination: watch::Sender::new(None),
+            wake: Arc::default(),
+            mirror_changed: Arc::default(),
+        };
+        let signals = Signals {
+            desired: handle.desired.subscribe(),
+            termination: handle.termination.subscribe(),
+            wake: handle.wake.clone(),
+            mirror_changed: handle.mirror_changed.clone(),
+        };
+        let worker = Worker::new(self.host.clone(), signals);
+        self.workers.insert(uid.clone(), handle);
+        self.tasks.spawn(async move {
+            worker.run().await;
+            uid
+        });
+    }
+
+    fn wake(&self, uid: &str) {
+        if let Some(worker) = self.workers.get(uid) {
+            worker.wake.notify_one();
+        }
+    }
+
+    fn wake_all(&self) {
+        self.workers.values().for_each(|worker| worker.wake.notify_one());
+    }
+
+    fn on_worker_finished(&mut self, uid: &str) {
+        let Some(worker) = self.workers.remove(uid) else { return };
+        let name = name(&worker.desired.borrow());
+        if let Some(successor) = self.waiting.remove(&name) {
+            self.update(successor);
+        }
+        // A deferred resize may fit now.
+        self.wake_all();
+        self.sync_mirror_pods();
+    }
+
+    /// The uids of the pods that a source has or that a worker is terminating.
+    fn known_uids(&self) -> HashSet<String> {
+        let from_api = self.informer.list("");
+        let desired = from_api.iter().chain(self.static_pods.iter().flatten()).map(|pod| pod.uid().to_owned());
+        desired.chain(self.workers.keys().cloned()).collect()
+    }
+
+    /// A sandbox outlives its worker if its removal failed, or if its creation was interrupted and completed later.
+    /// A pod's directory does if its clean-up failed.
+    async fn housekeeping(&mut self) {
+        let Ok(Ok(sandboxes)) = tokio::time::timeout(LIST_TIMEOUT, self.host.runtime.sandboxes(None)).await else {
+            return;
+        };
+        let known = self.known_uids();
+        let on_disk = volume::left_behind(&self.host.options);
+        let in_runtime = sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(labels::POD_UID));
+        if in_runtime.chain(&on_disk).any(|uid| !known.contains(uid)) {
+            self.terminate_orphans().await;
+        }
+        gc::remove_orphaned_logs(&self.host.options, &self.known_uids());
+    }
+
+    async fn terminate_orphans(&mut self) {
+        for pod in orphans::find(&self.host, &self.known_uids()).await {
+            info!(pod = pod.name(), namespace = pod.namespace(), "terminating an orphaned pod");
+            self.update(mark_deleted(Arc::new(pod)));
+        }
+        self.sync_mirror_pods();
+    }
+}

@@ -1,0 +1,318 @@
+//! The HTTP client for `httpGet` probes and hooks. Its errors have the wording of Go's, which users know from events.
+
+use std::{io, sync::Arc};
+
+use api_client::BoxError;
+use api_types::{
+    IntOrString,
+    core::{Container, HTTPGetAction, URIScheme},
+};
+use bytes::Bytes;
+use http::{HeaderMap, Request, StatusCode, header};
+use http_body_util::{BodyExt, Empty};
+use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    pki_types::{CertificateDer, ServerName, UnixTime},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
+use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
+use url::{Position, Url};
+
+/// How many bytes of a response's body are read.
+const MAX_BODY: usize = 10 << 10;
+const MAX_REDIRECTS: usize = 10;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the pod has no IP address")]
+    NoAddress,
+    #[error("couldn't find port: {port} in container {container}")]
+    PortNotFound { port: String, container: String },
+    #[error("invalid port number: {0}")]
+    InvalidPort(i64),
+    #[error(transparent)]
+    HeaderName(#[from] header::InvalidHeaderName),
+    #[error(transparent)]
+    HeaderValue(#[from] header::InvalidHeaderValue),
+    #[error("Get \"{url}\": {source}")]
+    Request { url: String, source: BoxError },
+    #[error("Get \"{url}\": bad Location header: {source}")]
+    Location { url: String, source: url::ParseError },
+    #[error("Get \"{url}\": redirect to an unsupported protocol")]
+    RedirectScheme { url: String },
+    #[error("stopped after {MAX_REDIRECTS} redirects")]
+    TooManyRedirects,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("dial tcp {target}: connect: {}", errno_text(source))]
+pub struct DialError {
+    target: String,
+    source: io::Error,
+}
+
+impl DialError {
+    pub fn new(host: &str, port: u16, source: io::Error) -> Self {
+        Self { target: join_host_port(host, port), source }
+    }
+}
+
+fn errno_text(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
+        io::ErrorKind::HostUnreachable => "no route to host".to_owned(),
+        io::ErrorKind::NetworkUnreachable => "network is unreachable".to_owned(),
+        io::ErrorKind::ConnectionReset => "connection reset by peer".to_owned(),
+        _ => error.to_string(),
+    }
+}
+
+pub struct Response {
+    pub status: StatusCode,
+    pub body: String,
+}
+
+/// Sends the request of an `httpGet`. The request comes from the node's network and the response from the container, so
+/// a redirect is followed only on the same host. A redirect to another host is returned as the response.
+pub async fn get(action: &HTTPGetAction, container: &Container, address: &str, agent: &str) -> Result<Response, Error> {
+    let host = action.host.non_empty().unwrap_or(address);
+    if host.is_empty() {
+        return Err(Error::NoAddress);
+    }
+    let mut port = resolve_port(&action.port, container)?;
+    let mut secure = action.scheme == URIScheme::HTTPS;
+    let mut path = path(action);
+    let mut headers = headers(action, agent)?;
+    for _ in 0..MAX_REDIRECTS {
+        let url = format_url(secure, host, port, &path);
+        let failed = |source: BoxError| Error::Request { url: url.clone(), source };
+        let (response, location) = send(&headers, host, port, secure, &path).await.map_err(failed)?;
+        let redirects = matches!(response.status.as_u16(), 301..=303 | 307 | 308);
+        let Some(location) = location.filter(|_| redirects) else { return Ok(response) };
+        let from = Url::parse(&url).map_err(|error| failed(error.into()))?;
+        let to = from.join(&location).map_err(|source| Error::Location { url: url.clone(), source })?;
+        if to.host() != from.host() {
+            return Ok(response);
+        }
+        if !matches!(to.scheme(), "http" | "https") {
+            return Err(Error::RedirectScheme { url });
+        }
+        if Url::parse(&location).is_ok() {
+            // A custom Host header survives only relative redirects.
+            headers.remove(header::HOST);
+        }
+        (secure, port) = (to.scheme() == "https", to.port_or_known_default().unwrap_or(port));
+        path = to[Position::BeforePath..Position::AfterQuery].to_owned();
+    }
+    Err(Error::TooManyRedirects)
+}
+
+/// The request target: no fragment, and escaped where a request line needs it.
+fn path(action: &HTTPGetAction) -> String {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    let path = action.path.split('#').next().unwrap_or_default();
+    format!("/{}", utf8_percent_encode(path.strip_prefix('/').unwrap_or(path), ESCAPED))
+}
+
+fn headers(action: &HTTPGetAction, agent: &str) -> Result<HeaderMap, Error> {
+    let mut headers = HeaderMap::new();
+    for given in &action.http_headers {
+        headers.append(given.name.parse::<header::HeaderName>()?, given.value.parse()?);
+    }
+    // An empty value removes the default.
+    for (name, default) in [(header::USER_AGENT, agent), (header::ACCEPT, "*/*")] {
+        if headers.entry(&name).or_insert(default.parse()?).is_empty() {
+            headers.remove(name);
+        }
+    }
+    Ok(headers)
+}
+
+/// Like Go's `net.JoinHostPort`.
+pub fn join_host_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+fn format_url(secure: bool, host: &str, port: u16, path: &str) -> String {
+    format!("{}://{}{path}", if secure { "https" } else { "http" }, join_host_port(host, port))
+}
+
+/// The URL of the request before any redirect.
+pub fn first_url(action: &HTTPGetAction, container: &Container, address: &str) -> Result<String, Error> {
+    let (host, port) = (action.host.non_empty().unwrap_or(address), resolve_port(&action.port, container)?);
+    Ok(format_url(action.scheme == URIScheme::HTTPS, host, port, &path(action)))
+}
+
+/// Resolves a port's number, or its name in the container.
+pub fn resolve_port(port: &IntOrString, container: &Container) -> Result<u16, Error> {
+    let number = match port {
+        IntOrString::Int(number) => i64::from(*number),
+        IntOrString::String(name) => {
+            let named = container.ports.iter().find(|port| port.name == *name);
+            let number = named.map(|port| port.container_port.into()).or_else(|| name.parse().ok());
+            number.ok_or_else(|| Error::PortNotFound { port: name.into(), container: container.name.to_string() })?
+        }
+    };
+    u16::try_from(number).ok().filter(|port| *port > 0).ok_or(Error::InvalidPort(number))
+}
+
+/// Sends one request. Returns the response and its `Location` header.
+async fn send(
+    headers: &HeaderMap,
+    host: &str,
+    port: u16,
+    secure: bool,
+    path: &str,
+) -> Result<(Response, Option<String>), BoxError> {
+    let stream = TcpStream::connect((host, port)).await.map_err(|error| DialError::new(host, port, error))?;
+    let mut request = Request::get(path).body(Empty::<Bytes>::new())?;
+    request.headers_mut().clone_from(headers);
+    request.headers_mut().entry(header::HOST).or_insert(join_host_port(host, port).parse()?);
+    if !secure {
+        return exchange(stream, request).await;
+    }
+    let name = ServerName::try_from(host.to_owned())?;
+    exchange(TlsConnector::from(insecure_tls_config()?).connect(name, stream).await?, request).await
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: Request<Empty<Bytes>>,
+) -> Result<(Response, Option<String>), BoxError> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    // Also ends when a probe times out, so a server that never responds cannot pile up connections.
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let response = async {
+        let response = sender.send_request(request).await?;
+        let status = response.status();
+        let location = response.headers().get(header::LOCATION).and_then(|to| to.to_str().ok()).map(str::to_owned);
+        let mut body = response.into_body();
+        let mut kept = Vec::new();
+        while let Some(frame) = body.frame().await {
+            if let Some(data) = frame?.data_ref() {
+                kept.extend_from_slice(&data[..data.len().min(MAX_BODY - kept.len())]);
+            }
+            if kept.len() == MAX_BODY {
+                break;
+            }
+        }
+        let body = String::from_utf8_lossy(&kept).into_owned();
+        Ok((Response { status, body }, location))
+    };
+    response.await
+}
+
+fn insecure_tls_config() -> Result<Arc<ClientConfig>, BoxError> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok(Arc::new(config.dangerous().with_custom_certificate_verifier(Arc::new(SkipVerify)).with_no_client_auth()))
+}
+
+/// As upstream, probes do not verify certificates: those of pods rarely name the pod's address.
+#[derive(Debug)]
+struct SkipVerify;
+
+impl ServerCertVerifier for SkipVerify {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::TcpListener,
+    };
+
+    use super::*;
+    use crate::spec::fixture;
+
+    /// Requests `path` from a server that redirects once. Returns the final status or error, and the paths that it saw.
+    async fn redirected(path: &str, code: u16, location: &str) -> (Result<u16, Error>, Vec<String>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let location = location.replace("PORT", &port.to_string());
+        let mut seen = Vec::new();
+        let serve = async {
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut lines = BufReader::new(&mut stream).lines();
+                seen.push(lines.next_line().await.unwrap().unwrap().split(' ').nth(1).unwrap().to_owned());
+                while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+                let code = if seen.len() == 1 { code } else { 200 };
+                let response = format!("HTTP/1.1 {code} X\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        };
+        let action = fixture(json!({"port": port, "path": path}));
+        let container = Container::default();
+        let response = tokio::select! {
+            response = get(&action, &container, "127.0.0.1", "test") => response,
+            () = serve => unreachable!(),
+        };
+        (response.map(|response| response.status.as_u16()), seen)
+    }
+
+    #[tokio::test]
+    async fn redirects_stay_on_the_host() {
+        let get = async |path, code, location| {
+            let (status, seen) = redirected(path, code, location).await;
+            (status.unwrap(), seen)
+        };
+        for (location, followed) in [("/b?c", "/b?c"), ("b", "/a/b"), ("../b", "/b"), ("//127.0.0.1:PORT/b", "/b")] {
+            assert_eq!(get("a/x", 302, location).await, (200, vec!["/a/x".into(), followed.into()]));
+        }
+        // Another name for the test's own server counts as another host.
+        for location in ["http://localhost:PORT/b", "//localhost:PORT/b", "http://127.0.0.1@localhost:PORT/b"] {
+            assert_eq!(get("/", 302, location).await, (302, vec!["/".into()]), "{location}");
+        }
+        assert_eq!(get("/a b?c#d", 304, "/b").await, (304, vec!["/a%20b?c".into()]));
+        let error = redirected("/", 302, "ftp://127.0.0.1:PORT/").await.0.unwrap_err();
+        assert!(error.to_string().contains("unsupported protocol"));
+    }
+
+    #[test]
+    fn headers_replace_or_remove_the_defaults() {
+        let given = json!({"httpHeaders": [{"name": "accept", "value": ""}, {"name": "User-Agent", "value": "mine"}]});
+        let headers = headers(&fixture(given), "default").unwrap();
+        assert_eq!((headers.len(), headers[header::USER_AGENT].to_str().unwrap()), (1, "mine"));
+    }
+}

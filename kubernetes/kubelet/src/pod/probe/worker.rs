@@ -1,0 +1,116 @@
+//! Runs one probe of one container periodically, and applies its thresholds.
+
+use std::{sync::Arc, time::Duration};
+
+use api_client::Kind;
+use api_types::core::{Container, Pod, Probe};
+use rand::Rng;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{
+    ProbeType,
+    check::{self, Outcome},
+};
+use crate::{host::Host, time::Time};
+
+/// The delays in milliseconds between extra attempts before the first period of a startup or readiness probe over the
+/// network. A server that needs half a second then does not wait for a whole period. Failures in them are not counted.
+const WARM_UP_DELAYS: [u64; 6] = [50, 100, 200, 400, 800, 1600];
+
+pub struct ProbeWorker {
+    pub host: Arc<Host>,
+    pub pod: Pod,
+    pub container: Container,
+    pub probe: Probe,
+    pub type_: ProbeType,
+    pub container_id: String,
+    pub container_started: Time,
+    pub address: String,
+}
+
+fn seconds(value: i32) -> Duration {
+    Duration::from_secs(u64::try_from(value).unwrap_or(0))
+}
+
+impl ProbeWorker {
+    /// Reports each result that reaches its threshold. Returns when the result is final.
+    pub async fn run(&self, report: impl Fn(bool)) {
+        let period = seconds(self.probe.period_seconds.max(1));
+        let uptime = Time::now().since(self.container_started);
+        sleep(seconds(self.probe.initial_delay_seconds).saturating_sub(uptime)).await;
+        if self.host.started.elapsed() < period && uptime > period {
+            // The jitter keeps all probes from running at once after a restart of the kubelet.
+            let jitter = rand::rng().random::<f64>();
+            sleep(period.mul_f64(jitter)).await;
+        }
+        if self.type_ == ProbeType::Liveness {
+            // The process gets a moment to start before a liveness probe can fail.
+            sleep(Duration::from_secs(1)).await;
+        }
+        let mut next = Instant::now();
+        if self.type_ != ProbeType::Liveness && self.probe.exec.is_none() {
+            for delay in WARM_UP_DELAYS.map(Duration::from_millis) {
+                if next.elapsed() + delay > period {
+                    break;
+                }
+                if matches!(self.check().await, Outcome::Success | Outcome::Warning(_)) {
+                    next = Instant::now();
+                    break;
+                }
+                sleep(delay).await;
+            }
+        }
+        let (mut last, mut consecutive) = (None, 0_i32);
+        loop {
+            if let Some(passed) = self.attempt().await {
+                consecutive = if last == Some(passed) { consecutive.saturating_add(1) } else { 1 };
+                last = Some(passed);
+                if consecutive >= if passed { self.probe.success_threshold } else { self.probe.failure_threshold } {
+                    report(passed);
+                    if self.type_ == ProbeType::Startup || (self.type_ == ProbeType::Liveness && !passed) {
+                        return;
+                    }
+                }
+            }
+            next = (next + period).max(Instant::now());
+            sleep_until(next).await;
+        }
+    }
+
+    async fn check(&self) -> Outcome {
+        let timeout = seconds(self.probe.timeout_seconds.max(1));
+        check::run(&self.host, &self.probe, &self.container, &self.container_id, &self.address, timeout).await
+    }
+
+    /// One attempt that counts, with its event and metrics. Returns `None` if the result is still unknown after retries.
+    async fn attempt(&self) -> Option<bool> {
+        let started = Instant::now();
+        let mut outcome = self.check().await;
+        for _ in 0..2 {
+            if matches!(outcome, Outcome::Unknown(_)) {
+                outcome = self.check().await;
+            }
+        }
+        let name = self.type_.name();
+        let warn = |reason, message| {
+            self.host.container_event(&self.pod, &self.container.name, Kind::Warning, reason, message);
+        };
+        let passed = match outcome {
+            Outcome::Success => Some(true),
+            Outcome::Warning(output) => {
+                warn("ProbeWarning", format!("{name} probe warning: {output}"));
+                Some(true)
+            }
+            Outcome::Failure(output) => {
+                warn("Unhealthy", format!("{name} probe failed: {output}"));
+                Some(false)
+            }
+            Outcome::Unknown(error) => {
+                warn("Unhealthy", format!("{name} probe errored and resulted in unknown state: {error}"));
+                None
+            }
+        };
+        self.host.metrics.probed(&self.pod, &self.container.name, name, passed, started.elapsed());
+        passed
+    }
+}

@@ -1,0 +1,128 @@
+//! What a pod's worker knows beyond the runtime's state. None of it is persisted: a restarted kubelet rebuilds it.
+
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
+
+use api_types::{
+    ApiObject, Str,
+    core::{Container, Pod, PodConditionType, ResourceRequirements},
+};
+
+use crate::{runtime::observed::RuntimeContainer, spec, termination::Termination, time::Time};
+
+#[derive(Clone, Debug, Default)]
+pub struct WorkerState {
+    pub kubelet_start: Time,
+    pub volumes: VolumeState,
+    /// Why the kubelet fails the pod, if it does.
+    pub termination: Option<Termination>,
+    /// Why the volumes or the sandbox could not be set up.
+    pub pod_error: Option<SyncError>,
+    /// Why a container could not start, by container name (upstream's reason cache).
+    pub container_errors: HashMap<String, SyncError>,
+    /// By container name.
+    pub restart_backoff: HashMap<String, Backoff>,
+    /// Ids of containers that were stopped because their spec changed. They restart regardless of the restart policy.
+    pub replaced: HashSet<String>,
+    /// Ids of containers that a `RestartAllContainers` rule replaces.
+    pub outdated: HashSet<String>,
+    /// Ids of sandboxes that this kubelet has stopped. The runtime shows a sandbox that died the same way, but that one
+    /// holds its address and host ports until it is stopped.
+    pub stopped_sandboxes: HashSet<String>,
+    /// The backoff and the last error of failed pulls, by image.
+    pub pull_backoff: HashMap<String, (Backoff, String)>,
+    /// `None` until the first sync.
+    pub allocated: Option<Allocation>,
+    /// Set while a resize is pending or has failed.
+    pub resize: Option<ResizeCondition>,
+    /// By container id.
+    pub probes: HashMap<String, ProbeResults>,
+}
+
+impl WorkerState {
+    /// Whether the pod must not start anything any more.
+    pub fn is_terminating(&self, pod: &Pod) -> bool {
+        pod.is_deleted() || self.termination.is_some() || pod.is_terminal()
+    }
+
+    /// Whether the container with this id is restarted regardless of the restart policy.
+    pub fn is_replaced(&self, id: &str) -> bool {
+        self.replaced.contains(id) || self.outdated.contains(id)
+    }
+
+    /// Whether a new container follows one that has exited.
+    pub fn should_restart(&self, pod: &Pod, container: &Container, exited: &RuntimeContainer) -> bool {
+        self.is_replaced(&exited.id) || spec::should_restart(pod, container, exited.exit_code)
+    }
+
+    /// Whether the startup probe has passed, or there is none.
+    pub fn is_started(&self, container: &Container, running: &RuntimeContainer) -> bool {
+        container.startup_probe.is_none()
+            || self.probes.get(&running.id).is_some_and(|results| results.startup == Some(true))
+    }
+}
+
+/// The resources that each container has, by its name. During a resize the spec has other values.
+pub type Allocation = HashMap<Str, ResourceRequirements>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResizeCondition {
+    pub type_: PodConditionType,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum VolumeState {
+    /// The volumes have not been checked since the kubelet started.
+    #[default]
+    Unknown,
+    Mounted,
+    Unmounted,
+}
+
+/// A failed step. Reason and message appear in the `waiting` state of the container's status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SyncError {
+    pub reason: &'static str,
+    pub message: String,
+    pub retry_at: Time,
+}
+
+/// A result is `None` until its probe has reached a threshold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProbeResults {
+    pub startup: Option<bool>,
+    pub readiness: Option<bool>,
+    pub liveness: Option<bool>,
+}
+
+/// Exponential backoff, like client-go's `flowcontrol.Backoff`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backoff {
+    pub delay: Duration,
+    pub updated: Time,
+}
+
+impl Backoff {
+    pub const INITIAL: Duration = Duration::from_secs(10);
+    pub const MAX: Duration = Duration::from_secs(300);
+
+    /// The backoff is reset if the failure came long after the last attempt.
+    fn has_expired(self, failed: Time) -> bool {
+        failed.since(self.updated) > Self::MAX * 2
+    }
+
+    /// The earliest retry after a failure at the time `failed`.
+    pub fn until(last: Option<&Self>, failed: Time) -> Time {
+        last.filter(|last| !last.has_expired(failed)).map_or(failed, |last| failed + last.delay)
+    }
+
+    /// The backoff after a retry at the time `now`.
+    pub fn next(last: Option<&Self>, failed: Time, now: Time) -> Self {
+        let longer = last.filter(|last| !last.has_expired(failed)).map(|last| (last.delay * 2).min(Self::MAX));
+        Self { delay: longer.unwrap_or(Self::INITIAL), updated: now }
+    }
+}

@@ -1,0 +1,139 @@
+//! The conditions that the kubelet sets on a pod (`pkg/kubelet/status/generate.go`).
+
+use api_types::{
+    Condition,
+    core::{Container, ContainerStatus, Pod, PodCondition, PodConditionType, PodPhase},
+};
+
+use crate::{
+    pod::{restart_all, state::WorkerState},
+    runtime::observed::Observed,
+    time::Time,
+};
+
+/// Whether the kubelet removes a condition of this type when it does not generate it (upstream's
+/// `PodConditionByKubelet`). `DisruptionTarget` is not among them, because other components set it too.
+fn is_owned(type_: &PodConditionType) -> bool {
+    use PodConditionType::*;
+    matches!(
+        type_,
+        PodReadyToStartContainers
+            | Initialized
+            | Ready
+            | ContainersReady
+            | PodScheduled
+            | PodResizePending
+            | PodResizeInProgress
+            | AllContainersRestarting
+    )
+}
+
+/// Whether a condition belongs to another component and is not replaced by one of the `generated` conditions.
+pub fn is_foreign(condition: &PodCondition, generated: &[PodCondition]) -> bool {
+    !is_owned(&condition.type_) && generated.iter().all(|own| own.type_ != condition.type_)
+}
+
+pub fn generate(
+    pod: &Pod,
+    phase: &PodPhase,
+    init: &[ContainerStatus],
+    regular: &[ContainerStatus],
+    observed: &Observed,
+    state: &WorkerState,
+    now: Time,
+) -> Vec<PodCondition> {
+    let has_sandbox = observed.usable_sandbox(pod.spec.host_network).is_some();
+    let containers_ready = containers_ready(pod, phase, init, regular);
+    let mut conditions = vec![
+        (PodConditionType::PodReadyToStartContainers, condition(has_sandbox, "", "")),
+        (PodConditionType::Initialized, initialized(pod, phase, init, regular)),
+        (PodConditionType::Ready, ready(pod, &containers_ready)),
+        (PodConditionType::ContainersReady, containers_ready),
+        (PodConditionType::PodScheduled, condition(true, "", "")),
+    ];
+    if let Some(termination) = state.termination.as_ref().filter(|termination| termination.disrupted) {
+        let disruption = condition(true, "TerminationByKubelet", &termination.message);
+        conditions.push((PodConditionType::DisruptionTarget, disruption));
+    }
+    if let Some(resize) = &state.resize {
+        conditions.push((resize.type_.clone(), condition(true, resize.reason, &resize.message)));
+    }
+    if restart_all::has_rule(pod) {
+        conditions.push((PodConditionType::AllContainersRestarting, all_containers_restarting(observed, state)));
+    }
+    let complete = |(type_, condition): (PodConditionType, PodCondition)| {
+        let unchanged = pod.status.conditions.find(&type_).filter(|old| old.status == condition.status);
+        let last_transition_time = unchanged.and_then(|old| old.last_transition_time).or(Some(now.api()));
+        PodCondition { type_, last_transition_time, observed_generation: pod.metadata.generation, ..condition }
+    };
+    conditions.into_iter().map(complete).collect()
+}
+
+/// A condition without its type and times.
+fn condition(status: bool, reason: &str, message: &str) -> PodCondition {
+    PodCondition { status: status.into(), reason: reason.into(), message: message.into(), ..PodCondition::default() }
+}
+
+/// A condition that is true if there are no such containers, and otherwise lists them.
+fn unless_any<'a>(containers: impl Iterator<Item = &'a Container>, reason: &str, prefix: &str) -> PodCondition {
+    match containers.map(|container| container.name.as_str()).collect::<Vec<_>>().as_slice() {
+        [] => condition(true, "", ""),
+        names => condition(false, reason, &format!("{prefix}: [{}]", names.join(" "))),
+    }
+}
+
+fn initialized(pod: &Pod, phase: &PodPhase, init: &[ContainerStatus], regular: &[ContainerStatus]) -> PodCondition {
+    if *phase == PodPhase::Succeeded {
+        return condition(true, "PodCompleted", "");
+    }
+    if regular.iter().any(|status| status.state.running.is_some() || status.state.terminated.is_some()) {
+        return condition(true, "", "");
+    }
+    let incomplete = pod.spec.init_containers.iter().zip(init).filter_map(|(container, status)| {
+        let done = if container.is_sidecar() { status.started == Some(true) } else { status.ready };
+        (!done).then_some(container)
+    });
+    unless_any(incomplete, "ContainersNotInitialized", "containers with incomplete status")
+}
+
+fn containers_ready(
+    pod: &Pod,
+    phase: &PodPhase,
+    init: &[ContainerStatus],
+    regular: &[ContainerStatus],
+) -> PodCondition {
+    match phase {
+        PodPhase::Succeeded => return condition(false, "PodCompleted", ""),
+        PodPhase::Failed => return condition(false, "PodFailed", ""),
+        _ => {}
+    }
+    let is_ready = |name: &str| init.iter().chain(regular).any(|status| status.name == name && status.ready);
+    let unready = pod.spec.sidecars().chain(&pod.spec.containers).filter(|container| !is_ready(&container.name));
+    unless_any(unready, "ContainersNotReady", "containers with unready status")
+}
+
+fn ready(pod: &Pod, containers_ready: &PodCondition) -> PodCondition {
+    if !containers_ready.is_true() {
+        return containers_ready.clone();
+    }
+    let gates = pod.spec.readiness_gates.iter().map(|gate| &gate.condition_type);
+    let unready = gates.filter_map(|gate| match pod.status.conditions.find(gate) {
+        None => Some(format!("corresponding condition of pod readiness gate \"{gate}\" does not exist.")),
+        Some(found) if found.is_true() => None,
+        Some(found) => {
+            Some(format!("the status of pod readiness gate \"{gate}\" is not \"True\", but {}", found.status))
+        }
+    });
+    match unready.collect::<Vec<_>>().as_slice() {
+        [] => condition(true, "", ""),
+        messages => condition(false, "ReadinessGatesNotReady", &messages.join(", ")),
+    }
+}
+
+fn all_containers_restarting(observed: &Observed, state: &WorkerState) -> PodCondition {
+    if observed.containers.iter().any(|container| container.may_run() && state.outdated.contains(&container.id)) {
+        condition(true, "RestartAllContainersStarted", "a container's exit matched a restart rule")
+    } else {
+        condition(false, "", "")
+    }
+}

@@ -1,0 +1,103 @@
+//! A pod's API status. [`generate`] computes it from the runtime's state (upstream's `generateAPIPodStatus`), the
+//! [`Monitor`] keeps it current, and the [`StatusWriter`] sends it to the API server.
+
+mod conditions;
+mod container;
+mod monitor;
+mod patch;
+mod phase;
+mod terminate;
+mod writer;
+
+use api_types::{
+    ApiObject, Ip,
+    core::{Container, ContainerStatus, HostIP, Pod, PodConditionType, PodIP, PodPhase, PodStatus},
+};
+
+pub use monitor::{Monitor, StepStart};
+pub use writer::StatusWriter;
+
+use super::state::WorkerState;
+use crate::{
+    runtime::observed::{Observed, RuntimeContainer},
+    time::Time,
+};
+
+/// The kubelet's part of the status. The conditions and fields of other components are not in it.
+pub fn generate(pod: &Pod, observed: &Observed, state: &WorkerState, node_ips: &[String], now: Time) -> PodStatus {
+    let old = &pod.status;
+    let base = PodStatus {
+        observed_generation: pod.metadata.generation,
+        qos_class: pod.qos_class(),
+        start_time: old.start_time.or(Some(now.api())),
+        ..PodStatus::default()
+    };
+    if let Some(rejection) = state.termination.as_ref().filter(|termination| termination.rejected) {
+        let (reason, message) = (rejection.reason.as_str().into(), rejection.message.as_str().into());
+        return PodStatus { phase: PodPhase::Failed, reason, message, ..base };
+    }
+    let statuses = |containers: &[Container], old: &[ContainerStatus]| -> Vec<ContainerStatus> {
+        let old = |container: &Container| old.iter().find(|status| status.name == container.name);
+        containers.iter().map(|one| container::status(pod, one, old(one), observed, state, now)).collect()
+    };
+    let mut regular = statuses(&pod.spec.containers, &old.container_statuses);
+    let mut init = statuses(&pod.spec.init_containers, &old.init_container_statuses);
+    let ephemeral = statuses(&pod.spec.ephemeral_containers, &old.ephemeral_container_statuses);
+    regular.sort_by(|one, other| one.name.cmp(&other.name));
+
+    let terminated = !observed.is_alive() && (pod.is_deleted() || state.termination.is_some());
+    if terminated {
+        terminate::fail_missing_containers(pod, &mut init, &mut regular);
+    }
+    let is_replaced = |name: &str| observed.latest(name).is_some_and(|latest| state.is_replaced(&latest.id));
+    let (mut phase, mut reason, mut message) = match &state.termination {
+        // A terminal phase never changes.
+        _ if pod.is_terminal() => (old.phase.clone(), old.reason.clone(), old.message.clone()),
+        Some(termination) => (PodPhase::Failed, (&termination.reason).into(), (&termination.message).into()),
+        None => (phase::of_pod(pod, &init, &regular, is_replaced, terminated), old.reason.clone(), old.message.clone()),
+    };
+    let mut conditions = conditions::generate(pod, &phase, &init, &regular, observed, state, now);
+    // Controllers replace a pod as soon as its phase is terminal, and the two must not write to one volume together.
+    // So the phase waits for the containers to stop, while the pod is already not ready. A termination may have
+    // interrupted a container's start, and then only the stop of the sandbox makes sure that nothing runs.
+    let stopping = match state.termination {
+        Some(_) => observed.is_alive(),
+        None => observed.containers.iter().any(RuntimeContainer::may_run),
+    };
+    if stopping && phase.is_terminal() && !pod.is_terminal() {
+        phase = if old.phase == PodPhase::Running { PodPhase::Running } else { PodPhase::Pending };
+        (reason, message) = (old.reason.clone(), old.message.clone());
+        conditions.retain(|condition| condition.type_ != PodConditionType::DisruptionTarget);
+    }
+    let (host_ips, pod_ips) = (ips(node_ips), pod_ips(pod, observed, node_ips));
+    PodStatus {
+        phase,
+        reason,
+        message,
+        conditions: conditions.into(),
+        host_ip: host_ips.first().cloned().unwrap_or_default(),
+        host_ips: host_ips.into_iter().map(|ip| HostIP { ip, ..HostIP::default() }).collect(),
+        pod_ip: pod_ips.first().cloned().unwrap_or_default(),
+        pod_ips: pod_ips.into_iter().map(|ip| PodIP { ip, ..PodIP::default() }).collect(),
+        container_statuses: regular.into(),
+        init_container_statuses: init.into(),
+        ephemeral_container_statuses: ephemeral.into(),
+        ..base
+    }
+}
+
+fn ips(addresses: &[String]) -> Vec<Ip> {
+    addresses.iter().map(|address| address.as_str().into()).collect()
+}
+
+/// A terminating or terminal pod keeps its last addresses.
+fn pod_ips(pod: &Pod, observed: &Observed, node_ips: &[String]) -> Vec<Ip> {
+    if pod.spec.host_network {
+        return ips(node_ips);
+    }
+    let current = observed.sandboxes.first().map_or(&[][..], |sandbox| &sandbox.addresses);
+    if current.is_empty() && (pod.is_deleted() || pod.is_terminal()) {
+        return pod.status.pod_ips.iter().map(|entry| entry.ip.clone()).collect();
+    }
+    ips(current)
+}

@@ -1,0 +1,264 @@
+//! Mounts one pod's volumes and keeps them up to date. It gathers the API objects that the plugins in [`crate::volume`]
+//! need: claims, ConfigMaps, Secrets and tokens.
+
+mod tokens;
+
+use std::{collections::HashMap, io, sync::Arc};
+
+use api_client::Kind;
+use api_types::{
+    ApiObject, Str,
+    core::{
+        ConfigMap, Container, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase, Pod, Secret,
+        Volume,
+    },
+    rules::ParsedNodeSelector,
+};
+
+use super::{
+    image,
+    state::{Backoff, SyncError, WorkerState},
+};
+use crate::{
+    host::Host,
+    objects::Entry,
+    paths::pod_directory,
+    runtime::cri,
+    spec::{
+        self,
+        references::{References, Sources},
+    },
+    time::Time,
+    volume::{
+        self, Mounted, Volumes,
+        claim::{self, Persistent},
+        directories, files,
+    },
+};
+use tokens::Tokens;
+
+/// The message of a `FailedMount` event.
+#[derive(Debug, thiserror::Error)]
+pub enum MountError {
+    #[error("error making pod data directories: {0}")]
+    PodDirectory(#[source] io::Error),
+    #[error("MountVolume.SetUp failed for volume \"{volume}\" : {source}")]
+    SetUp { volume: Str, source: SetUpError },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SetUpError {
+    #[error(transparent)]
+    Volume(#[from] volume::Error),
+    #[error(transparent)]
+    Api(#[from] api_client::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error("failed to fetch token: {0}")]
+    Token(#[source] api_client::Error),
+    #[error("PVC {0} is not bound")]
+    ClaimNotBound(String),
+    #[error("PVC {0} is being deleted")]
+    ClaimDeleted(String),
+    #[error("the node affinity of volume {volume} does not match node {node}")]
+    NodeAffinity { volume: Str, node: Str },
+    #[error("volume {0} is ReadWriteOncePod, and another pod is using it")]
+    InUse(Str),
+}
+
+/// The volumes of one pod, and what is kept between their updates.
+#[derive(Default)]
+pub struct VolumeManager {
+    pub mounted: Volumes,
+    /// By the volume's name in the pod. A claim's binding never changes.
+    claims: HashMap<Str, Persistent>,
+    tokens: Tokens,
+    /// Keeps the pod's Secrets and ConfigMaps cached.
+    objects: Vec<Arc<Entry>>,
+    /// Keeps other pods off the pod's ReadWriteOncePod volumes.
+    exclusive: Vec<Arc<String>>,
+    /// Held during a mount, which continues in its thread when the worker's step is cancelled. Unmounting waits for it.
+    mounting: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl VolumeManager {
+    /// Sets up or updates all volumes. One that fails does not stop the others.
+    pub async fn mount(&mut self, host: &Arc<Host>, pod: &Pod) -> Result<(), Vec<MountError>> {
+        self.objects = hold_objects(host, pod);
+        directories::create(&pod_directory(&host.options, pod.uid()), directories::PRIVATE)
+            .map_err(|error| vec![MountError::PodDirectory(error)])?;
+        let started = directories::has_started(&host.options, pod.uid());
+        let mut errors = Vec::new();
+        // An image volume is mounted when a container needs it: see `with_image_volumes`.
+        for volume in pod.spec.volumes.iter().filter(|volume| volume.image.is_none()) {
+            let first_use = !started && !self.mounted.contains_key(volume.name.as_str());
+            match self.set_up(host, pod, volume, first_use).await {
+                Ok(mounted) => drop(self.mounted.insert(volume.name.to_string(), mounted)),
+                Err(source) => errors.push(MountError::SetUp { volume: volume.name.clone(), source }),
+            }
+        }
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
+    }
+
+    /// Unmounts all volumes, and releases the cached objects and the exclusive volumes.
+    pub async fn unmount(&mut self, host: &Host, pod: &Pod) -> Result<(), volume::Error> {
+        drop(self.mounting.lock().await);
+        volume::tear_down(&host.options, &host.runtime, pod.uid()).await?;
+        *self = Self::default();
+        Ok(())
+    }
+
+    /// When the next token is due for renewal. After `mount` this is never in the past.
+    pub fn renew_at(&self) -> Option<Time> {
+        self.tokens.renew_at()
+    }
+
+    async fn set_up(
+        &mut self,
+        host: &Arc<Host>,
+        pod: &Pod,
+        volume: &Volume,
+        first_use: bool,
+    ) -> Result<Mounted, SetUpError> {
+        volume::check_source(volume)?;
+        let persistent = match claim::name(pod, volume) {
+            Some(name) => Some(self.resolve_claim(host, pod, volume, &name, first_use).await?),
+            None => None,
+        };
+        // Tokens come first: one that is left overdue because something else failed would wake the worker at once.
+        let tokens = self.tokens.of_volume(&host.client, pod, volume).await.map_err(SetUpError::Token)?;
+        let sources = fetch(host, pod.namespace(), &References::of_volume(volume)).await?;
+        let (host, pod, volume) = (host.clone(), pod.clone(), volume.clone());
+        let mounting = self.mounting.clone().lock_owned().await;
+        let mount = move || {
+            let _mounting = mounting;
+            let content = &files::Content {
+                sources: &sources,
+                tokens: &tokens,
+                facts: &host.downward_context(Vec::new()),
+                user: common_user(&pod),
+                has_group: spec::fs_group(&pod).is_some(),
+            };
+            let (options, persistent) = (&host.options, persistent.as_ref());
+            volume::mount(&volume::Request { options, pod: &pod, volume: &volume, persistent, content, first_use })
+        };
+        Ok(tokio::task::spawn_blocking(mount).await??)
+    }
+
+    /// The PersistentVolume behind a claim. A pod that already ran with it keeps it, whatever has changed since.
+    async fn resolve_claim(
+        &mut self,
+        host: &Host,
+        pod: &Pod,
+        volume: &Volume,
+        name: &str,
+        first_use: bool,
+    ) -> Result<Persistent, SetUpError> {
+        // Until the first mount succeeds the objects are read again, so that correcting them helps.
+        if let Some(known) = self.claims.get(&volume.name).filter(|_| !first_use) {
+            return Ok(known.clone());
+        }
+        let claim = host.client.api::<PersistentVolumeClaim>().get(pod.namespace(), name).await?;
+        let (full_name, bound_name) = (format!("{}/{name}", pod.namespace()), &claim.spec.volume_name);
+        if bound_name.is_empty() || claim.status.phase != PersistentVolumeClaimPhase::Bound {
+            return Err(SetUpError::ClaimNotBound(full_name));
+        }
+        if first_use && claim.is_deleted() {
+            return Err(SetUpError::ClaimDeleted(full_name));
+        }
+        let bound = host.client.api::<PersistentVolume>().get("", bound_name).await?;
+        let persistent = claim::resolve(pod, volume, &claim, &bound)?;
+        // The cached node may lack a label that was added a moment ago.
+        if first_use && !matches_node(&bound, &host.cached_node()) {
+            let node = host.client.api::<Node>().get("", &host.options.node_name).await?;
+            if !matches_node(&bound, &node) {
+                return Err(SetUpError::NodeAffinity { volume: bound_name.clone(), node: node.metadata.name });
+            }
+        }
+        if persistent.is_for_one_pod() {
+            match host.exclusive_volumes.acquire(bound_name, pod.uid()) {
+                None if first_use => return Err(SetUpError::InUse(bound_name.clone())),
+                Some(hold) if !self.exclusive.iter().any(|held| Arc::ptr_eq(held, &hold)) => self.exclusive.push(hold),
+                _ => {}
+            }
+        }
+        self.claims.insert(volume.name.clone(), persistent.clone());
+        Ok(persistent)
+    }
+}
+
+fn matches_node(volume: &PersistentVolume, node: &Node) -> bool {
+    let required = volume.spec.node_affinity.as_ref().and_then(|affinity| affinity.required.as_ref());
+    required.is_none_or(|required| ParsedNodeSelector::lazy(required).matches(node))
+}
+
+/// Caches every Secret and ConfigMap that the pod refers to, until the result is dropped.
+fn hold_objects(host: &Host, pod: &Pod) -> Vec<Arc<Entry>> {
+    let References { config_maps, secrets } = References::of_pod(pod);
+    let config_maps = config_maps.into_iter().map(|name| host.objects.hold::<ConfigMap>(pod.namespace(), name));
+    config_maps.chain(secrets.into_iter().map(|name| host.objects.hold::<Secret>(pod.namespace(), name))).collect()
+}
+
+/// Reads ConfigMaps and Secrets from the node's cache.
+pub async fn fetch(host: &Host, namespace: &str, references: &References<'_>) -> Result<Sources, api_client::Error> {
+    let mut sources = Sources::default();
+    for name in &references.config_maps {
+        if !sources.config_maps.contains_key(*name) {
+            sources.config_maps.insert((*name).to_owned(), host.objects.get(namespace, name).await?);
+        }
+    }
+    for name in &references.secrets {
+        if !sources.secrets.contains_key(*name) {
+            sources.secrets.insert((*name).to_owned(), host.objects.get(namespace, name).await?);
+        }
+    }
+    Ok(sources)
+}
+
+/// Adds to `volumes` the image volumes that this container mounts. They are pulled like the container's own image.
+pub async fn with_image_volumes(
+    host: &Host,
+    pod: &Pod,
+    container: &Container,
+    volumes: &Volumes,
+    sandbox: &cri::PodSandboxConfig,
+    state: &mut WorkerState,
+) -> Result<Volumes, SyncError> {
+    let mut volumes = volumes.clone();
+    for Volume { name, image: source, .. } in &pod.spec.volumes {
+        let mounts = || container.volume_mounts.iter().filter(|mount| mount.name == *name);
+        let Some(source) = source.as_ref().filter(|_| mounts().next().is_some()) else { continue };
+        let with_sub_path = mounts().any(|mount| !mount.sub_path.is_empty() || !mount.sub_path_expr.is_empty());
+        let failed = |error: volume::Error| {
+            let message = MountError::SetUp { volume: name.clone(), source: error.into() }.to_string();
+            host.events.record(pod, Kind::Warning, "FailedMount", &message);
+            SyncError { reason: "CreateContainerConfigError", message, retry_at: Time::now() + Backoff::INITIAL }
+        };
+        let mounted = match volume::image::existing(&host.options, pod.uid(), name).map_err(failed)? {
+            Some(mounted) => mounted,
+            None => {
+                let request = image::Request {
+                    container: &container.name,
+                    image: &source.reference,
+                    policy: &source.pull_policy,
+                };
+                let id = image::ensure(host, pod, &request, sandbox, state).await?.id;
+                let image = volume::image::Image { id, reference: source.reference.to_string() };
+                volume::image::mount(&host.options, &host.runtime, pod.uid(), name, image, with_sub_path)
+                    .await
+                    .map_err(failed)?
+            }
+        };
+        volumes.insert(name.to_string(), mounted);
+    }
+    Ok(volumes)
+}
+
+/// The user of all containers, if they share one (upstream's `FsUserFrom`).
+fn common_user(pod: &Pod) -> Option<u32> {
+    let of_pod = pod.spec.security_context.as_ref().and_then(|context| context.run_as_user);
+    let containers = pod.spec.init_containers.iter().chain(&pod.spec.containers);
+    let mut users = containers.map(|one| one.security_context.as_ref().and_then(|own| own.run_as_user).or(of_pod));
+    let first = users.next()??;
+    users.all(|user| user == Some(first)).then(|| u32::try_from(first).ok())?
+}

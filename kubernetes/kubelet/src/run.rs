@@ -1,0 +1,167 @@
+//! Starts all parts of the kubelet and connects them.
+
+use std::{
+    net::IpAddr,
+    path::Path,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
+
+use api_client::{Client, EventRecorder, Informer, Kind, Selection};
+use futures::future::BoxFuture;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::{
+    cgroup, error::Error, eviction, host, log, metrics::Metrics, node, objects, options::Options, pod, runtime, server,
+    shutdown, stats::StatsProvider, status_cache::StatusCache, time::Time, volume,
+};
+
+/// The capacity of the channel for termination requests.
+const TERMINATION_QUEUE: usize = 64;
+/// How often the node's address and the runtime's cgroup driver are checked.
+const RECHECK: Duration = Duration::from_secs(5);
+
+/// Runs the kubelet until `stop` is cancelled. Containers keep running after that.
+pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move {
+        let registered = AtomicBool::new(false);
+        tokio::select! {
+            ended = supervise(&client, &options, &registered) => ended,
+            () = stop.cancelled() => Ok(()),
+        }
+    })
+}
+
+/// Restarts all parts whenever [`outdated`] returns. Containers are not affected.
+pub async fn supervise(client: &Client, options: &Options, registered: &AtomicBool) -> Result<(), Error> {
+    options.warnings.iter().for_each(|warning| warn!("{warning}"));
+    node::preflight::check(options, Path::new("/"))?;
+    server::check_identity(options)?;
+    node::preflight::adjust_oom_score(options);
+    loop {
+        run_parts(client.clone(), options.clone(), registered).await?;
+    }
+}
+
+/// Returns when the node's address or the runtime's cgroup driver is no longer the one that the kubelet started with.
+async fn outdated(options: &Options, runtime: &runtime::Runtime, addresses: &[IpAddr]) {
+    loop {
+        tokio::time::sleep(RECHECK).await;
+        if node::address::has_changed(options, addresses).await {
+            return info!("the node's address has changed");
+        }
+        let driver = runtime.settings().await.ok().and_then(|settings| settings.systemd_cgroups);
+        if driver.is_some_and(|systemd| systemd != options.systemd_cgroups) {
+            return info!("the runtime's cgroup driver has changed");
+        }
+    }
+}
+
+async fn run_parts(client: Client, mut options: Options, seen: &AtomicBool) -> Result<(), Error> {
+    let endpoint = options.runtime_endpoint.clone();
+    let runtime = runtime::Runtime::new(&endpoint)
+        .and_then(|runtime| runtime.with_image_service(options.image_endpoint.as_deref()))
+        .map_err(|error| Error::Runtime { endpoint: endpoint.clone(), error: error.to_string() })?;
+    let (version, settings) = runtime.wait_until_up(&endpoint).await?;
+    let systemd_cgroups = settings.systemd_cgroups.unwrap_or(options.systemd_cgroups);
+    options.systemd_cgroups = systemd_cgroups;
+    info!(runtime = version.runtime_name, version = version.runtime_version, systemd_cgroups, "container runtime");
+    volume::directories::prepare(&options)?;
+    let machine = node::machine::Machine::read()?;
+    if options.pods_per_core > 0 {
+        let cores = u32::try_from(machine.cpus).unwrap_or(u32::MAX);
+        options.max_pods = options.max_pods.min(options.pods_per_core.saturating_mul(cores));
+    }
+    let cgroups = cgroup::Cgroups::new(systemd_cgroups).with_cpu_quota(options.cpu_quota);
+    if let Err(error) = cgroups.prepare(&cgroup::kubepods_limits(&options, &machine)) {
+        warn!(%error, "cannot create the cgroups for pods");
+    }
+    let ips = node::address::choose(&options).await?;
+    let addresses: Vec<String> = ips.iter().map(ToString::to_string).collect();
+    let events = EventRecorder::new(client.clone(), "kubelet", &options.node_name);
+    events.record_for(node::reference(&options.node_name), Kind::Normal, "Starting", "Starting kubelet.");
+
+    let (health, healthy) = watch::channel(node::RuntimeState {
+        runtime: None,
+        network: Some("container runtime status check may not have completed yet".into()),
+    });
+    let (network, network_error) = watch::channel(healthy.borrow().network.clone());
+    let (pressure, pressed) = watch::channel(Vec::new());
+    let (shutdown, shutting_down) = watch::channel(false);
+    let (terminations, termination_requests) = mpsc::channel(TERMINATION_QUEUE);
+    let (registered, known) = watch::channel(None);
+    let (present, exists) = watch::channel(None);
+    let sources = node::StatusSources {
+        options: options.clone(),
+        machine: machine.clone(),
+        addresses: addresses.clone(),
+        runtime: runtime.clone(),
+        runtime_version: version.clone(),
+        runtime_state: healthy.clone(),
+        pressure: pressed.clone(),
+        shutting_down: shutting_down.clone(),
+        events: events.clone(),
+    };
+    let selection = Selection::all().fields(format!("spec.nodeName={}", options.node_name));
+    let host = Arc::new(host::Host {
+        allocatable: node::allocatable(&options, &machine),
+        admitted: host::AdmittedPods::default(),
+        cgroups,
+        metrics: Metrics::new().map_err(std::io::Error::other)?,
+        status_cache: StatusCache::default(),
+        started: std::time::Instant::now(),
+        start_time: Time::now(),
+        client: client.clone(),
+        events,
+        runtime: runtime.clone(),
+        runtime_name: version.runtime_name,
+        machine,
+        node_addresses: addresses,
+        services: client.informer(),
+        objects: objects::ObjectCache::new(client.clone()),
+        exclusive_volumes: host::ExclusiveVolumes::default(),
+        image_pulls: Semaphore::new(options.pulls),
+        network_error,
+        node: known.clone(),
+        pressure: pressed,
+        shutting_down,
+        terminations,
+        options,
+    });
+    let stats = StatsProvider::new(host.clone());
+    let pods = Informer::start(client.clone(), selection);
+
+    let mut first = healthy.clone();
+    let follow_network = async {
+        let mut healthy = healthy.clone();
+        while healthy.changed().await.is_ok() {
+            network.send_replace(healthy.borrow().network.clone());
+        }
+    };
+    let sync_status = async {
+        // Wait for the runtime's first health check, so that the node does not register as not ready by default.
+        let _ = first.changed().await;
+        node::sync_status(client.clone(), sources, registered, present, seen).await;
+    };
+    let parts = async {
+        tokio::join!(
+            node::monitor_runtime(runtime.clone(), health),
+            follow_network,
+            sync_status,
+            node::renew_lease(client.clone(), exists, host.options.lease_duration),
+            server::serve(host.clone(), stats.clone()),
+            cgroup::reconcile(&host.cgroups, &host.options, &host.machine, &host.status_cache),
+            log::rotate_logs(host.clone()),
+            eviction::run(host.clone(), stats.clone(), pressure),
+            shutdown::run(host.clone(), shutdown),
+            pod::run(host.clone(), pods, termination_requests),
+        )
+    };
+    tokio::select! {
+        _ = parts => {}
+        () = outdated(&host.options, &runtime, &ips) => {}
+    }
+    Ok(())
+}

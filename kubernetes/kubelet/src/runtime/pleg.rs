@@ -1,0 +1,153 @@
+//! The pod lifecycle event generator (PLEG): reports which pod to sync as soon as one of its containers starts or
+//! exits.
+
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+use tonic::{Status, Streaming};
+use tracing::{debug, info};
+
+use super::{
+    Runtime,
+    containerd::{Envelope, SubscribeRequest, TaskExit, events_client::EventsClient},
+    cri, labels,
+};
+
+/// The most events that wait for the receiver.
+const CHANNEL_CAPACITY: usize = 1024;
+/// The relist period with a runtime that has no events, and then with one that has, in case an event was lost.
+const RELIST_PERIOD: Duration = Duration::from_secs(1);
+const EVENTED_RELIST_PERIOD: Duration = Duration::from_secs(30);
+
+/// The longest pause between two polls for an exit to appear in CRI, and then the time limit for it.
+const MAX_EXIT_POLL: Duration = Duration::from_millis(250);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What the pod manager has to sync.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Events {
+    Pod(String),
+    /// All pods, because events may have been missed.
+    All,
+}
+
+impl Runtime {
+    /// Follows the runtime until the receiver is dropped.
+    ///
+    /// containerd has always had events of its own, CRI's came later, and other runtimes may have neither. They are
+    /// tried in this order.
+    pub fn events(&self) -> mpsc::Receiver<Events> {
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+        let runtime = self.clone();
+        tokio::spawn(async move {
+            let follow = runtime.follow(&sender);
+            tokio::select! {
+                () = follow => {}
+                () = sender.closed() => {}
+            }
+        });
+        receiver
+    }
+
+    async fn follow(&self, sender: &mpsc::Sender<Events>) {
+        let mut logged = false;
+        loop {
+            let wait = match self.follow_once(sender).await {
+                Ok(()) => RELIST_PERIOD,
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    if !std::mem::replace(&mut logged, true) {
+                        info!("the runtime has no events: relisting every second");
+                    }
+                    RELIST_PERIOD
+                }
+                Err(status) => {
+                    debug!(error = %status.message(), "the runtime's events ended");
+                    RELIST_PERIOD
+                }
+            };
+            tokio::time::sleep(wait).await;
+            let _ = sender.send(Events::All).await;
+        }
+    }
+
+    async fn follow_once(&self, sender: &mpsc::Sender<Events>) -> Result<(), Status> {
+        let filters = vec!["namespace==k8s.io,topic==\"/tasks/exit\"".into()];
+        let follow = async {
+            match EventsClient::new(self.channel.clone()).subscribe(SubscribeRequest { filters }).await {
+                Ok(events) => self.forward_containerd_events(events.into_inner(), sender).await,
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    let events = self.runtime.clone().get_container_events(cri::GetEventsRequest {}).await?;
+                    forward_cri_events(events.into_inner(), sender).await
+                }
+                Err(status) => Err(status),
+            }
+        };
+        // The response to a subscription arrives only with its first event, so relisting cannot wait for it. The first
+        // relist finds what exited while the runtime was restarting.
+        let relist = async {
+            tokio::time::sleep(RELIST_PERIOD).await;
+            while sender.send(Events::All).await.is_ok() {
+                tokio::time::sleep(EVENTED_RELIST_PERIOD).await;
+            }
+        };
+        tokio::select! {
+            ended = follow => ended,
+            () = relist => Ok(()),
+        }
+    }
+
+    async fn forward_containerd_events(
+        &self,
+        mut events: Streaming<Envelope>,
+        out: &mpsc::Sender<Events>,
+    ) -> Result<(), Status> {
+        while let Some(event) = events.message().await? {
+            let exit = event.event.and_then(|event| {
+                let exit: Result<TaskExit, _> = prost::Message::decode(event.value.as_slice());
+                exit.ok()
+            });
+            let Some(exit) = exit.filter(|exit| exit.id == exit.container_id) else { continue };
+            let (runtime, out) = (self.clone(), out.clone());
+            tokio::spawn(async move {
+                if let Some(uid) = runtime.wait_for_exit(&exit.container_id).await {
+                    let _ = out.send(Events::Pod(uid)).await;
+                }
+            });
+        }
+        Ok(())
+    }
+
+    /// Waits until CRI shows the exit of a container or sandbox, and returns its pod's uid. That takes some
+    /// milliseconds after the event, and longer on a busy machine.
+    async fn wait_for_exit(&self, id: &str) -> Option<String> {
+        let (begun, mut pause) = (Instant::now(), Duration::from_millis(2));
+        loop {
+            let (running, mut labels) = match self.container(id).await.ok()? {
+                Some(container) => (container.state() == cri::ContainerState::ContainerRunning, container.labels),
+                None => {
+                    let filter = cri::PodSandboxFilter { id: id.to_owned(), ..Default::default() };
+                    let request = super::with_default_timeout(cri::ListPodSandboxRequest { filter: Some(filter) });
+                    let sandbox =
+                        self.runtime.clone().list_pod_sandbox(request).await.ok()?.into_inner().items.pop()?;
+                    (sandbox.state() == cri::PodSandboxState::SandboxReady, sandbox.labels)
+                }
+            };
+            if !running || begun.elapsed() > EXIT_TIMEOUT {
+                return labels.remove(labels::POD_UID);
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(MAX_EXIT_POLL);
+        }
+    }
+}
+
+async fn forward_cri_events(
+    mut events: Streaming<cri::ContainerEventResponse>,
+    out: &mpsc::Sender<Events>,
+) -> Result<(), Status> {
+    while let Some(event) = events.message().await? {
+        let metadata = event.pod_sandbox_status.and_then(|sandbox| sandbox.metadata);
+        let _ = out.send(metadata.map_or(Events::All, |metadata| Events::Pod(metadata.uid))).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! A container's termination message: the content of its `terminationMessagePath`, or the tail of its log.
+
+use std::{
+    fs::File,
+    io::{Read, Seek, SeekFrom},
+    path::Path,
+};
+
+use rustix::fs::{Mode, OFlags};
+
+use super::{cri, labels};
+
+const MAX_LENGTH: u64 = 4096;
+const MAX_LOG_LENGTH: usize = 2048;
+const LOG_LINES: usize = 80;
+/// Enough bytes for `LOG_LINES` lines in the runtime's format.
+const LOG_TAIL: u64 = 64 << 10;
+
+pub fn termination_message(status: &cri::ContainerStatus) -> String {
+    let annotation = |key: &str| status.annotations.get(key).map_or("", String::as_str);
+    let path = annotation(labels::MESSAGE_PATH);
+    let file = status.mounts.iter().find(|mount| !path.is_empty() && mount.container_path == path);
+    let written = file.and_then(|mount| read_start(Path::new(&mount.host_path))).unwrap_or_default();
+    let from_log = written.is_empty() && annotation(labels::MESSAGE_POLICY) == "FallbackToLogsOnError";
+    let output = if from_log && status.exit_code != 0 && status.reason != "ContainerCannotRun" {
+        log_tail(Path::new(&status.log_path)).unwrap_or_default()
+    } else {
+        written
+    };
+    match (status.message.as_str(), output.as_str()) {
+        (message, "") => message.to_owned(),
+        ("", output) => output.to_owned(),
+        (message, output) => format!("{message}: {output}"),
+    }
+}
+
+fn read_start(path: &Path) -> Option<String> {
+    // A volume mounted at the message's path makes this a file of the pod's choice.
+    let file = rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    let bytes = crate::tree::read_regular(file, MAX_LENGTH).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn log_tail(path: &Path) -> Option<String> {
+    let mut file = File::open(path).ok()?;
+    let length = file.metadata().ok()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL))).ok()?;
+    let mut bytes = Vec::new();
+    file.take(LOG_TAIL).read_to_end(&mut bytes).ok()?;
+    let stored = String::from_utf8_lossy(&bytes);
+    let mut lines: Vec<&str> = stored.lines().collect();
+    if length > LOG_TAIL {
+        lines.remove(0);
+    }
+    let last = &lines[lines.len().saturating_sub(LOG_LINES)..];
+    let text: String = last.iter().filter_map(|line| content(line)).collect();
+    let mut from = text.len().saturating_sub(MAX_LOG_LENGTH);
+    while !text.is_char_boundary(from) {
+        from += 1;
+    }
+    Some(text[from..].to_owned())
+}
+
+/// The text of a line `<time> <stream> <F|P> <text>`. A partial line gets no newline.
+fn content(line: &str) -> Option<String> {
+    let mut parts = line.splitn(4, ' ').skip(2);
+    let tag = parts.next()?;
+    let text = parts.next().unwrap_or("");
+    Some(if tag.starts_with('P') { text.to_owned() } else { format!("{text}\n") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_message_comes_from_the_file_or_the_log() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, log) = (directory.path().join("message"), directory.path().join("0.log"));
+        std::fs::write(&file, "bye").unwrap();
+        std::fs::write(&log, "2026-01-01T00:00:00Z stdout P no \n2026-01-01T00:00:00Z stderr F config\n").unwrap();
+        let mut status = cri::ContainerStatus {
+            exit_code: 1,
+            log_path: log.to_string_lossy().into(),
+            mounts: vec![cri::Mount {
+                container_path: "/dev/termination-log".into(),
+                host_path: file.to_string_lossy().into(),
+                ..Default::default()
+            }],
+            annotations: [
+                (labels::MESSAGE_PATH.into(), "/dev/termination-log".into()),
+                (labels::MESSAGE_POLICY.into(), "FallbackToLogsOnError".into()),
+            ]
+            .into(),
+            ..Default::default()
+        };
+        assert_eq!(termination_message(&status), "bye");
+        std::fs::write(&file, "").unwrap();
+        assert_eq!(termination_message(&status), "no config\n");
+        status.exit_code = 0;
+        assert_eq!(termination_message(&status), "");
+        status.mounts[0].host_path = "/dev/zero".into();
+        assert_eq!(termination_message(&status), "");
+    }
+}

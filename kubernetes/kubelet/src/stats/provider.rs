@@ -1,0 +1,219 @@
+//! Measures all pods at once, and caches what is expensive or needs an earlier sample.
+
+use std::{
+    collections::{HashMap, HashSet},
+    fs,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use api_types::{
+    ApiObject, Str,
+    core::{Pod, StorageMedium},
+};
+use parking_lot::Mutex;
+
+use super::{
+    disk::{DiskUsage, RemoteDisks, disk_usage},
+    proc,
+    snapshot::{ContainerUsage, Measured, PodUsage, Snapshot, VolumeUsage},
+};
+use crate::{
+    cgroup::Usage,
+    host::Host,
+    node::machine::disk,
+    paths::{log_directory, pod_directory},
+    spec,
+    time::Time,
+};
+
+/// The shortest time over which a CPU rate is computed.
+const MIN_RATE_WINDOW: Duration = Duration::from_secs(5);
+/// The plugins whose volumes count as the pod's ephemeral storage if they are on disk.
+const EPHEMERAL: [&str; 2] = ["kubernetes.io~empty-dir", "kubernetes.io~configmap"];
+/// The other local plugins. The volumes of any further plugin may be on the network.
+const LOCAL: [&str; 3] = ["kubernetes.io~secret", "kubernetes.io~projected", "kubernetes.io~downward-api"];
+
+pub struct StatsProvider {
+    host: Arc<Host>,
+    /// The last sample of each cgroup.
+    cpu_samples: Mutex<HashMap<String, CpuSample>>,
+    /// The last measurement of each pod's volumes, by uid.
+    volumes: Mutex<HashMap<Str, (Time, Vec<VolumeUsage>)>>,
+    remote: RemoteDisks,
+}
+
+#[derive(Clone, Copy)]
+struct CpuSample {
+    time: Time,
+    nanoseconds: u64,
+    nano_cores: Option<u64>,
+}
+
+impl StatsProvider {
+    pub fn new(host: Arc<Host>) -> Arc<Self> {
+        Arc::new(Self {
+            host,
+            cpu_samples: Mutex::default(),
+            volumes: Mutex::default(),
+            remote: RemoteDisks::default(),
+        })
+    }
+
+    /// A snapshot without disk usage. It needs neither the runtime nor the disk.
+    pub fn cpu_and_memory(&self) -> Snapshot {
+        let time = Time::now();
+        let node = self.measured("", proc::node_usage(), time);
+        let pods = self.host.status_cache.list().into_iter().filter_map(|pod| self.pod_usage(pod, time));
+        let pods: Vec<PodUsage> = pods.collect();
+        let mut cgroups = HashSet::from([""]);
+        for pod in &pods {
+            cgroups.insert(&pod.cgroup);
+            cgroups.extend(pod.containers.iter().map(|container| container.cgroup.as_str()));
+        }
+        self.cpu_samples.lock().retain(|cgroup, _| cgroups.contains(cgroup.as_str()));
+        Snapshot { time, node, pods }
+    }
+
+    pub async fn snapshot(self: &Arc<Self>) -> Snapshot {
+        let mut snapshot = self.cpu_and_memory();
+        let stats = self.host.runtime.container_stats().await;
+        let stats =
+            stats.inspect_err(|error| tracing::debug!(error = error.message(), "failed to get container stats"));
+        let layers =
+            stats.into_iter().flatten().filter_map(|stats| Some((stats.attributes?.id, stats.writable_layer?.into())));
+        let layers: HashMap<String, DiskUsage> = layers.collect();
+        let provider = self.clone();
+        let measured = tokio::task::spawn_blocking(move || {
+            for pod in &mut snapshot.pods {
+                let logs = log_directory(&provider.host.options, &pod.pod);
+                for container in &mut pod.containers {
+                    container.root = layers.get(&container.id).copied().unwrap_or_default();
+                    container.logs = disk_usage(&logs.join(container.name.as_str()));
+                }
+                pod.volumes = provider.volumes(&pod.pod, snapshot.time);
+            }
+            provider.volumes.lock().retain(|uid, _| snapshot.pods.iter().any(|pod| pod.pod.metadata.uid == *uid));
+            snapshot
+        });
+        measured.await.expect("measuring does not panic")
+    }
+
+    /// Makes the next snapshot measure the volumes again.
+    pub fn invalidate_volumes(&self) {
+        self.volumes.lock().clear();
+    }
+
+    fn pod_usage(&self, pod: Arc<Pod>, time: Time) -> Option<PodUsage> {
+        let cgroups = &self.host.cgroups;
+        let pod_path = cgroups.of_pod(&pod);
+        let usage = cgroups.usage(&pod_path).ok()?;
+        let containers = spec::container_statuses(&pod).filter_map(|status| {
+            let running = status.state.running.as_ref()?;
+            let id = status.container_id.split_once("://")?.1;
+            let path = cgroups.of_container(&pod_path, id)?;
+            let (usage, cgroup) = (cgroups.usage(&path).ok()?, format!("/{path}"));
+            Some(ContainerUsage {
+                name: status.name.clone(),
+                id: id.to_owned(),
+                image: status.image.clone(),
+                started: Time::from_api(running.started_at),
+                measured: self.measured(&cgroup, usage, time),
+                cgroup,
+                ..ContainerUsage::default()
+            })
+        });
+        let containers = containers.collect();
+        let process = cgroups.any_process(&pod_path).filter(|_| !pod.spec.host_network);
+        let interfaces =
+            process.map(|pid| proc::interfaces(format!("/proc/{pid}/net/dev").as_ref())).unwrap_or_default();
+        let cgroup = format!("/{pod_path}");
+        let measured = self.measured(&cgroup, usage, time);
+        Some(PodUsage { cgroup, measured, interfaces, containers, volumes: Vec::new(), pod })
+    }
+
+    fn measured(&self, cgroup: &str, usage: Usage, now: Time) -> Measured {
+        let mut samples = self.cpu_samples.lock();
+        let nano_cores = match samples.get(cgroup) {
+            Some(last) if now.since(last.time) < MIN_RATE_WINDOW => {
+                return Measured { usage, nano_cores: last.nano_cores };
+            }
+            Some(last) => {
+                let passed = now.since(last.time).as_nanos().max(1);
+                u64::try_from(u128::from(usage.cpu.saturating_sub(last.nanoseconds)) * 1_000_000_000 / passed).ok()
+            }
+            None => None,
+        };
+        samples.insert(cgroup.to_owned(), CpuSample { time: now, nanoseconds: usage.cpu, nano_cores });
+        Measured { usage, nano_cores }
+    }
+
+    fn volumes(&self, pod: &Pod, now: Time) -> Vec<VolumeUsage> {
+        let options = &self.host.options;
+        if let Some((at, volumes)) = self.volumes.lock().get(pod.uid())
+            && now.since(*at) < options.volume_stats_interval
+        {
+            return volumes.clone();
+        }
+        let plugins = fs::read_dir(pod_directory(options, pod.uid()).join("volumes")).into_iter().flatten().flatten();
+        let directories = plugins.flat_map(|plugin| fs::read_dir(plugin.path()).into_iter().flatten().flatten());
+        let volumes: Vec<_> = directories.filter_map(|entry| volume_usage(pod, &entry.path(), &self.remote)).collect();
+        self.volumes.lock().insert(pod.metadata.uid.clone(), (now, volumes.clone()));
+        volumes
+    }
+}
+
+fn volume_usage(pod: &Pod, path: &Path, remote: &RemoteDisks) -> Option<VolumeUsage> {
+    let plugin = path.parent()?.file_name()?.to_str()?;
+    let directory = path.file_name()?.to_str()?;
+    // A claim's directory has the name of its PersistentVolume, which is not in the pod. It can be attributed only if
+    // the pod has one claim.
+    let only_claim = || {
+        let mut claims = pod.spec.volumes.iter().filter(|volume| volume.persistent_volume_claim.is_some());
+        claims.next().filter(|_| claims.next().is_none())
+    };
+    let volume = pod.spec.volumes.iter().find(|volume| volume.name == directory).or_else(only_claim)?;
+    let claim = volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.clone());
+    let is_local = EPHEMERAL.contains(&plugin) || LOCAL.contains(&plugin);
+    let found = if is_local { disk(path).ok()? } else { remote.get(path)? };
+    let in_memory = volume.empty_dir.as_ref().is_some_and(|source| source.medium != StorageMedium::Unset);
+    let ephemeral = EPHEMERAL.contains(&plugin) && !in_memory;
+    // A volume that is a file system of its own needs no walk.
+    let used = if !is_local || in_memory {
+        let bytes = u64::try_from(found.capacity - found.free).unwrap_or(0);
+        DiskUsage { bytes, files: u64::try_from(found.inodes - found.inodes_free).unwrap_or(0) }
+    } else {
+        disk_usage(path)
+    };
+    Some(VolumeUsage { name: volume.name.clone(), claim, ephemeral, used, disk: found })
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_local_disk_volumes_are_ephemeral_storage() {
+        let root = tempfile::tempdir().unwrap();
+        for (plugin, source, ephemeral) in [
+            ("empty-dir", json!({"emptyDir": {}}), true),
+            ("configmap", json!({"configMap": {}}), true),
+            ("empty-dir", json!({"emptyDir": {"medium": "Memory"}}), false),
+            ("secret", json!({"secret": {}}), false),
+            ("nfs", json!({"nfs": {}}), false),
+            ("image", json!({"image": {}}), false),
+        ] {
+            let path = root.path().join(format!("kubernetes.io~{plugin}/v"));
+            fs::create_dir_all(&path).unwrap();
+            let mut entry = source.clone();
+            entry["name"] = "v".into();
+            let pod = Pod::from_json(&json!({"spec": {"volumes": [entry]}})).unwrap();
+            let found = volume_usage(&pod, &path, &RemoteDisks::default());
+            assert_eq!(found.is_some_and(|volume| volume.ephemeral), ephemeral, "{source}");
+        }
+    }
+}

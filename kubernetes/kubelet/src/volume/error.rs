@@ -1,0 +1,60 @@
+//! Why a volume could not be set up or torn down. The messages appear in the pod's events.
+
+use std::{io, path::PathBuf, process::ExitStatus};
+
+use api_types::Str;
+
+use super::claim::GID_ANNOTATION;
+use crate::spec::downward_api;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The cause includes the path: see [`crate::tree::at`].
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("container runtime: {}", .0.message())]
+    Runtime(#[from] tonic::Status),
+    #[error("{0} are not supported")]
+    Unsupported(String),
+    #[error("the volume has no source")]
+    NoSource,
+    #[error("{0:?} is not a valid volume name")]
+    InvalidName(String),
+    #[error("applying fsGroup failed: {0}")]
+    Ownership(#[source] io::Error),
+
+    #[error("the hostPath {} must not contain '..'", .0.display())]
+    HostPathBackstep(PathBuf),
+    #[error("hostPath type check failed: {} is not {expected}", path.display())]
+    HostPathType { path: PathBuf, expected: &'static str },
+    #[error("the NFS server {0:?} is neither a host name nor an address")]
+    InvalidNfsServer(String),
+    #[error("mount failed: {status}\nOutput: {output}")]
+    MountCommand { status: ExitStatus, output: String },
+
+    #[error("{kind} \"{name}\" not found")]
+    ObjectNotFound { kind: &'static str, name: Str },
+    #[error("configmap references non-existent config key: {0}")]
+    ConfigMapKeyNotFound(Str),
+    #[error("references non-existent secret key: {0}")]
+    SecretKeyNotFound(Str),
+    #[error("{0}")]
+    DownwardApi(#[from] downward_api::Error),
+
+    #[error("PVC {namespace}/{claim} is not bound to volume {volume}")]
+    ClaimMismatch { namespace: Str, claim: Str, volume: Str },
+    #[error("PVC {namespace}/{claim} was not created for pod {namespace}/{pod} (pod is not owner)")]
+    ClaimNotOwned { namespace: Str, claim: Str, pod: Str },
+    #[error("the annotation {GID_ANNOTATION} of volume {volume} is not a group id: {value:?}")]
+    InvalidGid { volume: Str, value: String },
+
+    #[error("missing value for {}", .0.join(", "))]
+    SubPathVariables(Vec<String>),
+    #[error("error SubPath `{0}` must not be an absolute path")]
+    SubPathAbsolute(String),
+    #[error("unable to provision SubPath `{0}`: must not contain '..'")]
+    SubPathBackstep(String),
+    /// The message omits the cause, which could reveal the node's file system to the pod's owner.
+    #[error("failed to {action} for volumeMount \"{volume}\" of container \"{container}\"")]
+    SubPathMount { action: &'static str, volume: String, container: String, source: io::Error },
+}

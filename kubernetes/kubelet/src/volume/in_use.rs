@@ -1,0 +1,48 @@
+//! Tracks which pods use a PersistentVolume that `fsGroup` applies to. Each pod has a marker in its directory, so a
+//! kubelet that has just started knows the users before their workers have run.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+};
+
+use api_types::ApiObject;
+use parking_lot::Mutex;
+
+use super::{Error, Request, directories};
+use crate::paths::pod_directory;
+
+/// The directory of the markers. It is outside `volumes`, where a marker would be measured as a volume.
+pub const MARKERS: &str = "volumes-in-use";
+
+/// Registers the pod as a user of the volume at `path`. With `set_group`, `fsGroup` is applied first, unless another
+/// pod uses the volume: a database refuses to work once the modes of its files have changed.
+pub fn register(request: &Request, path: &Path, set_group: bool) -> Result<(), Error> {
+    // When pods start together, one changes the ownership and the others wait for it.
+    let lock = lock_of(request.name());
+    let _held = lock.lock();
+    if set_group && !has_other_user(request) {
+        request.apply_fs_group(path)?;
+    }
+    directories::create(&marker(request, request.pod.uid()), directories::PRIVATE)?;
+    Ok(())
+}
+
+fn has_other_user(request: &Request) -> bool {
+    let mut others = directories::left_behind(request.options).into_iter().filter(|uid| uid != request.pod.uid());
+    others.any(|uid| marker(request, &uid).exists())
+}
+
+fn marker(request: &Request, uid: &str) -> PathBuf {
+    pod_directory(request.options, uid).join(MARKERS).join(request.name())
+}
+
+fn lock_of(volume: &str) -> Arc<Mutex<()>> {
+    static LOCKS: Mutex<BTreeMap<String, Weak<Mutex<()>>>> = Mutex::new(BTreeMap::new());
+    let mut locks = LOCKS.lock();
+    locks.retain(|_, lock| lock.strong_count() > 0);
+    let lock = locks.get(volume).and_then(Weak::upgrade).unwrap_or_default();
+    locks.insert(volume.to_owned(), Arc::downgrade(&lock));
+    lock
+}

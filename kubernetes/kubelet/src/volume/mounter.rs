@@ -1,0 +1,200 @@
+//! Mount system calls and the mount table.
+
+use std::{
+    ffi::{CString, OsString},
+    fs, io,
+    os::unix::ffi::{OsStrExt, OsStringExt},
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use libc::{
+    MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY, MS_RELATIME, MS_STRICTATIME, c_int, c_ulong,
+};
+use rustix::fs::StatVfsMountFlags;
+use tracing::warn;
+
+use super::Error;
+use crate::tree::at;
+
+fn c(path: &Path) -> io::Result<CString> {
+    CString::new(path.as_os_str().as_bytes()).map_err(io::Error::other)
+}
+
+pub fn mount(source: &Path, target: &Path, kind: &str, flags: c_ulong, data: &str) -> io::Result<()> {
+    let (from, to, kind, data) = (c(source)?, c(target)?, c(Path::new(kind))?, c(Path::new(data))?);
+    // SAFETY: the four strings end with zero and live until the call returns.
+    let done = unsafe { libc::mount(from.as_ptr(), to.as_ptr(), kind.as_ptr(), flags, data.as_ptr().cast()) };
+    if done == 0 { Ok(()) } else { Err(at(target)(io::Error::last_os_error())) }
+}
+
+/// Changes the flags or the propagation of an existing mount.
+fn change(target: &Path, flags: c_ulong) -> io::Result<()> {
+    mount(Path::new("none"), target, "", flags, "")
+}
+
+/// Mounts a tmpfs of at most `size` bytes. It is kept out of swap where the kernel supports that (since Linux 6.4).
+pub fn mount_tmpfs(target: &Path, size: Option<i64>) -> io::Result<()> {
+    // The result is remembered because the kernel logs each unknown option.
+    static HAS_NOSWAP: AtomicBool = AtomicBool::new(true);
+    let tmpfs = |options: &[Option<String>]| {
+        let options: Vec<&str> = options.iter().flatten().map(String::as_str).collect();
+        mount(Path::new("tmpfs"), target, "tmpfs", 0, &options.join(","))
+    };
+    let size = size.map(|size| format!("size={size}"));
+    if HAS_NOSWAP.load(Ordering::Relaxed) {
+        match tmpfs(&[size.clone(), Some("noswap".into())]) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+            mounted => return mounted,
+        }
+    }
+    tmpfs(&[size]).inspect(|()| HAS_NOSWAP.store(false, Ordering::Relaxed))
+}
+
+/// Bind-mounts `source` without the mounts below it. Mounts that the host makes there later propagate to `target`.
+/// Mounts and unmounts at `target` propagate to the host only with `to_host`.
+pub fn bind(source: &Path, target: &Path, to_host: bool) -> io::Result<()> {
+    mount(source, target, "", libc::MS_BIND, "")?;
+    if to_host {
+        return Ok(());
+    }
+    change(target, libc::MS_SLAVE)?;
+    // Runtimes refuse HostToContainer propagation from a private mount.
+    change(target, libc::MS_SHARED)
+}
+
+/// The flag of a generic mount option, or `None` for any other option. Options that name the default set no flag.
+pub fn flag_of(option: &str) -> Option<c_ulong> {
+    Some(match option {
+        "ro" => MS_RDONLY,
+        "noexec" => MS_NOEXEC,
+        "nosuid" => MS_NOSUID,
+        "nodev" => MS_NODEV,
+        "noatime" => MS_NOATIME,
+        "nodiratime" => MS_NODIRATIME,
+        "relatime" => MS_RELATIME,
+        "strictatime" => MS_STRICTATIME,
+        "rw" | "exec" | "suid" | "dev" | "defaults" | "bind" => 0,
+        _ => return None,
+    })
+}
+
+/// Adds mount options to a bind mount, keeping the restrictions that it inherits from its source. Unknown options are
+/// rejected only on `first_use`: a pod that an earlier release ran with them has to come back after a reboot.
+pub fn apply_bind_options(target: &Path, options: &[&str], first_use: bool) -> Result<(), Error> {
+    let mut flags = 0;
+    for option in options.iter().flat_map(|option| option.split(',')) {
+        match flag_of(option) {
+            Some(flag) => flags |= flag,
+            None if first_use => {
+                return Err(Error::Unsupported(format!("file system options such as \"{option}\" on local volumes")));
+            }
+            None => {
+                warn!(option, volume = %target.display(), "skipping a mount option that local volumes do not support")
+            }
+        }
+    }
+    if flags == 0 {
+        return Ok(());
+    }
+    let present = rustix::fs::statvfs(target).map_err(at(target))?.f_flag;
+    let restrictions = [
+        (StatVfsMountFlags::RDONLY, MS_RDONLY),
+        (StatVfsMountFlags::NOEXEC, MS_NOEXEC),
+        (StatVfsMountFlags::NOSUID, MS_NOSUID),
+        (StatVfsMountFlags::NODEV, MS_NODEV),
+    ];
+    let kept = restrictions.into_iter().filter(|(reported, _)| present.contains(*reported));
+    let flags = kept.fold(flags, |flags, (_, flag)| flags | flag);
+    Ok(change(target, libc::MS_REMOUNT | libc::MS_BIND | flags)?)
+}
+
+pub fn is_read_only(path: &Path) -> io::Result<bool> {
+    Ok(rustix::fs::statvfs(path).map_err(at(path))?.f_flag.contains(StatVfsMountFlags::RDONLY))
+}
+
+pub fn is_mounted(path: &Path) -> io::Result<bool> {
+    let Some(path) = resolved(path)? else { return Ok(false) };
+    Ok(mounts_below(&path)?.contains(&path))
+}
+
+/// Unmounts everything at or below `path`. An error names a mount that remains.
+pub fn unmount_below(path: &Path) -> io::Result<()> {
+    let Some(path) = resolved(path)? else { return Ok(()) };
+    let mut mounts = mounts_below(&path)?;
+    while !mounts.is_empty() {
+        let is_inside = |inner: &Path, outer: &Path| inner != outer && inner.starts_with(outer);
+        let mut points = mounts.clone();
+        points.sort();
+        points.dedup();
+        let mut failure = None;
+        // A point is listed once for each mount that is stacked on it.
+        for point in mounts.iter().filter(|point| !points.iter().any(|outer| is_inside(point, outer))) {
+            let unmounted = if points.iter().any(|inner| is_inside(inner, point)) {
+                // Inner mounts may be copies of the host's, and unmounting a copy propagates to the original. Their
+                // paths also lead through the volume, which another pod may change. So the subtree is made private
+                // and detached as a whole.
+                change(point, libc::MS_PRIVATE | libc::MS_REC).and_then(|()| unmount(point, libc::MNT_DETACH))
+            } else {
+                unmount(point, 0)
+            };
+            failure = failure.or(unmounted.err());
+        }
+        let left = mounts_below(&path)?;
+        if left.len() >= mounts.len() {
+            let cause = failure.unwrap_or_else(|| at(&left[0])(io::Error::other("it is still mounted")));
+            return Err(io::Error::new(cause.kind(), format!("cannot unmount {cause}")));
+        }
+        mounts = left;
+    }
+    Ok(())
+}
+
+fn unmount(target: &Path, flags: c_int) -> io::Result<()> {
+    let path = c(target)?;
+    // SAFETY: the string ends with zero and lives until the call returns.
+    let done = unsafe { libc::umount2(path.as_ptr(), libc::UMOUNT_NOFOLLOW | flags) };
+    if done == 0 { Ok(()) } else { Err(at(target)(io::Error::last_os_error())) }
+}
+
+/// The path without links, as in the mount table, or `None` if its parent is missing. The path itself is not accessed,
+/// because it may be the mount of a server that is down.
+fn resolved(path: &Path) -> io::Result<Option<PathBuf>> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(None) };
+    match fs::canonicalize(parent) {
+        Ok(parent) => Ok(Some(parent.join(name))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(at(parent)(error)),
+    }
+}
+
+/// The mount points at and below a resolved path. The `procfs` crate is not used here: it fails on a table with a path
+/// that is not UTF-8, and leaves escapes in place.
+fn mounts_below(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let table = Path::new("/proc/self/mountinfo");
+    let table = fs::read(table).map_err(at(table))?;
+    let points = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
+    Ok(points.map(unescaped).filter(|point| point.starts_with(path)).collect())
+}
+
+/// The kernel writes spaces and the like as `\040`. The rest need not be UTF-8.
+fn unescaped(field: &[u8]) -> PathBuf {
+    let mut parts = field.split(|byte| *byte == b'\\');
+    let mut plain = parts.next().unwrap_or_default().to_vec();
+    for part in parts {
+        let code = part.get(..3).and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
+        plain.push(code.unwrap_or(b'\\'));
+        plain.extend(if code.is_some() { &part[3..] } else { part });
+    }
+    OsString::from_vec(plain).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_points_are_unescaped() {
+        assert_eq!(unescaped(b"/a\\040b\\134\xff").as_os_str().as_bytes(), b"/a b\\\xff");
+    }
+}

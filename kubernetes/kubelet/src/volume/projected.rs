@@ -1,0 +1,90 @@
+//! projected volumes, which combine ConfigMaps, Secrets, the downward API and service account tokens.
+
+use api_types::core::{Pod, ProjectedVolumeSource};
+
+use super::{
+    Error, Mounted, Request,
+    atomic_writer::{File, Payload},
+    config_map, downward_api,
+    files::{self, Content, KeySelection, Medium},
+    plugin::VolumePlugin,
+    secret,
+};
+
+impl VolumePlugin for ProjectedVolumeSource {
+    fn set_up(&self, request: &Request) -> Result<Mounted, Error> {
+        files::write(request, "projected", Medium::Memory, &payload(request.pod, self, request.content)?)
+    }
+}
+
+pub fn payload(pod: &Pod, volume: &ProjectedVolumeSource, content: &Content) -> Result<Payload, Error> {
+    let (mut payload, default_mode) = (Payload::new(), volume.default_mode);
+    let select = |name, items, optional| KeySelection { name, items, optional: optional == Some(true), default_mode };
+    for (index, source) in volume.sources.iter().enumerate() {
+        if let Some(source) = &source.config_map {
+            payload.extend(config_map::payload(&select(&source.name, &source.items, source.optional), content)?);
+        }
+        if let Some(source) = &source.secret {
+            payload.extend(secret::payload(&select(&source.name, &source.items, source.optional), content)?);
+        }
+        if let Some(source) = &source.downward_api {
+            payload.extend(downward_api::payload(pod, &source.items, default_mode, content)?);
+        }
+        if let Some(source) = &source.service_account_token {
+            let token = content.tokens.get(&index).map_or("", String::as_str);
+            let mode = if content.user.is_some() || content.has_group { Some(0o600) } else { default_mode };
+            payload
+                .insert(source.path.to_string(), File { owner: content.user, ..files::file(token.as_bytes(), mode) });
+        }
+        if source.cluster_trust_bundle.is_some() || source.pod_certificate.is_some() {
+            return Err(Error::Unsupported("projected sources clusterTrustBundle and podCertificate".into()));
+        }
+    }
+    Ok(payload)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::HashMap, sync::Arc};
+
+    use api_types::{
+        Json,
+        core::{ConfigMap, Volume},
+    };
+    use serde_json::json;
+
+    use super::*;
+    use crate::spec::{
+        downward_api::Context,
+        references::{References, Sources},
+    };
+
+    #[test]
+    fn the_default_service_account_volume_has_three_files() {
+        let mut sources = Sources::default();
+        let authority = ConfigMap::from_json(&json!({"data": {"ca.crt": "PEM", "more": "x"}})).unwrap();
+        sources.config_maps.insert("kube-root-ca.crt".into(), Some(Arc::new(authority)));
+        let tokens = HashMap::from([(0, "jwt".to_owned())]);
+        let facts = Context::default();
+        let content = Content { sources: &sources, tokens: &tokens, facts: &facts, user: None, has_group: false };
+        let pod = Pod::from_json(&json!({"metadata": {"namespace": "n"}})).unwrap();
+        let volume = json!({"name": "t", "projected": {"defaultMode": 420, "sources": [
+            {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},
+            {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+            {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}},
+        ]}});
+        let volume = Volume::from_json(&volume).unwrap();
+        let references = References::of_volume(&volume);
+        assert_eq!((references.config_maps, references.secrets), (vec!["kube-root-ca.crt"], vec![]));
+        let mut source = volume.projected.unwrap();
+        let files = payload(&pod, &source, &content).unwrap();
+        let texts: Vec<_> = files.iter().map(|(path, file)| (path.as_str(), file.data.as_slice(), file.mode)).collect();
+        let wanted: [(&str, &[u8], u32); 3] =
+            [("ca.crt", b"PEM", 0o644), ("namespace", b"n", 0o644), ("token", b"jwt", 0o644)];
+        assert_eq!(texts, wanted);
+
+        source.sources[1].config_map.as_mut().unwrap().items[0].key = "no".into();
+        let error = payload(&pod, &source, &content).unwrap_err();
+        assert_eq!(error.to_string(), "configmap references non-existent config key: no");
+    }
+}

@@ -1,0 +1,27 @@
+//! Removes a pod's volumes and its directory. Nothing is deleted while a mount is left.
+
+use std::io;
+
+use super::{Error, image, in_use, mounter};
+use crate::{Options, paths::pod_directory, runtime::Runtime, tree::remove_tree};
+
+/// Unmounts the pod's volumes and removes those that share its lifetime.
+pub async fn tear_down(options: &Options, runtime: &Runtime, uid: &str) -> Result<(), Error> {
+    let pod = pod_directory(options, uid);
+    let unmounted = pod.clone();
+    blocking(move || mounter::unmount_below(&unmounted)).await?;
+    image::release(options, runtime, uid).await?;
+    let directories = [in_use::MARKERS, "volume-subpaths", "volumes"];
+    Ok(blocking(move || directories.iter().try_for_each(|name| remove_tree(&pod.join(name)))).await?)
+}
+
+/// Removes the pod's directory, after [`tear_down`].
+pub fn forget(options: &Options, uid: &str) -> io::Result<()> {
+    let pod = pod_directory(options, uid);
+    mounter::unmount_below(&pod)?;
+    remove_tree(&pod)
+}
+
+async fn blocking(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
