@@ -51,11 +51,11 @@ pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
         let sandboxes = list_sandboxes(&runtime).await.map_err(failed)?;
         remove_sandboxes(&runtime, sandboxes).await.map_err(failed)?;
 
-        let uids = volume::left_behind(options);
+        let uids = volume::pod_uids_on_disk(options);
         let mut first_error = None;
         for uid in &uids {
             let torn_down = volume::tear_down(options, &runtime, uid).await.map_err(io::Error::other);
-            first_error = first_error.or(torn_down.and_then(|()| volume::forget(options, uid)).err());
+            first_error = first_error.or(torn_down.and_then(|()| volume::remove_pod_directory(options, uid)).err());
         }
         first_error.map_or(Ok(()), Err)?;
         // The kubelet may have used either cgroup driver.

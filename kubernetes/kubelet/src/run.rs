@@ -59,7 +59,7 @@ async fn outdated(options: &Options, runtime: &runtime::Runtime, addresses: &[Ip
     }
 }
 
-async fn run_parts(client: Client, mut options: Options, seen: &AtomicBool) -> Result<(), Error> {
+async fn run_parts(client: Client, mut options: Options, registered: &AtomicBool) -> Result<(), Error> {
     let endpoint = options.runtime_endpoint.clone();
     let runtime = runtime::Runtime::new(&endpoint)
         .and_then(|runtime| runtime.with_image_service(options.image_endpoint.as_deref()))
@@ -83,24 +83,24 @@ async fn run_parts(client: Client, mut options: Options, seen: &AtomicBool) -> R
     let events = EventRecorder::new(client.clone(), "kubelet", &options.node_name);
     events.record_for(node::reference(&options.node_name), Kind::Normal, "Starting", "Starting kubelet.");
 
-    let (health, healthy) = watch::channel(node::RuntimeState {
+    let (runtime_state_sender, runtime_state) = watch::channel(node::RuntimeState {
         runtime: None,
         network: Some("container runtime status check may not have completed yet".into()),
     });
-    let (network, network_error) = watch::channel(healthy.borrow().network.clone());
-    let (pressure, pressed) = watch::channel(Vec::new());
+    let (network, network_error) = watch::channel(runtime_state.borrow().network.clone());
+    let (pressure_sender, pressure) = watch::channel(Vec::new());
     let (shutdown, shutting_down) = watch::channel(false);
     let (terminations, termination_requests) = mpsc::channel(TERMINATION_QUEUE);
-    let (registered, known) = watch::channel(None);
-    let (present, exists) = watch::channel(None);
+    let (node_sender, cached_node) = watch::channel(None);
+    let (lease_owner_sender, lease_owner) = watch::channel(None);
     let sources = node::StatusSources {
         options: options.clone(),
         machine: machine.clone(),
         addresses: addresses.clone(),
         runtime: runtime.clone(),
         runtime_version: version.clone(),
-        runtime_state: healthy.clone(),
-        pressure: pressed.clone(),
+        runtime_state: runtime_state.clone(),
+        pressure: pressure.clone(),
         shutting_down: shutting_down.clone(),
         events: events.clone(),
     };
@@ -124,8 +124,8 @@ async fn run_parts(client: Client, mut options: Options, seen: &AtomicBool) -> R
         exclusive_volumes: host::ExclusiveVolumes::default(),
         image_pulls: Semaphore::new(options.pulls),
         network_error,
-        node: known.clone(),
-        pressure: pressed,
+        node: cached_node,
+        pressure,
         shutting_down,
         terminations,
         options,
@@ -133,28 +133,28 @@ async fn run_parts(client: Client, mut options: Options, seen: &AtomicBool) -> R
     let stats = StatsProvider::new(host.clone());
     let pods = Informer::start(client.clone(), selection);
 
-    let mut first = healthy.clone();
+    let mut first = runtime_state.clone();
     let follow_network = async {
-        let mut healthy = healthy.clone();
-        while healthy.changed().await.is_ok() {
-            network.send_replace(healthy.borrow().network.clone());
+        let mut runtime_state = runtime_state.clone();
+        while runtime_state.changed().await.is_ok() {
+            network.send_replace(runtime_state.borrow().network.clone());
         }
     };
     let sync_status = async {
         // Wait for the runtime's first health check, so that the node does not register as not ready by default.
         let _ = first.changed().await;
-        node::sync_status(client.clone(), sources, registered, present, seen).await;
+        node::sync_status(client.clone(), sources, node_sender, lease_owner_sender, registered).await;
     };
     let parts = async {
         tokio::join!(
-            node::monitor_runtime(runtime.clone(), health),
+            node::monitor_runtime(runtime.clone(), runtime_state_sender),
             follow_network,
             sync_status,
-            node::renew_lease(client.clone(), exists, host.options.lease_duration),
+            node::renew_lease(client.clone(), lease_owner, host.options.lease_duration),
             server::serve(host.clone(), stats.clone()),
             cgroup::reconcile(&host.cgroups, &host.options, &host.machine, &host.status_cache),
             log::rotate_logs(host.clone()),
-            eviction::run(host.clone(), stats.clone(), pressure),
+            eviction::run(host.clone(), stats.clone(), pressure_sender),
             shutdown::run(host.clone(), shutdown),
             pod::run(host.clone(), pods, termination_requests),
         )

@@ -1,4 +1,4 @@
-//! A kubelet with a real containerd and no API server at all: static pods do not need one. Then [`pods`].
+//! A kubelet with a real containerd: first with a static pod and no API server, then with the cases in [`pods`].
 
 mod pods;
 
@@ -20,19 +20,19 @@ use test_machine::image;
 use tokio_util::sync::CancellationToken;
 use tower::util::BoxCloneSyncService;
 
-/// What nobody should have to wait longer for, on a machine that does other things too.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The limit for every wait. It is generous, because the machine may be under load.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Node {
     options: Options,
-    /// Of the kubelet's own server.
+    /// A client for the kubelet's own server.
     client: Client,
     stop: CancellationToken,
     running: tokio::task::JoinHandle<Result<(), kubelet::Error>>,
 }
 
 impl Node {
-    fn start(folder: &Path) -> Self {
+    fn start(root: &Path) -> Self {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.subject_alt_names.push(SanType::IpAddress([127, 0, 0, 1].into()));
         let key = KeyPair::generate().unwrap();
@@ -41,10 +41,10 @@ impl Node {
         let options = Options {
             node_name: "test".into(),
             node_ips: vec![free.ip()],
-            root_dir: folder.join("kubelet"),
-            pod_logs_dir: folder.join("logs"),
-            container_logs_dir: folder.join("containers"),
-            manifest_dir: Some(folder.join("manifests")),
+            root_dir: root.join("kubelet"),
+            pod_logs_dir: root.join("logs"),
+            container_logs_dir: root.join("containers"),
+            manifest_dir: Some(root.join("manifests")),
             server_identity: Some((certificate.clone(), key.serialize_pem().into_bytes())),
             address: free.ip(),
             port: free.port(),
@@ -53,7 +53,7 @@ impl Node {
             access_review: false,
             ..Options::default()
         };
-        fs::create_dir_all(folder.join("manifests")).unwrap();
+        fs::create_dir_all(root.join("manifests")).unwrap();
         let trust = Trust { authorities: Some(certificate), identity: None };
         let client = Client::connect(&format!("https://{free}"), &trust, None).unwrap();
         let (running, stop) = Self::run(&options);
@@ -61,21 +61,21 @@ impl Node {
     }
 
     fn run(options: &Options) -> (tokio::task::JoinHandle<Result<(), kubelet::Error>>, CancellationToken) {
-        let nobody = tower::service_fn(|_: Request<Body>| async { Err::<Response<Body>, _>(BoxError::from("away")) });
-        let (client, stop) = (Client::over(BoxCloneSyncService::new(nobody)), CancellationToken::new());
+        let down = tower::service_fn(|_: Request<Body>| async { Err::<Response<Body>, _>(BoxError::from("away")) });
+        let (client, stop) = (Client::over(BoxCloneSyncService::new(down)), CancellationToken::new());
         (tokio::spawn(kubelet::run(client, options.clone(), stop.clone())), stop)
     }
 
-    /// Another kubelet takes the place of this one.
+    /// Stops the kubelet and starts a new one with the same options.
     async fn restart(&mut self) {
         self.stop.cancel();
         (&mut self.running).await.unwrap().unwrap();
         (self.running, self.stop) = Self::run(&self.options);
     }
 
-    /// The pods, once they are as wanted.
+    /// Polls `/pods` until the list satisfies `wanted`.
     async fn pods(&self, wanted: impl Fn(&[Object]) -> bool) -> Vec<Object> {
-        let look = async {
+        let poll = async {
             loop {
                 if let Ok(list) = self.client.ask(Method::GET, "/pods", None).await
                     && wanted(list.items("/items"))
@@ -85,12 +85,12 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, look).await.expect("the pods never became so")
+        tokio::time::timeout(TIMEOUT, poll).await.expect("timed out waiting for the pods")
     }
 
     async fn text(&self, path: &str) -> String {
-        let answer = self.client.send(Request::get(path).body(body("")).unwrap()).await.unwrap();
-        String::from_utf8(answer.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
+        let response = self.client.send(Request::get(path).body(body("")).unwrap()).await.unwrap();
+        String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
     }
 }
 
@@ -109,13 +109,13 @@ fn main() {
         containerd.kill().expect("it runs");
         containerd.wait().expect("it ends");
     });
-    println!("a kubelet alone: ok");
+    println!("containers: ok");
 }
 
 async fn a_static_pod_lives_and_ends_with_its_manifest() {
-    let folder = Path::new("/run/node");
-    let mut node = Node::start(folder);
-    let manifest = folder.join("manifests/web.yaml");
+    let root = Path::new("/run/node");
+    let mut node = Node::start(root);
+    let manifest = root.join("manifests/web.yaml");
     let text = "\
 kind: Pod
 apiVersion: v1
@@ -135,7 +135,7 @@ spec:
     assert_eq!(node.text("/containerLogs/default/web-test/c").await, "hello\n");
     let id = |pod: &Object| pod.text("/status/containerStatuses/0/containerID").to_owned();
 
-    // The next kubelet goes on with the same container.
+    // A restarted kubelet takes over the running container.
     node.restart().await;
     assert_eq!(id(&node.pods(ready).await[0]), id(&first));
 
@@ -146,15 +146,15 @@ spec:
     assert_eq!(node.text("/containerLogs/default/web-test/c").await, "again\n");
 
     // A manifest that is moved away and back restarts its pod, also if the old one is still stopping.
-    fs::rename(&manifest, folder.join("away")).unwrap();
+    fs::rename(&manifest, root.join("away")).unwrap();
     node.pods(|pods| pods.iter().all(ObjectExt::is_deleted)).await;
-    fs::rename(folder.join("away"), &manifest).unwrap();
+    fs::rename(root.join("away"), &manifest).unwrap();
     node.pods(|pods| ready(pods) && id(&pods[0]) != id(&second)).await;
 
     fs::remove_file(&manifest).unwrap();
     node.pods(<[Object]>::is_empty).await;
-    let left = fs::read_dir(folder.join("kubelet/pods")).unwrap().count();
-    assert_eq!((left, fs::read_dir(folder.join("logs")).unwrap().count()), (0, 0));
+    let left = fs::read_dir(root.join("kubelet/pods")).unwrap().count();
+    assert_eq!((left, fs::read_dir(root.join("logs")).unwrap().count()), (0, 0));
     node.stop.cancel();
     node.running.await.unwrap().unwrap();
 }

@@ -81,7 +81,7 @@ impl Cgroups {
     }
 
     /// The path of the pod's cgroup, relative to the root.
-    pub fn of_pod(&self, pod: &Pod) -> String {
+    pub fn pod_path(&self, pod: &Pod) -> String {
         let own = format!("pod{}", pod.uid());
         match class(pod) {
             "" => self.path(&[&own]),
@@ -90,8 +90,8 @@ impl Cgroups {
     }
 
     /// The pod's cgroup in the form that the runtime takes as `cgroup_parent`.
-    pub fn name(&self, pod: &Pod) -> String {
-        let path = self.of_pod(pod);
+    pub fn cgroup_parent(&self, pod: &Pod) -> String {
+        let path = self.pod_path(pod);
         if self.systemd.is_some() { path.rsplit('/').next().unwrap_or_default().to_owned() } else { format!("/{path}") }
     }
 
@@ -115,7 +115,7 @@ impl Cgroups {
 
     /// Sets the limits of a pod whose cgroup an earlier kubelet created. It does so only once.
     fn adopt(&self, pod: &Pod, processes: Option<i64>) -> io::Result<()> {
-        let (path, mut applied) = (self.of_pod(pod), self.applied.lock());
+        let (path, mut applied) = (self.pod_path(pod), self.applied.lock());
         if applied.contains_key(&path) || !self.exists(&path) {
             return Ok(());
         }
@@ -135,7 +135,7 @@ impl Cgroups {
     }
 
     pub fn set_limits(&self, pod: &Pod, limits: &Limits) -> io::Result<()> {
-        self.set(&self.of_pod(pod), limits)
+        self.set(&self.pod_path(pod), limits)
     }
 
     /// Creates the cgroup if it is missing, and sets the limits that differ.
@@ -314,11 +314,11 @@ mod tests {
     fn each_driver_has_its_names() {
         let pod = Pod::from_json(&json!({"metadata": {"uid": "a-b"}, "status": {"qosClass": "BestEffort"}})).unwrap();
         let plain = cgroups(Path::new("/"), true, false);
-        assert_eq!(plain.name(&pod), "/kubepods/besteffort/poda-b");
+        assert_eq!(plain.cgroup_parent(&pod), "/kubepods/besteffort/poda-b");
         let systemd = cgroups(Path::new("/"), true, true);
-        assert_eq!(systemd.name(&pod), "kubepods-besteffort-poda_b.slice");
+        assert_eq!(systemd.cgroup_parent(&pod), "kubepods-besteffort-poda_b.slice");
         let path = "kubepods.slice/kubepods-besteffort.slice/kubepods-besteffort-poda_b.slice";
-        assert_eq!(systemd.of_pod(&pod), path);
+        assert_eq!(systemd.pod_path(&pod), path);
     }
 
     #[test]

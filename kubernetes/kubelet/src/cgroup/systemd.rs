@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(property(POD, "MemoryMax"), Value::U64(INFINITY));
 
         // Stopping a slice would kill its processes.
-        let processes = root.path().join(cgroups.of_pod(&pod("0"))).join("cgroup.procs");
+        let processes = root.path().join(cgroups.pod_path(&pod("0"))).join("cgroup.procs");
         fs::write(&processes, "12\n").unwrap();
         assert_eq!(cgroups.remove_pod(&pod("0")).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
         assert!(units.lock().contains_key(POD));
@@ -274,7 +274,7 @@ mod tests {
         cgroups.adopt(&pod("100Mi"), None).unwrap();
         assert!(units.lock().is_empty(), "a pod without a cgroup gets none");
 
-        fs::create_dir_all(root.path().join(cgroups.of_pod(&pod("100Mi")))).unwrap();
+        fs::create_dir_all(root.path().join(cgroups.pod_path(&pod("100Mi")))).unwrap();
         units.lock().insert(POD.into(), BTreeMap::new());
         cgroups.adopt(&pod("100Mi"), None).unwrap();
         // From then on the pod's worker decides.

@@ -77,7 +77,7 @@ impl Cgroups {
     }
 
     /// The path of the cgroup that the runtime has created for a container below its pod's.
-    pub fn of_container(&self, pod: &str, id: &str) -> Option<String> {
+    pub fn container_path(&self, pod: &str, id: &str) -> Option<String> {
         let tree = if self.unified { self.root.clone() } else { self.root.join("memory") };
         let names =
             [id.to_owned(), format!("cri-containerd-{id}.scope"), format!("crio-{id}"), format!("crio-{id}.scope")];

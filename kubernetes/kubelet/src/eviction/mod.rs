@@ -117,7 +117,7 @@ async fn evict(host: &Host, usage: &PodUsage, termination: Termination, signal: 
     let pod = &*usage.pod;
     info!(pod = pod.name(), namespace = pod.namespace(), why = termination.message, "evicting a pod");
     host.events.record(pod, Kind::Warning, "Evicted", termination.message.clone());
-    host.metrics.evicted(signal);
+    host.metrics.record_eviction(signal);
     if host.terminations.send((pod.uid().to_owned(), termination)).await.is_ok() {
         // The sandbox of an evicted pod is removed last, after its volumes, logs and containers.
         let cleaned_up = async {

@@ -20,8 +20,8 @@ use crate::{
     cgroup::Cgroups,
     metrics::Metrics,
     node::{
+        default_labels,
         machine::{Disk, Machine, disk},
-        own_labels,
     },
     objects::ObjectCache,
     options::Options,
@@ -82,7 +82,7 @@ impl Host {
         self.node.borrow().clone().unwrap_or_else(|| {
             let mut node = Node { metadata: ObjectMeta::named("", &self.options.node_name), ..Node::default() };
             node.metadata.labels.extend(&self.options.node_labels);
-            node.metadata.labels.extend(own_labels(&self.options));
+            node.metadata.labels.extend(default_labels(&self.options));
             let allocatable = [
                 ("cpu", format!("{}m", self.allocatable.cpu)),
                 ("memory", self.allocatable.memory.to_string()),

@@ -50,7 +50,7 @@ impl Metrics {
     }
 
     /// Records a probe. `passed` is `None` if the result is unknown.
-    pub fn probed(&self, pod: &Pod, container: &str, kind: &str, passed: Option<bool>, took: Duration) {
+    pub fn record_probe(&self, pod: &Pod, container: &str, kind: &str, passed: Option<bool>, took: Duration) {
         let result = match passed {
             Some(true) => SUCCESSFUL,
             Some(false) => FAILED,
@@ -62,7 +62,7 @@ impl Metrics {
     }
 
     /// Removes the series of a pod that is gone.
-    pub fn forget(&self, pod: &Pod) {
+    pub fn remove_pod(&self, pod: &Pod) {
         let (name, namespace) = (pod.name(), pod.namespace());
         for (_, container) in spec::containers(pod) {
             let container = container.name.as_str();
@@ -75,11 +75,11 @@ impl Metrics {
         }
     }
 
-    pub fn started(&self, took: Duration) {
+    pub fn record_pod_start(&self, took: Duration) {
         self.start_seconds.with_label_values::<&str>(&[]).observe(took.as_secs_f64());
     }
 
-    pub fn evicted(&self, signal: &str) {
+    pub fn record_eviction(&self, signal: &str) {
         self.evictions.with_label_values(&[signal]).inc();
     }
 

@@ -65,7 +65,7 @@ fn architecture() -> &'static str {
 }
 
 /// The labels that the kubelet keeps on its node.
-pub fn own_labels(options: &Options) -> Vec<(&'static str, &str)> {
+pub fn default_labels(options: &Options) -> Vec<(&'static str, &str)> {
     let arch = architecture();
     vec![
         ("beta.kubernetes.io/arch", arch),
@@ -83,7 +83,7 @@ impl StatusSources {
         let mut node = Node::default();
         node.metadata.name = options.node_name.as_str().into();
         node.metadata.labels.extend(options.node_labels.iter().map(|(key, value)| (key.as_str(), value.as_str())));
-        node.metadata.labels.extend(own_labels(options));
+        node.metadata.labels.extend(default_labels(options));
         node.metadata.annotations.insert(CONTROLLER_MANAGED_ATTACH, "true");
         node.spec.provider_id = options.provider_id.as_str().into();
         node.spec.taints = options.node_taints.iter().map(Taint::from_json).collect::<Result<_, _>>()?;

@@ -16,7 +16,7 @@ use api_types::{
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::{StatusSources, own_labels, reference, status::CONTROLLER_MANAGED_ATTACH};
+use super::{StatusSources, default_labels, reference, status::CONTROLLER_MANAGED_ATTACH};
 use crate::time::Time;
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
@@ -125,7 +125,7 @@ async fn sync_once(
 /// Restores the labels and annotations that the kubelet owns.
 async fn reconcile_metadata(client: &Client, sources: &StatusSources, node: Node) -> Result<Node, Error> {
     let mut wanted = node.clone();
-    wanted.metadata.labels.extend(own_labels(&sources.options));
+    wanted.metadata.labels.extend(default_labels(&sources.options));
     wanted.metadata.annotations.insert(CONTROLLER_MANAGED_ATTACH, "true");
     if let Ok(Some(image)) = sources.runtime.sandbox_image().await {
         wanted.metadata.annotations.insert(SANDBOX_IMAGE, image);

@@ -75,7 +75,7 @@ pub async fn remove_from_runtime(host: &Host, observed: &Observed) -> bool {
 /// Removes a terminated pod from the runtime, and its directory. The pod manager's housekeeping retries what fails.
 pub async fn remove_pod(host: &Host, uid: &str, observed: &Observed) {
     remove_from_runtime(host, observed).await;
-    if let Err(error) = volume::forget(&host.options, uid) {
+    if let Err(error) = volume::remove_pod_directory(&host.options, uid) {
         warn!(%error, uid, "cannot remove the pod's directory");
     }
 }

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     host::Host,
-    runtime::{Events, labels},
+    runtime::{PlegEvent, labels},
     spec,
     termination::{Termination, TerminationRequest},
     volume,
@@ -107,8 +107,8 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
                     }
                 }
                 Some(event) = pleg_events.recv() => match event {
-                    Events::Pod(uid) => manager.wake(&uid),
-                    Events::All => manager.wake_all(),
+                    PlegEvent::Pod(uid) => manager.wake(&uid),
+                    PlegEvent::Relist => manager.wake_all(),
                 },
                 Some(result) = manager.tasks.join_next() => match result {
                     Ok(uid) => manager.on_worker_finished(&uid),
@@ -242,7 +242,7 @@ impl PodManager {
             return;
         };
         let known = self.known_uids();
-        let on_disk = volume::left_behind(&self.host.options);
+        let on_disk = volume::pod_uids_on_disk(&self.host.options);
         let in_runtime = sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(labels::POD_UID));
         if in_runtime.chain(&on_disk).any(|uid| !known.contains(uid)) {
             self.terminate_orphans().await;

@@ -39,7 +39,7 @@ pub async fn find(host: &Host, known: &HashSet<String>) -> Vec<Pod> {
             found.insert(uid, restore_pod(&sandbox, &containers));
         }
     }
-    for uid in volume::left_behind(&host.options) {
+    for uid in volume::pod_uids_on_disk(&host.options) {
         if !known.contains(&uid) && !found.contains_key(&uid) {
             clean_up(host, &uid).await;
         }

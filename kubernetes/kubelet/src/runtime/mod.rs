@@ -24,7 +24,7 @@ mod containerd {
 
 use cri::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
 pub use observer::Observer;
-pub use pleg::Events;
+pub use pleg::PlegEvent;
 pub use rpc_error::{RpcError, rpc_text};
 pub use settings::{RuntimeSettings, runtime_settings};
 

@@ -25,10 +25,10 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the pod manager has to sync.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Events {
+pub enum PlegEvent {
     Pod(String),
     /// All pods, because events may have been missed.
-    All,
+    Relist,
 }
 
 impl Runtime {
@@ -36,7 +36,7 @@ impl Runtime {
     ///
     /// containerd has always had events of its own, CRI's came later, and other runtimes may have neither. They are
     /// tried in this order.
-    pub fn events(&self) -> mpsc::Receiver<Events> {
+    pub fn events(&self) -> mpsc::Receiver<PlegEvent> {
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let runtime = self.clone();
         tokio::spawn(async move {
@@ -49,7 +49,7 @@ impl Runtime {
         receiver
     }
 
-    async fn follow(&self, sender: &mpsc::Sender<Events>) {
+    async fn follow(&self, sender: &mpsc::Sender<PlegEvent>) {
         let mut logged = false;
         loop {
             let wait = match self.follow_once(sender).await {
@@ -66,11 +66,11 @@ impl Runtime {
                 }
             };
             tokio::time::sleep(wait).await;
-            let _ = sender.send(Events::All).await;
+            let _ = sender.send(PlegEvent::Relist).await;
         }
     }
 
-    async fn follow_once(&self, sender: &mpsc::Sender<Events>) -> Result<(), Status> {
+    async fn follow_once(&self, sender: &mpsc::Sender<PlegEvent>) -> Result<(), Status> {
         let filters = vec!["namespace==k8s.io,topic==\"/tasks/exit\"".into()];
         let follow = async {
             match EventsClient::new(self.channel.clone()).subscribe(SubscribeRequest { filters }).await {
@@ -86,7 +86,7 @@ impl Runtime {
         // relist finds what exited while the runtime was restarting.
         let relist = async {
             tokio::time::sleep(RELIST_PERIOD).await;
-            while sender.send(Events::All).await.is_ok() {
+            while sender.send(PlegEvent::Relist).await.is_ok() {
                 tokio::time::sleep(EVENTED_RELIST_PERIOD).await;
             }
         };
@@ -99,7 +99,7 @@ impl Runtime {
     async fn forward_containerd_events(
         &self,
         mut events: Streaming<Envelope>,
-        out: &mpsc::Sender<Events>,
+        out: &mpsc::Sender<PlegEvent>,
     ) -> Result<(), Status> {
         while let Some(event) = events.message().await? {
             let exit = event.event.and_then(|event| {
@@ -110,7 +110,7 @@ impl Runtime {
             let (runtime, out) = (self.clone(), out.clone());
             tokio::spawn(async move {
                 if let Some(uid) = runtime.wait_for_exit(&exit.container_id).await {
-                    let _ = out.send(Events::Pod(uid)).await;
+                    let _ = out.send(PlegEvent::Pod(uid)).await;
                 }
             });
         }
@@ -143,11 +143,11 @@ impl Runtime {
 
 async fn forward_cri_events(
     mut events: Streaming<cri::ContainerEventResponse>,
-    out: &mpsc::Sender<Events>,
+    out: &mpsc::Sender<PlegEvent>,
 ) -> Result<(), Status> {
     while let Some(event) = events.message().await? {
         let metadata = event.pod_sandbox_status.and_then(|sandbox| sandbox.metadata);
-        let _ = out.send(metadata.map_or(Events::All, |metadata| Events::Pod(metadata.uid))).await;
+        let _ = out.send(metadata.map_or(PlegEvent::Relist, |metadata| PlegEvent::Pod(metadata.uid))).await;
     }
     Ok(())
 }

@@ -107,12 +107,12 @@ impl StatsProvider {
 
     fn pod_usage(&self, pod: Arc<Pod>, time: Time) -> Option<PodUsage> {
         let cgroups = &self.host.cgroups;
-        let pod_path = cgroups.of_pod(&pod);
+        let pod_path = cgroups.pod_path(&pod);
         let usage = cgroups.usage(&pod_path).ok()?;
         let containers = spec::container_statuses(&pod).filter_map(|status| {
             let running = status.state.running.as_ref()?;
             let id = status.container_id.split_once("://")?.1;
-            let path = cgroups.of_container(&pod_path, id)?;
+            let path = cgroups.container_path(&pod_path, id)?;
             let (usage, cgroup) = (cgroups.usage(&path).ok()?, format!("/{path}"));
             Some(ContainerUsage {
                 name: status.name.clone(),

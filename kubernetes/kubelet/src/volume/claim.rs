@@ -33,7 +33,7 @@ pub struct Persistent {
 }
 
 impl Persistent {
-    pub fn is_for_one_pod(&self) -> bool {
+    pub fn is_read_write_once_pod(&self) -> bool {
         self.spec.access_modes.contains(&PersistentVolumeAccessMode::ReadWriteOncePod)
     }
 }

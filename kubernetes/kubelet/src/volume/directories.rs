@@ -93,7 +93,7 @@ pub fn has_started(options: &Options, uid: &str) -> bool {
 }
 
 /// The uids of the pods that have a directory on the node.
-pub fn left_behind(options: &Options) -> HashSet<String> {
+pub fn pod_uids_on_disk(options: &Options) -> HashSet<String> {
     let pods = entries(&options.root_dir.join("pods")).filter(is_pod_directory);
     pods.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }

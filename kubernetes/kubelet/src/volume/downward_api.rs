@@ -26,8 +26,8 @@ pub(super) fn payload(
     let mut payload = Payload::new();
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
-            (Some(selector), _) => field(pod, &selector.field_path, content.facts)?,
-            (None, Some(selector)) => resource(pod, None, selector, content.facts)?,
+            (Some(selector), _) => field(pod, &selector.field_path, content.context)?,
+            (None, Some(selector)) => resource(pod, None, selector, content.context)?,
             (None, None) => String::new(),
         };
         payload.insert(item.path.to_string(), files::file(text.as_bytes(), item.mode.or(default_mode)));

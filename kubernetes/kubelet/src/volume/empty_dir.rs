@@ -18,7 +18,7 @@ impl VolumePlugin for EmptyDirVolumeSource {
             let limits = [
                 self.size_limit.as_ref().map(|limit| limit.value()),
                 resources::cgroup_limits(request.pod).memory,
-                Some(request.content.facts.allocatable.memory),
+                Some(request.content.context.allocatable.memory),
             ];
             mounter::mount_tmpfs(&path, limits.into_iter().flatten().filter(|limit| *limit > 0).min())?;
             is_new = true;

@@ -21,7 +21,7 @@ pub struct Content<'a> {
     pub sources: &'a Sources,
     /// Service account tokens by the index of their source in a projected volume.
     pub tokens: &'a HashMap<usize, String>,
-    pub facts: &'a Context,
+    pub context: &'a Context,
     /// The user that all containers run as, if they share one.
     pub user: Option<u32>,
     /// Whether the pod has an `fsGroup`.

@@ -30,7 +30,7 @@ pub fn register(request: &Request, path: &Path, set_group: bool) -> Result<(), E
 }
 
 fn has_other_user(request: &Request) -> bool {
-    let mut others = directories::left_behind(request.options).into_iter().filter(|uid| uid != request.pod.uid());
+    let mut others = directories::pod_uids_on_disk(request.options).into_iter().filter(|uid| uid != request.pod.uid());
     others.any(|uid| marker(request, &uid).exists())
 }
 

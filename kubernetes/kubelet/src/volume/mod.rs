@@ -34,9 +34,9 @@ mod teardown;
 #[cfg(test)]
 mod tests;
 
-pub use directories::left_behind;
+pub use directories::pod_uids_on_disk;
 pub use error::Error;
-pub use plugin::{Mounted, Request, Volumes, check_source, mount};
+pub use plugin::{Mounted, Request, Volumes, check_source, set_up};
 #[cfg(test)]
 pub use projected::payload as projected_payload;
-pub use teardown::{forget, tear_down};
+pub use teardown::{remove_pod_directory, tear_down};

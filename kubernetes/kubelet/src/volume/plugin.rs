@@ -96,7 +96,7 @@ impl Request<'_> {
 }
 
 /// Sets up one volume, or brings it up to date. Image volumes go through [`super::image`] instead.
-pub fn mount(request: &Request) -> Result<Mounted, Error> {
+pub fn set_up(request: &Request) -> Result<Mounted, Error> {
     let mut mounted = find_plugin(request).ok_or(Error::NoSource)?.set_up(request)?;
     if let Some(persistent) = request.persistent {
         mounted.read_only |= persistent.read_only;

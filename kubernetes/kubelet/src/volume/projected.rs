@@ -65,8 +65,8 @@ mod tests {
         let authority = ConfigMap::from_json(&json!({"data": {"ca.crt": "PEM", "more": "x"}})).unwrap();
         sources.config_maps.insert("kube-root-ca.crt".into(), Some(Arc::new(authority)));
         let tokens = HashMap::from([(0, "jwt".to_owned())]);
-        let facts = Context::default();
-        let content = Content { sources: &sources, tokens: &tokens, facts: &facts, user: None, has_group: false };
+        let context = Context::default();
+        let content = Content { sources: &sources, tokens: &tokens, context: &context, user: None, has_group: false };
         let pod = Pod::from_json(&json!({"metadata": {"namespace": "n"}})).unwrap();
         let volume = json!({"name": "t", "projected": {"defaultMode": 420, "sources": [
             {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},

@@ -28,7 +28,7 @@ use crate::{
 
 /// The path that a volume mount selects, which is empty for the whole volume. A variable without a value is an error,
 /// because omitting it would show the container more of the volume than intended.
-pub fn of_mount(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<String, Error> {
+pub fn resolve(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<String, Error> {
     let missing = RefCell::new(BTreeSet::new());
     let value = |name: &str| {
         let value = variables.get(name).map(String::as_str).filter(|value| !value.is_empty());
@@ -140,7 +140,7 @@ mod tests {
         );
         let path = |expression: &str| {
             let mount = VolumeMount { sub_path_expr: expression.into(), ..VolumeMount::default() };
-            of_mount(&mount, &variables).map_err(|error| error.to_string())
+            resolve(&mount, &variables).map_err(|error| error.to_string())
         };
         assert_eq!(path("x/$(A)/$$(B)").unwrap(), "x/a/$(B)");
         assert_eq!(path("$(EMPTY)").unwrap_err(), "missing value for EMPTY");

@@ -16,7 +16,7 @@ pub async fn tear_down(options: &Options, runtime: &Runtime, uid: &str) -> Resul
 }
 
 /// Removes the pod's directory, after [`tear_down`].
-pub fn forget(options: &Options, uid: &str) -> io::Result<()> {
+pub fn remove_pod_directory(options: &Options, uid: &str) -> io::Result<()> {
     let pod = pod_directory(options, uid);
     mounter::unmount_below(&pod)?;
     remove_tree(&pod)

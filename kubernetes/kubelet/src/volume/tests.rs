@@ -71,8 +71,8 @@ fn every_field_of_a_persistent_volume_is_handled_or_rejected_by_name() {
 #[test]
 fn every_projected_source_is_handled_or_rejected_by_name() {
     let handled = set("configMap downwardAPI secret serviceAccountToken");
-    let (sources, tokens, facts) = (Sources::default(), HashMap::new(), Context::default());
-    let content = Content { sources: &sources, tokens: &tokens, facts: &facts, user: None, has_group: false };
+    let (sources, tokens, context) = (Sources::default(), HashMap::new(), Context::default());
+    let content = Content { sources: &sources, tokens: &tokens, context: &context, user: None, has_group: false };
     for field in fields("VolumeProjection") {
         let source = ProjectedVolumeSource::from_json(&json!({"sources": [{&field: {"optional": true}}]})).unwrap();
         let rejection = projected::payload(&Pod::default(), &source, &content).err().map(|error| error.to_string());

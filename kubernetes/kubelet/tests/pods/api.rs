@@ -1,4 +1,4 @@
-//! As much of an API server as a kubelet needs: objects by path, a watch of pods, and status patches.
+//! A fake API server with what a kubelet needs: objects by path, watches, and status patches.
 
 use std::{collections::HashMap, sync::Arc};
 

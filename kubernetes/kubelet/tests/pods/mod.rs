@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use api::Api;
 
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const ROOT: &str = "/run/pods";
 const FIRST: &str = "/status/containerStatuses/0";
 
@@ -87,7 +87,7 @@ fn create(api: &Api, name: &str, mut spec: Object) {
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let end = tokio::time::Instant::now() + TIMEOUT;
     while !holds() {
         assert!(tokio::time::Instant::now() < end, "timed out: {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -95,7 +95,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 }
 
 async fn pod(api: &Api, name: &str, wanted: impl Fn(&Object) -> bool) -> Object {
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let end = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let pod = api.get("pods", name).unwrap();
         if wanted(&pod) {
@@ -275,7 +275,7 @@ async fn a_container_waits_at_the_network_gate(
     mut arrivals: tokio::sync::mpsc::UnboundedReceiver<(Vec<String>, tokio::sync::oneshot::Sender<()>)>,
 ) {
     create(api, "gated", json!({"hostNetwork": false}));
-    let (addresses, open) = tokio::time::timeout(PATIENCE, arrivals.recv()).await.unwrap().unwrap();
+    let (addresses, open) = tokio::time::timeout(TIMEOUT, arrivals.recv()).await.unwrap().unwrap();
     assert_eq!(in_runtime("gated", "container"), [""; 0]);
     drop((open, arrivals));
     let running = pod(api, "gated", |pod| pod["status"]["phase"] == "Running").await;

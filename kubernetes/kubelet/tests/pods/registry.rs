@@ -1,4 +1,4 @@
-//! A registry that wants a password. Each repository has an image of its own, made of the test image's layer.
+//! A registry that requires a password. Each repository has an image of its own, made of the test image's layer.
 
 use std::{convert::Infallible, fs};
 
@@ -40,7 +40,7 @@ fn digest(text: &str) -> String {
     Sha256::digest(text).iter().fold("sha256:".to_owned(), |hex, byte| format!("{hex}{byte:02x}"))
 }
 
-/// containerd has the layer already, so the only blob that it asks for is the configuration.
+/// containerd has the layer already, so the only blob that it requests is the configuration.
 fn serve(request: &Request<Incoming>, layer: &serde_json::Value) -> Response<Full<Bytes>> {
     if request.headers().get(header::AUTHORIZATION).is_none_or(|given| *given != format!("Basic {AUTH}")) {
         let challenge = Response::builder().status(401).header(header::WWW_AUTHENTICATE, "Basic realm=\"test\"");

@@ -35,7 +35,7 @@ pub fn of_container(
     for (index, mount) in container.volume_mounts.iter().enumerate() {
         let missing = || Error::MissingVolume { volume: mount.name.clone(), container: container.name.clone() };
         let mounted = volumes.get(mount.name.as_str()).ok_or_else(missing)?;
-        let sub_path = subpath::of_mount(mount, variables)?;
+        let sub_path = subpath::resolve(mount, variables)?;
         let source = if sub_path.is_empty() || mounted.image.is_some() {
             mounted.path.clone()
         } else {

@@ -22,7 +22,7 @@ use crate::{
 /// A container's resources, with this node's settings and kernel features.
 pub fn on_node(host: &Host, pod: &Pod, container: &Container) -> cri::LinuxContainerResources {
     let mut resources = of_container(pod, container, host.machine.memory);
-    resources.unified = memory_controls(&Path::new("/sys/fs/cgroup").join(host.cgroups.of_pod(pod)));
+    resources.unified = memory_controls(&Path::new("/sys/fs/cgroup").join(host.cgroups.pod_path(pod)));
     let swap = || swap_share(pod, container, host.machine.memory, machine::swap_capacity());
     apply_options(&mut resources, &host.options, swap);
     resources

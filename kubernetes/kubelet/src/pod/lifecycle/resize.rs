@@ -150,10 +150,10 @@ async fn actuate(
 ) -> Result<(), Error> {
     let running =
         |container: &Container| observed.latest(&container.name).filter(|latest| latest.state == RuntimeState::Running);
-    let pod_cgroup = host.cgroups.of_pod(pod);
+    let pod_cgroup = host.cgroups.pod_path(pod);
     for container in changed {
         // A limit below the usage would cause an OOM kill.
-        let cgroup = running(container).and_then(|latest| host.cgroups.of_container(&pod_cgroup, &latest.id));
+        let cgroup = running(container).and_then(|latest| host.cgroups.container_path(&pod_cgroup, &latest.id));
         let usage = cgroup.and_then(|cgroup| host.cgroups.usage(&cgroup).ok()).map_or(0, |usage| usage.memory);
         let limit = resources::amount(&container.resources.limits, "memory").unwrap_or(0);
         if limit > 0 && i64::try_from(usage).unwrap_or(i64::MAX) > limit {

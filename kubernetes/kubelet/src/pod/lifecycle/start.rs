@@ -69,7 +69,7 @@ fn sandbox_config(host: &Host, pod: &Pod, attempt: u32) -> Result<cri::PodSandbo
         host.events.record(pod, Kind::Warning, reason, message);
     }
     let users = user_namespace::of_pod(&host.options, pod)?;
-    Ok(cri_config::sandbox(pod, attempt, dns, host.cgroups.name(pod), users.as_ref(), &host.options)?)
+    Ok(cri_config::sandbox(pod, attempt, dns, host.cgroups.cgroup_parent(pod), users.as_ref(), &host.options)?)
 }
 
 pub async fn sandbox(host: &Host, pod: &Pod, attempt: u32) -> Result<(), SyncError> {

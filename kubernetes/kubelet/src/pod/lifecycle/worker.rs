@@ -108,7 +108,7 @@ impl Worker {
             if status.phase == PodPhase::Running
                 && let Some(created) = self.created.take()
             {
-                self.host.metrics.started(now.since(created));
+                self.host.metrics.record_pod_start(now.since(created));
             }
             let delayed_until = monitor.publish(&pod, &observed, status, now);
             // The phase may have just become terminal.
@@ -315,7 +315,7 @@ impl Worker {
         gc::remove_pod(&self.host, pod.uid(), observed).await;
         self.host.status_cache.remove(pod.uid());
         self.host.update_qos_cgroups();
-        self.host.metrics.forget(pod);
+        self.host.metrics.remove_pod(pod);
         gc::remove_logs(&self.host.options, pod);
         info!(pod = pod.name(), namespace = pod.namespace(), "pod removed");
         true

@@ -82,7 +82,7 @@ impl ProbeWorker {
         check::run(&self.host, &self.probe, &self.container, &self.container_id, &self.address, timeout).await
     }
 
-    /// One attempt that counts, with its event and metrics. Returns `None` if the result is still unknown after retries.
+    /// One attempt that counts, with its event and metrics. Returns `None` if the result stays unknown.
     async fn attempt(&self) -> Option<bool> {
         let started = Instant::now();
         let mut outcome = self.check().await;
@@ -110,7 +110,7 @@ impl ProbeWorker {
                 None
             }
         };
-        self.host.metrics.probed(&self.pod, &self.container.name, name, passed, started.elapsed());
+        self.host.metrics.record_probe(&self.pod, &self.container.name, name, passed, started.elapsed());
         passed
     }
 }

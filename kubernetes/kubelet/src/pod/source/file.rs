@@ -79,8 +79,8 @@ impl Manifests {
                 }
                 Err(error) => {
                     report(error.to_string());
-                    // As upstream, the pod survives a file that is being written, but not one that stays invalid, unless
-                    // that file is the whole path.
+                    // As upstream, the pod survives a file that is being written, but not one that stays invalid,
+                    // unless that file is the whole path.
                     let since = self.0.get_mut(file).map(|(_, since)| *since.get_or_insert(now));
                     if file != path && since.is_some_and(|since| now >= since + CHECK_PERIOD) {
                         self.0.remove(file);

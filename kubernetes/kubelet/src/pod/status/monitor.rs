@@ -65,7 +65,7 @@ impl Monitor {
         generate(pod, observed, state, &self.host.node_addresses, now)
     }
 
-    /// Hands the status to the writer and the status cache. Returns the time until which the write is delayed, if it is.
+    /// Hands the status to the writer and the status cache. If the write is delayed, returns until when.
     pub fn publish(&mut self, pod: &Pod, observed: &Observed, status: PodStatus, now: Time) -> Option<Time> {
         self.record_backoff(pod, &status);
         if status.phase.is_terminal() {

@@ -12,8 +12,9 @@ use super::conditions::is_foreign;
 /// Returns `None` if `current` already has the `generated` status. The patch applies only to the pod with that uid.
 pub fn status_patch(current: &Pod, generated: &PodStatus) -> Option<Patch> {
     let old = &current.status;
-    let new = Pod { status: merge(old, generated), ..current.clone() };
-    let mut patch = Patch::strategic_diff(current, &new);
+    let with_status = |status| Pod { status, ..Pod::default() };
+    let new = with_status(merge(old, generated));
+    let mut patch = Patch::strategic_diff(&with_status(old.clone()), &new);
     // The diff deletes a list that has become empty as a whole, which would include a condition that was just added.
     if let Patch::Strategic(patch) = &mut patch
         && new.status.conditions.is_empty()

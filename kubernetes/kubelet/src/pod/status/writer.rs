@@ -144,3 +144,78 @@ fn is_pod_gone(error: &Error) -> bool {
         || error.is_conflict()
         || matches!(error, Error::Status { status, .. } if error.is_invalid() && refuses_uid(status))
 }
+
+#[cfg(test)]
+mod tests {
+    use api_client::{Body, BoxError, Service, body};
+    use http::{Method, Request, Response};
+    use http_body_util::BodyExt;
+    use parking_lot::Mutex;
+    use serde_json::json;
+
+    use super::*;
+    use crate::spec::fixture;
+
+    type Requests = Arc<Mutex<Vec<(Method, Value)>>>;
+
+    /// A task that has one status to write, against a server that gives these responses in order.
+    fn task(responses: Vec<(u16, Value)>) -> (Task, StatusWriter, Requests) {
+        let requests = Requests::default();
+        let (seen, responses) = (requests.clone(), Arc::new(responses));
+        let client = Client::over(Service::new(tower::service_fn(move |request: Request<Body>| {
+            let (seen, responses) = (seen.clone(), responses.clone());
+            async move {
+                let (head, sent) = request.into_parts();
+                let sent = serde_json::from_slice(&sent.collect().await?.to_bytes()).unwrap_or_default();
+                let mut seen = seen.lock();
+                let (code, response) = &responses[seen.len()];
+                seen.push((head.method, sent));
+                Ok::<_, BoxError>(Response::builder().status(*code).body(body(response.to_string()))?)
+            }
+        })));
+        let (newest, newest_receiver) = watch::channel(None);
+        let (written_sender, written) = watch::channel(Written::Status(None));
+        let writer = StatusWriter { newest, written, _task: AbortOnDropHandle::new(tokio::spawn(async {})) };
+        writer.set(PodStatus { phase: PodPhase::Running, ..PodStatus::default() });
+        (Task { client, newest: newest_receiver, written: written_sender }, writer, requests)
+    }
+
+    fn pod(uid: &str, annotation: &str, hash: &str) -> Value {
+        json!({"metadata": {"namespace": "n", "name": "p", "uid": uid, "annotations": {annotation: hash}}})
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_is_retried_until_another_pod_has_the_name() {
+        let invalid = |field: &str| {
+            (
+                422,
+                json!({"kind": "Status", "code": 422, "reason": "Invalid", "details": {"causes": [{"field": field}]}}),
+            )
+        };
+        let (task, mut writer, requests) = task(vec![invalid("status.podIPs"), invalid("metadata.uid")]);
+        task.write_to_pod(fixture(pod("u", "a", "b"))).await;
+        assert!(!writer.flush().await);
+        let patch = (Method::PATCH, json!({"metadata": {"uid": "u"}, "status": {"phase": "Running"}}));
+        assert_eq!(*requests.lock(), [patch.clone(), patch]);
+    }
+
+    #[tokio::test]
+    async fn an_outdated_mirror_pod_is_replaced_and_gets_the_status() {
+        let mirror = |uid, hash| (200, pod(uid, spec::CONFIG_MIRROR, hash));
+        let not_found = (404, json!({"kind": "Status", "code": 404, "reason": "NotFound"}));
+        let responses =
+            vec![mirror("m1", "old"), mirror("m1", "old"), not_found, mirror("m2", "new"), mirror("m2", "new")];
+        let (task, mut writer, requests) = task(responses);
+        let node = watch::Sender::new(Some(Arc::new(Node::default())));
+        let static_pod = fixture(pod("u", spec::CONFIG_HASH, "new"));
+        tokio::select! {
+            () = task.write_to_mirror(static_pod, node.subscribe(), Arc::default()) => panic!("the task ended"),
+            exists = writer.flush() => assert!(exists),
+        }
+        let (methods, bodies): (Vec<_>, Vec<_>) = requests.lock().iter().cloned().unzip();
+        assert_eq!(methods, [Method::GET, Method::DELETE, Method::GET, Method::POST, Method::PATCH]);
+        assert_eq!(bodies[1]["preconditions"]["uid"], "m1");
+        assert_eq!(bodies[3]["metadata"]["annotations"][spec::CONFIG_MIRROR], "new");
+        assert_eq!(bodies[4], json!({"metadata": {"uid": "m2"}, "status": {"phase": "Running"}}));
+    }
+}

@@ -139,7 +139,7 @@ fn in_volume(field: &str) -> Option<String> {
 
 fn in_projection(field: &str) -> Option<String> {
     let (sources, tokens, facts) = Default::default();
-    let content = files::Content { sources: &sources, tokens: &tokens, facts: &facts, user: None, has_group: false };
+    let content = files::Content { sources: &sources, tokens: &tokens, context: &facts, user: None, has_group: false };
     let source = fixture(json!({"sources": [{field: {}}]}));
     volume::projected_payload(&Pod::default(), &source, &content).err().map(|error| error.to_string())
 }

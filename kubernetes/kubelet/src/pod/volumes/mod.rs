@@ -135,12 +135,12 @@ impl VolumeManager {
             let content = &files::Content {
                 sources: &sources,
                 tokens: &tokens,
-                facts: &host.downward_context(Vec::new()),
+                context: &host.downward_context(Vec::new()),
                 user: common_user(&pod),
                 has_group: spec::fs_group(&pod).is_some(),
             };
             let (options, persistent) = (&host.options, persistent.as_ref());
-            volume::mount(&volume::Request { options, pod: &pod, volume: &volume, persistent, content, first_use })
+            volume::set_up(&volume::Request { options, pod: &pod, volume: &volume, persistent, content, first_use })
         };
         Ok(tokio::task::spawn_blocking(mount).await??)
     }
@@ -175,7 +175,7 @@ impl VolumeManager {
                 return Err(SetUpError::NodeAffinity { volume: bound_name.clone(), node: node.metadata.name });
             }
         }
-        if persistent.is_for_one_pod() {
+        if persistent.is_read_write_once_pod() {
             match host.exclusive_volumes.acquire(bound_name, pod.uid()) {
                 None if first_use => return Err(SetUpError::InUse(bound_name.clone())),
                 Some(hold) if !self.exclusive.iter().any(|held| Arc::ptr_eq(held, &hold)) => self.exclusive.push(hold),
