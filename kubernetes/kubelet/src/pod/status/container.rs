@@ -39,9 +39,8 @@ pub fn status(
     let (exited, succeeded) = (latest.state == RuntimeState::Exited, latest.exit_code == 0);
     let mut current = api_state(latest);
     let mut last = observed.previous(name).map(api_state).or_else(|| Some(old?.last_state.clone())).unwrap_or_default();
-    let restarts = !state.is_terminating(pod)
-        && !(role == Some(Role::Init) && succeeded)
-        && state.should_restart(pod, container, latest);
+    let completed_init = role == Some(Role::Init) && succeeded;
+    let restarts = !state.is_terminating(pod) && !completed_init && state.should_restart(pod, container, latest);
     if exited && restarts {
         if let Some(waiting) = error.clone().or_else(|| crash_loop(pod, latest, state, now)) {
             last = std::mem::replace(&mut current, waiting);
