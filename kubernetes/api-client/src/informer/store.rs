@@ -31,7 +31,42 @@ pub struct State {
 
 struct Index {
     function: IndexFunction,
-    objects: HashMap<Str, BTreeMap<NamespacedName, Object>, RandomState>,
+    objects: HashMap<Str, Bucket, RandomState>,
+}
+
+/// The objects with one index value. Most values, such as addresses, have one, and a map's first node takes 360 bytes.
+enum Bucket {
+    One(Object),
+    Many(BTreeMap<NamespacedName, Object>),
+}
+
+impl Bucket {
+    fn insert(&mut self, new: &Object) {
+        match self {
+            Self::One(only) if name_of(&**only) == name_of(&**new) => *only = new.clone(),
+            Self::One(only) => *self = Self::Many([&*only, new].map(|one| (name_of(&**one), one.clone())).into()),
+            Self::Many(objects) => drop(objects.insert(name_of(&**new), new.clone())),
+        }
+    }
+
+    /// Removes the object, and returns whether the bucket must be dropped.
+    fn remove(&mut self, old: &Object) -> bool {
+        match self {
+            Self::One(only) => name_of(&**only) == name_of(&**old),
+            Self::Many(objects) => {
+                objects.remove(&name_of(&**old));
+                objects.is_empty()
+            }
+        }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Object> {
+        let (one, many) = match self {
+            Self::One(only) => (Some(only), None),
+            Self::Many(objects) => (None, Some(objects.values())),
+        };
+        one.into_iter().chain(many.into_iter().flatten())
+    }
 }
 
 impl Index {
@@ -39,16 +74,17 @@ impl Index {
         let values = new.map(&self.function).unwrap_or_default();
         if let Some(old) = old {
             for value in (self.function)(old).iter().filter(|value| !values.contains(value)) {
-                let Some(objects) = self.objects.get_mut(value) else { continue };
-                objects.remove(&name_of(&**old));
-                if objects.is_empty() {
+                if self.objects.get_mut(value).is_some_and(|bucket| bucket.remove(old)) {
                     self.objects.remove(value);
                 }
             }
         }
         if let Some(new) = new {
             for value in values {
-                self.objects.entry(value).or_default().insert(name_of(&**new), new.clone());
+                self.objects
+                    .entry(value)
+                    .and_modify(|bucket| bucket.insert(new))
+                    .or_insert_with(|| Bucket::One(new.clone()));
             }
         }
     }
@@ -78,7 +114,7 @@ impl State {
     }
 
     pub fn indexed(&self, id: usize, value: &str) -> impl Iterator<Item = &Object> {
-        self.indexes.get(&id).and_then(|index| index.objects.get(value)).into_iter().flat_map(BTreeMap::values)
+        self.indexes.get(&id).and_then(|index| index.objects.get(value)).into_iter().flat_map(Bucket::iter)
     }
 
     pub fn subscribe(&mut self) -> Arc<DeltaQueue> {
