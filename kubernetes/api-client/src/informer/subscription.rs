@@ -13,6 +13,9 @@ use tokio::sync::Notify;
 use super::{Cached, Informer};
 use crate::Key;
 
+/// Up to this many waiting changes, each is delivered. A merged change hides a state that was reverted since, which a
+/// worker may have read from the cache.
+const UNMERGED_MAX: usize = 1024;
 /// How many more changes than cached objects may wait before short-lived objects are left out.
 const BACKLOG_MAX: usize = 4096;
 
@@ -60,9 +63,9 @@ impl Delta<dyn ApiObject> {
 
 /// The changes of an informer, for one subscriber. It keeps the informer running.
 ///
-/// The queue is bounded by the size of the cache, and a slow subscriber never delays the others. Changes of one object
-/// that have not been received yet merge into one, from the first old to the last new state. A subscriber that is far
-/// behind does not see objects that were created and deleted in the meantime, as after a relist.
+/// The queue is bounded by the size of the cache, and a slow subscriber never delays the others. A subscriber that is far
+/// behind sees what it would see after a relist: the changes of one object merge into one, from the first old to the last
+/// new state, and later objects that were created and deleted in the meantime are left out.
 pub struct Subscription<K: ?Sized> {
     queue: Arc<DeltaQueue>,
     _informer: Informer<K>,
@@ -101,7 +104,7 @@ struct Pending {
     /// By sequence number.
     deltas: BTreeMap<u64, Delta<dyn ApiObject>>,
     next: u64,
-    /// The sequence number of each object's waiting addition or update.
+    /// The sequence number of each object's last waiting addition or update.
     mergeable: HashMap<NamespacedName, u64, RandomState>,
 }
 
@@ -111,11 +114,14 @@ impl DeltaQueue {
         let pending = &mut *self.pending.lock();
         let name = name_of(&**delta.object());
         if delta.new.is_some() {
-            let sequence = *pending.mergeable.entry(name).or_insert(pending.next);
-            if let Some(waiting) = pending.deltas.get_mut(&sequence) {
+            let sequence = pending.mergeable.entry(name).or_insert(pending.next);
+            if pending.deltas.len() >= UNMERGED_MAX
+                && let Some(waiting) = pending.deltas.get_mut(sequence)
+            {
                 waiting.new = delta.new;
                 return;
             }
+            *sequence = pending.next;
         } else if let Some(sequence) = pending.mergeable.remove(&name)
             && pending.deltas.len() > cached + BACKLOG_MAX
             && pending.deltas[&sequence].old.is_none()
@@ -162,15 +168,21 @@ mod tests {
     }
 
     #[test]
-    fn waiting_updates_merge_but_not_across_a_deletion() {
-        let queue = DeltaQueue::default();
-        let changes =
-            [("x", "1", "2"), ("y", "", "3"), ("x", "2", "4"), ("x", "5", ""), ("x", "", "6"), ("x", "6", "7")];
-        for (name, old, new) in changes {
-            let state = |version: &str| pod(name, version).filter(|_| !version.is_empty());
-            queue.push(Delta { old: state(old), new: state(new) }, 2);
-        }
-        assert_eq!(drain(&queue), ["a/x 1>4", "a/y >3", "a/x 5>", "a/x >7"]);
+    fn updates_merge_only_in_a_backlog_and_not_across_a_deletion() {
+        let after_backlog = |backlog: usize| {
+            let queue = DeltaQueue::default();
+            (0..backlog)
+                .for_each(|number| queue.push(Delta { old: None, new: pod(&number.to_string(), "1") }, backlog));
+            let changes =
+                [("x", "1", "2"), ("y", "", "3"), ("x", "2", "4"), ("x", "5", ""), ("x", "", "6"), ("x", "6", "7")];
+            for (name, old, new) in changes {
+                let state = |version: &str| pod(name, version).filter(|_| !version.is_empty());
+                queue.push(Delta { old: state(old), new: state(new) }, backlog);
+            }
+            drain(&queue).split_off(backlog)
+        };
+        assert_eq!(after_backlog(0), ["a/x 1>2", "a/y >3", "a/x 2>4", "a/x 5>", "a/x >6", "a/x 6>7"]);
+        assert_eq!(after_backlog(UNMERGED_MAX), ["a/x 1>4", "a/y >3", "a/x 5>", "a/x >7"]);
     }
 
     #[test]
