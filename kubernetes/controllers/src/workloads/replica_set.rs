@@ -7,10 +7,7 @@ use api_client::{Delta, Key};
 use api_types::{
     ApiObject,
     apps::{ReplicaSet, ReplicaSetCondition, ReplicaSetConditionType, ReplicaSetStatus},
-    core::{
-        Pod, PodConditionType, PodTemplateSpec, ReplicationController, ReplicationControllerCondition,
-        ReplicationControllerStatus,
-    },
+    core::{Pod, PodTemplateSpec, ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus},
     meta::ConditionStatus,
 };
 use time::OffsetDateTime;
@@ -85,9 +82,8 @@ fn affects_owner(delta: &Delta<Pod>) -> bool {
     old.is_deleted() != new.is_deleted()
         || old.is_terminal() != new.is_terminal()
         || old.is_ready() != new.is_ready()
-        || new.is_ready()
-            && old.status.conditions.find(PodConditionType::Ready)
-                != new.status.conditions.find(PodConditionType::Ready)
+        // The informer merges waiting updates, and a sync may have seen a readiness between the two states.
+        || pods::ready_transition_time(old) != pods::ready_transition_time(new)
         || old.labels() != new.labels()
         || old.controller() != new.controller()
 }
@@ -235,5 +231,26 @@ impl AsReplicaSet for ReplicationController {
     fn with_status(&self, status: ReplicaSetStatus) -> Option<Self> {
         let status = convert_status!(status, ReplicationControllerStatus, ReplicationControllerCondition);
         (status != self.status).then(|| Self { status, ..self.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_readiness_flap_that_the_informer_merged_affects_the_owner() {
+        for status in ["True", "False"] {
+            let since = |time: &str| {
+                let ready = json!({"type": "Ready", "status": status, "lastTransitionTime": time});
+                Some(Arc::new(Pod::from_json(&json!({"status": {"conditions": [ready]}})).unwrap()))
+            };
+            let old = since("2026-01-01T12:00:00Z");
+            assert!(!affects_owner(&Delta { old: old.clone(), new: old.clone() }), "Ready={status}");
+            assert!(affects_owner(&Delta { old, new: since("2026-01-01T12:05:00Z") }), "Ready={status}");
+        }
     }
 }
