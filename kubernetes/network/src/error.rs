@@ -5,27 +5,32 @@ use std::{io, net::SocketAddr, path::PathBuf};
 use api_client::BoxError;
 
 /// Each message includes its cause, because the reconcile loops log an error as one line.
+///
+/// Callers may match this enum exhaustively, so it cannot gain variants. A new failure becomes a variant of `Failure`.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A program that the node needs could not be started.
     #[error("cannot run {program}: {source}")]
     Program { program: &'static str, source: io::Error },
-    /// A program failed. `message` is the start of its standard error.
+    /// The kernel or a program failed. For a program, `message` is the start of its standard error.
     #[error("{program} refused: {message}")]
     Refused { program: &'static str, message: String },
-    #[error("{program} refused: invalid JSON: {cause}")]
-    InvalidOutput { program: &'static str, cause: serde_json::Error },
-    #[error("netlink refused: {0}")]
-    Netlink(io::Error),
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error("cannot listen on {at}: {source}")]
     Listen { at: SocketAddr, source: io::Error },
-    /// An option has an invalid value.
+    /// An option has an invalid value, or the node is not set up as the options require.
     #[error("{0}")]
     Option(String),
+}
+
+/// The failures that [`Error`] reports as `Refused` or `Option`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("invalid JSON: {cause}")]
+    InvalidOutput { program: &'static str, cause: serde_json::Error },
     #[error(transparent)]
-    Flag(#[from] flags::Error),
+    Netlink(io::Error),
     /// The file is not a `KubeProxyConfiguration`.
     #[error("{}: {cause}", path.display())]
     ProxyConfiguration { path: PathBuf, cause: BoxError },
@@ -48,6 +53,36 @@ pub enum Error {
     AnnotateNode(BoxError),
 }
 
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        let message = failure.to_string();
+        match failure {
+            Failure::InvalidOutput { program, .. } => Self::Refused { program, message },
+            Failure::Netlink(_) => Self::Refused { program: "netlink", message },
+            _ => Self::Option(message),
+        }
+    }
+}
+
+impl From<flags::Error> for Error {
+    fn from(error: flags::Error) -> Self {
+        Self::Option(error.to_string())
+    }
+}
+
 pub(crate) fn join_paths(paths: &[PathBuf]) -> String {
     paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exhaustive_match_compiles_and_an_invalid_flag_is_an_invalid_option() {
+        match Error::from(flags::invalid("proxy-mode", "other", "there is no such mode")) {
+            Error::Option(message) => assert!(message.contains("proxy-mode"), "{message}"),
+            Error::Program { .. } | Error::Refused { .. } | Error::File { .. } | Error::Listen { .. } => panic!(),
+        }
+    }
 }

@@ -44,7 +44,7 @@ use self::{
     zone::Zone,
 };
 pub use self::{forward::Resolvers, zone::PodNames};
-use crate::{Error, objects::SERVICE_PROXY_NAME_LABEL};
+use crate::{Error, error::Failure, objects::SERVICE_PROXY_NAME_LABEL};
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -77,7 +77,7 @@ impl Options {
 pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let mut domain = Name::from_ascii(&options.domain)
-            .map_err(|error| Error::ClusterDomain { domain: options.domain.clone(), cause: error.into() })?;
+            .map_err(|error| Failure::ClusterDomain { domain: options.domain.clone(), cause: error.into() })?;
         domain.set_fqdn(true);
         let zone = Zone {
             domain: domain.to_lowercase(),

@@ -8,7 +8,7 @@ use std::{
 
 use socket2::{Domain, Socket, Type};
 
-use crate::Error;
+use crate::{Error, error::Failure};
 
 const HEADER: usize = 16;
 /// The kernel sends at most 32 KiB at once.
@@ -116,7 +116,7 @@ impl RouteEvents {
                 _ => Err(io::Error::last_os_error()),
             }
         });
-        subscribed.map_err(Error::Netlink)
+        subscribed.map_err(|error| Failure::Netlink(error).into())
     }
 
     /// Whether anything changed since the last call. ARP changes neighbours all the time, so they count only on the

@@ -12,7 +12,7 @@ use super::{
     Family,
     netlink::{self, attributes, bytes},
 };
-use crate::Error;
+use crate::{Error, error::Failure};
 
 // Message and attribute types of linux/netfilter/nf_tables.h.
 const GET_CHAIN: u16 = 0x0a04;
@@ -154,7 +154,7 @@ async fn read<T: Send + 'static>(read: impl Fn(&mut Reader) -> io::Result<T> + S
         read(&mut Reader(None))
     });
     let result = attempts.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-    result.map_err(Error::Netlink)
+    result.map_err(|error| Failure::Netlink(error).into())
 }
 
 struct Reader(Option<Socket>);

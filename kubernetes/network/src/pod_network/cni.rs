@@ -11,7 +11,11 @@ use schema::ObjectExt;
 use serde_json::{Value, json};
 
 use super::{BRIDGE, NAME, PodNetwork};
-use crate::{Error, error::join_paths, kernel::Family};
+use crate::{
+    Error,
+    error::{Failure, join_paths},
+    kernel::Family,
+};
 
 const FILE: &str = "10-rudder.conflist";
 /// The runtime uses the first file by name. Ours has this name where an unused file would come before it.
@@ -119,7 +123,7 @@ pub fn conflist(network: &PodNetwork, service_ranges: &[IpNet], bridged: bool) -
     let needed = [if bridged { "bridge" } else { "ptp" }, "host-local", "portmap", "loopback"];
     let missing: Vec<&str> = needed.into_iter().filter(|plugin| !has_plugin(network, plugin)).collect();
     if !missing.is_empty() {
-        return Err(Error::MissingPlugins { plugins: missing, directories: network.plugin_dirs.clone() });
+        return Err(Failure::MissingPlugins { plugins: missing, directories: network.plugin_dirs.clone() }.into());
     }
     let ranges: Vec<Value> =
         network.ranges.iter().map(|range| json!([{"subnet": range.trunc().to_string()}])).collect();

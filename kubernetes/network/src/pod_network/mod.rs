@@ -14,6 +14,7 @@ use tracing::{info, warn};
 
 use crate::{
     Error,
+    error::Failure,
     kernel::{Family, Table, links, nft, sysctl},
     retry::Warnings,
 };
@@ -98,7 +99,7 @@ impl Configurator {
             return Ok(Configuration::Foreign(foreign));
         }
         if network.ranges.is_empty() {
-            return Err(Error::NoPodRange);
+            return Err(Failure::NoPodRange.into());
         }
         enable_forwarding(&network.ranges)?;
         match self.bridged {

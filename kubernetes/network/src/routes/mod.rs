@@ -19,6 +19,7 @@ use self::plan::{DIRECT_NETWORKS, Plan, Route, first_of_family, plan};
 pub use self::tunnel::PORT as VXLAN_PORT;
 use crate::{
     Error,
+    error::Failure,
     kernel::{
         self, Family, RouteEvents, Table, exec,
         links::{self, Link},
@@ -240,8 +241,8 @@ impl Router {
         let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
         let written =
             tokio::time::timeout(PATCH_TIMEOUT, self.client.api::<Node>().patch("", own.name(), &patch)).await;
-        let written = written.map_err(|elapsed| Error::AnnotateNode(elapsed.into()))?;
-        written.map(drop).map_err(|error| Error::AnnotateNode(error.into()))
+        let written = written.map_err(|elapsed| Failure::AnnotateNode(elapsed.into()))?;
+        written.map(drop).map_err(|error| Failure::AnnotateNode(error.into()).into())
     }
 }
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use super::{Conntrack, FLAGS, NodePorts, Options, flag_declarations as flag};
-use crate::Error;
+use crate::{Error, error::Failure};
 
 /// The parsed command line of kube-proxy.
 #[derive(Clone, Debug)]
@@ -208,7 +208,7 @@ fn conntrack(document: &Object) -> Result<Conntrack, Error> {
 
 fn read_config(path: &Path) -> Result<Object, Error> {
     let text = fs::read_to_string(path).map_err(|source| Error::File { path: path.into(), source })?;
-    let invalid_config = |cause| Error::ProxyConfiguration { path: path.into(), cause };
+    let invalid_config = |cause| Error::from(Failure::ProxyConfiguration { path: path.into(), cause });
     let document: Object = serde_saphyr::from_str(&text).map_err(|error| invalid_config(error.into()))?;
     if document["kind"] != KIND || document["apiVersion"] != API_VERSION {
         return Err(invalid_config(format!("no {KIND} of {API_VERSION}").into()));
