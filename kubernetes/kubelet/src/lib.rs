@@ -10,13 +10,13 @@
 //!
 //! | modules | job |
 //! |---|---|
-//! | `standalone`, `run`, `reset`, `certificate` | entry points: start all parts, bootstrap TLS, remove all pods |
+//! | `standalone`, `run`, `reset` | entry points: bootstrap TLS, start all parts, remove all pods |
 //! | `server`, `eviction` | the kubelet's API on port 10250; the eviction manager and image garbage collection |
 //! | `pod` | the pod manager and the pod workers |
 //! | `shutdown`, `stats`, `log` | graceful node shutdown, resource usage, container logs |
 //! | `host` | the state that all of the above share |
 //! | `volume`, `cgroup`, `node` | volume plugins; pod and QoS cgroups; the Node object and its Lease |
-//! | `runtime`, `objects` | the CRI client; the cache of Secrets and ConfigMaps |
+//! | `runtime`, `objects`, `certificate` | the CRI client; the cache of Secrets and ConfigMaps; certificate rotation |
 //! | `metrics`, `status_cache`, `paths`, `options` | metrics, the pods' newest statuses, directories, flags |
 //! | `spec` | pure functions of a pod's spec |
 //! | `error`, `network_gate`, `termination`, `time`, `tree` | small shared types, and safe access to directory trees |
