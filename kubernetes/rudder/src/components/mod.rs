@@ -53,17 +53,12 @@ const COMPONENTS: &[Component] = &[
     Component {
         command: "kubelet",
         upstream_name: "kubelet",
-        declarations: || without_help(&kubelet::FLAGS),
+        declarations: || kubelet::FLAG_DECLARATIONS.to_vec(),
         run: |flags, stop| {
             Box::pin(async move { Ok(kubelet::run_alone(kubelet::Options::from_flags(&flags)?, stop).await?) })
         },
     },
 ];
-
-/// Declares the flags of a library that exports only their names.
-fn without_help(flags: &[flags::Flag]) -> Vec<Declaration> {
-    flags.iter().map(|flag| Declaration::new(*flag, "value", "", "")).collect()
-}
 
 impl Component {
     /// Returns the component that the binary's name or the first argument selects, and the arguments after that.

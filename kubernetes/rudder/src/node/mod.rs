@@ -136,7 +136,7 @@ impl Node {
         supervisor.spawn("network policies", move |stop| {
             network::policies::run(client.clone(), policies.clone(), opener.clone(), pods, stop)
         });
-        let network_gate = Some(kubelet::NetworkGate::new(move |pod, addresses| gate.wait(pod, addresses)));
+        let network_gate = Some(kubelet::NetworkGate::typed(move |pod, addresses| gate.wait_for_pod(pod, addresses)));
         let kubelet = kubelet::Options { network_gate, ..kubelet };
         let names = network::dns::Options { domain: cluster_domain, ..network::dns::Options::new(dns) };
         supervisor.spawn("dns", move |stop| network::dns::run(network.clone(), names.clone(), stop));
