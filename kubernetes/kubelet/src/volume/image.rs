@@ -3,6 +3,8 @@
 
 use std::{io, path::Path};
 
+use rustix::mount::MountFlags;
+
 use super::{
     Error, Mounted, directories, mounter,
     plugin::{plugin_directory, volume_directory},
@@ -93,7 +95,7 @@ fn mount_snapshot(snapshot: &snapshots::Mount, target: &Path) -> Result<(), Erro
     if options.len() > MAX_OPTIONS_LENGTH {
         return Err(Error::Unsupported(format!("image volumes with {} layers", layers.len())));
     }
-    Ok(mounter::mount(source, target, &snapshot.r#type, libc::MS_RDONLY | libc::MS_NODEV, &options)?)
+    Ok(mounter::mount(source, target, &snapshot.r#type, MountFlags::RDONLY | MountFlags::NODEV, &options)?)
 }
 
 /// Removes the snapshots of a pod's image volumes, which must be unmounted.

@@ -3,34 +3,27 @@
 use std::{
     ffi::{CString, OsString},
     fs, io,
-    os::unix::ffi::{OsStrExt, OsStringExt},
+    os::unix::ffi::OsStringExt,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use libc::{
-    MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY, MS_RELATIME, MS_STRICTATIME, c_int, c_ulong,
+use rustix::{
+    fs::StatVfsMountFlags,
+    mount::{MountFlags, MountPropagationFlags, UnmountFlags},
 };
-use rustix::fs::StatVfsMountFlags;
 use tracing::warn;
 
 use super::Error;
 use crate::tree::at;
 
-fn c(path: &Path) -> io::Result<CString> {
-    CString::new(path.as_os_str().as_bytes()).map_err(io::Error::other)
+pub fn mount(source: &Path, target: &Path, fs_type: &str, flags: MountFlags, data: &str) -> io::Result<()> {
+    let data = CString::new(data).map_err(at(target))?;
+    rustix::mount::mount(source, target, fs_type, flags, data.as_c_str()).map_err(at(target))
 }
 
-pub fn mount(source: &Path, target: &Path, kind: &str, flags: c_ulong, data: &str) -> io::Result<()> {
-    let (from, to, kind, data) = (c(source)?, c(target)?, c(Path::new(kind))?, c(Path::new(data))?);
-    // SAFETY: the four strings end with zero and live until the call returns.
-    let done = unsafe { libc::mount(from.as_ptr(), to.as_ptr(), kind.as_ptr(), flags, data.as_ptr().cast()) };
-    if done == 0 { Ok(()) } else { Err(at(target)(io::Error::last_os_error())) }
-}
-
-/// Changes the flags or the propagation of an existing mount.
-fn change(target: &Path, flags: c_ulong) -> io::Result<()> {
-    mount(Path::new("none"), target, "", flags, "")
+fn set_propagation(target: &Path, flags: MountPropagationFlags) -> io::Result<()> {
+    rustix::mount::mount_change(target, flags).map_err(at(target))
 }
 
 /// Mounts a tmpfs of at most `size` bytes. It is kept out of swap where the kernel supports that (since Linux 6.4).
@@ -39,7 +32,7 @@ pub fn mount_tmpfs(target: &Path, size: Option<i64>) -> io::Result<()> {
     static HAS_NOSWAP: AtomicBool = AtomicBool::new(true);
     let tmpfs = |options: &[Option<String>]| {
         let options: Vec<&str> = options.iter().flatten().map(String::as_str).collect();
-        mount(Path::new("tmpfs"), target, "tmpfs", 0, &options.join(","))
+        mount(Path::new("tmpfs"), target, "tmpfs", MountFlags::empty(), &options.join(","))
     };
     let size = size.map(|size| format!("size={size}"));
     if HAS_NOSWAP.load(Ordering::Relaxed) {
@@ -54,27 +47,27 @@ pub fn mount_tmpfs(target: &Path, size: Option<i64>) -> io::Result<()> {
 /// Bind-mounts `source` without the mounts below it. Mounts that the host makes there later propagate to `target`.
 /// Mounts and unmounts at `target` propagate to the host only with `to_host`.
 pub fn bind(source: &Path, target: &Path, to_host: bool) -> io::Result<()> {
-    mount(source, target, "", libc::MS_BIND, "")?;
+    rustix::mount::mount_bind(source, target).map_err(at(target))?;
     if to_host {
         return Ok(());
     }
-    change(target, libc::MS_SLAVE)?;
+    set_propagation(target, MountPropagationFlags::DOWNSTREAM)?;
     // Runtimes refuse HostToContainer propagation from a private mount.
-    change(target, libc::MS_SHARED)
+    set_propagation(target, MountPropagationFlags::SHARED)
 }
 
 /// The flag of a generic mount option, or `None` for any other option. Options that name the default set no flag.
-pub fn flag_of(option: &str) -> Option<c_ulong> {
+pub fn flag_of(option: &str) -> Option<MountFlags> {
     Some(match option {
-        "ro" => MS_RDONLY,
-        "noexec" => MS_NOEXEC,
-        "nosuid" => MS_NOSUID,
-        "nodev" => MS_NODEV,
-        "noatime" => MS_NOATIME,
-        "nodiratime" => MS_NODIRATIME,
-        "relatime" => MS_RELATIME,
-        "strictatime" => MS_STRICTATIME,
-        "rw" | "exec" | "suid" | "dev" | "defaults" | "bind" => 0,
+        "ro" => MountFlags::RDONLY,
+        "noexec" => MountFlags::NOEXEC,
+        "nosuid" => MountFlags::NOSUID,
+        "nodev" => MountFlags::NODEV,
+        "noatime" => MountFlags::NOATIME,
+        "nodiratime" => MountFlags::NODIRATIME,
+        "relatime" => MountFlags::RELATIME,
+        "strictatime" => MountFlags::STRICTATIME,
+        "rw" | "exec" | "suid" | "dev" | "defaults" | "bind" => MountFlags::empty(),
         _ => return None,
     })
 }
@@ -82,7 +75,7 @@ pub fn flag_of(option: &str) -> Option<c_ulong> {
 /// Adds mount options to a bind mount, keeping the restrictions that it inherits from its source. Unknown options are
 /// rejected only on `first_use`: a pod that an earlier release ran with them has to come back after a reboot.
 pub fn apply_bind_options(target: &Path, options: &[&str], first_use: bool) -> Result<(), Error> {
-    let mut flags = 0;
+    let mut flags = MountFlags::empty();
     for option in options.iter().flat_map(|option| option.split(',')) {
         match flag_of(option) {
             Some(flag) => flags |= flag,
@@ -94,19 +87,19 @@ pub fn apply_bind_options(target: &Path, options: &[&str], first_use: bool) -> R
             }
         }
     }
-    if flags == 0 {
+    if flags.is_empty() {
         return Ok(());
     }
     let present = rustix::fs::statvfs(target).map_err(at(target))?.f_flag;
     let restrictions = [
-        (StatVfsMountFlags::RDONLY, MS_RDONLY),
-        (StatVfsMountFlags::NOEXEC, MS_NOEXEC),
-        (StatVfsMountFlags::NOSUID, MS_NOSUID),
-        (StatVfsMountFlags::NODEV, MS_NODEV),
+        (StatVfsMountFlags::RDONLY, MountFlags::RDONLY),
+        (StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
+        (StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
+        (StatVfsMountFlags::NODEV, MountFlags::NODEV),
     ];
     let kept = restrictions.into_iter().filter(|(reported, _)| present.contains(*reported));
     let flags = kept.fold(flags, |flags, (_, flag)| flags | flag);
-    Ok(change(target, libc::MS_REMOUNT | libc::MS_BIND | flags)?)
+    Ok(rustix::mount::mount_remount(target, MountFlags::BIND | flags, "").map_err(at(target))?)
 }
 
 pub fn is_read_only(path: &Path) -> io::Result<bool> {
@@ -134,9 +127,10 @@ pub fn unmount_below(path: &Path) -> io::Result<()> {
                 // Inner mounts may be copies of the host's, and unmounting a copy propagates to the original. Their
                 // paths also lead through the volume, which another pod may change. So the subtree is made private
                 // and detached as a whole.
-                change(point, libc::MS_PRIVATE | libc::MS_REC).and_then(|()| unmount(point, libc::MNT_DETACH))
+                set_propagation(point, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)
+                    .and_then(|()| unmount(point, UnmountFlags::DETACH))
             } else {
-                unmount(point, 0)
+                unmount(point, UnmountFlags::empty())
             };
             failure = failure.or(unmounted.err());
         }
@@ -150,11 +144,8 @@ pub fn unmount_below(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn unmount(target: &Path, flags: c_int) -> io::Result<()> {
-    let path = c(target)?;
-    // SAFETY: the string ends with zero and lives until the call returns.
-    let done = unsafe { libc::umount2(path.as_ptr(), libc::UMOUNT_NOFOLLOW | flags) };
-    if done == 0 { Ok(()) } else { Err(at(target)(io::Error::last_os_error())) }
+fn unmount(target: &Path, flags: UnmountFlags) -> io::Result<()> {
+    rustix::mount::unmount(target, UnmountFlags::NOFOLLOW | flags).map_err(at(target))
 }
 
 /// The path without links, as in the mount table, or `None` if its parent is missing. The path itself is not accessed,
@@ -191,6 +182,8 @@ fn unescaped(field: &[u8]) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::ffi::OsStrExt;
+
     use super::*;
 
     #[test]
