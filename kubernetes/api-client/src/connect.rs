@@ -21,7 +21,10 @@ use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tower::{ServiceExt, util::BoxCloneSyncService};
 
-use crate::{Body, BoxError, Client, Error, Service, Token, Trust, tls};
+use crate::{
+    Body, BoxError, Client, Error, Service, Token, Trust,
+    tls::{self, TlsError},
+};
 
 /// For TCP, the proxy and the TLS handshake together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,6 +35,28 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Opens a byte stream to the server, directly or through a proxy.
 type Dialer = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
+
+/// Why a [`ClientConfig`] is unusable.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error("server {0:?} is not a URL like https://HOST:PORT")]
+    ServerUrl(String),
+    #[error("a user name in the server's URL is not supported; use username and password")]
+    UserInServerUrl,
+    #[error("tls-server-name {0:?} is not a DNS name or an IP address")]
+    ServerName(String),
+    /// The URL may hold a password, so the error does not repeat it.
+    #[error("proxy-url is not an http://, https:// or socks5:// URL")]
+    ProxyUrl,
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+impl From<ConnectError> for Error {
+    fn from(error: ConnectError) -> Self {
+        Self::Config(error.to_string())
+    }
+}
 
 /// Everything that is needed to connect to an API server.
 #[derive(Clone, Default)]
@@ -53,8 +78,8 @@ pub struct ClientConfig {
 impl ClientConfig {
     /// Checks the settings. The first request opens the first connection.
     pub fn connect(self) -> Result<Client, Error> {
-        let server = server_url(&self.server).map_err(Error::Config)?;
-        let service = self.service().map_err(Error::Config)?;
+        let server = server_url(&self.server)?;
+        let service = self.service()?;
         Ok(Client::remote(service, Arc::new(Self { server, ..self })))
     }
 
@@ -63,13 +88,12 @@ impl ClientConfig {
         Self { trust, token: None, headers: HeaderMap::new(), ..self.clone() }
     }
 
-    fn service(&self) -> Result<Service, String> {
+    fn service(&self) -> Result<Service, ConnectError> {
         let mut builder = HttpsConnectorBuilder::new()
             .with_tls_config(tls::config(&self.trust, self.insecure_skip_tls_verify)?)
             .https_or_http();
         if let Some(name) = &self.tls_server_name {
-            let name = ServerName::try_from(name.clone())
-                .map_err(|_| format!("tls-server-name {name:?} is not a DNS name or an IP address"))?;
+            let name = ServerName::try_from(name.clone()).map_err(|_| ConnectError::ServerName(name.clone()))?;
             builder = builder.with_server_name_resolver(FixedServerNameResolver::new(name));
         }
         let dialer = match &self.proxy_url {
@@ -112,9 +136,8 @@ fn tcp() -> HttpConnector {
     tcp
 }
 
-fn through_proxy(url: &str) -> Result<Dialer, String> {
-    // The URL may hold a password, so errors do not repeat it.
-    let invalid = || "proxy-url is not an http://, https:// or socks5:// URL".to_owned();
+fn through_proxy(url: &str) -> Result<Dialer, ConnectError> {
+    let invalid = || ConnectError::ProxyUrl;
     let url: Uri = url.parse().map_err(|_| invalid())?;
     let scheme = url.scheme_str().unwrap_or("").to_ascii_lowercase();
     let (transport, default_port) = match scheme.as_str() {
@@ -162,14 +185,14 @@ pub(crate) fn basic_auth(user: &str, password: &str) -> HeaderValue {
 }
 
 /// The URL to which request paths are appended: without query, fragment and trailing slash.
-fn server_url(server: &str) -> Result<String, String> {
-    let invalid = || format!("server {server:?} is not a URL like https://HOST:PORT");
+fn server_url(server: &str) -> Result<String, ConnectError> {
+    let invalid = || ConnectError::ServerUrl(server.to_owned());
     let url: Uri = server.parse().map_err(|_| invalid())?;
     let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
         return Err(invalid());
     };
     if authority.as_str().contains('@') {
-        return Err("a user name in the server's URL is not supported; use username and password".into());
+        return Err(ConnectError::UserInServerUrl);
     }
     if authority.host().is_empty() || !has_valid_port(&url) {
         return Err(invalid());
@@ -195,11 +218,12 @@ mod tests {
             ("https://[::1]:6443", "https://[::1]:6443"),
             ("https://a/k8s/clusters/c-1/?x=1#y", "https://a/k8s/clusters/c-1"),
         ] {
-            assert_eq!(server_url(given).as_deref(), Ok(used));
+            assert_eq!(server_url(given).unwrap(), used);
         }
         for bad in ["", "a:6443", "10.0.0.1", "ftp://a", "https://", "https://a:99999", "https://a:x", "https://a b"] {
-            assert_eq!(server_url(bad), Err(format!("server {bad:?} is not a URL like https://HOST:PORT")));
+            let error = server_url(bad).unwrap_err();
+            assert_eq!(error.to_string(), format!("server {bad:?} is not a URL like https://HOST:PORT"));
         }
-        assert!(!server_url("https://me:secret@a").unwrap_err().contains("secret"));
+        assert!(!server_url("https://me:secret@a").unwrap_err().to_string().contains("secret"));
     }
 }

@@ -17,15 +17,36 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::Trust;
 
-pub(crate) fn config(trust: &Trust, skip_verify: bool) -> Result<ClientConfig, String> {
+/// Why TLS settings are unusable. Errors of the key parsers are dropped because they may quote the key.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsError {
+    #[error("insecure-skip-tls-verify cannot be combined with certificate-authority")]
+    SkipVerifyWithAuthority,
+    #[error("certificate-authority holds no valid PEM certificate")]
+    InvalidAuthority,
+    #[error("client-certificate holds no valid PEM certificate")]
+    InvalidCertificate,
+    #[error("client-key is encrypted; remove its passphrase with `openssl pkey`")]
+    EncryptedKey,
+    #[error("client-key holds no valid PEM private key")]
+    InvalidKey,
+    #[error("client-key is damaged or not supported; use RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")]
+    UnsupportedKey,
+    #[error("client-key does not belong to client-certificate")]
+    KeyMismatch,
+    #[error("TLS: {0}")]
+    Protocol(#[source] rustls::Error),
+}
+
+pub(crate) fn config(trust: &Trust, skip_verify: bool) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let trusted = match (&trust.authorities, skip_verify) {
-        (Some(_), true) => return Err("insecure-skip-tls-verify cannot be combined with certificate-authority".into()),
+        (Some(_), true) => return Err(TlsError::SkipVerifyWithAuthority),
         (None, true) => None,
         (Some(pem), false) => {
             let (roots, authorities) = trusted(CertificateDer::pem_slice_iter(pem).flatten().collect());
             if roots.is_empty() {
-                return Err("certificate-authority holds no valid PEM certificate".into());
+                return Err(TlsError::InvalidAuthority);
             }
             Some((roots, authorities))
         }
@@ -34,7 +55,7 @@ pub(crate) fn config(trust: &Trust, skip_verify: bool) -> Result<ClientConfig, S
     let verifier = Verifier { trusted, algorithms: provider.signature_verification_algorithms };
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
-        .map_err(|error| format!("TLS: {error}"))?
+        .map_err(TlsError::Protocol)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let Some((chain, key)) = &trust.identity else { return Ok(builder.with_no_client_auth()) };
@@ -48,23 +69,21 @@ fn trusted(certificates: Vec<CertificateDer<'static>>) -> (RootCertStore, trust:
 }
 
 /// Built here because rustls refuses certificates of X.509 version 1, which `openssl x509 -req` makes.
-fn identity(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+fn identity(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
     let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().unwrap_or_default();
     let leaf = chain.first().and_then(|leaf| X509Certificate::from_der(leaf).ok());
-    let (_, leaf) = leaf.ok_or("client-certificate holds no valid PEM certificate")?;
+    let (_, leaf) = leaf.ok_or(TlsError::InvalidCertificate)?;
 
     let text = String::from_utf8_lossy(key);
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err("client-key is encrypted; remove its passphrase with `openssl pkey`".into());
+        return Err(TlsError::EncryptedKey);
     }
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| "client-key holds no valid PEM private key")?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::InvalidKey)?;
     // As in Go, the content decides the format, not the label of the PEM block.
     let key = PrivateKeyDer::try_from(key.secret_der().to_vec()).unwrap_or(key);
-    let key = provider.key_provider.load_private_key(key).map_err(
-        |_| "client-key is damaged or not supported; use RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519",
-    )?;
+    let key = provider.key_provider.load_private_key(key).map_err(|_| TlsError::UnsupportedKey)?;
     if key.public_key().is_some_and(|public| public.as_ref() != leaf.public_key().raw) {
-        return Err("client-key does not belong to client-certificate".into());
+        return Err(TlsError::KeyMismatch);
     }
     Ok(CertifiedKey::new(chain.clone(), key))
 }

@@ -6,7 +6,10 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{Error, kubeconfig::read_text};
+use crate::{
+    Error,
+    kubeconfig::{ReadError, read_text},
+};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -43,7 +46,7 @@ impl Token {
             Self::File(file) => file,
         };
         let mut last = file.last.lock();
-        let mut failure = "the file is empty".to_owned();
+        let mut failure = ReadError::Empty;
         if last.read_at.is_none_or(|at| at.elapsed() >= RELOAD_INTERVAL) {
             match read_text(&file.path) {
                 Ok(text) if text.trim().is_empty() => {}

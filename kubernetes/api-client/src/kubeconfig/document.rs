@@ -9,6 +9,8 @@ use base64::{
 use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
+use super::error::{KubeconfigError, ReadError};
+
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new()
@@ -17,8 +19,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// Reads UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell writes it.
-pub(crate) fn read_text(path: &Path) -> Result<String, String> {
-    let bytes = fs::read(path).map_err(|error| error.to_string())?;
+pub(crate) fn read_text(path: &Path) -> Result<String, ReadError> {
+    let bytes = fs::read(path)?;
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
         String::from_utf16(&units).ok().filter(|_| bytes.len().is_multiple_of(2))
@@ -28,12 +30,11 @@ pub(crate) fn read_text(path: &Path) -> Result<String, String> {
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
     };
-    text.filter(|text| !text.contains('\0'))
-        .ok_or_else(|| "the file is not text in UTF-8, or in UTF-16 with a byte order mark".to_owned())
+    text.filter(|text| !text.contains('\0')).ok_or(ReadError::Encoding)
 }
 
 /// As in client-go, the first YAML document counts, and the last of two equal keys.
-pub(super) fn parse(text: &str) -> Result<Value, String> {
+pub(super) fn parse(text: &str) -> Result<Value, KubeconfigError> {
     if let Ok(json) = serde_json::from_str(text) {
         return Ok(json);
     }
@@ -41,9 +42,9 @@ pub(super) fn parse(text: &str) -> Result<Value, String> {
     options.duplicate_keys = DuplicateKeyPolicy::LastWins;
     // A snippet would copy credentials into the log.
     options.with_snippet = false;
-    let documents: Vec<Value> =
-        serde_saphyr::from_multiple_with_options(text, options).map_err(|error| format!("invalid YAML: {error}"))?;
-    documents.into_iter().next().ok_or_else(|| "the file is empty".to_owned())
+    let documents: Vec<Value> = serde_saphyr::from_multiple_with_options(text, options)
+        .map_err(|error| KubeconfigError::Yaml(Box::new(error)))?;
+    documents.into_iter().next().ok_or(ReadError::Empty.into())
 }
 
 /// A mapping. A field that is null or empty counts as not set.
@@ -56,99 +57,107 @@ pub(super) struct Section<'a> {
 }
 
 impl<'a> Section<'a> {
-    pub fn root(fields: &'a Value, directory: &'a Path) -> Result<Self, String> {
+    pub fn root(fields: &'a Value, directory: &'a Path) -> Result<Self, KubeconfigError> {
         if !fields.is_object() {
-            return Err("expected a YAML mapping with clusters, users and contexts".into());
+            return Err(KubeconfigError::RootNotMapping);
         }
         let root = Self { fields, label: String::new(), directory };
         for (field, expected) in [("kind", "Config"), ("apiVersion", "v1")] {
             if let Some(found) = root.string(field)?.filter(|found| *found != expected) {
-                return Err(format!("{field} is {found:?}, expected {expected:?}"));
+                return Err(KubeconfigError::TypeMeta { field, found: found.to_owned(), expected });
             }
         }
         Ok(root)
     }
 
-    pub fn error(&self, reason: impl std::fmt::Display) -> String {
-        if self.label.is_empty() { reason.to_string() } else { format!("{}: {reason}", self.label) }
+    /// Adds the mapping's name to an error.
+    pub fn error(&self, error: KubeconfigError) -> KubeconfigError {
+        if self.label.is_empty() {
+            return error;
+        }
+        KubeconfigError::InSection { label: self.label.clone(), source: Box::new(error) }
+    }
+
+    pub fn type_error(&self, field: &str, expected: &'static str) -> KubeconfigError {
+        self.error(KubeconfigError::FieldType { field: field.to_owned(), expected })
     }
 
     /// The entries of `clusters`, `users` or `contexts` with their names. `kind` is the singular.
-    pub fn entries(&self, kind: &str) -> Result<Vec<(&'a str, Section<'a>)>, String> {
+    pub fn entries(&self, kind: &'static str) -> Result<Vec<(&'a str, Section<'a>)>, KubeconfigError> {
         let list = match &self.fields[format!("{kind}s")] {
             Value::Null => return Ok(Vec::new()),
             Value::Array(list) => list,
-            _ => return Err(format!("{kind}s must be a list")),
+            _ => return Err(KubeconfigError::EntriesNotList { kind }),
         };
         let mut names = HashSet::new();
         let mut entries = Vec::new();
         for (index, entry) in list.iter().enumerate() {
             let item = Section { fields: entry, label: format!("{kind}s[{index}]"), directory: self.directory };
             if ![entry, &entry[kind]].iter().all(|value| value.is_object() || value.is_null()) {
-                return Err(item.error(format!("expected a name and a mapping {kind:?}")));
+                return Err(item.error(KubeconfigError::MalformedEntry { kind }));
             }
             let name = item.string("name")?.unwrap_or("");
             if !names.insert(name) {
-                return Err(format!("two {kind}s are named {name:?}"));
+                return Err(KubeconfigError::DuplicateEntry { kind, name: name.to_owned() });
             }
             entries.push((name, Section { fields: &entry[kind], label: format!("{kind} {name:?}"), ..item }));
         }
         Ok(entries)
     }
 
-    pub fn entry(&self, kind: &str, name: &str) -> Result<Option<Section<'a>>, String> {
+    pub fn entry(&self, kind: &'static str, name: &str) -> Result<Option<Section<'a>>, KubeconfigError> {
         Ok(self.entries(kind)?.into_iter().find(|(known, _)| *known == name).map(|(_, section)| section))
     }
 
-    pub fn string(&self, field: &str) -> Result<Option<&'a str>, String> {
+    pub fn string(&self, field: &str) -> Result<Option<&'a str>, KubeconfigError> {
         match &self.fields[field] {
             Value::Null => Ok(None),
             Value::String(text) => Ok(Some(text.as_str()).filter(|text| !text.is_empty())),
-            Value::Bool(_) | Value::Number(_) => Err(self.error(format!("{field} must be a string; put it in quotes"))),
-            _ => Err(self.error(format!("{field} must be a string"))),
+            Value::Bool(_) | Value::Number(_) => Err(self.type_error(field, "a string; put it in quotes")),
+            _ => Err(self.type_error(field, "a string")),
         }
     }
 
-    pub fn flag(&self, field: &str) -> Result<bool, String> {
+    pub fn flag(&self, field: &str) -> Result<bool, KubeconfigError> {
         match &self.fields[field] {
             Value::Null => Ok(false),
             Value::Bool(flag) => Ok(*flag),
-            _ => Err(self.error(format!("{field} must be true or false, without quotes"))),
+            _ => Err(self.type_error(field, "true or false, without quotes")),
         }
     }
 
     /// `list` is the value of `field`, or a part of it.
-    pub fn strings(&self, field: &str, list: &'a Value) -> Result<Vec<&'a str>, String> {
+    pub fn strings(&self, field: &str, list: &'a Value) -> Result<Vec<&'a str>, KubeconfigError> {
         let strings = match list {
             Value::Null => Some(Vec::new()),
             Value::Array(items) => items.iter().map(Value::as_str).collect(),
             _ => None,
         };
-        strings.ok_or_else(|| self.error(format!("{field} must be a list of strings")))
+        strings.ok_or_else(|| self.type_error(field, "a list of strings"))
     }
 
     /// The content of `FIELD-data`, or of the file that `FIELD` names.
-    pub fn pem(&self, field: &str) -> Result<Option<Vec<u8>>, String> {
+    pub fn pem(&self, field: &'static str) -> Result<Option<Vec<u8>>, KubeconfigError> {
         match (self.string(&format!("{field}-data"))?, self.string(field)?) {
             (None, None) => Ok(None),
-            (Some(_), Some(_)) => Err(self.error(format!("{field} and {field}-data are both set; remove one"))),
+            (Some(_), Some(_)) => Err(self.error(KubeconfigError::FileAndData { field })),
             (Some(data), None) if data.contains("-----BEGIN") => {
-                Err(self.error(format!("{field}-data holds PEM text; encode it in base64")))
+                Err(self.error(KubeconfigError::DataNotEncoded { field }))
             }
             (Some("REDACTED" | "DATA+OMITTED"), None) => {
-                Err(self.error(format!("{field}-data is redacted; export it with `kubectl config view --raw`")))
+                Err(self.error(KubeconfigError::Redacted { field: format!("{field}-data") }))
             }
             (Some(data), None) => {
                 let decoded = BASE64.decode(data.split_whitespace().collect::<String>());
-                decoded.map(Some).map_err(|_| self.error(format!("{field}-data is not valid base64")))
+                decoded.map(Some).map_err(|_| self.error(KubeconfigError::InvalidBase64 { field }))
             }
             // Do not print what may be a key as a file name.
             (None, Some(file)) if file.contains("-----BEGIN") || file.starts_with("LS0tLS1CRUdJTi") => {
-                Err(self.error(format!("{field} must be a path; content belongs in {field}-data")))
+                Err(self.error(KubeconfigError::ContentAsPath { field }))
             }
             (None, Some(file)) => {
                 let path = self.directory.join(file);
-                let text = read_text(&path).map_err(|error| self.error(format!("{field} {}: {error}", path.display())));
+                let text = read_text(&path).map_err(|source| self.error(KubeconfigError::File { field, path, source }));
                 text.map(|text| Some(text.into_bytes()))
             }
         }

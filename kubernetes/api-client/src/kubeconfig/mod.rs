@@ -1,6 +1,7 @@
 //! Kubeconfig files. Each gives the result that client-go gives, or an error that names the file and the cause.
 
 mod document;
+mod error;
 
 use std::path::Path;
 
@@ -12,18 +13,20 @@ use tracing::warn;
 use crate::{Client, ClientConfig, Error, Token, Trust, connect::basic_auth};
 use document::Section;
 pub(crate) use document::read_text;
+use error::KubeconfigError;
+pub(crate) use error::ReadError;
 
 /// What is escaped in the key of an `Impersonate-Extra-` header.
 const EXTRA_KEY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
-fn in_file(path: &Path, reason: impl std::fmt::Display) -> Error {
+fn in_file(path: &Path, reason: impl std::error::Error) -> Error {
     Error::Config(format!("kubeconfig {}: {reason}", path.display()))
 }
 
-fn with_file<T>(path: &Path, read: impl FnOnce(&Section<'_>) -> Result<T, String>) -> Result<T, Error> {
+fn with_file<T>(path: &Path, read: impl FnOnce(&Section<'_>) -> Result<T, KubeconfigError>) -> Result<T, Error> {
     let run = || {
         let document = document::parse(&read_text(path)?)?;
-        let path = std::path::absolute(path).map_err(|error| error.to_string())?;
+        let path = std::path::absolute(path).map_err(ReadError::Io)?;
         read(&Section::root(&document, path.parent().unwrap_or(&path))?)
     };
     run().map_err(|reason| in_file(path, reason))
@@ -54,28 +57,29 @@ impl ClientConfig {
 }
 
 /// The cluster and the user of the current context. Names that are not set select entries without a name.
-fn current<'a>(root: &Section<'a>) -> Result<(Section<'a>, Option<Section<'a>>), String> {
+fn current<'a>(root: &Section<'a>) -> Result<(Section<'a>, Option<Section<'a>>), KubeconfigError> {
     let name = root.string("current-context")?;
     let (cluster, user) = match (root.entry("context", name.unwrap_or(""))?, name) {
         (Some(context), _) => (context.string("cluster")?, context.string("user")?),
-        (None, Some(name)) => return Err(format!("context {name:?} is missing")),
+        (None, Some(name)) => return Err(KubeconfigError::MissingEntry { kind: "context", name: name.to_owned() }),
         (None, None) => (None, None),
     };
     let cluster = root.entry("cluster", cluster.unwrap_or(""))?.ok_or_else(|| match (cluster, name) {
-        (Some(cluster), _) => format!("cluster {cluster:?} is missing"),
-        (None, Some(name)) => format!("context {name:?} names no cluster"),
-        (None, None) => "current-context is not set".to_owned(),
+        (Some(cluster), _) => KubeconfigError::MissingEntry { kind: "cluster", name: cluster.to_owned() },
+        (None, Some(name)) => KubeconfigError::ContextWithoutCluster { name: name.to_owned() },
+        (None, None) => KubeconfigError::NotSet { field: "current-context" },
     })?;
     match (root.entry("user", user.unwrap_or(""))?, user) {
-        (None, Some(user)) => Err(format!("user {user:?} is missing")),
+        (None, Some(user)) => Err(KubeconfigError::MissingEntry { kind: "user", name: user.to_owned() }),
         (user, _) => Ok((cluster, user)),
     }
 }
 
-fn client_config(root: &Section<'_>) -> Result<ClientConfig, String> {
+fn client_config(root: &Section<'_>) -> Result<ClientConfig, KubeconfigError> {
     let (cluster, user) = current(root)?;
+    let server = cluster.string("server")?.ok_or_else(|| cluster.error(KubeconfigError::NotSet { field: "server" }))?;
     let mut config = ClientConfig {
-        server: cluster.string("server")?.ok_or_else(|| cluster.error("server is not set"))?.to_owned(),
+        server: server.to_owned(),
         trust: Trust { authorities: cluster.pem("certificate-authority")?, identity: None },
         insecure_skip_tls_verify: cluster.flag("insecure-skip-tls-verify")?,
         tls_server_name: cluster.string("tls-server-name")?.map(str::to_owned),
@@ -86,14 +90,14 @@ fn client_config(root: &Section<'_>) -> Result<ClientConfig, String> {
         User { identity: config.trust.identity, token: config.token } = User::read(&user)?;
         config.headers = headers(&user)?;
         if config.token.is_some() && config.headers.contains_key(header::AUTHORIZATION) {
-            return Err(user.error("a token cannot be combined with username and password"));
+            return Err(user.error(KubeconfigError::TokenAndBasicAuth));
         }
     }
     Ok(config)
 }
 
 /// Basic authentication and impersonation.
-fn headers(user: &Section<'_>) -> Result<HeaderMap, String> {
+fn headers(user: &Section<'_>) -> Result<HeaderMap, KubeconfigError> {
     let mut wanted = Vec::new();
     wanted.extend(user.string("as-uid")?.map(|uid| ("impersonate-uid".to_owned(), uid)));
     let groups = user.strings("as-groups", &user.fields["as-groups"])?;
@@ -107,24 +111,26 @@ fn headers(user: &Section<'_>) -> Result<HeaderMap, String> {
                 wanted.extend(values.into_iter().map(|value| (name.clone(), value)));
             }
         }
-        _ => return Err(user.error("as-user-extra must be a mapping")),
+        _ => return Err(user.type_error("as-user-extra", "a mapping")),
     }
     match user.string("as")? {
         Some(name) => wanted.push(("impersonate-user".to_owned(), name)),
         None if wanted.is_empty() => {}
-        None => return Err(user.error("as-uid, as-groups and as-user-extra need a user name in \"as\"")),
+        None => return Err(user.error(KubeconfigError::ImpersonationWithoutUser)),
     }
 
     let mut headers = HeaderMap::new();
     for (name, value) in wanted {
         let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes())) else {
-            return Err(user.error(format!("cannot impersonate {value:?}: it is not valid in an HTTP header")));
+            return Err(user.error(KubeconfigError::ImpersonationHeader { value: value.to_owned() }));
         };
         headers.append(name, value);
     }
     match (user.string("username")?, user.string("password")?) {
         (Some(name), password) => drop(headers.insert(header::AUTHORIZATION, basic_auth(name, password.unwrap_or("")))),
-        (None, Some(_)) => return Err(user.error("password needs a username")),
+        (None, Some(_)) => {
+            return Err(user.error(KubeconfigError::Requires { field: "password", required: "username" }));
+        }
         (None, None) => {}
     }
     Ok(headers)
@@ -139,17 +145,15 @@ pub struct Kubeconfig {
     pub token: Option<Token>,
 }
 
-const NO_HEADERS: &str = "username, password and impersonation are not supported for webhooks";
-
 impl Kubeconfig {
     /// Refuses a file with settings that this type cannot hold.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let config = ClientConfig::from_kubeconfig(path)?;
         if config.tls_server_name.is_some() || config.proxy_url.is_some() {
-            return Err(in_file(path, "tls-server-name and proxy-url are not supported for webhooks"));
+            return Err(in_file(path, KubeconfigError::WebhookTransport));
         }
         if !config.headers.is_empty() {
-            return Err(in_file(path, NO_HEADERS));
+            return Err(in_file(path, KubeconfigError::WebhookHeaders));
         }
         let ClientConfig { server, trust, insecure_skip_tls_verify: trusts_anyone, token, .. } = config;
         Ok(Self { server, trust, trusts_anyone, token })
@@ -185,7 +189,7 @@ impl User {
             }
             let read = |(name, user): (&str, Section<'_>)| {
                 if !headers(&user)?.is_empty() {
-                    return Err(user.error(NO_HEADERS));
+                    return Err(user.error(KubeconfigError::WebhookHeaders));
                 }
                 Ok((name.to_owned(), User::read(&user)?))
             };
@@ -193,18 +197,26 @@ impl User {
         })
     }
 
-    fn read(user: &Section<'_>) -> Result<User, String> {
-        if let Some(plugin) = ["exec", "auth-provider"].iter().find(|plugin| !user.fields[**plugin].is_null()) {
-            return Err(user.error(format!("{plugin} plugins are not supported; use a certificate or a token")));
+    fn read(user: &Section<'_>) -> Result<User, KubeconfigError> {
+        if let Some(plugin) = ["exec", "auth-provider"].into_iter().find(|plugin| !user.fields[*plugin].is_null()) {
+            return Err(user.error(KubeconfigError::UnsupportedPlugin { plugin }));
         }
         let identity = match (user.pem("client-certificate")?, user.pem("client-key")?) {
             (Some(chain), Some(key)) => Some((chain, key)),
             (None, None) => None,
-            (Some(_), None) => return Err(user.error("client-certificate needs a client-key")),
-            (None, Some(_)) => return Err(user.error("client-key needs a client-certificate")),
+            (Some(_), None) => {
+                return Err(
+                    user.error(KubeconfigError::Requires { field: "client-certificate", required: "client-key" })
+                );
+            }
+            (None, Some(_)) => {
+                return Err(
+                    user.error(KubeconfigError::Requires { field: "client-key", required: "client-certificate" })
+                );
+            }
         };
         let inline = match user.string("token")? {
-            Some("REDACTED") => return Err(user.error("token is redacted; export it with `kubectl config view --raw`")),
+            Some("REDACTED") => return Err(user.error(KubeconfigError::Redacted { field: "token".to_owned() })),
             token => token.map(|token| token.trim().to_owned()),
         };
         let token = match user.string("tokenFile")? {
@@ -212,7 +224,7 @@ impl User {
             None => inline.map(Token::Fixed),
         };
         if let Some(token) = &token {
-            token.header().map_err(|error| user.error(error))?;
+            token.header().map_err(|error| user.error(KubeconfigError::Token(error)))?;
         }
         Ok(User { identity, token })
     }
