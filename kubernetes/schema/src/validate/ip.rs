@@ -56,30 +56,30 @@ pub fn legacy_address(at: At<'_>, old: &[&str]) -> bool {
     if old.contains(&text) {
         return true;
     }
-    let before = at.count();
+    legacy_address_error(text).inspect(|detail| at.invalid(detail)).is_none()
+}
+
+fn legacy_address_error(text: &str) -> Option<&'static str> {
     match parse(text) {
-        None => at.invalid("must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"),
-        Some(address) => {
-            if text.parse::<IpAddr>().is_err() {
-                at.invalid("must not have leading 0s");
-            } else if is_mapped(address) {
-                at.invalid("must not be an IPv4-mapped IPv6 address");
-            }
-        }
+        None => Some("must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"),
+        Some(_) if text.parse::<IpAddr>().is_err() => Some("must not have leading 0s"),
+        Some(address) if is_mapped(address) => Some("must not be an IPv4-mapped IPv6 address"),
+        Some(_) => None,
     }
-    at.count() == before
 }
 
 /// Validates an address that must be in canonical form.
 pub fn address(at: At<'_>) -> bool {
-    if !legacy_address(at, &[]) {
-        return false;
+    address_error(at.text()).inspect(|detail| at.invalid(detail)).is_none()
+}
+
+/// Returns why `text` is not an address in canonical form.
+pub fn address_error(text: &str) -> Option<String> {
+    if let Some(detail) = legacy_address_error(text) {
+        return Some(detail.to_owned());
     }
-    let canonical = parse(at.text()).map(|address| address.to_canonical().to_string()).unwrap_or_default();
-    if at.text() != canonical {
-        at.invalid(&format!("must be in canonical form ({})", super::quote(&canonical)));
-    }
-    at.text() == canonical
+    let canonical = parse(text)?.to_canonical().to_string();
+    (text != canonical).then(|| format!("must be in canonical form ({})", super::quote(&canonical)))
 }
 
 pub fn legacy_cidr(at: At<'_>, text: &str, old: &[&str]) -> bool {

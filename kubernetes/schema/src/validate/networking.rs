@@ -271,13 +271,7 @@ pub fn ingress_class(class: At<'_>, old: Option<At<'_>>) {
 }
 
 pub fn ip_address(address: At<'_>, old: Option<At<'_>>) {
-    let name: meta::Name = |text| {
-        let value = Value::from(text);
-        let report = super::Report::default();
-        ip::address(report.root(&value));
-        let detail = |cause: super::Cause| cause.message.splitn(3, ": ").nth(2).unwrap_or_default().to_owned();
-        report.take().into_iter().map(detail).collect()
-    };
+    let name: meta::Name = |text| ip::address_error(text).into_iter().collect();
     metadata(address, old, false, name);
     let parent = address.at("spec").at("parentRef");
     if let Some(old) = old {
