@@ -30,11 +30,14 @@ struct Compiled {
 
 /// The result of validating an object.
 #[derive(Debug, Default)]
-pub struct Judgement {
+pub struct ValidationResult {
     pub faults: Vec<Cause>,
     /// Ratcheted errors: the value violates a rule, but the update did not change it.
     pub warnings: Vec<String>,
 }
+
+#[deprecated(note = "use `ValidationResult`")]
+pub type Judgement = ValidationResult;
 
 const VARIABLES: [&str; 2] = ["self", "oldSelf"];
 const OUT_OF_BUDGET: &str =
@@ -77,7 +80,7 @@ impl<'a> Variables<'a> for Scope<'a> {
 
 struct Validator<'a> {
     budget: &'a Budget,
-    judgement: Judgement,
+    result: ValidationResult,
 }
 
 /// A cost limit was exceeded, so no further rules are evaluated.
@@ -107,12 +110,17 @@ impl CustomRules {
     }
 
     /// Validates `new`. `schema` must be the schema that these rules were compiled from.
-    pub fn judge(&self, schema: &Rules, new: &Value, old: Option<&Value>) -> Judgement {
+    pub fn validate(&self, schema: &Rules, new: &Value, old: Option<&Value>) -> ValidationResult {
         let budget = Budget::default();
-        let mut validator = Validator { budget: &budget, judgement: Judgement::default() };
+        let mut validator = Validator { budget: &budget, result: ValidationResult::default() };
         // The reason for an early stop is already recorded as an error.
         let _ = validator.value(self, schema, "", new, old, false);
-        validator.judgement
+        validator.result
+    }
+
+    #[deprecated(note = "use `CustomRules::validate`")]
+    pub fn judge(&self, schema: &Rules, new: &Value, old: Option<&Value>) -> ValidationResult {
+        self.validate(schema, new, old)
     }
 }
 
@@ -177,13 +185,13 @@ impl Validator<'_> {
         let error = |detail: &str| invalid(field_path, Some(&kind), detail);
         for compiled in &rules.own {
             if self.budget.is_spent() {
-                self.judgement.faults.push(error(OUT_OF_BUDGET));
+                self.result.faults.push(error(OUT_OF_BUDGET));
                 return Err(Stop);
             }
             let program = match &compiled.program {
                 Ok(program) => program,
                 Err(reason) => {
-                    self.judgement.faults.push(error(&format!("rule compile error: compilation failed: {reason}")));
+                    self.result.faults.push(error(&format!("rule compile error: compilation failed: {reason}")));
                     continue;
                 }
             };
@@ -206,26 +214,26 @@ impl Validator<'_> {
                             "'{failure}': no further validation rules will be run due to call cost exceeds limit for rule: {text}"
                         )
                     };
-                    self.judgement.faults.push(error(&reason));
+                    self.result.faults.push(error(&reason));
                     return Err(Stop);
                 }
                 Err(failure) if failure == Failure::no_overload() => {
                     let text = compiled.text();
-                    self.judgement.faults.push(error(&format!(
+                    self.result.faults.push(error(&format!(
                         "'{failure}': call arguments did not match a supported operator, function or macro signature for rule: {text}"
                     )));
                     continue;
                 }
                 Err(failure) => {
-                    self.judgement.faults.push(error(&format!("{failure} evaluating rule: {}", compiled.text())));
+                    self.result.faults.push(error(&format!("{failure} evaluating rule: {}", compiled.text())));
                     continue;
                 }
             }
             let cause = violation(compiled, field_path, new, self.message(compiled, &scope));
             if is_unchanged && !compiled.is_transition {
-                self.judgement.warnings.push(cause.to_string());
+                self.result.warnings.push(cause.to_string());
             } else {
-                self.judgement.faults.push(cause);
+                self.result.faults.push(cause);
             }
         }
         Ok(())
@@ -282,11 +290,11 @@ mod tests {
 
     use super::*;
 
-    fn judge(schema: &Value, new: &Value, old: Option<&Value>) -> Vec<String> {
+    fn validate(schema: &Value, new: &Value, old: Option<&Value>) -> Vec<String> {
         let schema = Rules::new(schema);
-        let judgement = CustomRules::new(&schema).unwrap().judge(&schema, new, old);
-        let warnings = judgement.warnings.into_iter().map(|text| format!("warning: {text}"));
-        judgement.faults.iter().map(Cause::to_string).chain(warnings).collect()
+        let result = CustomRules::new(&schema).unwrap().validate(&schema, new, old);
+        let warnings = result.warnings.into_iter().map(|text| format!("warning: {text}"));
+        result.faults.iter().map(Cause::to_string).chain(warnings).collect()
     }
 
     fn schema() -> Value {
@@ -310,16 +318,16 @@ mod tests {
     fn violations_are_reported_with_their_field_path() {
         let bad = json!({"spec": {"replicas": 3, "max": 2, "names": ["a", "b"], "x-y": "z"}});
         assert_eq!(
-            judge(&schema(), &bad, None),
+            validate(&schema(), &bad, None),
             [
                 "spec.replicas: Invalid value: at most 2",
                 "spec: Invalid value: failed rule: !has(self.names) || self.names.all(n, n.startsWith('a'))",
                 "spec: Forbidden: too short",
             ]
         );
-        assert!(judge(&schema(), &json!({"spec": {"replicas": 1, "max": 2}}), None).is_empty());
+        assert!(validate(&schema(), &json!({"spec": {"replicas": 1, "max": 2}}), None).is_empty());
         assert_eq!(
-            judge(&schema(), &json!({"spec": {"replicas": 1}}), None),
+            validate(&schema(), &json!({"spec": {"replicas": 1}}), None),
             ["spec: Invalid value: \"object\": no such key: max evaluating rule: self.replicas <= self.max"]
         );
     }
@@ -327,10 +335,10 @@ mod tests {
     #[test]
     fn transition_rules_see_the_old_value_and_unchanged_violations_only_warn() {
         let (old, new) = (json!({"spec": {"replicas": 1, "max": 2}}), json!({"spec": {"replicas": 2, "max": 2}}));
-        assert_eq!(judge(&schema(), &new, Some(&old)), ["spec.replicas: Invalid value: 2: is fixed"]);
+        assert_eq!(validate(&schema(), &new, Some(&old)), ["spec.replicas: Invalid value: 2: is fixed"]);
         let violation = json!({"spec": {"replicas": 3, "max": 2}});
         assert_eq!(
-            judge(&schema(), &violation, Some(&violation)),
+            validate(&schema(), &violation, Some(&violation)),
             ["warning: spec.replicas: Invalid value: at most 2"]
         );
     }

@@ -30,7 +30,7 @@ struct Context<'a> {
 }
 
 /// The errors in the rules of `schema`. `place` is the field path of the schema in its CustomResourceDefinition.
-pub fn rule_faults(schema: &Rules, place: &str) -> Vec<Cause> {
+pub fn validate_rules(schema: &Rules, place: &str) -> Vec<Cause> {
     let mut found = Findings::default();
     visit(schema, place, Context { is_root: true, uncorrelatable: None, count: Some(1) }, &mut found);
     let Findings { mut errors, mut costs } = found;
@@ -49,6 +49,11 @@ pub fn rule_faults(schema: &Rules, place: &str) -> Vec<Cause> {
         errors.push(too_costly(place, what, total, SCHEMA_COST_MAX));
     }
     errors
+}
+
+#[deprecated(note = "use `validate_rules`")]
+pub fn rule_faults(schema: &Rules, place: &str) -> Vec<Cause> {
+    validate_rules(schema, place)
 }
 
 fn forbidden(field: &str, reason: &str) -> Cause {
@@ -154,7 +159,7 @@ fn declares_type_and_name(schema: &Rules) -> bool {
 fn validate_default(schema: &Rules, place: &str) -> Vec<Cause> {
     let Some(default) = &schema.default else { return Vec::new() };
     let mut errors =
-        CustomRules::new(schema).map(|rules| rules.judge(schema, default, None).faults).unwrap_or_default();
+        CustomRules::new(schema).map(|rules| rules.validate(schema, default, None).faults).unwrap_or_default();
     for error in &mut errors {
         error.field = match error.field.as_str() {
             "<nil>" => format!("{place}.default"),
@@ -236,7 +241,7 @@ mod tests {
                 "type": "object", "x-kubernetes-validations": [{"rule": rule}],
                 "properties": {"a-b": {"type": "integer"}, "at": {"type": "string", "format": "date-time"}},
             }});
-            match rule_faults(&Rules::new(&schema), "list").as_slice() {
+            match validate_rules(&Rules::new(&schema), "list").as_slice() {
                 [] => assert_eq!(reason, "", "{rule}"),
                 [error, ..] => {
                     assert_eq!(error.field, "list.items.x-kubernetes-validations[0].rule");

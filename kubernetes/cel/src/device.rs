@@ -28,7 +28,7 @@ static SIZES: LazyLock<Rules> = LazyLock::new(|| {
 });
 
 /// The validation error of a selector, if any. `field` is the field path of the expression.
-pub fn selector_fault(expression: &str, field: String) -> Option<Cause> {
+pub fn validate_device_selector(expression: &str, field: String) -> Option<Cause> {
     let invalid = |reason: String| ("FieldValueInvalid", format!("Invalid value: {}: {reason}", quote(expression)));
     let (reason, message) = if expression.len() > BYTES_MAX {
         ("FieldValueTooLong", format!("Too long: may not be more than {BYTES_MAX} bytes"))
@@ -52,4 +52,9 @@ pub fn selector_fault(expression: &str, field: String) -> Option<Cause> {
         }
     };
     Some(Cause { reason, field, message })
+}
+
+#[deprecated(note = "use `validate_device_selector`")]
+pub fn selector_fault(expression: &str, field: String) -> Option<Cause> {
+    validate_device_selector(expression, field)
 }

@@ -2,10 +2,10 @@
 //! upstream's function libraries, cost limits and error messages.
 //!
 //! ```text
-//! Program::new("self.replicas <= self.max", &["self"])      compiles an expression
+//! Program::compile_untyped("self.a <= self.b", &["self"])    compiles an expression
 //! program.eval(&variables, &budget)                          evaluates it
-//! CustomRules::new(rules)?.judge(rules, new, old)            validates a custom resource
-//! Policy::new(&policy).judge(&input)                         evaluates a validating admission policy
+//! CustomRules::new(rules)?.validate(rules, new, old)         validates a custom resource
+//! Policy::new(&policy).validate(&input)                      evaluates a validating admission policy
 //! ```
 //!
 //! Invariant: evaluation has no side effects, and its cost budget guarantees that it terminates.
@@ -26,11 +26,18 @@ mod signatures;
 mod types;
 mod value;
 
-pub use custom::{CustomRules, Judgement};
-pub use definition::rule_faults;
-pub use device::selector_fault;
+pub use custom::{CustomRules, ValidationResult};
+pub use definition::validate_rules;
+pub use device::validate_device_selector;
+pub use error::{CompileError, ExpressionError};
 pub use eval::{Budget, Failure, Host, Variables};
-pub use policy::{Conditions, Denial, Input, Mutation, Policy, Verdict, type_warnings, unreadable};
+pub use policy::{
+    Conditions, Denial, EvalError, Input, MatchError, Mutation, MutationError, Policy, Verdict, type_warnings,
+    unreadable,
+};
 pub use program::Program;
 pub use types::Type;
 pub use value::Val;
+
+#[allow(deprecated)]
+pub use {custom::Judgement, definition::rule_faults, device::selector_fault};

@@ -9,9 +9,11 @@ use std::rc::Rc;
 
 use serde_json::Value;
 
+use crate::error::ExpressionError;
 use crate::eval::{Budget, Host};
 use crate::value::Val;
-use expression::{Environment, EvalError, Expression, list, text};
+pub use expression::EvalError;
+use expression::{Environment, Expression, list, text};
 use scope::Scope;
 pub use validation::unreadable;
 pub use warnings::type_warnings;
@@ -34,6 +36,39 @@ pub struct Input<'a> {
     pub authorizer: Option<Rc<dyn Host<'a> + 'a>>,
 }
 
+/// The errors of all match conditions that could not be evaluated. It displays like upstream's `Aggregate`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", aggregate(.0))]
+pub struct MatchError(Vec<EvalError>);
+
+impl MatchError {
+    pub fn errors(&self) -> &[EvalError] {
+        &self.0
+    }
+}
+
+fn aggregate(errors: &[EvalError]) -> String {
+    let messages = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    if errors.len() == 1 { messages } else { format!("[{messages}]") }
+}
+
+/// Why a mutation expression gave no [`Mutation`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MutationError {
+    #[error(transparent)]
+    Compile(ExpressionError),
+    #[error(transparent)]
+    Eval(EvalError),
+    /// The result of [`Program::type_name_mismatch`](crate::Program::type_name_mismatch).
+    #[error("{0}")]
+    TypeName(String),
+    #[error("type mismatch: JSONPatchType.expression should evaluate to array")]
+    PatchNotList,
+    #[error("unsupported return type from ApplyConfiguration expression: {found}")]
+    ApplyNotObject { found: String },
+}
+
 /// Compiled `matchConditions`. A request matches if all of them are true.
 #[derive(Debug, Default)]
 pub struct Conditions(Vec<Expression>);
@@ -50,7 +85,7 @@ impl Conditions {
 
     /// Whether the request matches. A false condition takes precedence over evaluation errors. The caller applies
     /// `failurePolicy` to an error.
-    pub fn hold<'a>(&'a self, input: &Input<'a>) -> Result<bool, String> {
+    pub fn matches<'a>(&'a self, input: &Input<'a>) -> Result<bool, MatchError> {
         let budget = Rc::new(Budget::new(CONDITIONS_BUDGET));
         // Match conditions are evaluated before the namespace is fetched.
         let scope = Scope::new(Input { namespace: &Value::Null, ..input.clone() }, &[], &budget);
@@ -59,15 +94,16 @@ impl Conditions {
             match condition.eval(&scope, &budget) {
                 Ok(Val::Bool(false)) => return Ok(false),
                 Ok(_) => {}
-                Err(EvalError::OutOfBudget) => return Err(EvalError::OutOfBudget.to_string()),
-                Err(error) => failures.push(error.to_string()),
+                Err(EvalError::OutOfBudget) => return Err(MatchError(vec![EvalError::OutOfBudget])),
+                Err(error) => failures.push(error),
             }
         }
-        match failures.as_slice() {
-            [] => Ok(true),
-            [failure] => Err(failure.clone()),
-            _ => Err(format!("[{}]", failures.join(", "))),
-        }
+        if failures.is_empty() { Ok(true) } else { Err(MatchError(failures)) }
+    }
+
+    #[deprecated(note = "use `Conditions::matches`")]
+    pub fn hold<'a>(&'a self, input: &Input<'a>) -> Result<bool, String> {
+        self.matches(input).map_err(|error| error.to_string())
     }
 }
 
@@ -164,20 +200,31 @@ impl Policy {
     }
 
     /// Whether the request satisfies the policy's match conditions.
-    pub fn wants<'a>(&'a self, input: &Input<'a>) -> Result<bool, String> {
-        self.conditions.hold(input)
+    pub fn matches<'a>(&'a self, input: &Input<'a>) -> Result<bool, MatchError> {
+        self.conditions.matches(input)
     }
 
+    #[deprecated(note = "use `Policy::matches`")]
+    pub fn wants<'a>(&'a self, input: &Input<'a>) -> Result<bool, String> {
+        self.matches(input).map_err(|error| error.to_string())
+    }
+
+    #[deprecated(note = "use `Policy::validate`")]
     pub fn judge<'a>(&'a self, input: &Input<'a>) -> Verdict {
+        self.validate(input)
+    }
+
+    /// Evaluates the match conditions, the validations and the audit annotations.
+    pub fn validate<'a>(&'a self, input: &Input<'a>) -> Verdict {
         let mut verdict = Verdict::default();
         let on_error = |reason: String| Verdict {
             denials: (!self.ignores_failures).then(|| Denial::failed(0, reason)).into_iter().collect(),
             ..Verdict::default()
         };
-        match self.wants(input) {
+        match self.matches(input) {
             Ok(true) => {}
             Ok(false) => return verdict,
-            Err(reason) => return on_error(reason),
+            Err(error) => return on_error(error.to_string()),
         }
         let budget = Rc::new(Budget::default());
         let scope = Scope::new(input.clone(), &self.variables, &budget);
@@ -231,26 +278,33 @@ impl Policy {
     }
 
     /// Evaluates the mutation at index `number`. The caller must apply each mutation before it evaluates the next.
-    pub fn mutation<'a>(&'a self, number: usize, input: &Input<'a>) -> Option<Result<Mutation, String>> {
+    pub fn evaluate_mutation<'a>(
+        &'a self,
+        number: usize,
+        input: &Input<'a>,
+    ) -> Option<Result<Mutation, MutationError>> {
         let (is_patch, expression) = self.mutations.get(number)?;
         let budget = Rc::new(Budget::default());
         let scope = Scope::new(input.clone(), &self.variables, &budget);
         let value = match expression.eval(&scope, &budget) {
-            Err(EvalError::Compile(error)) => return Some(Err(error.to_string())),
-            Err(error) => return Some(Err(error.to_string())),
+            Err(EvalError::Compile(error)) => return Some(Err(MutationError::Compile(error))),
+            Err(error) => return Some(Err(MutationError::Eval(error))),
             Ok(value) => value,
         };
-        if let Some(reason) = expression.misnamed() {
-            return Some(Err(reason));
+        if let Some(reason) = expression.type_name_mismatch() {
+            return Some(Err(MutationError::TypeName(reason)));
         }
         Some(match (*is_patch, value.items().is_some(), value.entries().is_some()) {
             (true, true, _) => Ok(Mutation::Patch(value.to_json())),
-            (true, ..) => Err("type mismatch: JSONPatchType.expression should evaluate to array".to_owned()),
+            (true, ..) => Err(MutationError::PatchNotList),
             (false, _, true) => Ok(Mutation::Apply(value.to_json())),
-            (false, ..) => {
-                Err(format!("unsupported return type from ApplyConfiguration expression: {}", value.type_name()))
-            }
+            (false, ..) => Err(MutationError::ApplyNotObject { found: value.type_name().to_string() }),
         })
+    }
+
+    #[deprecated(note = "use `Policy::evaluate_mutation`")]
+    pub fn mutation<'a>(&'a self, number: usize, input: &Input<'a>) -> Option<Result<Mutation, String>> {
+        Some(self.evaluate_mutation(number, input)?.map_err(|error| error.to_string()))
     }
 }
 

@@ -80,22 +80,24 @@ fn string_literal_length(source: &str, is_raw: bool) -> usize {
 }
 
 impl Program {
-    /// Compiles an expression that may reference `variables`, without type checking. Errors are worded as by cel-go.
+    #[deprecated(note = "use `Program::compile_untyped`")]
     pub fn new(source: &str, variables: &[&str]) -> Result<Program, String> {
         Program::compile_untyped(source, variables).map_err(|error| error.to_string())
     }
 
-    /// Compiles and type-checks an expression.
+    #[deprecated(note = "use `Program::compile_typed`")]
     pub fn typed(source: &str, variables: &[(&str, Type)]) -> Result<Program, String> {
         Program::compile_typed(source, variables).map_err(|error| error.to_string())
     }
 
-    pub(crate) fn compile_untyped(source: &str, variables: &[&str]) -> Result<Program, CompileError> {
+    /// Compiles an expression that may reference `variables`, without type checking. Errors are worded as by cel-go.
+    pub fn compile_untyped(source: &str, variables: &[&str]) -> Result<Program, CompileError> {
         let variables: Vec<(&str, Type)> = variables.iter().map(|name| (*name, Type::Dyn)).collect();
         Program::compile(source, &variables, false)
     }
 
-    pub(crate) fn compile_typed(source: &str, variables: &[(&str, Type)]) -> Result<Program, CompileError> {
+    /// Compiles and type-checks an expression.
+    pub fn compile_typed(source: &str, variables: &[(&str, Type)]) -> Result<Program, CompileError> {
         Program::compile(source, variables, true)
     }
 

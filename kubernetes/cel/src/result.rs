@@ -7,12 +7,13 @@ use crate::program::Program;
 use crate::types::Type;
 
 impl Program {
-    /// Fails if the result type is known and is not one of `types`.
+    #[deprecated(note = "use `Program::require_type`")]
     pub fn gives(self, types: &[&str]) -> Result<Program, String> {
         self.require_type(types).map_err(|error| error.to_string())
     }
 
-    pub(crate) fn require_type(self, types: &[&str]) -> Result<Program, ExpressionError> {
+    /// Fails if the result type is known and is not one of `types`.
+    pub fn require_type(self, types: &[&str]) -> Result<Program, ExpressionError> {
         let found = self.result_type.as_ref().map(Type::name);
         let Some(found) = found.filter(|found| !types.contains(&found.as_str())) else { return Ok(self) };
         let expected = match types {
@@ -23,13 +24,18 @@ impl Program {
     }
 
     /// Reports object constructors whose type name does not match their field path, such as `Object.spec` for `spec`.
-    pub fn misnamed(&self) -> Option<String> {
+    pub fn type_name_mismatch(&self) -> Option<String> {
         let mut found = Vec::new();
         match &self.expression.expr {
             Expr::List(list) => list.elements.iter().for_each(|item| operation(item, &mut found)),
             _ => check(&self.expression, "Object", &mut found),
         }
         (!found.is_empty()).then(|| format!("type mismatch: {}", found.join("\n")))
+    }
+
+    #[deprecated(note = "use `Program::type_name_mismatch`")]
+    pub fn misnamed(&self) -> Option<String> {
+        self.type_name_mismatch()
     }
 }
 

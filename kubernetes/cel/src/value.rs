@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use schema::Quantity;
-use schema::validate::{Rules, loose_duration};
+use schema::validate::{Rules, parse_duration_format};
 use serde_json::{Map, Value};
 
 use crate::eval::Host;
@@ -59,7 +59,7 @@ impl<'a> Val<'a> {
                 let typed = match rules.map_or("", |rules| rules.format.as_str()) {
                     "date-time" => text.parse().ok().map(Val::Time),
                     "date" => format!("{text}T00:00:00Z").parse().ok().map(Val::Time),
-                    "duration" => loose_duration(text).map(SignedDuration::from_nanos).map(Val::Duration),
+                    "duration" => parse_duration_format(text).map(SignedDuration::from_nanos).map(Val::Duration),
                     "byte" => STANDARD.decode(text).ok().map(|bytes| Val::Bytes(bytes.into())),
                     _ => None,
                 };

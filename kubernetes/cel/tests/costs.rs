@@ -1,7 +1,7 @@
 //! `costs.tsv` records the factor by which kube-apiserver 1.34.3 finds each rule over budget for a million items. `-`
 //! means that the rule is accepted.
 
-use cel_rules::rule_faults;
+use cel_rules::validate_rules;
 use schema::validate::Rules;
 use serde_json::json;
 
@@ -14,7 +14,7 @@ fn cost_estimates_match_upstream() {
             "l": {"type": "array", "maxItems": 5, "items": text},
             "m": {"type": "object", "maxProperties": 5, "additionalProperties": text},
         }});
-        let faults = rule_faults(&Rules::new(&json!({"type": "array", "maxItems": 1_000_000, "items": item})), "");
+        let faults = validate_rules(&Rules::new(&json!({"type": "array", "maxItems": 1_000_000, "items": item})), "");
         match faults.first() {
             Some(fault) => assert!(fault.message.contains(&format!("factor of {expected} (")), "{rule}: {fault}"),
             None => assert_eq!(expected, "-", "{rule}"),
@@ -26,7 +26,7 @@ fn cost_estimates_match_upstream() {
 fn a_default_must_pass_the_rules_of_its_field() {
     for (default, fields) in [(0, vec!["n.default"]), (1, vec![])] {
         let schema = json!({"type": "integer", "default": default, "x-kubernetes-validations": [{"rule": "self > 0"}]});
-        let faults = rule_faults(&Rules::new(&schema), "n");
+        let faults = validate_rules(&Rules::new(&schema), "n");
         assert_eq!(faults.iter().map(|fault| fault.field.as_str()).collect::<Vec<_>>(), fields);
     }
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 /// The result as JSON, or the error.
 fn eval(source: &str) -> String {
     let object = json!({"name": "web-1", "ports": [80, 443], "labels": {"a": "b"}, "size": "1Gi", "half": 0.5});
-    let program = match Program::new(source, &["self"]) {
+    let program = match Program::compile_untyped(source, &["self"]) {
         Ok(program) => program,
         Err(why) => return format!("compile error: {why}"),
     };
@@ -137,6 +137,6 @@ fn compile_errors_show_line_and_column() {
 #[test]
 fn evaluation_stops_at_the_cost_limit() {
     let many = "lists.range(1000).all(a, lists.range(1000).all(b, lists.range(1000).all(c, true)))";
-    let program = Program::new(many, &[]).unwrap();
+    let program = Program::compile_untyped(many, &[]).unwrap();
     assert_eq!(program.eval(&[("", Val::Null)], &Budget::default()).err(), Some(Failure::TooCostly));
 }

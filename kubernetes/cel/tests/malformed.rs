@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 fn read(text: &str) -> Result<(), String> {
-    let program = Program::new(text, &["a", "b"])?;
+    let program = Program::compile_untyped(text, &["a", "b"]).map_err(|error| error.to_string())?;
     let value = json!({"c": [1, "x", {"d": true}]});
     let variables = [("a", cel_rules::Val::of(&value, None)), ("b", cel_rules::Val::of(&value, None))];
     program.eval(&variables, &Budget::default()).map(drop).map_err(|failure| failure.to_string())

@@ -29,7 +29,9 @@ use crate::validate::go_json;
 use crate::{Object, ObjectExt};
 use compare::{Comparison, compare};
 pub use conflict::Conflict;
+#[allow(deprecated)]
 pub use managers::fault;
+pub use managers::managed_fields_error;
 use managers::{ManagerId, Managers};
 use set::Set;
 use topology::Topology;

@@ -2,7 +2,7 @@
 //! like built-in ones. The same type drives pruning and defaulting.
 //!
 //! ```text
-//! body ─ decode_untyped ─> object ─ coerce ─> ─ prune ─> ─ default ─> validation
+//! body ─ decode_untyped ─> object ─ coerce_metadata ─> ─ prune ─> ─ default ─> validation
 //! ```
 //! Objects read from storage go through the same steps, because the CRD may have changed since they were written.
 
@@ -15,7 +15,9 @@ use serde_json::{Map as Fields, Value};
 use crate::object::ObjectExt;
 use crate::types::{Field, List, ListKind, Map, Shape, Text, Type, TypeRef, builtin};
 
-pub use structural::{coerce, coerce_embedded, default, prune};
+pub use structural::{CoerceError, coerce_embedded_metadata, coerce_metadata, default, prune};
+#[allow(deprecated)]
+pub use structural::{coerce, coerce_embedded};
 
 /// The fields that every resource has in addition to those of its schema.
 const OBJECT_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
@@ -213,9 +215,9 @@ mod tests {
     #[test]
     fn metadata_is_coerced_to_object_meta() {
         let mut object = json!({"metadata": {"name": "a", "foo": 1, "creationTimestamp": null, "labels": {}}});
-        assert_eq!(coerce(&mut object).unwrap(), [r#"unknown field "metadata.foo""#]);
+        assert_eq!(coerce_metadata(&mut object).unwrap(), [r#"unknown field "metadata.foo""#]);
         assert_eq!(object, json!({"metadata": {"name": "a"}}));
-        let error = coerce(&mut json!({"metadata": {"labels": {"a": 1}}})).unwrap_err();
+        let error = coerce_metadata(&mut json!({"metadata": {"labels": {"a": 1}}})).unwrap_err().to_string();
         assert_eq!(error, "json: cannot unmarshal number into Go struct field ObjectMeta.labels of type string");
     }
 }

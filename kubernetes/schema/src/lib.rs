@@ -6,7 +6,7 @@
 //! | step | call |
 //! |---|---|
 //! | look up a resource and its type | [`resource`], [`ResourceInfo::schema`]; [`custom::type_of`] |
-//! | decode a body | [`decode`]; custom: [`codec::decode_untyped`], [`custom::coerce`], [`custom::prune`] |
+//! | decode a body | [`decode`]; custom: [`codec::decode_untyped`], [`custom::coerce_metadata`], [`custom::prune`] |
 //! | apply defaults | [`defaults::apply`], [`custom::default`] |
 //! | convert between versions, including the storage version | [`convert`] |
 //! | encode a body | [`encode_json`], [`encode_protobuf`], [`codec::encode_yaml`] |

@@ -7,9 +7,14 @@ use regex::Regex;
 
 const REPEATS_MAX: u32 = 1000;
 
+/// An invalid pattern.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("error parsing regexp: {0}")]
+pub struct PatternError(Reason);
+
 /// Why a pattern is invalid.
 #[derive(Debug, PartialEq, thiserror::Error)]
-enum PatternError {
+enum Reason {
     #[error("invalid named capture")]
     NamedCapture,
     #[error("invalid character class range")]
@@ -31,21 +36,26 @@ enum PatternError {
 }
 
 /// Compiles a pattern. Errors use Go's messages where those are known.
-pub fn compile(pattern: &str) -> Result<Regex, String> {
+pub fn parse(pattern: &str) -> Result<Regex, PatternError> {
     let translated = Reader { rest: pattern }.translate();
     let compiled = translated.and_then(|text| Regex::new(&text).map_err(|error| compile_error(&error, pattern)));
-    compiled.map_err(|why| format!("error parsing regexp: {why}"))
+    compiled.map_err(PatternError)
+}
+
+#[deprecated(note = "use `parse`")]
+pub fn compile(pattern: &str) -> Result<Regex, String> {
+    parse(pattern).map_err(|error| error.to_string())
 }
 
 /// Rewrites an error of the `regex` crate, which would show the translated pattern instead of the user's.
-fn compile_error(error: &regex::Error, pattern: &str) -> PatternError {
+fn compile_error(error: &regex::Error, pattern: &str) -> Reason {
     let message = error.to_string();
     let why = match message.rsplit("error: ").next().unwrap_or_default() {
         "unclosed group" => "missing closing )",
         "unopened group" => "unexpected )",
         other => other,
     };
-    PatternError::Compile { reason: why.to_owned(), pattern: pattern.to_owned() }
+    Reason::Compile { reason: why.to_owned(), pattern: pattern.to_owned() }
 }
 
 enum Atom {
@@ -87,24 +97,22 @@ impl<'a> Reader<'a> {
         self.rest.split_once(end).inspect(|(_, rest)| self.rest = rest).map(|(before, _)| before)
     }
 
-    fn translate(mut self) -> Result<String, PatternError> {
+    fn translate(mut self) -> Result<String, Reason> {
         let mut out = String::new();
         while !self.rest.is_empty() {
             if let Some(repeat) = self.repeat()? {
                 if let Some(again) = self.repeat()? {
-                    return Err(PatternError::NestedRepetition([repeat, again].concat()));
+                    return Err(Reason::NestedRepetition([repeat, again].concat()));
                 }
                 out += repeat;
                 continue;
             }
             out += &match self.rest.as_bytes() {
                 [b'(', b'?', b'=' | b'!', ..] => {
-                    return Err(PatternError::PerlSyntax(self.take(3).to_owned()));
+                    return Err(Reason::PerlSyntax(self.take(3).to_owned()));
                 }
                 // Group names are dropped: no caller uses them, and Go allows duplicates.
-                [b'(', b'?', b'P', b'<', ..] => {
-                    self.until(">").map(|_| "(").ok_or(PatternError::NamedCapture)?.to_owned()
-                }
+                [b'(', b'?', b'P', b'<', ..] => self.until(">").map(|_| "(").ok_or(Reason::NamedCapture)?.to_owned(),
                 [b'(', b'?', ..] | [b'\\', b'A' | b'z', ..] => self.take(2).to_owned(),
                 [b'\\', b'b' | b'B', ..] => format!("(?-u:{})", self.take(2)),
                 [b'\\', b'Q', ..] => {
@@ -119,7 +127,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes a repetition operator such as `*`, `+?` or `{2,}`.
-    fn repeat(&mut self) -> Result<Option<&'a str>, PatternError> {
+    fn repeat(&mut self) -> Result<Option<&'a str>, Reason> {
         let mut length = 1;
         if let Some(after) = self.rest.strip_prefix('{') {
             let counts = after.split(|c: char| !c.is_ascii_digit() && c != ',').next().unwrap_or_default();
@@ -129,7 +137,7 @@ impl<'a> Reader<'a> {
             }
             let is_fine = |count: &str| count.is_empty() || count.parse().is_ok_and(|count: u32| count <= REPEATS_MAX);
             if !is_fine(least) || !is_fine(most) {
-                return Err(PatternError::RepeatCount(counts.to_owned()));
+                return Err(Reason::RepeatCount(counts.to_owned()));
             }
             length = counts.len() + 2;
         } else if !self.rest.starts_with(['*', '+', '?']) {
@@ -138,19 +146,19 @@ impl<'a> Reader<'a> {
         Ok(Some(self.take(length + usize::from(self.rest[length..].starts_with('?')))))
     }
 
-    fn class(&mut self) -> Result<String, PatternError> {
+    fn class(&mut self) -> Result<String, Reason> {
         let whole = self.rest;
         let mut out = self.take(if whole.starts_with("[^") { 2 } else { 1 }).to_owned();
         loop {
             if self.rest.is_empty() {
-                return Err(PatternError::UnclosedClass(whole.to_owned()));
+                return Err(Reason::UnclosedClass(whole.to_owned()));
             }
             let atom = self.named_class().map_or_else(|| self.atom(), Ok)?;
             let may_be_range = matches!(atom, Atom::Char(_)) && self.rest.len() > 1 && !self.rest.starts_with("-]");
             out += &atom.text();
             if may_be_range && self.skip("-") {
                 let last @ Atom::Char(_) = self.atom()? else {
-                    return Err(PatternError::ClassRange);
+                    return Err(Reason::ClassRange);
                 };
                 out = out + "-" + &last.text();
             }
@@ -167,13 +175,13 @@ impl<'a> Reader<'a> {
         Some(Atom::Class(self.take(self.rest.len() - after.len()).to_owned()))
     }
 
-    fn atom(&mut self) -> Result<Atom, PatternError> {
+    fn atom(&mut self) -> Result<Atom, Reason> {
         let is_escaped = self.skip("\\");
-        let character = self.character().ok_or(PatternError::TrailingBackslash)?;
+        let character = self.character().ok_or(Reason::TrailingBackslash)?;
         if !is_escaped || character.is_ascii() && !character.is_ascii_alphanumeric() {
             return Ok(Atom::Char(character));
         }
-        self.escape(character).ok_or(PatternError::Escape(character))
+        self.escape(character).ok_or(Reason::Escape(character))
     }
 
     fn escape(&mut self, character: char) -> Option<Atom> {
@@ -216,18 +224,19 @@ mod tests {
             (r"(?i-s)^[]a[:digit:]]\x41\101\pL\p{^L}$", "]aaé1", "baaé1"),
             (r"^(?P<a>x)+?(?P<a>[\S])\B", "xyz", "x z"),
         ] {
-            let regex = compile(pattern).unwrap();
+            let regex = parse(pattern).unwrap();
             assert!(regex.is_match(fits) && !regex.is_match(other), "{pattern}");
         }
         for pattern in ["(?!a)", "a**", "a{1001}", r"(a)\1", r"\u0041", "[a", "(", r"[a-\d]", "\\"] {
-            assert!(compile(pattern).is_err(), "{pattern}");
+            assert!(parse(pattern).is_err(), "{pattern}");
         }
     }
 
     proptest::proptest! {
         #[test]
         fn any_input_compiles_or_gives_a_parse_error(text in r"[\[\]\\(){}?*^:,<>PQEpx01é-]{0,12}") {
-            proptest::prop_assert!(compile(&text).err().is_none_or(|why| why.starts_with("error parsing regexp")));
+            let error = parse(&text).err();
+            proptest::prop_assert!(error.is_none_or(|error| error.to_string().starts_with("error parsing regexp")));
         }
     }
 }

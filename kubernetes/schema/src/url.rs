@@ -6,7 +6,8 @@ use crate::validate::quote;
 
 /// Why a URL is invalid. The messages are those of Go's `net/url`.
 #[derive(Debug, PartialEq, thiserror::Error)]
-enum UrlError {
+#[non_exhaustive]
+pub enum UrlError {
     #[error("empty url")]
     Empty,
     #[error("missing protocol scheme")]
@@ -31,6 +32,15 @@ enum UrlError {
     Escape(String),
 }
 
+/// An invalid URL and the reason, like Go's `url.Error`.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("parse {}: {reason}", quote(.url))]
+#[non_exhaustive]
+pub struct ParseError {
+    pub url: String,
+    pub reason: UrlError,
+}
+
 #[derive(Default)]
 pub struct Url<'t> {
     pub scheme: &'t str,
@@ -44,18 +54,28 @@ pub struct Url<'t> {
 }
 
 /// Checks for an absolute URL or path, like Go's `ParseRequestURI`, where `#` is not special. Errors use Go's messages.
+pub fn validate_request_uri(text: &str) -> Result<(), ParseError> {
+    Url::cut(text, true).map(drop).map_err(|reason| ParseError { url: text.to_owned(), reason })
+}
+
+#[deprecated(note = "use `validate_request_uri`")]
 pub fn check(text: &str) -> Result<(), String> {
-    Url::cut(text, true).map(drop).map_err(|why| format!("parse {}: {why}", quote(text)))
+    validate_request_uri(text).map_err(|error| error.to_string())
 }
 
 impl<'t> Url<'t> {
-    /// Parses a URL that passes [`check`], dropping its fragment.
-    pub fn read(text: &'t str) -> Result<Url<'t>, String> {
-        check(text)?;
+    /// Parses a URL that passes [`validate_request_uri`], dropping its fragment.
+    pub fn parse(text: &'t str) -> Result<Url<'t>, ParseError> {
+        validate_request_uri(text)?;
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
-        check_escapes(fragment, |_| true)
+        validate_escapes(fragment, |_| true)
             .and(Url::cut(rest, false))
-            .map_err(|why| format!("parse {}: {why}", quote(text)))
+            .map_err(|reason| ParseError { url: text.to_owned(), reason })
+    }
+
+    #[deprecated(note = "use `Url::parse`")]
+    pub fn read(text: &'t str) -> Result<Url<'t>, String> {
+        Url::parse(text).map_err(|error| error.to_string())
     }
 
     fn cut(text: &'t str, is_request: bool) -> Result<Url<'t>, UrlError> {
@@ -83,7 +103,7 @@ impl<'t> Url<'t> {
             _ if scheme.is_empty() => return Err(UrlError::RequestUri),
             _ => url.path = "",
         }
-        check_escapes(url.path, |_| true).map(|()| url)
+        validate_escapes(url.path, |_| true).map(|()| url)
     }
 
     fn take_authority(&mut self, authority: &'t str) -> Result<(), UrlError> {
@@ -101,7 +121,7 @@ impl<'t> Url<'t> {
         if digits.is_none() && !port.is_empty() {
             return Err(UrlError::Port(port.to_string()));
         }
-        check_escapes(name, |byte| byte == b'%' || !byte.is_ascii())?;
+        validate_escapes(name, |byte| byte == b'%' || !byte.is_ascii())?;
         if let Some(letter) = other_than(&name.replace(|c: char| !c.is_ascii(), ""), "-._~!$&'()*+,;=:[]<>\"%") {
             return Err(UrlError::HostCharacter(letter.to_string()));
         }
@@ -113,7 +133,7 @@ impl<'t> Url<'t> {
             return Err(UrlError::UserInfo);
         }
         (self.host, self.name, self.port) = (host, name, digits.unwrap_or(""));
-        check_escapes(user, |_| true)
+        validate_escapes(user, |_| true)
     }
 }
 
@@ -123,11 +143,7 @@ fn other_than(text: &str, marks: &str) -> Option<char> {
 }
 
 /// Checks that each `%` starts a valid escape of a byte that `is_allowed` accepts.
-pub fn escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(), String> {
-    check_escapes(text, is_allowed).map_err(|error| error.to_string())
-}
-
-fn check_escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(), UrlError> {
+pub fn validate_escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(), UrlError> {
     for (at, _) in text.match_indices('%') {
         let escape: String = text[at..].chars().take(3).collect();
         let is_whole = escape.bytes().filter(u8::is_ascii_hexdigit).count() == 2;
@@ -136,4 +152,9 @@ fn check_escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(), UrlE
         }
     }
     Ok(())
+}
+
+#[deprecated(note = "use `validate_escapes`")]
+pub fn escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(), String> {
+    validate_escapes(text, is_allowed).map_err(|error| error.to_string())
 }

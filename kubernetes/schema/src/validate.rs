@@ -45,8 +45,12 @@ mod workloads;
 
 use at::{At, Report};
 pub use cause::Cause;
+pub use crd::{api_approval_condition, non_structural_message, schema_field_path};
+#[allow(deprecated)]
 pub use crd::{approval_of, schema_place, violations_of_structure};
-pub use custom::{CustomType, Rule, Rules, TextFormat, blocks_expressions, finalizer_warnings, loose_duration};
+#[allow(deprecated)]
+pub use custom::loose_duration;
+pub use custom::{CustomType, Rule, Rules, TextFormat, blocks_expressions, finalizer_warnings, parse_duration_format};
 pub use go_format::{go_json, go_text, quote};
 pub use ip::{parse as parse_ip, parse_cidr};
 
@@ -80,7 +84,7 @@ fn create_then_update<'a>(new: At<'a>, old: Option<At<'a>>, check: fn(At<'a>, Op
 
 impl Change<'_> {
     /// Returns all validation errors. The write is rejected if there are any.
-    pub fn faults(&self) -> Vec<Cause> {
+    pub fn validate(&self) -> Vec<Cause> {
         let report = Report::default();
         let new = report.root(self.new);
         let old = self.old.map(|old| report.root(old));
@@ -100,6 +104,11 @@ impl Change<'_> {
             }
         }
         report.take()
+    }
+
+    #[deprecated(note = "use `Change::validate`")]
+    pub fn faults(&self) -> Vec<Cause> {
+        self.validate()
     }
 
     fn generic_metadata(&self, new: At<'_>) {

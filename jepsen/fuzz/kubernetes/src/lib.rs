@@ -18,7 +18,7 @@ pub fn object(bytes: &[u8], encoding: Encoding) {
     assert!(codec::encode_json(&object, of).len() <= 1000 + GROWTH_MAX * bytes.len());
     schema::defaults::apply(&mut object, of, schema::time::now());
     let change = Change { resource, subresource: "", new: &object, old: None };
-    if change.faults().is_empty() {
+    if change.validate().is_empty() {
         change.warnings();
     }
     codec::encode_protobuf(&object, of);

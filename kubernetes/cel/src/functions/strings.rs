@@ -65,7 +65,7 @@ fn as_item(value: &Val<'_>) -> String {
 }
 
 fn regex(pattern: &str) -> std::result::Result<Regex, Failure> {
-    schema::pattern::compile(pattern).map_err(Failure::new)
+    schema::pattern::parse(pattern).map_err(|error| Failure::new(error.to_string()))
 }
 
 /// The byte offset of a character. CEL indexes strings by code point.

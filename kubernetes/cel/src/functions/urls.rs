@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use percent_encoding::percent_decode_str;
-use schema::url::{Url, check, escapes};
+use schema::url::{Url, validate_escapes, validate_request_uri};
 
 use crate::eval::{Failure, Result};
 use crate::value::Val;
 
 pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
     Some(match (name, args) {
-        ("isURL", [Val::Text(text)]) => Ok(Val::Bool(check(text).is_ok())),
-        ("url", [Val::Text(text)]) => match Url::read(text) {
+        ("isURL", [Val::Text(text)]) => Ok(Val::Bool(validate_request_uri(text).is_ok())),
+        ("url", [Val::Text(text)]) => match Url::parse(text) {
             Ok(_) => Ok(Val::Url(Rc::from(&**text))),
             Err(reason) => Err(Failure::new(format!("URL parse error during conversion from string: {reason}"))),
         },
-        (_, [Val::Url(text)]) => Ok(part(name, &Url::read(text).ok()?)?),
+        (_, [Val::Url(text)]) => Ok(part(name, &Url::parse(text).ok()?)?),
         _ => return None,
     })
 }
@@ -38,7 +38,8 @@ fn part<'a>(name: &str, url: &Url<'_>) -> Option<Val<'a>> {
         "getEscapedPath" => Val::text(url.path.bytes().map(escaped).collect::<String>()),
         "getQuery" => {
             let mut entries: BTreeMap<String, Vec<Val<'a>>> = BTreeMap::new();
-            let is_readable = |pair: &&str| !pair.is_empty() && !pair.contains(';') && escapes(pair, |_| true).is_ok();
+            let is_readable =
+                |pair: &&str| !pair.is_empty() && !pair.contains(';') && validate_escapes(pair, |_| true).is_ok();
             for pair in url.query.split('&').filter(is_readable).map(|pair| pair.replace('+', " ")) {
                 let (key, value) = pair.split_once('=').unwrap_or((&pair, ""));
                 entries.entry(decoded(key)).or_default().push(Val::text(decoded(value)));

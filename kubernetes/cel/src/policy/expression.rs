@@ -87,7 +87,8 @@ pub struct Expression {
 }
 
 /// Why a policy expression could not be evaluated.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum EvalError {
     #[error("compilation error: {0}")]
     Compile(ExpressionError),
@@ -151,8 +152,8 @@ impl Expression {
         self.program.as_ref()
     }
 
-    pub fn misnamed(&self) -> Option<String> {
-        self.program.as_ref().ok()?.misnamed()
+    pub fn type_name_mismatch(&self) -> Option<String> {
+        self.program.as_ref().ok()?.type_name_mismatch()
     }
 
     pub fn eval<'a>(&'a self, scope: &dyn Variables<'a>, budget: &Budget) -> Result<Val<'a>, EvalError> {

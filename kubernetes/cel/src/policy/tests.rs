@@ -18,10 +18,10 @@ fn policy() -> Policy {
     }}))
 }
 
-fn judge(policy: &Policy, object: &Value, user: &str) -> Verdict {
+fn validate(policy: &Policy, object: &Value, user: &str) -> Verdict {
     let request = json!({"userInfo": {"username": user}});
     let none = Value::Null;
-    policy.judge(&Input {
+    policy.validate(&Input {
         object,
         old_object: &none,
         request: &request,
@@ -34,7 +34,7 @@ fn judge(policy: &Policy, object: &Value, user: &str) -> Verdict {
 #[test]
 fn denials_carry_the_policys_message_and_reason() {
     let object = json!({"metadata": {"name": "b"}, "spec": {"replicas": 7}});
-    let verdict = judge(&policy(), &object, "ann");
+    let verdict = validate(&policy(), &object, "ann");
     let denial =
         |index, message: &str, reason: &str| Denial { index, message: message.to_owned(), reason: reason.to_owned() };
     assert_eq!(
@@ -45,20 +45,20 @@ fn denials_carry_the_policys_message_and_reason() {
         ]
     );
     assert_eq!(verdict.notes, [("count".to_owned(), "7".to_owned())]);
-    assert_eq!(judge(&policy(), &object, "system"), Verdict::default());
+    assert_eq!(validate(&policy(), &object, "system"), Verdict::default());
 }
 
 #[test]
 fn evaluation_errors_deny_unless_the_failure_policy_is_ignore() {
     let object = json!({"metadata": {"name": "a"}, "spec": {}});
-    let verdict = judge(&policy(), &object, "ann");
+    let verdict = validate(&policy(), &object, "ann");
     assert_eq!(
         verdict.denials[0].message,
         "expression 'variables.count <= variables.most' resulted in error: composited variable \"count\" fails to evaluate: no such key: replicas"
     );
     let mut open = policy();
     open.ignores_failures = true;
-    assert!(judge(&open, &object, "ann").denials.is_empty());
+    assert!(validate(&open, &object, "ann").denials.is_empty());
 }
 
 #[test]
@@ -71,11 +71,11 @@ fn mutations_yield_patches_and_apply_configurations() {
     let input =
         Input { object: &object, old_object: &none, request: &none, params: &none, namespace: &none, authorizer: None };
     assert_eq!(
-        policy.mutation(0, &input),
+        policy.evaluate_mutation(0, &input),
         Some(Ok(Mutation::Patch(json!([{"op": "add", "path": "/metadata/labels/a~1b", "value": "x"}]))))
     );
-    assert_eq!(policy.mutation(1, &input), Some(Ok(Mutation::Apply(json!({"spec": {"replicas": 2}})))));
-    assert_eq!(policy.mutation(2, &input), None);
+    assert_eq!(policy.evaluate_mutation(1, &input), Some(Ok(Mutation::Apply(json!({"spec": {"replicas": 2}})))));
+    assert_eq!(policy.evaluate_mutation(2, &input), None);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn compile_errors_are_reported_with_their_field_path() {
 
 #[test]
 fn constructor_type_names_must_match_their_field_path() {
-    let misnamed = |expression: &str| {
+    let type_name_mismatch = |expression: &str| {
         let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
         let policy = Policy::new(&json!({"spec": {"mutations": [mutation]}}));
         let none = Value::Null;
@@ -121,13 +121,13 @@ fn constructor_type_names_must_match_their_field_path() {
             namespace: &none,
             authorizer: None,
         };
-        policy.mutation(0, &input).unwrap().err()
+        policy.evaluate_mutation(0, &input).unwrap().err().map(|error| error.to_string())
     };
-    assert_eq!(misnamed("Object{spec: Object.spec{parts: [Object.spec.parts{name: 'a'}]}}"), None);
+    assert_eq!(type_name_mismatch("Object{spec: Object.spec{parts: [Object.spec.parts{name: 'a'}]}}"), None);
     assert_eq!(
-        misnamed("Object{spec: Object.status{}}").unwrap(),
+        type_name_mismatch("Object{spec: Object.status{}}").unwrap(),
         "type mismatch: unexpected type name \"Object.status\", expected \"Object.spec\", which matches field name path \
          from root Object type"
     );
-    assert_eq!(misnamed("{'a': 1}"), Some("must evaluate to Object but got map(string, int)".to_owned()));
+    assert_eq!(type_name_mismatch("{'a': 1}"), Some("must evaluate to Object but got map(string, int)".to_owned()));
 }

@@ -45,8 +45,13 @@ pub struct Entry {
 pub struct Managers(Vec<Entry>);
 
 /// Returns why a `managedFields` list cannot be decoded, or `None` if it is valid.
-pub fn fault(list: &Value) -> Option<&'static str> {
+pub fn managed_fields_error(list: &Value) -> Option<&'static str> {
     list.as_array()?.iter().find_map(entry_error)
+}
+
+#[deprecated(note = "use `managed_fields_error`")]
+pub fn fault(list: &Value) -> Option<&'static str> {
+    managed_fields_error(list)
 }
 
 fn entry_error(entry: &Value) -> Option<&'static str> {

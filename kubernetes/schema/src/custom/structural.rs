@@ -8,7 +8,8 @@ use crate::validate::go_json;
 
 /// Why an embedded resource is invalid.
 #[derive(Debug, PartialEq, thiserror::Error)]
-enum CoerceError {
+#[non_exhaustive]
+pub enum CoerceError {
     #[error("{path}: Invalid value: {value}: must be a string")]
     TypeMeta { path: String, value: String },
     #[error("{path}.metadata: Invalid value: {value}: {source}")]
@@ -16,9 +17,14 @@ enum CoerceError {
 }
 
 /// Decodes `metadata` as an `ObjectMeta`, which normalizes it and drops unknown fields. Returns a strict decoding error
-/// for each of those. An `Err` holds the message for a 400 response.
+/// for each of those. An `Err` is the reason for a 400 response.
+pub fn coerce_metadata(object: &mut Value) -> Result<Vec<String>, DecodeError> {
+    coerce_at(object, "metadata")
+}
+
+#[deprecated(note = "use `coerce_metadata`")]
 pub fn coerce(object: &mut Value) -> Result<Vec<String>, String> {
-    coerce_at(object, "metadata").map_err(|error| error.to_string())
+    coerce_metadata(object).map_err(|error| error.to_string())
 }
 
 fn coerce_at(object: &mut Value, path: &str) -> Result<Vec<String>, DecodeError> {
@@ -32,10 +38,15 @@ fn coerce_at(object: &mut Value, path: &str) -> Result<Vec<String>, DecodeError>
     Ok(named.collect())
 }
 
-/// Like [`coerce`], for the embedded resources (`x-kubernetes-embedded-resource`) in an object.
-pub fn coerce_embedded(object: &mut Value, of: &Type) -> Result<Vec<String>, String> {
+/// Like [`coerce_metadata`], for the embedded resources (`x-kubernetes-embedded-resource`) in an object.
+pub fn coerce_embedded_metadata(object: &mut Value, of: &Type) -> Result<Vec<String>, CoerceError> {
     let mut strict_errors = Vec::new();
-    coerce_fields(object, of, "", &mut strict_errors).map(|()| strict_errors).map_err(|error| error.to_string())
+    coerce_fields(object, of, "", &mut strict_errors).map(|()| strict_errors)
+}
+
+#[deprecated(note = "use `coerce_embedded_metadata`")]
+pub fn coerce_embedded(object: &mut Value, of: &Type) -> Result<Vec<String>, String> {
+    coerce_embedded_metadata(object, of).map_err(|error| error.to_string())
 }
 
 fn coerce_fields(
@@ -117,7 +128,7 @@ fn prune_object(value: &mut Value, of: &Type, path: &str, found: &mut Vec<String
     map.retain(|name, value| {
         let place = || format!("{path}{separator}{name}");
         match of.field(name) {
-            // `coerce` handles the metadata of a resource.
+            // `coerce_metadata` handles the metadata of a resource.
             Some(field) if is_metadata(field) => true,
             Some(field) => {
                 prune_shape(value, &field.shape, &place(), found);

@@ -138,12 +138,17 @@ fn is_shared(versions: At<'_>, name: &'static str) -> bool {
 
 /// Returns the field path that errors use for a version's schema. If all versions share one schema, only the first has
 /// a path.
-pub fn schema_place(definition: &Value, version: usize) -> Option<String> {
+pub fn schema_field_path(definition: &Value, version: usize) -> Option<String> {
     let report = Report::default();
     if !is_shared(report.root(definition).at("spec").at("versions"), "schema") {
         return Some(format!("spec.versions[{version}].schema.openAPIV3Schema"));
     }
     (version == 0).then(|| "spec.validation.openAPIV3Schema".to_owned())
+}
+
+#[deprecated(note = "use `schema_field_path`")]
+pub fn schema_place(definition: &Value, version: usize) -> Option<String> {
+    schema_field_path(definition, version)
 }
 
 /// Returns the formats in a CRD's schemas that are not recognized, and so not validated.
@@ -368,10 +373,10 @@ fn stored_versions(stored: At<'_>, versions: At<'_>) {
 
 /// Checks that a CRD in a protected Kubernetes group has the API approval annotation.
 fn approval(definition: At<'_>, old: Option<At<'_>>) {
-    let Some((reason, message)) = approval_of(definition.value) else { return };
+    let Some((reason, message)) = api_approval_condition(definition.value) else { return };
     let annotation = definition.at("metadata").at("annotations").key(APPROVAL);
     match reason {
-        _ if old.and_then(|old| approval_of(old.value)).is_some_and(|(was, _)| was == reason) => {}
+        _ if old.and_then(|old| api_approval_condition(old.value)).is_some_and(|(was, _)| was == reason) => {}
         "MissingAnnotation" => annotation.required(&message),
         "InvalidAnnotation" => annotation.invalid(&message),
         _ => {}
@@ -380,7 +385,7 @@ fn approval(definition: At<'_>, old: Option<At<'_>>) {
 
 /// Returns the reason and message of the `KubernetesAPIApprovalPolicyConformant` condition for a CRD in a protected
 /// group.
-pub fn approval_of(definition: &Value) -> Option<(&'static str, String)> {
+pub fn api_approval_condition(definition: &Value) -> Option<(&'static str, String)> {
     const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
     let group = definition.text("/spec/group");
     let is_protected = |domain: &str| group == domain || group.ends_with(&format!(".{domain}"));
@@ -400,9 +405,14 @@ pub fn approval_of(definition: &Value) -> Option<(&'static str, String)> {
     })
 }
 
+#[deprecated(note = "use `api_approval_condition`")]
+pub fn approval_of(definition: &Value) -> Option<(&'static str, String)> {
+    api_approval_condition(definition)
+}
+
 /// Returns the message of the `NonStructuralSchema` condition, which only CRDs from before `apiextensions.k8s.io/v1`
 /// can have.
-pub fn violations_of_structure(definition: &Value) -> Option<String> {
+pub fn non_structural_message(definition: &Value) -> Option<String> {
     let report = Report::default();
     let spec = report.root(definition).at("spec");
     if spec.at("preserveUnknownFields").flag() {
@@ -417,4 +427,9 @@ pub fn violations_of_structure(definition: &Value) -> Option<String> {
         [one] => Some(one.clone()),
         all => Some(format!("[{}]", all.join(", "))),
     }
+}
+
+#[deprecated(note = "use `non_structural_message`")]
+pub fn violations_of_structure(definition: &Value) -> Option<String> {
+    non_structural_message(definition)
 }

@@ -12,7 +12,9 @@ use super::{Cause, formats, meta, quote};
 use crate::Object;
 use check::SchemaError;
 pub use rules::{Rule, Rules};
-pub use strfmt::{Format as TextFormat, loose_duration};
+#[allow(deprecated)]
+pub use strfmt::loose_duration;
+pub use strfmt::{Format as TextFormat, parse_duration_format};
 
 /// The validator for one version of a CRD. It is compiled once and used for many objects.
 #[derive(Debug)]
@@ -66,7 +68,7 @@ impl CustomType {
     }
 
     /// Returns all validation errors of an object that is about to be stored, except those of CEL rules.
-    pub fn faults(&self, new: &Object, old: Option<&Object>, subresource: &str) -> Vec<Cause> {
+    pub fn validate(&self, new: &Object, old: Option<&Object>, subresource: &str) -> Vec<Cause> {
         let report = Report::default();
         let (at, before) = (report.root(new), old.map(|old| report.root(old)));
         let common = || meta::generic_create(at.at("metadata"), self.is_namespaced, formats::path_segment);
@@ -108,6 +110,11 @@ impl CustomType {
             common();
         }
         report.take()
+    }
+
+    #[deprecated(note = "use `CustomType::validate`")]
+    pub fn faults(&self, new: &Object, old: Option<&Object>, subresource: &str) -> Vec<Cause> {
+        self.validate(new, old, subresource)
     }
 
     fn names(&self, at: At<'_>) -> bool {
@@ -253,7 +260,7 @@ mod tests {
     }
 
     fn texts(kind: &CustomType, new: &Value, old: Option<&Value>) -> Vec<String> {
-        kind.faults(new, old, "").iter().map(Cause::to_string).collect()
+        kind.validate(new, old, "").iter().map(Cause::to_string).collect()
     }
 
     fn schema() -> Value {

@@ -10,7 +10,7 @@ libfuzzer_sys::fuzz_target!(|rule: &str| {
         "n": {"type": "integer"}, "s": text, "l": {"type": "array", "items": text},
         "m": {"type": "object", "additionalProperties": text},
     }}));
-    cel_rules::rule_faults(&schema, "");
+    cel_rules::validate_rules(&schema, "");
     let object = json!({"n": i64::MIN, "s": "aé/1", "l": ["b", ""], "m": {"k": "1h"}});
-    cel_rules::CustomRules::new(&schema).expect("it has a rule").judge(&schema, &object, Some(&object));
+    cel_rules::CustomRules::new(&schema).expect("it has a rule").validate(&schema, &object, Some(&object));
 });

@@ -74,7 +74,7 @@ pub fn pod(bytes: &[u8], file: &Path, node: &str) -> Result<(Pod, Vec<String>), 
         return Err(Error::Reference(resource));
     }
     let resource = schema::resource("", "v1", "pods").expect("pods are a built-in resource");
-    let errors = Change { resource, subresource: "", new: &json, old: None }.faults();
+    let errors = Change { resource, subresource: "", new: &json, old: None }.validate();
     if !errors.is_empty() {
         return Err(Error::Invalid(errors.iter().map(ToString::to_string).chain(warnings).collect()));
     }

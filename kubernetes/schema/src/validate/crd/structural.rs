@@ -248,7 +248,7 @@ fn junctors(at: At<'_>, int_or_string: Option<&Value>) {
     }
     let pattern = at.at("pattern");
     if pattern.is_set()
-        && let Err(error) = crate::pattern::compile(pattern.text())
+        && let Err(error) = crate::pattern::parse(pattern.text())
     {
         pattern.invalid(&format!("must be a valid regular expression, but isn't: {error}"));
     }

@@ -107,7 +107,8 @@ impl Rules {
             multiple_of: number("multipleOf"),
             max_length: count("maxLength"),
             min_length: count("minLength"),
-            pattern: pattern.map(|text| (text.to_owned(), crate::pattern::compile(text))),
+            pattern: pattern
+                .map(|text| (text.to_owned(), crate::pattern::parse(text).map_err(|error| error.to_string()))),
             max_items: count("maxItems"),
             min_items: count("minItems"),
             has_unique_items: flag("uniqueItems"),

@@ -24,8 +24,8 @@ impl Format {
         Some(Format(match name {
             "datetime" => date_time,
             "date" => date,
-            "duration" => |text| loose_duration(text).is_some(),
-            "uri" => |text| url::check(text).is_ok(),
+            "duration" => |text| parse_duration_format(text).is_some(),
+            "uri" => |text| url::validate_request_uri(text).is_ok(),
             "email" => email,
             "hostname" => hostname,
             "ipv4" => |text| text.contains('.') && ip::parse(text).is_some(),
@@ -99,7 +99,7 @@ fn date_time(text: &str) -> bool {
 }
 
 /// Parses the `duration` format into nanoseconds: a Go duration, or numbers with units anywhere, as in `2 days 1h`.
-pub fn loose_duration(text: &str) -> Option<i64> {
+pub fn parse_duration_format(text: &str) -> Option<i64> {
     const SECOND: i64 = 1_000_000_000;
     // The last name of each unit matches as a prefix, so `hours` is accepted.
     let units: [(&[&str], i64); 8] = [
@@ -121,6 +121,11 @@ pub fn loose_duration(text: &str) -> Option<i64> {
         });
         parts.reduce(i64::wrapping_add)
     })
+}
+
+#[deprecated(note = "use `parse_duration_format`")]
+pub fn loose_duration(text: &str) -> Option<i64> {
+    parse_duration_format(text)
 }
 
 /// Accepts `a@b.c`, `a@b.c (Name)` and `Name <a@b.c>`.
