@@ -48,6 +48,26 @@ enum OperationError {
 
 /// Applies the operations in order. After an error the object is partly patched and must be discarded.
 pub fn apply_json_patch(object: &mut Object, patch: &Value) -> Result<(), PatchError> {
+    match try_json_patch(object, patch)? {
+        JsonPatchOutcome::Applied => Ok(()),
+        JsonPatchOutcome::TestFailed { path } => {
+            Err(PatchError::DoesNotApply { why: OperationError::TestFailed(path).to_string() })
+        }
+    }
+}
+
+/// How a JSON patch ended, if it had no error.
+#[derive(Debug, PartialEq, Eq)]
+pub enum JsonPatchOutcome {
+    Applied,
+    /// A `test` operation found another value. The object is partly patched and must be discarded.
+    TestFailed {
+        path: String,
+    },
+}
+
+/// Like [`apply_json_patch`], but a failed `test` operation is not an error.
+pub fn try_json_patch(object: &mut Object, patch: &Value) -> Result<JsonPatchOutcome, PatchError> {
     let of_type = |value: &Value, what: &str, wanted: &str| {
         let text =
             format!("error decoding patch: json: cannot unmarshal {} into Go {what} of type {wanted}", go_kind(value));
@@ -79,8 +99,11 @@ pub fn apply_json_patch(object: &mut Object, patch: &Value) -> Result<(), PatchE
     }
     let (mut copied, mut depth_bound) = (0, depth(object));
     for operation in operations {
-        apply_operation(object, operation, &mut copied)
-            .map_err(|error| PatchError::DoesNotApply { why: error.to_string() })?;
+        match apply_operation(object, operation, &mut copied) {
+            Ok(()) => {}
+            Err(OperationError::TestFailed(path)) => return Ok(JsonPatchOutcome::TestFailed { path }),
+            Err(error) => return Err(PatchError::DoesNotApply { why: error.to_string() }),
+        }
         // Track an upper bound of the depth. A moved or copied value is at most as deep as the whole document.
         let steps = operation.get("path").and_then(Value::as_str).map_or(0, |path| path.matches('/').count());
         match operation.get("op").and_then(Value::as_str) {
@@ -97,7 +120,7 @@ pub fn apply_json_patch(object: &mut Object, patch: &Value) -> Result<(), PatchE
             }
         }
     }
-    Ok(())
+    Ok(JsonPatchOutcome::Applied)
 }
 
 /// Returns the nesting depth of arrays and objects.

@@ -4,7 +4,7 @@ use cel_rules::Mutation;
 use schema::{
     Encoding, Object, ObjectExt, Shape, Strictness, TypeRef,
     apply::{Write, apply},
-    patch::{PatchError, apply_json_patch},
+    patch::{JsonPatchOutcome, try_json_patch},
     time,
 };
 use serde_json::Value;
@@ -15,10 +15,10 @@ pub fn changed(object: &Object, mutation: Mutation, of: &TypeRef) -> Result<Obje
         Mutation::Apply(applied) => merge(object, applied, of).map_err(|why| format!("error applying patch: {why}"))?,
         Mutation::Patch(patch) => {
             let mut patched = object.clone();
-            match apply_json_patch(&mut patched, &patch) {
-                Ok(()) => decode_patched(patched, of)?,
+            match try_json_patch(&mut patched, &patch) {
+                Ok(JsonPatchOutcome::Applied) => decode_patched(patched, of)?,
                 // A failed `test` operation means that the patch is skipped.
-                Err(PatchError::DoesNotApply { why }) if why.starts_with("testing") => return Ok(object.clone()),
+                Ok(JsonPatchOutcome::TestFailed { .. }) => return Ok(object.clone()),
                 Err(error) => return Err(format!("JSON Patch: {error}")),
             }
         }
