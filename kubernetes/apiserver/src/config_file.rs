@@ -9,26 +9,53 @@ use std::{
 use schema::{Encoding, ObjectExt, Strictness, codec::decode_untyped, validate::quote};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 
+use crate::api::aggregate;
+
+/// Why a configuration file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    #[error("{}: {source}", path.display())]
+    Read { path: PathBuf, source: std::io::Error },
+    #[error("{} is empty", .0.display())]
+    Empty(PathBuf),
+    #[error(transparent)]
+    Syntax(Box<dyn std::error::Error + Send + Sync>),
+    #[error("no kind {kind:?} is registered for version {version:?}")]
+    UnknownKind { kind: String, version: String },
+    #[error("strict decoding error: {0}")]
+    Strict(#[source] serde_json::Error),
+    #[error("{}", aggregate(.0))]
+    Invalid(Vec<String>),
+}
+
+/// For the public functions whose error is a `String`.
+impl From<FileError> for String {
+    fn from(error: FileError) -> String {
+        error.to_string()
+    }
+}
+
 /// Reads a file. An empty file is an error.
-pub fn read(path: &Path) -> Result<Vec<u8>, String> {
+pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     match std::fs::read(path) {
-        Ok(text) if text.is_empty() => Err(format!("{} is empty", path.display())),
-        read => read.map_err(|error| format!("{}: {error}", path.display())),
+        Ok(text) if text.is_empty() => Err(FileError::Empty(path.to_owned())),
+        read => read.map_err(|source| FileError::Read { path: path.to_owned(), source }),
     }
 }
 
 /// Strictly decodes YAML or JSON of this kind, in one of these versions.
-pub fn parse<T: DeserializeOwned>(bytes: &[u8], kind: &str, versions: &[&str]) -> Result<T, String> {
-    let decoded = decode_untyped(bytes, Encoding::Yaml, Strictness::Strict).map_err(|error| error.to_string())?;
+pub fn parse<T: DeserializeOwned>(bytes: &[u8], kind: &str, versions: &[&str]) -> Result<T, FileError> {
+    let decoded =
+        decode_untyped(bytes, Encoding::Yaml, Strictness::Strict).map_err(|error| FileError::Syntax(error.into()))?;
     let mut object = decoded.object;
     let (version, found) = (object.text("/apiVersion").to_owned(), object.text("/kind").to_owned());
     if found != kind || !versions.contains(&version.as_str()) {
-        return Err(format!("no kind {found:?} is registered for version {version:?}"));
+        return Err(FileError::UnknownKind { kind: found, version });
     }
     if let Some(fields) = object.as_object_mut() {
         fields.retain(|name, value| !matches!(name.as_str(), "apiVersion" | "kind") && !value.is_null());
     }
-    serde_json::from_value(object).map_err(|error| format!("strict decoding error: {error}"))
+    serde_json::from_value(object).map_err(FileError::Strict)
 }
 
 /// The polling interval for files that are reloaded.
@@ -66,8 +93,8 @@ impl ReloadableFile {
         tracing::info!(path = %self.path.display(), "reloaded the configuration file");
     }
 
-    pub fn refuse(&self, why: &str) {
-        tracing::warn!(path = %self.path.display(), why, "reload failed; keeping the previous configuration");
+    pub fn refuse(&self, why: &impl Display) {
+        tracing::warn!(path = %self.path.display(), %why, "reload failed; keeping the previous configuration");
     }
 }
 
@@ -100,13 +127,9 @@ impl ErrorList {
     }
 
     /// Joins the errors into one message, if there are any.
-    pub fn finish(mut self) -> Result<(), String> {
+    pub fn finish(mut self) -> Result<(), FileError> {
         self.0.dedup();
-        match self.0.as_slice() {
-            [] => Ok(()),
-            [one] => Err(one.clone()),
-            many => Err(format!("[{}]", many.join(", "))),
-        }
+        if self.0.is_empty() { Ok(()) } else { Err(FileError::Invalid(self.0)) }
     }
 }
 

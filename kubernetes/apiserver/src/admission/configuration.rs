@@ -43,8 +43,8 @@ struct Plugin {
 pub fn read(path: &Path, view: &Arc<dyn View>) -> Result<Settings, String> {
     let failed = |why: String| format!("{}: {why}", path.display());
     let versions = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];
-    let all: Configuration =
-        config_file::parse(&config_file::read(path)?, "AdmissionConfiguration", &versions).map_err(failed)?;
+    let all: Configuration = config_file::parse(&config_file::read(path)?, "AdmissionConfiguration", &versions)
+        .map_err(|error| failed(error.to_string()))?;
     let mut settings = Settings::default();
     for plugin in all.plugins {
         let text = match plugin.configuration {

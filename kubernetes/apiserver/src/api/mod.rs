@@ -1,5 +1,6 @@
 //! The types that every layer uses: errors, users, request and admission attributes, and access to object fields.
 
+mod aggregate;
 mod attributes;
 mod conditions;
 mod kinds;
@@ -9,6 +10,7 @@ mod request;
 mod status;
 
 pub use self::{
+    aggregate::aggregate,
     attributes::{Attributes, Operation},
     conditions::set_condition,
     kinds::type_of,

@@ -21,8 +21,17 @@ pub use crate::config::audit::{Audit, Delivery, Mode, Rotation, Truncation};
 use crate::{
     api::{RequestInfo, User, paths, type_of},
     loopback::View,
-    outbound::webhook_client::WebhookClient,
+    outbound::{WebhookError, webhook_client::WebhookClient},
 };
+
+/// Why an audit backend cannot be started.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    #[error("{}: {source}", path.display())]
+    Log { path: std::path::PathBuf, source: std::io::Error },
+    #[error(transparent)]
+    Webhook(#[from] WebhookError),
+}
 
 /// The timeout of one webhook call.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +52,7 @@ impl Auditor {
         view: Arc<dyn View>,
         tasks: &TaskTracker,
         stopping: CancellationToken,
-    ) -> Result<Auditor, String> {
+    ) -> Result<Auditor, StartError> {
         let mut sinks = Vec::new();
         let mut sink = |delivery: Delivery| {
             let (sink, queue) = sink::new(delivery, stopping.clone());
@@ -54,7 +63,9 @@ impl Auditor {
             let opened = match path.as_os_str() == "-" {
                 true => None,
                 false => Some(
-                    Log::open(path, audit.rotation).await.map_err(|error| format!("{}: {error}", path.display()))?,
+                    Log::open(path, audit.rotation)
+                        .await
+                        .map_err(|source| StartError::Log { path: path.clone(), source })?,
                 ),
             };
             tasks.spawn(write(sink(audit.to_log), opened));
@@ -182,20 +193,20 @@ async fn send(mut queue: Queue, webhook: WebhookClient) {
             format!(r#"{{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{{}},"items":[{items}]}}"#);
         match deliver(&webhook, list.into(), &queue.stopping).await {
             Ok(()) => batch.confirm(),
-            Err(error) => warn!(error, events = batch.events.len(), "failed to send audit events to the webhook"),
+            Err(error) => warn!(%error, events = batch.events.len(), "failed to send audit events to the webhook"),
         }
     }
 }
 
-async fn deliver(webhook: &WebhookClient, list: Bytes, stopping: &CancellationToken) -> Result<(), String> {
+async fn deliver(webhook: &WebhookClient, list: Bytes, stopping: &CancellationToken) -> Result<(), WebhookError> {
     let mut backoff = INITIAL_BACKOFF;
     for _ in 1..MAX_ATTEMPTS {
-        match webhook.tell(list.clone(), WEBHOOK_TIMEOUT).await {
+        match webhook.post_ignoring_response(list.clone(), WEBHOOK_TIMEOUT).await {
             // Nothing signals that the webhook has recovered, so back off and retry.
             Err(_) if !stopping.is_cancelled() => drop(tokio::time::timeout(backoff, stopping.cancelled()).await),
             last => return last,
         }
         backoff = backoff.mul_f64(1.5);
     }
-    webhook.tell(list, WEBHOOK_TIMEOUT).await
+    webhook.post_ignoring_response(list, WEBHOOK_TIMEOUT).await
 }

@@ -124,7 +124,7 @@ impl Configuration {
             let why = "enabled should be set to true when conditions are defined";
             errors.invalid_value("anonymous.conditions", "[]", why);
         }
-        errors.finish()
+        Ok(errors.finish()?)
     }
 }
 

@@ -191,7 +191,7 @@ impl ExternalSigner {
         Q: Message + Default + 'static,
         A: Message + Default + 'static,
     {
-        self.socket.ask(&format!("/v1.ExternalJWTSigner/{method}"), request, TIMEOUT).await
+        Ok(self.socket.ask(&format!("/v1.ExternalJWTSigner/{method}"), request, TIMEOUT).await?)
     }
 }
 

@@ -3,7 +3,10 @@
 use schema::ObjectExt;
 use serde_json::Value;
 
-use super::{Action, Decision};
+use super::{
+    Action, Decision,
+    error::{ConfigError, PolicyError},
+};
 use crate::{api::User, authentication::AUTHENTICATED};
 
 pub struct Policies(Vec<Value>);
@@ -11,13 +14,13 @@ pub struct Policies(Vec<Value>);
 const VERSION: &str = "abac.authorization.kubernetes.io/v1beta1";
 
 impl Policies {
-    pub fn parse(text: &str) -> Result<Policies, String> {
+    pub fn parse(text: &str) -> Result<Policies, ConfigError> {
         let lines = text.lines().enumerate().map(|(at, line)| (at + 1, line.trim()));
         let policies = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).map(|(at, line)| {
-            let failed = |why: &str| format!("error reading policy file, line {at}: {line}: {why}");
-            let policy: Value = serde_json::from_str(line).map_err(|error| failed(&error.to_string()))?;
+            let failed = |source| ConfigError::Policy { number: at, line: line.to_owned(), source };
+            let policy: Value = serde_json::from_str(line).map_err(|error| failed(PolicyError::Syntax(error)))?;
             if policy["kind"] != "Policy" || policy["apiVersion"] != VERSION {
-                return Err(failed(&format!("no kind \"Policy\" is registered for version {}", policy["apiVersion"])));
+                return Err(failed(PolicyError::UnknownKind(policy["apiVersion"].clone())));
             }
             // Treating a field of the wrong type as absent would widen the policy.
             let is_wrong = |field: &str, fits: fn(&Value) -> bool| {
@@ -27,7 +30,7 @@ impl Policies {
                 || is_wrong("user", Value::is_string)
                 || is_wrong("group", Value::is_string)
             {
-                return Err(failed("readonly must be a boolean, and user and group must be strings"));
+                return Err(failed(PolicyError::FieldType));
             }
             Ok(policy["spec"].clone())
         });
@@ -95,6 +98,6 @@ mod tests {
         let anonymous = User { name: "system:anonymous".to_owned(), ..User::default() };
         assert!(!policies.authorize(&anonymous, &version).allowed);
         assert!(Policies::parse(&line(r#"{"user":"alice","readonly":"true"}"#)).is_err());
-        assert!(Policies::parse("{}").err().unwrap().contains("line 1"));
+        assert!(Policies::parse("{}").err().unwrap().to_string().contains("line 1"));
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::HashSet, path::Path, time::Duration};
 use api_client::Kubeconfig;
 use serde::Deserialize;
 
-use super::webhook::read_condition;
+use super::{error::ConfigError, webhook::read_condition};
 use crate::{
     config::{AuthorizationMode, AuthorizationWebhook},
     config_file::{ErrorList, duration, parse},
@@ -67,17 +67,21 @@ const DEFAULT_UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
 const CONDITIONS_MAX: usize = 64;
 
 /// Parses and validates the file's content.
-pub fn read(text: &[u8]) -> Result<Vec<AuthorizationMode>, String> {
-    let read: Configuration = parse(text, "AuthorizationConfiguration", &VERSIONS)
-        .map_err(|why| format!("failed to load AuthorizationConfiguration from file: {why}"))?;
+pub fn read(text: &[u8]) -> Result<Vec<AuthorizationMode>, ConfigError> {
+    let read: Configuration = parse(text, "AuthorizationConfiguration", &VERSIONS).map_err(ConfigError::Load)?;
     check(&read)?;
     read.authorizers.into_iter().map(mode).collect()
 }
 
 /// Reads a server's address and credentials from a kubeconfig.
 pub fn peer(path: &Path) -> Result<Peer, String> {
-    let found = Kubeconfig::read(path).map_err(|error| error.to_string())?;
-    let token = found.token.map(|token| token.text()).transpose().map_err(|error| error.to_string())?;
+    Ok(peer_from_kubeconfig(path)?)
+}
+
+fn peer_from_kubeconfig(path: &Path) -> Result<Peer, ConfigError> {
+    let found = Kubeconfig::read(path).map_err(|error| ConfigError::Kubeconfig(error.into()))?;
+    let token =
+        found.token.map(|token| token.text()).transpose().map_err(|error| ConfigError::Kubeconfig(error.into()))?;
     let identity = found.trust.identity.map(|(certificates, key)| Identity { certificates, key });
     Ok(Peer {
         url: found.server,
@@ -89,7 +93,7 @@ pub fn peer(path: &Path) -> Result<Peer, String> {
     })
 }
 
-fn mode(entry: Entry) -> Result<AuthorizationMode, String> {
+fn mode(entry: Entry) -> Result<AuthorizationMode, ConfigError> {
     Ok(match (entry.r#type.as_str(), entry.webhook) {
         ("AlwaysAllow", _) => AuthorizationMode::AlwaysAllow,
         ("AlwaysDeny", _) => AuthorizationMode::AlwaysDeny,
@@ -104,12 +108,10 @@ fn mode(entry: Entry) -> Result<AuthorizationMode, String> {
                 }
             };
             let Some(path) = &webhook.connection_info.kube_config_file else {
-                return Err("unable to load in-cluster configuration, KUBERNETES_SERVICE_HOST and \
-                            KUBERNETES_SERVICE_PORT must be defined"
-                    .to_owned());
+                return Err(ConfigError::NotInCluster);
             };
             AuthorizationMode::Webhook(AuthorizationWebhook {
-                peer: peer(Path::new(path))?,
+                peer: peer_from_kubeconfig(Path::new(path))?,
                 timeout: webhook.timeout.unwrap_or(TIMEOUT_MAX),
                 allowed_for: ttl(webhook.cache_authorized_requests, webhook.authorized_ttl, DEFAULT_AUTHORIZED_TTL),
                 refused_for: ttl(
@@ -122,11 +124,11 @@ fn mode(entry: Entry) -> Result<AuthorizationMode, String> {
                 version: webhook.subject_access_review_version,
             })
         }
-        (other, _) => return Err(format!("authorizer {other} cannot be configured by this file")),
+        (other, _) => return Err(ConfigError::NotConfigurable(other.to_owned())),
     })
 }
 
-fn check(read: &Configuration) -> Result<(), String> {
+fn check(read: &Configuration) -> Result<(), ConfigError> {
     let mut errors = ErrorList::default();
     if read.authorizers.is_empty() {
         errors.required("authorizers", "at least one authorization mode must be defined");
@@ -168,7 +170,7 @@ fn check(read: &Configuration) -> Result<(), String> {
         format!("expected name {} for authorizer {kind} instead of {name}", kind.to_lowercase())
     });
     let misnamed: Vec<String> = misnamed.collect();
-    if misnamed.is_empty() { Ok(()) } else { Err(crate::authentication::aggregate(&misnamed)) }
+    if misnamed.is_empty() { Ok(()) } else { Err(ConfigError::Misnamed(misnamed)) }
 }
 
 impl Webhook {

@@ -3,6 +3,7 @@
 mod abac;
 mod action;
 mod configuration;
+mod error;
 mod impersonation;
 pub(crate) mod node;
 pub mod rbac;
@@ -13,7 +14,7 @@ use std::{path::Path, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 
-use self::{abac::Policies, node::Nodes, rbac::Rbac, webhook::Webhook};
+use self::{abac::Policies, error::ConfigError, node::Nodes, rbac::Rbac, webhook::Webhook};
 pub use self::{
     action::{Action, Decision},
     configuration::peer,
@@ -45,7 +46,7 @@ enum Mode {
 }
 
 impl Mode {
-    fn new(mode: &AuthorizationMode, view: &Arc<dyn View>) -> Result<Self, String> {
+    fn new(mode: &AuthorizationMode, view: &Arc<dyn View>) -> Result<Self, ConfigError> {
         Ok(match mode {
             AuthorizationMode::AlwaysAllow => Self::AlwaysAllow,
             AuthorizationMode::AlwaysDeny => Self::AlwaysDeny,
@@ -83,8 +84,8 @@ impl Authorizer {
         Ok(self)
     }
 
-    fn replace(&self, modes: &[AuthorizationMode]) -> Result<(), String> {
-        let modes: Result<Vec<Mode>, String> = modes.iter().map(|mode| Mode::new(mode, &self.view)).collect();
+    fn replace(&self, modes: &[AuthorizationMode]) -> Result<(), ConfigError> {
+        let modes: Result<Vec<Mode>, ConfigError> = modes.iter().map(|mode| Mode::new(mode, &self.view)).collect();
         *self.modes.write() = Arc::new(modes?);
         Ok(())
     }

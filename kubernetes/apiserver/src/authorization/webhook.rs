@@ -6,11 +6,20 @@ use cel_rules::{Budget, Program, Type, Val};
 use schema::{LabelSelector, ObjectExt, selector::Operator};
 use serde_json::{Value, json};
 
-use super::{Action, Decision};
+use super::{Action, Decision, error::ConfigError};
 use crate::{
     api::User, authentication::user_info, config::AuthorizationWebhook, loopback::View,
     outbound::review_client::ReviewClient,
 };
+
+/// Why a match condition has no result.
+#[derive(Debug, thiserror::Error)]
+enum ConditionError {
+    #[error("eval result type should be bool but got {0}")]
+    NotBool(String),
+    #[error("{0}")]
+    Evaluation(String),
+}
 
 /// Decisions for attributes of this many bytes or more are not cached, because the client controls their size.
 const MAX_CACHED_ATTRIBUTE_BYTES: usize = 10_000;
@@ -51,10 +60,10 @@ fn request() -> Type {
     Type::object("kubernetes.SubjectAccessReviewSpec", fields.map(|(name, kind)| (name.to_owned(), kind)))
 }
 
-pub fn read_condition(text: &str) -> Result<Program, String> {
+pub fn read_condition(text: &str) -> Result<Program, ConfigError> {
     let program =
-        Program::typed(text, &[("request", request())]).map_err(|why| format!("compilation failed: {why}"))?;
-    program.gives(&["bool"])
+        Program::typed(text, &[("request", request())]).map_err(|why| ConfigError::Compilation(why.to_string()))?;
+    program.gives(&["bool"]).map_err(ConfigError::ConditionType)
 }
 
 fn requirement(key: &str, operator: &str, values: &[String]) -> Value {
@@ -114,7 +123,7 @@ fn review_spec(user: &User, action: &Action<'_>) -> Value {
 }
 
 impl Webhook {
-    pub fn new(config: &AuthorizationWebhook, view: &Arc<dyn View>) -> Result<Self, String> {
+    pub fn new(config: &AuthorizationWebhook, view: &Arc<dyn View>) -> Result<Self, ConfigError> {
         let name = ("authorizer", "authorization.k8s.io", config.version.as_str());
         Ok(Self {
             reviewer: ReviewClient::new(&config.peer, view, name, "SubjectAccessReview")?,
@@ -127,7 +136,7 @@ impl Webhook {
     }
 
     /// Evaluates the match conditions.
-    fn matches(&self, spec: &Value) -> Result<bool, String> {
+    fn matches(&self, spec: &Value) -> Result<bool, ConditionError> {
         if self.conditions.is_empty() {
             return Ok(true);
         }
@@ -142,8 +151,8 @@ impl Webhook {
             match condition.eval(&[("request", Val::of(&request, None))], &Budget::default()) {
                 Ok(Val::Bool(true)) => {}
                 Ok(Val::Bool(false)) => return Ok(false),
-                Ok(other) => error = Some(format!("eval result type should be bool but got {}", other.type_name())),
-                Err(failure) => error = Some(failure.to_string()),
+                Ok(other) => error = Some(ConditionError::NotBool(other.type_name().to_string())),
+                Err(failure) => error = Some(ConditionError::Evaluation(failure.to_string())),
             }
         }
         error.map_or(Ok(true), Err)
@@ -156,7 +165,7 @@ impl Webhook {
             Ok(true) => {}
             Ok(false) => return Decision::no_opinion(""),
             Err(error) => {
-                tracing::warn!(error, "failed to evaluate a match condition of an authorization webhook");
+                tracing::warn!(%error, "failed to evaluate a match condition of an authorization webhook");
                 return if_failed();
             }
         }
@@ -178,7 +187,7 @@ impl Webhook {
         let response = match self.reviewer.ask(spec, json!({"allowed": false}), self.timeout).await {
             Ok(response) => response,
             Err(error) => {
-                tracing::warn!(error, "failed to call authorization webhook");
+                tracing::warn!(%error, "failed to call authorization webhook");
                 return if_failed();
             }
         };

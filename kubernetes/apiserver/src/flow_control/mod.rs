@@ -16,8 +16,8 @@ use std::{
 use futures::StreamExt;
 use parking_lot::RwLock;
 use schema::{Object, ObjectExt, time};
+pub use seats::Rejection;
 use seats::Seats;
-pub use seats::TooMany;
 use serde_json::{Value, json};
 use tokio_util::task::TaskTracker;
 use tracing::warn;
@@ -26,7 +26,7 @@ use crate::{
     api::{RequestInfo, User},
     bootstrap::flow_control::GROUP,
     loopback::{Change, View},
-    metrics::{Counted, steps},
+    metrics::{GaugeGuard, steps},
     registry::{Registry, loopback::LoopbackClient},
 };
 
@@ -52,7 +52,7 @@ pub struct FlowController {
 pub struct Seat {
     pub schema_uid: String,
     pub level_uid: String,
-    _seat: (seats::Seat, Counted),
+    _seat: (seats::Seat, GaugeGuard),
 }
 
 impl FlowController {
@@ -61,7 +61,7 @@ impl FlowController {
     }
 
     /// Waits for a seat. Returns `None` if no known FlowSchema and priority level apply.
-    pub async fn enter(&self, user: &User, info: &RequestInfo) -> Result<Option<Seat>, TooMany> {
+    pub async fn enter(&self, user: &User, info: &RequestInfo) -> Result<Option<Seat>, Rejection> {
         let state = self.state.read().clone();
         let Some(schema) = state.schemas.iter().find(|schema| rules::matches(schema, user, info)) else {
             return Ok(None);
@@ -77,10 +77,10 @@ impl FlowController {
         (schema.name(), distinguisher).hash(&mut flow);
         let (began, _waiting) = (Instant::now(), steps::waiting(schema.name(), level));
         let seat = self.seats.take(level, flow.finish()).await.inspect_err(|why| {
-            let reason = if *why == TooMany::TimeOut { "time-out" } else { "queue-full" };
-            steps::sent_away(schema.name(), level, began, reason);
+            let reason = if *why == Rejection::TimeOut { "time-out" } else { "queue-full" };
+            steps::record_rejection(schema.name(), level, began, reason);
         })?;
-        let seat = (seat, steps::seated(schema.name(), level, began));
+        let seat = (seat, steps::record_dispatch(schema.name(), level, began));
         Ok(Some(Seat { schema_uid: schema.uid().to_owned(), level_uid: level_uid.clone(), _seat: seat }))
     }
 

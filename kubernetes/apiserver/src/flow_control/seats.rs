@@ -21,7 +21,7 @@ const QUEUE_WAIT_LIMIT: Duration = Duration::from_secs(15);
 
 /// Why a request was rejected.
 #[derive(Debug, PartialEq, Eq)]
-pub enum TooMany {
+pub enum Rejection {
     QueueFull,
     TimeOut,
 }
@@ -213,7 +213,7 @@ impl Seats {
     }
 
     /// Waits for a seat. `flow` is the hash of the flow schema's name and the flow distinguisher.
-    pub async fn take(self: &Arc<Self>, level: &str, flow: u64) -> Result<Seat, TooMany> {
+    pub async fn take(self: &Arc<Self>, level: &str, flow: u64) -> Result<Seat, Rejection> {
         let seat = || Seat { seats: self.clone(), level: level.to_owned() };
         let mut queued = {
             let mut levels = self.0.lock();
@@ -226,12 +226,12 @@ impl Seats {
                 return Ok(seat());
             }
             let (sender, granted) = oneshot::channel();
-            found.queue(flow).ok_or(TooMany::QueueFull)?.push_back(Waiter { id, granted: sender });
+            found.queue(flow).ok_or(Rejection::QueueFull)?.push_back(Waiter { id, granted: sender });
             QueuedRequest { seats: self.clone(), level: level.to_owned(), id, granted }
         };
         match tokio::time::timeout(QUEUE_WAIT_LIMIT, &mut queued.granted).await {
             Ok(Ok(())) => Ok(queued.seat()),
-            _ => Err(TooMany::TimeOut),
+            _ => Err(Rejection::TimeOut),
         }
     }
 }
@@ -263,7 +263,7 @@ mod tests {
             .filter_map(Result::ok)
             .collect();
         assert_eq!(others.len(), 150);
-        assert_eq!(seats.take("b", 0).await.err(), Some(TooMany::QueueFull));
+        assert_eq!(seats.take("b", 0).await.err(), Some(Rejection::QueueFull));
         in_use.pop();
         assert!(seats.take("b", 0).await.is_ok());
     }

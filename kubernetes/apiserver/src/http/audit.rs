@@ -12,7 +12,7 @@ use super::{
     AuthenticatedRequest,
     body::{self, Body},
     is_long_running,
-    negotiate::Accepted,
+    negotiate::Negotiated,
     path::ParsedPath,
     refusal, serve,
     state::Server,
@@ -118,7 +118,7 @@ fn status(code: u16, content: &Value) -> Value {
     status
 }
 
-async fn buffer_response(response: Response<Body>, accepted: &Accepted) -> (Response<Body>, Bytes) {
+async fn buffer_response(response: Response<Body>, accepted: &Negotiated) -> (Response<Body>, Bytes) {
     let (head, body) = response.into_parts();
     match body.collect().await.map(http_body_util::Collected::to_bytes) {
         Ok(bytes) => (Response::from_parts(head, body::full(bytes.clone())), bytes),
@@ -127,10 +127,10 @@ async fn buffer_response(response: Response<Body>, accepted: &Accepted) -> (Resp
 }
 
 /// Serves a request and records the events that the audit policy requires.
-pub async fn audited(
+pub async fn with_audit(
     server: &Arc<Server>,
     id: &HeaderValue,
-    accepted: &Accepted,
+    accepted: &Negotiated,
     mut known: AuthenticatedRequest,
     mut body: Body,
 ) -> Response<Body> {

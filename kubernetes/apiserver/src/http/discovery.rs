@@ -11,7 +11,7 @@ use super::{
     RequestContext,
     body::{self, Body},
     document::document,
-    negotiate::Offer,
+    negotiate::EndpointRestrictions,
     route,
 };
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 pub fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str]) -> Result<Response<Body>, Status> {
-    let (catalog, remotes) = (server.registry.catalog(), server.registry.remotes());
+    let (catalog, remotes) = (server.registry.catalog(), server.registry.extension_servers());
     let is_root = parts.len() == 1;
     if is_root && wants_aggregated(context) {
         return Ok(aggregated(context, &catalog, &remotes, parts[0] == "api"));
@@ -57,7 +57,7 @@ pub fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str]) -> 
         _ => None,
     };
     let Some(found) = found else { return route::unknown(&catalog, if parts[0] == "api" { "" } else { parts[1] }) };
-    let accepted = context.accepted(Offer { protobuf: false, ..Offer::PLAIN })?;
+    let accepted = context.accepted(EndpointRestrictions { protobuf: false, ..EndpointRestrictions::PLAIN })?;
     Ok(body::packed(&context.parts.headers, 200, &accepted.content_type(false), document(&accepted, &found)?))
 }
 

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use schema::{Object, codec};
 
-use super::negotiate::{Accepted, Media};
+use super::negotiate::{Media, Negotiated};
 use crate::api::{Status, type_of};
 
 /// Serializes an object in the negotiated media type.
-pub fn document(accepted: &Accepted, object: &Object) -> Result<Bytes, Status> {
+pub fn document(accepted: &Negotiated, object: &Object) -> Result<Bytes, Status> {
     let of = type_of(object);
     let json = || match &of {
         Some(of) => codec::encode_json(object, of),

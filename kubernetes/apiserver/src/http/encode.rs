@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{
     document::document,
-    negotiate::{Accepted, Form, Media},
+    negotiate::{Form, Media, Negotiated},
     pod_networks,
     query::Query,
 };
@@ -41,7 +41,7 @@ use crate::{
 #[derive(Debug, Clone)]
 pub struct Encoder {
     resource: Arc<Resource>,
-    pub accepted: Accepted,
+    pub accepted: Negotiated,
     /// The `includeObject` policy for table rows.
     include: Include,
     scale_table: Option<&'static Table>,
@@ -54,7 +54,7 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    pub fn new(resource: Arc<Resource>, accepted: Accepted, query: &Query) -> Result<Encoder, Status> {
+    pub fn new(resource: Arc<Resource>, accepted: Negotiated, query: &Query) -> Result<Encoder, Status> {
         let include = match query.text("includeObject") {
             "" | "Metadata" => Include::Metadata,
             "None" => Include::None,
@@ -118,13 +118,16 @@ impl Encoder {
 
     /// Whether a stored value can be copied to the response without decoding.
     fn can_copy(&self, value: &[u8]) -> bool {
-        let is_settled = self.resource.custom.as_ref().is_none_or(|custom| custom.is_settled);
-        !self.is_reduced && is_settled && self.accepted == Accepted::json() && value.starts_with(&self.resource.head)
+        let is_stored_as_served = self.resource.custom.as_ref().is_none_or(|custom| custom.is_stored_as_served);
+        !self.is_reduced
+            && is_stored_as_served
+            && self.accepted == Negotiated::json()
+            && value.starts_with(&self.resource.head)
     }
 
     /// Whether a stored value can be transcoded to protobuf without decoding.
     fn can_transcode(&self, value: &[u8]) -> bool {
-        let Accepted { media, form, .. } = self.accepted;
+        let Negotiated { media, form, .. } = self.accepted;
         !self.is_reduced && (media, form) == (Media::Protobuf, Form::Whole) && value.starts_with(&self.resource.head)
     }
 

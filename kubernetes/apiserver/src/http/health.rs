@@ -78,7 +78,7 @@ fn checks(server: &Server, path: &str) -> Vec<(&'static str, Check)> {
     }
     checks.extend(POST_START_HOOKS.map(|name| (name, started)));
     if path == "readyz" {
-        checks.push(("shutdown", Check::Fixed(!registry.leaving.is_cancelled())));
+        checks.push(("shutdown", Check::Fixed(!registry.shutting_down.is_cancelled())));
     }
     checks
 }

@@ -11,7 +11,7 @@ use super::{
     body::Chunks,
     document::{document, indent_from},
     encode::Encoder,
-    negotiate::{Accepted, Media},
+    negotiate::{Media, Negotiated},
 };
 use crate::{
     api::{Status, type_of},
@@ -42,7 +42,7 @@ pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks,
         let first = stream::iter(std::iter::once(before.into()).chain(buffered)).map(Ok);
         return Ok(first.chain(items(encoder, listing, item_type)).chain(stream::iter([Ok(after.into())])).boxed());
     }
-    let json = splice_items(document(&Accepted::json(), &list)?, field, items(encoder, listing, item_type)).await?;
+    let json = splice_items(document(&Negotiated::json(), &list)?, field, items(encoder, listing, item_type)).await?;
     if accepted.media == Media::Yaml {
         let json = json.try_collect::<Vec<Bytes>>().await?.concat();
         let list = serde_json::from_slice(&json).map_err(|error| Status::internal(&error.to_string()))?;

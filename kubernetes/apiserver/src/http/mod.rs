@@ -35,9 +35,9 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use self::{
-    audit::{AuditContext, audited, unauthorized},
+    audit::{AuditContext, unauthorized, with_audit},
     body::{Body, BoxError},
-    negotiate::{Accepted, Offer},
+    negotiate::{EndpointRestrictions, Negotiated},
     path::ParsedPath,
     query::Query,
     state::Server,
@@ -63,8 +63,8 @@ impl RequestContext {
         self.parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("")
     }
 
-    pub fn accepted(&self, offer: Offer) -> Result<Accepted, Status> {
-        Accepted::read(&self.parts.headers, &self.query, offer)
+    pub fn accepted(&self, offer: EndpointRestrictions) -> Result<Negotiated, Status> {
+        Negotiated::read(&self.parts.headers, &self.query, offer)
     }
 }
 
@@ -106,7 +106,8 @@ async fn handle(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
 async fn authenticated(server: &Arc<Server>, id: &HeaderValue, mut parts: Parts, body: Body) -> Response<Body> {
     let query = Query::read(parts.uri.query());
     let is_head = parts.method == http::Method::HEAD;
-    let accepted = Accepted::read(&parts.headers, &query, Offer::PLAIN).unwrap_or_else(|_| Accepted::json());
+    let accepted =
+        Negotiated::read(&parts.headers, &query, EndpointRestrictions::PLAIN).unwrap_or_else(|_| Negotiated::json());
     let served = async {
         let target = path::read(&parts.method, parts.uri.path(), &query)?;
         match server.authenticator.authenticate(&parts).await {
@@ -122,7 +123,7 @@ async fn authenticated(server: &Arc<Server>, id: &HeaderValue, mut parts: Parts,
         Ok((target, user)) => {
             server.authenticator.remove_credentials(&mut parts.headers);
             let upgrade = streams::wants_websocket(&parts.headers).then(|| parts.clone());
-            let response = audited(server, id, &accepted, (parts, target, query, user), body).await;
+            let response = with_audit(server, id, &accepted, (parts, target, query, user), body).await;
             match upgrade.zip(response.extensions().get::<streams::Framing>().copied()) {
                 Some((request, framing)) => streams::as_messages(request, framing, response.into_body())
                     .unwrap_or_else(|error| refusal(&Status::bad_request(error.to_string()), &accepted)),
@@ -196,7 +197,7 @@ pub async fn serve(
         };
         let answer = answer.await;
         let mut response = answer.unwrap_or_else(|status| {
-            refusal(&status, &context.accepted(Offer::PLAIN).unwrap_or_else(|_| Accepted::json()))
+            refusal(&status, &context.accepted(EndpointRestrictions::PLAIN).unwrap_or_else(|_| Negotiated::json()))
         });
         for warning in warnings::headers(&context.notes.warnings.lock()) {
             response.headers_mut().append(header::WARNING, warning);
@@ -213,7 +214,7 @@ pub async fn serve(
             Err(_) => {
                 server.metrics.terminated(&labels, 504);
                 let status = Status::timeout("request did not complete within the allotted timeout", 0);
-                refusal(&status, &Accepted::json())
+                refusal(&status, &Negotiated::json())
             }
         }
     } else {
@@ -284,11 +285,11 @@ pub fn is_long_running(target: &ParsedPath) -> bool {
 }
 
 /// Converts a `Status` to a response.
-pub fn refusal(status: &Status, accepted: &Accepted) -> Response<Body> {
+pub fn refusal(status: &Status, accepted: &Negotiated) -> Response<Body> {
     let object = status.to_object();
     let (accepted, bytes) = match document::document(accepted, &object) {
         Ok(bytes) => (accepted.clone(), bytes),
-        Err(_) => (Accepted::json(), object.to_string().into()),
+        Err(_) => (Negotiated::json(), object.to_string().into()),
     };
     let mut response = body::response(status.code, &accepted.content_type(false), bytes);
     if let Some(seconds) = status.details["retryAfterSeconds"].as_i64()

@@ -24,7 +24,7 @@ pub enum Form {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Accepted {
+pub struct Negotiated {
     pub media: Media,
     pub form: Form,
     /// The `meta.k8s.io` version (`v1` or `v1beta1`) of a `Table` or `PartialObjectMetadata`.
@@ -35,7 +35,7 @@ pub struct Accepted {
 
 /// The media types and representations that an endpoint supports.
 #[derive(Debug, Clone, Copy)]
-pub struct Offer {
+pub struct EndpointRestrictions {
     pub protobuf: bool,
     /// Whether `PartialObjectMetadata` is supported.
     pub forms: bool,
@@ -44,10 +44,12 @@ pub struct Offer {
     pub stream: bool,
 }
 
-impl Offer {
-    pub const OBJECT: Offer = Offer { protobuf: true, forms: true, tables: true, stream: false };
+impl EndpointRestrictions {
+    pub const OBJECT: EndpointRestrictions =
+        EndpointRestrictions { protobuf: true, forms: true, tables: true, stream: false };
     /// For responses that are not objects of a resource, such as errors and discovery.
-    pub const PLAIN: Offer = Offer { protobuf: true, forms: false, tables: false, stream: false };
+    pub const PLAIN: EndpointRestrictions =
+        EndpointRestrictions { protobuf: true, forms: false, tables: false, stream: false };
 }
 
 impl Media {
@@ -81,18 +83,18 @@ pub fn unsupported(accepted: &[&str]) -> Status {
     Status::new(415, "UnsupportedMediaType", format!("{what}: {accepted}"))
 }
 
-impl Accepted {
-    pub fn json() -> Accepted {
-        Accepted { media: Media::Json, form: Form::Whole, form_version: "v1", pretty: false }
+impl Negotiated {
+    pub fn json() -> Negotiated {
+        Negotiated { media: Media::Json, form: Form::Whole, form_version: "v1", pretty: false }
     }
 
-    pub fn read(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Accepted, Status> {
+    pub fn read(headers: &HeaderMap, query: &Query, offer: EndpointRestrictions) -> Result<Negotiated, Status> {
         let is_pretty = wants_pretty(headers, query);
         let accept: Vec<&str> =
             headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
         let accept = accept.join(",");
         if accept.trim().is_empty() {
-            return Ok(Accepted { pretty: is_pretty, ..Accepted::json() });
+            return Ok(Negotiated { pretty: is_pretty, ..Negotiated::json() });
         }
         let mut clauses: Vec<Clause> = accept.split(',').filter_map(Clause::read).collect();
         clauses.sort_by(|a, b| b.rank().total_cmp(&a.rank()));
@@ -166,8 +168,8 @@ impl<'a> Clause<'a> {
             || self.kind == kind && (self.subtype == "*" || self.subtype == subtype)
     }
 
-    fn accepted(&self, media: Media, offer: Offer) -> Option<Accepted> {
-        let mut accepted = Accepted { media, ..Accepted::json() };
+    fn accepted(&self, media: Media, offer: EndpointRestrictions) -> Option<Negotiated> {
+        let mut accepted = Negotiated { media, ..Negotiated::json() };
         let (mut kind, mut group, mut version) = ("", "", "");
         for (name, value) in &self.parameters {
             match *name {
@@ -217,26 +219,30 @@ mod tests {
 
     use super::*;
 
-    fn read(accept: &'static str, offer: Offer) -> Option<(Media, Form)> {
+    fn read(accept: &'static str, offer: EndpointRestrictions) -> Option<(Media, Form)> {
         let headers = HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static(accept))]);
-        let accepted = Accepted::read(&headers, &Query::default(), offer).ok()?;
+        let accepted = Negotiated::read(&headers, &Query::default(), offer).ok()?;
         Some((accepted.media, accepted.form))
     }
 
     #[test]
     fn unsupported_clauses_are_skipped() {
         let kubectl = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
-        let custom = Offer { protobuf: false, ..Offer::OBJECT };
+        let custom = EndpointRestrictions { protobuf: false, ..EndpointRestrictions::OBJECT };
         for (accept, offer, expected) in [
-            (kubectl, Offer { tables: true, ..Offer::OBJECT }, Some((Media::Json, Form::Table))),
-            (kubectl, Offer::PLAIN, Some((Media::Json, Form::Whole))),
+            (
+                kubectl,
+                EndpointRestrictions { tables: true, ..EndpointRestrictions::OBJECT },
+                Some((Media::Json, Form::Table)),
+            ),
+            (kubectl, EndpointRestrictions::PLAIN, Some((Media::Json, Form::Whole))),
             ("application/vnd.kubernetes.protobuf,application/json", custom, Some((Media::Json, Form::Whole))),
             ("application/vnd.kubernetes.protobuf", custom, None),
             ("application/json;q=0.1, application/yaml", custom, Some((Media::Yaml, Form::Whole))),
             ("*/*", custom, Some((Media::Json, Form::Whole))),
             ("text/html, */*;q=0.8", custom, Some((Media::Json, Form::Whole))),
             ("application/json;as=Table;v=v2;g=meta.k8s.io", custom, None),
-            ("application/yaml", Offer { stream: true, ..custom }, None),
+            ("application/yaml", EndpointRestrictions { stream: true, ..custom }, None),
         ] {
             assert_eq!(read(accept, offer), expected, "{accept}");
         }

@@ -51,7 +51,7 @@ pub async fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str
         ["v3"] => {
             let of = server.clone();
             let mut paths = run_blocking(move || of.documents.paths(&of.registry.catalog())).await?;
-            paths.extend(server.registry.remotes().iter().filter_map(|remote| {
+            paths.extend(server.registry.extension_servers().iter().filter_map(|remote| {
                 let path = path(&remote.group, &remote.version);
                 let url = url(&path, remote.openapi_hash.as_ref()?);
                 Some((path, json!({"serverRelativeURL": url})))
@@ -104,7 +104,8 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 async fn serve_v2(server: &Arc<Server>, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let form = form(headers, Some(V2_PROTOBUF)).ok_or_else(|| not_acceptable(&[JSON, V2_PROTOBUF]))?;
-    let (of, loopback, remotes) = (server.clone(), LoopbackClient(server.registry.clone()), server.registry.remotes());
+    let (of, loopback, remotes) =
+        (server.clone(), LoopbackClient(server.registry.clone()), server.registry.extension_servers());
     let others = remotes.iter().map(|remote| async {
         Some((format!("/{}/", path(&remote.group, &remote.version)), remote.openapi_v2(&loopback).await?))
     });

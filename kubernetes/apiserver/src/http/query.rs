@@ -4,7 +4,7 @@ use schema::Strictness;
 
 use crate::{
     api::{Cause, Status},
-    registry::options::{EXACT, ListOptions, NOT_OLDER, WriteOptions},
+    registry::options::{EXACT, ListOptions, NOT_OLDER_THAN, WriteOptions},
 };
 
 /// The decoded query parameters.
@@ -64,7 +64,7 @@ impl ListOptions {
         let is_any = matches!(options.resource_version.as_str(), "" | "0");
         if options.watch && is_any && options.initial_events.is_none() && options.version_match.is_empty() {
             options.initial_events = Some(true);
-            options.version_match = NOT_OLDER.to_owned();
+            options.version_match = NOT_OLDER_THAN.to_owned();
         }
         let causes = options.check();
         if causes.is_empty() { Ok(options) } else { Err(Status::invalid("meta.k8s.io", "ListOptions", "", &causes)) }
@@ -75,7 +75,7 @@ impl ListOptions {
         let (matching, version) = (self.version_match.as_str(), self.resource_version.as_str());
         let mut forbid = |field: &str, why: &str| causes.push(Cause::forbidden(field, why));
         if self.watch {
-            if self.initial_events.is_some() && matching != NOT_OLDER {
+            if self.initial_events.is_some() && matching != NOT_OLDER_THAN {
                 forbid(
                     "resourceVersionMatch",
                     "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
@@ -88,8 +88,8 @@ impl ListOptions {
                 let why = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
                 forbid("resourceVersionMatch", why);
             }
-            if matching != NOT_OLDER {
-                causes.push(Cause::unsupported("resourceVersionMatch", matching, &[NOT_OLDER]));
+            if matching != NOT_OLDER_THAN {
+                causes.push(Cause::unsupported("resourceVersionMatch", matching, &[NOT_OLDER_THAN]));
             }
             if !self.continue_token.is_empty() {
                 let why = "resourceVersionMatch is forbidden when continue is provided";
@@ -109,8 +109,8 @@ impl ListOptions {
                 let why = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
                 forbid("resourceVersionMatch", why);
             }
-            if matching != EXACT && matching != NOT_OLDER {
-                causes.push(Cause::unsupported("resourceVersionMatch", matching, &[EXACT, NOT_OLDER, ""]));
+            if matching != EXACT && matching != NOT_OLDER_THAN {
+                causes.push(Cause::unsupported("resourceVersionMatch", matching, &[EXACT, NOT_OLDER_THAN, ""]));
             }
         }
         if self.initial_events.is_some() {

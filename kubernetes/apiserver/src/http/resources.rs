@@ -17,7 +17,7 @@ use super::{
     document::document,
     encode::Encoder,
     list,
-    negotiate::{Media, Offer, unsupported},
+    negotiate::{EndpointRestrictions, Media, unsupported},
     pod_networks, route,
 };
 use crate::{
@@ -61,7 +61,7 @@ pub async fn serve(server: &Arc<Server>, context: &RequestContext, body: Body) -
     if let Some(subresource) = resource.subresource(&info.subresource) {
         return subresources::serve(&request, subresource, body).await;
     }
-    if info.verb == Verb::Create && resource.custom.as_ref().is_some_and(|custom| custom.is_ending) {
+    if info.verb == Verb::Create && resource.custom.as_ref().is_some_and(|custom| custom.is_terminating) {
         return Err(Status::new(405, "MethodNotAllowed", TERMINATING_MESSAGE));
     }
     match info.verb {
@@ -93,7 +93,12 @@ impl<'a> Request<'a> {
     pub fn encoder(&self, stream: bool) -> Result<Encoder, Status> {
         // Resources that cannot be listed, such as access reviews, have no table.
         let tables = self.resource.has_verb("list");
-        let offer = Offer { protobuf: self.resource.built_in.is_some(), stream, tables, ..Offer::OBJECT };
+        let offer = EndpointRestrictions {
+            protobuf: self.resource.built_in.is_some(),
+            stream,
+            tables,
+            ..EndpointRestrictions::OBJECT
+        };
         let encoder = Encoder::new(self.resource.clone(), self.context.accepted(offer)?, &self.context.query)?;
         Ok(if pod_networks::is_requested(&self.context.target.info) { encoder.of_pod_networks() } else { encoder })
     }
@@ -189,7 +194,7 @@ impl<'a> Request<'a> {
                 return Err(too_new(context, newest));
             }
             if options.initial_events == Some(true) {
-                let short = selection.shortcut(registry, self.resource, &prefix, At::Newest).await?;
+                let short = selection.cached_cursor(registry, self.resource, &prefix, At::Newest).await?;
                 let all = || selection.cursor(registry, self.resource, &prefix, At::Exactly(newest));
                 Start::Everything(Box::new(short.unwrap_or_else(all)))
             } else {
@@ -316,7 +321,7 @@ impl<'a> Request<'a> {
         while let Some(mut items) = listing.next().await? {
             items.retain(|item| {
                 let key = String::from_utf8_lossy(&item.key);
-                !registry::is_permanent(self.resource, key.rsplit('/').next().unwrap_or(""))
+                !registry::is_system_priority_class(self.resource, key.rsplit('/').next().unwrap_or(""))
             });
             let deletes = stream::iter(items).map(|item| delete_listed(call, &options, item));
             deleted.extend(deletes.buffered(DELETE_CONCURRENCY).try_collect::<Vec<Stored>>().await?);

@@ -11,7 +11,7 @@ use super::{
     discovery,
     document::document,
     health,
-    negotiate::Accepted,
+    negotiate::Negotiated,
     openapi,
 };
 use crate::{
@@ -27,14 +27,14 @@ pub async fn serve(server: &Arc<Server>, context: &RequestContext, _body: Body) 
     match parts.as_slice() {
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(server, context, &parts).await),
         [""] => {
-            let pretty = Accepted { pretty: true, ..Accepted::json() };
+            let pretty = Negotiated { pretty: true, ..Negotiated::json() };
             Ok(body::response(200, "application/json", document(&pretty, &json!({"paths": paths(server)}))?))
         }
         ["metrics"] => Ok(metrics(server).await),
         ["metrics", "slis"] => Ok(body::response(200, METRICS_CONTENT_TYPE, server.metrics.health.text())),
         ["version"] if !context.parts.method.is_safe() => Err(super::route::method_not_allowed()),
         ["version"] => {
-            let pretty = Accepted { pretty: true, ..Accepted::json() };
+            let pretty = Negotiated { pretty: true, ..Negotiated::json() };
             Ok(body::response(200, "application/json", document(&pretty, &version())?))
         }
         ["api" | "apis", ..] => discovery::serve(server, context, &parts),
@@ -66,7 +66,7 @@ fn paths(server: &Server) -> Vec<String> {
         "/version",
     ];
     let mut paths = Vec::from(fixed.map(str::to_owned));
-    for group in api_groups::groups(&server.registry.catalog(), &server.registry.remotes()) {
+    for group in api_groups::groups(&server.registry.catalog(), &server.registry.extension_servers()) {
         let path = if group.name.is_empty() { "/api".to_owned() } else { format!("/apis/{}", group.name) };
         paths.extend(group.versions.iter().map(|version| format!("{path}/{}", version.name)));
         paths.push(path);

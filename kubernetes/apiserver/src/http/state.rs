@@ -55,7 +55,7 @@ pub struct KubeletTls {
 }
 
 impl KubeletTls {
-    pub fn new(config: &Config) -> Result<KubeletTls, String> {
+    pub fn new(config: &Config) -> Result<KubeletTls, dial::TlsError> {
         let tls = |ca| dial::tls(config.kubelet_client.as_ref(), ca);
         let serving = config.serving.iter().chain(config.serving_by_name.iter().map(|(identity, _)| identity));
         let own = serving.filter_map(|identity| CertificateDer::from_pem_slice(&identity.certificates).ok()).collect();

@@ -165,7 +165,7 @@ impl Stream {
     async fn read_initial(&mut self) -> Result<(), Status> {
         let Some(mut cursor) = self.initial.take() else { return Ok(()) };
         for item in cursor.next().await? {
-            if self.selection.selects_stored(&item) {
+            if self.selection.matches_stored(&item) {
                 self.ready.extend(self.encoder.frame(Kind::Added, &item.value, item.revision));
             }
         }
@@ -182,7 +182,7 @@ impl Stream {
             let seen = if self.selection.is_everything() {
                 event.kind_unfiltered()
             } else {
-                event.kind_for_filter(|object| self.selection.selects(object))
+                event.kind_for_filter(|object| self.selection.matches(object))
             };
             if let Some(bytes) = seen.and_then(|kind| self.encoder.event(event, kind)) {
                 self.sent_revision = event.revision;

@@ -138,24 +138,24 @@ impl Default for Metrics {
 }
 
 /// A guard that increments a gauge and decrements it on drop.
-pub struct Counted(IntGauge);
+pub struct GaugeGuard(IntGauge);
 
-impl Counted {
-    fn new(gauge: IntGauge) -> Counted {
+impl GaugeGuard {
+    fn new(gauge: IntGauge) -> GaugeGuard {
         gauge.inc();
-        Counted(gauge)
+        GaugeGuard(gauge)
     }
 }
 
-impl Drop for Counted {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
 impl Metrics {
-    pub fn begin(&self, is_write: bool) -> Counted {
-        Counted::new(self.inflight.with_label_values(&[if is_write { "mutating" } else { "readOnly" }]))
+    pub fn begin(&self, is_write: bool) -> GaugeGuard {
+        GaugeGuard::new(self.inflight.with_label_values(&[if is_write { "mutating" } else { "readOnly" }]))
     }
 
     /// Records a completed request. `admission` is the part of `took` that was spent in admission.
@@ -183,8 +183,8 @@ impl Metrics {
     }
 
     /// Counts a long-running request until the returned guard is dropped.
-    pub fn watching(&self, labels: &Labels<'_>) -> Counted {
-        Counted::new(self.long_running.with_label_values(&labels.values()))
+    pub fn watching(&self, labels: &Labels<'_>) -> GaugeGuard {
+        GaugeGuard::new(self.long_running.with_label_values(&labels.values()))
     }
 
     pub fn count(&self, group: &str, resource: &str, objects: i64) {

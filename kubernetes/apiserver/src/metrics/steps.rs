@@ -6,7 +6,7 @@ use prometheus::{
     HistogramVec, IntCounterVec, IntGaugeVec, register_histogram_vec, register_int_counter_vec, register_int_gauge_vec,
 };
 
-use super::{Counted, DURATION_BUCKETS};
+use super::{DURATION_BUCKETS, GaugeGuard};
 use crate::api::Attributes;
 
 struct Steps {
@@ -119,17 +119,17 @@ pub fn levels<'a>(levels: impl Iterator<Item = (&'a str, [usize; 3])>) {
     }
 }
 
-pub fn waiting(schema: &str, level: &str) -> Counted {
-    Counted::new(STEPS.waiting.with_label_values(&[schema, level]))
+pub fn waiting(schema: &str, level: &str) -> GaugeGuard {
+    GaugeGuard::new(STEPS.waiting.with_label_values(&[schema, level]))
 }
 
-pub fn seated(schema: &str, level: &str, began: Instant) -> Counted {
+pub fn record_dispatch(schema: &str, level: &str, began: Instant) -> GaugeGuard {
     STEPS.waited_seconds.with_label_values(&[schema, level, "true"]).observe(began.elapsed().as_secs_f64());
     STEPS.dispatched.with_label_values(&[schema, level]).inc();
-    Counted::new(STEPS.executing.with_label_values(&[schema, level]))
+    GaugeGuard::new(STEPS.executing.with_label_values(&[schema, level]))
 }
 
-pub fn sent_away(schema: &str, level: &str, began: Instant, reason: &str) {
+pub fn record_rejection(schema: &str, level: &str, began: Instant, reason: &str) {
     STEPS.waited_seconds.with_label_values(&[schema, level, "false"]).observe(began.elapsed().as_secs_f64());
     STEPS.rejected.with_label_values(&[schema, level, reason]).inc();
 }

@@ -17,7 +17,7 @@ use crate::{
     outbound::service_resolver::resolve_service,
     transport::{
         Identity,
-        dial::{Connection, Trust, client_config, connect},
+        dial::{Connection, TlsError, Trust, client_config, connect},
     },
 };
 
@@ -31,7 +31,7 @@ pub struct ExtensionServer {
     pub group: String,
     pub version: String,
     pub object: Arc<Object>,
-    tls: Result<Arc<ClientConfig>, String>,
+    tls: Result<Arc<ClientConfig>, TlsError>,
     /// Its `APIResourceList`; `None` while it is unavailable.
     pub resources: Option<Value>,
     /// The hash of its OpenAPI v3 document, if it has one.
@@ -70,7 +70,7 @@ impl ExtensionServer {
         let port = service.int("/port").and_then(|port| port.try_into().ok()).unwrap_or(443);
         let (address, port) = resolve_service(view, namespace, name, port, Route::Endpoint).await?;
         let failed = |why: String| ("FailedDiscoveryCheck", why);
-        let tls = self.tls.as_ref().map_err(|why| failed(why.clone()))?;
+        let tls = self.tls.as_ref().map_err(|why| failed(why.to_string()))?;
         let host = format!("{name}.{namespace}.svc");
         let connection = connect(&view.egress(), (&address, port), Some(tls), &host).await;
         let connection = connection.map_err(|status| failed(status.message))?;

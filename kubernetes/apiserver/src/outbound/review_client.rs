@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::webhook_client::WebhookClient;
+use super::{WebhookError, webhook_client::WebhookClient};
 use crate::{loopback::View, transport::Peer};
 
 const CACHE_ENTRIES_MAX: usize = 8192;
@@ -31,11 +31,9 @@ impl<Key: Eq + Hash, Response: Clone> ReviewClient<Key, Response> {
         view: &Arc<dyn View>,
         (what, group, version): (&str, &str, &str),
         kind: &'static str,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, WebhookError> {
         if !["v1", "v1beta1"].contains(&version) {
-            return Err(format!(
-                "unsupported webhook {what} version {version:?}, supported versions are \"v1\", \"v1beta1\""
-            ));
+            return Err(WebhookError::Version { webhook: what.to_owned(), version: version.to_owned() });
         }
         Ok(Self::at(WebhookClient::new(peer, view)?, format!("{group}/{version}"), kind))
     }
@@ -48,7 +46,7 @@ impl<Key: Eq + Hash, Response: Clone> ReviewClient<Key, Response> {
         self.api_version.ends_with("beta1")
     }
 
-    pub async fn ask(&self, spec: Value, status: Value, timeout: Duration) -> Result<Value, String> {
+    pub async fn ask(&self, spec: Value, status: Value, timeout: Duration) -> Result<Value, WebhookError> {
         let review = json!({
             "apiVersion": self.api_version, "kind": self.kind, "metadata": {"creationTimestamp": null},
             "spec": spec, "status": status,

@@ -1,7 +1,6 @@
 //! An HTTP client for webhooks and token issuers.
 
 use std::{
-    io,
     sync::{Arc, Weak},
     task::{Context, Poll},
     time::Duration,
@@ -18,6 +17,7 @@ use hyper_util::{
 };
 use serde_json::Value;
 
+use super::WebhookError;
 use super::service_resolver::resolve_service;
 use crate::{
     loopback::View,
@@ -91,7 +91,7 @@ impl tower::Service<Uri> for Connector {
 
 impl WebhookClient {
     /// The client holds `view` weakly, so the caller must keep it alive.
-    pub fn new(peer: &Peer, view: &Arc<dyn View>) -> Result<Self, String> {
+    pub fn new(peer: &Peer, view: &Arc<dyn View>) -> Result<Self, WebhookError> {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.enforce_http(false);
@@ -122,33 +122,32 @@ impl WebhookClient {
     }
 
     /// Posts JSON and ignores the response body.
-    pub async fn tell(&self, json: Bytes, timeout: Duration) -> Result<(), String> {
+    pub async fn post_ignoring_response(&self, json: Bytes, timeout: Duration) -> Result<(), WebhookError> {
         let result = self.send(Method::POST, &self.url, self.authorization.as_ref(), json, timeout).await;
-        result.map(drop).map_err(|failure| failure.why)
+        result.map(drop)
     }
 
     /// Posts an object and decodes the response. Error messages match those of Go's clients.
-    pub async fn post(&self, object: &Value, timeout: Duration) -> Result<Value, String> {
-        let result = self.request_json(Method::POST, &self.url, Bytes::from(object.to_string()), timeout).await;
-        result.map_err(|failure| failure.why)
+    pub async fn post(&self, object: &Value, timeout: Duration) -> Result<Value, WebhookError> {
+        self.request_json(Method::POST, &self.url, Bytes::from(object.to_string()), timeout).await
     }
 
     /// Like [`post`](Self::post), but retries transient failures with backoff. `timeout` applies to each attempt.
-    pub async fn post_with_retries(&self, object: &Value, timeout: Duration) -> Result<Value, String> {
+    pub async fn post_with_retries(&self, object: &Value, timeout: Duration) -> Result<Value, WebhookError> {
         let body = Bytes::from(object.to_string());
         let mut backoff = self.initial_backoff;
         for _ in 1..ATTEMPTS_MAX {
             match self.request_json(Method::POST, &self.url, body.clone(), timeout).await {
-                Err(failure) if failure.is_transient => {
-                    tracing::warn!(error = failure.why, url = self.url, "the webhook request failed; retrying");
+                Err(failure) if failure.is_transient() => {
+                    tracing::warn!(error = %failure, url = self.url, "the webhook request failed; retrying");
                 }
-                result => return result.map_err(|failure| failure.why),
+                result => return result,
             }
             // There is no event for the server's recovery, so back off with jitter.
             tokio::time::sleep(backoff.mul_f64(rand::random_range(1.0..1.2))).await;
             backoff = backoff.mul_f64(1.5);
         }
-        self.request_json(Method::POST, &self.url, body, timeout).await.map_err(|failure| failure.why)
+        self.request_json(Method::POST, &self.url, body, timeout).await
     }
 
     /// Posts an object once, with a `timeout` query parameter. `left` is the time until the request's deadline.
@@ -157,28 +156,33 @@ impl WebhookClient {
         object: &Value,
         timeout: Duration,
         left: Option<Duration>,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, WebhookError> {
         let seconds = left.unwrap_or(timeout).min(timeout).as_secs_f64().ceil();
         let url = format!("{}?timeout={seconds}s", self.url);
-        let result = self.request_json(Method::POST, &url, Bytes::from(object.to_string()), timeout).await;
-        result.map_err(|failure| failure.why)
+        self.request_json(Method::POST, &url, Bytes::from(object.to_string()), timeout).await
     }
 
     /// Gets a JSON object from `url`, which may be on another server.
-    pub async fn get(&self, url: &str, timeout: Duration) -> Result<Value, String> {
-        self.request_json(Method::GET, url, Bytes::new(), timeout).await.map_err(|failure| failure.why)
+    pub async fn get(&self, url: &str, timeout: Duration) -> Result<Value, WebhookError> {
+        self.request_json(Method::GET, url, Bytes::new(), timeout).await
     }
 
     /// Gets a text from `url`, with `token` as the bearer token unless it is empty.
-    pub async fn get_text(&self, url: &str, token: &str, timeout: Duration) -> Result<String, String> {
+    pub async fn get_text(&self, url: &str, token: &str, timeout: Duration) -> Result<String, WebhookError> {
         let authorization = (!token.is_empty()).then(|| bearer(token)).transpose()?;
         let result = self.send(Method::GET, url, authorization.as_ref(), Bytes::new(), timeout).await;
-        Ok(String::from_utf8_lossy(&result.map_err(|failure| failure.why)?).into_owned())
+        Ok(String::from_utf8_lossy(&result?).into_owned())
     }
 
-    async fn request_json(&self, method: Method, url: &str, body: Bytes, timeout: Duration) -> Result<Value, Failure> {
+    async fn request_json(
+        &self,
+        method: Method,
+        url: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Value, WebhookError> {
         let result = self.send(method, url, self.authorization.as_ref(), body, timeout).await?;
-        serde_json::from_slice(&result).map_err(|error| format!("the answer is no JSON object: {error}").into())
+        serde_json::from_slice(&result).map_err(WebhookError::Decode)
     }
 
     async fn send(
@@ -188,9 +192,9 @@ impl WebhookClient {
         authorization: Option<&HeaderValue>,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Bytes, WebhookError> {
         let verb = if method == Method::POST { "Post" } else { "Get" };
-        let failed = |error: &dyn std::fmt::Display| Failure::from(format!("{verb} {url:?}: {error}"));
+        let failed = |source: BoxError| WebhookError::Request { verb, url: url.to_owned(), source };
         let mut request = Request::builder().method(method).uri(url).header(header::ACCEPT, "application/json, */*");
         if !body.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/json");
@@ -198,32 +202,23 @@ impl WebhookClient {
         if let Some(value) = authorization {
             request = request.header(header::AUTHORIZATION, value);
         }
-        let request = request.body(Full::new(body)).map_err(|error| failed(&error))?;
+        let request = request.body(Full::new(body)).map_err(|error| failed(error.into()))?;
         let result = async {
-            let response = self.client.request(request).await.map_err(|error| {
-                let is_transient = has_kind(&error, io::ErrorKind::ConnectionReset);
-                Failure { is_transient, ..failed(&root_cause(&error, url)) }
+            let response = self.client.request(request).await.map_err(|source| WebhookError::Connection {
+                verb,
+                url: url.to_owned(),
+                source,
             })?;
             let status = response.status();
             let has_retry_after = response.headers().contains_key(header::RETRY_AFTER);
             let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-            Ok::<_, Failure>((status, has_retry_after, body.map_err(|error| failed(&error))?.to_bytes()))
+            Ok::<_, WebhookError>((status, has_retry_after, body.map_err(failed)?.to_bytes()))
         };
         let (status, has_retry_after, body) =
-            tokio::time::timeout(timeout, result).await.map_err(|_| failed(&"context deadline exceeded"))??;
+            tokio::time::timeout(timeout, result).await.map_err(|_| failed("context deadline exceeded".into()))??;
         if !status.is_success() {
-            let why = match status.as_u16() {
-                400 => "the server rejected our request for an unknown reason".to_owned(),
-                401 => "the server has asked for the client to provide credentials".to_owned(),
-                404 => "the server could not find the requested resource".to_owned(),
-                422 => "the server rejected our request due to an error in our request".to_owned(),
-                _ => {
-                    let text = String::from_utf8_lossy(&body[..body.len().min(1024)]);
-                    format!("an error on the server ({:?}) has prevented the request from succeeding", text.trim())
-                }
-            };
-            let is_transient = has_retry_after || matches!(status.as_u16(), 429 | 500..=502 | 504..);
-            return Err(Failure { why, is_transient });
+            let body = String::from_utf8_lossy(&body[..body.len().min(1024)]).trim().to_owned();
+            return Err(WebhookError::Status { code: status.as_u16(), body, has_retry_after });
         }
         Ok(body)
     }
@@ -238,41 +233,11 @@ fn with_clean_path(url: &str) -> String {
     format!("{scheme}://{host}/{}{query}", parts.join("/"))
 }
 
-fn bearer(token: &str) -> Result<HeaderValue, String> {
+fn bearer(token: &str) -> Result<HeaderValue, WebhookError> {
     let value = HeaderValue::from_str(&format!("Bearer {token}"));
-    let mut value = value.map_err(|_| "the token has letters that no header can have")?;
+    let mut value = value.map_err(WebhookError::Token)?;
     value.set_sensitive(true);
     Ok(value)
-}
-
-/// A failed request.
-struct Failure {
-    why: String,
-    /// Whether a retry may succeed.
-    is_transient: bool,
-}
-
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Self { why, is_transient: false }
-    }
-}
-
-fn has_kind(error: &(dyn std::error::Error + 'static), kind: io::ErrorKind) -> bool {
-    error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == kind)
-        || error.source().is_some_and(|cause| has_kind(cause, kind))
-}
-
-/// The root cause of an error: `connect: connection refused` rather than `client error`.
-fn root_cause(error: &(dyn std::error::Error + 'static), url: &str) -> String {
-    if let Some(cause) = error.source() {
-        return root_cause(cause, url);
-    }
-    if !has_kind(error, io::ErrorKind::ConnectionRefused) {
-        return error.to_string();
-    }
-    let address = url.split_once("://").map_or(url, |(_, rest)| rest).split('/').next().unwrap_or("");
-    format!("dial tcp {address}: connect: connection refused")
 }
 
 #[cfg(test)]
@@ -292,7 +257,7 @@ mod tests {
         let view: Arc<dyn View> = FakeView::new();
         let remote = WebhookClient::new(&Peer { url: server.url(), ..Peer::default() }, &view).unwrap();
         let within = Duration::from_secs(9);
-        assert_eq!(remote.post_with_retries(&json!({}), within).await, Ok(json!({"code": 200})));
+        assert_eq!(remote.post_with_retries(&json!({}), within).await.unwrap(), json!({"code": 200}));
         // A 400 is not retried.
         remote.post_with_retries(&json!({}), within).await.unwrap_err();
         assert_eq!(server.requests.lock().len(), 3);

@@ -134,11 +134,11 @@ async fn run_availability_controller(loopback: LoopbackClient, synced: oneshot::
                 let unchecked = known.values().map(|object| {
                     Arc::new(ExtensionServer::new(loopback.0.proxy_client.read().as_ref(), object.clone()))
                 });
-                loopback.0.serve_remote(unchecked.collect());
+                loopback.0.set_extension_servers(unchecked.collect());
                 let _ = synced.send(());
             }
             check_all(&loopback, &known).await;
-            if loopback.0.remotes().iter().any(|remote| remote.resources.is_none()) {
+            if loopback.0.extension_servers().iter().any(|remote| remote.resources.is_none()) {
                 checks.reset_after(UNAVAILABLE_CHECK_INTERVAL);
             }
         }
@@ -177,8 +177,8 @@ async fn check_all(loopback: &LoopbackClient, known: &BTreeMap<String, Arc<Objec
         Arc::new(remote)
     });
     let remotes = futures::future::join_all(checks).await;
-    for gone in loopback.0.remotes().iter().filter(|remote| !known.contains_key(remote.object.name())) {
+    for gone in loopback.0.extension_servers().iter().filter(|remote| !known.contains_key(remote.object.name())) {
         alerts::forget_aggregated(gone.object.name());
     }
-    loopback.0.serve_remote(remotes);
+    loopback.0.set_extension_servers(remotes);
 }

@@ -77,7 +77,7 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
         });
         let registry = registry.clone();
         tasks.spawn(async move {
-            registry.leaving.cancelled().await;
+            registry.shutting_down.cancelled().await;
             if let Err(status) = endpoint.withdraw(&LoopbackClient(registry)).await {
                 warn!(%status, "failed to remove this server from the kubernetes Service's endpoints");
             }
@@ -105,14 +105,14 @@ where
     F: Future<Output = Result<(), Status>> + Send + 'static,
     A: Fn() -> F + Send + 'static,
 {
-    let leaving = registry.leaving.clone();
+    let shutting_down = registry.shutting_down.clone();
     tasks.spawn(async move {
         // A slow run does not shift the schedule.
         let mut ticks = interval_at(Instant::now() + interval, interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             tokio::select! {
-                () = leaving.cancelled() => return,
+                () = shutting_down.cancelled() => return,
                 _ = ticks.tick() => {}
             }
             if let Err(status) = act().await {

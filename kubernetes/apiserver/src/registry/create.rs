@@ -75,7 +75,7 @@ fn is_kept_on_create(resource: &Resource, path: &str) -> bool {
 async fn store(
     call: &WriteContext<'_>,
     object: Object,
-    allocation: &strategies::Taken,
+    allocation: &strategies::Allocations,
 ) -> Result<Option<Written>, Status> {
     let resource = call.resource;
     strategies::validate(call, &object, None).await?;

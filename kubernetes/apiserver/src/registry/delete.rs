@@ -79,14 +79,14 @@ enum Plan {
     Remove(Object),
 }
 
-pub fn is_permanent(resource: &Resource, name: &str) -> bool {
+pub fn is_system_priority_class(resource: &Resource, name: &str) -> bool {
     resource.is("scheduling.k8s.io", "priorityclasses")
         && ["system-cluster-critical", "system-node-critical"].contains(&name)
 }
 
 pub async fn delete(call: &WriteContext<'_>, options: &DeleteOptions) -> Result<Deleted, Status> {
     let resource = call.resource;
-    if is_permanent(resource, call.name) {
+    if is_system_priority_class(resource, call.name) {
         let why = "this is a system priority class and cannot be deleted";
         return Err(Status::forbidden(&resource.group, &resource.plural, call.name, why));
     }

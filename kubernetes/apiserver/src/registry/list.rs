@@ -64,7 +64,7 @@ impl ListResult {
             return Ok(None);
         };
         let mut items = cursor.next().await?;
-        items.retain(|item| selection.selects_stored(item));
+        items.retain(|item| selection.matches_stored(item));
         Ok(Some(items))
     }
 }
@@ -114,8 +114,8 @@ pub async fn list(
 
     // An unfiltered first page is cheap for the store, and later pages are read from the store anyway.
     let is_page = !start.is_empty() || limit > 0 && selection.is_everything();
-    let shortcut = if is_page { None } else { selection.shortcut(registry, resource, prefix, at).await? };
-    let cursor = shortcut
+    let cached_cursor = if is_page { None } else { selection.cached_cursor(registry, resource, prefix, at).await? };
+    let cursor = cached_cursor
         .unwrap_or_else(|| selection.cursor(registry, resource, prefix, at).starting_at(start.into(), remaining));
     let listing = match limit {
         0 => unpaginated(cursor, selection).await,
@@ -137,7 +137,7 @@ fn token(options: &ListOptions) -> Result<Token, Status> {
 
 async fn unpaginated(mut cursor: Cursor, selection: SelectionPredicate) -> Result<ListResult, Status> {
     let mut first = cursor.next().await?;
-    first.retain(|item| selection.selects_stored(item));
+    first.retain(|item| selection.matches_stored(item));
     let meta = ListMeta { revision: cursor.revision(), ..ListMeta::default() };
     Ok(ListResult { meta, read: Some(first), rest: Some((cursor, selection)) })
 }
@@ -154,7 +154,7 @@ async fn paginated(
         let wanted = if selection.is_everything() { limit - items.len() } else { usize::MAX };
         let mut page = cursor.at_most(wanted).await?.into_iter();
         meta.revision = cursor.revision();
-        while let Some(item) = page.find(|item| selection.selects_stored(item)) {
+        while let Some(item) = page.find(|item| selection.matches_stored(item)) {
             let remaining = cursor.remaining() + page.len() as i64;
             bytes += item.value.len();
             if remaining > 0 && (items.len() + 1 == limit || bytes >= LIMITED_BYTES_MAX) {

@@ -44,7 +44,7 @@ use self::{
 };
 pub use self::{
     create::create,
-    delete::{DeleteOptions, Deleted, delete, is_permanent},
+    delete::{DeleteOptions, Deleted, delete, is_system_priority_class},
     patch::Patch,
     update::{Change, check_name, update},
     write_context::{AccessControl, RequestState, WriteContext, Written},
@@ -77,7 +77,7 @@ pub struct Registry {
     /// Built on first use.
     pub node_index: OnceLock<NodeIndex>,
     /// Cancelled when shutdown begins: the server reports that it is not ready, so that clients move elsewhere.
-    pub leaving: CancellationToken,
+    pub shutting_down: CancellationToken,
     /// Cancelled when the server stops. It ends watches and background tasks.
     pub stopping: CancellationToken,
 }
@@ -110,7 +110,7 @@ impl Registry {
             cache: Cache::default(),
             is_progress_reliable: Arc::default(),
             node_index: OnceLock::new(),
-            leaving: CancellationToken::new(),
+            shutting_down: CancellationToken::new(),
             stopping: CancellationToken::new(),
         }
     }
@@ -133,18 +133,18 @@ impl Registry {
         self.changed.subscribe()
     }
 
-    pub fn serve_remote(&self, remotes: Vec<Arc<ExtensionServer>>) {
+    pub fn set_extension_servers(&self, remotes: Vec<Arc<ExtensionServer>>) {
         *self.remotes.write() = remotes.into();
     }
 
     /// The aggregated API servers.
-    pub fn remotes(&self) -> Arc<[Arc<ExtensionServer>]> {
+    pub fn extension_servers(&self) -> Arc<[Arc<ExtensionServer>]> {
         self.remotes.read().clone()
     }
 
     /// The aggregated API server for a group version; `None` if this server handles it.
     pub fn remote(&self, group: &str, version: &str) -> Option<Arc<ExtensionServer>> {
-        self.remotes().iter().find(|remote| remote.group == group && remote.version == version).cloned()
+        self.extension_servers().iter().find(|remote| remote.group == group && remote.version == version).cloned()
     }
 
     /// The current catalog.
@@ -203,7 +203,7 @@ impl Resource {
         match &self.custom {
             None if !value.starts_with(&self.head) => schema::convert(&mut object, &self.api_version()),
             // With a conversion webhook, the storage layer has already done this.
-            Some(custom) if !custom.is_settled && custom.conversion.is_none() => {
+            Some(custom) if !custom.is_stored_as_served && custom.conversion.is_none() => {
                 custom.schemas.read(&mut object);
                 custom.schemas.rename(&mut object, &self.api_version());
             }

@@ -20,7 +20,7 @@ pub struct ListOptions {
 
 pub const EXACT: &str = "Exact";
 
-pub const NOT_OLDER: &str = "NotOlderThan";
+pub const NOT_OLDER_THAN: &str = "NotOlderThan";
 
 /// The options of a create, update, patch or delete request.
 #[derive(Debug, Clone, Default)]

@@ -54,15 +54,15 @@ impl SelectionPredicate {
         self.labels.is_everything() && self.fields.is_everything()
     }
 
-    pub fn selects(&self, object: &Object) -> bool {
+    pub fn matches(&self, object: &Object) -> bool {
         self.labels.matches(object) && self.fields.matches(object)
     }
 
     /// Whether an item from this selection's cursor matches.
-    pub fn selects_stored(&self, stored: &Stored) -> bool {
+    pub fn matches_stored(&self, stored: &Stored) -> bool {
         self.is_everything()
             || self.is_prefiltered
-            || self.projection.read(&stored.value).is_some_and(|part| self.selects(&part))
+            || self.projection.read(&stored.value).is_some_and(|part| self.matches(&part))
     }
 
     /// A cursor over the candidates: one key if the selector fixes the name, otherwise all of `prefix`.
@@ -79,7 +79,7 @@ impl SelectionPredicate {
     }
 
     /// A faster cursor over the current state, from the list cache or the index of pods by node, if one applies.
-    pub async fn shortcut(
+    pub async fn cached_cursor(
         &mut self,
         registry: &Arc<Registry>,
         resource: &Arc<Resource>,

@@ -84,7 +84,7 @@ async fn create_on_update(call: &WriteContext<'_>, change: &Change<'_>, namespac
         Change::Patch(patch) => completed(call, call.patched(patch, None)?),
         Change::Edit(_) => return Err(call.not_found()),
     };
-    if call.resource.custom.as_ref().is_some_and(|custom| custom.is_ending) {
+    if call.resource.custom.as_ref().is_some_and(|custom| custom.is_terminating) {
         let Resource { group, plural, .. } = &**call.resource;
         return Err(Status::forbidden(group, plural, call.name, TERMINATING_MESSAGE));
     }
@@ -179,7 +179,7 @@ async fn store(
     stored: &Stored,
     owned: Arc<Object>,
     mut new: Object,
-    allocation: &strategies::Taken,
+    allocation: &strategies::Allocations,
 ) -> Result<Step, Status> {
     let old = &owned;
     let resource = call.resource;
@@ -189,7 +189,7 @@ async fn store(
     let mut new = call.validate(Operation::Update, new, Some(old)).await?;
 
     let value = resource.encode(&mut new);
-    if should_delete_during_update(old, &new) && strategies::may_end(call, &new) {
+    if should_delete_during_update(old, &new) && strategies::may_remove(call, &new) {
         // The last finalizer is gone, so this update deletes the object.
         if !call.options.dry_run
             && let Outcome::Lost(Some(found)) = strategies::remove(call, &storage, stored, old).await?

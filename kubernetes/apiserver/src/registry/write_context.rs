@@ -17,7 +17,7 @@ use crate::{
     authorization::{Action, Authorizer},
     catalog::Resource,
     metrics::steps,
-    storage::{At, Outcome, too_large},
+    storage::{At, Outcome, is_too_large},
 };
 
 /// The authorizer and the admission chain. The loopback client's writes skip both.
@@ -217,7 +217,7 @@ impl WriteContext<'_> {
         F: Future<Output = Result<Outcome, Status>>,
     {
         let status = match store(value.clone()).await {
-            Err(status) if !self.options.is_apply && status.message == too_large().message => status,
+            Err(status) if !self.options.is_apply && is_too_large(&status) => status,
             outcome => return self.read_back(outcome?, value).await,
         };
         let mut object = self.resource.decode(&value, 0)?;

@@ -112,7 +112,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
         let audit = match &config.audit {
             Some(audit) => {
                 let started = Auditor::start(audit, view.clone(), &audit_writers.0, audit_writers.1.clone()).await;
-                Some(started.map_err(Error::Audit)?)
+                Some(started.map_err(|error| Error::Audit(error.to_string()))?)
             }
             None => None,
         };
@@ -123,8 +123,8 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
                 authorizer,
             },
             serving: RwLock::new(tls::serving(config)?),
-            kubelet_tls: RwLock::new(KubeletTls::new(config).map_err(Error::Tls)?),
-            insecure_tls: dial::tls(None, None).map_err(Error::Tls)?,
+            kubelet_tls: RwLock::new(KubeletTls::new(config).map_err(tls::tls_error)?),
+            insecure_tls: dial::tls(None, None).map_err(tls::tls_error)?,
             registry: registry.clone(),
             audit,
             flow: Arc::new(FlowController::new(config.limits.seats)),
@@ -184,8 +184,8 @@ impl Handle {
 
     /// Reloads the server's certificates and CAs from `config`. If one is invalid, none is replaced.
     pub async fn renew(&self, config: &Config) -> Result<(), Error> {
-        let (serving, kubelet_tls) = (tls::serving(config)?, KubeletTls::new(config).map_err(Error::Tls)?);
-        dial::tls(config.proxy_client.as_ref(), None).map_err(Error::Tls)?;
+        let (serving, kubelet_tls) = (tls::serving(config)?, KubeletTls::new(config).map_err(tls::tls_error)?);
+        dial::tls(config.proxy_client.as_ref(), None).map_err(tls::tls_error)?;
         self.server.authenticator.renew(config).map_err(Error::Authentication)?;
         *self.server.serving.write() = serving;
         *self.server.kubelet_tls.write() = kubelet_tls;
@@ -200,7 +200,7 @@ impl Handle {
 
     /// Shuts down gracefully: fails readiness, ends watches, waits for requests in flight, and flushes audit events.
     pub async fn stop(self) {
-        self.server.registry.leaving.cancel();
+        self.server.registry.shutting_down.cancel();
         // There is no event for load balancers noticing the failed readiness, so wait a fixed time.
         tokio::time::sleep(self.server.registry.config.limits.shutdown_delay).await;
         self.server.registry.stopping.cancel();

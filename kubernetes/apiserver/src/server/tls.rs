@@ -54,7 +54,7 @@ fn ca_subjects(config: &Config) -> Vec<DistinguishedName> {
     files.flat_map(|pem| CertificateDer::pem_slice_iter(pem).flatten()).filter_map(subject).collect()
 }
 
-fn tls_error(error: impl std::fmt::Display) -> Error {
+pub fn tls_error(error: impl std::fmt::Display) -> Error {
     Error::Tls(error.to_string())
 }
 

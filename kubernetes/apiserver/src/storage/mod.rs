@@ -14,6 +14,7 @@
 mod converter;
 mod cursor;
 pub mod encryption;
+mod errors;
 mod keys;
 mod landmarks;
 mod last_written;
@@ -31,9 +32,10 @@ use client::{
     pb::{self, response_op::Response},
 };
 
-pub(crate) use self::converter::Converter;
+pub(crate) use self::{converter::Converter, errors::is_too_large};
 pub use self::{
     cursor::Cursor,
+    errors::{expired, failure, too_large, too_new},
     packed::{Packed, Packer},
     projection::Projection,
     watcher::Watcher,
@@ -291,7 +293,7 @@ impl Storage {
             Some(conversion) => conversion.to_storage_version(value).await?,
             None => value,
         };
-        let encrypted = self.encryption.seal(keys::resource(self.path(key)), &value, key);
+        let encrypted = self.encryption.encrypt(keys::resource(self.path(key)), &value, key);
         let value = encrypted.map_err(|why| Status::new(500, "", why))?;
         let mut put = Put::new(key.clone(), value);
         if ttl_seconds > 0 {
@@ -381,9 +383,9 @@ impl Storage {
 
     async fn decrypt(&self, kv: mvccpb::KeyValue) -> Result<Stored, (Bytes, String)> {
         let path = self.path(&kv.key);
-        let (value, is_stale) = match self.encryption.open(keys::resource(path), kv.value, &kv.key).await {
+        let (value, is_stale) = match self.encryption.decrypt(keys::resource(path), kv.value, &kv.key).await {
             Ok(decrypted) => decrypted,
-            Err(why) => return Err((kv.key, why)),
+            Err(why) => return Err((kv.key, why.to_string())),
         };
         let value = keys::as_json(value);
         Ok(Stored { is_stale, ..Stored::new(kv.key, value, kv.mod_revision) })
@@ -449,32 +451,4 @@ pub fn after(prefix: &str) -> Vec<u8> {
         *last += 1;
     }
     end
-}
-
-/// Converts a store error to an API error.
-pub fn failure(error: client::Error) -> Status {
-    match &error {
-        client::Error::Etcd(EtcdError::Compacted) | client::Error::WatchCompacted { .. } => expired(),
-        client::Error::Timeout | client::Error::Unreachable(_) => {
-            Status::timeout("request did not complete within the allotted timeout", 0)
-        }
-        client::Error::Etcd(EtcdError::RequestTooLarge) | client::Error::TooLarge { .. } => too_large(),
-        // gRPC rejects the message before etcd sees it.
-        client::Error::Rpc { message, .. } if message.contains("message larger than max") => too_large(),
-        _ => Status::new(500, "", error.to_string()),
-    }
-}
-
-pub fn too_large() -> Status {
-    Status::new(500, "", "etcdserver: request is too large")
-}
-
-pub fn expired() -> Status {
-    Status::new(410, "Expired", "The resourceVersion for the provided list is too old.")
-}
-
-/// The error for a resource version that the store has not reached.
-pub fn too_new(requested: i64, newest: i64) -> Status {
-    let why = format!("Too large resource version: {requested}, current: {newest}");
-    Status::timeout(&why, 1).cause("ResourceVersionTooLarge", "", "Too large resource version")
 }

@@ -20,6 +20,24 @@ use tokio_rustls::TlsConnector;
 use super::{Egress, Identity};
 use crate::api::Status;
 
+/// Why a TLS client configuration cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    #[error("unable to load root certificates: unable to parse bytes as PEM block")]
+    CaBundle,
+    #[error("the client certificate cannot be used: {0}")]
+    IdentityPem(#[from] rustls::pki_types::pem::Error),
+    #[error("the client certificate cannot be used: {0}")]
+    Identity(#[from] rustls::Error),
+}
+
+/// For the public functions whose error is a `String`.
+impl From<TlsError> for String {
+    fn from(error: TlsError) -> String {
+        error.to_string()
+    }
+}
+
 /// A byte stream that can carry HTTP.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -72,22 +90,18 @@ pub enum Trust<'a> {
 }
 
 /// Builds a TLS client configuration. Without `ca`, the server certificate is not verified.
-pub fn tls(identity: Option<&Identity>, ca: Option<&[u8]>) -> Result<Arc<ClientConfig>, String> {
+pub fn tls(identity: Option<&Identity>, ca: Option<&[u8]>) -> Result<Arc<ClientConfig>, TlsError> {
     client_config(ca.map_or(Trust::Insecure, Trust::CaBundle), identity).map(Arc::new)
 }
 
-pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<ClientConfig, String> {
-    let text = |error: &dyn std::fmt::Display| format!("the client certificate cannot be used: {error}");
+pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(ring::default_provider());
     let trusted: Option<Vec<CertificateDer<'static>>> = match trust {
         Trust::Insecure => None,
         Trust::System => Some(rustls_native_certs::load_native_certs().certs),
         Trust::CaBundle(pem) => {
             let read = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
-            Some(
-                read.filter(|read| !read.is_empty())
-                    .ok_or("unable to load root certificates: unable to parse bytes as PEM block")?,
-            )
+            Some(read.filter(|read| !read.is_empty()).ok_or(TlsError::CaBundle)?)
         }
     };
     let trusted = trusted.map(|trusted| {
@@ -102,11 +116,9 @@ pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<Cl
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
-    let chain = CertificateDer::pem_slice_iter(&identity.certificates)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| text(&error))?;
-    let key = PrivateKeyDer::from_pem_slice(&identity.key).map_err(|error| text(&error))?;
-    builder.with_client_auth_cert(chain, key).map_err(|error| text(&error))
+    let chain = CertificateDer::pem_slice_iter(&identity.certificates).collect::<Result<Vec<_>, _>>()?;
+    let key = PrivateKeyDer::from_pem_slice(&identity.key)?;
+    Ok(builder.with_client_auth_cert(chain, key)?)
 }
 
 /// Verifies by Go's rules, which accept a CA certificate as the leaf. Many webhooks serve one from `openssl req -x509`.

@@ -12,6 +12,26 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
+/// Why a gRPC call failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    #[error(transparent)]
+    Transport(#[from] tonic::transport::Error),
+    #[error(transparent)]
+    Method(#[from] http::uri::InvalidUri),
+    #[error(transparent)]
+    Status(Box<tonic::Status>),
+    #[error("context deadline exceeded")]
+    Timeout,
+}
+
+/// For the public functions whose error is a `String`.
+impl From<CallError> for String {
+    fn from(error: CallError) -> String {
+        error.to_string()
+    }
+}
+
 /// A channel that connects on first use and reconnects after the plugin restarts.
 pub struct Socket(Channel);
 
@@ -31,25 +51,25 @@ impl Socket {
     }
 
     /// Returns a client that is ready for one call.
-    pub async fn client(&self) -> Result<Grpc<Channel>, String> {
+    pub async fn client(&self) -> Result<Grpc<Channel>, CallError> {
         let mut client = Grpc::new(self.0.clone());
-        client.ready().await.map_err(|error| error.to_string())?;
+        client.ready().await?;
         Ok(client)
     }
 
     /// Makes a unary call. `method` has the form `/package.Service/Method`.
-    pub async fn ask<Q, A>(&self, method: &str, request: Q, timeout: Duration) -> Result<A, String>
+    pub async fn ask<Q, A>(&self, method: &str, request: Q, timeout: Duration) -> Result<A, CallError>
     where
         Q: Message + Default + 'static,
         A: Message + Default + 'static,
     {
-        let path = PathAndQuery::try_from(method).map_err(|error| error.to_string())?;
+        let path = PathAndQuery::try_from(method)?;
         let response = async {
             let mut client = self.client().await?;
             let response = client.unary(tonic::Request::new(request), path, ProstCodec::<Q, A>::default()).await;
-            response.map(tonic::Response::into_inner).map_err(|status| status.to_string())
+            response.map(tonic::Response::into_inner).map_err(|status| CallError::Status(Box::new(status)))
         };
         let response = tokio::time::timeout(timeout, response).await;
-        response.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+        response.unwrap_or(Err(CallError::Timeout))
     }
 }

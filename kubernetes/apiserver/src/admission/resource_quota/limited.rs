@@ -29,7 +29,7 @@ struct Rule {
 
 impl Limited {
     pub fn read(text: &[u8]) -> Result<Limited, String> {
-        config_file::parse(text, "ResourceQuotaConfiguration", &["apiserver.config.k8s.io/v1"])
+        Ok(config_file::parse(text, "ResourceQuotaConfiguration", &["apiserver.config.k8s.io/v1"])?)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -67,7 +67,7 @@ impl Hook {
     }
 
     pub fn remote(&self, view: &Arc<dyn View>, credentials: &super::Credentials) -> Result<&WebhookClient, String> {
-        let remote = self.remote.get_or_init(|| WebhookClient::new(&credentials.apply_to(&self.peer)?, view));
+        let remote = self.remote.get_or_init(|| Ok(WebhookClient::new(&credentials.apply_to(&self.peer)?, view)?));
         remote.as_ref().map_err(Clone::clone)
     }
 }

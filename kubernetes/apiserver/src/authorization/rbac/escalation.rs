@@ -64,7 +64,7 @@ pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, u
             }
             rbac.synced().await;
             let rules = rbac.role(kind, name, &attributes.namespace).map_err(|error| match roles {
-                "" => Status::internal(&error),
+                "" => Status::internal(&error.to_string()),
                 // Upstream's message uses the kind in place of the resource here.
                 _ => Status::not_found(GROUP, &kind.to_lowercase(), name),
             })?;

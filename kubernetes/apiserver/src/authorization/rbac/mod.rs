@@ -23,6 +23,15 @@ use crate::{
     },
 };
 
+/// Why a binding's role cannot be resolved.
+#[derive(Debug, thiserror::Error)]
+enum RoleError {
+    #[error("unsupported role reference kind: {0:?}")]
+    UnsupportedKind(String),
+    #[error("{kind}.{GROUP} {name:?} not found")]
+    NotFound { kind: String, name: String },
+}
+
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 
 type Rules = Arc<Vec<Rule>>;
@@ -77,14 +86,14 @@ impl Rbac {
         (all, errors)
     }
 
-    fn role(&self, kind: &str, name: &str, namespace: &str) -> Result<Rules, String> {
+    fn role(&self, kind: &str, name: &str, namespace: &str) -> Result<Rules, RoleError> {
         let (roles, namespace) = match kind {
             "Role" => (&self.roles, namespace),
             "ClusterRole" => (&self.cluster_roles, ""),
-            _ => return Err(format!("unsupported role reference kind: {kind:?}")),
+            _ => return Err(RoleError::UnsupportedKind(kind.to_owned())),
         };
         let rules = roles.read().get(namespace, name).cloned();
-        rules.ok_or_else(|| format!("{}.{GROUP} {name:?} not found", kind.to_lowercase()))
+        rules.ok_or_else(|| RoleError::NotFound { kind: kind.to_lowercase(), name: name.to_owned() })
     }
 
     async fn synced(&self) {
@@ -112,7 +121,7 @@ impl Rbac {
                         return Some(found);
                     }
                 }
-                Err(error) => errors.push(error),
+                Err(error) => errors.push(error.to_string()),
             }
         }
         None

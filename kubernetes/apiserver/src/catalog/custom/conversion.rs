@@ -12,17 +12,38 @@ use crate::{
     api::Status,
     catalog::api_version,
     loopback::View,
-    outbound::webhook_client::WebhookClient,
+    outbound::{WebhookError, webhook_client::WebhookClient},
     storage::{Converter, value},
     transport::Peer,
 };
+
+/// What is wrong with a conversion webhook's response.
+#[derive(Debug, thiserror::Error)]
+enum ResponseError {
+    #[error("expected webhook response of {expected}, Kind=ConversionReview, got {api_version}, Kind={kind}")]
+    NotAReview { expected: String, api_version: String, kind: String },
+    #[error("no response provided")]
+    NoResponse,
+    #[error("expected response.uid={expected:?}, got {found:?}")]
+    Uid { expected: String, found: String },
+    #[error("response.result.status was '{0}', not 'Success'")]
+    Unsuccessful(String),
+    #[error("{0}")]
+    Rejected(String),
+    #[error("invalid {field} (expected {expected}, received {found})")]
+    WrongType { field: &'static str, expected: String, found: String },
+    #[error("must have the same {field}: {expected} != {found}")]
+    ChangedMetadata { field: &'static str, expected: String, found: String },
+    #[error("missing metadata in converted object")]
+    NoMetadata,
+}
 
 /// The timeout for a webhook call.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Converts between one served version of a CRD and its storage version.
 pub struct Conversion {
-    remote: Result<WebhookClient, String>,
+    remote: Result<WebhookClient, WebhookError>,
     /// The `ConversionReview` version; `None` if the webhook accepts no supported one.
     review: Option<&'static str>,
     shown: String,
@@ -108,46 +129,46 @@ fn parsed(value: &[u8]) -> Result<Object, Status> {
 }
 
 /// Verifies that the `ConversionReview` response matches the request and reports success.
-fn verify_response(reply: &Value, review: &str, uid: &str) -> Result<(), String> {
+fn verify_response(reply: &Value, review: &str, uid: &str) -> Result<(), ResponseError> {
     let version = format!("apiextensions.k8s.io/{review}");
     if reply["kind"] != "ConversionReview" || reply["apiVersion"] != version {
         let (found, kind) = (reply.text("/apiVersion"), reply.text("/kind"));
-        return Err(format!("expected webhook response of {version}, Kind=ConversionReview, got {found}, Kind={kind}"));
+        return Err(ResponseError::NotAReview { expected: version, api_version: found.into(), kind: kind.into() });
     }
     let response = &reply["response"];
     if !response.is_object() {
-        return Err("no response provided".to_owned());
+        return Err(ResponseError::NoResponse);
     }
     if review == "v1" && response["uid"] != uid {
-        return Err(format!("expected response.uid={uid:?}, got {:?}", response.text("/uid")));
+        return Err(ResponseError::Uid { expected: uid.into(), found: response.text("/uid").into() });
     }
     match (response.text("/result/status"), response.text("/result/message")) {
         ("Success", _) => Ok(()),
-        (status, "") => Err(format!("response.result.status was '{status}', not 'Success'")),
-        (_, message) => Err(message.to_owned()),
+        (status, "") => Err(ResponseError::Unsuccessful(status.into())),
+        (_, message) => Err(ResponseError::Rejected(message.into())),
     }
 }
 
 /// Validates a converted object and restores its metadata, of which a webhook may change only labels and annotations.
-fn restore(before: &Object, mut converted: Value, wanted: &str) -> Result<Object, String> {
+fn restore(before: &Object, mut converted: Value, wanted: &str) -> Result<Object, ResponseError> {
     if converted["apiVersion"] != wanted {
         let found = converted.text("/apiVersion");
-        return Err(format!("invalid groupVersion (expected {wanted}, received {found})"));
+        return Err(ResponseError::WrongType { field: "groupVersion", expected: wanted.into(), found: found.into() });
     }
     if converted["kind"] != before["kind"] {
         let (expected, found) = (before.text("/kind"), converted.text("/kind"));
-        return Err(format!("invalid kind (expected {expected}, received {found})"));
+        return Err(ResponseError::WrongType { field: "kind", expected: expected.into(), found: found.into() });
     }
     for (field, name) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let path = format!("/metadata/{field}");
         let (expected, found) = (before.text(&path), converted.text(&path));
         if expected != found {
-            return Err(format!("must have the same {name}: {expected} != {found}"));
+            return Err(ResponseError::ChangedMetadata { field: name, expected: expected.into(), found: found.into() });
         }
     }
     let mut metadata = before["metadata"].clone();
     let Some(found) = converted["metadata"].as_object() else {
-        return Err("missing metadata in converted object".to_owned());
+        return Err(ResponseError::NoMetadata);
     };
     if let Some(fields) = metadata.as_object_mut() {
         for name in ["labels", "annotations"] {

@@ -27,13 +27,13 @@ pub struct Custom {
     /// The CEL rules (`x-kubernetes-validations`), if there are any.
     pub rules: Option<CustomRules>,
     /// Whether all objects were stored with the current schema, and so need no pruning or defaulting on read.
-    pub is_settled: bool,
+    pub is_stored_as_served: bool,
     /// Built from `additionalPrinterColumns`.
     pub table: Table,
     /// The field paths of the `scale` subresource, if it is enabled.
     pub scale: Option<Scale>,
     /// Whether the CRD is terminating.
-    pub is_ending: bool,
+    pub is_terminating: bool,
     /// Set if the CRD uses a conversion webhook.
     pub conversion: Option<Arc<Conversion>>,
 }
@@ -130,7 +130,7 @@ fn resource(
     // With a conversion webhook, the storage layer converts the object.
     let written = if conversion.is_some() { name } else { stored };
     // A new object is stored without a status, and gets the default status when it is read.
-    let is_settled = definition.int("/metadata/generation") == Some(1)
+    let is_stored_as_served = definition.int("/metadata/generation") == Some(1)
         && definition.items("/spec/versions").len() == 1
         && version.pointer("/schema/openAPIV3Schema/properties/status/default").is_none();
     let selectable = version.items("/selectableFields").iter().map(|field| owned(&path(field.text("/jsonPath"))));
@@ -166,7 +166,7 @@ fn resource(
         custom: Some(Custom {
             rules: CustomRules::new(checks.rules()),
             checks,
-            is_settled,
+            is_stored_as_served,
             schemas: schemas.clone(),
             retired: retired.clone(),
             definition: definition.clone(),
@@ -175,7 +175,7 @@ fn resource(
                 .or_else(|_| Table::custom(&[]))
                 .expect("a table without columns of its own has no paths"),
             scale,
-            is_ending: definition.is_deleted(),
+            is_terminating: definition.is_deleted(),
             conversion,
         }),
         head: head(kind, &api_version(group, name)),

@@ -51,7 +51,7 @@ async fn evict(call: &WriteContext<'_>, delete_options: &DeleteOptions) -> Resul
     let is_counted = pod.text("/status/phase") == "Running" && !pod.is_deleted();
     if is_counted {
         let budgets = view.list("policy", "poddisruptionbudgets", call.namespace).await?;
-        let budgets: Vec<_> = budgets.into_iter().filter(|budget| selects(budget, &pod)).collect();
+        let budgets: Vec<_> = budgets.into_iter().filter(|budget| matches(budget, &pod)).collect();
         if let Some(budget) = budgets.first() {
             if budgets.len() > 1 {
                 let why =
@@ -69,7 +69,7 @@ async fn evict(call: &WriteContext<'_>, delete_options: &DeleteOptions) -> Resul
     mark_and_delete(call, options).await
 }
 
-fn selects(budget: &Object, pod: &Object) -> bool {
+fn matches(budget: &Object, pod: &Object) -> bool {
     LabelSelector::from_object(&budget["spec"]["selector"]).is_ok_and(|selector| selector.matches(pod))
 }
 

@@ -1,6 +1,9 @@
 //! The `scale` subresource. Admission sees the `Scale`, not the object that it changes.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use http::Response;
 use schema::{Encoding, Object, ObjectExt};
@@ -102,27 +105,33 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
             return Err(call.modified());
         }
         let scale = call.admit_update(scale, &old).await?;
-        match set_replicas(
+        let written = set_replicas(
             call,
             kind == registry::patch::APPLY,
             old.resource_version(),
             scale.int("/spec/replicas").unwrap_or(0),
         )
-        .await
-        {
-            // The object changed after admission ran: retry.
-            Err(status) if status.message == call.modified().message => {}
-            item => return request.answer(200, &encoder, shown(&item?)?),
+        .await?;
+        if let Some(item) = written {
+            return request.answer(200, &encoder, shown(&item)?);
         }
     }
 }
 
-async fn set_replicas(call: WriteContext<'_>, is_applied: bool, version: &str, replicas: i64) -> Result<Item, Status> {
+/// Returns `None` if the object is no longer at `version`, which admission saw. The caller then retries.
+async fn set_replicas(
+    call: WriteContext<'_>,
+    is_applied: bool,
+    version: &str,
+    replicas: i64,
+) -> Result<Option<Item>, Status> {
     if replicas < 0 {
         let cause = Cause::invalid("spec.replicas", replicas, "must be greater than or equal to 0");
         return Err(Status::invalid("autoscaling", "Scale", call.name, &[cause]));
     }
+    let is_modified = AtomicBool::new(false);
     let edit = |old: &Object| {
+        is_modified.store(old.resource_version() != version, Ordering::Relaxed);
         let bare = || json!({"apiVersion": old["apiVersion"], "kind": old["kind"]});
         let mut new = if is_applied { bare() } else { old.clone() };
         paths::put(&mut new, &paths(call.resource).spec, replicas.into());
@@ -135,5 +144,8 @@ async fn set_replicas(call: WriteContext<'_>, is_applied: bool, version: &str, r
     };
     // Write to the main resource, so that the generation is incremented.
     let whole = WriteContext { subresource: "", guard: None, ..call };
-    Ok(registry::update(&whole, &Change::Edit(&edit), false).await?.item)
+    match registry::update(&whole, &Change::Edit(&edit), false).await {
+        Err(status) if status.code == 409 && is_modified.load(Ordering::Relaxed) => Ok(None),
+        written => Ok(Some(written?.item)),
+    }
 }

@@ -7,6 +7,19 @@ use x509_parser::pem::Pem;
 
 use crate::api::{User, paths::copy};
 
+/// Why a request or an issued certificate is invalid.
+#[derive(Debug, thiserror::Error)]
+enum PemError {
+    #[error(transparent)]
+    Request(pki::Error),
+    #[error("must contain at least one CERTIFICATE PEM block")]
+    NoCertificate,
+    #[error(transparent)]
+    Certificate(x509_parser::nom::Err<x509_parser::error::X509Error>),
+    #[error("only CERTIFICATE PEM blocks are allowed, found {0:?}")]
+    OtherBlock(String),
+}
+
 pub fn create(request: &mut Object, user: &User) {
     let spec = &mut request["spec"];
     if let Some(fields) = spec.as_object_mut() {
@@ -81,21 +94,21 @@ pub fn validate_pem(new: &Object, old: Option<&Object>) -> Option<Cause> {
 }
 
 /// Verifies the self-signature. Unsupported algorithms are left to the signer.
-fn check_request(pem: &[u8]) -> Result<(), String> {
+fn check_request(pem: &[u8]) -> Result<(), PemError> {
     match pki::Request::from_pem(pem).and_then(|request| request.verified_key().map(drop)) {
         Ok(()) | Err(pki::Error::UnsupportedAlgorithm) => Ok(()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(PemError::Request(error)),
     }
 }
 
-fn check_certificates(pem: &[u8]) -> Result<(), String> {
+fn check_certificates(pem: &[u8]) -> Result<(), PemError> {
     let blocks: Vec<Pem> = Pem::iter_from_buffer(pem).map_while(Result::ok).collect();
     if blocks.is_empty() {
-        return Err("must contain at least one CERTIFICATE PEM block".to_owned());
+        return Err(PemError::NoCertificate);
     }
     blocks.iter().try_for_each(|block| match block.label.as_str() {
-        "CERTIFICATE" => block.parse_x509().map(drop).map_err(|error| error.to_string()),
-        label => Err(format!("only CERTIFICATE PEM blocks are allowed, found {label:?}")),
+        "CERTIFICATE" => block.parse_x509().map(drop).map_err(PemError::Certificate),
+        label => Err(PemError::OtherBlock(label.to_owned())),
     })
 }
 

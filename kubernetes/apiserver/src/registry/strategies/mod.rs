@@ -28,9 +28,9 @@ use crate::{
 /// What a write allocates and releases in addition to its object: a Service's cluster IPs and node ports.
 #[derive(Default)]
 #[must_use]
-pub struct Taken(Option<service::Allocation>);
+pub struct Allocations(Option<service::Allocation>);
 
-impl Taken {
+impl Allocations {
     /// Creates the object. `Lost(None)` means that another write took an allocated IP or port.
     pub async fn create(&self, storage: &Storage, key: &str, value: Bytes, ttl: i64) -> Result<Outcome, Status> {
         match &self.0 {
@@ -62,7 +62,7 @@ impl Taken {
 }
 
 /// `PrepareForCreate`: runs after mutating admission.
-pub async fn create(call: &WriteContext<'_>, object: &mut Object) -> Result<Taken, Status> {
+pub async fn create(call: &WriteContext<'_>, object: &mut Object) -> Result<Allocations, Status> {
     match (call.resource.group.as_ref(), call.resource.plural.as_ref()) {
         ("", "namespaces") => {
             set_name_label(object);
@@ -74,7 +74,7 @@ pub async fn create(call: &WriteContext<'_>, object: &mut Object) -> Result<Take
             }
         }
         ("", "pods") => pod::create(object, call.notes),
-        ("", "services") => return service::create(call, object).await.map(|allocation| Taken(Some(allocation))),
+        ("", "services") => return service::create(call, object).await.map(|allocation| Allocations(Some(allocation))),
         ("", "persistentvolumes") => volume::create(object),
         ("", "persistentvolumeclaims") => volume::claim(&call.registry.config, object, None),
         ("apiextensions.k8s.io", "customresourcedefinitions") => {
@@ -87,7 +87,7 @@ pub async fn create(call: &WriteContext<'_>, object: &mut Object) -> Result<Take
         ("certificates.k8s.io", "certificatesigningrequests") => certificate_signing_request::create(object, call.user),
         _ => {}
     }
-    Ok(Taken::default())
+    Ok(Allocations::default())
 }
 
 /// The annotation that holds a DaemonSet's `templateGeneration`, a field of an older API version.
@@ -98,7 +98,7 @@ fn template_generation(set: &Object) -> Option<i64> {
 }
 
 /// `PrepareForUpdate`: runs after mutating admission.
-pub async fn update(call: &WriteContext<'_>, old: &Object, new: &mut Object) -> Result<Taken, Status> {
+pub async fn update(call: &WriteContext<'_>, old: &Object, new: &mut Object) -> Result<Allocations, Status> {
     if call.resource.custom.is_some() && call.subresource == "status" {
         // Only the status may change, whatever other top-level fields the custom resource has.
         let (status, managers) = (new["status"].take(), new["metadata"]["managedFields"].take());
@@ -106,7 +106,7 @@ pub async fn update(call: &WriteContext<'_>, old: &Object, new: &mut Object) -> 
         for (path, value) in [("status", status), ("metadata.managedFields", managers)] {
             if value.is_null() { paths::remove(new, path) } else { paths::put(new, path, value) }
         }
-        return Ok(Taken::default());
+        return Ok(Allocations::default());
     }
     match (call.resource.group.as_ref(), call.resource.plural.as_ref(), call.subresource) {
         ("", "namespaces", subresource) => {
@@ -120,7 +120,9 @@ pub async fn update(call: &WriteContext<'_>, old: &Object, new: &mut Object) -> 
             set_name_label(new);
         }
         ("", "pods", subresource) => pod::update(subresource, old, new),
-        ("", "services", "") => return service::update(call, old, new).await.map(|allocation| Taken(Some(allocation))),
+        ("", "services", "") => {
+            return service::update(call, old, new).await.map(|allocation| Allocations(Some(allocation)));
+        }
         ("", "persistentvolumes", "status") => volume::status(old, new),
         ("", "persistentvolumeclaims", "") => volume::claim(&call.registry.config, new, Some(old)),
         ("apiextensions.k8s.io", "customresourcedefinitions", "") => {
@@ -138,7 +140,7 @@ pub async fn update(call: &WriteContext<'_>, old: &Object, new: &mut Object) -> 
         ("resource.k8s.io", "resourceclaims", "status") => resource_claim::status(old, new),
         _ => {}
     }
-    Ok(Taken::default())
+    Ok(Allocations::default())
 }
 
 fn set_name_label(namespace: &mut Object) {
@@ -152,7 +154,7 @@ fn set_name_label(namespace: &mut Object) {
 }
 
 /// Whether a terminating object without metadata finalizers may be removed. Namespaces also have spec finalizers.
-pub fn may_end(call: &WriteContext<'_>, object: &Object) -> bool {
+pub fn may_remove(call: &WriteContext<'_>, object: &Object) -> bool {
     !call.resource.is("", "namespaces") || object.items("/spec/finalizers").is_empty()
 }
 

@@ -73,9 +73,9 @@ impl Event {
     }
 
     /// The event type for a watcher with the filter `selects`; `None` if neither object matches.
-    pub fn kind_for_filter(&self, selects: impl Fn(&Object) -> bool) -> Option<Kind> {
-        let is_in = self.new.is_some() && self.object().is_some_and(|object| selects(object));
-        let was_in = self.old.is_some() && self.previous().is_some_and(|object| selects(object));
+    pub fn kind_for_filter(&self, matches: impl Fn(&Object) -> bool) -> Option<Kind> {
+        let is_in = self.new.is_some() && self.object().is_some_and(|object| matches(object));
+        let was_in = self.old.is_some() && self.previous().is_some_and(|object| matches(object));
         kind(is_in, was_in)
     }
 

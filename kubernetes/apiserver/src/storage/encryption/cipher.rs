@@ -31,8 +31,8 @@ const TAG: usize = 16;
 
 /// A symmetric cipher. `store_key` is the value's key in the store, which AES-GCM authenticates.
 pub trait Cipher: Send + Sync {
-    fn seal(&self, plain: &[u8], store_key: &[u8]) -> Vec<u8>;
-    fn open(&self, sealed: &[u8], store_key: &[u8]) -> Result<Vec<u8>, &'static str>;
+    fn encrypt(&self, plain: &[u8], store_key: &[u8]) -> Vec<u8>;
+    fn decrypt(&self, sealed: &[u8], store_key: &[u8]) -> Result<Vec<u8>, &'static str>;
 }
 
 pub type AnyCipher = Box<dyn Cipher>;
@@ -68,13 +68,13 @@ impl<C> Cipher for Cbc<C>
 where
     C: BlockCipherEncrypt + BlockCipherDecrypt + BlockSizeUser<BlockSize = U16> + Clone + Send + Sync,
 {
-    fn seal(&self, plain: &[u8], _: &[u8]) -> Vec<u8> {
+    fn encrypt(&self, plain: &[u8], _: &[u8]) -> Vec<u8> {
         let iv: [u8; BLOCK] = rand::random();
         let sealed = cbc::Encryptor::inner_iv_init(self.0.clone(), &iv.into()).encrypt_padded_vec::<Pkcs7>(plain);
         [&iv[..], &sealed].concat()
     }
 
-    fn open(&self, sealed: &[u8], _: &[u8]) -> Result<Vec<u8>, &'static str> {
+    fn decrypt(&self, sealed: &[u8], _: &[u8]) -> Result<Vec<u8>, &'static str> {
         let (iv, sealed) = sealed.split_first_chunk::<BLOCK>().ok_or(SHORT)?;
         if sealed.len() % BLOCK != 0 {
             return Err("the stored data is not a multiple of the block size");
@@ -87,13 +87,13 @@ where
 struct Gcm<C>(C);
 
 impl<C: Aead + AeadCore<NonceSize = U12> + Send + Sync> Cipher for Gcm<C> {
-    fn seal(&self, plain: &[u8], store_key: &[u8]) -> Vec<u8> {
+    fn encrypt(&self, plain: &[u8], store_key: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE] = rand::random();
         let sealed = self.0.encrypt(&nonce.into(), Payload { msg: plain, aad: store_key });
         [&nonce[..], &sealed.expect("no object is as long as the limit of AES-GCM")].concat()
     }
 
-    fn open(&self, sealed: &[u8], store_key: &[u8]) -> Result<Vec<u8>, &'static str> {
+    fn decrypt(&self, sealed: &[u8], store_key: &[u8]) -> Result<Vec<u8>, &'static str> {
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE>().ok_or(SHORT)?;
         let opened = self.0.decrypt(&(*nonce).into(), Payload { msg: sealed, aad: store_key });
         opened.map_err(|_| "cipher: message authentication failed")
@@ -113,7 +113,7 @@ impl Secretbox {
 }
 
 impl Cipher for Secretbox {
-    fn seal(&self, plain: &[u8], _: &[u8]) -> Vec<u8> {
+    fn encrypt(&self, plain: &[u8], _: &[u8]) -> Vec<u8> {
         let nonce: [u8; LONG_NONCE] = rand::random();
         let (mut stream, tag) = self.start(nonce);
         let mut sealed = plain.to_vec();
@@ -122,7 +122,7 @@ impl Cipher for Secretbox {
         [&nonce[..], &tag[..], &sealed].concat()
     }
 
-    fn open(&self, sealed: &[u8], _: &[u8]) -> Result<Vec<u8>, &'static str> {
+    fn decrypt(&self, sealed: &[u8], _: &[u8]) -> Result<Vec<u8>, &'static str> {
         let (nonce, rest) = sealed.split_first_chunk::<LONG_NONCE>().ok_or(SHORT)?;
         let (found, sealed) = rest.split_first_chunk::<TAG>().ok_or(SHORT)?;
         let (mut stream, tag) = self.start(*nonce);
@@ -153,10 +153,10 @@ mod tests {
         ];
         for (cipher, sealed) in cases {
             let (cipher, mut sealed) = (cipher.unwrap(), BASE64_STANDARD.decode(sealed).unwrap());
-            assert_eq!(cipher.open(&sealed, store_key).unwrap(), b"{\"kind\":\"Secret\"}");
+            assert_eq!(cipher.decrypt(&sealed, store_key).unwrap(), b"{\"kind\":\"Secret\"}");
             *sealed.last_mut().unwrap() ^= 1;
-            assert!(cipher.open(&sealed, store_key).is_err());
-            assert!(cipher.open(&sealed[..8], store_key).is_err());
+            assert!(cipher.decrypt(&sealed, store_key).is_err());
+            assert!(cipher.decrypt(&sealed[..8], store_key).is_err());
         }
     }
 }

@@ -9,9 +9,10 @@ use serde_json::Value;
 use super::{
     Provider, Rules,
     cipher::{self, AnyCipher},
+    error::ConfigError,
     kms::Kms,
 };
-use crate::config_file::{ErrorList, duration, parse};
+use crate::config_file::{ErrorList, FileError, duration, parse};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -79,15 +80,12 @@ const OVERLAP: &str = "using overlapping resources such as 'secrets' and '*.' in
     resource list is not allowed as they will be masked";
 const NO_PROVIDER: &str =
     "provider does not contain any of the expected providers: KMS, AESGCM, AESCBC, Secretbox, Identity";
-const NOT_ENABLED: &str =
-    "KMSv1 is deprecated and will only receive security updates going forward. Use KMSv2 instead.";
 
 /// Builds the providers from the file's content.
-pub async fn load(text: &[u8]) -> Result<Rules, String> {
-    let parsed = parse::<File>(text, "EncryptionConfiguration", &["apiserver.config.k8s.io/v1"]);
-    let checked = parsed.and_then(|file| check(&file).map(|()| file));
-    let file = checked.map_err(|why| format!("error while parsing file: {why}"))?;
-    build(file).await.map_err(|why| format!("error while building transformers: {why}"))
+pub async fn load(text: &[u8]) -> Result<Rules, ConfigError> {
+    let file = parse::<File>(text, "EncryptionConfiguration", &["apiserver.config.k8s.io/v1"])?;
+    check(&file)?;
+    build(file).await
 }
 
 /// Splits a name such as `deployments.apps` into group and plural.
@@ -96,7 +94,7 @@ fn split(resource: &str) -> (&str, &str) {
     (group, plural)
 }
 
-fn check(file: &File) -> Result<(), String> {
+fn check(file: &File) -> Result<(), FileError> {
     let mut errors = ErrorList::default();
     if file.resources.is_empty() {
         errors.required("resources", "at least one resources is required");
@@ -248,7 +246,7 @@ fn check_plugin(errors: &mut ErrorList, path: &str, plugin: &Plugin, plugins: &m
     }
 }
 
-async fn build(file: File) -> Result<Rules, String> {
+async fn build(file: File) -> Result<Rules, ConfigError> {
     let mut rules = Rules::default();
     for entry in file.resources {
         let mut providers = Vec::new();
@@ -264,7 +262,7 @@ async fn build(file: File) -> Result<Rules, String> {
             // An earlier wildcard entry would mask this resource.
             if let Some((group, wide)) = [(group, "*"), ("*", "*")].into_iter().find(|wide| rules.has(*wide)) {
                 let (own, wide) = (shown(split(resource).0, plural), shown(group, wide));
-                return Err(format!("resource {own:?} is masked by earlier rule {wide:?}"));
+                return Err(ConfigError::Masked { resource: own.to_string(), rule: wide.to_string() });
             }
             rules.add(group, plural, &providers);
         }
@@ -272,7 +270,7 @@ async fn build(file: File) -> Result<Rules, String> {
     Ok(rules)
 }
 
-async fn provider(provider_config: ProviderConfig) -> Result<Provider, String> {
+async fn provider(provider_config: ProviderConfig) -> Result<Provider, ConfigError> {
     let keyed = |name: &str, keys: Keys, make: fn(&[u8]) -> Option<AnyCipher>| {
         let made = keys.keys.into_iter().filter_map(|key| {
             let secret = BASE64_STANDARD.decode(&key.secret).ok()?;
@@ -284,12 +282,10 @@ async fn provider(provider_config: ProviderConfig) -> Result<Provider, String> {
         ProviderConfig { aesgcm: Some(keys), .. } => Ok(keyed("aesgcm", keys, cipher::gcm)),
         ProviderConfig { aescbc: Some(keys), .. } => Ok(keyed("aescbc", keys, cipher::cbc)),
         ProviderConfig { secretbox: Some(keys), .. } => Ok(keyed("secretbox", keys, cipher::secretbox)),
-        ProviderConfig { kms: Some(plugin), .. } if plugin.api_version == "v1" => Err(NOT_ENABLED.to_owned()),
+        ProviderConfig { kms: Some(plugin), .. } if plugin.api_version == "v1" => Err(ConfigError::KmsV1),
         ProviderConfig { kms: Some(plugin), .. } => {
             let kms = Kms::start(&plugin.name, &plugin.endpoint, plugin.timeout.unwrap_or(TIMEOUT)).await;
-            let kms =
-                kms.map_err(|why| format!("could not configure KMSv2-Plugin's probe {:?}, error: {why}", plugin.name));
-            Ok(Provider::Kms { prefix: format!("k8s:enc:kms:v2:{}:", plugin.name), kms: kms? })
+            Ok(Provider::Kms { prefix: format!("k8s:enc:kms:v2:{}:", plugin.name), kms })
         }
         _ => Ok(Provider::Identity),
     }

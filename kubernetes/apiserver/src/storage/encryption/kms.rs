@@ -20,8 +20,11 @@ use ring::hkdf::{HKDF_SHA256, Prk};
 use tokio::task::AbortHandle;
 use tracing::warn;
 
-use super::cipher::{AnyCipher, gcm};
-use crate::transport::grpc_socket::Socket;
+use super::{
+    cipher::{AnyCipher, gcm},
+    error::{CryptoError, ProbeError, Unhealthy},
+};
+use crate::transport::grpc_socket::{CallError, Socket};
 
 /// The interval between status probes of a healthy plugin, and of an unhealthy one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
@@ -108,23 +111,24 @@ enum DekSource {
 }
 
 impl DekSource {
-    fn new(source_type: i32, secret: Vec<u8>) -> Result<DekSource, String> {
+    fn new(source_type: i32, secret: Vec<u8>) -> Result<DekSource, CryptoError> {
         let length = secret.len();
         match source_type {
-            IS_KEY => gcm(&secret).map(DekSource::Key).ok_or_else(|| format!("crypto/aes: invalid key size {length}")),
-            IS_SEED if length < SEED_BYTES => Err(format!("invalid seed length {length} used for key generation")),
+            IS_KEY => gcm(&secret).map(DekSource::Key).ok_or(CryptoError::KeySize(length)),
+            IS_SEED if length < SEED_BYTES => Err(CryptoError::SeedLength(length)),
             IS_SEED => Ok(DekSource::Seed(secret)),
-            other => Err(format!("unknown encryptedDEKSourceType: {other}")),
+            other => Err(CryptoError::SourceType(other)),
         }
     }
 
-    fn open(&self, data: &[u8], store_key: &[u8]) -> Result<Vec<u8>, String> {
+    fn decrypt(&self, data: &[u8], store_key: &[u8]) -> Result<Vec<u8>, CryptoError> {
         match self {
-            DekSource::Key(key) => key.open(data, store_key).map_err(str::to_owned),
+            DekSource::Key(key) => key.decrypt(data, store_key).map_err(CryptoError::Cipher),
             DekSource::Seed(seed) => {
                 let parts = data.split_first_chunk::<INFO_BYTES>();
-                let (info, sealed) = parts.ok_or("the stored data was shorter than the required size")?;
-                derive_dek(seed, info).open(sealed, store_key).map_err(str::to_owned)
+                let (info, sealed) =
+                    parts.ok_or(CryptoError::Cipher("the stored data was shorter than the required size"))?;
+                derive_dek(seed, info).decrypt(sealed, store_key).map_err(CryptoError::Cipher)
             }
         }
     }
@@ -154,7 +158,7 @@ struct Plugin {
     write_state: RwLock<Option<WriteState>>,
     /// The decrypted DEK sources, keyed by the encoded envelope without `data`.
     dek_source: Mutex<HashMap<Vec<u8>, Arc<DekSource>>>,
-    health: Mutex<Result<(), String>>,
+    health: Mutex<Result<(), Arc<ProbeError>>>,
 }
 
 pub struct Kms {
@@ -170,7 +174,7 @@ impl Drop for Kms {
 
 impl Kms {
     /// `endpoint` has the form `unix:///run/kms.sock`. The plugin may start later than this server.
-    pub async fn start(name: &str, endpoint: &str, timeout: Duration) -> Result<Kms, String> {
+    pub async fn start(name: &str, endpoint: &str, timeout: Duration) -> Kms {
         let path = endpoint.strip_prefix("unix:").unwrap_or(endpoint);
         let path = path.strip_prefix("//").unwrap_or(path);
         let socket = Socket::new(path.strip_prefix("/@").map_or(path, |_| &path[1..]));
@@ -196,35 +200,35 @@ impl Kms {
                 probed.probe().await;
             }
         });
-        Ok(Kms { plugin, task: task.abort_handle() })
+        Kms { plugin, task: task.abort_handle() }
     }
 
     /// The result of the last status probe.
-    pub fn health(&self) -> Result<(), String> {
+    pub fn health(&self) -> Result<(), Arc<ProbeError>> {
         self.plugin.health.lock().clone()
     }
 
-    pub fn seal(&self, plain: &[u8], store_key: &[u8]) -> Result<Vec<u8>, String> {
+    pub fn encrypt(&self, plain: &[u8], store_key: &[u8]) -> Result<Vec<u8>, CryptoError> {
         let write_state = self.plugin.write_state.read();
-        let write_state = write_state.as_ref().ok_or("got unexpected nil transformer")?;
+        let write_state = write_state.as_ref().ok_or(CryptoError::NoSeed)?;
         if write_state.until < Instant::now() {
             let age = write_state.until.elapsed().as_secs();
-            return Err(format!("EDEK with keyID {:?} expired {age}s ago", write_state.envelope.key_id));
+            return Err(CryptoError::SeedExpired { key_id: write_state.envelope.key_id.clone(), seconds: age });
         }
         let info: [u8; INFO_BYTES] = rand::random();
-        let sealed = derive_dek(&write_state.seed, &info).seal(plain, store_key);
+        let sealed = derive_dek(&write_state.seed, &info).encrypt(plain, store_key);
         let data = [&info[..], &sealed].concat().into();
         Ok(Envelope { data, ..write_state.envelope.clone() }.encode_to_vec())
     }
 
     /// Decrypts a value, and also returns whether it is stale.
-    pub async fn open(&self, sealed: &[u8], store_key: &[u8]) -> Result<(Vec<u8>, bool), String> {
-        let mut envelope = Envelope::decode(sealed).map_err(|error| error.to_string())?;
+    pub async fn decrypt(&self, sealed: &[u8], store_key: &[u8]) -> Result<(Vec<u8>, bool), CryptoError> {
+        let mut envelope = Envelope::decode(sealed)?;
         let data = std::mem::take(&mut envelope.data);
         if data.is_empty() {
-            return Err("encrypted data is empty".to_owned());
+            return Err(CryptoError::Empty);
         }
-        let plain = self.plugin.dek_source(&envelope).await?.open(&data, store_key)?;
+        let plain = self.plugin.dek_source(&envelope).await?.decrypt(&data, store_key)?;
         let write_state = self.plugin.write_state.read();
         let is_stale = write_state.as_ref().is_some_and(|write_state| {
             let own = &write_state.envelope;
@@ -235,7 +239,7 @@ impl Kms {
 }
 
 impl Plugin {
-    async fn dek_source(&self, envelope: &Envelope) -> Result<Arc<DekSource>, String> {
+    async fn dek_source(&self, envelope: &Envelope) -> Result<Arc<DekSource>, CryptoError> {
         let key = envelope.encode_to_vec();
         if let Some(dek_source) = self.dek_source.lock().get(&key) {
             return Ok(dek_source.clone());
@@ -246,8 +250,8 @@ impl Plugin {
             key_id: envelope.key_id.clone(),
             annotations: envelope.annotations.clone(),
         };
-        let response: Result<DecryptResponse, String> = self.ask("Decrypt", request).await;
-        let secret = response.map_err(|why| format!("failed to decrypt DEK, error: {why}"))?.plaintext;
+        let response: Result<DecryptResponse, CallError> = self.ask("Decrypt", request).await;
+        let secret = response.map_err(CryptoError::DecryptDek)?.plaintext;
         let dek_source = Arc::new(DekSource::new(envelope.source_type, secret)?);
         self.cache(key, dek_source.clone());
         Ok(dek_source)
@@ -261,7 +265,7 @@ impl Plugin {
         all.insert(key, dek_source);
     }
 
-    async fn ask<Q, A>(&self, method: &str, request: Q) -> Result<A, String>
+    async fn ask<Q, A>(&self, method: &str, request: Q) -> Result<A, CallError>
     where
         Q: Message + Default + 'static,
         A: Message + Default + 'static,
@@ -275,27 +279,22 @@ impl Plugin {
         if let Err(why) = &found {
             warn!(plugin = %self.name, %why, "the KMS plugin is unhealthy");
         }
-        *self.health.lock() = found;
+        *self.health.lock() = found.map_err(Arc::new);
     }
 
-    async fn rotate_if_needed(&self) -> Result<(), String> {
+    async fn rotate_if_needed(&self) -> Result<(), ProbeError> {
         let until = Instant::now() + SEED_TTL;
-        let unhealthy = |why: String| format!("kmsv2 Provider {} is not healthy, error: {why}", self.name);
-        let status: Result<StatusResponse, String> = self.ask("Status", StatusRequest {}).await;
-        let status = status.map_err(|why| {
-            format!(
-                "failed to perform status section of the healthz check for KMS Provider {}, error: {why}",
-                self.name
-            )
-        })?;
+        let unhealthy = |source| ProbeError::Unhealthy { plugin: self.name.clone(), source };
+        let status: Result<StatusResponse, CallError> = self.ask("Status", StatusRequest {}).await;
+        let status = status.map_err(|source| ProbeError::Status { plugin: self.name.clone(), source })?;
         if status.healthz != "ok" {
-            return Err(unhealthy(format!("got unexpected healthz status: {}", status.healthz)));
+            return Err(unhealthy(Unhealthy::Healthz(status.healthz)));
         }
         if !matches!(status.version.as_str(), "v2" | "v2beta1") {
-            return Err(unhealthy(format!("expected KMSv2 API version v2, got {}", status.version)));
+            return Err(unhealthy(Unhealthy::Version(status.version)));
         }
         if status.key_id.is_empty() {
-            return Err(unhealthy("got invalid KMSv2 KeyID hash \"\": keyID is empty".to_owned()));
+            return Err(unhealthy(Unhealthy::NoKeyId));
         }
         if let Some(write_state) = self.write_state.write().as_mut()
             && write_state.envelope.key_id == status.key_id
@@ -305,11 +304,11 @@ impl Plugin {
         }
         let seed = rand::random::<[u8; SEED_BYTES]>().to_vec();
         let request = EncryptRequest { plaintext: seed.clone(), uid: uuid::Uuid::new_v4().to_string() };
-        let response: Result<EncryptResponse, String> = self.ask("Encrypt", request).await;
-        let response = response.map_err(|why| unhealthy(format!("failed to encrypt DEK, error: {why}")))?;
+        let response: Result<EncryptResponse, CallError> = self.ask("Encrypt", request).await;
+        let response = response.map_err(|why| unhealthy(Unhealthy::EncryptDek(why)))?;
         if response.key_id != status.key_id {
-            let (reported, used) = (&status.key_id, &response.key_id);
-            return Err(unhealthy(format!("failed to rotate DEK: the key is {reported:?}, but {used:?} was used")));
+            let (reported, used) = (status.key_id, response.key_id);
+            return Err(unhealthy(Unhealthy::OtherKey { reported, used }));
         }
         let envelope = Envelope {
             data: Bytes::new(),
@@ -340,7 +339,7 @@ mod tests {
         let seed = DekSource::new(IS_SEED, b"01234567890123456789012345678901".to_vec()).unwrap();
         let sealed =
             "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8AAQIDBAUGBwgJCgtyiQHjO4JHGTRFx6mI9BBYjYIDOvc4PFzkirB44zUSzU8=";
-        let plain = seed.open(&BASE64_STANDARD.decode(sealed).unwrap(), b"/registry/secrets/default/a");
+        let plain = seed.decrypt(&BASE64_STANDARD.decode(sealed).unwrap(), b"/registry/secrets/default/a");
         assert_eq!(plain.unwrap(), b"{\"kind\":\"Secret\"}");
     }
 
@@ -419,17 +418,17 @@ mod tests {
         });
         let endpoint = format!("unix://{}", socket.display());
         let start = || Kms::start("turning", &endpoint, Duration::from_secs(3));
-        let (first, store_key) = (start().await.unwrap(), b"/registry/secrets/default/a");
-        assert_eq!(first.health(), Ok(()));
-        let sealed = first.seal(b"plain", store_key).unwrap();
-        assert_eq!(first.open(&sealed, store_key).await.unwrap(), (b"plain".to_vec(), false));
-        assert!(first.open(&sealed, b"/registry/secrets/default/b").await.is_err());
+        let (first, store_key) = (start().await, b"/registry/secrets/default/a");
+        first.health().unwrap();
+        let sealed = first.encrypt(b"plain", store_key).unwrap();
+        assert_eq!(first.decrypt(&sealed, store_key).await.unwrap(), (b"plain".to_vec(), false));
+        assert!(first.decrypt(&sealed, b"/registry/secrets/default/b").await.is_err());
         // A second server starts after the plugin has rotated its key.
         *key.lock() = "2".to_owned();
-        let second = start().await.unwrap();
-        assert_eq!(second.open(&sealed, store_key).await.unwrap(), (b"plain".to_vec(), true));
+        let second = start().await;
+        assert_eq!(second.decrypt(&sealed, store_key).await.unwrap(), (b"plain".to_vec(), true));
         task.abort();
-        let lost = Kms::start("lost", "unix:///nowhere/kms.sock", Duration::from_millis(50)).await.unwrap();
-        assert!(lost.health().is_err() && lost.seal(b"plain", store_key).is_err());
+        let lost = Kms::start("lost", "unix:///nowhere/kms.sock", Duration::from_millis(50)).await;
+        assert!(lost.health().is_err() && lost.encrypt(b"plain", store_key).is_err());
     }
 }

@@ -11,6 +11,7 @@
 
 mod cipher;
 mod config;
+mod error;
 mod kms;
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,12 @@ use std::{collections::HashMap, path::Path, sync::Arc};
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use self::{cipher::AnyCipher, kms::Kms};
+pub use self::error::CryptoError;
+use self::{
+    cipher::AnyCipher,
+    error::{ConfigError, ProbeError},
+    kms::Kms,
+};
 use crate::config_file::{ReloadableFile, read};
 
 const ENCRYPTED: &[u8] = b"k8s:enc:";
@@ -46,48 +52,38 @@ impl Provider {
         }
     }
 
-    fn seal(&self, plain: &Bytes, store_key: &[u8]) -> Result<Bytes, String> {
+    fn encrypt(&self, plain: &Bytes, store_key: &[u8]) -> Result<Bytes, CryptoError> {
         match self {
             Provider::Identity => Ok(plain.clone()),
             Provider::Keys { prefix, keys } => {
-                let (name, key) = keys.first().ok_or("the provider has no valid keys")?;
-                Ok([prefix.as_bytes(), name.as_bytes(), &key.seal(plain, store_key)].concat().into())
+                let (name, key) = keys.first().ok_or(CryptoError::NoKeys)?;
+                Ok([prefix.as_bytes(), name.as_bytes(), &key.encrypt(plain, store_key)].concat().into())
             }
-            Provider::Kms { prefix, kms } => Ok([prefix.as_bytes(), &kms.seal(plain, store_key)?].concat().into()),
+            Provider::Kms { prefix, kms } => Ok([prefix.as_bytes(), &kms.encrypt(plain, store_key)?].concat().into()),
         }
     }
 
     /// Decrypts a value whose provider prefix has been removed, and also returns whether it is stale.
-    async fn open(&self, sealed: &Bytes, store_key: &[u8]) -> Result<(Bytes, bool), String> {
+    async fn decrypt(&self, sealed: &Bytes, store_key: &[u8]) -> Result<(Bytes, bool), CryptoError> {
         match self {
-            Provider::Identity if sealed.starts_with(ENCRYPTED) => {
-                Err("identity transformer tried to read encrypted data".to_owned())
-            }
+            Provider::Identity if sealed.starts_with(ENCRYPTED) => Err(CryptoError::NotPlain),
             Provider::Identity => Ok((sealed.clone(), false)),
             Provider::Keys { prefix, keys } => {
                 let mut errors = Vec::new();
                 for (at, (name, key)) in keys.iter().enumerate() {
                     let Some(sealed) = sealed.strip_prefix(name.as_bytes()) else { continue };
-                    match key.open(sealed, store_key) {
+                    match key.decrypt(sealed, store_key) {
                         Ok(plain) => return Ok((plain.into(), at > 0)),
-                        Err(why) => errors.push(why.to_owned()),
+                        Err(why) => errors.push(CryptoError::Cipher(why)),
                     }
                 }
                 let kind = if prefix.contains("secretbox") { "Secretbox" } else { "AES" };
-                Err(aggregate(&errors, &format!("no matching key was found for the provided {kind} transformer")))
+                Err(CryptoError::of_attempts(errors, CryptoError::NoMatchingKey(kind)))
             }
             Provider::Kms { kms, .. } => {
-                kms.open(sealed, store_key).await.map(|(plain, is_stale)| (plain.into(), is_stale))
+                kms.decrypt(sealed, store_key).await.map(|(plain, is_stale)| (plain.into(), is_stale))
             }
         }
-    }
-}
-
-fn aggregate(errors: &[String], if_none: &str) -> String {
-    match errors {
-        [] => if_none.to_owned(),
-        [one] => one.clone(),
-        many => format!("[{}]", many.join(", ")),
     }
 }
 
@@ -148,18 +144,23 @@ impl Encryption {
         }
     }
 
-    pub fn seal(&self, (group, plural): (&str, &str), plain: &Bytes, store_key: &[u8]) -> Result<Bytes, String> {
+    pub fn encrypt(
+        &self,
+        (group, plural): (&str, &str),
+        plain: &Bytes,
+        store_key: &[u8],
+    ) -> Result<Bytes, CryptoError> {
         let rules = self.0.read().clone();
-        rules.of(group, plural)[0].seal(plain, store_key)
+        rules.of(group, plural)[0].encrypt(plain, store_key)
     }
 
     /// Decrypts a value, and also returns whether it is stale.
-    pub async fn open(
+    pub async fn decrypt(
         &self,
         (group, plural): (&str, &str),
         value: Bytes,
         store_key: &[u8],
-    ) -> Result<(Bytes, bool), String> {
+    ) -> Result<(Bytes, bool), CryptoError> {
         let rules = self.0.read().clone();
         let mut errors = Vec::new();
         for (at, provider) in rules.of(group, plural).iter().enumerate() {
@@ -167,27 +168,37 @@ impl Encryption {
             if !value.starts_with(provider.prefix().as_bytes()) {
                 continue;
             }
-            match provider.open(&value.slice(prefix..), store_key).await {
+            match provider.decrypt(&value.slice(prefix..), store_key).await {
                 Ok((plain, is_stale)) => return Ok((plain, is_stale || at > 0)),
                 // A later provider may still decrypt the value.
                 Err(why) if prefix > 0 || rules.of(group, plural).len() == 1 => errors.push(why),
                 Err(_) => {}
             }
         }
-        Err(aggregate(&errors, "no matching prefix found"))
+        Err(CryptoError::of_attempts(errors, CryptoError::NoMatchingPrefix))
+    }
+
+    #[deprecated(note = "use `encrypt`")]
+    pub fn seal(&self, resource: (&str, &str), plain: &Bytes, store_key: &[u8]) -> Result<Bytes, String> {
+        Ok(self.encrypt(resource, plain, store_key)?)
+    }
+
+    #[deprecated(note = "use `decrypt`")]
+    pub async fn open(&self, resource: (&str, &str), value: Bytes, store_key: &[u8]) -> Result<(Bytes, bool), String> {
+        Ok(self.decrypt(resource, value, store_key).await?)
     }
 
     /// Checks that all KMS plugins are healthy.
     pub fn health(&self) -> Result<(), String> {
-        check_health(&self.0.read())
+        Ok(check_health(&self.0.read())?)
     }
 }
 
-fn check_health(rules: &Rules) -> Result<(), String> {
+fn check_health(rules: &Rules) -> Result<(), ConfigError> {
     let errors = rules.0.values().flatten().filter_map(|provider| match &**provider {
         Provider::Kms { kms, .. } => kms.health().err(),
         _ => None,
     });
-    let errors: Vec<String> = errors.collect();
-    if errors.is_empty() { Ok(()) } else { Err(aggregate(&errors, "")) }
+    let errors: Vec<Arc<ProbeError>> = errors.collect();
+    if errors.is_empty() { Ok(()) } else { Err(ConfigError::Unhealthy(errors)) }
 }

@@ -15,8 +15,8 @@ async fn encryption(providers: &str) -> Encryption {
     Encryption(RwLock::new(Arc::new(rules)))
 }
 
-async fn open(encryption: &Encryption, value: &Bytes) -> Result<(Bytes, bool), String> {
-    encryption.open(SECRETS, value.clone(), STORE_KEY).await
+async fn decrypt(encryption: &Encryption, value: &Bytes) -> Result<(Bytes, bool), super::CryptoError> {
+    encryption.decrypt(SECRETS, value.clone(), STORE_KEY).await
 }
 
 const KEY: &str = "MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";
@@ -28,17 +28,20 @@ async fn values_round_trip_and_are_stale_after_key_rotation() {
     for name in ["aescbc", "aesgcm", "secretbox"] {
         let one =
             encryption(&format!("  - {name}: {{keys: [{{name: a, secret: {KEY}}}]}}\n  - identity: {{}}\n")).await;
-        let sealed = one.seal(SECRETS, &plain, STORE_KEY).unwrap();
+        let sealed = one.encrypt(SECRETS, &plain, STORE_KEY).unwrap();
         assert!(sealed.starts_with(format!("k8s:enc:{name}:v1:a:").as_bytes()));
-        assert_eq!(open(&one, &sealed).await.unwrap(), (plain.clone(), false));
-        assert_eq!(open(&one, &plain).await.unwrap(), (plain.clone(), true), "it is not encrypted yet");
+        assert_eq!(decrypt(&one, &sealed).await.unwrap(), (plain.clone(), false));
+        assert_eq!(decrypt(&one, &plain).await.unwrap(), (plain.clone(), true), "it is not encrypted yet");
         let keys = format!("[{{name: b, secret: {OTHER}}}, {{name: a, secret: {KEY}}}]");
         let two = encryption(&format!("  - {name}: {{keys: {keys}}}\n")).await;
-        assert_eq!(open(&two, &sealed).await.unwrap(), (plain.clone(), true));
-        assert_eq!(open(&two, &plain).await.unwrap_err(), "no matching prefix found");
-        assert_eq!(one.seal(("", "pods"), &plain, STORE_KEY).unwrap(), plain);
+        assert_eq!(decrypt(&two, &sealed).await.unwrap(), (plain.clone(), true));
+        assert_eq!(decrypt(&two, &plain).await.unwrap_err().to_string(), "no matching prefix found");
+        assert_eq!(one.encrypt(("", "pods"), &plain, STORE_KEY).unwrap(), plain);
         let none = Encryption::default();
-        assert_eq!(open(&none, &sealed).await.unwrap_err(), "identity transformer tried to read encrypted data");
+        assert_eq!(
+            decrypt(&none, &sealed).await.unwrap_err().to_string(),
+            "identity transformer tried to read encrypted data"
+        );
     }
 }
 
@@ -57,6 +60,6 @@ async fn configuration_errors_match_upstream() {
     ];
     for (providers, fault) in cases {
         let found = config::load(file(providers).as_bytes()).await.err();
-        assert_eq!(found.unwrap(), format!("error while parsing file: {fault}"));
+        assert_eq!(found.unwrap().to_string(), format!("error while parsing file: {fault}"));
     }
 }
