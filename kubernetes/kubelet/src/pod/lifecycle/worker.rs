@@ -84,7 +84,7 @@ impl Worker {
     /// Returns when nothing of the pod is left.
     pub async fn run(mut self) {
         let (wake, mirror_changed) = (self.signals.wake.clone(), self.signals.mirror_changed.clone());
-        let mut monitor = Monitor::new(self.host.clone(), &self.desired(), wake, mirror_changed);
+        let mut monitor = Monitor::new(self.host.clone(), self.signals.desired.clone(), wake, mirror_changed);
         loop {
             let pod = monitor.with_status(self.desired());
             let observed = match monitor.observe().await {

@@ -43,10 +43,16 @@ pub struct StepStart<'a> {
 }
 
 impl Monitor {
-    pub fn new(host: Arc<Host>, pod: &Pod, wake: Arc<Notify>, mirror_changed: Arc<Notify>) -> Self {
+    pub fn new(
+        host: Arc<Host>,
+        desired: watch::Receiver<Arc<Pod>>,
+        wake: Arc<Notify>,
+        mirror_changed: Arc<Notify>,
+    ) -> Self {
+        let observer = Observer::new(host.runtime.clone(), &host.runtime_name, desired.borrow().uid());
         Self {
-            observer: Observer::new(host.runtime.clone(), &host.runtime_name, pod.uid()),
-            writer: StatusWriter::new(&host, pod, mirror_changed),
+            observer,
+            writer: StatusWriter::new(&host, desired, mirror_changed),
             probes: Probes::new(wake.clone()),
             status: None,
             wake,

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use api_client::{Client, Error};
 use api_types::{
     ApiObject,
-    core::{Node, Pod, PodPhase, PodStatus, RestartPolicy},
+    core::{Node, Pod, PodConditionType, PodPhase, PodStatus, RestartPolicy},
 };
 use schema::ObjectExt;
 use serde_json::Value;
@@ -41,14 +41,15 @@ impl Written {
 
 impl StatusWriter {
     /// The status of a static pod is written to its mirror pod, and again after each `mirror_changed`.
-    pub fn new(host: &Host, pod: &Pod, mirror_changed: Arc<Notify>) -> Self {
+    pub fn new(host: &Host, desired: watch::Receiver<Arc<Pod>>, mirror_changed: Arc<Notify>) -> Self {
+        let pod = Pod::clone(&desired.borrow());
         let (newest, newest_receiver) = watch::channel(None);
         let (written_sender, written) = watch::channel(Written::Status(None));
         let task = Task { client: host.client.clone(), newest: newest_receiver, written: written_sender };
-        let task = if spec::is_static(pod) {
-            tokio::spawn(task.write_to_mirror(pod.clone(), host.node.clone(), mirror_changed))
+        let task = if spec::is_static(&pod) {
+            tokio::spawn(task.write_to_mirror(pod, host.node.clone(), mirror_changed))
         } else {
-            tokio::spawn(task.write_to_pod(pod.clone()))
+            tokio::spawn(task.write_to_pod(pod, desired))
         };
         Self { newest, written, _task: AbortOnDropHandle::new(task) }
     }
@@ -91,8 +92,8 @@ struct Task {
 }
 
 impl Task {
-    async fn write_to_pod(mut self, mut pod: Pod) {
-        while self.newest.changed().await.is_ok() {
+    async fn write_to_pod(mut self, mut pod: Pod, mut from_api: watch::Receiver<Arc<Pod>>) {
+        while self.wait_for_difference(&mut pod, &mut from_api).await {
             loop {
                 let status = self.newest.borrow_and_update().clone();
                 match self.write(&mut pod, status.as_ref()).await {
@@ -103,6 +104,32 @@ impl Task {
                         tokio::time::sleep(RETRY).await;
                     }
                 }
+            }
+        }
+    }
+
+    /// Waits for a new status, or until the API server's `Ready` condition contradicts the newest one (upstream's
+    /// `needsReconcile`). The node lifecycle controller sets that condition to false while the node is unreachable, and
+    /// only the kubelet sets it back. Returns false when the [`StatusWriter`] is gone.
+    async fn wait_for_difference(&mut self, pod: &mut Pod, from_api: &mut watch::Receiver<Arc<Pod>>) -> bool {
+        let version = |pod: &Pod| pod.resource_version().parse::<u64>().ok();
+        loop {
+            tokio::select! {
+                result = self.newest.changed() => return result.is_ok(),
+                Ok(()) = from_api.changed() => {}
+            }
+            let event = from_api.borrow_and_update().clone();
+            // The worker generates a new status for a terminal pod. The old one must not make it ready again.
+            if event.is_terminal() || pod.is_terminal() {
+                continue;
+            }
+            // The informer can lag behind the response to the last write.
+            if version(&event) > version(pod) {
+                pod.status.conditions = event.status.conditions.clone();
+            }
+            let ready = self.newest.borrow().as_ref().map(|status| status.conditions.is_true(PodConditionType::Ready));
+            if ready.is_some_and(|ready| ready != pod.is_ready()) {
+                return true;
             }
         }
     }
@@ -130,7 +157,8 @@ impl Task {
     /// Patches the status if it differs, and updates `pod` with the server's response.
     async fn write(&self, pod: &mut Pod, status: Option<&PodStatus>) -> Result<(), Error> {
         if let Some(patch) = status.and_then(|status| status_patch(pod, status)) {
-            pod.status = self.client.api::<Pod>().patch_status(pod.namespace(), pod.name(), &patch).await?.status;
+            let written = self.client.api::<Pod>().patch_status(pod.namespace(), pod.name(), &patch).await?;
+            (pod.metadata.resource_version, pod.status) = (written.metadata.resource_version, written.status);
         }
         Ok(())
     }
@@ -193,10 +221,39 @@ mod tests {
             )
         };
         let (task, mut writer, requests) = task(vec![invalid("status.podIPs"), invalid("metadata.uid")]);
-        task.write_to_pod(fixture(pod("u", "a", "b"))).await;
+        task.write_to_pod(fixture(pod("u", "a", "b")), watch::channel(Arc::default()).1).await;
         assert!(!writer.flush().await);
         let patch = (Method::PATCH, json!({"metadata": {"uid": "u"}, "status": {"phase": "Running"}}));
         assert_eq!(*requests.lock(), [patch.clone(), patch]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn readiness_is_restored_after_another_component_has_changed_it() {
+        let stored = |version: &str, phase: &str, ready: &str| {
+            let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": ready}]});
+            let metadata = json!({"namespace": "n", "name": "p", "uid": "u", "resourceVersion": version});
+            json!({"metadata": metadata, "status": status})
+        };
+        let response = |version| (200, stored(version, "Running", "True"));
+        let (task, writer, requests) = task(vec![response("9"), response("11"), response("13")]);
+        writer.set(fixture(stored("", "Running", "True")["status"].take()));
+        let first: Pod = fixture(stored("7", "Pending", "False"));
+        let from_api = watch::Sender::new(Arc::new(first.clone()));
+        let _task = AbortOnDropHandle::new(tokio::spawn(task.write_to_pod(first, from_api.subscribe())));
+        for (case, event, writes) in [
+            ("the first status", stored("7", "Pending", "False"), 1),
+            ("an event from before the last write", stored("8", "Pending", "False"), 1),
+            ("the event of the last write", stored("9", "Running", "True"), 1),
+            ("the node was unreachable", stored("10", "Running", "False"), 2),
+            ("the event of the correction", stored("11", "Running", "True"), 2),
+            ("another component has failed the pod", stored("12", "Failed", "False"), 2),
+        ] {
+            from_api.send_replace(Arc::new(fixture(event)));
+            // The paused clock advances only when the task is idle.
+            tokio::time::sleep(RETRY).await;
+            assert_eq!(requests.lock().len(), writes, "{case}");
+        }
+        assert_eq!(requests.lock()[1].1["status"]["conditions"], json!([{"type": "Ready", "status": "True"}]));
     }
 
     #[tokio::test]
