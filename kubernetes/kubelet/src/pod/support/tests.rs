@@ -178,3 +178,30 @@ fn refused_fields_are_refused_by_name() {
         assert!(error.to_lowercase().contains(&field.to_lowercase()), "{kind}.{field}: {error}");
     }
 }
+
+#[test]
+fn unknown_values_of_security_settings_are_refused() {
+    let profile = |field: &str, type_: &str| json!({"securityContext": {field: {"type": type_}}});
+    let policy = |value: &str| json!({"securityContext": {"supplementalGroupsPolicy": value}});
+    let mount = |field: &str, value: &str| json!({"volumeMounts": [{"name": "v", field: value}]});
+    let cases = |[type_, groups, propagation, recursive]: [&str; 4]| {
+        [
+            ("seccompProfile.type", profile("seccompProfile", type_), json!({})),
+            ("seccompProfile.type", json!({}), profile("seccompProfile", type_)),
+            ("appArmorProfile.type", profile("appArmorProfile", type_), json!({})),
+            ("appArmorProfile.type", json!({}), profile("appArmorProfile", type_)),
+            ("supplementalGroupsPolicy", policy(groups), json!({})),
+            ("mountPropagation", json!({}), mount("mountPropagation", propagation)),
+            ("recursiveReadOnly", json!({}), mount("recursiveReadOnly", recursive)),
+        ]
+    };
+    let check = |spec, container| {
+        check_container(&fixture(json!({"spec": spec})), &fixture(container)).map_err(|error| error.to_string())
+    };
+    for (field, spec, container) in cases(["Future"; 4]) {
+        assert_eq!(check(spec, container), Err(format!("unsupported {field}: Future")));
+    }
+    for (field, spec, container) in cases(["Unconfined", "Merge", "None", "Disabled"]) {
+        assert_eq!(check(spec, container), Ok(()), "{field}");
+    }
+}
