@@ -61,10 +61,19 @@ async fn is_authorized_for_signer(authorizer: &Authorizer, attributes: &Attribut
     false
 }
 
+/// Why the `spec.request` of a CertificateSigningRequest cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error(transparent)]
+    Encoding(#[from] base64::DecodeError),
+    #[error(transparent)]
+    Parse(#[from] pki::Error),
+}
+
 /// The subject of a CSR's `spec.request`, parsed the same way as the signer parses it.
-pub fn subject(request: &str) -> Result<pki::Subject, String> {
-    let pem = BASE64_STANDARD.decode(request).map_err(|error| error.to_string())?;
-    pki::Request::from_pem(&pem).map(|request| request.subject).map_err(|error| error.to_string())
+pub fn subject(request: &str) -> Result<pki::Subject, RequestError> {
+    let pem = BASE64_STANDARD.decode(request)?;
+    Ok(pki::Request::from_pem(&pem)?.subject)
 }
 
 fn check_subject(attributes: &Attributes) -> Result<(), Status> {

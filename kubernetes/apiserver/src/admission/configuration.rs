@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
+    error::ConfigError,
     optional::{EventLimits, ImagePolicy, NodeSelectors},
     pod_security,
     resource_quota::Limited,
@@ -40,11 +41,11 @@ struct Plugin {
 }
 
 /// Reads the file. Unsupported configuration is an error, because the administrator relies on it being enforced.
-pub fn read(path: &Path, view: &Arc<dyn View>) -> Result<Settings, String> {
-    let failed = |why: String| format!("{}: {why}", path.display());
+pub fn read(path: &Path, view: &Arc<dyn View>) -> Result<Settings, ConfigError> {
+    let failed = |error| ConfigError::InFile { path: path.to_owned(), source: Box::new(error) };
     let versions = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];
     let all: Configuration = config_file::parse(&config_file::read(path)?, "AdmissionConfiguration", &versions)
-        .map_err(|error| failed(error.to_string()))?;
+        .map_err(|error| failed(ConfigError::File(error)))?;
     let mut settings = Settings::default();
     for plugin in all.plugins {
         let text = match plugin.configuration {
@@ -54,13 +55,13 @@ pub fn read(path: &Path, view: &Arc<dyn View>) -> Result<Settings, String> {
         };
         settings
             .configure(&plugin.name, &text, view)
-            .map_err(|why| failed(format!("plugin {:?}: {why}", plugin.name)))?;
+            .map_err(|error| failed(ConfigError::InPlugin { name: plugin.name, source: Box::new(error) }))?;
     }
     Ok(settings)
 }
 
 impl Settings {
-    fn configure(&mut self, plugin: &str, text: &[u8], view: &Arc<dyn View>) -> Result<(), String> {
+    fn configure(&mut self, plugin: &str, text: &[u8], view: &Arc<dyn View>) -> Result<(), ConfigError> {
         match plugin {
             "EventRateLimit" => self.events = Some(EventLimits::read(text)?),
             "ImagePolicyWebhook" => self.images = Some(ImagePolicy::read(text, view)?),
@@ -69,7 +70,7 @@ impl Settings {
             "PodSecurity" => self.pod_security = pod_security::Settings::read(text)?,
             "ResourceQuota" => self.limited = Limited::read(text)?,
             "ValidatingAdmissionWebhook" => self.validating = Credentials::read(text)?,
-            _ => return Err("its settings are not supported".to_owned()),
+            _ => return Err(ConfigError::NotConfigurable),
         }
         Ok(())
     }

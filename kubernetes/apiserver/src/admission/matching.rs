@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use schema::{LabelSelector, Object, ObjectExt};
+use schema::{LabelSelector, Object, ObjectExt, SelectorError};
 use serde_json::Value;
 
 use super::cluster::Cluster;
@@ -19,8 +19,8 @@ pub struct Matching {
     excluded: Vec<Rule>,
     /// `matchPolicy: Exact`: rules for an equivalent version of the resource do not match.
     is_exact: bool,
-    namespaces: Result<LabelSelector, String>,
-    objects: Result<LabelSelector, String>,
+    namespaces: Result<LabelSelector, SelectorError>,
+    objects: Result<LabelSelector, SelectorError>,
 }
 
 /// The API version in which a webhook or policy receives a request.
@@ -64,7 +64,7 @@ fn rules(list: &[Value]) -> Vec<Rule> {
 impl Matching {
     fn new(value: &Value, rules: Option<Vec<Rule>>, excluded: Vec<Rule>) -> Self {
         let selector = |field: &str| match value.get(field).filter(|selector| selector.is_object()) {
-            Some(selector) => LabelSelector::from_object(selector).map_err(|error| error.to_string()),
+            Some(selector) => LabelSelector::from_object(selector),
             None => Ok(LabelSelector::everything()),
         };
         Self {
@@ -101,7 +101,7 @@ impl Matching {
         if matched.is_none() || self.match_rules(&self.excluded, cluster, attributes).is_some() {
             return Ok(None);
         }
-        let internal_error = |error: &String| Status::internal(error);
+        let internal_error = |error: &SelectorError| Status::internal(&error.to_string());
         let objects = self.objects.as_ref().map_err(internal_error)?;
         let is_selected = |object: &Object| !object.is_null() && objects.matches(object);
         if !objects.is_everything() && !is_selected(&attributes.object) && !is_selected(attributes.old()) {

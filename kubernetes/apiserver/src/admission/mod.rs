@@ -5,6 +5,7 @@
 mod certificates;
 mod cluster;
 mod configuration;
+mod error;
 mod ingress_class;
 mod limit_ranger;
 mod matching;
@@ -32,6 +33,7 @@ pub use webhooks::PATCH_ANNOTATION;
 
 use self::{
     cluster::Cluster,
+    error::ConfigError,
     plugins::{Plugin, Plugins},
     policies::{Engine, PolicyReinvocation},
     resource_quota::Quotas,
@@ -60,6 +62,10 @@ pub struct Admission {
 impl Admission {
     /// Must be called in a Tokio runtime, because it starts informer caches.
     pub fn new(config: &Config, view: Arc<dyn View>, authorizer: Arc<Authorizer>) -> Result<Self, String> {
+        Self::build(config, view, authorizer).map_err(|error| error.to_string())
+    }
+
+    fn build(config: &Config, view: Arc<dyn View>, authorizer: Arc<Authorizer>) -> Result<Self, ConfigError> {
         let mut enabled = Plugins::new(&config.plugins)?;
         if config.node_restriction {
             enabled.set(Plugin::NodeRestriction, true);
@@ -67,10 +73,10 @@ impl Admission {
         let settings = config.admission_file.as_deref().map(|path| configuration::read(path, &view));
         let settings = settings.transpose()?.unwrap_or_default();
         if enabled.has(Plugin::EventRateLimit) && settings.events.is_none() {
-            return Err("the plugin EventRateLimit needs limits in --admission-control-config-file".to_owned());
+            return Err(ConfigError::NotConfigured { plugin: "EventRateLimit", needs: "limits" });
         }
         if enabled.has(Plugin::ImagePolicyWebhook) && settings.images.is_none() {
-            return Err("the plugin ImagePolicyWebhook needs settings in --admission-control-config-file".to_owned());
+            return Err(ConfigError::NotConfigured { plugin: "ImagePolicyWebhook", needs: "settings" });
         }
         Ok(Self {
             enabled,

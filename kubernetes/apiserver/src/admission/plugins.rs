@@ -1,5 +1,7 @@
 //! The set of enabled plugins. The names are those of `--enable-admission-plugins`.
 
+use super::error::ConfigError;
+
 /// The admission plugins, in upstream's order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plugin {
@@ -96,14 +98,14 @@ pub struct Plugins(u64);
 
 impl Plugins {
     /// The default plugins, with the given ones enabled or disabled by name.
-    pub fn new(wanted: &[(String, bool)]) -> Result<Self, String> {
+    pub fn new(wanted: &[(String, bool)]) -> Result<Self, ConfigError> {
         let mut plugins = Self(0);
         ALL.iter().filter(|(_, _, is_enabled)| *is_enabled).for_each(|(plugin, ..)| plugins.set(*plugin, true));
         for (name, is_enabled) in wanted {
             match ALL.iter().find(|(_, known, _)| known == name) {
                 Some((plugin, ..)) => plugins.set(*plugin, *is_enabled),
                 None if IGNORED.contains(&name.as_str()) || !is_enabled => {}
-                None => return Err(format!("admission plugin {name:?} is unknown")),
+                None => return Err(ConfigError::UnknownPlugin(name.clone())),
             }
         }
         Ok(plugins)
@@ -132,6 +134,6 @@ mod tests {
         assert!(set("AlwaysPullImages", true).unwrap().has(P::AlwaysPullImages));
         assert!(!set("PodSecurity", false).unwrap().has(P::PodSecurity));
         assert!(set("PodSecurity", false).unwrap().has(P::LimitRanger));
-        assert_eq!(set("Other", true).unwrap_err(), r#"admission plugin "Other" is unknown"#);
+        assert_eq!(set("Other", true).unwrap_err().to_string(), r#"admission plugin "Other" is unknown"#);
     }
 }

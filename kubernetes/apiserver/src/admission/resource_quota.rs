@@ -161,7 +161,7 @@ async fn charge_all(
             if result.is_ok()
                 && let Err(why) = apply_charge(&mut usages, charge)
             {
-                *result = Err(Rejection::Forbidden(why));
+                *result = Err(Rejection::Forbidden(why.to_string()));
             }
         }
         let mut failed: Vec<(String, Status)> = Vec::new();
@@ -193,6 +193,17 @@ async fn charge_all(
     results
 }
 
+/// Why a quota rejects a request.
+#[derive(Debug, thiserror::Error)]
+enum ChargeError {
+    #[error("failed quota: {quota}: must specify {}", missing.join("; "))]
+    Unspecified { quota: String, missing: Vec<String> },
+    #[error("status unknown for quota: {quota}, resources: {}", resources.join(","))]
+    StatusUnknown { quota: String, resources: Vec<String> },
+    #[error("exceeded quota: {quota}, requested: {requested}, used: {used}, limited: {hard}")]
+    Exceeded { quota: String, requested: String, used: String, hard: String },
+}
+
 /// A quota while it is being charged.
 struct QuotaUsage<'a> {
     quota: &'a Object,
@@ -220,7 +231,7 @@ impl<'a> QuotaUsage<'a> {
     }
 
     /// The usage after the charge. `None` if the quota does not apply, an error if it is exceeded.
-    fn used_after(&self, charge: &Charge) -> Result<Option<Amounts>, String> {
+    fn used_after(&self, charge: &Charge) -> Result<Option<Amounts>, ChargeError> {
         let name = self.quota.name();
         let limited: Vec<&String> = self.hard.keys().filter(|name| charge.kind.has(name)).collect();
         if limited.is_empty() || !charge.new.is_of(self.quota) {
@@ -234,11 +245,11 @@ impl<'a> QuotaUsage<'a> {
             })
             .collect();
         if !missing.is_empty() {
-            return Err(format!("failed quota: {name}: must specify {}", missing.join("; ")));
+            return Err(ChargeError::Unspecified { quota: name.to_owned(), missing });
         }
         if limited.iter().any(|name| !self.used.contains_key(*name)) {
-            let limited: Vec<&str> = limited.iter().map(|name| name.as_str()).collect();
-            return Err(format!("status unknown for quota: {name}, resources: {}", limited.join(",")));
+            let resources = limited.into_iter().cloned().collect();
+            return Err(ChargeError::StatusUnknown { quota: name.to_owned(), resources });
         }
         let mut requested = charge.new.amounts.clone();
         if let Some(old) = charge.old.as_ref().filter(|old| old.is_of(self.quota)) {
@@ -262,12 +273,12 @@ impl<'a> QuotaUsage<'a> {
             amounts::print(&only.map(|(name, amount)| (name.clone(), *amount)).collect::<BTreeMap<_, _>>())
         };
         let (requested, used, hard) = (only(&requested), only(&self.used), only(&self.hard));
-        Err(format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {hard}"))
+        Err(ChargeError::Exceeded { quota: name.to_owned(), requested, used, hard })
     }
 }
 
 /// Charges either all quotas or none.
-fn apply_charge(usages: &mut [QuotaUsage<'_>], charge: &Charge) -> Result<(), String> {
+fn apply_charge(usages: &mut [QuotaUsage<'_>], charge: &Charge) -> Result<(), ChargeError> {
     let after: Vec<Option<Amounts>> = usages.iter().map(|usage| usage.used_after(charge)).collect::<Result<_, _>>()?;
     if charge.dry_run {
         return Ok(());

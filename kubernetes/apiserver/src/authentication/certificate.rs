@@ -14,7 +14,7 @@ use rustls::{
 };
 use x509_parser::{pem::Pem, prelude::*};
 
-use super::authenticated;
+use super::{authenticated, error::CertificateError};
 use crate::{
     api::{PeerCertificates, User},
     metrics::alerts,
@@ -32,25 +32,25 @@ pub struct Authorities(Arc<dyn ClientCertVerifier>, trust::Authorities);
 
 impl Authorities {
     /// `pem` is the CA bundle.
-    pub fn new(pem: &[u8]) -> Result<Self, String> {
+    pub fn new(pem: &[u8]) -> Result<Self, CertificateError> {
         let (mut roots, mut all) = (RootCertStore::empty(), Vec::new());
         for block in Pem::iter_from_buffer(pem) {
-            let block = block.map_err(|error| format!("a certificate authority cannot be read: {error}"))?;
+            let block = block.map_err(CertificateError::AuthorityPem)?;
             if block.label == "CERTIFICATE" {
                 all.push(CertificateDer::from(block.contents.clone()));
                 let added = roots.add(CertificateDer::from(block.contents));
-                added.map_err(|error| format!("a certificate authority cannot be used: {error}"))?;
+                added.map_err(CertificateError::InvalidAuthority)?;
             }
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-        let verifier = verifier.map_err(|error| format!("no certificate authority can be used: {error}"))?;
+        let verifier = verifier.map_err(CertificateError::NoAuthority)?;
         Ok(Self(verifier, all.into_iter().collect()))
     }
 
     /// Verifies the leaf certificate at time `now`. The rest of `chain` are intermediates.
-    pub fn verify(&self, chain: &[CertificateDer<'static>], now: UnixTime) -> Result<(), String> {
-        let (first, others) = chain.split_first().ok_or("there is no certificate")?;
+    pub fn verify(&self, chain: &[CertificateDer<'static>], now: UnixTime) -> Result<(), CertificateError> {
+        let (first, others) = chain.split_first().ok_or(CertificateError::Missing)?;
         let verified = self.0.verify_client_cert(first, others, now).map(drop).or_else(|error| {
             let presented = trust::Shown { certificate: first, intermediates: others, wanted: trust::Use::Client, now };
             self.1.reconsider(
@@ -59,7 +59,7 @@ impl Authorities {
                 &rustls::crypto::ring::default_provider().signature_verification_algorithms,
             )
         });
-        verified.map_err(|error| format!("verifying certificate failed: {error}"))
+        verified.map_err(CertificateError::Verification)
     }
 }
 
@@ -77,12 +77,12 @@ struct CacheEntry {
 }
 
 impl Certificates {
-    pub fn new(pem: &[u8]) -> Result<Self, String> {
+    pub fn new(pem: &[u8]) -> Result<Self, CertificateError> {
         Ok(Self { authorities: Authorities::new(pem)?, known: RwLock::default() })
     }
 
     /// Returns `None` if the certificate has no common name.
-    pub fn authenticate(&self, peer: &PeerCertificates) -> Result<Option<Arc<User>>, String> {
+    pub fn authenticate(&self, peer: &PeerCertificates) -> Result<Option<Arc<User>>, CertificateError> {
         let now = UnixTime::now();
         let address = peer.0.as_ptr().addr();
         if let Some(known) = self.known.read().get(&address)
@@ -117,21 +117,21 @@ impl Certificates {
 }
 
 /// Returns the certificate's user and its expiry as a Unix time.
-fn user(certificate: &CertificateDer<'_>) -> Result<(User, u64), String> {
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|error| error.to_string())?;
+fn user(certificate: &CertificateDer<'_>) -> Result<(User, u64), CertificateError> {
+    let (_, parsed) = X509Certificate::from_der(certificate)?;
     let text = |attribute: &AttributeTypeAndValue<'_>| attribute.as_str().unwrap_or("").to_owned();
     let subject = parsed.subject();
     let mut uids: Vec<String> =
         subject.iter_attributes().filter(|name| name.attr_type().to_id_string() == UID_OID).map(text).collect();
     if uids.len() > 1 {
-        return Err(format!("expected 1 UID, but found multiple: {uids:?}"));
+        return Err(CertificateError::MultipleUids(uids));
     }
     if uids.first().is_some_and(String::is_empty) {
-        return Err("UID cannot be an empty string".to_owned());
+        return Err(CertificateError::EmptyUid);
     }
     let hash: String = digest(&SHA256, certificate).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     let credential = ("authentication.kubernetes.io/credential-id".to_owned(), vec![format!("X509SHA256={hash}")]);
-    let subject = pki::Subject::from_der(subject.as_raw()).map_err(|error| error.to_string())?;
+    let subject = pki::Subject::from_der(subject.as_raw())?;
     let user = User {
         groups: subject.organizations().into_iter().map(str::to_owned).collect(),
         name: subject.common_name,

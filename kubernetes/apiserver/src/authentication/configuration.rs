@@ -7,7 +7,8 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::Deserialize;
 
 use super::claims::{self, CLAIMS, USER};
-use crate::config_file::{ErrorList, parse};
+use super::error::ConfigError;
+use crate::config_file::{ErrorList, FileError, parse};
 
 /// The contents of the `--authentication-config` file.
 #[derive(Debug, Default, Deserialize)]
@@ -98,16 +99,17 @@ const EMAIL_VERIFIED_REQUIRED: &str = "claims.email_verified must be used in cla
 
 impl Configuration {
     /// Parses and validates the file. `own` lists the service account issuers, which the file may not use.
-    pub fn read(text: &[u8], own: &[String]) -> Result<Configuration, String> {
+    pub fn read(text: &[u8], own: &[String]) -> Result<Configuration, ConfigError> {
         let read: Configuration = parse(text, "AuthenticationConfiguration", &VERSIONS)?;
-        read.check(own).map_err(|why| format!("invalid authentication configuration: {why}"))?;
+        read.check(own).map_err(ConfigError::Invalid)?;
         Ok(read)
     }
 
-    pub fn check(&self, own: &[String]) -> Result<(), String> {
+    pub fn check(&self, own: &[String]) -> Result<(), FileError> {
         let mut errors = ErrorList::default();
         if self.jwt.len() > ISSUERS_MAX {
-            return Err(format!("jwt: Too many: {}: must have at most {ISSUERS_MAX} items", self.jwt.len()));
+            let error = format!("jwt: Too many: {}: must have at most {ISSUERS_MAX} items", self.jwt.len());
+            return Err(FileError::Invalid(vec![error]));
         }
         let (mut urls, mut discoveries) = (HashSet::new(), HashSet::new());
         for (at, entry) in self.jwt.iter().enumerate() {
@@ -124,7 +126,7 @@ impl Configuration {
             let why = "enabled should be set to true when conditions are defined";
             errors.invalid_value("anonymous.conditions", "[]", why);
         }
-        Ok(errors.finish()?)
+        errors.finish()
     }
 }
 

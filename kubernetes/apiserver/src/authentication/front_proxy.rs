@@ -9,8 +9,23 @@ use rustls::pki_types::UnixTime;
 use super::{
     authenticated,
     certificate::{Authorities, common_name},
+    error::CertificateError,
 };
 use crate::api::{PeerCertificates, User};
+
+/// A header with a user attribute that is not UTF-8.
+#[derive(Debug, thiserror::Error)]
+#[error("the header value {0:?} is not valid UTF-8")]
+pub struct HeaderError(HeaderValue);
+
+/// Why the identity in a request's headers is rejected.
+#[derive(Debug, thiserror::Error)]
+pub enum FrontProxyError {
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
+    Header(#[from] HeaderError),
+}
 
 pub struct FrontProxy {
     authorities: Authorities,
@@ -18,14 +33,18 @@ pub struct FrontProxy {
 }
 
 impl FrontProxy {
-    pub fn new(config: &crate::config::FrontProxy) -> Result<Self, String> {
+    pub fn new(config: &crate::config::FrontProxy) -> Result<Self, CertificateError> {
         let mut config = config.clone();
         config.extra_prefixes.iter_mut().for_each(|prefix| prefix.make_ascii_lowercase());
         Ok(Self { authorities: Authorities::new(&config.ca)?, config })
     }
 
     /// Returns `None` if the request has no username header.
-    pub fn authenticate(&self, peer: &PeerCertificates, headers: &HeaderMap) -> Result<Option<Arc<User>>, String> {
+    pub fn authenticate(
+        &self,
+        peer: &PeerCertificates,
+        headers: &HeaderMap,
+    ) -> Result<Option<Arc<User>>, FrontProxyError> {
         // Few requests come from a proxy, so check the header before the costly certificate verification.
         let Some(name) = values(headers, &self.config.user_headers).next() else { return Ok(None) };
         self.check(peer)?;
@@ -48,12 +67,12 @@ impl FrontProxy {
         values(headers, &self.config.user_headers).next().is_some() && self.check(peer).is_ok()
     }
 
-    fn check(&self, peer: &PeerCertificates) -> Result<(), String> {
+    fn check(&self, peer: &PeerCertificates) -> Result<(), CertificateError> {
         self.authorities.verify(&peer.0, UnixTime::now())?;
         if !self.config.allowed_names.is_empty() {
             let name = common_name(&peer.0[0]).unwrap_or_default();
             if !self.config.allowed_names.contains(&name) {
-                return Err(format!("x509: subject with cn={name} is not in the allowed list"));
+                return Err(CertificateError::NameNotAllowed(name));
             }
         }
         Ok(())
@@ -73,17 +92,17 @@ impl FrontProxy {
     }
 }
 
-fn values(headers: &HeaderMap, names: &[String]) -> impl Iterator<Item = Result<String, String>> {
+fn values(headers: &HeaderMap, names: &[String]) -> impl Iterator<Item = Result<String, HeaderError>> {
     names.iter().flat_map(|name| headers.get_all(name)).filter(|value| !value.is_empty()).map(text)
 }
 
 /// Decodes an identity header. Invalid UTF-8 is an error, because skipping the header would change the identity.
-pub fn text(value: &HeaderValue) -> Result<String, String> {
-    String::from_utf8(value.as_bytes().to_vec()).map_err(|_| format!("the header value {value:?} is not valid UTF-8"))
+pub fn text(value: &HeaderValue) -> Result<String, HeaderError> {
+    String::from_utf8(value.as_bytes().to_vec()).map_err(|_| HeaderError(value.clone()))
 }
 
 /// Collects the headers that start with `prefix`, keyed by the percent-decoded rest of their names.
-pub fn extra(headers: &HeaderMap, prefix: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
+pub fn extra(headers: &HeaderMap, prefix: &str) -> Result<BTreeMap<String, Vec<String>>, HeaderError> {
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in headers {
         if let Some(key) = name.as_str().strip_prefix(prefix) {

@@ -16,6 +16,8 @@ use x509_parser::{
     public_key::PublicKey as Parsed,
 };
 
+use super::error::KeyError;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum KeyType {
     Rsa,
@@ -70,29 +72,29 @@ impl<'a> Token<'a> {
 
 impl PublicKey {
     /// Parses a DER `SubjectPublicKeyInfo`.
-    pub fn new(info: &[u8]) -> Result<Self, String> {
-        let (_, parsed) = SubjectPublicKeyInfo::from_der(info).map_err(|error| error.to_string())?;
+    pub fn new(info: &[u8]) -> Result<Self, KeyError> {
+        let (_, parsed) = SubjectPublicKeyInfo::from_der(info)?;
         let key = parsed.subject_public_key.data.to_vec();
-        let kind = match parsed.parsed().map_err(|error| error.to_string())? {
+        let kind = match parsed.parsed()? {
             Parsed::RSA(_) => KeyType::Rsa,
             // An uncompressed point is a one-byte prefix followed by both coordinates.
             Parsed::EC(_) if key.len() == 65 => KeyType::P256,
             Parsed::EC(_) if key.len() == 97 => KeyType::P384,
             Parsed::EC(_) if key.len() == 133 => KeyType::P521,
-            _ => return Err("unknown public key type, must be RSA or ECDSA with P-256, P-384 or P-521".to_owned()),
+            _ => return Err(KeyError::UnsupportedType),
         };
         Ok(Self { id: BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, info)), is_published: true, kind, key })
     }
 
     /// Returns all public keys in a PEM file, including those of private keys and certificates.
-    pub fn all_from_pem(pem: &[u8]) -> Result<Vec<Self>, String> {
+    pub fn all_from_pem(pem: &[u8]) -> Result<Vec<Self>, KeyError> {
         let mut keys: Vec<Self> = Vec::new();
         for block in Pem::iter_from_buffer(pem) {
-            let block = block.map_err(|error| format!("a key cannot be read: {error}"))?;
+            let block = block?;
             match block.label.as_str() {
                 "PUBLIC KEY" => keys.push(Self::new(&block.contents)?),
                 "CERTIFICATE" => {
-                    let (_, parsed) = X509Certificate::from_der(&block.contents).map_err(|error| error.to_string())?;
+                    let (_, parsed) = X509Certificate::from_der(&block.contents)?;
                     keys.push(Self::new(parsed.public_key().raw)?);
                 }
                 _ => {
@@ -102,7 +104,7 @@ impl PublicKey {
                 }
             }
         }
-        if keys.is_empty() { Err("data does not contain any valid RSA or ECDSA keys".to_owned()) } else { Ok(keys) }
+        if keys.is_empty() { Err(KeyError::NoKeys) } else { Ok(keys) }
     }
 
     /// Parses a JWK. Returns `None` if the key is not for signatures or its type is unsupported.
@@ -200,33 +202,33 @@ fn private_key(block: &Pem) -> Option<PrivateKeyDer<'static>> {
 }
 
 impl Signer {
-    fn new(key: PrivateKeyDer<'static>) -> Result<Self, String> {
-        let key = any_supported_type(&key).map_err(|error| error.to_string())?;
-        let public = PublicKey::new(&key.public_key().ok_or("the key has no public part")?)?;
+    fn new(key: PrivateKeyDer<'static>) -> Result<Self, KeyError> {
+        let key = any_supported_type(&key)?;
+        let public = PublicKey::new(&key.public_key().ok_or(KeyError::NoPublicKey)?)?;
         Ok(Self { key, public })
     }
 
     /// Uses the first private key in a PEM file.
-    pub fn from_pem(pem: &[u8]) -> Result<Self, String> {
+    pub fn from_pem(pem: &[u8]) -> Result<Self, KeyError> {
         let blocks = Pem::iter_from_buffer(pem).filter_map(Result::ok);
         let key = blocks.filter_map(|block| private_key(&block)).next();
-        Self::new(key.ok_or("data does not contain a valid RSA or ECDSA private key")?)
+        Self::new(key.ok_or(KeyError::NoPrivateKey)?)
     }
 
-    pub fn sign(&self, claims: &Value) -> Result<String, String> {
+    pub fn sign(&self, claims: &Value) -> Result<String, KeyError> {
         let (scheme, size) = match self.public.kind {
             KeyType::Rsa => (SignatureScheme::RSA_PKCS1_SHA256, None),
-            KeyType::P521 => return Err("tokens cannot be signed with P-521".to_owned()),
+            KeyType::P521 => return Err(KeyError::SigningWithP521),
             KeyType::P256 => (SignatureScheme::ECDSA_NISTP256_SHA256, Some(32)),
             KeyType::P384 => (SignatureScheme::ECDSA_NISTP384_SHA384, Some(48)),
         };
         let header = json!({"alg": self.public.algorithm(), "kid": self.public.id});
         let encode = |decode_segment: &Value| BASE64_URL_SAFE_NO_PAD.encode(decode_segment.to_string());
         let mut token = format!("{}.{}", encode(&header), encode(claims));
-        let signer = self.key.choose_scheme(&[scheme]).ok_or("the key cannot sign tokens")?;
-        let mut signature = signer.sign(token.as_bytes()).map_err(|error| error.to_string())?;
+        let signer = self.key.choose_scheme(&[scheme]).ok_or(KeyError::UnsupportedScheme)?;
+        let mut signature = signer.sign(token.as_bytes())?;
         if let Some(size) = size {
-            signature = to_fixed_width(&signature, size).ok_or("the signature has an unknown form")?;
+            signature = to_fixed_width(&signature, size).ok_or(KeyError::SignatureEncoding)?;
         }
         token.push('.');
         BASE64_URL_SAFE_NO_PAD.encode_string(signature, &mut token);

@@ -5,8 +5,9 @@ use std::{sync::Arc, time::Duration};
 use serde_json::Value;
 
 use super::{
+    error::KeyError,
     jwt::{PublicKey, Signer},
-    signer::ExternalSigner,
+    signer::{ExternalSigner, SignerError},
 };
 
 /// The cache lifetime of keys from files, which change only on restart.
@@ -18,7 +19,7 @@ pub enum Keys {
 }
 
 impl Keys {
-    pub fn new(config: &crate::config::ServiceAccounts) -> Result<Keys, String> {
+    pub fn new(config: &crate::config::ServiceAccounts) -> Result<Keys, KeyError> {
         if let Some(socket) = &config.signer_socket {
             return Ok(Keys::External(ExternalSigner::new(socket)));
         }
@@ -56,9 +57,9 @@ impl Keys {
         }
     }
 
-    pub async fn sign(&self, claims: &Value) -> Result<String, String> {
+    pub async fn sign(&self, claims: &Value) -> Result<String, SignerError> {
         match self {
-            Keys::Static(signer, _) => signer.sign(claims),
+            Keys::Static(signer, _) => Ok(signer.sign(claims)?),
             Keys::External(signer) => signer.sign(claims).await,
         }
     }

@@ -9,6 +9,7 @@ mod certificate;
 mod claims;
 mod configuration;
 mod discovery;
+mod error;
 mod front_proxy;
 mod jwt;
 mod keys;
@@ -32,13 +33,14 @@ use parking_lot::{Mutex, RwLock};
 pub(crate) use self::{
     aggregate::texts as aggregate,
     certificate::common_name,
-    front_proxy::{extra as extra_headers, text as header_text},
+    front_proxy::{HeaderError, extra as extra_headers, text as header_text},
     review::user_info,
     service_account::{groups as service_account_groups, username},
 };
 use self::{
     certificate::Certificates,
     configuration::{Anonymous, Configuration},
+    error::ConfigError,
     front_proxy::FrontProxy,
     lookup::Failure,
     tokens::Tokens,
@@ -70,21 +72,21 @@ pub struct Authenticator {
 
 impl Authenticator {
     pub fn new(config: &Config, view: Arc<dyn View>) -> Result<Self, String> {
+        Self::build(config, view).map_err(|error| error.to_string())
+    }
+
+    fn build(config: &Config, view: Arc<dyn View>) -> Result<Self, ConfigError> {
         let service_account_issuers =
             config.service_accounts.as_ref().map(|own| own.issuers.clone()).unwrap_or_default();
         let (mut configured, mut followed) = (Configuration::default(), None);
         if let Some(path) = &config.authentication_file {
             let text = read(path)?;
-            let failed = |why| format!("failed to load authentication configuration from file {path:?}: {why}");
+            let failed = |error| ConfigError::Load { path: path.clone(), source: Box::new(error) };
             configured = Configuration::read(&text, &service_account_issuers).map_err(failed)?;
             followed = Some(ReloadableFile::new(path, text));
         }
         let anonymous_config = match (&configured.anonymous, config.anonymous) {
-            (Some(_), Some(_)) => {
-                let why = "--anonymous-auth flag cannot be set when anonymous field is configured in authentication \
-                           configuration file";
-                return Err(format!("anonymous: Forbidden: {why}"));
-            }
+            (Some(_), Some(_)) => return Err(ConfigError::AnonymousConflict),
             (Some(anonymous), None) => anonymous.clone(),
             (None, given) => Anonymous { enabled: given.unwrap_or(true), ..Anonymous::default() },
         };
@@ -100,12 +102,16 @@ impl Authenticator {
             configuration: Mutex::new(followed),
             service_account_issuers,
         };
-        authenticator.renew(config)?;
+        authenticator.load_authorities(config)?;
         Ok(authenticator)
     }
 
     /// Reloads the client and front proxy CAs from `config`. The change also applies to open connections.
     pub fn renew(&self, config: &Config) -> Result<(), String> {
+        self.load_authorities(config).map_err(|error| error.to_string())
+    }
+
+    fn load_authorities(&self, config: &Config) -> Result<(), ConfigError> {
         let front_proxy = config.front_proxy.as_ref().map(FrontProxy::new).transpose()?;
         *self.certificates.write() = config.client_ca.as_deref().map(Certificates::new).transpose()?;
         *self.front_proxy.write() = front_proxy;
@@ -115,7 +121,7 @@ impl Authenticator {
     /// Starts the service account authenticator and waits for the external signer, if any.
     pub async fn start(&self) -> Result<(), String> {
         match self.tokens.service_accounts() {
-            Some(accounts) => accounts.start().await,
+            Some(accounts) => accounts.start().await.map_err(|error| error.to_string()),
             None => Ok(()),
         }
     }
@@ -147,15 +153,15 @@ impl Authenticator {
                     Ok(Some(user)) => return Ok(user),
                     Ok(None) => {}
                     Err(error) if proxy.is_proxied(peer, &parts.headers) => {
-                        tracing::debug!(error, "invalid front proxy headers");
+                        tracing::debug!(%error, "invalid front proxy headers");
                         return Err(Status::unauthorized());
                     }
-                    Err(error) => errors.push(error),
+                    Err(error) => errors.push(error.to_string()),
                 }
             }
             match self.certificates.read().as_ref().map(|certificates| certificates.authenticate(peer)) {
                 Some(Ok(Some(user))) => return Ok(user),
-                Some(Err(error)) => errors.push(error),
+                Some(Err(error)) => errors.push(error.to_string()),
                 Some(Ok(None)) | None => {}
             }
         }
@@ -166,7 +172,7 @@ impl Authenticator {
                 Err(Failure::Unavailable(cause)) => return Err(lookup::unavailable(&cause)),
             },
             Ok(None) => {}
-            Err(error) => errors.push(error),
+            Err(error) => errors.push(error.to_string()),
         }
         if errors.is_empty() {
             let Anonymous { enabled, conditions } = &self.anonymous_config;

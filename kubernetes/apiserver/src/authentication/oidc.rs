@@ -7,20 +7,45 @@ use schema::{ObjectExt, time::Time};
 use serde_json::Value;
 
 use super::{
-    claims::{self, Claims},
+    claims::{self, ClaimError, Claims},
     configuration::JwtAuthenticator,
+    error::ConfigError,
     jwt::Token,
-    verifier::{Requirements, TIMEOUT, Verifier},
+    verifier::{Requirements, TIMEOUT, Verifier, VerifyError},
 };
 use crate::{
     api::User,
     loopback::View,
-    outbound::webhook_client::WebhookClient,
+    outbound::{WebhookError, webhook_client::WebhookClient},
     transport::{Network, Peer},
 };
 
 /// The maximum number of distributed claim issuers whose keys are cached.
 const SOURCES_MAX: usize = 64;
+
+/// Why a token of a known issuer is rejected.
+#[derive(Debug, thiserror::Error)]
+pub enum OidcError {
+    #[error("oidc: verify token: {0}")]
+    Verify(#[from] VerifyError),
+    #[error("oidc: could not expand distributed claims: {0}")]
+    DistributedClaim(#[from] DistributedClaimError),
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
+}
+
+/// Why a distributed claim cannot be resolved.
+#[derive(Debug, thiserror::Error)]
+pub enum DistributedClaimError {
+    #[error("while getting distributed claim {claim:?}: {source}")]
+    Request { claim: String, source: WebhookError },
+    #[error("{endpoint} has answered with no token")]
+    NoToken { endpoint: String },
+    #[error("verify distributed claim token: {0}")]
+    Verify(#[source] VerifyError),
+    #[error("jwt returned by distributed claim endpoint {endpoint:?} did not contain claim: {claim}")]
+    Absent { endpoint: String, claim: String },
+}
 
 pub struct JwtIssuer {
     verifier: Verifier,
@@ -33,7 +58,7 @@ pub struct JwtIssuer {
 }
 
 impl JwtIssuer {
-    pub fn new(entry: &JwtAuthenticator, algorithms: &[String], view: &Arc<dyn View>) -> Result<Self, String> {
+    pub fn new(entry: &JwtAuthenticator, algorithms: &[String], view: &Arc<dyn View>) -> Result<Self, ConfigError> {
         let (url, authority) = (&entry.issuer.url, &entry.issuer.certificate_authority);
         let ca = (!authority.is_empty()).then(|| authority.as_bytes().to_vec());
         let network = match entry.issuer.egress_selector_type.as_str() {
@@ -49,32 +74,29 @@ impl JwtIssuer {
                 algorithms: algorithms.to_vec(),
                 remote,
             },
-            claims: Claims::new(entry).map_err(|why| format!("issuer {url}: {why}"))?,
+            claims: Claims::new(entry).map_err(|source| ConfigError::Issuer { url: url.clone(), source })?,
             groups_claim: entry.claim_mappings.groups.claim.clone(),
             sources: Mutex::default(),
         })
     }
 
     /// Returns `None` if the token is not from this issuer.
-    pub async fn authenticate(&self, text: &str, now: Time) -> Result<Option<User>, String> {
+    pub async fn authenticate(&self, text: &str, now: Time) -> Result<Option<User>, OidcError> {
         let Some(token) = Token::parse(text) else { return Ok(None) };
         if claims::issuer(&token.claims) != self.verifier.url {
             return Ok(None);
         }
-        self.verifier
-            .verify(&token, &self.requirements, now)
-            .await
-            .map_err(|why| format!("oidc: verify token: {why}"))?;
+        self.verifier.verify(&token, &self.requirements, now).await?;
         let mut claims = token.claims;
         let groups = self.distributed_groups(&claims, now).await;
-        if let Some(groups) = groups.map_err(|why| format!("oidc: could not expand distributed claims: {why}"))? {
+        if let Some(groups) = groups? {
             claims[&self.groups_claim] = groups;
         }
-        self.claims.user(&claims).map(Some)
+        Ok(Some(self.claims.user(&claims)?))
     }
 
     /// Resolves a distributed groups claim: the token names an endpoint that returns a second JWT with the groups.
-    async fn distributed_groups(&self, claims: &Value, now: Time) -> Result<Option<Value>, String> {
+    async fn distributed_groups(&self, claims: &Value, now: Time) -> Result<Option<Value>, DistributedClaimError> {
         let name = &self.groups_claim;
         let source = &claims["_claim_sources"][claims["_claim_names"][name].text("")];
         let endpoint = source.text("/endpoint");
@@ -82,13 +104,13 @@ impl JwtIssuer {
             return Ok(None);
         }
         let text = self.requirements.remote.get_text(endpoint, source.text("/access_token"), TIMEOUT).await;
-        let text = text.map_err(|why| format!("while getting distributed claim {name:?}: {why}"))?;
-        let mut token = Token::parse(text.trim()).ok_or_else(|| format!("{endpoint} has answered with no token"))?;
+        let text = text.map_err(|source| DistributedClaimError::Request { claim: name.clone(), source })?;
+        let mut token = Token::parse(text.trim())
+            .ok_or_else(|| DistributedClaimError::NoToken { endpoint: endpoint.to_owned() })?;
         let verifier = self.source(claims::issuer(&token.claims));
         let verified = verifier.verify(&token, &self.requirements, now).await;
-        verified.map_err(|why| format!("verify distributed claim token: {why}"))?;
-        let missing_claim =
-            || format!("jwt returned by distributed claim endpoint {endpoint:?} did not contain claim: {name}");
+        verified.map_err(DistributedClaimError::Verify)?;
+        let missing_claim = || DistributedClaimError::Absent { endpoint: endpoint.to_owned(), claim: name.clone() };
         token.claims.get_mut(name).map(|groups| Some(groups.take())).ok_or_else(missing_claim)
     }
 

@@ -13,6 +13,7 @@ use subtle::ConstantTimeEq;
 
 use super::{
     aggregate,
+    error::{ConfigError, KeyError},
     jwt::Token,
     keys::Keys,
     lookup::{self, Failure, LiveUids},
@@ -31,6 +32,27 @@ pub const MIN_EXPIRATION_SECONDS: i64 = 600;
 const EXTENDED_SECONDS: i64 = 365 * 86_400;
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
+
+/// Why a token's signature or validity period is rejected.
+#[derive(Debug, thiserror::Error)]
+enum TokenError {
+    #[error("invalid signature, no keys found")]
+    UnknownKey,
+    #[error("square/go-jose: error in cryptographic primitive")]
+    Signature,
+    #[error("service account token is not valid yet")]
+    NotYetValid,
+    #[error("service account token has expired")]
+    Expired,
+    #[error("service account token is issued in the future")]
+    IssuedInFuture,
+}
+
+impl From<TokenError> for Failure {
+    fn from(error: TokenError) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
 
 pub struct ServiceAccounts {
     pub(super) view: Arc<dyn View>,
@@ -54,7 +76,7 @@ pub fn groups(namespace: &str) -> Vec<String> {
 }
 
 impl ServiceAccounts {
-    pub fn new(config: &crate::config::ServiceAccounts, view: Arc<dyn View>) -> Result<Self, String> {
+    pub fn new(config: &crate::config::ServiceAccounts, view: Arc<dyn View>) -> Result<Self, KeyError> {
         let audiences = if config.audiences.is_empty() { &config.issuers } else { &config.audiences };
         Ok(Self {
             view,
@@ -72,13 +94,13 @@ impl ServiceAccounts {
     }
 
     /// Starts the service account and pod informers, and waits for the external signer, if any.
-    pub async fn start(&self) -> Result<(), String> {
+    pub async fn start(&self) -> Result<(), ConfigError> {
         self.live_uids.start(&*self.view);
         let Some(signer) = self.keys.external() else { return Ok(()) };
-        let longest = signer.start().await.map_err(|why| format!("while setting up external-jwt-signer: {why}"))?;
+        let longest = signer.start().await.map_err(ConfigError::Signer)?;
         let needed = self.max_expiration.unwrap_or(MIN_EXPIRATION_SECONDS);
         if longest < needed {
-            return Err(format!("the signer of tokens lets them live for {longest} s, and {needed} s are needed"));
+            return Err(ConfigError::SignerExpiration { longest, needed });
         }
         Ok(())
     }
@@ -126,14 +148,14 @@ impl ServiceAccounts {
         Ok(Some((user, common)))
     }
 
-    async fn check_signature(&self, token: &Token<'_>) -> Result<(), String> {
+    async fn check_signature(&self, token: &Token<'_>) -> Result<(), TokenError> {
         let keys = self.keys.including(&token.key_id).await;
         let mut keys = keys.iter().filter(|key| token.key_id.is_empty() || key.id == token.key_id).peekable();
         if keys.peek().is_none() {
-            return Err("invalid signature, no keys found".to_owned());
+            return Err(TokenError::UnknownKey);
         }
         if !keys.any(|key| key.verifies(token)) {
-            return Err("square/go-jose: error in cryptographic primitive".to_owned());
+            return Err(TokenError::Signature);
         }
         Ok(())
     }
@@ -267,17 +289,17 @@ impl ServiceAccounts {
     }
 }
 
-fn check_times(claims: &Value, now: Time) -> Result<(), String> {
+fn check_times(claims: &Value, now: Time) -> Result<(), TokenError> {
     let now = now.unix_timestamp() as f64;
     let at = |name: &str| claims[name].as_f64();
     if at("nbf").is_some_and(|from| now + LEEWAY < from) {
-        return Err("service account token is not valid yet".to_owned());
+        return Err(TokenError::NotYetValid);
     }
     if at("exp").is_some_and(|until| now - LEEWAY > until) {
-        return Err("service account token has expired".to_owned());
+        return Err(TokenError::Expired);
     }
     if at("iat").is_some_and(|issued| now + LEEWAY < issued) {
-        return Err("service account token is issued in the future".to_owned());
+        return Err(TokenError::IssuedInFuture);
     }
     Ok(())
 }

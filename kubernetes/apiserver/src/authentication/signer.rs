@@ -13,8 +13,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::jwt::PublicKey;
-use crate::transport::grpc_socket::Socket;
+use super::{error::KeyError, jwt::PublicKey};
+use crate::transport::grpc_socket::{CallError, Socket};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the signer at startup.
@@ -23,6 +23,37 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The retry interval after a failed key fetch.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const KEY_ID_MAX: usize = 1024;
+
+/// Why a token cannot be signed, or the external signer's keys cannot be fetched.
+#[derive(Debug, thiserror::Error)]
+pub enum SignerError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error("while signing jwt: {0}")]
+    Sign(#[source] Box<SignerError>),
+    #[error("while validating header: {0}")]
+    Header(#[source] Box<SignerError>),
+    #[error(transparent)]
+    HeaderEncoding(#[from] base64::DecodeError),
+    #[error(transparent)]
+    HeaderSyntax(#[from] serde_json::Error),
+    #[error("bad type")]
+    HeaderType,
+    #[error("bad signing algorithm {0:?}")]
+    Algorithm(String),
+    #[error("key used for signing JWT (kid: {0}) is excluded from OIDC discovery docs")]
+    UnpublishedKey(String),
+    #[error("empty signature returned")]
+    EmptySignature,
+    #[error("found invalid refresh hint ({0}s)")]
+    RefreshHint(i64),
+    #[error("found no keys")]
+    NoKeys,
+    #[error("a key id is empty, or longer than 1 kb")]
+    KeyIdLength,
+}
 
 #[derive(Message)]
 struct SignRequest {
@@ -90,7 +121,7 @@ impl ExternalSigner {
     }
 
     /// Waits for the signer and fetches its keys. Returns its maximum token expiration in seconds.
-    pub async fn start(&self) -> Result<i64, String> {
+    pub async fn start(&self) -> Result<i64, SignerError> {
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         let metadata: MetadataResponse = loop {
             match self.call("Metadata", ()).await {
@@ -113,7 +144,7 @@ impl ExternalSigner {
             let due = self.keys.read().1;
             tokio::time::sleep_until(due).await;
             if let Err(why) = self.refresh().await {
-                tracing::warn!(why, "failed to fetch the external signer's keys; keeping the previous ones");
+                tracing::warn!(%why, "failed to fetch the external signer's keys; keeping the previous ones");
                 self.keys.write().1 = Instant::now() + RETRY_INTERVAL;
             }
         }
@@ -129,40 +160,40 @@ impl ExternalSigner {
     pub async fn keys_including(&self, id: &str) -> Arc<[PublicKey]> {
         let is_known = id.is_empty() || self.keys().0.iter().any(|key| key.id == id);
         if !is_known && let Err(why) = self.refresh().await {
-            tracing::debug!(why, "failed to fetch the external signer's keys");
+            tracing::debug!(%why, "failed to fetch the external signer's keys");
         }
         self.keys().0
     }
 
-    pub async fn sign(&self, claims: &Value) -> Result<String, String> {
+    pub async fn sign(&self, claims: &Value) -> Result<String, SignerError> {
         let claims = BASE64_URL_SAFE_NO_PAD.encode(claims.to_string());
         let response = self.call("Sign", SignRequest { claims: claims.clone() }).await;
-        let SignResponse { header, signature } = response.map_err(|why| format!("while signing jwt: {why}"))?;
-        self.check(&header).await.map_err(|why| format!("while validating header: {why}"))?;
+        let SignResponse { header, signature } = response.map_err(|error| SignerError::Sign(Box::new(error)))?;
+        self.check(&header).await.map_err(|error| SignerError::Header(Box::new(error)))?;
         if signature.is_empty() {
-            return Err("empty signature returned".to_owned());
+            return Err(SignerError::EmptySignature);
         }
         Ok(format!("{header}.{claims}.{signature}"))
     }
 
-    async fn check(&self, header: &str) -> Result<(), String> {
-        let header = BASE64_URL_SAFE_NO_PAD.decode(header).map_err(|error| error.to_string())?;
-        let Header { alg, kid, typ } = serde_json::from_slice(&header).map_err(|error| error.to_string())?;
+    async fn check(&self, header: &str) -> Result<(), SignerError> {
+        let header = BASE64_URL_SAFE_NO_PAD.decode(header)?;
+        let Header { alg, kid, typ } = serde_json::from_slice(&header)?;
         if typ != "JWT" {
-            return Err("bad type".to_owned());
+            return Err(SignerError::HeaderType);
         }
         check_id(&kid)?;
         if !["RS256", "ES256", "ES384", "ES512"].contains(&alg.as_str()) {
-            return Err(format!("bad signing algorithm {alg:?}"));
+            return Err(SignerError::Algorithm(alg));
         }
         if self.keys_including(&kid).await.iter().any(|key| key.id == kid && !key.is_published) {
-            return Err(format!("key used for signing JWT (kid: {kid}) is excluded from OIDC discovery docs"));
+            return Err(SignerError::UnpublishedKey(kid));
         }
         Ok(())
     }
 
     /// Fetches the keys. One fetch serves all callers that were waiting when it started.
-    async fn refresh(&self) -> Result<(), String> {
+    async fn refresh(&self) -> Result<(), SignerError> {
         let requested_at = Instant::now();
         let mut last_fetch = self.last_fetch.lock().await;
         if last_fetch.is_some_and(|last_fetch| last_fetch > requested_at) {
@@ -171,9 +202,9 @@ impl ExternalSigner {
         *last_fetch = Some(Instant::now());
         let response: KeysResponse = self.call("FetchKeys", ()).await?;
         let seconds = u32::try_from(response.refresh_seconds).ok().filter(|seconds| *seconds > 0);
-        let seconds = seconds.ok_or_else(|| format!("found invalid refresh hint ({}s)", response.refresh_seconds))?;
+        let seconds = seconds.ok_or(SignerError::RefreshHint(response.refresh_seconds))?;
         if response.keys.is_empty() {
-            return Err("found no keys".to_owned());
+            return Err(SignerError::NoKeys);
         }
         let keys = response.keys.into_iter().map(|Key { id, der, is_unpublished }| {
             check_id(&id)?;
@@ -181,12 +212,12 @@ impl ExternalSigner {
             (key.id, key.is_published) = (id, !is_unpublished);
             Ok(key)
         });
-        let keys = keys.collect::<Result<_, String>>()?;
+        let keys = keys.collect::<Result<_, SignerError>>()?;
         *self.keys.write() = (keys, Instant::now() + Duration::from_secs(seconds.into()));
         Ok(())
     }
 
-    async fn call<Q, A>(&self, method: &str, request: Q) -> Result<A, String>
+    async fn call<Q, A>(&self, method: &str, request: Q) -> Result<A, SignerError>
     where
         Q: Message + Default + 'static,
         A: Message + Default + 'static,
@@ -195,6 +226,6 @@ impl ExternalSigner {
     }
 }
 
-fn check_id(id: &str) -> Result<(), String> {
-    if (1..=KEY_ID_MAX).contains(&id.len()) { Ok(()) } else { Err("a key id is empty, or longer than 1 kb".to_owned()) }
+fn check_id(id: &str) -> Result<(), SignerError> {
+    if (1..=KEY_ID_MAX).contains(&id.len()) { Ok(()) } else { Err(SignerError::KeyIdLength) }
 }

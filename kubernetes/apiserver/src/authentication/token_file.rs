@@ -2,19 +2,16 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use super::authenticated;
+use super::{authenticated, error::ConfigError};
 use crate::api::User;
 
 /// Parses the file. If a token appears twice, the last line wins.
-pub fn parse(text: &str) -> Result<HashMap<String, Arc<User>>, String> {
+pub fn parse(text: &str) -> Result<HashMap<String, Arc<User>>, ConfigError> {
     let mut users: HashMap<String, Arc<User>> = HashMap::new();
     for line in text.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim().is_empty()) {
         let fields = fields(line);
         let [token, name, uid, rest @ ..] = fields.as_slice() else {
-            let found = fields.len();
-            return Err(format!(
-                "the token file must have at least 3 columns (token, user name, user uid), found {found}"
-            ));
+            return Err(ConfigError::TokenFileColumns { found: fields.len() });
         };
         if token.is_empty() {
             continue;
@@ -53,6 +50,6 @@ mod tests {
         assert_eq!((alice.name.as_str(), alice.uid.as_str()), ("alice", "7"));
         assert_eq!(alice.groups, ["a", "b", "system:authenticated"]);
         assert_eq!(users["other"].groups, ["system:authenticated"]);
-        assert!(parse("secret,alice").unwrap_err().ends_with("found 2"));
+        assert!(parse("secret,alice").unwrap_err().to_string().ends_with("found 2"));
     }
 }

@@ -97,7 +97,7 @@ impl ServiceAccounts {
             "iat": issued, "nbf": issued, "exp": issued + lifetime,
             "jti": uuid::Uuid::new_v4().to_string(), "kubernetes.io": own,
         });
-        let failed = |error: String| Status::internal(&format!("failed to generate token: {error}"));
+        let failed = |error| Status::internal(&format!("failed to generate token: {error}"));
         let token = self.keys.sign(&claims).await.map_err(failed)?;
 
         request["apiVersion"] = "authentication.k8s.io/v1".into();

@@ -15,6 +15,7 @@ use schema::time;
 use super::{
     authenticated, bootstrap_token,
     configuration::Configuration,
+    error::ConfigError,
     lookup::Failure,
     oidc::JwtIssuer,
     service_account::{ServiceAccounts, failure_message},
@@ -27,6 +28,21 @@ use crate::{api::User, config::Config, loopback::View};
 const CACHE_TTL: Duration = Duration::from_secs(10);
 const CACHE_SIZE_MAX: usize = 10_000;
 const WEBSOCKET_PROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
+
+/// Why no bearer token can be extracted. Decoding errors are dropped because they hold parts of the token.
+#[derive(Debug, thiserror::Error)]
+pub enum BearerError {
+    #[error("invalid bearer token")]
+    Header,
+    #[error("multiple base64.bearer.authorization tokens specified")]
+    MultipleProtocols,
+    #[error("invalid base64.bearer.authorization token encoding")]
+    ProtocolEncoding,
+    #[error("invalid base64.bearer.authorization token")]
+    ProtocolText,
+    #[error("missing additional subprotocol")]
+    NoOtherProtocol,
+}
 
 pub struct Tokens {
     view: Arc<dyn View>,
@@ -43,14 +59,14 @@ pub struct Tokens {
 
 impl Tokens {
     /// `configured` is the parsed `--authentication-config` file.
-    pub fn new(config: &Config, configured: &Configuration, view: Arc<dyn View>) -> Result<Self, String> {
+    pub fn new(config: &Config, configured: &Configuration, view: Arc<dyn View>) -> Result<Self, ConfigError> {
         let accounts = config.service_accounts.as_ref().map(|accounts| ServiceAccounts::new(accounts, view.clone()));
         let accounts = accounts.transpose()?;
         let given = config.jwt_issuers.iter().map(|entry| {
-            let entry = serde_json::from_value(entry.clone()).map_err(|error| error.to_string())?;
+            let entry = serde_json::from_value(entry.clone())?;
             JwtIssuer::new(&entry, &config.jwt_algorithms, &view)
         });
-        let given: Vec<JwtIssuer> = given.collect::<Result<_, String>>()?;
+        let given: Vec<JwtIssuer> = given.collect::<Result<_, ConfigError>>()?;
         let issuers = if given.is_empty() { issuers(configured, &view)? } else { given };
         Ok(Self {
             file: config.token_file.as_deref().map(token_file::parse).transpose()?.unwrap_or_default(),
@@ -65,7 +81,7 @@ impl Tokens {
     }
 
     /// Replaces the JWT authenticators and clears the cache.
-    pub fn replace_issuers(&self, configured: &Configuration) -> Result<(), String> {
+    pub fn replace_issuers(&self, configured: &Configuration) -> Result<(), ConfigError> {
         *self.issuers.write() = Arc::new(issuers(configured, &self.view)?);
         self.cache.write().clear();
         Ok(())
@@ -131,7 +147,7 @@ impl Tokens {
             match issuer.authenticate(token, now).await {
                 Ok(Some(user)) => return Ok((authenticated(user), common)),
                 Ok(None) => {}
-                Err(error) => errors.push(error),
+                Err(error) => errors.push(error.to_string()),
             }
         }
         if let Some(webhook) = &self.webhook {
@@ -145,21 +161,21 @@ impl Tokens {
                     }
                 }
                 Ok(None) => {}
-                Err(error) => errors.push(error),
+                Err(error) => errors.push(error.to_string()),
             }
         }
         Err(failure_message(&errors).into())
     }
 }
 
-fn issuers(configured: &Configuration, view: &Arc<dyn View>) -> Result<Vec<JwtIssuer>, String> {
+fn issuers(configured: &Configuration, view: &Arc<dyn View>) -> Result<Vec<JwtIssuer>, ConfigError> {
     configured.jwt.iter().map(|entry| JwtIssuer::new(entry, &[], view)).collect()
 }
 
 /// Extracts the bearer token from the `Authorization` header or, for browsers, from a WebSocket subprotocol.
-pub fn from_headers(headers: &HeaderMap) -> Result<Option<String>, String> {
+pub fn from_headers(headers: &HeaderMap) -> Result<Option<String>, BearerError> {
     if let Some(value) = headers.get(header::AUTHORIZATION) {
-        let value = value.to_str().map_err(|_| "invalid bearer token")?;
+        let value = value.to_str().map_err(|_| BearerError::Header)?;
         let mut parts = value.trim().splitn(3, ' ');
         if let (Some(scheme), Some(token)) = (parts.next(), parts.next())
             && scheme.eq_ignore_ascii_case("bearer")
@@ -175,14 +191,14 @@ pub fn from_headers(headers: &HeaderMap) -> Result<Option<String>, String> {
             continue;
         };
         if token.is_some() {
-            return Err("multiple base64.bearer.authorization tokens specified".to_owned());
+            return Err(BearerError::MultipleProtocols);
         }
         let decoded = BASE64_URL_SAFE_NO_PAD.decode(encoded);
-        let decoded = decoded.map_err(|_| "invalid base64.bearer.authorization token encoding")?;
-        token = Some(String::from_utf8(decoded).map_err(|_| "invalid base64.bearer.authorization token")?);
+        let decoded = decoded.map_err(|_| BearerError::ProtocolEncoding)?;
+        token = Some(String::from_utf8(decoded).map_err(|_| BearerError::ProtocolText)?);
     }
     match token.filter(|token| !token.is_empty()) {
-        Some(_) if others == 0 => Err("missing additional subprotocol".to_owned()),
+        Some(_) if others == 0 => Err(BearerError::NoOtherProtocol),
         token => Ok(token),
     }
 }

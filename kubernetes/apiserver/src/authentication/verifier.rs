@@ -10,11 +10,36 @@ use schema::{ObjectExt, time::Time};
 use serde_json::Value;
 
 use super::jwt::{PublicKey, Token};
-use crate::outbound::webhook_client::WebhookClient;
+use crate::outbound::{WebhookError, webhook_client::WebhookClient};
 
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum interval between JWKS fetches, which a token with an unknown key triggers.
 const REFETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
+
+/// Why an ID token is rejected.
+#[derive(Debug, thiserror::Error)]
+pub enum VerifyError {
+    #[error("oidc: malformed jwt: unexpected signature algorithm {algorithm:?}; expected {allowed:?}")]
+    Algorithm { algorithm: String, allowed: Vec<String> },
+    #[error("fetching keys {0}")]
+    FetchKeys(#[source] Box<VerifyError>),
+    #[error(transparent)]
+    Request(#[from] WebhookError),
+    #[error("oidc: issuer did not match the issuer returned by provider: {0:?}")]
+    IssuerMismatch(String),
+    #[error("failed to verify signature: failed to verify id token signature")]
+    Signature,
+    #[error("oidc: token is expired")]
+    Expired,
+    #[error("oidc: current time is before the nbf (not before) time")]
+    NotYetValid,
+    #[error("oidc: expected audience in {expected:?} got {found}")]
+    Audience { expected: Vec<String>, found: Value },
+    #[error("oidc: source does not exist")]
+    UnknownSource,
+    #[error("oidc: failed to unmarshal claims: {0} is no number")]
+    NotNumber(String),
+}
 
 /// The requirements for tokens, and the HTTP client for their issuers.
 pub struct Requirements {
@@ -43,25 +68,23 @@ impl Verifier {
         Verifier { url: url.to_owned(), discovery, keys: RwLock::default(), last_fetch: tokio::sync::Mutex::default() }
     }
 
-    pub async fn verify(&self, token: &Token<'_>, requirements: &Requirements, now: Time) -> Result<(), String> {
+    pub async fn verify(&self, token: &Token<'_>, requirements: &Requirements, now: Time) -> Result<(), VerifyError> {
         let (algorithm, allowed) = (&token.algorithm, &requirements.algorithms);
         if !allowed.is_empty() && !allowed.contains(algorithm) {
-            return Err(format!(
-                "oidc: malformed jwt: unexpected signature algorithm {algorithm:?}; expected {allowed:?}"
-            ));
+            return Err(VerifyError::Algorithm { algorithm: algorithm.clone(), allowed: allowed.clone() });
         }
         let mut keys = self.keys.read().clone();
         if !is_signed(&keys, token) {
-            keys = self.refresh(&requirements.remote).await.map_err(|error| format!("fetching keys {error}"))?;
+            keys = self.refresh(&requirements.remote).await.map_err(|error| VerifyError::FetchKeys(Box::new(error)))?;
             if !is_signed(&keys, token) {
-                return Err("failed to verify signature: failed to verify id token signature".into());
+                return Err(VerifyError::Signature);
             }
         }
         check(&token.claims, &requirements.audiences, now)
     }
 
     /// Fetches the JWKS, unless the last fetch was recent.
-    async fn refresh(&self, remote: &WebhookClient) -> Result<Arc<Vec<PublicKey>>, String> {
+    async fn refresh(&self, remote: &WebhookClient) -> Result<Arc<Vec<PublicKey>>, VerifyError> {
         let mut last_fetch = self.last_fetch.lock().await;
         if last_fetch.is_some_and(|last_fetch| last_fetch.elapsed() < REFETCH_INTERVAL_MIN) {
             return Ok(self.keys.read().clone());
@@ -71,11 +94,11 @@ impl Verifier {
         keys
     }
 
-    async fn fetch(&self, remote: &WebhookClient) -> Result<Arc<Vec<PublicKey>>, String> {
+    async fn fetch(&self, remote: &WebhookClient) -> Result<Arc<Vec<PublicKey>>, VerifyError> {
         let configuration = remote.get(&self.discovery, TIMEOUT).await?;
         if configuration.text("/issuer") != self.url {
             let issuer = configuration.text("/issuer");
-            return Err(format!("oidc: issuer did not match the issuer returned by provider: {issuer:?}"));
+            return Err(VerifyError::IssuerMismatch(issuer.to_owned()));
         }
         let keys = remote.get(configuration.text("/jwks_uri"), TIMEOUT).await?;
         let keys: Arc<Vec<PublicKey>> = Arc::new(keys.items("/keys").iter().filter_map(PublicKey::from_jwk).collect());
@@ -88,34 +111,34 @@ fn is_signed(keys: &[PublicKey], token: &Token<'_>) -> bool {
     keys.iter().filter(|key| token.key_id.is_empty() || key.id == token.key_id).any(|key| key.verifies(token))
 }
 
-fn check(claims: &Value, audiences: &[String], now: Time) -> Result<(), String> {
+fn check(claims: &Value, audiences: &[String], now: Time) -> Result<(), VerifyError> {
     let now = now.unix_timestamp() as f64;
     let [expires, not_before, _issued] = [seconds(claims, "exp")?, seconds(claims, "nbf")?, seconds(claims, "iat")?];
     if !expires.is_some_and(|expires| now < expires) {
-        return Err("oidc: token is expired".to_owned());
+        return Err(VerifyError::Expired);
     }
     if not_before.is_some_and(|not_before| now + 60.0 < not_before) {
-        return Err("oidc: current time is before the nbf (not before) time".to_owned());
+        return Err(VerifyError::NotYetValid);
     }
     let is_ours = |audience: &Value| audiences.iter().any(|own| audience == own);
     if !is_ours(&claims["aud"]) && !claims.items("/aud").iter().any(is_ours) {
-        return Err(format!("oidc: expected audience in {audiences:?} got {}", claims["aud"]));
+        return Err(VerifyError::Audience { expected: audiences.to_vec(), found: claims["aud"].clone() });
     }
     // Every distributed claim must name an existing source.
     let has_source = |name: &Value| name.as_str().is_some_and(|name| claims["_claim_sources"].get(name).is_some());
     match &claims["_claim_names"] {
         Value::Null => Ok(()),
         Value::Object(names) if names.values().all(has_source) => Ok(()),
-        _ => Err("oidc: source does not exist".to_owned()),
+        _ => Err(VerifyError::UnknownSource),
     }
 }
 
 /// Parses a NumericDate claim. Some issuers encode the number as a string.
-fn seconds(claims: &Value, name: &str) -> Result<Option<f64>, String> {
+fn seconds(claims: &Value, name: &str) -> Result<Option<f64>, VerifyError> {
     let seconds = match &claims[name] {
         Value::Null if name == "nbf" || claims.get(name).is_none() => return Ok(None),
         Value::String(text) => serde_json::from_str(text).ok(),
         other => other.as_f64(),
     };
-    seconds.map(Some).ok_or_else(|| format!("oidc: failed to unmarshal claims: {name} is no number"))
+    seconds.map(Some).ok_or_else(|| VerifyError::NotNumber(name.to_owned()))
 }

@@ -6,12 +6,26 @@ use ring::digest::{SHA256, digest};
 use schema::ObjectExt;
 use serde_json::{Value, json};
 
-use crate::{api::User, config::TokenWebhook, loopback::View, outbound::review_client::ReviewClient};
+use crate::{
+    api::User,
+    config::TokenWebhook,
+    loopback::View,
+    outbound::{WebhookError, review_client::ReviewClient},
+};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The token's user and audiences; `None` if the webhook did not authenticate it.
 type ReviewResult = Option<(User, Vec<String>)>;
+
+/// Why a TokenReview failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReviewError {
+    #[error(transparent)]
+    Webhook(#[from] WebhookError),
+    #[error("{0}")]
+    Rejected(String),
+}
 
 pub struct Webhook {
     /// Errors are not cached.
@@ -20,12 +34,12 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    pub fn new(config: &TokenWebhook, view: &Arc<dyn View>) -> Result<Self, String> {
+    pub fn new(config: &TokenWebhook, view: &Arc<dyn View>) -> Result<Self, WebhookError> {
         let name = ("authenticator", "authentication.k8s.io", config.version.as_str());
         Ok(Self { reviewer: ReviewClient::new(&config.peer, view, name, "TokenReview")?, cache_ttl: config.kept_for })
     }
 
-    pub async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<ReviewResult, String> {
+    pub async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<ReviewResult, ReviewError> {
         let cache_key = json!([audiences, token]).to_string();
         let hash: [u8; 32] = digest(&SHA256, cache_key.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes");
         if let Some(result) = self.reviewer.known(&hash) {
@@ -36,14 +50,14 @@ impl Webhook {
         Ok(result)
     }
 
-    async fn review(&self, token: &str, audiences: &[String]) -> Result<ReviewResult, String> {
+    async fn review(&self, token: &str, audiences: &[String]) -> Result<ReviewResult, ReviewError> {
         let spec = json!({"token": token, "audiences": audiences});
         let result = self.reviewer.ask(spec, json!({"user": {}}), TIMEOUT).await?;
         let status = &result["status"];
         if status["authenticated"] != true {
             return match status.text("/error") {
                 "" => Ok(None),
-                error => Err(error.to_owned()),
+                error => Err(ReviewError::Rejected(error.to_owned())),
             };
         }
         let texts = |value: &Value| -> Vec<String> {

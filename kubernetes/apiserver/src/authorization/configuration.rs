@@ -78,7 +78,7 @@ pub fn peer(path: &Path) -> Result<Peer, String> {
     Ok(peer_from_kubeconfig(path)?)
 }
 
-fn peer_from_kubeconfig(path: &Path) -> Result<Peer, ConfigError> {
+pub(crate) fn peer_from_kubeconfig(path: &Path) -> Result<Peer, ConfigError> {
     let found = Kubeconfig::read(path).map_err(|error| ConfigError::Kubeconfig(error.into()))?;
     let token =
         found.token.map(|token| token.text()).transpose().map_err(|error| ConfigError::Kubeconfig(error.into()))?;

@@ -23,9 +23,9 @@ pub enum ConfigError {
     #[error(transparent)]
     Webhook(#[from] WebhookError),
     #[error("compilation failed: {0}")]
-    Compilation(String),
-    #[error("{0}")]
-    ConditionType(String),
+    Compilation(#[source] cel_rules::CompileError),
+    #[error(transparent)]
+    ConditionType(cel_rules::ExpressionError),
     #[error("error reading policy file, line {number}: {line}: {source}")]
     Policy { number: usize, line: String, source: PolicyError },
 }

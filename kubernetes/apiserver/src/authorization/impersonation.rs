@@ -10,7 +10,9 @@ use http::HeaderMap;
 use super::{Action, Authorizer};
 use crate::{
     api::{RequestInfo, Status, User},
-    authentication::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, extra_headers, header_text, service_account_groups},
+    authentication::{
+        ANONYMOUS, AUTHENTICATED, HeaderError, UNAUTHENTICATED, extra_headers, header_text, service_account_groups,
+    },
 };
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
@@ -208,13 +210,14 @@ fn validate_extra(key: &str, values: &[String]) -> Option<&'static str> {
 
 /// The user that the headers request.
 fn requested_user(headers: &HeaderMap) -> Result<Option<User>, Status> {
-    let text = |name: &str| headers.get(name).map_or(Ok(String::new()), header_text).map_err(Status::bad_request);
+    let invalid = |error: HeaderError| Status::bad_request(error.to_string());
+    let text = |name: &str| headers.get(name).map_or(Ok(String::new()), header_text).map_err(invalid);
     let groups = headers.get_all("impersonate-group").iter().map(header_text);
     let user = User {
         name: text("impersonate-user")?,
         uid: text("impersonate-uid")?,
-        groups: groups.collect::<Result<_, _>>().map_err(Status::bad_request)?,
-        extra: extra_headers(headers, "impersonate-extra-").map_err(Status::bad_request)?,
+        groups: groups.collect::<Result<_, _>>().map_err(invalid)?,
+        extra: extra_headers(headers, "impersonate-extra-").map_err(invalid)?,
     };
     if !user.name.is_empty() {
         return Ok(Some(user));

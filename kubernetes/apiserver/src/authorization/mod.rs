@@ -14,11 +14,12 @@ use std::{path::Path, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 
-use self::{abac::Policies, error::ConfigError, node::Nodes, rbac::Rbac, webhook::Webhook};
+use self::{abac::Policies, node::Nodes, rbac::Rbac, webhook::Webhook};
 pub use self::{
     action::{Action, Decision},
     configuration::peer,
 };
+pub(crate) use self::{configuration::peer_from_kubeconfig, error::ConfigError};
 use crate::{
     api::User,
     config::AuthorizationMode,

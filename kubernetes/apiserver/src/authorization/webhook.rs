@@ -61,9 +61,8 @@ fn request() -> Type {
 }
 
 pub fn read_condition(text: &str) -> Result<Program, ConfigError> {
-    let program =
-        Program::typed(text, &[("request", request())]).map_err(|why| ConfigError::Compilation(why.to_string()))?;
-    program.gives(&["bool"]).map_err(ConfigError::ConditionType)
+    let program = Program::compile_typed(text, &[("request", request())]).map_err(ConfigError::Compilation)?;
+    program.require_type(&["bool"]).map_err(ConfigError::ConditionType)
 }
 
 fn requirement(key: &str, operator: &str, values: &[String]) -> Value {

@@ -7,6 +7,7 @@ use schema::ObjectExt;
 use serde::Deserialize;
 
 use crate::{
+    admission::error::ConfigError,
     api::{Attributes, Status},
     config_file,
 };
@@ -41,11 +42,11 @@ enum Scope {
 }
 
 impl EventLimits {
-    pub fn read(text: &[u8]) -> Result<EventLimits, String> {
+    pub fn read(text: &[u8]) -> Result<EventLimits, ConfigError> {
         let read: EventLimits =
             config_file::parse(text, "Configuration", &["eventratelimit.admission.k8s.io/v1alpha1"])?;
         if read.limits.is_empty() || read.limits.iter().any(|limit| limit.qps == 0 || limit.burst == 0) {
-            return Err("limits must not be empty, and their qps and burst must be positive".to_owned());
+            return Err(ConfigError::EventLimits);
         }
         Ok(read)
     }

@@ -7,10 +7,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::{
+    admission::error::ConfigError,
     api::{Attributes, Status},
-    authorization::peer,
+    authorization::peer_from_kubeconfig,
     loopback::View,
-    outbound::{review_client::ReviewClient, webhook_client::WebhookClient},
+    outbound::{WebhookError, review_client::ReviewClient, webhook_client::WebhookClient},
     transport::{Network, Peer},
 };
 
@@ -40,22 +41,22 @@ pub struct ImagePolicy {
     fails_open: bool,
 }
 
-fn time(name: &str, given: i64, default: u64, allowed: RangeInclusive<i64>) -> Result<u64, String> {
+fn time(field: &'static str, given: i64, default: u64, allowed: RangeInclusive<i64>) -> Result<u64, ConfigError> {
     match given {
         -1 => Ok(0),
         0 => Ok(default),
         _ if allowed.contains(&given) => Ok(given.unsigned_abs()),
-        _ => Err(format!("{name}: valid value is between {} and {}, got {given}", allowed.start(), allowed.end())),
+        _ => Err(ConfigError::OutOfRange { field, allowed, given }),
     }
 }
 
 impl ImagePolicy {
-    pub fn read(text: &[u8], view: &Arc<dyn View>) -> Result<ImagePolicy, String> {
-        let mut read = decode_untyped(text, Encoding::Yaml, Strictness::Ignore).map_err(|error| error.to_string())?;
-        let settings = read.object.get_mut("imagePolicy").ok_or("imagePolicy is missing")?.take();
-        let settings: Settings = serde_json::from_value(settings).map_err(|error| error.to_string())?;
+    pub fn read(text: &[u8], view: &Arc<dyn View>) -> Result<ImagePolicy, ConfigError> {
+        let mut read = decode_untyped(text, Encoding::Yaml, Strictness::Ignore)?;
+        let settings = read.object.get_mut("imagePolicy").ok_or(ConfigError::MissingField("imagePolicy"))?.take();
+        let settings: Settings = serde_json::from_value(settings)?;
         let backoff = Duration::from_millis(time("retryBackoff", settings.retry_backoff_millis, 500, 1..=300_000)?);
-        let peer = Peer { network: Network::Outside, ..peer(&settings.kube_config_file)? };
+        let peer = Peer { network: Network::Outside, ..peer_from_kubeconfig(&settings.kube_config_file)? };
         let remote = WebhookClient::new(&peer, view)?.with_initial_backoff(backoff);
         Ok(ImagePolicy {
             reviewer: ReviewClient::at(remote, "imagepolicy.k8s.io/v1alpha1".to_owned(), "ImageReview"),
@@ -70,10 +71,10 @@ impl ImagePolicy {
         let status = match self.status(spec).await {
             Ok(status) => status,
             Err(why) if self.fails_open => {
-                tracing::warn!(why, "image policy webhook failed; admitting the pod");
+                tracing::warn!(%why, "image policy webhook failed; admitting the pod");
                 json!({"allowed": true, "auditAnnotations": {"failed-open": "true"}})
             }
-            Err(why) => return Err(attributes.forbidden(&why)),
+            Err(why) => return Err(attributes.forbidden(&why.to_string())),
         };
         for (key, value) in status["auditAnnotations"].as_object().into_iter().flatten() {
             attributes.annotations.insert(format!("{AUDIT_PREFIX}{key}"), value.text("").to_owned());
@@ -85,7 +86,7 @@ impl ImagePolicy {
         }
     }
 
-    async fn status(&self, spec: Value) -> Result<Value, String> {
+    async fn status(&self, spec: Value) -> Result<Value, WebhookError> {
         let cache_key = spec.to_string();
         if let Some(status) = self.reviewer.known(&cache_key) {
             return Ok(status);

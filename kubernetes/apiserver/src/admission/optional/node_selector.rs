@@ -8,10 +8,12 @@ use serde_json::{Map, Value};
 use super::namespaces::namespace;
 use crate::{
     admission::cluster::Cluster,
+    admission::error::ConfigError,
     api::{Attributes, Status},
 };
 
 const ANNOTATION: &str = "scheduler.alpha.kubernetes.io/node-selector";
+const CONFIG_FIELD: &str = "podNodeSelectorPluginConfig";
 const DEFAULT: &str = "clusterDefaultNodeSelector";
 
 type Labels = Map<String, Value>;
@@ -21,21 +23,21 @@ type Labels = Map<String, Value>;
 pub struct NodeSelectors(HashMap<String, Labels>);
 
 impl NodeSelectors {
-    pub fn read(text: &[u8]) -> Result<NodeSelectors, String> {
-        let read = decode_untyped(text, Encoding::Yaml, Strictness::Strict).map_err(|error| error.to_string())?.object;
-        let all = read["podNodeSelectorPluginConfig"].as_object().ok_or("podNodeSelectorPluginConfig is missing")?;
+    pub fn read(text: &[u8]) -> Result<NodeSelectors, ConfigError> {
+        let read = decode_untyped(text, Encoding::Yaml, Strictness::Strict)?.object;
+        let all = read[CONFIG_FIELD].as_object().ok_or(ConfigError::MissingField(CONFIG_FIELD))?;
         let all = all.iter().map(|(name, text)| match text {
             Value::Null | Value::String(_) => Ok((name.clone(), labels(text.as_str().unwrap_or(""))?)),
-            _ => Err(format!("{name} is not of the form key=value,key=value")),
+            _ => Err(ConfigError::SelectorNotString(name.clone())),
         });
-        all.collect::<Result<_, String>>().map(NodeSelectors)
+        all.collect::<Result<_, ConfigError>>().map(NodeSelectors)
     }
 }
 
-fn labels(text: &str) -> Result<Labels, String> {
+fn labels(text: &str) -> Result<Labels, ConfigError> {
     let label = |label: &str| match label.split_once('=') {
         Some((key, value)) => Ok((key.trim().to_owned(), value.trim().into())),
-        None => Err(format!("invalid selector: [{label}]")),
+        None => Err(ConfigError::Selector(label.to_owned())),
     };
     text.split_terminator(',').map(label).collect()
 }
@@ -44,7 +46,7 @@ fn labels(text: &str) -> Result<Labels, String> {
 pub async fn merged(cluster: &Cluster, attributes: &Attributes) -> Result<Labels, Status> {
     let NodeSelectors(settings) = &cluster.settings.node_selectors;
     let mut all = match namespace(cluster, attributes).await?.annotation(ANNOTATION) {
-        Some(text) => labels(text).map_err(|why| Status::new(500, "", why))?,
+        Some(text) => labels(text).map_err(|why| Status::new(500, "", why.to_string()))?,
         None => settings.get(DEFAULT).cloned().unwrap_or_default(),
     };
     for (key, value) in attributes.object["spec"]["nodeSelector"].as_object().into_iter().flatten() {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::policy::{Policy, level, version};
+use crate::admission::error::ConfigError;
 use crate::config_file;
 
 #[derive(Default)]
@@ -29,18 +30,18 @@ struct Configuration {
 }
 
 impl Settings {
-    pub fn read(text: &[u8]) -> Result<Settings, String> {
+    pub fn read(text: &[u8]) -> Result<Settings, ConfigError> {
         let versions = ["pod-security.admission.config.k8s.io/v1", "pod-security.admission.config.k8s.io/v1beta1"];
         let written: Configuration = config_file::parse(text, "PodSecurityConfiguration", &versions)?;
         let mut defaults = Policy::default();
         for (key, value) in written.defaults.iter().filter(|(_, value)| !value.is_empty()) {
-            let invalid = |why: &str| format!("defaults.{key}: Invalid value: {value:?}: {why}");
+            let invalid = |detail| ConfigError::InvalidDefault { key: key.clone(), value: value.clone(), detail };
             let of_version = key.strip_suffix("-version");
             let mode = match of_version.unwrap_or(key) {
                 "enforce" => &mut defaults.enforce,
                 "audit" => &mut defaults.audit,
                 "warn" => &mut defaults.warn,
-                _ => return Err(format!("strict decoding error: unknown field \"defaults.{key}\"")),
+                _ => return Err(ConfigError::UnknownDefault(key.clone())),
             };
             match of_version {
                 Some(_) => mode.version = version(value).map_err(invalid)?,

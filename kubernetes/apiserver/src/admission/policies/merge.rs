@@ -2,24 +2,42 @@
 
 use cel_rules::Mutation;
 use schema::{
-    Encoding, Object, ObjectExt, Shape, Strictness, TypeRef,
-    apply::{Write, apply},
-    patch::{JsonPatchOutcome, try_json_patch},
+    DecodeError, Encoding, Object, ObjectExt, Shape, Strictness, TypeRef,
+    apply::{ApplyError, Write, apply},
+    patch::{JsonPatchOutcome, PatchError, try_json_patch},
     time,
 };
 use serde_json::Value;
 
+/// Why a mutation cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub enum MergeError {
+    #[error(transparent)]
+    Evaluation(#[from] cel_rules::MutationError),
+    #[error("error applying patch: {0}")]
+    Apply(#[from] ApplyError),
+    #[error(
+        "error applying patch: invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {}",
+        .0.join(", ")
+    )]
+    Atomic(Vec<String>),
+    #[error("JSON Patch: {0}")]
+    JsonPatch(#[source] PatchError),
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+}
+
 /// Returns the mutated and defaulted object. `of` is its schema.
-pub fn changed(object: &Object, mutation: Mutation, of: &TypeRef) -> Result<Object, String> {
+pub fn changed(object: &Object, mutation: Mutation, of: &TypeRef) -> Result<Object, MergeError> {
     let mut changed = match mutation {
-        Mutation::Apply(applied) => merge(object, applied, of).map_err(|why| format!("error applying patch: {why}"))?,
+        Mutation::Apply(applied) => merge(object, applied, of)?,
         Mutation::Patch(patch) => {
             let mut patched = object.clone();
             match try_json_patch(&mut patched, &patch) {
                 Ok(JsonPatchOutcome::Applied) => decode_patched(patched, of)?,
                 // A failed `test` operation means that the patch is skipped.
                 Ok(JsonPatchOutcome::TestFailed { .. }) => return Ok(object.clone()),
-                Err(error) => return Err(format!("JSON Patch: {error}")),
+                Err(error) => return Err(MergeError::JsonPatch(error)),
             }
         }
     };
@@ -32,24 +50,23 @@ pub fn changed(object: &Object, mutation: Mutation, of: &TypeRef) -> Result<Obje
 }
 
 /// Decodes the patched object again, because a patch can write arbitrary JSON.
-fn decode_patched(object: Object, of: &TypeRef) -> Result<Object, String> {
+fn decode_patched(object: Object, of: &TypeRef) -> Result<Object, MergeError> {
     if of.openapi.is_empty() {
         let mut object = object;
-        schema::custom::coerce(&mut object)?;
+        schema::custom::coerce_metadata(&mut object)?;
         return Ok(object);
     }
     let decoded = schema::decode(object.to_string().as_bytes(), of, Encoding::Json, Strictness::Strict);
-    decoded.map(|decoded| decoded.object).map_err(|error| error.to_string())
+    Ok(decoded?.object)
 }
 
 /// Merges like server-side apply, but leaves `managedFields` unchanged.
-fn merge(object: &Object, mut applied: Value, of: &TypeRef) -> Result<Object, String> {
+fn merge(object: &Object, mut applied: Value, of: &TypeRef) -> Result<Object, MergeError> {
     let mut atomic_paths = Vec::new();
     let shape = Shape::Struct(of.clone());
     find_atomic_paths(String::new(), &shape, of.is_atomic, &applied, &mut atomic_paths);
     if !atomic_paths.is_empty() {
-        let places = atomic_paths.join(", ");
-        return Err(format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {places}"));
+        return Err(MergeError::Atomic(atomic_paths));
     }
     let (api_version, kind) = (object.text("/apiVersion"), object.text("/kind"));
     for (field, text) in [("apiVersion", api_version), ("kind", kind)] {
@@ -70,7 +87,7 @@ fn merge(object: &Object, mut applied: Value, of: &TypeRef) -> Result<Object, St
         now: "",
         convert: &|_, _| None,
     };
-    let mut merged = apply(&write, Some(&live), &applied, true).map_err(|error| error.to_string())?;
+    let mut merged = apply(&write, Some(&live), &applied, true)?;
     if let Some(metadata) = merged.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
         metadata.extend(managed_fields.map(|managed_fields| ("managedFields".to_owned(), managed_fields)));
@@ -121,7 +138,8 @@ mod tests {
         assert_eq!(merged["metadata"]["managedFields"], json!([{"manager": "a"}]));
         assert_eq!(
             apply(json!({"spec": {"nodeSelector": {"a": "b"}, "containers": [{"name": "a", "command": ["x"]}]}}))
-                .unwrap_err(),
+                .unwrap_err()
+                .to_string(),
             "error applying patch: invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: \
              .spec.containers[0].command, .spec.nodeSelector"
         );
@@ -136,7 +154,10 @@ mod tests {
         assert_eq!(patch(json!([set])).unwrap()["data"]["a"], "2");
         assert_eq!(patch(json!([{"op": "test", "path": "/data/a", "value": "3"}, set])).unwrap(), map);
         assert!(
-            patch(json!([{"op": "add", "path": "/date", "value": 1}])).unwrap_err().contains("unknown field \"date\"")
+            patch(json!([{"op": "add", "path": "/date", "value": 1}]))
+                .unwrap_err()
+                .to_string()
+                .contains("unknown field \"date\"")
         );
     }
 }

@@ -91,10 +91,10 @@ async fn invoke(
     let request = input::request(&versioned, attributes);
     let params = &*invocation.params;
     let first = Activation { attributes: &versioned, request: &request, params, namespace, decisions };
-    match decisions.resolve(&cluster.authorizer, || program.wants(&first.input())).await {
+    match decisions.resolve(&cluster.authorizer, || program.matches(&first.input())).await {
         Ok(true) if should_invoke => {}
         Ok(_) => return Ok((None, Vec::new())),
-        Err(error) => return Ok((None, vec![error])),
+        Err(error) => return Ok((None, vec![error.to_string()])),
     }
     let mut errors = Vec::new();
     if versioned.object.is_null() {
@@ -114,12 +114,15 @@ async fn invoke(
     for number in 0.. {
         let mutation = {
             let activation = Activation { attributes: &versioned, request: &request, params, namespace, decisions };
-            decisions.resolve(&cluster.authorizer, || program.mutation(number, &activation.input())).await
+            decisions.resolve(&cluster.authorizer, || program.evaluate_mutation(number, &activation.input())).await
         };
         let Some(mutation) = mutation else { break };
-        match mutation.and_then(|mutation| merge::changed(&versioned.object, mutation, &of)) {
+        match mutation
+            .map_err(merge::MergeError::from)
+            .and_then(|mutation| merge::changed(&versioned.object, mutation, &of))
+        {
             Ok(object) => versioned.object = object,
-            Err(error) => errors.push(error),
+            Err(error) => errors.push(error.to_string()),
         }
     }
     Ok((Some(invocation.matched.convert_back(cluster, attributes, versioned.object).await?), errors))

@@ -2,13 +2,34 @@
 
 use std::sync::Arc;
 
-use schema::{LabelSelector, Object, ObjectExt};
+use schema::{LabelSelector, Object, ObjectExt, SelectorError};
 
 use super::{
     super::cluster::Cluster,
     policy::{Binding, Policy},
 };
-use crate::api::Attributes;
+use crate::api::{Attributes, Status};
+
+/// Why a binding's parameters cannot be resolved.
+#[derive(Debug, thiserror::Error)]
+pub enum ParamError {
+    #[error("{}", .0.message)]
+    Lookup(#[from] Status),
+    #[error(transparent)]
+    Selector(#[from] SelectorError),
+    #[error("paramKind kind `{api_version}, Kind={kind}` not known")]
+    UnknownKind { api_version: String, kind: String },
+    #[error("paramRef.namespace must not be provided for a cluster-scoped `paramKind`")]
+    NamespaceForClusterScoped,
+    #[error("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources")]
+    NoNamespace,
+    #[error("one of name or selector must be provided")]
+    NoNameOrSelector,
+    #[error("paramRef.name and paramRef.selector are mutually exclusive")]
+    NameAndSelector,
+    #[error("no params found for policy binding with `Deny` parameterNotFoundAction")]
+    NotFound,
+}
 
 /// The policy is evaluated once for each returned object. A policy without parameters gets a single null.
 pub async fn collect(
@@ -16,24 +37,22 @@ pub async fn collect(
     attributes: &Attributes,
     policy: &Policy,
     binding: &Binding,
-) -> Result<Vec<Arc<Object>>, String> {
+) -> Result<Vec<Arc<Object>>, ParamError> {
     let reference = &binding.params;
     let Some((api_version, kind)) = policy.param_kind.as_ref().filter(|_| reference.is_object()) else {
         return Ok(vec![Arc::new(Object::Null)]);
     };
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    let resource = cluster.resource(group, version, kind).await.map_err(|status| status.message)?;
+    let resource = cluster.resource(group, version, kind).await?;
     let (resource, is_namespaced) =
-        resource.ok_or_else(|| format!("paramKind kind `{api_version}, Kind={kind}` not known"))?;
+        resource.ok_or_else(|| ParamError::UnknownKind { api_version: api_version.clone(), kind: kind.clone() })?;
     let namespace = match (is_namespaced, reference.text("/namespace"), attributes.namespace.as_str()) {
         (false, "", _) => "",
         (false, _, _) => {
-            return Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".to_owned());
+            return Err(ParamError::NamespaceForClusterScoped);
         }
         (true, "", "") => {
-            return Err(
-                "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".to_owned()
-            );
+            return Err(ParamError::NoNamespace);
         }
         (true, "", own) => own,
         (true, given, _) => given,
@@ -41,20 +60,20 @@ pub async fn collect(
     let name = reference.text("/name");
     let selector = reference.get("selector").filter(|selector| selector.is_object());
     let params: Vec<Arc<Object>> = match (name, selector) {
-        ("", None) => return Err("one of name or selector must be provided".to_owned()),
+        ("", None) => return Err(ParamError::NoNameOrSelector),
         ("", Some(selector)) => {
-            let selector = LabelSelector::from_object(selector).map_err(|error| error.to_string())?;
-            let all = cluster.view.list(group, &resource, namespace).await.map_err(|status| status.message)?;
+            let selector = LabelSelector::from_object(selector)?;
+            let all = cluster.view.list(group, &resource, namespace).await?;
             all.into_iter().filter(|object| selector.matches(object)).collect()
         }
-        (_, Some(_)) => return Err("paramRef.name and paramRef.selector are mutually exclusive".to_owned()),
+        (_, Some(_)) => return Err(ParamError::NameAndSelector),
         (name, None) => {
             let found = cluster.get(group, &resource, namespace, name).await;
-            found.map_err(|status| status.message)?.into_iter().collect()
+            found?.into_iter().collect()
         }
     };
     if params.is_empty() && reference["parameterNotFoundAction"] == "Deny" {
-        return Err("no params found for policy binding with `Deny` parameterNotFoundAction".to_owned());
+        return Err(ParamError::NotFound);
     }
     Ok(params)
 }

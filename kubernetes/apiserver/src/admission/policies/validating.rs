@@ -46,7 +46,7 @@ impl Engine {
                     namespace: &namespace,
                     decisions: &decisions,
                 };
-                decisions.resolve(&cluster.authorizer, || invocation.policy.program.judge(&activation.input())).await
+                decisions.resolve(&cluster.authorizer, || invocation.policy.program.validate(&activation.input())).await
             };
             for denial in &verdict.denials {
                 rejections.extend(apply_actions(invocation, denial, attributes));

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::Charge;
 use crate::{
+    admission::error::ConfigError,
     api::{Attributes, Status},
     config_file,
 };
@@ -28,7 +29,7 @@ struct Rule {
 }
 
 impl Limited {
-    pub fn read(text: &[u8]) -> Result<Limited, String> {
+    pub fn read(text: &[u8]) -> Result<Limited, ConfigError> {
         Ok(config_file::parse(text, "ResourceQuotaConfiguration", &["apiserver.config.k8s.io/v1"])?)
     }
 

@@ -6,6 +6,7 @@ use api_client::User;
 use serde::Deserialize;
 
 use crate::{
+    admission::error::ConfigError,
     config_file,
     transport::{Identity, Peer},
 };
@@ -20,19 +21,20 @@ struct Settings {
 }
 
 impl Credentials {
-    pub fn read(text: &[u8]) -> Result<Credentials, String> {
+    pub fn read(text: &[u8]) -> Result<Credentials, ConfigError> {
         let settings: Settings =
             config_file::parse(text, "WebhookAdmissionConfiguration", &["apiserver.config.k8s.io/v1"])?;
-        User::all(&settings.kube_config_file).map(Credentials).map_err(|error| error.to_string())
+        Ok(Credentials(User::all(&settings.kube_config_file)?))
     }
 
-    pub fn apply_to(&self, peer: &Peer) -> Result<Peer, String> {
-        let url: http::Uri = peer.url.parse().map_err(|error| format!("{}: {error}", peer.url))?;
+    pub fn apply_to(&self, peer: &Peer) -> Result<Peer, ConfigError> {
+        let url: http::Uri =
+            peer.url.parse().map_err(|source| ConfigError::WebhookUrl { url: peer.url.clone(), source })?;
         let found = names(&url).into_iter().find_map(|name| self.0.iter().find(|(known, _)| *known == name));
         let Some((_, user)) = found else { return Ok(peer.clone()) };
         Ok(Peer {
             identity: user.identity.clone().map(|(certificates, key)| Identity { certificates, key }),
-            token: user.token.as_ref().map(|token| token.text()).transpose().map_err(|error| error.to_string())?,
+            token: user.token.as_ref().map(|token| token.text()).transpose()?,
             ..peer.clone()
         })
     }

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::super::matching::{Matching, texts};
 use crate::{
+    admission::error::ConfigError,
     loopback::{View, informer::Parse},
     outbound::webhook_client::WebhookClient,
     transport::Peer,
@@ -32,7 +33,7 @@ pub struct Hook {
     /// The first supported entry of `admissionReviewVersions`.
     pub version: Option<&'static str>,
     peer: Peer,
-    remote: OnceLock<Result<WebhookClient, String>>,
+    remote: OnceLock<Result<WebhookClient, ConfigError>>,
 }
 
 /// The webhooks of one configuration.
@@ -66,8 +67,12 @@ impl Hook {
         }
     }
 
-    pub fn remote(&self, view: &Arc<dyn View>, credentials: &super::Credentials) -> Result<&WebhookClient, String> {
+    pub fn remote(
+        &self,
+        view: &Arc<dyn View>,
+        credentials: &super::Credentials,
+    ) -> Result<&WebhookClient, &ConfigError> {
         let remote = self.remote.get_or_init(|| Ok(WebhookClient::new(&credentials.apply_to(&self.peer)?, view)?));
-        remote.as_ref().map_err(Clone::clone)
+        remote.as_ref()
     }
 }

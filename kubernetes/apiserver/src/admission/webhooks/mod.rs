@@ -186,10 +186,10 @@ async fn match_hook(hook: &Hook, cluster: &Cluster, attributes: &Attributes) -> 
         namespace: &nothing,
         decisions: &decisions,
     };
-    match decisions.resolve(&cluster.authorizer, || conditions.hold(&seen.input())).await {
-        Ok(hold) => Ok(hold.then_some(matched)),
+    match decisions.resolve(&cluster.authorizer, || conditions.matches(&seen.input())).await {
+        Ok(matches) => Ok(matches.then_some(matched)),
         Err(_) if hook.fails_open => Ok(None),
-        Err(error) => Err(attributes.forbidden(&error)),
+        Err(error) => Err(attributes.forbidden(&error.to_string())),
     }
 }
 

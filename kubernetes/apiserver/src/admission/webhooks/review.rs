@@ -54,42 +54,61 @@ pub fn request(attributes: &Attributes, sent: &Attributes, uid: &str, version: &
     json!({"kind": "AdmissionReview", "apiVersion": format!("admission.k8s.io/{version}"), "request": request})
 }
 
+/// Why a webhook's `AdmissionReview` is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ResponseError {
+    #[error("webhook response was absent")]
+    Absent,
+    #[error("expected response.uid={expected:?}, got {found:?}")]
+    Uid { expected: String, found: String },
+    #[error("expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {version}, Kind={kind}")]
+    Kind { version: String, kind: String },
+    #[error("webhook returned response.patch but not response.patchType")]
+    PatchWithoutType,
+    #[error("webhook returned response.patchType but not response.patch")]
+    TypeWithoutPatch,
+    #[error("validating webhook may not return response.patch")]
+    ValidatingWithPatch,
+    #[error("validating webhook may not return response.patchType")]
+    ValidatingWithPatchType,
+    #[error("unsupported patch type {0:?}")]
+    PatchType(String),
+    #[error("received undecodable patch in webhook response: {0}")]
+    PatchEncoding(#[from] base64::DecodeError),
+    #[error("received undecodable patch in webhook response: {0}")]
+    PatchSyntax(#[from] serde_json::Error),
+}
+
 /// Parses and validates the response to the request with this `uid`.
-pub fn parse_response(review: &Value, uid: &str, version: &str, is_mutating: bool) -> Result<Response, String> {
-    let response =
-        review.get("response").filter(|response| response.is_object()).ok_or("webhook response was absent")?;
+pub fn parse_response(review: &Value, uid: &str, version: &str, is_mutating: bool) -> Result<Response, ResponseError> {
+    let response = review.get("response").filter(|response| response.is_object()).ok_or(ResponseError::Absent)?;
     let (patch, kind) = (response.text("/patch"), response["patchType"].as_str());
     if version == "v1" {
         let given = response.text("/uid");
         if given != uid {
-            return Err(format!("expected response.uid={uid:?}, got {given:?}"));
+            return Err(ResponseError::Uid { expected: uid.to_owned(), found: given.to_owned() });
         }
         if review["apiVersion"] != "admission.k8s.io/v1" || review["kind"] != "AdmissionReview" {
             let (version, kind) = (review.text("/apiVersion"), review.text("/kind"));
-            let got = format!("{version}, Kind={kind}");
-            return Err(format!("expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {got}"));
+            return Err(ResponseError::Kind { version: version.to_owned(), kind: kind.to_owned() });
         }
-        let wrong = match (is_mutating, patch.is_empty(), kind) {
-            (true, false, None) => "webhook returned response.patch but not response.patchType",
-            (true, true, Some(_)) => "webhook returned response.patchType but not response.patch",
-            (false, false, _) => "validating webhook may not return response.patch",
-            (false, _, Some(_)) => "validating webhook may not return response.patchType",
-            _ => "",
-        };
-        if !wrong.is_empty() {
-            return Err(wrong.to_owned());
+        match (is_mutating, patch.is_empty(), kind) {
+            (true, false, None) => return Err(ResponseError::PatchWithoutType),
+            (true, true, Some(_)) => return Err(ResponseError::TypeWithoutPatch),
+            (false, false, _) => return Err(ResponseError::ValidatingWithPatch),
+            (false, _, Some(_)) => return Err(ResponseError::ValidatingWithPatchType),
+            _ => {}
         }
     }
     if let Some(kind) = kind.filter(|kind| *kind != "JSONPatch") {
-        return Err(format!("unsupported patch type {kind:?}"));
+        return Err(ResponseError::PatchType(kind.to_owned()));
     }
-    let undecodable = |error: String| format!("received undecodable patch in webhook response: {error}");
     let patch: Option<Value> = match patch {
         _ if !is_mutating => None,
         "" => None,
         text => {
-            let bytes = BASE64_STANDARD.decode(text).map_err(|error| undecodable(error.to_string()))?;
-            Some(serde_json::from_slice(&bytes).map_err(|error| undecodable(error.to_string()))?)
+            let bytes = BASE64_STANDARD.decode(text)?;
+            Some(serde_json::from_slice(&bytes)?)
         }
     };
     let texts = |value: &Value| value.as_str().map(str::to_owned);

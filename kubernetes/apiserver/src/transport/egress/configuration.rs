@@ -8,7 +8,7 @@ use std::{
 use http::Uri;
 use serde::Deserialize;
 
-use super::{Egress, Proxy, Tunnel};
+use super::{Egress, Proxy, Tunnel, error::ConfigError};
 use crate::{
     config_file::{parse, read},
     transport::{
@@ -85,25 +85,30 @@ struct Tls {
 
 impl Egress {
     pub fn read(path: &Path) -> Result<Egress, String> {
-        Egress::parse(&read(path)?).map_err(|why| format!("{}: {why}", path.display()))
+        Egress::load(path).map_err(|error| error.to_string())
     }
 
-    fn parse(text: &[u8]) -> Result<Egress, String> {
+    fn load(path: &Path) -> Result<Egress, ConfigError> {
+        Egress::parse(&read(path)?)
+            .map_err(|error| ConfigError::InFile { path: path.to_owned(), source: Box::new(error) })
+    }
+
+    fn parse(text: &[u8]) -> Result<Egress, ConfigError> {
         let all: Configuration = parse(text, "EgressSelectorConfiguration", &VERSIONS)?;
         let (mut egress, mut seen) = (Egress::default(), Vec::new());
         for Selection { name, connection } in all.egress_selections {
             let name = name.to_lowercase();
-            let failed = |why: &str| format!("egress selection {name:?}: {why}");
+            let failed = |error| ConfigError::InSelection { name: name.clone(), source: Box::new(error) };
             if seen.contains(&name) {
-                return Err(failed("Duplicate value"));
+                return Err(failed(ConfigError::Duplicate));
             }
-            let proxy = connection.proxy().map_err(|why| failed(&why))?.map(Arc::new);
+            let proxy = connection.proxy().map_err(failed)?.map(Arc::new);
             match name.as_str() {
                 "cluster" => egress.cluster = proxy,
                 "controlplane" => egress.control_plane = proxy,
                 "etcd" if proxy.is_none() => {}
-                "etcd" => return Err(failed("the store can only be reached directly")),
-                _ => return Err(failed(r#"supported values: "cluster", "controlplane", "etcd""#)),
+                "etcd" => return Err(failed(ConfigError::ProxyForStore)),
+                _ => return Err(failed(ConfigError::UnknownName)),
             }
             seen.push(name);
         }
@@ -112,25 +117,25 @@ impl Egress {
 }
 
 impl Connection {
-    fn proxy(self) -> Result<Option<Proxy>, String> {
+    fn proxy(self) -> Result<Option<Proxy>, ConfigError> {
         let Transport { tcp, uds } = self.transport.unwrap_or_default();
         match (self.proxy_protocol, tcp, uds) {
             (Protocol::Direct, None, None) => Ok(None),
-            (Protocol::Direct, ..) => Err("transport must be absent for direct connect".to_owned()),
+            (Protocol::Direct, ..) => Err(ConfigError::DirectWithTransport),
             (Protocol::Grpc, _, Some(uds)) => Ok(Some(Proxy::Grpc(uds.uds_name))),
-            (Protocol::Grpc, ..) => Err("UDS must be set with GRPC".to_owned()),
+            (Protocol::Grpc, ..) => Err(ConfigError::GrpcWithoutUds),
             (Protocol::HttpConnect, Some(tcp), None) => Ok(Some(Proxy::HttpConnect(tcp.tunnel()?))),
             (Protocol::HttpConnect, None, Some(uds)) => {
                 Ok(Some(Proxy::HttpConnect(Tunnel::Socket(grpc_socket::address(&uds.uds_name)))))
             }
-            (Protocol::HttpConnect, ..) => Err("one of TCP or UDS must be set".to_owned()),
+            (Protocol::HttpConnect, ..) => Err(ConfigError::TransportCount),
         }
     }
 }
 
 impl Tcp {
-    fn tunnel(self) -> Result<Tunnel, String> {
-        let url: Uri = self.url.parse().map_err(|error| format!("invalid proxy server url {:?}: {error}", self.url))?;
+    fn tunnel(self) -> Result<Tunnel, ConfigError> {
+        let url: Uri = self.url.parse().map_err(|source| ConfigError::Url { url: self.url.clone(), source })?;
         let tls = match (url.scheme_str(), self.tls_config) {
             (Some("http"), None) => None,
             (Some("https"), Some(tls)) => {
@@ -140,7 +145,7 @@ impl Tcp {
                     client_config(authorities.as_deref().map_or(Trust::System, Trust::CaBundle), Some(&identity))?;
                 Some((Arc::new(config), tls.tls_server_name.unwrap_or_else(|| host_and_port(&url).0.to_owned())))
             }
-            _ => return Err("url must be one of https:// with a tlsConfig, or one of http:// without".to_owned()),
+            _ => return Err(ConfigError::SchemeAndTls),
         };
         Ok(Tunnel::Tcp { url, tls, authorization: None })
     }
@@ -165,7 +170,7 @@ mod tests {
                 "apiVersion: {}\nkind: EgressSelectorConfiguration\negressSelections: [{selections}]",
                 VERSIONS[0]
             );
-            let message = Egress::parse(text.as_bytes()).err().unwrap();
+            let message = Egress::parse(text.as_bytes()).err().unwrap().to_string();
             assert!(message.contains(fault), "{message}");
         }
     }

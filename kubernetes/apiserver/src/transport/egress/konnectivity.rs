@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tonic::Streaming;
 use tonic_prost::ProstCodec;
 
+use super::error::DialError;
 use crate::transport::{dial::Connection, grpc_socket::Socket};
 
 const BUFFER_BYTES: usize = 32 << 10;
@@ -70,19 +71,19 @@ struct CloseRequest {
 }
 
 /// Dials `address`, a `host:port`. Each tunnel has its own gRPC connection, so a slow reader blocks no other.
-pub async fn open(socket: &str, address: String) -> Result<Connection, String> {
+pub async fn open(socket: &str, address: String) -> Result<Connection, DialError> {
     let (mut sender, packets) = mpsc::channel(1);
     let dial = DialRequest { protocol: "tcp".to_owned(), address, random: rand::random_range(1..i64::MAX) };
     let first = Packet { kind: DIAL_REQUEST, dial: Some(dial), ..Packet::default() };
-    sender.feed(first).await.map_err(|error| error.to_string())?;
-    let failed = |status: tonic::Status| format!("its proxy: {}", status.message());
+    sender.feed(first).await?;
+    let failed = |status: tonic::Status| DialError::Status(Box::new(status));
     let (mut client, path) = (Socket::new(socket).client().await?, PathAndQuery::from_static("/ProxyService/Proxy"));
     let call = client.streaming(tonic::Request::new(packets), path, ProstCodec::<Packet, Packet>::default());
     let mut responses = call.await.map_err(failed)?.into_inner();
     let dial_response = responses.message().await.map_err(failed)?.and_then(|packet| packet.dial_response);
-    let dial_response = dial_response.ok_or("dial closed")?;
+    let dial_response = dial_response.ok_or(DialError::Closed)?;
     if !dial_response.error.is_empty() {
-        return Err(dial_response.error);
+        return Err(DialError::Refused(dial_response.error));
     }
     let (local, tunneled) = tokio::io::duplex(BUFFER_BYTES);
     tokio::spawn(relay(tunneled, dial_response.connection, sender, responses));

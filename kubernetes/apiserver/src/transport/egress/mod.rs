@@ -2,6 +2,7 @@
 //! the destination's network.
 
 mod configuration;
+mod error;
 mod konnectivity;
 mod tunnel;
 

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 
-use super::direct;
+use super::{direct, error::ConfigError};
 use crate::transport::dial::{Connection, Trust, client_config, host_and_port};
 
 pub enum Tunnel {
@@ -28,7 +28,7 @@ pub enum Tunnel {
 
 impl Tunnel {
     /// Returns the proxy that `HTTPS_PROXY` and `NO_PROXY` select. As in Go, loopback addresses are never proxied.
-    pub fn of_environment(target: &Uri) -> Result<Option<Tunnel>, String> {
+    pub fn of_environment(target: &Uri) -> Result<Option<Tunnel>, ConfigError> {
         static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
         let (host, _) = host_and_port(target);
         let is_loopback = host == "localhost" || host.parse().is_ok_and(|it: std::net::IpAddr| it.is_loopback());
@@ -40,7 +40,7 @@ impl Tunnel {
         let tls = match url.scheme_str() {
             Some("http") => None,
             Some("https") => Some((Arc::new(client_config(Trust::System, None)?), host_and_port(&url).0.to_owned())),
-            _ => return Err(format!("the proxy {url} is neither one of http:// nor of https://")),
+            _ => return Err(ConfigError::ProxyScheme(url)),
         };
         Ok(Some(Tunnel::Tcp { url, tls, authorization: found.basic_auth().cloned() }))
     }

@@ -1,0 +1,56 @@
+//! The errors of the egress selector.
+
+use std::path::PathBuf;
+
+use http::{Uri, uri::InvalidUri};
+
+use crate::{
+    config_file::FileError,
+    transport::{dial::TlsError, grpc_socket::CallError},
+};
+
+/// Why an `EgressSelectorConfiguration` or a proxy from the environment is unusable.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("{}: {source}", path.display())]
+    InFile { path: PathBuf, source: Box<ConfigError> },
+    #[error("egress selection {name:?}: {source}")]
+    InSelection { name: String, source: Box<ConfigError> },
+    #[error("Duplicate value")]
+    Duplicate,
+    #[error(r#"supported values: "cluster", "controlplane", "etcd""#)]
+    UnknownName,
+    #[error("the store can only be reached directly")]
+    ProxyForStore,
+    #[error("transport must be absent for direct connect")]
+    DirectWithTransport,
+    #[error("UDS must be set with GRPC")]
+    GrpcWithoutUds,
+    #[error("one of TCP or UDS must be set")]
+    TransportCount,
+    #[error("invalid proxy server url {url:?}: {source}")]
+    Url { url: String, source: InvalidUri },
+    #[error("url must be one of https:// with a tlsConfig, or one of http:// without")]
+    SchemeAndTls,
+    #[error("the proxy {0} is neither one of http:// nor of https://")]
+    ProxyScheme(Uri),
+}
+
+/// Why a konnectivity tunnel cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum DialError {
+    #[error(transparent)]
+    Connect(#[from] CallError),
+    #[error(transparent)]
+    Send(#[from] futures::channel::mpsc::SendError),
+    #[error("its proxy: {}", .0.message())]
+    Status(Box<tonic::Status>),
+    #[error("dial closed")]
+    Closed,
+    #[error("{0}")]
+    Refused(String),
+}
