@@ -14,7 +14,7 @@ impl Origins {
             if !(pattern.contains('^') || pattern.contains("//")) || !pattern.contains(['$', ':']) {
                 return Err(format!("{pattern:?} does not pin to start/end of host in the origin header"));
             }
-            schema::pattern::compile(pattern)
+            schema::pattern::parse(pattern).map_err(|error| error.to_string())
         });
         compiled.collect::<Result<_, _>>().map(Origins)
     }

@@ -73,7 +73,9 @@ pub fn dedup_owners(object: &mut Object, notes: &RequestState, when: &str) {
 
 /// Restores `managedFields` to `before` if admission has made them invalid.
 pub fn restore_invalid_managed_fields(object: &mut Object, before: Value, notes: &RequestState) {
-    let Some(why) = object.pointer("/metadata/managedFields").and_then(schema::apply::fault) else { return };
+    let Some(why) = object.pointer("/metadata/managedFields").and_then(schema::apply::managed_fields_error) else {
+        return;
+    };
     if before.is_null() {
         remove(object, "metadata.managedFields")
     } else {

@@ -176,8 +176,8 @@ impl WriteContext<'_> {
         if self.resource.custom.is_some() && attributes.object["kind"] == *self.resource.kind {
             // A webhook may have added fields that the CRD's schema does not have.
             schema::custom::prune(&mut attributes.object, &self.resource.schema);
-            schema::custom::coerce_embedded(&mut attributes.object, &self.resource.schema)
-                .map_err(|why| Status::internal(&why))?;
+            schema::custom::coerce_embedded_metadata(&mut attributes.object, &self.resource.schema)
+                .map_err(|error| Status::internal(&error.to_string()))?;
         }
         Ok(attributes.object)
     }

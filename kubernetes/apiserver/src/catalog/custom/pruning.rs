@@ -10,10 +10,10 @@ use crate::catalog::{Resource, api_version};
 /// Coerces the metadata to `ObjectMeta` and prunes unknown fields. Returns a warning for each dropped field. An error
 /// is returned to the client as a 400.
 pub fn fit(object: &mut Object, resource: &Resource) -> Result<Vec<String>, String> {
-    let mut warnings = custom::coerce(object)?;
+    let mut warnings = custom::coerce_metadata(object).map_err(|error| error.to_string())?;
     let unknown = custom::prune(object, &resource.schema);
     warnings.extend(unknown.iter().map(|path| format!("unknown field \"{path}\"")));
-    warnings.extend(custom::coerce_embedded(object, &resource.schema)?);
+    warnings.extend(custom::coerce_embedded_metadata(object, &resource.schema).map_err(|error| error.to_string())?);
     Ok(warnings)
 }
 
@@ -25,7 +25,7 @@ impl Resource {
         } else {
             custom::default(object, &self.schema);
             // Defaults may have added embedded metadata. The client's own metadata was validated earlier.
-            drop(custom::coerce_embedded(object, &self.schema));
+            drop(custom::coerce_embedded_metadata(object, &self.schema));
         }
     }
 }

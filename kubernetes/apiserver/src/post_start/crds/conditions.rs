@@ -7,11 +7,11 @@ use crate::api::set_condition;
 
 /// Sets the API approval condition for protected groups, and the `NonStructuralSchema` condition.
 pub fn update(definition: &Object, status: &mut Value) {
-    if let Some((reason, message)) = validate::approval_of(definition) {
+    if let Some((reason, message)) = validate::api_approval_condition(definition) {
         let value = if reason == "ApprovedAnnotation" { "True" } else { "False" };
         set_condition(status, "KubernetesAPIApprovalPolicyConformant", value, reason, &message);
     }
-    match validate::violations_of_structure(definition) {
+    match validate::non_structural_message(definition) {
         Some(message) => set_condition(status, "NonStructuralSchema", "True", "Violations", &message),
         None => {
             if let Some(Value::Array(conditions)) = status.get_mut("conditions") {

@@ -33,7 +33,7 @@ pub fn compile_errors(resource: &ResourceInfo, new: &Object, old: Option<&Object
         }
         find(new, steps, String::new(), &mut |path, text| {
             if !before.contains(text) {
-                errors.extend(cel_rules::selector_fault(text, path));
+                errors.extend(cel_rules::validate_device_selector(text, path));
             }
         });
     }

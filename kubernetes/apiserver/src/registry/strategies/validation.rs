@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use schema::{
     Object, ObjectExt, ResourceInfo,
-    validate::{Change, Rules, blocks_expressions, finalizer_warnings, schema_place},
+    validate::{Change, Rules, blocks_expressions, finalizer_warnings, schema_field_path},
 };
 
 use super::{
@@ -48,7 +48,7 @@ fn check(call: &WriteContext<'_>, new: &Object, old: Option<&Object>) -> Result<
     let (info, [new, old]) = in_validation_version(info, [Some(new), old]);
     let Some(new) = new else { return Ok(()) };
     let change = Change { resource: info, subresource, new: &new, old: old.as_deref() };
-    let mut faults = as_sent(call, &change, change.faults());
+    let mut faults = as_sent(call, &change, change.validate());
     if faults.is_empty() && resource.is("apiextensions.k8s.io", "customresourcedefinitions") && subresource.is_empty() {
         faults = rule_compile_errors(change.new, change.old);
     }
@@ -110,7 +110,7 @@ fn as_sent(call: &WriteContext<'_>, change: &Change<'_>, faults: Vec<schema::Cau
     let Ok(body) = serde_json::from_slice(&call.notes.body.lock()) else { return faults };
     let mut new = change.new.clone();
     sent::restore(&body, &mut new, &change.resource.schema, |_| true);
-    let shown = Change { new: &new, ..*change }.faults();
+    let shown = Change { new: &new, ..*change }.validate();
     let is_same = |(a, b): (&schema::Cause, &schema::Cause)| a.field == b.field && a.reason == b.reason;
     if shown.len() == faults.len() && shown.iter().zip(&faults).all(is_same) { shown } else { faults }
 }
@@ -135,15 +135,15 @@ fn judge(
     new: &Object,
     old: Option<&Object>,
 ) -> Result<(), Status> {
-    let mut faults = custom.checks.faults(new, old, subresource);
+    let mut faults = custom.checks.validate(new, old, subresource);
     let mut warnings = finalizer_warnings(new, old);
     if let Some(rules) = &custom.rules {
         match blocks_expressions(&faults) {
             Some(cause) => faults.push(cause),
             None => {
-                let judgement = rules.judge(custom.checks.rules(), new, old);
-                faults.extend(judgement.faults);
-                warnings.extend(judgement.warnings);
+                let result = rules.validate(custom.checks.rules(), new, old);
+                faults.extend(result.faults);
+                warnings.extend(result.warnings);
             }
         }
     }
@@ -174,8 +174,8 @@ fn rule_compile_errors(new: &Object, old: Option<&Object>) -> Vec<schema::Cause>
         if before.is_some_and(|before| before["schema"] == version["schema"]) {
             continue;
         }
-        let Some(path) = schema_place(new, at) else { continue };
-        faults.extend(cel_rules::rule_faults(&Rules::new(&version["schema"]["openAPIV3Schema"]), &path));
+        let Some(path) = schema_field_path(new, at) else { continue };
+        faults.extend(cel_rules::validate_rules(&Rules::new(&version["schema"]["openAPIV3Schema"]), &path));
     }
     faults
 }
