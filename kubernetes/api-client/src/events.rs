@@ -2,7 +2,10 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -43,6 +46,7 @@ pub struct EventRecorder {
     component: Arc<str>,
     host: Arc<str>,
     sender: mpsc::Sender<Event>,
+    dropped: Arc<AtomicU64>,
 }
 
 struct Event {
@@ -67,7 +71,7 @@ impl EventRecorder {
             buckets: HashMap::new(),
         };
         tokio::spawn(writer.run(receiver));
-        Self { component: component.into(), host: host.into(), sender }
+        Self { component: component.into(), host: host.into(), sender, dropped: Arc::default() }
     }
 
     /// `object` needs its kind and apiVersion.
@@ -101,7 +105,11 @@ impl EventRecorder {
         debug!(component = %self.component, host = %self.host, object = %about.name, reason, message, "event");
         let event = Event { about, kind, reason: reason.to_owned(), message, at: OffsetDateTime::now_utc() };
         if self.sender.try_send(event).is_err() {
-            warn!(reason, "event dropped: the queue is full");
+            // A burst drops thousands, so only every power of two is logged.
+            let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
+            if dropped.is_power_of_two() {
+                warn!(reason, dropped, "events dropped: the queue is full");
+            }
         }
     }
 }
