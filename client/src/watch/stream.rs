@@ -1,8 +1,8 @@
 //! Streams that watchers share.
 //!
-//! All watchers of a client are on one stream, as long as it holds. Each has a bounded queue. One whose queue is full is
-//! taken off the stream, so that it holds up no other; when it has emptied the queue it comes back, and goes on from the
-//! revision it has reached.
+//! Watchers join the client's newest stream, unless it has an unanswered progress request. Each has a bounded queue.
+//! One whose queue is full is taken off the stream, so that it holds up no other; when it has emptied the queue it
+//! comes back, and goes on from the revision it has reached.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -62,6 +62,8 @@ struct Watchers {
     /// Those that the server has not answered yet, in the order of their requests.
     pending: VecDeque<i64>,
     next_id: i64,
+    /// Progress requests without a response so far. A server need not answer them all.
+    progress_requests: u64,
 }
 
 /// A watcher's place on a stream. Dropping it takes the watcher off.
@@ -97,7 +99,8 @@ impl Stream {
     /// A stream with its first watcher.
     fn open(route: &Route, token: Token, create: WatchCreateRequest, is_alone: bool) -> (Arc<Stream>, Subscription) {
         let (requests, to_send) = mpsc::unbounded_channel();
-        let watchers = Watchers { requests, queues: HashMap::new(), pending: VecDeque::new(), next_id: 1 };
+        let watchers =
+            Watchers { requests, queues: HashMap::new(), pending: VecDeque::new(), next_id: 1, progress_requests: 0 };
         let stream = Arc::new(Stream {
             target: route.target(),
             token,
@@ -112,10 +115,11 @@ impl Stream {
         (stream, subscription)
     }
 
-    /// None: it is closed.
+    /// None: it is closed, or a progress notification may be on its way. etcd sends that notification behind queued events,
+    /// so it can arrive after the new watcher's creation, and would claim that the watcher has all events of its history.
     fn join(self: &Arc<Stream>, create: &WatchCreateRequest) -> Option<Subscription> {
         let mut watchers = self.watchers.lock();
-        let watchers = watchers.as_mut()?;
+        let watchers = watchers.as_mut().filter(|watchers| watchers.progress_requests == 0)?;
         let id = watchers.next_id;
         watchers.next_id += 1;
         let (queue, responses) = mpsc::channel(QUEUE);
@@ -168,6 +172,7 @@ impl Stream {
                 response.watch_id = first.unwrap_or(ALL);
             }
         } else if response.watch_id == ALL {
+            watchers.progress_requests = watchers.progress_requests.saturating_sub(1);
             // To one that is not created yet it says nothing: what it asked for is still to come.
             let is_created = |id: &i64| !watchers.pending.contains(id);
             let ids: Vec<i64> = watchers.queues.keys().copied().filter(is_created).collect();
@@ -202,7 +207,8 @@ impl Watchers {
 impl Subscription {
     /// Asks the server to say how far it is.
     pub fn request_progress(&self) {
-        if let Some(watchers) = self.stream.watchers.lock().as_ref() {
+        if let Some(watchers) = self.stream.watchers.lock().as_mut() {
+            watchers.progress_requests += 1;
             // Fails when the stream has ended, which the watcher finds out by itself.
             let _ = watchers.requests.send(message(RequestUnion::ProgressRequest(WatchProgressRequest {})));
         }
@@ -256,4 +262,40 @@ fn broken(status: Status, route: &Route, token: &Token) -> Broken {
     let error = Error::from(status);
     let is_stale = route.is_stale(token, &error);
     if for_good && !is_stale { Broken::ForGood(error) } else { Broken::Resumable(error) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::Client;
+
+    /// The test never yields after the first join, so no stream tries to connect.
+    #[tokio::test]
+    async fn a_watcher_does_not_get_progress_that_was_requested_before_it_joined() {
+        let client = Client::connect(["http://127.0.0.1:1"]).unwrap();
+        let token = client.route().token(Instant::now() + Duration::from_secs(1)).await.unwrap();
+        let join = || {
+            let create = WatchCreateRequest { start_revision: 5, ..WatchCreateRequest::default() };
+            let mut joined = client.watches().join(client.route(), token.clone(), create, false);
+            joined.stream.dispatch(WatchResponse { watch_id: joined.id, created: true, ..WatchResponse::default() });
+            assert!(joined.responses.try_recv().unwrap().created);
+            joined
+        };
+        let progress = WatchResponse { watch_id: ALL, ..WatchResponse::default() };
+
+        let mut first = join();
+        first.request_progress();
+        let mut second = join();
+        first.stream.dispatch(progress.clone());
+        assert!(first.responses.try_recv().is_ok());
+        assert!(second.responses.try_recv().is_err());
+
+        second.request_progress();
+        second.stream.dispatch(progress);
+        assert!(Arc::ptr_eq(&join().stream, &second.stream), "an answered request does not split the stream");
+    }
 }

@@ -81,7 +81,15 @@ impl WatchReader {
                     }
                 }
                 Source::Store(watcher) => {
-                    let response = watcher.next().await?;
+                    let response = tokio::select! {
+                        biased;
+                        response = watcher.next() => response?,
+                        // The store ignores a progress request while the watch reads history, so it is repeated.
+                        Ok(()) = self.reached.changed() => {
+                            self.hub.progress.request(watcher);
+                            continue;
+                        }
+                    };
                     let events: Vec<Arc<Event>> =
                         response.events.into_iter().map(|event| Arc::new(Event::from(event))).collect();
                     let upto = match events.last() {
