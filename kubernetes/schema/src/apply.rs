@@ -24,8 +24,8 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
 
+use crate::go_format::go_json;
 use crate::types::TypeRef;
-use crate::validate::go_json;
 use crate::{Object, ObjectExt};
 use compare::{Comparison, compare};
 pub use conflict::Conflict;

@@ -17,12 +17,15 @@
 //! time takes it as an argument.
 
 pub mod apply;
+mod cause;
 pub mod codec;
 pub mod continuation;
 mod convert;
 pub mod cron;
 pub mod custom;
 pub mod defaults;
+mod formats;
+mod go_format;
 mod object;
 pub mod openapi;
 pub mod patch;
@@ -39,6 +42,7 @@ pub mod types;
 pub mod url;
 pub mod validate;
 
+pub use cause::Cause;
 pub use codec::{DecodeError, Decoded, Encoding, Strictness, decode, encode_json, encode_protobuf};
 pub use convert::convert;
 pub use object::{Object, ObjectExt};
@@ -49,4 +53,3 @@ pub use resources::{
 pub use selector::{FieldSelector, LabelSelector, SelectorError};
 pub use taints::{Taint, Toleration};
 pub use types::{Field, List, ListKind, Map, Shape, Type, TypeRef, builtin, types};
-pub use validate::Cause;

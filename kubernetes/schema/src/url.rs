@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use crate::validate::quote;
+use crate::go_format::quote;
 
 /// Why a URL is invalid. The messages are those of Go's `net/url`.
 #[derive(Debug, PartialEq, thiserror::Error)]

@@ -9,7 +9,6 @@ mod at;
 mod authorization;
 mod autoscaling;
 mod batch;
-mod cause;
 mod certificates;
 mod config;
 mod coordination;
@@ -21,7 +20,6 @@ mod disruption_budget;
 mod event;
 mod flow_control;
 pub mod formats;
-mod go_format;
 mod internal;
 mod ip;
 mod meta;
@@ -44,16 +42,16 @@ mod warnings;
 mod workloads;
 
 use at::{At, Report};
-pub use cause::Cause;
 pub use crd::{api_approval_condition, non_structural_message, schema_field_path};
 #[allow(deprecated)]
 pub use crd::{approval_of, schema_place, violations_of_structure};
 #[allow(deprecated)]
 pub use custom::loose_duration;
 pub use custom::{CustomType, Rule, Rules, TextFormat, blocks_expressions, finalizer_warnings, parse_duration_format};
-pub use go_format::{go_json, go_text, quote};
 pub use ip::{parse as parse_ip, parse_cidr};
 
+pub use crate::cause::Cause;
+pub use crate::go_format::{go_json, go_text, quote};
 use crate::{Object, ResourceInfo};
 
 /// An object that is about to be stored, after defaulting and with all server-generated metadata.

@@ -4,7 +4,7 @@ use super::managers::ManagerId;
 use super::set::{self, Set};
 use super::topology::display_element;
 use crate::Cause;
-use crate::validate::quote;
+use crate::go_format::quote;
 
 /// A field that another manager owns.
 #[derive(Clone, Debug, PartialEq, Eq)]

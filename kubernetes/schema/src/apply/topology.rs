@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
+use crate::go_format::{go_json, quote};
 use crate::types::{Field, List, ListKind, Map as MapShape, Shape, Type, TypeRef};
-use crate::validate::{go_json, quote};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Topology<'a> {

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::topology::{display_element, path_element};
 use super::{ApplyError, Write};
+use crate::go_format::go_text;
 use crate::types::{List, ListKind, Shape, Type};
-use crate::validate::go_text;
 use crate::{Object, ObjectExt};
 
 /// Rejects unknown fields, wrong types and duplicate list keys.

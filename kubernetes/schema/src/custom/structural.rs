@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::codec::{DecodeError, Encoding, Strictness, decode};
+use crate::go_format::go_json;
 use crate::types::{Field, Shape, Type, builtin};
-use crate::validate::go_json;
 
 /// Why an embedded resource is invalid.
 #[derive(Debug, PartialEq, thiserror::Error)]

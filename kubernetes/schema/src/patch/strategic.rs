@@ -16,8 +16,8 @@ use serde_json::{Map, Value};
 
 use super::{PatchError, go_kind};
 use crate::Object;
+use crate::go_format::go_text;
 use crate::types::{Field, Type};
-use crate::validate::go_text;
 
 pub(super) const DIRECTIVE: &str = "$patch";
 pub(super) const RETAIN_KEYS: &str = "$retainKeys";

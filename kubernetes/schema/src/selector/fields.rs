@@ -8,8 +8,8 @@ use std::fmt;
 use serde_json::Value;
 
 use super::SelectorError;
+use crate::go_format::quote;
 use crate::types::{Shape, TypeRef};
-use crate::validate::quote;
 use crate::{Object, ObjectExt, ResourceInfo};
 
 /// One field and the value that it must, or must not, have.

@@ -7,7 +7,8 @@ use std::fmt;
 use serde_json::{Map, Value};
 
 use super::SelectorError;
-use crate::validate::{formats, quote};
+use crate::formats;
+use crate::go_format::quote;
 use crate::{Object, ObjectExt};
 
 /// How a label's value is compared.

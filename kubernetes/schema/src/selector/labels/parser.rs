@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 
 use super::{LabelSelector, Operator, Requirement, SelectorError};
-use crate::validate::{formats, quote};
+use crate::formats;
+use crate::go_format::quote;
 
 pub(super) fn parse(text: &str) -> Result<LabelSelector, SelectorError> {
     Parser { tokens: Lexer { text: text.as_bytes(), at: 0 }.all(), at: 0 }.selector()
