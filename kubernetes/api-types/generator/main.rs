@@ -25,7 +25,10 @@ fn main() {
         }
     }
     let modules = generator.modules.iter().map(|(module, code)| {
-        format!("/// Generated from the tables of `schema`.\npub mod {module} {{\nuse crate::generated::*;\n{code}}}\n")
+        format!(
+            "/// Generated from the tables of `schema`.\n\
+             pub mod {module} {{\nuse crate::object::generated::*;\n{code}}}\n"
+        )
     });
     let directory = env::var_os("OUT_DIR").expect("cargo sets OUT_DIR");
     fs::write(Path::new(&directory).join("types.rs"), modules.collect::<String>()).expect("OUT_DIR is writable");

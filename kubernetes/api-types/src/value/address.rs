@@ -7,7 +7,7 @@ use schema::validate::{parse_cidr, parse_ip};
 
 use crate::{
     DecodeError, Json, Str,
-    json::{Reader, Writer},
+    value::json::{Reader, Writer},
 };
 
 macro_rules! address {

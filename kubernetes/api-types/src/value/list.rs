@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     DecodeError, Json,
-    json::{Reader, Writer},
+    value::json::{Reader, Writer},
 };
 
 /// A `Vec` that objects may share. Mutable access copies it first if it is shared.

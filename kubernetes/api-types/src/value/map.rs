@@ -6,7 +6,7 @@ use schema::LabelSelector;
 
 use crate::{
     DecodeError, Json, List, Quantity, Str,
-    json::{Reader, Writer},
+    value::json::{Reader, Writer},
 };
 
 /// A map that is sorted by key, and that objects may share. A change copies it first if it is shared.

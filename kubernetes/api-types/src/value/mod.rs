@@ -1,6 +1,8 @@
-//! The types that fields are made of.
+//! The types that fields are made of, and the JSON codec. Each type implements the codec's trait, and the codec
+//! keeps unknown fields in these types.
 
 mod address;
+pub(crate) mod json;
 mod list;
 mod map;
 mod opaque;

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::{
     DecodeError, Json, Str,
-    json::{self, Reader, Writer},
+    value::json::{self, Reader, Writer},
 };
 
 /// Bytes, which are base64 in JSON. `Debug` does not show them.

@@ -6,7 +6,7 @@ use schema::QuantityError;
 
 use crate::{
     DecodeError, Json, Str,
-    json::{Reader, Writer},
+    value::json::{Reader, Writer},
 };
 
 /// A quantity with its original text. It dereferences to [`schema::Quantity`], which has the arithmetic.

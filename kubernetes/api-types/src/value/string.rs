@@ -6,7 +6,7 @@ use arcstr::ArcStr;
 
 use crate::{
     DecodeError, Json,
-    json::{Reader, Writer},
+    value::json::{Reader, Writer},
 };
 
 /// An immutable, reference-counted string of one pointer's size.

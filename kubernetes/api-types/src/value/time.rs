@@ -6,7 +6,7 @@ use time::OffsetDateTime;
 
 use crate::{
     DecodeError, Json,
-    json::{Reader, Writer},
+    value::json::{Reader, Writer},
 };
 
 /// Upstream and older versions store times whose year has no four-digit form. Such a time becomes the nearest valid

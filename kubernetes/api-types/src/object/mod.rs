@@ -1,4 +1,6 @@
-//! What all kinds have in common: metadata and conditions.
+//! The kinds, and the traits for what they have in common: metadata and conditions.
+
+pub(crate) mod generated;
 
 use std::{any::Any, fmt::Debug};
 

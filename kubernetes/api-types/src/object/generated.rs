@@ -5,7 +5,7 @@ use std::fmt;
 use crate::{
     ApiObject, BuiltIn, Bytes, Cidr, DecodeError, IntOrString, Ip, Json, List, Map, MicroTime, Quantity, RawJson,
     Shared, Str, Time,
-    json::{self, Reader, Struct, Writer},
+    value::json::{self, Reader, Struct, Writer},
 };
 use types::*;
 
