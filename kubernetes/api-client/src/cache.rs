@@ -11,8 +11,11 @@ use tokio::sync::mpsc;
 
 use crate::{
     Client, Error, Key, Resource, Selection,
-    client::{parse, with_type_meta},
-    reflector::{ReflectorHandle, Store},
+    client::{
+        reflector::{ReflectorHandle, Store},
+        with_type_meta,
+    },
+    transport::parse,
 };
 
 /// An object before and after. Both are there for an update.

@@ -1,6 +1,6 @@
 //! Connections to an API server: TCP, an optional proxy, TLS, and the detection of dead connections.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, HeaderValue, Request, Uri};
@@ -22,7 +22,7 @@ use tokio::net::TcpStream;
 use tower::{ServiceExt, util::BoxCloneSyncService};
 
 use crate::{
-    Body, BoxError, Client, Error, Service, Token, Trust,
+    Body, BoxError, Error, Service, Token, Trust,
     tls::{self, TlsError},
 };
 
@@ -38,7 +38,7 @@ type Dialer = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, Box
 
 /// Why a [`ClientConfig`] is unusable.
 #[derive(Debug, thiserror::Error)]
-enum ConnectError {
+pub(crate) enum ConnectError {
     #[error("server {0:?} is not a URL like https://HOST:PORT")]
     ServerUrl(String),
     #[error("a user name in the server's URL is not supported; use username and password")]
@@ -76,19 +76,12 @@ pub struct ClientConfig {
 }
 
 impl ClientConfig {
-    /// Checks the settings. The first request opens the first connection.
-    pub fn connect(self) -> Result<Client, Error> {
-        let server = server_url(&self.server)?;
-        let service = self.service()?;
-        Ok(Client::remote(service, Arc::new(Self { server, ..self })))
-    }
-
     pub(crate) fn without_credentials(&self) -> Self {
         let trust = Trust { authorities: self.trust.authorities.clone(), identity: None };
         Self { trust, token: None, headers: HeaderMap::new(), ..self.clone() }
     }
 
-    fn service(&self) -> Result<Service, ConnectError> {
+    pub(crate) fn service(&self) -> Result<Service, ConnectError> {
         let mut builder = HttpsConnectorBuilder::new()
             .with_tls_config(tls::config(&self.trust, self.insecure_skip_tls_verify)?)
             .https_or_http();
@@ -185,7 +178,7 @@ pub(crate) fn basic_auth(user: &str, password: &str) -> HeaderValue {
 }
 
 /// The URL to which request paths are appended: without query, fragment and trailing slash.
-fn server_url(server: &str) -> Result<String, ConnectError> {
+pub(crate) fn server_url(server: &str) -> Result<String, ConnectError> {
     let invalid = || ConnectError::ServerUrl(server.to_owned());
     let url: Uri = server.parse().map_err(|_| invalid())?;
     let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {

@@ -5,7 +5,7 @@ use jiter::{Jiter, JiterError, Peek};
 
 use crate::{
     Error,
-    client::{parse, transport},
+    transport::{parse, transport},
 };
 
 pub struct Page<'a> {

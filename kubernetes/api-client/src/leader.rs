@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::{BoxError, Client, Error, EventRecorder, Kind, Service, client::transport};
+use crate::{BoxError, Client, Error, EventRecorder, Kind, Service, transport::transport};
 
 /// Waits between attempts to acquire a lease are up to this much longer than the retry period.
 const JITTER: f64 = 1.2;

@@ -6,8 +6,8 @@
 //! | a cache that follows the server | [`Client::informer`] | [`Cache`] |
 //! | events | [`EventRecorder::record`] | [`EventRecorder::event`] |
 //!
-//! Both caches are filled by `reflector.rs`. [`Queue`] is the work queue with backoff, [`LeaderLease`] the leader
-//! election, and [`Kubeconfig`] and [`ClientConfig`] make connections.
+//! Both caches are filled by `client/reflector.rs`. [`Queue`] is the work queue with backoff, [`LeaderLease`] the
+//! leader election, and [`Kubeconfig`] and [`ClientConfig`] make connections.
 
 mod api;
 mod cache;
@@ -17,28 +17,30 @@ mod diff;
 mod envelope;
 mod error;
 mod events;
-mod informer;
 mod key;
 mod kubeconfig;
 mod leader;
 mod queue;
-mod reflector;
 pub mod resource;
+mod text_file;
 mod tls;
 mod token;
+mod transport;
 mod watcher;
 
 pub use api::Api;
 pub use cache::{Cache, Caches, Change, Index};
-pub use client::{Body, Client, DeleteOptions, List, Patch, Selection, Service, Trust, body};
+pub use client::informer::{Cached, Delta, Informer, Subscription};
+pub use client::{Client, DeleteOptions, List, Patch, Selection};
 pub use connect::ClientConfig;
 pub use error::{BoxError, Error};
 pub use events::{EventRecorder, Kind};
-pub use informer::{Cached, Delta, Informer, Subscription};
 pub use key::Key;
 pub use kubeconfig::{Kubeconfig, User};
 pub use leader::{LeaderLease, LeaseLost, LeaseTimings, Term, unique_identity};
 pub use queue::Queue;
 pub use resource::Resource;
+pub use tls::Trust;
 pub use token::Token;
+pub use transport::{Body, Service, body};
 pub use watcher::{WatchEvent, Watcher};

@@ -15,7 +15,14 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::Trust;
+/// The trusted certificate authorities and the client's own identity, in PEM.
+#[derive(Clone, Default)]
+pub struct Trust {
+    /// Without it, the system's root certificates are used.
+    pub authorities: Option<Vec<u8>>,
+    /// Certificate chain and key.
+    pub identity: Option<(Vec<u8>, Vec<u8>)>,
+}
 
 /// Why TLS settings are unusable. Errors of the key parsers are dropped because they may quote the key.
 #[derive(Debug, thiserror::Error)]

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::{
     Error,
-    kubeconfig::{ReadError, read_text},
+    text_file::{ReadError, read_text},
 };
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);

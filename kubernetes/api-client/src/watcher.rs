@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use crate::{
     Body, Error,
-    client::{parse, transport},
     envelope::{self, EventType},
+    transport::{parse, transport},
 };
 
 /// How far from the requested timeout a server may end a watch.

@@ -1,6 +1,6 @@
 //! The text of a kubeconfig: encodings, YAML, and fields with checked types.
 
-use std::{collections::HashSet, fs, path::Path};
+use std::{collections::HashSet, path::Path};
 
 use base64::{
     Engine, alphabet,
@@ -9,7 +9,8 @@ use base64::{
 use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
-use super::error::{KubeconfigError, ReadError};
+use super::error::KubeconfigError;
+use crate::text_file::{ReadError, read_text};
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
@@ -17,21 +18,6 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_allow_trailing_bits(true)
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-
-/// Reads UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell writes it.
-pub(crate) fn read_text(path: &Path) -> Result<String, ReadError> {
-    let bytes = fs::read(path)?;
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).ok().filter(|_| bytes.len().is_multiple_of(2))
-    };
-    let text = match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    };
-    text.filter(|text| !text.contains('\0')).ok_or(ReadError::Encoding)
-}
 
 /// As in client-go, the first YAML document counts, and the last of two equal keys.
 pub(super) fn parse(text: &str) -> Result<Value, KubeconfigError> {

@@ -1,19 +1,8 @@
 //! Why a kubeconfig is unusable. No variant holds a token, a password or a key.
 
-use std::{io, path::PathBuf};
+use std::path::PathBuf;
 
-use crate::Error;
-
-/// Why a text file cannot be read. The caller adds the path.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ReadError {
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("the file is not text in UTF-8, or in UTF-16 with a byte order mark")]
-    Encoding,
-    #[error("the file is empty")]
-    Empty,
-}
+use crate::{Error, text_file::ReadError};
 
 /// `kind` is `cluster`, `user` or `context`, and `field` is the name of a field.
 #[derive(Debug, thiserror::Error)]

@@ -10,11 +10,13 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tracing::warn;
 
-use crate::{Client, ClientConfig, Error, Token, Trust, connect::basic_auth};
+use crate::{
+    Client, ClientConfig, Error, Token, Trust,
+    connect::basic_auth,
+    text_file::{ReadError, read_text},
+};
 use document::Section;
-pub(crate) use document::read_text;
 use error::KubeconfigError;
-pub(crate) use error::ReadError;
 
 /// What is escaped in the key of an `Impersonate-Extra-` header.
 const EXTRA_KEY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');

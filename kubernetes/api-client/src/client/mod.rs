@@ -1,19 +1,27 @@
+//! The client and its requests. A client owns its shared informers, whose reflectors send their requests through it.
+
+pub(crate) mod informer;
+pub(crate) mod reflector;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
+use http_body_util::BodyExt;
 use rand::Rng;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use tower::{ServiceExt, util::BoxCloneSyncService};
+use tower::ServiceExt;
 
-use crate::{BoxError, ClientConfig, Error, Resource, Token, Watcher, envelope, informer::Registry};
-
-pub type Body = UnsyncBoxBody<Bytes, BoxError>;
-pub type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
+use crate::{
+    Body, ClientConfig, Error, Resource, Service, Token, Trust, Watcher, body,
+    connect::server_url,
+    envelope,
+    transport::{parse, transport},
+};
+use informer::Registry;
 
 /// The number of objects in one page of a list.
 const PAGE_SIZE: &str = "500";
@@ -26,20 +34,6 @@ const METADATA: HeaderValue = HeaderValue::from_static(
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,\
      application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json",
 );
-
-/// A body that is completely in memory.
-pub fn body(bytes: impl Into<Bytes>) -> Body {
-    Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
-}
-
-/// The trusted certificate authorities and the client's own identity, in PEM.
-#[derive(Clone, Default)]
-pub struct Trust {
-    /// Without it, the system's root certificates are used.
-    pub authorities: Option<Vec<u8>>,
-    /// Certificate chain and key.
-    pub identity: Option<(Vec<u8>, Vec<u8>)>,
-}
 
 /// The namespace and the selectors of a list or watch.
 #[derive(Clone, Debug, Default)]
@@ -148,13 +142,22 @@ pub struct Client {
     pub(crate) informers: Registry,
 }
 
+impl ClientConfig {
+    /// Checks the settings. The first request opens the first connection.
+    pub fn connect(self) -> Result<Client, Error> {
+        let server = server_url(&self.server)?;
+        let service = self.service()?;
+        Ok(Client::remote(service, Arc::new(Self { server, ..self })))
+    }
+}
+
 impl Client {
     /// `server` as in a kubeconfig: `https://10.0.0.1:6443`.
     pub fn connect(server: &str, trust: &Trust, token: Option<Token>) -> Result<Self, Error> {
         ClientConfig { server: server.to_owned(), trust: trust.clone(), token, ..ClientConfig::default() }.connect()
     }
 
-    pub(crate) fn remote(service: Service, config: Arc<ClientConfig>) -> Self {
+    fn remote(service: Service, config: Arc<ClientConfig>) -> Self {
         Self { token: config.token.clone(), config: Some(config), ..Self::over(service) }
     }
 
@@ -400,10 +403,6 @@ impl Client {
     }
 }
 
-pub(crate) fn transport(error: impl Into<BoxError>) -> Error {
-    Error::Transport(error.into())
-}
-
 async fn status_error(response: Response<Body>) -> Error {
     let code = response.status();
     let bytes = match response.into_body().collect().await {
@@ -424,10 +423,6 @@ fn phrase(code: StatusCode) -> &'static str {
     code.canonical_reason().unwrap_or("unknown")
 }
 
-pub(crate) fn parse(json: &[u8]) -> Result<Value, Error> {
-    serde_json::from_slice(json).map_err(transport)
-}
-
 pub(crate) fn with_type_meta(mut item: Object, resource: &Resource) -> Object {
     if let Value::Object(fields) = &mut item {
         fields.entry("kind").or_insert_with(|| resource.kind.as_ref().into());
@@ -439,9 +434,10 @@ pub(crate) fn with_type_meta(mut item: Object, resource: &Resource) -> Object {
 #[cfg(test)]
 pub(crate) mod tests {
     use tokio::sync::mpsc;
+    use tower::util::BoxCloneSyncService;
 
     use super::*;
-    use crate::WatchEvent;
+    use crate::{BoxError, WatchEvent};
 
     /// A client that records its requests in the channel and echoes their bodies.
     pub fn recorder() -> (Client, mpsc::UnboundedReceiver<(Method, String, Value)>) {

@@ -10,7 +10,7 @@ use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
 use super::subscription::{Delta, DeltaQueue, NamespacedName, name_of};
-use crate::{Error, reflector::Store};
+use crate::{Error, client::reflector::Store};
 
 type Object = Arc<dyn ApiObject>;
 type IndexFunction = Box<dyn Fn(&Object) -> Vec<Str> + Send>;

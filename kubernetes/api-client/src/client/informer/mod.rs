@@ -11,7 +11,7 @@ use std::{any::Any, marker::PhantomData, sync::Arc};
 use api_types::{ApiObject, BuiltIn, Decoder, Str, meta::PartialObjectMetadata};
 use parking_lot::Mutex;
 
-use crate::{Client, Key, Resource, Selection, reflector::ReflectorHandle};
+use crate::{Client, Key, Resource, Selection, client::reflector::ReflectorHandle};
 pub(crate) use registry::Registry;
 use store::{Decode, State, TypedStore};
 pub use subscription::{Delta, Subscription};
