@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, ListExpr, LiteralValue, operators};
 
-use crate::eval::Budget;
+use crate::budget::Budget;
 use crate::functions;
 use crate::signatures::{self, TYPE_PARAMETERS_MAX};
 use crate::types::{Kind, Substitution, Type, shown};

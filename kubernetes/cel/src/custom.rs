@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use schema::validate::{Cause, Rule, Rules, quote};
 use serde_json::Value;
 
+use crate::budget::Budget;
 use crate::error::CompileError;
-use crate::eval::{Budget, Failure, Variables};
+use crate::eval::Variables;
+use crate::failure::Failure;
 use crate::program::Program;
 use crate::value::Val;
 

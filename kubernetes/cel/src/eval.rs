@@ -1,96 +1,14 @@
 //! The interpreter, with runtime cost tracking.
 
-use std::cell::Cell;
-use std::fmt;
 use std::rc::Rc;
 
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, operators};
 
+use crate::budget::{Budget, CALL_LIMIT};
+use crate::failure::Failure;
 use crate::functions;
 use crate::program::Program;
-use crate::value::Val;
-
-/// An evaluation error.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Failure {
-    /// A CEL error, such as `no such key: a`.
-    Error(String),
-    /// A cost limit was exceeded.
-    TooCostly,
-}
-
-impl Failure {
-    pub fn new(text: impl Into<String>) -> Failure {
-        Failure::Error(text.into())
-    }
-
-    pub fn no_overload() -> Failure {
-        Failure::new("no such overload")
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::Error(text) => out.write_str(text),
-            Failure::TooCostly => out.write_str("operation cancelled: actual cost limit exceeded"),
-        }
-    }
-}
-
-impl std::error::Error for Failure {}
-
-pub type Result<'a> = std::result::Result<Val<'a>, Failure>;
-
-/// The cost limit of one expression (upstream's `PerCallLimit`).
-const CALL_LIMIT: u64 = 1_000_000;
-
-/// The remaining runtime cost budget of a group of expressions.
-#[derive(Debug)]
-pub struct Budget {
-    left: Cell<u64>,
-    call: Cell<u64>,
-}
-
-impl Default for Budget {
-    /// The budget for all rules of one object (upstream's `RuntimeCELCostBudget`).
-    fn default() -> Self {
-        Budget::new(10_000_000)
-    }
-}
-
-impl Budget {
-    pub fn new(steps: u64) -> Budget {
-        Budget { left: Cell::new(steps), call: Cell::new(CALL_LIMIT) }
-    }
-
-    pub fn is_spent(&self) -> bool {
-        self.left.get() == 0
-    }
-
-    pub(crate) fn spend(&self, steps: u64) -> std::result::Result<(), Failure> {
-        let (left, call) = (self.left.get().saturating_sub(steps), self.call.get().saturating_sub(steps));
-        self.left.set(left);
-        self.call.set(call);
-        if left == 0 || call == 0 { Err(Failure::TooCostly) } else { Ok(()) }
-    }
-
-    /// Charges for traversing a string or list of this length.
-    pub(crate) fn spend_for(&self, length: usize) -> std::result::Result<(), Failure> {
-        self.spend(1 + length as u64 / 10)
-    }
-}
-
-/// An object that is implemented in Rust, such as `authorizer`. Its fields and methods are computed on demand.
-pub trait Host<'a>: fmt::Debug {
-    fn type_name(&self) -> &'static str;
-    fn field(&self, name: &str) -> Option<Result<'a>>;
-    fn call(&self, name: &str, arguments: &[Val<'a>]) -> Option<Result<'a>>;
-    /// The runtime cost of calling a method.
-    fn cost(&self, _name: &str) -> u64 {
-        1
-    }
-}
+use crate::value::{Result, Val};
 
 /// Resolves variable names to values (an activation, in cel-go).
 pub trait Variables<'a> {

@@ -3,16 +3,17 @@
 mod lists;
 mod names;
 mod network;
-pub mod strings;
-pub mod time;
+mod strings;
+mod time;
 mod urls;
 
 use std::rc::Rc;
 
 use jiff::SignedDuration;
 
-use crate::eval::{Budget, Failure, Result};
-use crate::value::Val;
+use crate::budget::Budget;
+use crate::failure::Failure;
+use crate::value::{Result, Val, to_cel_string};
 
 /// The names of functions and operators. In a name with a dot, the prefix is a namespace.
 const NAMES: &str = "
@@ -108,7 +109,7 @@ fn basic<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
             Ok(text) => Ok(Val::text(text)),
             Err(_) => Err(Failure::new("invalid UTF-8 in bytes, cannot convert to string")),
         },
-        ("string", [value]) => Ok(Val::text(strings::to_cel_string(value))),
+        ("string", [value]) => Ok(Val::text(to_cel_string(value))),
         ("int" | "uint" | "double", [value]) => number(name, value),
         ("optional.none", []) => Ok(Val::Optional(None)),
         ("optional.of", [value]) => Ok(Val::some(value.clone())),
@@ -159,7 +160,7 @@ pub fn index<'a>(value: &Val<'a>, key: &Val<'a>) -> Result<'a> {
             };
             item.ok_or_else(|| Failure::new(format!("index out of bounds: {at}")))
         }
-        Val::Object(..) | Val::Map(_) => Err(Failure::new(format!("no such key: {}", strings::to_cel_string(key)))),
+        Val::Object(..) | Val::Map(_) => Err(Failure::new(format!("no such key: {}", to_cel_string(key)))),
         _ => Err(Failure::no_overload()),
     }
 }

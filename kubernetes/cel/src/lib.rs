@@ -10,6 +10,7 @@
 //!
 //! Invariant: evaluation has no side effects, and its cost budget guarantees that it terminates.
 
+mod budget;
 mod check;
 mod custom;
 mod definition;
@@ -17,6 +18,7 @@ mod device;
 mod error;
 mod estimate;
 mod eval;
+mod failure;
 mod functions;
 mod openapi;
 mod policy;
@@ -26,18 +28,20 @@ mod signatures;
 mod types;
 mod value;
 
+pub use budget::Budget;
 pub use custom::{CustomRules, ValidationResult};
 pub use definition::validate_rules;
 pub use device::validate_device_selector;
 pub use error::{CompileError, ExpressionError};
-pub use eval::{Budget, Failure, Host, Variables};
+pub use eval::Variables;
+pub use failure::Failure;
 pub use policy::{
     Conditions, Denial, EvalError, Input, MatchError, Mutation, MutationError, Policy, Verdict, type_warnings,
     unreadable,
 };
 pub use program::Program;
 pub use types::Type;
-pub use value::Val;
+pub use value::{Host, Val};
 
 #[allow(deprecated)]
 pub use {custom::Judgement, definition::rule_faults, device::selector_fault};

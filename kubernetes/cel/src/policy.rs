@@ -9,9 +9,9 @@ use std::rc::Rc;
 
 use serde_json::Value;
 
+use crate::budget::Budget;
 use crate::error::ExpressionError;
-use crate::eval::{Budget, Host};
-use crate::value::Val;
+use crate::value::{Host, Val};
 pub use expression::EvalError;
 use expression::{Environment, Expression, list, text};
 use scope::Scope;

@@ -1,5 +1,8 @@
 //! Runtime values. Values from a JSON document borrow from it instead of copying.
 
+mod host;
+mod text;
+
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::net::IpAddr;
@@ -12,7 +15,11 @@ use schema::Quantity;
 use schema::validate::{Rules, parse_duration_format};
 use serde_json::{Map, Value};
 
-use crate::eval::Host;
+use crate::failure::Failure;
+pub use host::Host;
+pub use text::{scientific, to_cel_string};
+
+pub type Result<'a> = std::result::Result<Val<'a>, Failure>;
 
 #[derive(Clone, Debug)]
 pub enum Val<'a> {
@@ -253,13 +260,12 @@ impl<'a> Val<'a> {
             Val::Object(fields, _) => Value::Object((*fields).clone()),
             Val::List(items) => Value::Array(items.iter().map(Val::to_json).collect()),
             Val::Map(entries) => {
-                let entries =
-                    entries.iter().map(|(key, value)| (crate::functions::strings::to_cel_string(key), value.to_json()));
+                let entries = entries.iter().map(|(key, value)| (to_cel_string(key), value.to_json()));
                 Value::Object(entries.collect())
             }
             Val::Optional(Some(value)) => value.to_json(),
             Val::Null | Val::Optional(None) | Val::Host(_) => Value::Null,
-            _ => Value::String(crate::functions::strings::to_cel_string(self)),
+            _ => Value::String(to_cel_string(self)),
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::cmp::Ordering;
 
-use crate::eval::{Failure, Result};
-use crate::value::Val;
+use crate::failure::Failure;
+use crate::value::{Result, Val};
 
 /// Concatenates two lists. List type `map` merges by key, with `b` taking precedence, and list type `set` is a union.
 pub fn concatenate<'a>(a: &Val<'a>, b: &Val<'a>) -> Val<'a> {

@@ -7,8 +7,8 @@ use schema::Quantity;
 use schema::validate::{TextFormat, formats};
 use semver::Version;
 
-use crate::eval::{Failure, Result};
-use crate::value::Val;
+use crate::failure::Failure;
+use crate::value::{Result, Val};
 
 pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
     let result = match (name, args) {

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use crate::eval::{Failure, Result};
-use crate::value::Val;
+use crate::failure::Failure;
+use crate::value::{Result, Val};
 
 fn address(text: &str) -> std::result::Result<IpAddr, Failure> {
     match text.parse::<IpAddr>() {

@@ -6,8 +6,8 @@ use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
 use regex::Regex;
 
-use crate::eval::{Failure, Result};
-use crate::value::Val;
+use crate::failure::Failure;
+use crate::value::{Result, Val};
 
 /// Parses strict RFC 3339. On its own, jiff also accepts much of ISO 8601.
 fn parse(text: &str) -> Option<Timestamp> {
@@ -20,13 +20,6 @@ fn parse(text: &str) -> Option<Timestamp> {
 
 fn conversion_error(kind: &str) -> Failure {
     Failure::new(format!("type conversion error from 'string' to 'google.protobuf.{kind}'"))
-}
-
-/// Formats a duration in seconds, as CEL does: `5400s`.
-pub fn to_cel_string(duration: SignedDuration) -> String {
-    let text = format!("{}.{:09}", duration.as_secs().unsigned_abs(), duration.subsec_nanos().unsigned_abs());
-    let sign = if duration.is_negative() { "-" } else { "" };
-    format!("{sign}{}s", text.trim_end_matches('0').trim_end_matches('.'))
 }
 
 fn zone(name: &str) -> std::result::Result<TimeZone, Failure> {

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use percent_encoding::percent_decode_str;
 use schema::url::{Url, validate_escapes, validate_request_uri};
 
-use crate::eval::{Failure, Result};
-use crate::value::Val;
+use crate::failure::Failure;
+use crate::value::{Result, Val};
 
 pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
     Some(match (name, args) {

@@ -4,8 +4,10 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
+use crate::budget::Budget;
 use crate::error::ExpressionError;
-use crate::eval::{Budget, Failure, Variables};
+use crate::eval::Variables;
+use crate::failure::Failure;
 use crate::program::Program;
 use crate::types::Type;
 use crate::value::Val;

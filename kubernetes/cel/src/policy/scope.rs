@@ -7,8 +7,10 @@ use std::rc::Rc;
 
 use super::Input;
 use super::expression::Expression;
-use crate::eval::{Budget, Failure, Host, Result, Variables};
-use crate::value::Val;
+use crate::budget::Budget;
+use crate::eval::Variables;
+use crate::failure::Failure;
+use crate::value::{Host, Result, Val};
 
 #[derive(Clone)]
 pub struct Scope<'a> {

@@ -1,0 +1,33 @@
+//! The error of an evaluation.
+
+use std::fmt;
+
+/// An evaluation error.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// A CEL error, such as `no such key: a`.
+    Error(String),
+    /// A cost limit was exceeded.
+    TooCostly,
+}
+
+impl Failure {
+    pub fn new(text: impl Into<String>) -> Failure {
+        Failure::Error(text.into())
+    }
+
+    pub fn no_overload() -> Failure {
+        Failure::new("no such overload")
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Failure::Error(text) => out.write_str(text),
+            Failure::TooCostly => out.write_str("operation cancelled: actual cost limit exceeded"),
+        }
+    }
+}
+
+impl std::error::Error for Failure {}
