@@ -8,7 +8,7 @@ mod subscription;
 
 use std::{any::Any, marker::PhantomData, sync::Arc};
 
-use api_types::{ApiObject, BuiltIn, Decoder, Str, meta::PartialObjectMetadata};
+use api_types::{ApiObject, BuiltIn, Str, meta::PartialObjectMetadata};
 use parking_lot::Mutex;
 
 use crate::{Client, Key, Resource, Selection, client::reflector::ReflectorHandle};
@@ -50,7 +50,7 @@ struct Running {
 impl Running {
     fn start(client: Client, resource: Resource, selection: Selection, decode: Decode) -> Arc<Self> {
         let state = Arc::<Mutex<State>>::default();
-        let store = TypedStore { state: state.clone(), decoder: Decoder::default(), decode };
+        let store = TypedStore { state: state.clone(), decode };
         Arc::new(Self { state, reflector: ReflectorHandle::start(client, resource, selection, store) })
     }
 }

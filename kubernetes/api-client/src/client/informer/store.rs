@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Weak},
+    sync::{Arc, LazyLock, Weak},
 };
 
 use api_types::{ApiObject, DecodeError, Decoder, Str};
@@ -14,10 +14,14 @@ use crate::{Error, client::reflector::Store};
 
 type Object = Arc<dyn ApiObject>;
 type IndexFunction = Box<dyn Fn(&Object) -> Vec<Str> + Send>;
-pub type Decode = fn(&mut Decoder, &[u8]) -> Result<Object, DecodeError>;
+pub type Decode = fn(&[u8]) -> Result<Object, DecodeError>;
 
-pub fn decode<K: ApiObject + Default>(decoder: &mut Decoder, json: &[u8]) -> Result<Object, DecodeError> {
-    Ok(Arc::new(decoder.decode::<K>(json)?))
+/// All informers share one decoder, because kinds repeat each other's values: EndpointSlices have the pods' names, uids
+/// and addresses.
+static DECODER: LazyLock<Mutex<Decoder>> = LazyLock::new(Mutex::default);
+
+pub fn decode<K: ApiObject + Default>(json: &[u8]) -> Result<Object, DecodeError> {
+    Ok(Arc::new(DECODER.lock().decode::<K>(json)?))
 }
 
 #[derive(Default)]
@@ -161,7 +165,6 @@ impl State {
 /// The reflector's side of an informer.
 pub struct TypedStore {
     pub state: Arc<Mutex<State>>,
-    pub decoder: Decoder,
     pub decode: Decode,
 }
 
@@ -169,7 +172,7 @@ impl Store for TypedStore {
     type Item = Object;
 
     fn decode(&mut self, json: &[u8]) -> Result<Object, Error> {
-        Ok((self.decode)(&mut self.decoder, json)?)
+        Ok((self.decode)(json)?)
     }
 
     fn resource_version(item: &Object) -> &str {

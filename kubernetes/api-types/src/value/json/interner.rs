@@ -14,8 +14,9 @@ pub type Subtree = Arc<dyn Any + Send + Sync>;
 
 /// Longer strings are rarely repeated outside a subtree that is shared anyway.
 const STRING_BYTES_MAX: usize = 256;
-/// Unused entries are swept whenever the tables have grown by half, and by at least this many entries.
-const SWEEP_STEP_MIN: usize = 64;
+/// The tables are swept whenever they have grown by half, and by at least this many entries. That leaves a new value
+/// some hundred objects' time to be seen again.
+const SWEEP_STEP_MIN: usize = 8192;
 
 #[derive(Default)]
 pub struct Interner {
@@ -55,15 +56,17 @@ impl Interner {
         self.strings.len() + self.subtrees.len()
     }
 
-    /// Drops the entries that no object uses any more. The cost is amortized over the insertions.
+    /// Drops the entries that are not shared. Most values, such as uids, never are, and their entries would take a sixth of
+    /// a pod's memory. The cost is amortized over the insertions.
     pub fn sweep_if_due(&mut self) {
         if self.len() < self.sweep_at {
             return;
         }
-        self.subtrees.retain(|_, subtree| subtree.strong_count() > 0);
-        self.strings.retain(|string| ArcStr::strong_count(string) != Some(1));
-        self.subtrees.shrink_to(2 * self.subtrees.len());
-        self.strings.shrink_to(2 * self.strings.len());
+        self.subtrees.retain(|_, subtree| subtree.strong_count() > 1);
+        // The table holds one reference itself.
+        self.strings.retain(|string| ArcStr::strong_count(string) > Some(2));
+        self.subtrees.shrink_to(2 * self.subtrees.len() + SWEEP_STEP_MIN / 2);
+        self.strings.shrink_to(2 * self.strings.len() + SWEEP_STEP_MIN / 2);
         self.sweep_at = self.len() + (self.len() / 2).max(SWEEP_STEP_MIN);
     }
 }
@@ -73,15 +76,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_of_dropped_objects_do_not_accumulate() {
+    fn only_shared_entries_accumulate() {
         let mut interner = Interner::default();
-        let kept = interner.string("kept");
-        for number in 0..10_000_u64 {
+        let (kept, mut unique) = ([(); 2].map(|()| interner.string("kept")), Vec::new());
+        for number in 0..30_000_u64 {
             let subtree: Subtree = Arc::new(interner.string(&number.to_string()));
             interner.insert(number, Arc::downgrade(&subtree));
+            unique.push(subtree);
             interner.sweep_if_due();
         }
         assert!(interner.len() < 2 * SWEEP_STEP_MIN);
-        assert!(ArcStr::ptr_eq(&kept, &interner.string("kept")));
+        assert!(ArcStr::ptr_eq(&kept[0], &interner.string("kept")));
     }
 }

@@ -44,7 +44,7 @@ impl From<JiterError> for DecodeError {
     }
 }
 
-/// Decodes objects that share equal strings and subtrees with each other. An informer has one.
+/// Decodes objects that share equal strings and subtrees with each other.
 #[derive(Default)]
 pub struct Decoder(Interner);
 
