@@ -1,10 +1,35 @@
-//! Kernel settings of this process, which its children inherit.
+//! The memory and the limits of this process. Its children inherit the kernel settings.
 
 /// Turns transparent huge pages on or off. They make Rudder little faster and leave half of its memory unused.
 pub fn use_huge_pages(enabled: bool) {
     let unused: libc::c_ulong = 0;
     // SAFETY: the call changes how the kernel backs memory, not its content. If it fails, nothing changes.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, libc::c_ulong::from(!enabled), unused, unused, unused) };
+}
+
+/// mimalloc touches its first memory before `main`, which would fault in two huge pages.
+#[used]
+#[unsafe(link_section = ".preinit_array")]
+static DISABLE_HUGE_PAGES: extern "C" fn() = {
+    extern "C" fn disable() {
+        use_huge_pages(false);
+    }
+    disable
+};
+
+/// Returns freed memory to the kernel, for ever. mimalloc does that only while it is busy, so the buffers of the last
+/// burst would stay resident in an idle process.
+pub async fn return_freed_memory() {
+    unsafe extern "C" {
+        /// Declared in `mimalloc.h`; the crate does not export it.
+        fn mi_collect(force: bool);
+    }
+    let mut ticks = tokio::time::interval(std::time::Duration::from_secs(2));
+    loop {
+        ticks.tick().await;
+        // SAFETY: any thread may call it at any time.
+        unsafe { mi_collect(false) };
+    }
 }
 
 /// Raises the soft limit on open files, usually 1024, to the hard limit. Each connection needs a descriptor. Go's

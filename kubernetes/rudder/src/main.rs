@@ -57,7 +57,6 @@ use process::run;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    limits::use_huge_pages(false);
     limits::raise_open_files();
     let arguments: Vec<String> = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
     match Component::select(&arguments) {

@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::{cluster, systemd};
+use crate::{cluster, limits, systemd};
 
 /// How long the remaining tasks may take to finish after the command has returned.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,6 +42,7 @@ where
     let result = runtime.block_on(async {
         let stop = CancellationToken::new();
         handle_signals(stop.clone())?;
+        tokio::spawn(limits::return_freed_memory());
         command(stop).await
     });
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
