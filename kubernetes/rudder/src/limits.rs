@@ -1,5 +1,9 @@
 //! The memory and the limits of this process. Its children inherit the kernel settings.
 
+use std::time::Duration;
+
+const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Turns transparent huge pages on or off. They make Rudder little faster and leave half of its memory unused.
 pub fn use_huge_pages(enabled: bool) {
     let unused: libc::c_ulong = 0;
@@ -24,12 +28,26 @@ pub async fn return_freed_memory() {
         /// Declared in `mimalloc.h`; the crate does not export it.
         fn mi_collect(force: bool);
     }
-    let mut ticks = tokio::time::interval(std::time::Duration::from_secs(2));
+    tokio::time::sleep(COLLECT_INTERVAL).await;
+    unmap_startup_code();
     loop {
-        ticks.tick().await;
         // SAFETY: any thread may call it at any time.
-        unsafe { mi_collect(false) };
+        unsafe { mi_collect(true) };
+        tokio::time::sleep(COLLECT_INTERVAL).await;
     }
+}
+
+/// Unmaps the program's read-only pages once, as `pintle` does, so that the relocation tables and the code that only the
+/// start needs are the first that the kernel reclaims. Pages that are still in use are mapped again from the page cache.
+fn unmap_startup_code() {
+    unsafe extern "C" {
+        /// The linker's symbols for the start of the program and the end of its code.
+        static __executable_start: u8;
+        static etext: u8;
+    }
+    let start = &raw const __executable_start;
+    // SAFETY: nothing up to the end of the code is ever written, so the pages' content does not change.
+    unsafe { libc::madvise(start.cast_mut().cast(), (&raw const etext).addr() - start.addr(), libc::MADV_DONTNEED) };
 }
 
 /// Raises the soft limit on open files, usually 1024, to the hard limit. Each connection needs a descriptor. Go's
