@@ -2,7 +2,8 @@ use std::time::Duration;
 
 /// Parses a duration in Go's syntax: `1h15m30.5s`, `300ms`, `0`. Returns `None` if it is malformed or negative.
 pub fn duration(text: &str) -> Option<Duration> {
-    u64::try_from(go_duration::parse(text)?).ok().map(Duration::from_nanos)
+    let nanos = u128::try_from(go_duration::parse_wide(text)?).ok()?;
+    Some(Duration::new((nanos / 1_000_000_000).try_into().ok()?, (nanos % 1_000_000_000).try_into().ok()?))
 }
 
 #[cfg(test)]
@@ -14,6 +15,7 @@ mod tests {
         let cases = [
             ("1h15m30.5s", Some(4530.5)),
             ("300ms", Some(0.3)),
+            ("9999999h", Some(35_999_996_400.0)),
             ("0", Some(0.0)),
             ("0s", Some(0.0)),
             ("", None),

@@ -17,6 +17,11 @@ const UNITS: [(&str, i128); 8] = [
 
 /// Parses `1h30m`, `1.5s` or `-2ms` into nanoseconds, as `time.ParseDuration` does.
 pub fn parse(text: &str) -> Option<i64> {
+    parse_wide(text)?.try_into().ok()
+}
+
+/// Like [`parse`], without Go's limit of 292 years. Flags accept such values, which users write to mean "never".
+pub fn parse_wide(text: &str) -> Option<i128> {
     let is_negative = text.starts_with('-');
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
@@ -43,7 +48,7 @@ pub fn parse(text: &str) -> Option<i64> {
         total = total.checked_add(part * nanos / 10i128.pow(u32::try_from(fraction.len()).ok()?))?;
         rest = &rest[number + unit..];
     }
-    i64::try_from(if is_negative { -total } else { total }).ok()
+    Some(if is_negative { -total } else { total })
 }
 
 /// Formats nanoseconds as `Duration.String` does: `1h30m0s`, `1.5s`, `300ms`.
