@@ -1,67 +1,56 @@
 //! A Service CIDR.
 
-use std::{
-    fmt,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-};
+use std::{fmt, net::IpAddr};
+
+use ipnet::{IpAdd, IpNet, IpSub};
 
 /// The addresses of a prefix like `10.96.0.0/12`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Range {
-    network: u128,
-    bits: u32,
-    is_v6: bool,
-}
+pub struct Range(IpNet);
 
 impl Range {
     pub fn parse(text: &str) -> Option<Range> {
-        let (address, bits) = text.trim().split_once('/')?;
-        let (address, bits): (IpAddr, u32) = (address.parse().ok()?, bits.parse().ok()?);
-        let (number, width) = number(address);
-        (bits > 0 && bits < width).then(|| Range {
-            network: number >> (width - bits) << (width - bits),
-            bits: width - bits,
-            is_v6: width == 128,
-        })
+        let (address, length) = text.trim().split_once('/')?;
+        let net = IpNet::new(address.parse().ok()?, length.parse().ok()?).ok()?;
+        (1..net.max_prefix_len()).contains(&net.prefix_len()).then(|| Range(net.trunc()))
     }
 
     pub fn family(&self) -> &'static str {
-        if self.is_v6 { "IPv6" } else { "IPv4" }
+        if self.network().is_ipv6() { "IPv6" } else { "IPv4" }
     }
 
     /// The number of allocatable addresses, capped at about 2^64.
     pub fn size(&self) -> u128 {
         // The network address and the IPv4 broadcast address are reserved.
-        let reserved: u128 = if self.is_v6 { 1 } else { 2 };
-        (1u128 << self.bits.min(64)).saturating_sub(reserved)
+        let reserved: u128 = if self.network().is_ipv6() { 1 } else { 2 };
+        (1u128 << (self.0.max_prefix_len() - self.0.prefix_len()).min(64)).saturating_sub(reserved)
     }
 
     /// The allocatable address at an offset. Offset 0 is the IP of the `kubernetes` Service.
     pub fn at(&self, offset: u128) -> IpAddr {
-        self.address(self.network + 1 + offset)
+        match self.network() {
+            IpAddr::V4(network) => network.saturating_add(u32::try_from(offset + 1).unwrap_or(u32::MAX)).into(),
+            IpAddr::V6(network) => network.saturating_add(offset + 1).into(),
+        }
     }
 
     /// The network address, which is never allocated.
     pub fn network(&self) -> IpAddr {
-        self.address(self.network)
-    }
-
-    fn address(&self, number: u128) -> IpAddr {
-        if self.is_v6 {
-            IpAddr::V6(Ipv6Addr::from(number))
-        } else {
-            IpAddr::V4(Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)))
-        }
+        self.0.network()
     }
 
     /// Whether the address is allocatable in this range.
     pub fn contains(&self, address: IpAddr) -> bool {
-        self.covers(address) && (1..=self.size()).contains(&(number(address).0 - self.network))
+        let offset = match (address, self.network()) {
+            (IpAddr::V4(address), IpAddr::V4(network)) => u128::from(address.saturating_sub(network)),
+            (IpAddr::V6(address), IpAddr::V6(network)) => address.saturating_sub(network),
+            _ => return false,
+        };
+        (1..=self.size()).contains(&offset)
     }
 
     pub fn covers(&self, address: IpAddr) -> bool {
-        let (number, width) = number(address);
-        (width == 128) == self.is_v6 && number >> self.bits == self.network >> self.bits
+        self.0.contains(&address)
     }
 
     /// The size of the static band at the start of the range, which dynamic allocation uses last.
@@ -73,14 +62,7 @@ impl Range {
 
 impl fmt::Display for Range {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}/{}", self.network(), if self.is_v6 { 128 } else { 32 } - self.bits)
-    }
-}
-
-fn number(address: IpAddr) -> (u128, u32) {
-    match address {
-        IpAddr::V4(address) => (u128::from(u32::from(address)), 32),
-        IpAddr::V6(address) => (u128::from(address), 128),
+        self.0.fmt(out)
     }
 }
 
