@@ -179,6 +179,7 @@ impl LeaderLease {
                 }
                 Err(_) => {}
             }
+            // A lease expires without any write, so there is no event to wait for.
             let jitter = rand::rng().random_range(1.0..JITTER);
             tokio::time::sleep(self.timings.retry_period.mul_f64(jitter)).await;
         }

@@ -155,7 +155,8 @@ impl<S: Store> Reflector<S> {
         let backoff = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(10));
         let backoff = backoff.max(error.retry_after().unwrap_or_default()).min(MAX_BACKOFF);
         self.failures = self.failures.saturating_add(1);
-        // Jitter, so that the clients of a restarted server do not all list at once.
+        // No event signals the server's recovery, so this is a delay. The jitter keeps the clients of a restarted
+        // server from all listing at once.
         let jitter = rand::rng().random_range(1.0..1.5);
         tokio::time::sleep(backoff.mul_f64(jitter)).await;
     }

@@ -16,6 +16,7 @@ pub async fn run(registry: Arc<Registry>, client: client::Client) {
     while !interval.is_zero() {
         tokio::select! {
             () = registry.stopping.cancelled() => return,
+            // The interval is the setting itself: it determines how much history the store keeps.
             () = tokio::time::sleep(interval) => {}
         }
         if let Err(error) = compactor.compact(&client).await {

@@ -14,8 +14,8 @@ pub type Subtree = Arc<dyn Any + Send + Sync>;
 
 /// Longer strings are rarely repeated outside a subtree that is shared anyway.
 const STRING_BYTES_MAX: usize = 256;
-/// The tables are swept whenever they have grown by half, and by at least this many entries. That leaves a new value
-/// some hundred objects' time to be seen again.
+/// The tables are swept whenever they have grown by half, and by at least this many entries. A new value thus stays
+/// for several hundred objects, in which it can occur again.
 const SWEEP_STEP_MIN: usize = 8192;
 
 #[derive(Default)]
