@@ -18,4 +18,5 @@ pub use self::{
     status::{Cause, Status, qualified},
 };
 
-pub const VERSION: &str = "v1.36.0";
+/// The Kubernetes release that Rudder implements. The kubelet reports the same.
+pub const VERSION: &str = "v1.36.2";

@@ -20,7 +20,7 @@ use super::{
     root::page_not_found,
 };
 use crate::{
-    api::Status,
+    api::{Status, VERSION},
     catalog::{Catalog, Resource, api_version},
     http::{aggregation, state::Server},
     registry::loopback::LoopbackClient,
@@ -190,6 +190,7 @@ impl OpenApiCache {
             documents.extend(versions.iter().map(of));
         }
         let mut document = openapi::v2(&documents);
+        document["info"]["version"] = VERSION.into();
         others.iter().for_each(|(prefix, other)| openapi::merge_v2(&mut document, other, prefix));
         let bytes: Bytes = match form {
             Format::Json => document.to_string().into(),
@@ -233,6 +234,7 @@ fn document(resources: &[Arc<Resource>], group: &str, version: &str, description
     let mut documents = custom.filter_map(|custom| openapi::of_custom(&custom.definition, version));
     let first = if built_in.is_empty() { documents.next() } else { None };
     let mut all = first.unwrap_or_else(|| openapi::of_version(group, version, &built_in));
+    all["info"]["version"] = VERSION.into();
     for mut document in documents {
         for path in ["/paths", "/components/schemas"] {
             let more = document.pointer_mut(path).map(Value::take);
