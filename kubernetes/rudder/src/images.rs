@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use crate::{
     directory::{self, Listing, POLL_INTERVAL, Version},
     files,
+    progress::Step,
 };
 
 const EXTENSIONS: [&str; 10] = ["tar", "gz", "tgz", "zst", "tzst", "xz", "txz", "bz2", "tbz", "lz4"];
@@ -144,6 +145,10 @@ fn import(mut ctr: Command, path: &Path) -> anyhow::Result<Vec<String>> {
     let mut start = Vec::new();
     (&file).take(8).read_to_end(&mut start)?;
     file.rewind()?;
+    let mut step = Step::with_bytes(&format!("Importing the images in {path:?}"), file.metadata()?.len());
+    // The decompressor shares this descriptor's offset.
+    let mut shared = file.try_clone()?;
+    let on_read = || step.set_bytes(shared.stream_position().unwrap_or_default());
     let program = COMPRESSIONS.iter().find(|(magic, _)| start.starts_with(magic)).map_or("cat", |(_, program)| program);
     let mut reader = Command::new(program);
     reader.args((program != "cat").then_some("-dc")).stdin(file).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -152,7 +157,7 @@ fn import(mut ctr: Command, path: &Path) -> anyhow::Result<Vec<String>> {
     let (from, importer) = (reader.stdout.take(), importer.context("ctr"));
     let result = importer.and_then(|mut importer| {
         let (from, to) = from.zip(importer.stdin.take()).context("no pipe")?;
-        let names = image_names(Tee { from, to });
+        let names = image_names(Tee { from, to, on_read });
         let output = importer.wait_with_output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
         names.context("not a complete tar archive")
@@ -166,15 +171,17 @@ fn import(mut ctr: Command, path: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// Passes on what is read. `ctr` may stop reading before the end, and reports its own errors.
-struct Tee<R, W> {
+struct Tee<R, W, F> {
     from: R,
     to: W,
+    on_read: F,
 }
 
-impl<R: Read, W: Write> Read for Tee<R, W> {
+impl<R: Read, W: Write, F: FnMut()> Read for Tee<R, W, F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.from.read(buffer)?;
         let _ = self.to.write_all(&buffer[..length]);
+        (self.on_read)();
         Ok(length)
     }
 }

@@ -13,6 +13,7 @@ use crate::{
     files,
 };
 
+pub const ADMIN_USER: &str = "kubernetes-admin";
 /// The group of `admin.conf`, under kubeadm's name. Unlike `system:masters` it has only what RBAC grants.
 pub const ADMIN_GROUP: &str = "kubeadm:cluster-admins";
 const ADMIN_LIFETIME: Duration = Duration::days(365);
@@ -24,12 +25,13 @@ pub fn ensure_admin(path: &Path, server: &str, authority: &Authority) -> Result<
     {
         return Ok(());
     }
-    let admin = Subject { user: "kubernetes-admin", groups: &[ADMIN_GROUP], hosts: &[] };
+    let admin = Subject { user: ADMIN_USER, groups: &[ADMIN_GROUP], hosts: &[] };
     let admin = authority.issue_for(&admin, ADMIN_LIFETIME)?;
-    Ok(files::write(path, &with_certificate(server, authority.certificate(), &admin), 0o600)?)
+    Ok(files::write(path, &with_certificate(server, authority.certificate(), "rudder", "admin", &admin), 0o600)?)
 }
 
-fn with_certificate(server: &str, authority: &str, user: &Identity) -> String {
+/// Returns a kubeconfig with a client certificate. `context` and `name` are the names of its entries.
+pub fn with_certificate(server: &str, authority: &str, context: &str, name: &str, user: &Identity) -> String {
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -37,12 +39,12 @@ fn with_certificate(server: &str, authority: &str, user: &Identity) -> String {
             "server": server,
             "certificate-authority-data": BASE64_STANDARD.encode(authority),
         }}],
-        "users": [{"name": "admin", "user": {
+        "users": [{"name": name, "user": {
             "client-certificate-data": BASE64_STANDARD.encode(&user.certificates),
             "client-key-data": BASE64_STANDARD.encode(&user.key),
         }}],
-        "contexts": [{"name": "rudder", "context": {"cluster": "rudder", "user": "admin"}}],
-        "current-context": "rudder",
+        "contexts": [{"name": context, "context": {"cluster": "rudder", "user": name}}],
+        "current-context": context,
     });
     // JSON is YAML.
     format!("{config:#}\n")
@@ -113,7 +115,8 @@ mod tests {
         let authority = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
         let (path, server) = (directory.path().join("admin.conf"), "https://10.0.0.1:6443");
         let master = Subject { user: "kubernetes-admin", groups: &["system:masters"], hosts: &[] };
-        let old = with_certificate(server, authority.certificate(), &authority.issue(&master).unwrap());
+        let old =
+            with_certificate(server, authority.certificate(), "rudder", "admin", &authority.issue(&master).unwrap());
         std::fs::write(&path, &old).unwrap();
         ensure_admin(&path, server, &authority).unwrap();
         let new = std::fs::read_to_string(&path).unwrap();

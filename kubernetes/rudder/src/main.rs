@@ -5,12 +5,13 @@
 //! | `rudder` | [`cluster`]: the store, the control plane and a node |
 //! | `rudder join`, `rudder token` | [`join`]: a worker node or a further server |
 //! | `rudder leave`, `rudder member` | [`membership`]: the servers of a cluster |
-//! | `rudder rotate`, `encrypt-secrets`, `certificates` | [`credentials`]: encryption at rest and new keys |
+//! | `rudder rotate`, `encrypt-secrets`, `certificates`, `kubeconfig` | [`credentials`]: encryption at rest, new keys and users |
 //! | `rudder reset`, `rudder replace-authority` | [`reset`], [`replace_authority`] |
 //! | `rudder check-config` | [`config`], which also reads the configuration file for every command |
 //! | `rudder backup`, `rudder restore` | [`backup`]: backups of the store and the keys |
 //! | `rudder history`, `rudder undelete` | [`history`] |
 //! | `rudder apiserver`, `controller-manager`, `scheduler`, `kubelet`, `proxy` | [`components`] |
+//! | `rudder --help`, `rudder completion`, `rudder man` | [`help`] |
 //!
 //! The commands are built from the modules below. Imports point down this list.
 //!
@@ -24,7 +25,7 @@
 //! | [`preflight`], [`confirm`], [`options`] | checks before a command runs; the command line |
 //! | [`data_dir`], [`kubeconfig`], [`certificates`], [`ranges`], [`families`] | the state on disk |
 //! | [`containerd`], [`pause_image`], [`systemd`], [`host`] | the machine |
-//! | [`supervisor`], [`files`], [`limits`], [`allocator`], [`table`] | restarts of failed components, atomic writes, kernel settings, memory, output |
+//! | [`supervisor`], [`files`], [`limits`], [`allocator`], [`table`], [`progress`] | restarts of failed components, atomic writes, kernel settings, memory, output |
 //! | [`yaml`], [`directory`] | reading the files that people write, and noticing their changes |
 //!
 //! Under the names `rudder-dns` and `rudder-ingress` the program is one of the processes that outlive `rudder`.
@@ -49,6 +50,7 @@ mod data_dir;
 mod directory;
 mod families;
 mod files;
+mod help;
 #[cfg(feature = "embedded-store")]
 mod history;
 mod host;
@@ -64,6 +66,7 @@ mod options;
 mod pause_image;
 mod preflight;
 mod process;
+mod progress;
 mod ranges;
 mod registries;
 mod replace_authority;
@@ -124,6 +127,12 @@ fn run_command() -> ExitCode {
     // SAFETY: the process has one thread so far.
     unsafe { systemd::load_settings() };
     let line = config::parse();
+    if line.needs_root()
+        && let Err(error) = preflight::root()
+    {
+        eprintln!("rudder: {error}");
+        return ExitCode::FAILURE;
+    }
     // Whatever the caller's umask is, nothing that Rudder creates may be writable for other users.
     // SAFETY: umask cannot fail.
     unsafe { libc::umask(libc::umask(0o022) | 0o022) };
@@ -151,6 +160,9 @@ fn run_command() -> ExitCode {
         Some(Command::Token(options)) if options.control_plane => run("warn", |_| async move {
             membership::token::create(&data_dir::DataDir::at(&options.data.data_dir), options.ttl).await
         }),
+        Some(Command::Kubeconfig(options)) => run("warn", |_| async move { credentials::users::run(&options) }),
+        Some(Command::Completion { shell }) => run("warn", |_| async move { help::generate::completion(shell) }),
+        Some(Command::Man { directory }) => run("warn", |_| async move { help::generate::man_pages(&directory) }),
         Some(Command::Leave(options)) => run("warn", |stop| async move { commands::leave(&options, &stop).await }),
         Some(Command::Member(command)) => run("warn", |stop| run_member_command(command, stop)),
         Some(Command::Token(options)) => run("warn", |_| async move { join::create_token(&options).await }),

@@ -18,17 +18,16 @@ pub const TOKEN_VARIABLE: &str = "RUDDER_TOKEN";
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} (Kubernetes {})", env!("CARGO_PKG_VERSION"), apiserver::VERSION));
 
-/// A whole Kubernetes cluster in one process.
+/// A whole Kubernetes cluster in one process. Without a command, it runs a server.
 ///
-/// Without a command it runs a server: that of the data directory, or the first of a new cluster.
+/// The server is that of the data directory, or the first of a new cluster. Each setting is also an environment variable
+/// and a key of the configuration file.
 #[derive(Debug, Parser)]
 #[command(
     name = "rudder",
     version = VERSION.as_str(),
     propagate_version = true,
-    args_conflicts_with_subcommands = true,
-    after_help = "rudder apiserver, controller-manager, scheduler, kubelet and proxy run one component alone, with the \
-                  flags of upstream Kubernetes."
+    args_conflicts_with_subcommands = true
 )]
 pub struct CommandLine {
     #[command(subcommand)]
@@ -40,6 +39,20 @@ pub struct CommandLine {
 
     #[command(flatten)]
     pub options: ClusterOptions,
+}
+
+impl CommandLine {
+    /// Whether the command reads the data directory or changes the machine.
+    pub fn needs_root(&self) -> bool {
+        match &self.command {
+            #[cfg(feature = "embedded-store")]
+            Some(Command::Backups(_)) => true,
+            None | Some(Command::Join(_) | Command::Leave(_) | Command::Member(_) | Command::Reset(_)) => true,
+            Some(Command::Token(_) | Command::Kubeconfig(_)) => true,
+            Some(Command::Credentials(_) | Command::ReplaceAuthority { .. }) => true,
+            _ => false,
+        }
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -67,6 +80,22 @@ pub enum Command {
     },
     #[command(flatten)]
     Credentials(crate::credentials::commands::Command),
+    /// Creates a kubeconfig for a further user.
+    ///
+    /// The user has no permissions until you bind a role to it or to one of its groups. The certificate cannot be
+    /// revoked: it stays valid until it expires, or until `rudder rotate authority`.
+    Kubeconfig(crate::credentials::users::Options),
+    /// Prints the completion script for a shell.
+    Completion {
+        /// The shell that reads the script.
+        shell: clap_complete::Shell,
+    },
+    /// Writes the man pages.
+    #[command(hide = true)]
+    Man {
+        /// The directory for the pages, such as /usr/local/share/man/man8.
+        directory: PathBuf,
+    },
     /// Checks the configuration file, the variables and the flags given, and changes nothing.
     CheckConfig(ClusterOptions),
     #[cfg(feature = "embedded-store")]

@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::{cluster, config, limits, systemd};
+use crate::{cluster, config, limits, progress, systemd};
 
 /// How long the remaining tasks may take to finish after the command has returned.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ where
         Ok(filter) => tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_ansi(io::stderr().is_terminal())
-            .with_writer(io::stderr)
+            .with_writer(|| progress::Stderr)
             .init(),
         Err(error) => {
             eprintln!("rudder: {}", config::describe(&error));

@@ -14,14 +14,13 @@ use crate::{
         key_files::{self, State},
     },
     data_dir::{DataDir, REPLACED_PKI},
-    files, membership, preflight,
+    files, membership,
 };
 
 const CONSEQUENCES: &str = "Every certificate, kubeconfig, join token and service account token of this cluster stops \
                             working.\nWorkers must join again, and pods that use the API must be restarted.";
 
 pub async fn run(path: &Path, yes: bool, stop: &CancellationToken) -> anyhow::Result<()> {
-    preflight::root()?;
     let data_dir = DataDir::at(path);
     ensure!(
         data_dir.is_rudders() && !data_dir.is_worker(),

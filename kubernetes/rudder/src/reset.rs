@@ -22,7 +22,6 @@ const VOLUMES: &str = "/var/lib/rudder/volumes";
 pub const CNI_FILE: &str = "/etc/cni/net.d/10-rudder.conflist";
 
 pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Result<()> {
-    preflight::root()?;
     let node = &options.cluster.node;
     let data_dir = DataDir::at(&node.data.data_dir);
     let shown = data_dir.path().display();

@@ -86,6 +86,7 @@ async fn check(
     }
     if series.catalog.is_some() {
         series.fetch(|_| true).await?;
+        crate::progress::line(&format!("Verifying {}", series.place));
         let found = block_in_place(|| verify::verify(&series.dir, &Progress::on_terminal(stop.clone())))?;
         problems.extend(found.problems.iter().map(|problem| series.explain(problem)));
         writeln!(text, "  checked {} full backups and {} log entries", found.bases, found.entries)?;

@@ -55,7 +55,6 @@ pub enum Command {
 
 impl Command {
     pub async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
-        crate::preflight::root()?;
         let command = async {
             match self {
                 Self::Backup(command) => command.run(&stop).await,

@@ -100,7 +100,6 @@ pub async fn run(options: ClusterOptions, stop: CancellationToken) -> anyhow::Re
 }
 
 async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> anyhow::Result<()> {
-    preflight::root()?;
     preflight::programs(&options.node)?;
     preflight::tls_names(&options.tls_san)?;
     let data_dir = DataDir::at(&options.node.data.data_dir);

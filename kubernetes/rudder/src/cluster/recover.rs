@@ -25,7 +25,7 @@ use crate::{
         state::{Stage, State},
         token,
     },
-    preflight, systemd,
+    systemd,
 };
 
 /// More than the revisions that any survivor can lack.
@@ -35,7 +35,6 @@ const CONSEQUENCES: &str = "This makes this machine the cluster's only server. W
                             Make sure that the other servers are off: they must join again.";
 
 pub async fn run(options: &ChangeOptions, stop: &CancellationToken) -> anyhow::Result<()> {
-    preflight::root()?;
     let data_dir = DataDir::at(&options.data.data_dir);
     let state = State::read(&data_dir)?.context("this machine is not one of several servers")?;
     if state.stage != Stage::Recovering {

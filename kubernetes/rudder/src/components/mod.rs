@@ -16,44 +16,52 @@ use flags::{Declaration, Flags};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
+use crate::preflight;
+
 /// A replacement for one of upstream's programs.
 pub struct Component {
     /// The subcommand of `rudder`.
     pub command: &'static str,
     upstream_name: &'static str,
-    declarations: fn() -> Vec<Declaration>,
+    pub declarations: fn() -> Vec<Declaration>,
+    check_privileges: fn() -> anyhow::Result<()>,
     run: fn(Flags, CancellationToken) -> BoxFuture<'static, anyhow::Result<()>>,
 }
 
-const COMPONENTS: &[Component] = &[
+pub const COMPONENTS: &[Component] = &[
     Component {
         command: "apiserver",
         upstream_name: "kube-apiserver",
         declarations: api_server::declarations,
+        check_privileges: || Ok(()),
         run: |flags, stop| Box::pin(api_server::run(flags, stop)),
     },
     Component {
         command: "controller-manager",
         upstream_name: "kube-controller-manager",
         declarations: controller_manager::declarations,
+        check_privileges: || Ok(()),
         run: |flags, stop| Box::pin(controller_manager::run(flags, stop)),
     },
     Component {
         command: "scheduler",
         upstream_name: "kube-scheduler",
         declarations: scheduler::declarations,
+        check_privileges: || Ok(()),
         run: |flags, stop| Box::pin(scheduler::run(flags, stop)),
     },
     Component {
         command: "proxy",
         upstream_name: "kube-proxy",
         declarations: || network::services::FLAG_DECLARATIONS.to_vec(),
+        check_privileges: preflight::network_admin,
         run: |flags, stop| Box::pin(proxy::run(flags, stop)),
     },
     Component {
         command: "kubelet",
         upstream_name: "kubelet",
         declarations: || kubelet::FLAG_DECLARATIONS.to_vec(),
+        check_privileges: preflight::root,
         run: |flags, stop| {
             Box::pin(async move { Ok(kubelet::run_alone(kubelet::Options::from_flags(&flags)?, stop).await?) })
         },
@@ -76,15 +84,21 @@ impl Component {
         Flags::parse(&(self.declarations)(), arguments.iter().cloned())
     }
 
+    pub fn about(&self) -> String {
+        format!("Replaces upstream's {}", self.upstream_name)
+    }
+
     pub fn help(&self) -> String {
         let Self { command, upstream_name, .. } = self;
         let flags = flags::help(&(self.declarations)());
         format!(
-            "Usage: rudder {command} [flags]\n\nFlags, each with the meaning that {upstream_name} gives it:\n{flags}"
+            "{}\n\nUsage: rudder {command} [flags]\n\nFlags, each with the meaning that {upstream_name} gives it:\n{flags}",
+            self.about()
         )
     }
 
     pub async fn run(&self, flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
+        (self.check_privileges)()?;
         for name in &flags.without_effect {
             tracing::warn!("--{name} has no effect here");
         }

@@ -17,14 +17,13 @@ use std::{
     convert::Infallible,
     env,
     ffi::OsString,
+    io,
     path::{Path, PathBuf},
     sync::OnceLock,
 };
 
 use anyhow::{Context as _, bail};
-use clap::{
-    Arg, ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, error::ErrorKind, parser::ValueSource,
-};
+use clap::{Arg, ArgMatches, Args as _, FromArgMatches as _, error::ErrorKind, parser::ValueSource};
 
 use self::{
     files::Files,
@@ -32,7 +31,9 @@ use self::{
 };
 use crate::{
     data_dir::DataDir,
+    help,
     options::{ClusterOptions, Command, CommandLine, JoinOptions, NodeOptions},
+    preflight,
     settings::{BadSetting, Document},
     yaml::{self, Place},
 };
@@ -50,6 +51,12 @@ pub fn parse() -> CommandLine {
         Err(error) => match error.downcast_ref::<clap::Error>() {
             Some(error) => error.exit(),
             None => {
+                let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
+                if causes.any(|cause| cause.kind() == io::ErrorKind::PermissionDenied)
+                    && let Err(needs_root) = preflight::root()
+                {
+                    eprintln!("rudder: {needs_root}");
+                }
                 eprintln!("rudder: {error:#}");
                 std::process::exit(2)
             }
@@ -58,15 +65,15 @@ pub fn parse() -> CommandLine {
 }
 
 fn parse_from(mut arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> {
-    let mut program = CommandLine::command();
+    let mut program = help::terminal::program();
     let keys = keys::all(&program);
     // The file may supply what is required, so errors wait for the second pass. `--help` ends here.
-    let first_pass =
-        |arguments: &[OsString]| for_worker(CommandLine::command()).ignore_errors(true).try_get_matches_from(arguments);
+    let lenient = for_worker(program.clone()).ignore_errors(true);
+    let first_pass = |arguments: &[OsString]| lenient.clone().try_get_matches_from(arguments);
     let mut matches = first_pass(&arguments)?;
     let (mut names, mut given) = innermost(&matches);
     let mut files = Files::default();
-    if names != ["version"] {
+    if has_settings(subcommand(&mut program, &names), &keys) {
         let path = given.get_one::<PathBuf>("config").map(PathBuf::as_path);
         files = read_files(path, &keys, &names, subcommand(&mut program, &names))?;
     }
@@ -80,7 +87,7 @@ fn parse_from(mut arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, File
         (names, given) = innermost(&matches);
         // A misspelt or misplaced subcommand must not pass for the server's address.
         if given.value_source("server") == Some(ValueSource::CommandLine) {
-            CommandLine::command().try_get_matches_from(typed)?;
+            program.clone().try_get_matches_from(typed)?;
         }
     }
 
@@ -150,6 +157,11 @@ fn joins_as_server(given: &ArgMatches, files: &Files) -> bool {
 
 fn subcommand<'a>(program: &'a mut clap::Command, names: &[String]) -> &'a mut clap::Command {
     names.iter().fold(program, |command, name| command.find_subcommand_mut(name).expect("clap has matched it"))
+}
+
+/// A command without settings, such as `version`, must work whether or not its user can read the files.
+fn has_settings(command: &clap::Command, keys: &[Key]) -> bool {
+    command.get_arguments().any(|flag| keys.iter().any(|key| key.flag.get_env() == flag.get_env()))
 }
 
 /// A start reads all keys. Other commands are needed when things are broken, so they read only those that they use.

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`commands`], [`rotate`] | the command line; the steps of a rotation |
 //! | [`listing`], [`tokens`] | `rudder certificates`; `rudder token list` and `revoke` |
+//! | [`users`] | `rudder kubeconfig` |
 //! | [`follower`], [`worker`], [`node`] | what a server, a worker and any node do at a change |
 //! | [`records`], [`sealing`] | the keys on their way through the store |
 //! | [`phases`], [`key_files`], [`encryption`] | the files in `pki/` |
@@ -24,6 +25,7 @@ mod records;
 mod rotate;
 mod sealing;
 pub mod tokens;
+pub mod users;
 pub mod worker;
 
 use std::{path::Path, sync::Arc};

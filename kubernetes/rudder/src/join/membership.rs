@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 use super::{discovery, token::Token};
 use crate::{
     certificates, cluster_info, data_dir::DataDir, files, host, kubeconfig, node::Node, options::JoinOptions,
-    ranges::Ranges,
+    progress::Step, ranges::Ranges,
 };
 
 pub struct Membership {
@@ -78,6 +78,7 @@ impl Membership {
     }
 
     async fn enroll(server: String, token: Token, name: String, is_new: bool) -> anyhow::Result<Self> {
+        let _step = Step::begin(&format!("Contacting {server}"));
         let authority = discovery::authority(&server, &token.authority).await?;
         let trust = Trust { authorities: Some(authority.clone().into()), ..Trust::default() };
         let client = Client::connect(&server, &trust, Some(api_client::Token::Fixed(token.secret.clone())))?;
@@ -114,6 +115,7 @@ impl Membership {
     pub async fn establish(&self, data_dir: &DataDir, node: &Node) -> anyhow::Result<()> {
         let node_conf = data_dir.node_conf();
         if let Some(token) = &self.token {
+            let _step = Step::begin("Requesting the node's certificate");
             let next = node_conf.with_extension("next");
             files::remove(&next)?;
             files::write(&data_dir.join_conf(), &kubeconfig::with_token(&self.server, &self.authority, token), 0o600)?;

@@ -37,6 +37,7 @@ use crate::{
     node::{Clients, Node, readiness::Startup},
     options::{ClusterOptions, JoinOptions, NodeOptions, TOKEN_VARIABLE},
     preflight,
+    progress::Step,
     supervisor::Supervisor,
     systemd,
 };
@@ -75,7 +76,6 @@ fn without_token(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString>
 
 /// Joins the cluster. Then it runs the node until `stop`, or hands it over to systemd.
 pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Result<()> {
-    preflight::root()?;
     preflight::programs(&options.cluster.node)?;
     if options.role.control_plane {
         return server::run(options, stop).await;
@@ -138,6 +138,7 @@ async fn install_service(data_dir: &DataDir) -> anyhow::Result<()> {
     arguments.extend(["--foreground".to_owned(), format!("--data-dir={}", data_dir.path().display())]);
     // The service has another working directory.
     arguments.extend(crate::config::given().map(|path| format!("--config={}", path.display())));
+    let _step = Step::begin("Starting rudder.service, and waiting until the node is Ready");
     systemd::install(&arguments).await
 }
 

@@ -24,7 +24,9 @@ use crate::{
         transient::wait_for_server,
     },
     options::{ClusterOptions, JoinOptions},
-    preflight, systemd,
+    preflight,
+    progress::Step,
+    systemd,
 };
 
 /// In seconds. Beyond it, one server would reject the service account tokens that another has just issued.
@@ -88,6 +90,7 @@ async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool) ->
         (Some(_), Some(_)) => check_is_same_cluster(&server, token.as_ref(), data_dir).await?,
     }
     let token = token.context("--token is missing: `rudder token --control-plane` on a server prints it")?;
+    let _step = Step::begin(&format!("Fetching the cluster's keys from {server}"));
     let authority = discovery::authority(&server, &token.authority).await?;
     let remote = Remote::new(&server, authority, token.credential)?;
     let settings: Settings = wait_for_server(|| remote.call("settings", &())).await?;

@@ -16,7 +16,7 @@ use super::{
     servers::{Roster, Server},
     state::{Stage, State},
 };
-use crate::{confirm, data_dir::DataDir, options::DataOptions, preflight, systemd, table};
+use crate::{confirm, data_dir::DataDir, options::DataOptions, systemd, table};
 
 /// How long a running server may take to notice its removal and stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -106,7 +106,6 @@ pub async fn remove(name: &str, options: &ChangeOptions, stop: &CancellationToke
 
 pub async fn leave(options: &ChangeOptions, stop: &CancellationToken) -> anyhow::Result<()> {
     let data_dir = DataDir::at(&options.data.data_dir);
-    preflight::root()?;
     ensure!(!data_dir.is_worker(), "this machine is a worker: drain and delete its node, then run `rudder reset`");
     let store = connect(&data_dir)?;
     let (name, mut state) = (data_dir.node_name(None)?, State::read(&data_dir)?.unwrap_or_default());

@@ -13,7 +13,7 @@ use super::{
     state::Stage,
     transient::wait_for_server,
 };
-use crate::node::Node;
+use crate::{node::Node, progress::Step};
 
 /// A snapshot of a large store shows no progress until it has arrived whole.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -48,7 +48,7 @@ impl Local {
 
     /// Waits until the learner has the cluster's data, and has it promoted.
     pub(super) async fn catch_up(&self) -> anyhow::Result<()> {
-        tracing::info!("copying the cluster's store");
+        let _step = Step::begin("Copying the cluster's store");
         let (began, member) = (Instant::now(), self.state().member.context("the join has no member")?);
         // A learner cannot read linearizably. It has caught up when it has applied its own record, which was written
         // when it was admitted.

@@ -1,6 +1,7 @@
 //! The lifecycle of an installation with the embedded store: start, join, upgrade, new addresses, new keys, reset.
 
 mod access;
+mod command_line;
 mod commands;
 #[path = "../cluster/program.rs"]
 mod program;
@@ -32,6 +33,10 @@ async fn scenarios() {
     let rudder = start::systemd_is_notified();
     start::a_second_process_is_refused(&rudder.client()).await;
     start::controllers_and_scheduler_hold_long_leases(&rudder.client()).await;
+    command_line::the_version_is_the_same_everywhere(&rudder.client()).await;
+    command_line::the_first_line_says_when_root_is_needed();
+    command_line::bash_completes_commands_and_flags();
+    command_line::a_users_kubeconfig_has_only_what_is_bound(&rudder.client()).await;
     access::identities_have_least_privilege(&rudder.client()).await;
     worker.joins(&rudder.client()).await;
     worker.serves_pods(&rudder.client()).await;

@@ -72,6 +72,8 @@ impl Worker {
         let arguments = command.trim_start_matches("rudder join ");
         self.refused(&format!("join {arguments} --node-name machine"), "has a Ready node named machine");
         self.start(arguments).await;
+        assert!(self.log().contains("Contacting https://10.88.0.1:6443\n"));
+        assert!(self.log().contains("Requesting the node's certificate\n"));
         assert!(client.get(&NODES, "", "second").await.unwrap().is_condition_true("Ready"));
 
         let secret = arguments.split('.').nth_back(1).expect("a token has three parts");

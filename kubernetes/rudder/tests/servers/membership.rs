@@ -126,7 +126,7 @@ async fn interrupted_join_keeps_the_majority(server: &Machine, machine: &Machine
          add rule inet test in tcp dport 2380 meta length > 128 drop'",
     );
     machine.spawn(join);
-    until("the learner runs", async || machine.log().contains("copying the cluster's store")).await;
+    until("the learner runs", async || machine.log().contains("Copying the cluster's store")).await;
     machine.stop().await;
     assert_eq!(members(server), "m1");
     machine.spawn(join);

@@ -58,7 +58,7 @@ pub struct Options {
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
 
-    /// A keys-….json of the backups to use instead of the newest.
+    /// A keys-TIME.json of the backups to use instead of the newest.
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
 
@@ -160,8 +160,14 @@ async fn build(
     let highest = backups.coverage().map(|covered| covered.span.last.revision).max().unwrap_or_default();
     let bump = first_revision(highest, Time::now()) - choice.base.manifest.revision;
     let (progress, mut summary) = (Progress::on_terminal(stop.clone()), Summary::default());
+    crate::progress::line(&format!(
+        "Rebuilding the store from the full backup of revision {}",
+        choice.base.manifest.revision
+    ));
     let restored = block_in_place(|| {
         restore_into(&target, &choice, options.to, Some(bump), &progress, |store| {
+            crate::progress::line("Checking the restored objects");
+            progress.wait("checking the restored objects");
             state::prepare(store, &decryptor).map(|found| summary = found)
         })
     });

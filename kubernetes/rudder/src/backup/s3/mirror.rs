@@ -23,7 +23,10 @@ use time::OffsetDateTime;
 use tokio::task::spawn_blocking;
 
 use super::{Bucket, Listed};
-use crate::backup::series::{self, INFO_FILE, Info};
+use crate::{
+    backup::series::{self, INFO_FILE, Info},
+    progress::Step,
+};
 
 const PIECE_MAX_BYTES: u64 = 8 << 20;
 /// A smaller last piece is uploaded again with the new bytes, which bounds the number of objects.
@@ -80,13 +83,21 @@ impl Stored {
 
     /// Downloads the wanted files that are not in `dir` yet.
     pub async fn fetch(&self, bucket: &Bucket, dir: &Path, is_wanted: impl Fn(&Path) -> bool) -> anyhow::Result<()> {
-        for file in self.0.keys() {
+        let is_missing = |file: &String| {
             let path = dir.join(file);
             // The files of a full backup without a manifest are still being uploaded, or are being deleted.
             let is_stray = path.parent().is_some_and(|base| series::name(base).starts_with(BASE) && !base.exists());
-            if is_wanted(&path) && !is_stray && !path.metadata().is_ok_and(|found| found.len() > 0) {
-                self.download(bucket, dir, file).await?;
-            }
+            is_wanted(&path) && !is_stray && !path.metadata().is_ok_and(|found| found.len() > 0)
+        };
+        let missing: Vec<_> = self.0.iter().filter(|(file, _)| is_missing(file)).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let total = missing.iter().flat_map(|(_, pieces)| pieces.values()).sum();
+        let mut step = Step::with_bytes("Downloading the backup", total);
+        for (file, pieces) in missing {
+            self.download(bucket, dir, file).await?;
+            step.add_bytes(pieces.values().sum());
         }
         Ok(())
     }

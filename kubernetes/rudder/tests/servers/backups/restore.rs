@@ -75,7 +75,11 @@ pub async fn in_place(server: &Machine) {
         versions().lines().filter(|file| file.ends_with(".json")).count() > known.lines().count()
     })
     .await;
-    server.must("rudder backup verify; rudder restore --dry-run");
+    let progress = server.must("rudder backup verify 2>&1 >/dev/null; rudder restore --dry-run 2>&1 >/dev/null");
+    assert!(
+        ["Verifying ", "Rebuilding the store", "Checking the"].iter().all(|step| progress.contains(step)),
+        "{progress}"
+    );
     server.refused("rudder restore", "stop it first");
     server.stop().await;
 
@@ -213,7 +217,7 @@ pub async fn a_lost_cluster_returns_from_s3_and_its_worker_follows(lab: Lab) {
     })
     .await;
 
-    new.must(&format!("rudder backup verify {s3}"));
+    assert!(new.must(&format!("rudder backup verify {s3} 2>&1")).contains("Downloading the backup ("));
     new.refused(&format!("rudder restore {s3}"), "the keys are sealed");
     new.refused(&format!("rudder restore {s3} --backup-passphrase-file {SHARED}/wrong"), "wrong passphrase");
     new.must(&format!(

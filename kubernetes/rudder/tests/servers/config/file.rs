@@ -110,7 +110,8 @@ pub async fn files_describe_a_server_and_a_worker(lab: Lab) {
     first["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "m2"});
     client.create(&PODS, &first).await.unwrap();
     object_with(&client, &PODS.path("default", "first"), |pod| pod.is_condition_true("Ready")).await;
-    assert!(worker.log().contains("broken.tar"));
+    assert!(worker.log().lines().any(|line| line.contains("is not imported") && line.contains("broken.tar")));
+    assert!(worker.log().contains("Importing the images in \"/var/lib/worker/images/first.tar.gz\" ("));
 
     // Each of these images has an ID of its own, and no pod uses them.
     worker.write("/run/kept.tar", distinct_archive("r.example/kept:1"));

@@ -1,0 +1,147 @@
+//! The groups in which the help lists commands and flags, and the examples of each command.
+
+use clap::Arg;
+
+/// A command that is in no group is listed under "Other commands".
+pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
+    ("Machines", &["join", "token", "member", "leave", "reset", "check-config"]),
+    ("Troubleshooting", &["status", "doctor", "why", "console"]),
+    ("Backups and history", &["backup", "restore", "history", "undelete"]),
+    ("Credentials", &["kubeconfig", "certificates", "encrypt-secrets", "rotate", "replace-authority"]),
+    ("Single components", &["apiserver", "controller-manager", "scheduler", "kubelet", "proxy"]),
+];
+
+/// Each heading has the settings whose names start with one of its prefixes.
+const FLAG_GROUPS: &[(&str, &[&str])] = &[
+    (
+        "Node",
+        &[
+            "node-",
+            "container-runtime-",
+            "vxlan",
+            "mtu",
+            "kubelet-",
+            "proxy-",
+            "feature-gates",
+            "registries",
+            "images-",
+            "cloud-",
+        ],
+    ),
+    (
+        "Control plane (servers only)",
+        &[
+            "port",
+            "tls-san",
+            "virtual-ip",
+            "apiserver-",
+            "controller-manager-",
+            "scheduler-",
+            "manifests-",
+            "disable",
+            "change-disabled",
+        ],
+    ),
+    ("Cluster network (servers only)", &["cluster-", "service-cidr", "wireguard"]),
+    ("Store (servers only)", &["store-", "etcd-", "peer-port"]),
+    ("Backups", &["backup"]),
+];
+
+/// Only settings, which have a variable, are grouped. A command's own flags stay at the top of its help.
+pub fn heading_of(flag: &Arg) -> Option<&'static str> {
+    let name = flag.get_env().and(flag.get_long())?;
+    let group = FLAG_GROUPS.iter().find(|(_, prefixes)| prefixes.iter().any(|prefix| name.starts_with(prefix)));
+    group.map(|(heading, _)| *heading)
+}
+
+/// A test parses each line that starts with `rudder`.
+pub const EXAMPLES: &[(&str, &str)] = &[
+    (
+        "rudder",
+        "  # Create a cluster, or start the one in /var/lib/rudder
+  rudder
+  # With another name in the API server's certificate, and without the Ingress
+  rudder --tls-san cluster.example.org --disable ingress",
+    ),
+    (
+        "rudder join",
+        "  # As a worker. `rudder token` on a server prints this command
+  rudder join https://10.0.0.1:6443 --token TOKEN
+  # As a server, with a token from `rudder token --control-plane`
+  rudder join https://10.0.0.1:6443 --control-plane --token TOKEN",
+    ),
+    (
+        "rudder token",
+        "  # For workers that join within an hour
+  rudder token --ttl 1h
+  # For further servers
+  rudder token --control-plane
+  rudder token revoke abc123",
+    ),
+    (
+        "rudder member",
+        "  rudder member list
+  rudder member remove m3",
+    ),
+    (
+        "rudder leave",
+        "  kubectl drain m3 --ignore-daemonsets
+  rudder leave
+  rudder reset",
+    ),
+    (
+        "rudder reset",
+        "  # Keep the volumes and the backups
+  systemctl stop rudder
+  rudder reset
+  # Delete them too, without asking
+  rudder reset --volumes --backups --yes",
+    ),
+    (
+        "rudder check-config",
+        "  # Check a new file before you install it
+  rudder check-config --config new.yaml",
+    ),
+    (
+        "rudder backup",
+        "  rudder backup list
+  rudder backup verify --from /mnt/backups",
+    ),
+    (
+        "rudder restore",
+        "  # Check the backups beside the running cluster
+  rudder restore --dry-run
+  # With rudder stopped on all servers
+  rudder restore --to 2026-11-21T18:00:00Z
+  # On a new machine
+  rudder restore --from s3://bucket/prefix --backup-passphrase-file FILE",
+    ),
+    (
+        "rudder history",
+        "  rudder history deploy/web -n shop --diff
+  rudder history deploy/web -n shop --at 2026-11-21T18:00:00Z",
+    ),
+    (
+        "rudder undelete",
+        "  rudder undelete secret/login -n shop
+  rudder undelete namespace/shop --dry-run",
+    ),
+    (
+        "rudder kubeconfig",
+        "  rudder kubeconfig --user alice --output alice.conf
+  rudder kubeconfig --user bob --group developers --ttl 7d --output bob.conf",
+    ),
+    (
+        "rudder rotate",
+        "  # Keep the old authority valid while you hand out new kubeconfigs, then finish
+  rudder rotate authority --keep-old
+  rudder rotate authority",
+    ),
+    (
+        "rudder completion",
+        "  # The Debian package installs all three
+  rudder completion bash >/etc/bash_completion.d/rudder
+  rudder completion zsh >/usr/local/share/zsh/site-functions/_rudder
+  rudder completion fish >~/.config/fish/completions/rudder.fish",
+    ),
+];
