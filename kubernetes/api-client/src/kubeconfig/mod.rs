@@ -2,6 +2,7 @@
 
 mod document;
 mod error;
+mod merged;
 
 use std::path::Path;
 
@@ -17,6 +18,7 @@ use crate::{
 };
 use document::Section;
 use error::KubeconfigError;
+pub use merged::Context;
 
 /// What is escaped in the key of an `Impersonate-Extra-` header.
 const EXTRA_KEY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
@@ -44,17 +46,22 @@ impl Client {
 impl ClientConfig {
     /// Reads the settings of the file's current context.
     pub fn from_kubeconfig(path: &Path) -> Result<Self, Error> {
-        let config = with_file(path, client_config)?;
-        let is_plain = config.server.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http://"));
+        let config = with_file(path, |root| current(root).and_then(|(cluster, user)| client_config(&cluster, user)))?;
+        Ok(config.without_credentials_if_plain(path))
+    }
+
+    /// `path` is the kubeconfig that the settings are from.
+    fn without_credentials_if_plain(self, path: &Path) -> Self {
+        let is_plain = self.server.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http://"));
         if !is_plain {
-            return Ok(config);
+            return self;
         }
         // client-go sends no credentials without TLS.
-        let mut headers = config.headers;
-        if headers.remove(header::AUTHORIZATION).is_some() || config.token.is_some() {
+        let mut headers = self.headers;
+        if headers.remove(header::AUTHORIZATION).is_some() || self.token.is_some() {
             warn!(kubeconfig = %path.display(), "credentials are not sent to an http:// server");
         }
-        Ok(Self { server: config.server, proxy_url: config.proxy_url, headers, ..Self::default() })
+        Self { server: self.server, proxy_url: self.proxy_url, headers, ..Self::default() }
     }
 }
 
@@ -77,8 +84,7 @@ fn current<'a>(root: &Section<'a>) -> Result<(Section<'a>, Option<Section<'a>>),
     }
 }
 
-fn client_config(root: &Section<'_>) -> Result<ClientConfig, KubeconfigError> {
-    let (cluster, user) = current(root)?;
+fn client_config(cluster: &Section<'_>, user: Option<Section<'_>>) -> Result<ClientConfig, KubeconfigError> {
     let server = cluster.string("server")?.ok_or_else(|| cluster.error(KubeconfigError::NotSet { field: "server" }))?;
     let mut config = ClientConfig {
         server: server.to_owned(),
