@@ -8,7 +8,8 @@
 //! ```
 //!
 //! `rules` translates one policy, `selector` finds the policies and sets that concern a pod, and `gate` makes the
-//! kubelet wait until a pod's rules are in the kernel.
+//! kubelet wait until a pod's rules are in the kernel. `verdict` says what the rules do with one packet, for
+//! `rudder why`.
 
 mod applied;
 mod cluster;
@@ -19,6 +20,7 @@ mod rules;
 mod selector;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -28,8 +30,12 @@ use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-pub use self::gate::Gate;
 use self::{applied::AppliedRules, cluster::Cluster};
+pub use self::{
+    gate::Gate,
+    rules::{Direction, dns_server_pod},
+    verdict::{Packet, Peer, Verdict},
+};
 pub use crate::objects::PodSource;
 use crate::{Error, kernel, retry::Retry};
 

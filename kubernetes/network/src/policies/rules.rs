@@ -23,6 +23,9 @@ use super::{
 use crate::kernel::{Family, nft};
 
 const DNS_PORT: i32 = 53;
+/// The protocols of the DNS server, each with its name in nftables and the name of its port.
+const DNS_PORTS: [(core::Protocol, &str, &str); 2] =
+    [(core::Protocol::UDP, "udp", "dns"), (core::Protocol::TCP, "tcp", "dns-tcp")];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
@@ -31,9 +34,9 @@ pub enum Direction {
 }
 
 /// An ingress or egress rule.
-struct Rule<'a> {
-    peers: &'a [NetworkPolicyPeer],
-    ports: &'a [NetworkPolicyPort],
+pub(super) struct Rule<'a> {
+    pub peers: &'a [NetworkPolicyPeer],
+    pub ports: &'a [NetworkPolicyPort],
 }
 
 impl Direction {
@@ -47,7 +50,7 @@ impl Direction {
     }
 
     /// Whether the policy isolates its pods in this direction.
-    fn applies(self, policy: &NetworkPolicy) -> bool {
+    pub(super) fn applies(self, policy: &NetworkPolicy) -> bool {
         let types = &policy.spec.policy_types;
         // An empty list gets the API server's default.
         match self {
@@ -57,7 +60,7 @@ impl Direction {
         }
     }
 
-    fn rules(self, policy: &NetworkPolicy) -> Vec<Rule<'_>> {
+    pub(super) fn rules(self, policy: &NetworkPolicy) -> Vec<Rule<'_>> {
         let spec = &policy.spec;
         match self {
             Self::Ingress => spec.ingress.iter().map(|rule| Rule { peers: &rule.from, ports: &rule.ports }).collect(),
@@ -166,19 +169,31 @@ impl PolicyRules {
     }
 }
 
+/// The pod that policies see in place of the built-in DNS server.
+pub fn dns_server_pod() -> Pod {
+    let metadata = ObjectMeta { labels: [("k8s-app", "kube-dns")].into(), ..ObjectMeta::named(DNS_NAMESPACE, "") };
+    let ports = DNS_PORTS.map(|(protocol, _, name)| core::ContainerPort {
+        name: name.into(),
+        container_port: DNS_PORT,
+        protocol,
+        ..Default::default()
+    });
+    let mut pod = Pod { metadata, ..Pod::default() };
+    pod.spec.containers.push(core::Container { ports: ports.into(), ..Default::default() });
+    pod
+}
+
 /// Returns what an egress rule allows of the built-in DNS server, which stands in for CoreDNS's pods. Only the DNS port
 /// is allowed, because the address also leads to every other program on the node.
 fn dns_rules(rule: &Rule<'_>, selectors: &[PodSelector], ranges: &[IpNet], context: &Context<'_>) -> Vec<String> {
-    let metadata = ObjectMeta { labels: [("k8s-app", "kube-dns")].into(), ..ObjectMeta::named(DNS_NAMESPACE, "") };
-    let (pod, ip) = (Pod { metadata, ..Pod::default() }, context.family.name());
+    let (pod, ip) = (dns_server_pod(), context.family.name());
     let is_selected = rule.peers.is_empty() || selectors.iter().any(|it| it.matches(&pod, context.dns_namespace));
     let mut rules = Vec::new();
     for address in context.dns_servers.iter().filter(|address| Family::of(**address) == context.family) {
         if !is_selected && !ranges.iter().any(|range| range.contains(address)) {
             continue;
         }
-        for (protocol, l4proto, name) in [(core::Protocol::UDP, "udp", "dns"), (core::Protocol::TCP, "tcp", "dns-tcp")]
-        {
+        for (protocol, l4proto, name) in DNS_PORTS {
             if ports::allows(rule.ports, &protocol, DNS_PORT, name) {
                 // The rule matches the original port, since queries are redirected if the host uses port 53.
                 rules.push(format!(
@@ -191,7 +206,7 @@ fn dns_rules(rule: &Rule<'_>, selectors: &[PodSelector], ranges: &[IpNet], conte
 }
 
 /// The peers' IP blocks without their exceptions, merged so that none overlap.
-fn ip_blocks(peers: &[NetworkPolicyPeer], family: Family) -> Vec<IpNet> {
+pub(super) fn ip_blocks(peers: &[NetworkPolicyPeer], family: Family) -> Vec<IpNet> {
     let mut ranges = Vec::new();
     for block in peers.iter().filter_map(|peer| peer.ip_block.as_deref()) {
         if let Some(range) = block.cidr.net().filter(|range| Family::of(range.addr()) == family) {

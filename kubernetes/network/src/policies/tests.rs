@@ -177,6 +177,20 @@ impl Objects {
             })
     }
 
+    /// What `rudder why` predicts. It judges the pods of all nodes, the kernel only those of its own.
+    fn predicts(&self, direction: Direction, packet: Packet) -> bool {
+        let peer = |address: IpAddr| {
+            let pod = self.owner(address).map(|(pod, _)| pod);
+            let namespace = pod.and_then(|pod| self.namespaces.get(&format!("/{}", pod.namespace())));
+            super::Peer { address, pod, namespace: namespace.map(|it| &**it) }
+        };
+        let own = if direction == Direction::Ingress { packet.to } else { packet.from };
+        let protocol = packet.protocol.name().to_uppercase().as_str().into();
+        let packet = super::Packet { from: peer(packet.from), to: peer(packet.to), protocol, port: packet.port.into() };
+        let verdict = packet.verdict(direction, self.policies.values().map(|it| &**it));
+        !matches!((self.owner(own), verdict), (Some((_, true)), super::Verdict::Denied(_)))
+    }
+
     fn is_peer(&self, policy: &NetworkPolicy, peer: &NetworkPolicyPeer, address: IpAddr) -> bool {
         if let Some(block) = &peer.ip_block {
             let is_excepted = block.except.iter().any(|range| range.net().unwrap().contains(&address));
@@ -395,6 +409,7 @@ fn any_changes_lead_to_the_table_that_is_planned_from_nothing_and_to_the_defined
                     expected,
                     "seed {seed}, step {step}: {direction:?} {packet:?}"
                 );
+                assert_eq!(node.objects.predicts(direction, packet), expected, "seed {seed}, step {step}: {packet:?}");
                 let pod = if direction == Direction::Ingress { packet.to } else { packet.from };
                 *verdicts.entry((node.planner.isolates(pod, direction), expected)).or_insert(0) += 1;
             }
