@@ -1,0 +1,143 @@
+//! The answer, as JSON and as text.
+
+use std::fmt;
+
+use api_types::{ApiObject, BuiltIn};
+use serde::Serialize;
+
+use crate::text::{printable, shell_word};
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Explanation {
+    /// For a connection, its Service.
+    pub object: ObjectRef,
+    /// Nothing was found, and nothing was left unchecked.
+    pub healthy: bool,
+    pub summary: String,
+    /// Root causes come before their consequences.
+    pub findings: Vec<Finding>,
+    /// What could not be read, and why.
+    pub not_checked: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Finding {
+    /// A fixed word for scripts, such as `CrashLoop`.
+    pub reason: &'static str,
+    /// The objects from the one that was asked about to the one with the cause.
+    pub chain: Vec<ObjectRef>,
+    pub cause: String,
+    /// The evidence: messages, log lines, reasons by node.
+    pub details: Vec<String>,
+    pub next_step: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ObjectRef {
+    pub kind: String,
+    /// Empty for a cluster-scoped object.
+    pub namespace: String,
+    pub name: String,
+}
+
+/// The result of a kind's check. The chains of its findings start below the object.
+pub struct Diagnosis {
+    /// A clause such as `1 of 3 pods ready`.
+    pub state: String,
+    pub findings: Vec<Finding>,
+}
+
+impl ObjectRef {
+    pub(crate) fn new(kind: &str, namespace: &str, name: &str) -> Self {
+        Self { kind: kind.into(), namespace: namespace.into(), name: name.into() }
+    }
+
+    pub(crate) fn named<K: BuiltIn>(namespace: &str, name: &str) -> Self {
+        Self::new(K::KIND, if K::NAMESPACED { namespace } else { "" }, name)
+    }
+
+    pub(crate) fn of(object: &dyn ApiObject) -> Self {
+        Self::new(object.kind(), object.namespace(), object.name())
+    }
+
+    /// A command such as `kubectl edit -n shop service/web`, in backquotes.
+    pub(crate) fn kubectl(&self, verb: &str) -> String {
+        let object = shell_word(&format!("{}/{}", self.kind.to_lowercase(), self.name));
+        match self.namespace.as_str() {
+            "" => format!("`kubectl {verb} {object}`"),
+            namespace => format!("`kubectl {verb} -n {} {object}`", shell_word(namespace)),
+        }
+    }
+}
+
+impl Finding {
+    pub(crate) fn new(reason: &'static str, cause: impl Into<String>, next_step: impl Into<String>) -> Self {
+        Self { reason, chain: Vec::new(), cause: cause.into(), details: Vec::new(), next_step: next_step.into() }
+    }
+
+    /// Adds details, except empty ones.
+    pub(crate) fn with(mut self, details: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.details.extend(details.into_iter().map(Into::into).filter(|detail: &String| !detail.is_empty()));
+        self
+    }
+
+    /// Puts an object at the start of the chain.
+    pub(crate) fn at(mut self, object: ObjectRef) -> Self {
+        self.chain.insert(0, object);
+        self
+    }
+}
+
+/// Puts an object at the start of each chain.
+pub fn through(object: &ObjectRef, findings: Vec<Finding>) -> Vec<Finding> {
+    findings.into_iter().map(|finding| finding.at(object.clone())).collect()
+}
+
+impl Explanation {
+    /// The only constructor, so that all text passes [`printable`].
+    pub(crate) fn new(object: ObjectRef, summary: String, findings: Vec<Finding>, not_checked: Vec<String>) -> Self {
+        let healthy = findings.is_empty() && not_checked.is_empty();
+        let mut explanation = Self { object, healthy, summary, findings, not_checked };
+        let mut texts: Vec<&mut String> = explanation.not_checked.iter_mut().collect();
+        let mut objects = vec![&mut explanation.object];
+        texts.push(&mut explanation.summary);
+        for finding in &mut explanation.findings {
+            texts.extend([&mut finding.cause, &mut finding.next_step].into_iter().chain(&mut finding.details));
+            objects.extend(&mut finding.chain);
+        }
+        texts.extend(objects.into_iter().flat_map(|it| [&mut it.kind, &mut it.namespace, &mut it.name]));
+        for text in texts {
+            *text = printable(text);
+        }
+        explanation
+    }
+}
+
+impl fmt::Display for ObjectRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let slash = if self.namespace.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{slash}{}", self.kind, self.namespace, self.name)
+    }
+}
+
+impl fmt::Display for Explanation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.summary)?;
+        let link = |object: &ObjectRef| match object.namespace == self.object.namespace {
+            true => format!("{} {}", object.kind, object.name),
+            false => object.to_string(),
+        };
+        for finding in &self.findings {
+            let chain: Vec<String> = finding.chain.iter().map(link).collect();
+            writeln!(f, "\n{}: {}\n  {}", finding.reason, chain.join(" > "), finding.cause)?;
+            finding.details.iter().try_for_each(|detail| writeln!(f, "    {detail}"))?;
+            writeln!(f, "  Next step: {}", finding.next_step)?;
+        }
+        if !self.not_checked.is_empty() {
+            writeln!(f, "\nNot checked:")?;
+        }
+        self.not_checked.iter().try_for_each(|line| writeln!(f, "  {line}"))
+    }
+}

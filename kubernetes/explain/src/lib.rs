@@ -1,0 +1,74 @@
+//! Explains why an object is not healthy, or whether a pod reaches a Service. `rudder why` and the console show it.
+//!
+//! ```text
+//! Target ──kinds──> object ──> its kind's check ──> the checks of what it depends on ──> Explanation
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `object` | selects the check for a kind; conditions and Warning events of all other kinds |
+//! | `deletion` | finalizers, and what keeps a namespace from going away |
+//! | `traffic` | Services, Ingresses, and connections through NetworkPolicies |
+//! | `workloads` | Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs and CronJobs; pods that admission refuses |
+//! | `pod` | scheduling, references, images, crashes and probes; groups pods with the same problem |
+//! | `claim`, `node` | PersistentVolumeClaims and Nodes |
+//! | `reader`, `kinds`, `events` | cached reads; kubectl's names of kinds; an object's events |
+//! | `question`, `explanation`, `text` | the input, the output, and the wording that checks share |
+//!
+//! Invariants:
+//! - It only reads, and only with the caller's client. A read that fails is listed in `not_checked`, and the checks go
+//!   on with what the status and the events say.
+//! - No text of an explanation has control characters, or is taken from a Secret's data.
+//! - The number of requests does not grow with the number of pods.
+
+mod claim;
+mod deletion;
+mod events;
+mod explanation;
+mod kinds;
+mod node;
+mod object;
+mod pod;
+mod question;
+mod reader;
+mod text;
+mod traffic;
+mod workloads;
+
+use api_client::Client;
+pub use explanation::{Explanation, Finding, ObjectRef};
+use futures::FutureExt as _;
+pub use question::{Connection, Target};
+pub use text::printable;
+
+/// Why there is no explanation.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The question is malformed, or does not fit the objects.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("the server has no kind {0:?}; `kubectl api-resources` lists the kinds")]
+    UnknownKind(String),
+    #[error("{0} does not exist")]
+    NotFound(ObjectRef),
+    /// The object itself cannot be read: it is forbidden, or the server does not answer.
+    #[error("{0}")]
+    Api(api_client::Error),
+}
+
+impl Error {
+    /// The error of a read of `object`.
+    fn reading(object: ObjectRef, error: api_client::Error) -> Self {
+        if error.is_not_found() { Self::NotFound(object) } else { Self::Api(error) }
+    }
+}
+
+/// Follows the chain from an object to the root causes of its problems.
+pub async fn explain(client: &Client, target: &Target) -> Result<Explanation, Error> {
+    object::explain(client, target).boxed().await
+}
+
+/// Says whether a new connection from a pod reaches the endpoints of a Service, and what stops it. It sends no packet.
+pub async fn explain_connection(client: &Client, connection: &Connection) -> Result<Explanation, Error> {
+    traffic::connection::explain(client, connection).boxed().await
+}

@@ -1,0 +1,60 @@
+//! Nodes that are not ready, are short of a resource, or take no new pods.
+
+use api_types::{
+    ApiObject, Condition as _,
+    core::{Node, NodeConditionType},
+    meta::ConditionStatus,
+};
+
+use crate::{Finding, explanation::Diagnosis, text};
+
+pub fn diagnose(node: &Node) -> Diagnosis {
+    let mut findings = Vec::from_iter(not_ready(node));
+    let state = if findings.is_empty() { "it is Ready" } else { "it is not Ready" };
+    for condition in node.status.conditions.iter().filter(|condition| condition.is_true()) {
+        let (reason, cause, next) = match condition.type_ {
+            NodeConditionType::DiskPressure => (
+                "NodePressure",
+                "Its disk is nearly full, so the kubelet evicts pods and takes no new ones.",
+                "Free space or inodes on the file systems of /var/lib/kubelet and of the container runtime.",
+            ),
+            NodeConditionType::MemoryPressure => (
+                "NodePressure",
+                "It is short of memory, so the kubelet evicts pods.",
+                "Find the largest users with `kubectl top pods -A`, and give them memory requests and limits.",
+            ),
+            NodeConditionType::PIDPressure => (
+                "NodePressure",
+                "It is short of process IDs, so the kubelet evicts pods and takes no new ones.",
+                "Find the pod or program that starts the processes.",
+            ),
+            NodeConditionType::NetworkUnavailable => {
+                ("NodeNotReady", "Its pod network is not set up.", "Read the log of its network provider.")
+            }
+            _ => continue,
+        };
+        findings.push(Finding::new(reason, cause, next).with([&condition.message]));
+    }
+    if node.spec.unschedulable {
+        let next = format!("When its maintenance is over, run `kubectl uncordon {}`.", node.name());
+        findings.push(Finding::new("NodeCordoned", "It is cordoned, so it gets no new pods.", next));
+    }
+    Diagnosis { state: state.into(), findings }
+}
+
+pub fn not_ready(node: &Node) -> Option<Finding> {
+    let (name, ready) = (node.name(), node.status.conditions.find(NodeConditionType::Ready));
+    let (cause, next) = match ready.map(|condition| &condition.status) {
+        Some(ConditionStatus::True) => return None,
+        Some(ConditionStatus::False) => (
+            format!("The kubelet of the node {name} reports that it cannot run pods."),
+            format!("On {name}, run `rudder doctor` and read `journalctl -u rudder`."),
+        ),
+        _ => (
+            format!("The node {name} does not report: it is off, is cut off from the servers, or its kubelet is down."),
+            format!("On {name}, run `systemctl status rudder`. If it is gone for good: `kubectl delete node {name}`."),
+        ),
+    };
+    let detail = ready.map(|it| format!("For {}: {}", text::age(it.last_transition_time), it.message));
+    Some(Finding::new("NodeNotReady", cause, next).with(detail))
+}

@@ -1,0 +1,143 @@
+//! Images that cannot be pulled, and the pull secrets that may be to blame.
+
+use api_types::{
+    ApiObject,
+    core::{Container, ContainerStateWaiting, Pod, Secret, SecretType},
+};
+
+use crate::{
+    Finding, ObjectRef,
+    events::Events,
+    reader::{Lookup, Reader},
+    text,
+};
+
+const IMAGE_PULL: &str = "ImagePull";
+const PULL_SECRET: &str = "PullSecret";
+
+#[derive(Debug, PartialEq)]
+enum Failure {
+    Denied,
+    NotFound,
+    RateLimit,
+    Certificate,
+    Unreachable,
+    Other,
+}
+
+/// Parts of the container runtimes' messages, in the order in which they are tried.
+const FAILURES: [(Failure, &[&str]); 5] = [
+    (Failure::RateLimit, &["toomanyrequests", "too many requests"]),
+    (
+        Failure::Denied,
+        &["unauthorized", "403 forbidden", "access denied", "authorization failed", "failed to authorize"],
+    ),
+    (Failure::Certificate, &["x509:", "http response to https client"]),
+    (Failure::Unreachable, &["dial tcp", "no such host", "i/o timeout", "deadline exceeded", "connection reset"]),
+    (Failure::NotFound, &["not found", "manifest unknown", "no match for platform"]),
+];
+
+/// Returns `None` if the container waits for something other than its image.
+pub async fn finding(
+    reader: &mut Reader<'_>,
+    pod: &Pod,
+    container: &Container,
+    waiting: &ContainerStateWaiting,
+    events: &Events,
+) -> Option<Finding> {
+    let image = &container.image;
+    match waiting.reason.as_str() {
+        "ErrImagePull" | "ImagePullBackOff" | "ImageInspectError" | "RegistryUnavailable" => {}
+        "InvalidImageName" => {
+            let next = "Correct it. The form is REGISTRY/NAME:TAG, and the name must be in lowercase.";
+            let cause = format!("The image name {image} is not valid.");
+            return Some(Finding::new(IMAGE_PULL, cause, next).with([&waiting.message]));
+        }
+        "ErrImageNeverPull" => {
+            let cause = format!("The image {image} is not on the node, and the imagePullPolicy is Never.");
+            return Some(Finding::new(IMAGE_PULL, cause, "Import the image on the node, or change the policy."));
+        }
+        _ => return None,
+    }
+    // During the backoff, the status of an older kubelet lacks the registry's answer.
+    let logged = events.of_container(&container.name).find(|event| event.message.starts_with("Failed to pull image"));
+    let logged = logged.filter(|_| !waiting.message.contains(": "));
+    let message = logged.map_or(&waiting.message, |event| &event.message);
+    let message = message.split_once("ErrImagePull: ").map_or(message.as_str(), |(_, error)| error);
+    let (problem, next) = match classify(&message.replace(image.as_str(), "")) {
+        Failure::Denied => return Some(denied(reader, pod, image).await.with([message])),
+        Failure::NotFound => (
+            "the registry does not have it, or not for the node's platform",
+            "Correct the name or the tag, or push it.",
+        ),
+        Failure::RateLimit => ("the registry limits the rate of pulls", "Log in with a pull secret, or use a mirror."),
+        Failure::Certificate => (
+            "the node cannot verify the registry's TLS certificate",
+            "Add the registry's authority, or its http:// endpoint, to `registries` in the node's configuration file.",
+        ),
+        Failure::Unreachable => {
+            ("the node cannot reach the registry", "Check the registry's name, and the node's DNS, proxy and firewall.")
+        }
+        Failure::Other => ("the container runtime reports an error", "Correct what the message names."),
+    };
+    Some(Finding::new(IMAGE_PULL, format!("The image {image} cannot be pulled: {problem}."), next).with([message]))
+}
+
+fn classify(message: &str) -> Failure {
+    let message = message.to_lowercase();
+    let found = FAILURES.into_iter().find(|(_, parts)| parts.iter().any(|part| message.contains(part)));
+    found.map_or(Failure::Other, |(failure, _)| failure)
+}
+
+async fn denied(reader: &mut Reader<'_>, pod: &Pod, image: &str) -> Finding {
+    let (namespace, refusal) = (pod.namespace(), format!("The registry denies access to the image {image}"));
+    let names: Vec<&str> = pod.spec.image_pull_secrets.iter().filter_map(|secret| secret.name.non_empty()).collect();
+    let create = |name: &str| {
+        format!(
+            "`kubectl create secret docker-registry -n {namespace} --docker-server=REGISTRY --docker-username=USER \
+             --docker-password=PASSWORD -- {}`",
+            text::shell_word(name)
+        )
+    };
+    for &name in &names {
+        let (problem, next) = match reader.get::<Secret>(namespace, name).await {
+            Lookup::Missing => ("does not exist".to_owned(), format!("Create it: {}.", create(name))),
+            Lookup::Found(secret) if !matches!(secret.type_, SecretType::DockerConfigJson | SecretType::Dockercfg) => (
+                format!("has the type {} instead of {}", secret.type_, SecretType::DockerConfigJson),
+                format!("Delete it, and create it again: {}.", create(name)),
+            ),
+            _ => continue,
+        };
+        let cause = format!("{refusal}, and the pull secret {name} {problem}.");
+        return Finding::new(PULL_SECRET, cause, next).at(ObjectRef::named::<Secret>(namespace, name));
+    }
+    // Many registries answer like this for a repository that does not exist.
+    if names.is_empty() {
+        let next = format!(
+            "Check the name. If the image is private, run {}, and list NAME in imagePullSecrets.",
+            create("NAME")
+        );
+        return Finding::new(PULL_SECRET, format!("{refusal}, and the pod has no pull secret."), next);
+    }
+    let next = "Check the image's name, and that a pull secret has a valid login for exactly this registry's host.";
+    Finding::new(PULL_SECRET, format!("{refusal}, in spite of the pull secret {}.", text::list(names)), next)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_runtimes_messages_are_classified() {
+        for (message, failure) in [
+            ("pull access denied, repository does not exist or may require authorization", Failure::Denied),
+            ("unexpected status code https://r.test/v2/a/manifests/1: 429 Too Many Requests", Failure::RateLimit),
+            ("failed to do request: dial tcp: lookup r.test: no such host", Failure::Unreachable),
+            ("tls: failed to verify certificate: x509: certificate signed by unknown authority", Failure::Certificate),
+            ("rpc error: code = NotFound desc = failed to resolve reference: not found", Failure::NotFound),
+            ("write /var/lib/containerd/x: no space left on device", Failure::Other),
+        ] {
+            assert_eq!(classify(message), failure, "{message}");
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Why a pod is not ready. The checks follow its life: scheduling, its node, what it refers to, then its containers.
+//!
+//! | module | job |
+//! |---|---|
+//! | `group` | examines one pod for all that have the same symptoms |
+//! | `scheduling` | the reasons of each node, from the scheduler's own filters |
+//! | `references` | missing ConfigMaps, Secrets and claims |
+//! | `container` | crashes, OOM kills and probes |
+//! | `image` | failed pulls |
+
+mod container;
+pub mod group;
+mod image;
+mod references;
+mod scheduling;
+
+use api_types::{
+    ApiObject,
+    core::{ContainerStatus, Node, Pod, PodPhase},
+};
+
+use crate::{
+    Finding, ObjectRef, deletion,
+    events::{self, Events},
+    explanation::Diagnosis,
+    node,
+    reader::Reader,
+    text,
+};
+
+/// The reason of a pod that is not ready yet and shows no fault.
+pub const STARTING: &str = "Starting";
+
+pub async fn diagnose(reader: &mut Reader<'_>, pod: &Pod) -> Diagnosis {
+    let state = match &pod.status.phase {
+        PodPhase::Running if pod.is_ready() => format!("it is ready on the node {}", pod.spec.node_name),
+        PodPhase::Running => "it is not ready".to_owned(),
+        phase => format!("its phase is {phase}"),
+    };
+    Diagnosis { state, findings: findings(reader, pod).await }
+}
+
+/// Whether the status alone shows that there is nothing to find.
+pub fn is_fine(pod: &Pod) -> bool {
+    let is_stable = || pod.is_ready() && statuses(pod).all(|status| container::failed_run(status).is_none());
+    !pod.is_deleted() && (pod.status.phase == PodPhase::Succeeded || is_stable())
+}
+
+pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
+    if is_fine(pod) {
+        return Vec::new();
+    }
+    let on_node = node_problem(reader, pod).await;
+    if pod.is_deleted() {
+        return terminating(reader, pod, on_node).await;
+    }
+    // What the containers' statuses say is as old as the node's last report.
+    if let Some(finding) = on_node.or_else(|| ended_by_kubelet(pod)) {
+        return vec![finding];
+    }
+    if pod.spec.node_name.is_empty() {
+        let findings = references::claims(reader, pod).await;
+        return if findings.is_empty() { vec![scheduling::finding(reader, pod).await] } else { findings };
+    }
+    let events = Events::of(reader, &pod.metadata).await;
+    let mut findings = Vec::new();
+    for status in statuses(pod).collect::<Vec<_>>() {
+        findings.extend(container::findings(reader, pod, status, &events).await);
+    }
+    if findings.is_empty() && pod.status.phase == PodPhase::Pending {
+        findings.extend(references::claims(reader, pod).await);
+        findings.extend(references::configuration(reader, pod).await);
+    }
+    // A pod is not ready once one of its containers has completed, which is normal for that of a Job.
+    let is_finishing = pod.status.phase == PodPhase::Running
+        && statuses(pod).any(|status| !status.ready)
+        && statuses(pod).all(|status| status.ready || container::has_completed(pod, status));
+    if findings.is_empty() && !pod.is_ready() && !is_finishing {
+        findings.push(not_started(reader, pod, &events).await);
+    }
+    findings
+}
+
+/// Ephemeral containers do not count towards a pod's health.
+fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status.init_container_statuses.iter().chain(&pod.status.container_statuses)
+}
+
+async fn node_problem(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
+    let name = pod.spec.node_name.non_empty().filter(|_| !pod.is_terminal())?;
+    let nodes = reader.list::<Node>("").await?;
+    let finding = match nodes.iter().find(|node| node.name() == name) {
+        Some(node) => node::not_ready(node)?,
+        None => {
+            let next =
+                "Create the pod again without this nodeName. A pod of a deleted node is removed within a minute.";
+            Finding::new("NodeNotReady", format!("The node {name} does not exist."), next)
+        }
+    };
+    Some(finding.at(ObjectRef::named::<Node>("", name)))
+}
+
+async fn terminating(reader: &mut Reader<'_>, pod: &Pod, on_node: Option<Finding>) -> Vec<Finding> {
+    let mut findings = deletion::finalizers(reader, &ObjectRef::of(pod), &pod.metadata).await;
+    findings
+        .extend(on_node.map(|finding| finding.with(["The pod stays until the kubelet confirms that it has ended."])));
+    if !findings.is_empty() {
+        return findings;
+    }
+    // A pod's deletionTimestamp is the end of its grace period.
+    let finding = match -text::seconds_since(pod.metadata.deletion_timestamp) {
+        left @ 0.. => Finding::new("Terminating", "Its containers are being stopped.", "Wait, and ask again.")
+            .with([format!("They are killed in {left}s at the latest.")]),
+        _ => {
+            let cause = "Its grace period is over, but its containers or volumes are not removed yet.";
+            let next = format!("Read the kubelet's log on the node {}: `journalctl -u rudder`.", pod.spec.node_name);
+            let events = Events::of(reader, &pod.metadata).await;
+            Finding::new("Terminating", cause, next).with(events.warnings().into_iter().map(events::describe))
+        }
+    };
+    vec![finding]
+}
+
+/// The pod was evicted, refused by its node, or has passed its deadline.
+fn ended_by_kubelet(pod: &Pod) -> Option<Finding> {
+    let reason = pod.status.reason.non_empty().filter(|_| pod.status.phase == PodPhase::Failed)?;
+    let finding = match reason {
+        "Evicted" => Finding::new(
+            "Evicted",
+            "The kubelet has evicted the pod.",
+            "Raise the pod's request or limit for the resource that the message names, or free it on the node.",
+        ),
+        _ => Finding::new(
+            "PodFailed",
+            format!("The kubelet has ended or refused the pod with the reason {reason}."),
+            "Correct what the message names, and create the pod again.",
+        ),
+    };
+    Some(finding.with([&pod.status.message]))
+}
+
+/// Explains a pod that is not ready although none of its containers has failed.
+async fn not_started(reader: &mut Reader<'_>, pod: &Pod, events: &Events) -> Finding {
+    let has_started = statuses(pod).any(|status| status.state.waiting.is_none());
+    for event in events.warnings().into_iter().filter(|_| !has_started).collect::<Vec<_>>() {
+        let (reason, cause, next) = match event.reason.as_str() {
+            "FailedMount" | "FailedMapVolume" | "FailedAttachVolume" => {
+                ("VolumeMount", "A volume cannot be mounted.", "Correct what the message names. The kubelet retries.")
+            }
+            "FailedCreatePodSandBox" | "NetworkNotReady" | "FailedPrepareDynamicResources" => (
+                "Sandbox",
+                "The node cannot set up the pod's sandbox.",
+                "Correct what the message names. `rudder doctor` on the node checks its runtime and network.",
+            ),
+            _ => continue,
+        };
+        return Finding::new(reason, cause, next).with([events::describe(event)]);
+    }
+    let mut init = pod.status.init_container_statuses.iter().filter(|_| pod.status.phase == PodPhase::Pending);
+    let last_started = init.rfind(|status| status.state.running.is_some());
+    if let Some(status) = last_started {
+        let cause = format!("The init container {} is still running, and the others wait for it.", status.name);
+        let log = reader.log(pod, &status.name, false).await;
+        return Finding::new(STARTING, cause, "If it should have finished, find out what it waits for.").with(log);
+    }
+    let gate = pod.spec.readiness_gates.iter().find(|gate| !pod.status.conditions.is_true(&gate.condition_type));
+    if let Some(gate) = gate.filter(|_| has_started) {
+        let cause = format!("Its readiness gate {} is not True.", gate.condition_type);
+        return Finding::new("ReadinessGate", cause, "Check the controller that sets this condition.");
+    }
+    if pod.status.phase == PodPhase::Failed {
+        return Finding::new("PodFailed", "The pod has failed.", "Create it again.").with([&pod.status.message]);
+    }
+    let age = format!("It is {} old.", text::age(pod.metadata.creation_timestamp));
+    let finding = Finding::new(STARTING, "The pod is starting, and no fault has shown so far.", "Wait, and ask again.");
+    finding.with([age]).with(events.iter().next().map(events::describe))
+}

@@ -1,0 +1,147 @@
+//! Why a pod has no node. The scheduler's own filters run on a copy of the cluster, which gives the reasons of each
+//! node where the scheduler's message has only counts.
+
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+
+use api_types::{
+    ApiObject, Str,
+    core::{Namespace, Node, Pod, PodConditionType},
+    rules::PodResourcesOptions,
+};
+use scheduler::WhatIf;
+
+use crate::{Finding, claim, reader::Reader, text};
+
+const UNSCHEDULABLE: &str = "Unschedulable";
+/// The number of different reasons that are listed.
+const LINES_MAX: usize = 10;
+const ANY_STEP: &str = "Change the pod or a node so that these reasons no longer apply, or add a node.";
+
+/// Why one node does not take the pod.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Obstacle {
+    text: String,
+    next_step: &'static str,
+}
+
+pub async fn finding(reader: &mut Reader<'_>, pod: &Pod) -> Finding {
+    if !pod.spec.scheduling_gates.is_empty() {
+        let gates = text::list(pod.spec.scheduling_gates.iter().map(|gate| &gate.name));
+        let next = "Check the controller that should remove them from spec.schedulingGates.";
+        return Finding::new("SchedulingGated", format!("Scheduling gates hold the pod back: {gates}."), next);
+    }
+    let Some(condition) = pod.status.conditions.find(PodConditionType::PodScheduled) else {
+        let cause = format!("The scheduler {} has not handled the pod yet.", pod.spec.scheduler_name);
+        return Finding::new("NotScheduled", cause, "If this lasts, check that a scheduler of this name runs.");
+    };
+    if let Some(node) = pod.status.nominated_node_name.non_empty() {
+        let cause = format!("The pod waits for the node {node}, where other pods are stopped to make room for it.");
+        return Finding::new("NotScheduled", cause, "Wait, and ask again.").with([&condition.message]);
+    }
+    let recorded = format!("The scheduler says: {}", condition.message);
+    let by_node = obstacles(reader, pod).await.unwrap_or_default();
+    let mut groups: BTreeMap<&Option<Obstacle>, Vec<&Str>> = BTreeMap::new();
+    for (node, obstacle) in &by_node {
+        groups.entry(obstacle).or_default().push(node);
+    }
+    let mut groups = Vec::from_iter(groups);
+    groups.sort_by_key(|(_, nodes)| Reverse(nodes.len()));
+
+    let line = |(obstacle, nodes): &(&Option<Obstacle>, Vec<&Str>)| {
+        let text = obstacle.as_ref().map_or("passes the default filters now", |it| it.text.as_str());
+        format!("{}: {text}", text::list(nodes))
+    };
+    let mut details: Vec<String> = groups.iter().take(LINES_MAX).map(line).collect();
+    // Devices, storage capacity and a configured scheduler have reasons that only its own message knows.
+    if groups.is_empty() || groups.len() > LINES_MAX || groups.iter().any(|(obstacle, _)| obstacle.is_none()) {
+        details.push(recorded);
+    }
+    let mut steps: Vec<&str> = Vec::new();
+    for obstacle in groups.iter().filter_map(|(obstacle, _)| obstacle.as_ref()) {
+        if !steps.contains(&obstacle.next_step) {
+            steps.push(obstacle.next_step);
+        }
+    }
+    let next = if steps.is_empty() { ANY_STEP.to_owned() } else { steps.join(" Or: ") };
+    Finding::new(UNSCHEDULABLE, "No node can take the pod.", next).with(details)
+}
+
+/// Returns `None` if something that the filters need cannot be read, or if the reason is the same for all nodes.
+async fn obstacles(reader: &mut Reader<'_>, pod: &Pod) -> Option<Vec<(Str, Option<Obstacle>)>> {
+    let nodes = reader.list::<Node>("").await?;
+    let pods = reader.list::<Pod>("").await?;
+    let mut namespaces: Vec<Arc<Namespace>> = Vec::new();
+    if pods.iter().any(|pod| pod.spec.affinity.is_some()) {
+        namespaces = reader.list("").await?;
+    }
+    let (mut claims, mut volumes, mut classes) = (Vec::new(), Vec::new(), Vec::new());
+    if !claim::names(pod).is_empty() {
+        claims = reader.list(pod.namespace()).await?;
+        volumes = reader.list("").await?;
+        classes = reader.list("").await?;
+    }
+
+    let mut cluster = WhatIf::default();
+    namespaces.iter().for_each(|namespace| cluster.insert_namespace(namespace));
+    nodes.iter().for_each(|node| cluster.insert_node(node.clone()));
+    classes.into_iter().for_each(|class| cluster.insert_storage_class(class));
+    volumes.into_iter().for_each(|volume| cluster.insert_volume(volume));
+    claims.into_iter().for_each(|claim| cluster.insert_claim(claim));
+    let mut on_node: BTreeMap<&str, Vec<&Pod>> = BTreeMap::new();
+    for other in pods.iter().filter(|other| !other.is_terminal() && other.uid() != pod.uid()) {
+        on_node.entry(&other.spec.node_name).or_default().push(other);
+        cluster.insert_pod(other.clone());
+    }
+    let rejections = BTreeMap::from_iter(cluster.rejections(Arc::new(pod.clone())).ok()?);
+    let obstacle = |node: &Node| {
+        let others = on_node.get(node.name()).map_or(&[][..], Vec::as_slice);
+        let all = rejections.get(node.name())?.iter().map(|reason| describe(reason, pod, node, others));
+        all.reduce(|first, next| Obstacle { text: format!("{}; {}", first.text, next.text), ..first })
+    };
+    Some(nodes.iter().map(|node| (node.metadata.name.clone(), obstacle(node))).collect())
+}
+
+/// Adds the figures, taints or labels that the scheduler's reason leaves out. `others` are the node's pods.
+fn describe(reason: &str, pod: &Pod, node: &Node, others: &[&Pod]) -> Obstacle {
+    let (text, next_step) = if let Some(resource) = reason.strip_prefix("Insufficient ") {
+        let request = |pod: &Pod| pod.requests(&PodResourcesOptions::default()).amount(resource);
+        let total = node.status.allocatable.amount(resource);
+        let used: schema::Quantity = others.iter().map(|other| request(other)).sum();
+        (
+            format!(
+                "not enough {resource}: the pod requests {}, the node has {total}, other pods take {used}",
+                request(pod)
+            ),
+            "Lower the pod's requests, remove other pods, or add a node.",
+        )
+    } else if reason.contains("untolerated taint") {
+        let taints = node.spec.taints.iter().filter(|it| it.prevents_scheduling());
+        let taints = taints.filter(|taint| !taint.is_tolerated_by(&pod.spec.tolerations)).map(|taint| {
+            format!("{}{}{}:{}", taint.key, if taint.value.is_empty() { "" } else { "=" }, taint.value, taint.effect)
+        });
+        let taints = text::list(taints);
+        match crate::node::not_ready(node) {
+            Some(_) => (format!("it is not Ready, and has the taint {taints}"), "Repair the nodes that are not Ready."),
+            None => (format!("the pod does not tolerate {taints}"), "Give the pod a toleration, or remove the taint."),
+        }
+    } else if reason.contains("Pod's node affinity/selector") {
+        let mut lacking = pod.spec.node_selector.clone();
+        lacking.retain(|key, value| node.label(key) != Some(value.as_str()));
+        let text = match lacking.is_empty() {
+            true => "it does not match the pod's required node affinity".to_owned(),
+            false => format!("it lacks the label {} of the pod's nodeSelector", text::labels(&lacking)),
+        };
+        (text, "Label a node, or correct the pod's nodeSelector or affinity.")
+    } else if reason.contains("were unschedulable") {
+        ("it is cordoned".to_owned(), "Run `kubectl uncordon` for a cordoned node.")
+    } else if reason == "Too many pods" {
+        let limit = node.status.allocatable.amount("pods");
+        (
+            format!("it has reached its limit of {limit} pods"),
+            "Remove pods, raise the kubelet's max-pods, or add a node.",
+        )
+    } else {
+        (reason.trim_start_matches("node(s) ").to_owned(), ANY_STEP)
+    };
+    Obstacle { text, next_step }
+}

@@ -1,0 +1,96 @@
+//! Wording that the checks share, and the treatment of other people's text.
+
+use std::fmt::Display;
+
+use api_types::{Labels, Time};
+
+const LINE_CHARS_MAX: usize = 1000;
+const NAMES_MAX: usize = 5;
+
+/// Makes text from a log, an event or a name safe for a terminal: one line of bounded length, without colors, and with
+/// control characters and those that reorder text written as escapes.
+pub fn printable(text: &str) -> String {
+    let mut line = String::new();
+    let mut rest = text.trim_end();
+    for _ in 0..LINE_CHARS_MAX {
+        while let Some(after) = skip_color(rest) {
+            rest = after;
+        }
+        let Some(letter) = rest.chars().next() else { break };
+        match letter {
+            '\n' | '\t' => line.push(' '),
+            '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => line.extend(letter.escape_default()),
+            _ if letter.is_control() => line.extend(letter.escape_default()),
+            _ => line.push(letter),
+        }
+        rest = &rest[letter.len_utf8()..];
+    }
+    if rest.is_empty() { line } else { line + "…" }
+}
+
+fn skip_color(text: &str) -> Option<&str> {
+    let is_parameter = |letter: char| letter.is_ascii_digit() || letter == ';';
+    text.strip_prefix("\x1b[")?.trim_start_matches(is_parameter).strip_prefix('m')
+}
+
+/// Quotes a word of a command that the user may paste into a shell.
+pub fn shell_word(word: &str) -> String {
+    if word.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._/:".contains(letter)) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// `a, b, c, d, e and 7 more`.
+pub fn list(items: impl IntoIterator<Item = impl Display>) -> String {
+    let mut items = items.into_iter();
+    let first: Vec<String> = items.by_ref().take(NAMES_MAX).map(|item| item.to_string()).collect();
+    match items.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+/// `1 pod`, `2 pods`.
+pub fn count(number: impl Display, noun: &str) -> String {
+    let number = number.to_string();
+    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}
+
+/// `app=web,tier=front`.
+pub fn labels(labels: &Labels) -> String {
+    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+}
+
+/// Negative for a time in the future, and zero for none.
+pub fn seconds_since(time: Option<Time>) -> i64 {
+    time.map_or(0, |time| (schema::time::now() - time.datetime()).whole_seconds())
+}
+
+/// The time since then, as kubectl prints an age.
+pub fn age(time: Option<Time>) -> String {
+    schema::time::human_duration(seconds_since(time).max(0))
+}
+
+/// The text between `before` and the next `after`, or the end.
+pub fn between<'a>(text: &'a str, before: &str, after: char) -> Option<&'a str> {
+    text.split_once(before)?.1.split(after).next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_cannot_control_the_terminal() {
+        assert_eq!(printable("\x1b[1;31m\x1b[4mred\x1b[0m\n"), "red");
+        assert_eq!(printable("a\x1b]0;title\x07\r\nb\u{9b}2J\u{202e}ü"), r"a\u{1b}]0;title\u{7}\r b\u{9b}2J\u{202e}ü");
+        assert_eq!(printable(&"é".repeat(5000)).chars().count(), LINE_CHARS_MAX + 1);
+    }
+
+    #[test]
+    fn a_name_stays_one_word_of_a_command() {
+        assert_eq!(shell_word("role/system:web-1"), "role/system:web-1");
+        assert_eq!(shell_word("role/$(id) 'a'"), r"'role/$(id) '\''a'\'''");
+    }
+}

@@ -1,0 +1,120 @@
+//! Ingresses that no controller serves, or whose backends or certificates are missing.
+
+use api_types::{
+    ApiObject,
+    core::{Secret, Service},
+    networking::{Ingress, IngressClass, IngressServiceBackend},
+};
+
+use super::service;
+use crate::{
+    Finding, ObjectRef,
+    events::{self, Events},
+    explanation::{Diagnosis, through},
+    reader::{Lookup, Reader},
+    text,
+};
+
+const BACKEND: &str = "IngressBackend";
+
+pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
+    let (namespace, spec, mut findings) = (ingress.namespace(), &ingress.spec, Vec::new());
+    let backends = backends(ingress);
+    for backend in &backends {
+        let found = backend_findings(reader, namespace, backend).await;
+        findings.extend(through(&ObjectRef::named::<Service>(namespace, &backend.name), found));
+    }
+    let mut has_read_secrets = true;
+    for tls in &spec.tls {
+        let Some(name) = tls.secret_name.non_empty() else { continue };
+        match reader.get::<Secret>(namespace, name).await {
+            Lookup::Missing => {
+                let cause = format!("Its certificate should be in the Secret {name}, which does not exist.");
+                let next = "Create it with `kubectl create secret tls`, or ask about the Certificate that should.";
+                findings
+                    .push(Finding::new("MissingSecret", cause, next).at(ObjectRef::named::<Secret>(namespace, name)));
+            }
+            Lookup::Found(secret) => has_read_secrets &= secret.type_.as_str() == "kubernetes.io/tls",
+            Lookup::Unknown => has_read_secrets = false,
+        }
+    }
+    let has_address = !ingress.status.load_balancer.ingress.is_empty();
+    let events = Events::of(reader, &ingress.metadata).await;
+    // An event stays after its problem is solved, so those about what was just checked are left out.
+    let mut warnings = events.warnings();
+    warnings.retain(|event| match event.reason.as_str() {
+        "InvalidBackend" => event.message.contains("not a resource"),
+        "NoNodes" | "PortUnavailable" => !has_address,
+        _ => !(has_read_secrets && event.message.starts_with("there is no Secret")),
+    });
+    let is_explained = warnings.iter().any(|event| matches!(event.reason.as_str(), "NoNodes" | "PortUnavailable"));
+    findings.extend(warnings.into_iter().map(events::finding));
+    if !has_address && !is_explained {
+        findings.push(not_served(reader, ingress).await);
+    }
+    let state = format!(
+        "{}, {}",
+        if has_address { "it has an address" } else { "it has no address" },
+        text::count(backends.len(), "backend")
+    );
+    Diagnosis { state, findings }
+}
+
+/// Each backend once.
+fn backends(ingress: &Ingress) -> Vec<&IngressServiceBackend> {
+    let paths = ingress.spec.rules.iter().filter_map(|rule| rule.http.as_deref()).flat_map(|http| &http.paths);
+    let all = paths.map(|path| &path.backend).chain(ingress.spec.default_backend.as_deref());
+    let mut backends = Vec::new();
+    for backend in all.filter_map(|backend| backend.service.as_deref()) {
+        if !backends.contains(&backend) {
+            backends.push(backend);
+        }
+    }
+    backends
+}
+
+async fn backend_findings(reader: &mut Reader<'_>, namespace: &str, backend: &IngressServiceBackend) -> Vec<Finding> {
+    let (name, wanted) = (&backend.name, &backend.port);
+    let service = match reader.get::<Service>(namespace, name).await {
+        Lookup::Found(service) if service.spec.external_name.is_empty() => service,
+        Lookup::Missing => {
+            let cause = format!("Its backend, the Service {name}, does not exist.");
+            return vec![Finding::new(
+                BACKEND,
+                cause,
+                "Create the Service in the Ingress's namespace, or correct the name.",
+            )];
+        }
+        _ => return Vec::new(),
+    };
+    let ports = &service.spec.ports;
+    let port =
+        ports.iter().find(|it| if wanted.name.is_empty() { it.port == wanted.number } else { it.name == wanted.name });
+    if port.is_none() {
+        let wanted = wanted.name.non_empty().map_or_else(|| wanted.number.to_string(), str::to_owned);
+        let finding =
+            Finding::new(BACKEND, format!("The Service {name} has no port {wanted}."), "Correct the backend's port.");
+        return vec![finding.with([service::describe_ports(&service)])];
+    }
+    match service::endpoints(reader, &service, port).await {
+        Some(ready) if ready.is_empty() => service::without_endpoints(reader, &service, port).await,
+        _ => Vec::from_iter(service::wrong_target_ports(reader, &service).await),
+    }
+}
+
+async fn not_served(reader: &mut Reader<'_>, ingress: &Ingress) -> Finding {
+    const NOT_SERVED: &str = "IngressNotServed";
+    const CHOOSE: &str = "Set spec.ingressClassName to a class that `kubectl get ingressclass` lists.";
+    let name = ingress.spec.ingress_class_name.as_deref().or(ingress.annotation("kubernetes.io/ingress.class"));
+    let Some(name) = name else {
+        return Finding::new(NOT_SERVED, "It has no class, and no controller has taken it.", CHOOSE);
+    };
+    let finding = match reader.get::<IngressClass>("", name).await {
+        Lookup::Missing => Finding::new(NOT_SERVED, format!("Its class {name} does not exist."), CHOOSE),
+        _ => {
+            let cause = format!("The controller of the class {name} has not given it an address.");
+            Finding::new(NOT_SERVED, cause, "If it is new, ask again. Otherwise check that the controller runs.")
+        }
+    };
+    finding.at(ObjectRef::named::<IngressClass>("", name))
+}

@@ -1,0 +1,136 @@
+//! Reads the NetworkPolicies between a pod and one destination, and asks the network's own model for the verdict.
+
+use std::{net::IpAddr, sync::Arc};
+
+use api_types::{
+    ApiObject, Json as _,
+    core::{Namespace, Pod, Protocol},
+    meta::{LabelSelector, ObjectMeta},
+    networking::NetworkPolicy,
+};
+use network::policies::{Direction, Packet, Peer, Verdict};
+
+use crate::{
+    Finding, ObjectRef,
+    reader::{Lookup, Reader},
+    text,
+};
+
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
+pub struct Destination {
+    pub address: IpAddr,
+    pub protocol: Protocol,
+    pub port: i32,
+    /// `None` for an address outside the pod network.
+    pub pod: Option<Arc<Pod>>,
+    /// Whether it is Rudder's DNS server, which is no pod and so has no ingress policies.
+    pub is_built_in_dns: bool,
+}
+
+pub enum Outcome {
+    /// With the policy that allows the packet, if the pod is isolated.
+    Passes(Option<ObjectRef>),
+    Dropped(Finding),
+    /// Policies or namespaces cannot be read.
+    Unknown,
+}
+
+pub async fn judge(reader: &mut Reader<'_>, source: &Pod, to: &Destination, direction: Direction) -> Outcome {
+    let from = (!source.spec.host_network).then_some(source);
+    let (own, other) = match direction {
+        Direction::Egress => (from, to.pod.as_deref()),
+        Direction::Ingress => (to.pod.as_deref().filter(|_| !to.is_built_in_dns), from),
+    };
+    // A node always reaches its own pods.
+    let Some(own) = own.filter(|own| from.is_some() || own.spec.node_name != source.spec.node_name) else {
+        return Outcome::Passes(None);
+    };
+    let Some(mut policies) = reader.list::<NetworkPolicy>(own.namespace()).await else { return Outcome::Unknown };
+    policies.retain(|policy| direction.isolates(policy, own));
+    let mut namespace = None;
+    if let Some(other) = other {
+        namespace = namespace_for(reader, other.namespace(), &policies).await;
+        if namespace.is_none() {
+            return Outcome::Unknown;
+        }
+    }
+
+    let mut addresses = source.status.pod_ips.iter().filter_map(|it| it.ip.addr());
+    let Some(address) = addresses.find(|address| address.is_ipv4() == to.address.is_ipv4()) else {
+        let cause = format!("The pod has no address in the IP family of the endpoint {}.", to.address);
+        return Outcome::Dropped(Finding::new("IPFamily", cause, "Give the Service the pod's family in ipFamilies."));
+    };
+    // Selectors are matched only against the other end, so only its namespace matters.
+    let namespace = namespace.as_deref();
+    let packet = Packet {
+        from: Peer { address, pod: from, namespace },
+        to: Peer { address: to.address, pod: to.pod.as_deref(), namespace },
+        protocol: to.protocol.clone(),
+        port: to.port,
+    };
+    match packet.verdict(direction, policies.iter().map(|policy| &**policy)) {
+        Verdict::NotIsolated => Outcome::Passes(None),
+        Verdict::Allowed(policy) => Outcome::Passes(Some(ObjectRef::of(policy))),
+        Verdict::Denied(isolating) => Outcome::Dropped(denied(&packet, direction, &isolating)),
+    }
+}
+
+/// Reads the namespace only if a policy selects by more than its name, since many users may not read namespaces.
+async fn namespace_for(reader: &mut Reader<'_>, name: &str, policies: &[Arc<NetworkPolicy>]) -> Option<Arc<Namespace>> {
+    if !policies.iter().any(|policy| needs_namespace_labels(policy)) {
+        let metadata = ObjectMeta { labels: [(NAME_LABEL, name)].into(), ..ObjectMeta::named("", name) };
+        return Some(Arc::new(Namespace { metadata, ..Namespace::default() }));
+    }
+    match reader.get("", name).await {
+        Lookup::Found(namespace) => Some(namespace),
+        Lookup::Missing | Lookup::Unknown => None,
+    }
+}
+
+fn needs_namespace_labels(policy: &NetworkPolicy) -> bool {
+    let (ingress, egress) = (policy.spec.ingress.iter(), policy.spec.egress.iter());
+    let peers = ingress.flat_map(|rule| &rule.from).chain(egress.flat_map(|rule| &rule.to));
+    peers.filter_map(|peer| peer.namespace_selector.as_deref()).any(|selector: &LabelSelector| {
+        let mut keys = selector.match_labels.keys().chain(selector.match_expressions.iter().map(|it| &it.key));
+        keys.any(|key| *key != NAME_LABEL)
+    })
+}
+
+fn denied(packet: &Packet<'_>, direction: Direction, isolating: &[&NetworkPolicy]) -> Finding {
+    let (other, side, isolated) = match direction {
+        Direction::Egress => (packet.to, "to", "the source pod"),
+        Direction::Ingress => (packet.from, "from", "the destination"),
+    };
+    let peer = match other.pod {
+        Some(pod) if pod.labels().is_empty() => format!("a pod without labels in the namespace {}", pod.namespace()),
+        Some(pod) => {
+            // Controllers add these labels, and no policy should select by them.
+            let mut labels = pod.labels().clone();
+            labels
+                .retain(|key, _| !key.ends_with("-hash") && !key.ends_with("pod-name") && !key.ends_with("pod-index"));
+            format!("pods with {} in the namespace {}", text::labels(&labels), pod.namespace())
+        }
+        None => format!("the address {}", other.address),
+    };
+    let (name, port) = (direction.name(), format!("{}/{}", packet.port, packet.protocol));
+    let names = text::list(isolating.iter().map(|policy| policy.name()));
+    let subject = if isolating.len() == 1 {
+        format!("The policy {names} isolates")
+    } else {
+        format!("The policies {names} isolate")
+    };
+    let cause = format!("{subject} {isolated}, and no {name} rule allows port {port} {side} {peer}.");
+    let first = ObjectRef::of(isolating[0]);
+    let next = format!("Add such an {name} rule, in a new policy or with {}.", first.kubectl("edit"));
+    let rules = |policy: &&NetworkPolicy| {
+        let rules =
+            if direction == Direction::Ingress { policy.spec.ingress.to_json() } else { policy.spec.egress.to_json() };
+        match rules.as_array().filter(|rules| !rules.is_empty()) {
+            Some(_) => format!("{} allows: {rules}", policy.name()),
+            None => format!("{} has no {name} rules.", policy.name()),
+        }
+    };
+    let reason = if direction == Direction::Ingress { "IngressDenied" } else { "EgressDenied" };
+    Finding::new(reason, cause, next).with(isolating.iter().map(rules)).at(first)
+}

@@ -1,0 +1,70 @@
+//! Deployments: the findings of their ReplicaSets, and rollouts that do not finish.
+
+use std::cmp::Reverse;
+
+use api_types::{
+    ApiObject,
+    apps::{Deployment, DeploymentConditionType, ReplicaSet},
+    meta::ConditionStatus,
+};
+
+use super::{ROLLOUT_STUCK, Replicas, admission, has_fault, sets};
+use crate::{
+    Finding, ObjectRef,
+    explanation::{Diagnosis, through},
+    reader::Reader,
+    text,
+};
+
+const REVISION: &str = "deployment.kubernetes.io/revision";
+
+pub async fn diagnose(reader: &mut Reader<'_>, deployment: &Deployment) -> Diagnosis {
+    let (wanted, status) = (deployment.spec.replicas.unwrap_or(1), &deployment.status);
+    let mut sets =
+        reader.owned::<ReplicaSet>(deployment, deployment.spec.selector.as_deref()).await.unwrap_or_default();
+    sets.retain(|set| set.spec.replicas != Some(0) || set.status.replicas > 0);
+    sets.sort_by_key(|set| Reverse(set.annotation(REVISION).and_then(|revision| revision.parse::<i64>().ok())));
+    let mut findings = Vec::new();
+    for set in &sets {
+        findings.extend(through(&ObjectRef::of(&**set), sets::replica_set(reader, set).await.findings));
+    }
+    findings.extend(rollout(deployment, has_fault(&findings)));
+    Replicas { wanted, existing: status.replicas, ready: status.ready_replicas }.diagnosis(findings)
+}
+
+fn rollout(deployment: &Deployment, has_fault: bool) -> Option<Finding> {
+    let (this, wanted, status) = (ObjectRef::of(deployment), deployment.spec.replicas.unwrap_or(1), &deployment.status);
+    let stalled = status.conditions.find(DeploymentConditionType::Progressing);
+    let stalled = stalled.filter(|condition| condition.status == ConditionStatus::False);
+    if let Some(condition) = stalled.filter(|condition| condition.reason == "ReplicaSetCreateError") {
+        return Some(admission::finding(deployment.namespace(), &condition.message));
+    }
+    let old = status.replicas - status.updated_replicas;
+    if deployment.spec.paused && (old > 0 || status.updated_replicas < wanted) {
+        let next = format!("Continue it with {}.", this.kubectl("rollout resume"));
+        return Some(Finding::new("RolloutPaused", "The rollout is paused, so the template is not applied.", next));
+    }
+    if status.observed_generation < deployment.metadata.generation {
+        let cause = "The controller has not handled its last change yet.";
+        return Some(Finding::new("RollingOut", cause, "Ask again. If this lasts, run `rudder status` on a server."));
+    }
+    // Without old pods there is no rollout to speak of, and the pods' findings say everything.
+    if old <= 0 {
+        return None;
+    }
+    let revision = deployment.annotation(REVISION).unwrap_or("?");
+    let progress = format!(
+        "{} of {} created, {} of earlier revisions left",
+        status.updated_replicas,
+        text::count(wanted, "new pod"),
+        text::count(old, "pod")
+    );
+    if !has_fault && stalled.is_none() {
+        let next = format!("Follow it with {}.", this.kubectl("rollout status"));
+        return Some(Finding::new("RollingOut", format!("Revision {revision} is being rolled out: {progress}."), next));
+    }
+    let next = format!("Remove the cause above, or go back with {}.", this.kubectl("rollout undo"));
+    let finding =
+        Finding::new(ROLLOUT_STUCK, format!("The rollout of revision {revision} is stuck: {progress}."), next);
+    Some(finding.with(stalled.map(|condition| &condition.message)))
+}

@@ -1,0 +1,72 @@
+//! Objects that run pods. Their findings are those of their pods, or the reason why the pods cannot be created.
+
+mod admission;
+pub mod deployment;
+pub mod job;
+pub mod sets;
+
+use api_types::{ApiObject, core::Pod, meta::LabelSelector};
+
+use crate::{Finding, events::Events, explanation::Diagnosis, pod, reader::Reader, text};
+
+/// A pod that is this far past its grace period is stuck, and no longer part of a normal rollout.
+const OVERDUE_SECONDS: i64 = 30;
+const ROLLOUT_STUCK: &str = "RolloutStuck";
+
+/// The counts in a controller's spec and status.
+#[derive(Clone, Copy)]
+struct Replicas {
+    wanted: i32,
+    existing: i32,
+    ready: i32,
+}
+
+impl Replicas {
+    /// If pods are missing and no check has found a reason, the counts themselves are the finding.
+    fn diagnosis(self, mut findings: Vec<Finding>) -> Diagnosis {
+        let state = format!("{} of {} ready", self.ready, text::count(self.wanted, "pod"));
+        if findings.is_empty() && self.ready < self.wanted {
+            let cause = format!("It has {state}, and {} created.", self.existing);
+            let next = "If it was just changed, ask again. Otherwise check the controllers with `rudder status`.";
+            findings.push(Finding::new("NotReady", cause, next));
+        }
+        Diagnosis { state, findings }
+    }
+}
+
+/// Examines the pods of a controller that keeps a number of them running.
+async fn replicated(
+    reader: &mut Reader<'_>,
+    owner: &dyn ApiObject,
+    selector: Option<&LabelSelector>,
+    replicas: Replicas,
+) -> Vec<Finding> {
+    let mut pods = reader.owned::<Pod>(owner, selector).await.unwrap_or_default();
+    // Pods that have been replaced, such as evicted ones, stay for a while.
+    pods.retain(|pod| match pod.is_deleted() {
+        true => text::seconds_since(pod.metadata.deletion_timestamp) > OVERDUE_SECONDS,
+        false => !pod.is_terminal() || replicas.ready < replicas.wanted,
+    });
+    let mut findings = pod::group::findings(reader, &pods).await;
+    // A StatefulSet creates no pod while an earlier one is not ready, so a refusal from before that is out of date.
+    let waits = owner.kind() == "StatefulSet" && !findings.is_empty();
+    if replicas.existing < replicas.wanted && !waits {
+        findings.splice(..0, refused(reader, owner).await);
+    }
+    findings
+}
+
+/// The last refusal to create a pod, unless one was created since.
+async fn refused(reader: &mut Reader<'_>, owner: &dyn ApiObject) -> Option<Finding> {
+    let events = Events::of(reader, owner.metadata()).await;
+    let event = events.newest("FailedCreate")?;
+    let is_over = events
+        .newest("SuccessfulCreate")
+        .is_some_and(|created| crate::events::last_seen(created) > crate::events::last_seen(event));
+    (!is_over).then(|| admission::finding(owner.namespace(), &event.message))
+}
+
+/// Whether any finding is a fault, and not just a pod that needs more time.
+fn has_fault(findings: &[Finding]) -> bool {
+    findings.iter().any(|finding| ![pod::STARTING, "NotScheduled", "NotReady"].contains(&finding.reason))
+}
