@@ -10,6 +10,7 @@
 //! | `rudder check-config` | [`config`], which also reads the configuration file for every command |
 //! | `rudder backup`, `rudder restore` | [`backup`]: backups of the store and the keys |
 //! | `rudder history`, `rudder undelete` | [`history`] |
+//! | `rudder why`, `kubectl why` | [`why`]: what is wrong with an object or a connection |
 //! | `rudder apiserver`, `controller-manager`, `scheduler`, `kubelet`, `proxy` | [`components`] |
 //! | `rudder --help`, `rudder completion`, `rudder man` | [`help`] |
 //!
@@ -75,6 +76,7 @@ mod settings;
 mod supervisor;
 mod systemd;
 mod table;
+mod why;
 mod wireguard;
 mod yaml;
 
@@ -98,7 +100,7 @@ fn main() -> ExitCode {
         // SAFETY: the process has one thread so far.
         return unsafe { ingress::process::main(Box::pin(limits::return_freed_memory())) };
     }
-    match Component::select(&arguments) {
+    match Component::select(&arguments).filter(|_| !why::is_plugin()) {
         Some((component, arguments)) => run_component(component, arguments),
         None => run_command(),
     }
@@ -174,6 +176,7 @@ fn run_command() -> ExitCode {
         }
         #[cfg(feature = "embedded-store")]
         Some(Command::Backups(command)) => run("warn", |stop| command.run(stop)),
+        Some(Command::Why(options)) => why::run(&options),
         Some(Command::Version) => {
             println!("rudder {}", options::version());
             ExitCode::SUCCESS

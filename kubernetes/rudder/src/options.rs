@@ -101,6 +101,8 @@ pub enum Command {
     #[cfg(feature = "embedded-store")]
     #[command(flatten)]
     Backups(Box<crate::backup::Command>),
+    /// Explains why an object is not healthy, or whether a pod reaches a Service.
+    Why(crate::why::Options),
     /// Prints the versions of Rudder and of Kubernetes.
     Version,
 }

@@ -43,7 +43,7 @@ static IN_USE: OnceLock<Files> = OnceLock::new();
 
 /// Parses the command line, the variables and the files. On an error it exits, as clap does.
 pub fn parse() -> CommandLine {
-    match parse_from(env::args_os().collect()) {
+    match parse_from(crate::why::expand_plugin_name(env::args_os().collect())) {
         Ok((line, files)) => {
             IN_USE.get_or_init(|| files);
             line
@@ -171,6 +171,10 @@ fn read_files(path: Option<&Path>, keys: &[Key], names: &[String], command: &cla
     }
     let is_used =
         |key: &Key| command.get_arguments().any(|flag| !flag.is_hide_set() && flag.get_env() == key.flag.get_env());
+    if names == ["why"] && path.is_none() {
+        // Any user runs it, and the file may be for root only. It gives only the last place to look for a kubeconfig.
+        return Ok(Files::read(path, keys, is_used).unwrap_or_default());
+    }
     Files::read(path, keys, is_used).map_err(|error| {
         anyhow::anyhow!("{error:#}\nTo go on without the file, add --config /dev/null, and --data-dir if it sets one.")
     })

@@ -1,0 +1,146 @@
+//! `rudder why`, which is also the plugin `kubectl why`: its arguments, the choice of a kubeconfig, and its output.
+//! The crate `explain` finds the causes.
+
+use std::{
+    env,
+    ffi::OsString,
+    fs::File,
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
+
+use anyhow::Context as _;
+use api_client::Context;
+use clap::{Args, ValueEnum};
+use explain::{Connection, Explanation, Target};
+
+use crate::{data_dir::DataDir, options::DataOptions};
+
+/// The program name under which kubectl finds the plugin.
+const PLUGIN: &str = "kubectl-why";
+const PROBLEM_FOUND: u8 = 1;
+/// Also clap's code for invalid arguments.
+const NO_ANSWER: u8 = 2;
+
+const AFTER_HELP: &str = "\
+Examples:
+  rudder why deploy/web
+  rudder why -n shop pod web-0
+  rudder why --from client --to shop/db:5432
+
+Exit status: 0 if nothing is wrong, 1 if a problem was found, 2 if there is no answer.";
+
+#[derive(Debug, Args)]
+#[command(after_help = AFTER_HELP)]
+pub struct Options {
+    /// The object, as KIND/NAME or KIND NAME. Kinds have the names that kubectl takes.
+    #[arg(value_name = "KIND/NAME", num_args = 1..=2, required_unless_present_any = ["from", "to"])]
+    object: Vec<String>,
+
+    /// The pod that opens a connection.
+    #[arg(long, value_name = "[NAMESPACE/]POD", requires = "to", conflicts_with = "object")]
+    from: Option<String>,
+
+    /// The Service that it connects to. The port is a number or a name; 53/udp also selects a protocol.
+    #[arg(long, value_name = "[NAMESPACE/]SERVICE[:PORT]", requires = "from", conflicts_with = "object")]
+    to: Option<String>,
+
+    /// The namespace. By default that of the kubeconfig's context.
+    #[arg(long, short)]
+    namespace: Option<String>,
+
+    /// The kubeconfig. By default the files in KUBECONFIG, or ~/.kube/config, or admin.conf in the data directory.
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+
+    /// The kubeconfig's context. By default its current one.
+    #[arg(long)]
+    context: Option<String>,
+
+    /// The output format.
+    #[arg(long, short, value_name = "FORMAT", default_value = "text")]
+    output: Format,
+
+    #[command(flatten)]
+    data: DataOptions,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Format {
+    Text,
+    Json,
+}
+
+pub fn is_plugin() -> bool {
+    env::args_os().next().is_some_and(|program| Path::new(&program).file_name() == Some(PLUGIN.as_ref()))
+}
+
+/// Turns `kubectl-why ARGUMENTS` into `kubectl why ARGUMENTS`, which parses as the subcommand.
+pub fn expand_plugin_name(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    if is_plugin() {
+        arguments.splice(..1, ["kubectl".into(), "why".into()]);
+    }
+    arguments
+}
+
+pub fn run(options: &Options) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let answer = runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(ask(options)));
+    match answer.and_then(|explanation| print(&explanation, options.output).map(|()| explanation)) {
+        Ok(explanation) if explanation.healthy => ExitCode::SUCCESS,
+        Ok(explanation) if explanation.findings.is_empty() => ExitCode::from(NO_ANSWER),
+        Ok(_) => ExitCode::from(PROBLEM_FOUND),
+        Err(error) => {
+            eprintln!("rudder why: {}", explain::printable(&format!("{error:#}")));
+            ExitCode::from(NO_ANSWER)
+        }
+    }
+}
+
+async fn ask(options: &Options) -> anyhow::Result<Explanation> {
+    let context = Context::read(&kubeconfigs(options)?, options.context.as_deref())?;
+    let mut namespaces = [options.namespace.clone(), context.namespace].into_iter().flatten();
+    let namespace = namespaces.find(|name| !name.is_empty()).unwrap_or_else(|| "default".into());
+    let client = context.config.connect()?;
+    Ok(match options.from.as_ref().zip(options.to.as_ref()) {
+        Some((from, to)) => explain::explain_connection(&client, &Connection::parse(from, to, &namespace)?).await?,
+        None => explain::explain(&client, &Target::parse(&options.object.join("/"), &namespace)?).await?,
+    })
+}
+
+/// The files that kubectl would read. Only a user who has named none, and has none, gets `admin.conf`.
+fn kubeconfigs(options: &Options) -> anyhow::Result<Vec<PathBuf>> {
+    if let Some(path) = &options.kubeconfig {
+        return Ok(vec![path.clone()]);
+    }
+    if let Some(list) = env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
+        let paths: Vec<PathBuf> = env::split_paths(&list).filter(|path| may_exist(path)).collect();
+        anyhow::ensure!(!paths.is_empty(), "KUBECONFIG={} names no file that exists", list.display());
+        return Ok(paths);
+    }
+    if let Some(path) = env::home_dir().map(|home| home.join(".kube/config")).filter(|path| may_exist(path)) {
+        return Ok(vec![path]);
+    }
+    let admin = DataDir::at(&options.data.data_dir).admin_conf();
+    File::open(&admin).with_context(|| {
+        format!("no kubeconfig: pass --kubeconfig, set KUBECONFIG, or run as root on a server ({})", admin.display())
+    })?;
+    Ok(vec![admin])
+}
+
+/// A file in a directory that the user cannot search counts, so that the error names it.
+fn may_exist(path: &Path) -> bool {
+    path.try_exists().unwrap_or(true)
+}
+
+fn print(explanation: &Explanation, format: Format) -> anyhow::Result<()> {
+    let text = match format {
+        Format::Text => explanation.to_string(),
+        Format::Json => serde_json::to_string_pretty(explanation)? + "\n",
+    };
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => Ok(written?),
+    }
+}
