@@ -19,7 +19,7 @@
 //! - It only reads, and only with the caller's client. A read that fails is listed in `not_checked`, and the checks go
 //!   on with what the status and the events say.
 //! - No text of an explanation has control characters, or is taken from a Secret's data.
-//! - The number of requests does not grow with the number of pods.
+//! - The number of requests is bounded, however many pods an object has.
 
 mod claim;
 mod deletion;

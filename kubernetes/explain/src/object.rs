@@ -117,7 +117,8 @@ async fn any_kind(reader: &mut Reader<'_>, this: &ObjectRef, metadata: &ObjectMe
             false => status == "True" && BAD_CONDITIONS.iter().any(|ending| type_.ends_with(ending)),
         };
         if is_bad {
-            let details = [condition.text("/reason"), condition.text("/message")];
+            let parts = [condition.text("/reason"), condition.text("/message")];
+            let details = [parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")];
             findings
                 .push(Finding::new("Condition", format!("Its condition {type_} is {status}."), &next).with(details));
         } else if GOOD_CONDITIONS.contains(&type_) {

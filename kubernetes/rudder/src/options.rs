@@ -102,6 +102,8 @@ pub enum Command {
     #[command(flatten)]
     Backups(Box<crate::backup::Command>),
     /// Explains why an object is not healthy, or whether a pod reaches a Service.
+    ///
+    /// The exit code is 0 if nothing is wrong, 1 if a problem was found, and 2 if there is no answer.
     Why(crate::why::Options),
     /// Prints the versions of Rudder and of Kubernetes.
     Version,

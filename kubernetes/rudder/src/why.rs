@@ -23,16 +23,7 @@ const PROBLEM_FOUND: u8 = 1;
 /// Also clap's code for invalid arguments.
 const NO_ANSWER: u8 = 2;
 
-const AFTER_HELP: &str = "\
-Examples:
-  rudder why deploy/web
-  rudder why -n shop pod web-0
-  rudder why --from client --to shop/db:5432
-
-Exit status: 0 if nothing is wrong, 1 if a problem was found, 2 if there is no answer.";
-
 #[derive(Debug, Args)]
-#[command(after_help = AFTER_HELP)]
 pub struct Options {
     /// The object, as KIND/NAME or KIND NAME. Kinds have the names that kubectl takes.
     #[arg(value_name = "KIND/NAME", num_args = 1..=2, required_unless_present_any = ["from", "to"])]

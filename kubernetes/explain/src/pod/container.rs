@@ -37,6 +37,9 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod, status: &ContainerStat
                 return if is_first { missing } else { Vec::new() };
             }
         }
+        if let Some(finding) = references::from_message(reader, pod, &waiting.message).await {
+            return vec![finding];
+        }
         if waiting.reason.ends_with("Error") || waiting.reason == "NetworkNotReady" {
             return vec![cannot_start(name, &waiting.message)];
         }

@@ -143,6 +143,9 @@ fn ended_by_kubelet(pod: &Pod) -> Option<Finding> {
 async fn not_started(reader: &mut Reader<'_>, pod: &Pod, events: &Events) -> Finding {
     let has_started = statuses(pod).any(|status| status.state.waiting.is_none());
     for event in events.warnings().into_iter().filter(|_| !has_started).collect::<Vec<_>>() {
+        if let Some(finding) = references::from_message(reader, pod, &event.message).await {
+            return finding;
+        }
         let (reason, cause, next) = match event.reason.as_str() {
             "FailedMount" | "FailedMapVolume" | "FailedAttachVolume" => {
                 ("VolumeMount", "A volume cannot be mounted.", "Correct what the message names. The kubelet retries.")

@@ -75,8 +75,7 @@ pub async fn configuration(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
         let this = ObjectRef::new(kind, namespace, name);
         let Some(present) = present else {
             let cause = format!("{user} needs the {kind} {name}, which does not exist.");
-            let next = format!("Create the {kind} in the namespace {namespace}, or correct the name in the pod.");
-            findings.extend(reported.insert((source, name)).then(|| Finding::new(reason, cause, next).at(this)));
+            findings.extend(reported.insert((source, name)).then(|| missing(reason, cause, this)));
             continue;
         };
         for key in keys.into_iter().filter(|key| !present.contains(key)) {
@@ -87,6 +86,27 @@ pub async fn configuration(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// For a user who may not read the ConfigMap or Secret, the kubelet's message tells that it is missing.
+pub async fn from_message(reader: &mut Reader<'_>, pod: &Pod, message: &str) -> Option<Finding> {
+    let (namespace, start) = (pod.namespace(), message.strip_suffix("\" not found")?);
+    let (resource, name) = start.rsplit_once(" \"")?;
+    let (reason, kind, is_unknown) = match resource.rsplit(' ').next()? {
+        "configmap" => {
+            ("MissingConfigMap", "ConfigMap", matches!(reader.get::<ConfigMap>(namespace, name).await, Lookup::Unknown))
+        }
+        "secret" => ("MissingSecret", "Secret", matches!(reader.get::<Secret>(namespace, name).await, Lookup::Unknown)),
+        _ => return None,
+    };
+    let cause = format!("The kubelet reports that the {kind} {name} does not exist.");
+    is_unknown.then(|| missing(reason, cause, ObjectRef::new(kind, namespace, name)))
+}
+
+fn missing(reason: &'static str, cause: String, object: ObjectRef) -> Finding {
+    let next =
+        format!("Create the {} in the namespace {}, or correct the name in the pod.", object.kind, object.namespace);
+    Finding::new(reason, cause, next).at(object)
 }
 
 /// The references that are not optional.

@@ -42,7 +42,7 @@ pub fn finding(namespace: &str, message: &str) -> Finding {
     } else {
         Finding::new(REFUSED, "The API server refuses what the controller creates.", "Correct what the message names.")
     };
-    finding.with([message])
+    finding.with([message.trim_start_matches("(combined from similar events): ")])
 }
 
 #[cfg(test)]

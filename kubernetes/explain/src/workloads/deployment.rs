@@ -24,15 +24,18 @@ pub async fn diagnose(reader: &mut Reader<'_>, deployment: &Deployment) -> Diagn
         reader.owned::<ReplicaSet>(deployment, deployment.spec.selector.as_deref()).await.unwrap_or_default();
     sets.retain(|set| set.spec.replicas != Some(0) || set.status.replicas > 0);
     sets.sort_by_key(|set| Reverse(set.annotation(REVISION).and_then(|revision| revision.parse::<i64>().ok())));
-    let mut findings = Vec::new();
+    let (mut findings, mut is_new_set_faulty) = (Vec::new(), false);
     for set in &sets {
-        findings.extend(through(&ObjectRef::of(&**set), sets::replica_set(reader, set).await.findings));
+        let of_set = sets::replica_set(reader, set).await.findings;
+        // A fault of the old pods may be what the rollout repairs.
+        is_new_set_faulty |= set.annotation(REVISION) == deployment.annotation(REVISION) && has_fault(&of_set);
+        findings.extend(through(&ObjectRef::of(&**set), of_set));
     }
-    findings.extend(rollout(deployment, has_fault(&findings)));
+    findings.extend(rollout(deployment, is_new_set_faulty));
     Replicas { wanted, existing: status.replicas, ready: status.ready_replicas }.diagnosis(findings)
 }
 
-fn rollout(deployment: &Deployment, has_fault: bool) -> Option<Finding> {
+fn rollout(deployment: &Deployment, is_new_set_faulty: bool) -> Option<Finding> {
     let (this, wanted, status) = (ObjectRef::of(deployment), deployment.spec.replicas.unwrap_or(1), &deployment.status);
     let stalled = status.conditions.find(DeploymentConditionType::Progressing);
     let stalled = stalled.filter(|condition| condition.status == ConditionStatus::False);
@@ -59,7 +62,7 @@ fn rollout(deployment: &Deployment, has_fault: bool) -> Option<Finding> {
         text::count(wanted, "new pod"),
         text::count(old, "pod")
     );
-    if !has_fault && stalled.is_none() {
+    if !is_new_set_faulty && stalled.is_none() {
         let next = format!("Follow it with {}.", this.kubectl("rollout status"));
         return Some(Finding::new("RollingOut", format!("Revision {revision} is being rolled out: {progress}."), next));
     }

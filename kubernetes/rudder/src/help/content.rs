@@ -71,6 +71,13 @@ pub const EXAMPLES: &[(&str, &str)] = &[
   rudder join https://10.0.0.1:6443 --control-plane --token TOKEN",
     ),
     (
+        "rudder why",
+        "  rudder why deploy/web
+  rudder why -n shop pod db-0 -o json
+  # Whether a connection gets through, and which NetworkPolicy stops it
+  rudder why --from client --to shop/db:5432",
+    ),
+    (
         "rudder token",
         "  # For workers that join within an hour
   rudder token --ttl 1h
