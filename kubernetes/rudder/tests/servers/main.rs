@@ -16,6 +16,7 @@ mod machines;
 mod membership;
 mod traffic;
 mod upgrade;
+mod why;
 
 fn main() -> std::process::ExitCode {
     harness::main(&scenarios! {
@@ -42,5 +43,6 @@ fn main() -> std::process::ExitCode {
         membership::a_lost_majority_is_recovered,
         membership::servers_share_an_external_store,
         upgrade::a_cluster_is_upgraded_and_grows_with_its_pods_running,
+        why::each_fault_is_explained,
     })
 }

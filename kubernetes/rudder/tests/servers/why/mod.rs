@@ -1,0 +1,238 @@
+//! The cases of docs/troubleshooting.md, on one cluster that has all the faults at once.
+
+mod objects;
+
+use std::time::{Duration, Instant};
+
+use api_client::{
+    Client, DeleteOptions, Patch,
+    resource::{
+        CRON_JOBS, DEPLOYMENTS, JOBS, NAMESPACES, NETWORK_POLICIES, NODES, PODS, SERVICE_ACCOUNTS, SERVICES,
+        STATEFUL_SETS,
+    },
+};
+use schema::{Object, ObjectExt as _};
+use serde_json::json;
+
+use crate::harness::{Lab, Machine, PROGRAM, until};
+
+const TIMEOUT: Duration = Duration::from_secs(180);
+const ADMIN_CONF: &str = "/var/lib/rudder/admin.conf";
+
+/// The arguments, and the parts that the output must have. Each has a problem.
+const FAULTS: &[(&str, &[&str])] = &[
+    ("no/lost", &["NodeNotReady: Node lost", "does not report"]),
+    ("po/stranded", &["NodeNotReady: Pod stranded > Node lost"]),
+    ("pod huge", &["Unschedulable:", "m1: not enough cpu: the pod requests 4k", "lost: it is not Ready"]),
+    ("Pod/picky", &["m1: it lacks the label disk=ssd"]),
+    ("pods/loner", &["m1: didn't match pod affinity rules"]),
+    ("pod/gated", &["SchedulingGated:", "example.test/wait"]),
+    ("deploy/crowd", &["Unschedulable:", "30 pods have this problem", "and 25 more"]),
+    ("ds/nowhere", &["NoNodes:", "gpu=yes"]),
+    ("-n limited deployments.apps/over", &["QuotaExceeded: Deployment over > ReplicaSet", "> ResourceQuota small"]),
+    ("-n strict daemonsets.v1.apps/agent", &["AdmissionRefused:", "level baseline", "hostPID=true"]),
+    ("pod/bad-tag", &["ImagePull:", "the registry does not have it"]),
+    ("pod/bad-name", &["ImagePull:", "is not valid"]),
+    ("pod/no-login", &["PullSecret: Pod no-login > Secret login", "does not exist"]),
+    ("pod/bad-login", &["PullSecret: Pod bad-login > Secret opaque", "has the type Opaque"]),
+    ("deploy/crash", &["CrashLoop: Deployment crash > ReplicaSet", "code 3", "2 pods have", "| cannot open /etc/app"]),
+    ("pod/hungry", &["OOMKilled:", "limit of 32Mi"]),
+    ("pod/typo", &["ContainerStart:", "no-such-program"]),
+    ("pod/unready", &["ProbeFailed:", "readiness probe fails", "GET /ready on port 81", "refused"]),
+    ("pod/dead", &["ProbeFailed:", "kills the container main, because its liveness probe fails"]),
+    ("job/migrate", &["ContainerFailed: Job migrate > Pod", "code 7", "| no such table", "JobFailed:"]),
+    ("cj/nightly", &["Suspended:"]),
+    ("deploy/paused", &["RolloutPaused:", "rollout resume"]),
+    ("pod/slow-init", &["Starting:", "init container wait is still running", "| waiting for db"]),
+    ("pod/no-path", &["VolumeMount:", "/run/absent"]),
+    ("pod/no-config", &["MissingConfigMap: Pod no-config > ConfigMap settings"]),
+    ("pod/no-secret", &["MissingSecret: Pod no-secret > Secret database"]),
+    ("pod/no-key", &["MissingKey:", "The variable TOKEN", "Its keys: password"]),
+    ("pod/no-claim", &["MissingClaim: Pod no-claim > PersistentVolumeClaim data"]),
+    ("pvc/unused", &["ClaimWaitsForPod:"]),
+    ("pvc/wanted", &["Unschedulable: PersistentVolumeClaim wanted > Pod consumer", "m1: it lacks the label disk=nvme"]),
+    ("sts/db", &["StatefulSet db > Pod db-0 > PersistentVolumeClaim data-db-0 > StorageClass fast"]),
+    ("svc/misspelt", &["NoEndpoints:", "has the labels app=wep", "Pods there have: [app=web]"]),
+    ("svc/unready", &["ProbeFailed: Service unready > Pod unready", "NoEndpoints:"]),
+    ("svc/bad-port-name", &["TargetPort:", "targetPort is https", "http 8080/TCP"]),
+    ("svc/bad-port", &["TargetPort:", "sends to port 80"]),
+    ("svc/ssh", &["LoadBalancerPending:", "port 22/TCP of the nodes is reserved"]),
+    ("ing/site", &["Service gone, does not exist", "has no port 8080", "Secret site-tls", "class nginx does not"]),
+    ("ns/old", &["Finalizer: Namespace old > ConfigMap old/held", "example.test/cleanup"]),
+    ("-n old cm/held", &["Finalizer: ConfigMap held", "`kubectl edit -n old configmap/held`"]),
+    ("-n kube-system cm/rudder-dns", &["Warning: ConfigMap rudder-dns", "not-an-address"]),
+    ("wd/broken", &["Condition: Widget broken", "The license has expired."]),
+];
+
+pub async fn each_fault_is_explained(lab: Lab) {
+    let server = lab.machine();
+    // A registry without images. It wants a login for one repository.
+    server.write("/run/registry/httpd.conf", "/v2/private:user:password\n");
+    server.background("registry", "cd /run/registry; exec busybox httpd -f -p 5000 -c httpd.conf");
+    server.start("").await;
+    let client = server.client();
+    until("pods can be created", async || client.get(&SERVICE_ACCOUNTS, "default", "default").await.is_ok()).await;
+    objects::create(&client).await;
+    client.delete(&NAMESPACES, "", "old", &DeleteOptions::default()).await.unwrap();
+
+    for healthy in ["deploy/web", "svc/web", "node/m1", "-n shop pod/client", "secret/opaque", "job/done", "ing/served"]
+    {
+        expect(&server, &format!("rudder why {healthy}"), 0, &["is healthy"]).await;
+    }
+    for (arguments, parts) in FAULTS {
+        expect(&server, &format!("rudder why {arguments}"), 1, parts).await;
+    }
+    json_has_the_documented_fields(&server).await;
+    policies_are_judged_as_the_kernel_does(&server, &client).await;
+    a_user_gets_what_their_permissions_show(&server, &client).await;
+    kubeconfigs_are_found_as_by_kubectl(&server).await;
+
+    later_changes_are_explained(&server, &client).await;
+
+    for (arguments, error) in [
+        ("pod/absent", "Pod default/absent does not exist"),
+        ("gadget/a", "no kind \"gadget\""),
+        ("pod", "is not KIND/NAME"),
+        ("--from client", "--to"),
+        ("--from absent --to web:80", "Pod default/absent does not exist"),
+    ] {
+        expect(&server, &format!("rudder why {arguments}"), 2, &[error]).await;
+    }
+}
+
+/// Repeats a command until it has this exit code and prints all parts, since the cluster needs time to show a fault.
+async fn expect(server: &Machine, command: &str, code: i32, parts: &[&str]) -> String {
+    let began = Instant::now();
+    loop {
+        let printed = server.run(&format!("unset KUBECONFIG; export HOME=/run/home; {command} || echo exit $?")).1;
+        let (output, exit) = printed.rsplit_once("\nexit ").unwrap_or((&printed, "0"));
+        assert!(!output.contains(|letter: char| letter.is_control() && letter != '\n'), "{command}: {output:?}");
+        assert!(!output.contains("s3cr3t-value") && !output.contains("czNjcjN0LXZhbHVl"), "{command}: {output}");
+        if exit == code.to_string() && parts.iter().all(|part| output.contains(part)) {
+            return output.to_owned();
+        }
+        assert!(began.elapsed() < TIMEOUT, "{command}: expected exit code {code} and {parts:?}:\n{printed}");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+async fn json_has_the_documented_fields(server: &Machine) {
+    let printed =
+        expect(server, "rudder why deploy/crash -o json", 1, &["2 pods have", "| starting\\\\u{1b}]0;"]).await;
+    let explanation: Object = serde_json::from_str(&printed).unwrap();
+    assert_eq!(explanation["object"], json!({"kind": "Deployment", "namespace": "default", "name": "crash"}));
+    assert_eq!((&explanation["healthy"], &explanation["notChecked"]), (&json!(false), &json!([])));
+    let [finding] = explanation.items("/findings") else { panic!("the pods are not grouped: {printed}") };
+    let kinds: Vec<&str> = finding.items("/chain").iter().map(|object| object.text("/kind")).collect();
+    assert_eq!((finding.text("/reason"), &kinds[..]), ("CrashLoop", &["Deployment", "ReplicaSet", "Pod"][..]));
+    assert!(finding.text("/cause").contains("code 3") && finding.text("/nextStep").contains("kubectl logs"));
+}
+
+async fn later_changes_are_explained(server: &Machine, client: &Client) {
+    let template = json!({"spec": {"containers": [{"name": "main", "image": "localhost:5000/web:2"}]}});
+    let patch = Patch::Strategic(json!({"spec": {"template": template}}));
+    client.patch(&DEPLOYMENTS, "default", "web", &patch).await.unwrap();
+    let parts = ["ImagePull:", "RolloutStuck:", "revision 2", "`kubectl rollout undo -n default deployment/web`"];
+    expect(server, "rudder why deploy/web", 1, &parts).await;
+    client.patch(&STATEFUL_SETS, "default", "db", &patch).await.unwrap();
+    expect(server, "rudder why sts/db", 1, &["RolloutStuck: StatefulSet db > Pod db-0", "kubectl delete"]).await;
+
+    // This is what `kubectl create job --from=cronjob/nightly` does.
+    let cron_job = client.get(&CRON_JOBS, "default", "nightly").await.unwrap();
+    let owners = [CRON_JOBS.owner_reference(&cron_job, true)];
+    let metadata = json!({"namespace": "default", "name": "manual", "ownerReferences": owners});
+    let job = json!({"metadata": metadata, "spec": cron_job["spec"]["jobTemplate"]["spec"]});
+    client.create(&JOBS, &job).await.unwrap();
+    expect(server, "rudder why cj/nightly", 1, &["Unschedulable: CronJob nightly > Job manual > Pod"]).await;
+
+    client.patch(&NODES, "", "m1", &Patch::Merge(json!({"spec": {"unschedulable": true}}))).await.unwrap();
+    expect(server, "rudder why node/m1", 1, &["NodeCordoned:"]).await;
+    expect(server, "rudder why pod/huge", 1, &["m1: it is cordoned"]).await;
+    client.delete(&PODS, "default", "stranded", &DeleteOptions::default()).await.unwrap();
+    expect(server, "rudder why pod/stranded", 1, &["being deleted", "> Node lost", "until the kubelet confirms"]).await;
+}
+
+/// Each verdict is compared with a real connection.
+async fn policies_are_judged_as_the_kernel_does(server: &Machine, client: &Client) {
+    let address = client.get(&SERVICES, "default", "web").await.unwrap().text("/spec/clusterIP").to_owned();
+    let connects = |host: &str| server.exec("client", &format!("busybox timeout 2 wget -qO- http://{host}")).0;
+    let check = async |code: i32, parts: &[&str], connects_by_address: bool| {
+        expect(server, "rudder why --from shop/client --to web:80", code, parts).await;
+        until(&format!("the kernel agrees: {parts:?}"), async || connects(&address) == connects_by_address).await;
+    };
+    let add = async |namespace: &str, name: &str, spec: Object| {
+        let policy = json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec});
+        client.create(&NETWORK_POLICIES, &policy).await.unwrap();
+    };
+    let name = "web.default.svc.cluster.local";
+    check(0, &["reaches Service default/web on port 80/TCP", "no policy applies"], true).await;
+    expect(server, "rudder why --from shop/client --to web:8080", 1, &["NoSuchPort:", "Its ports: 80/TCP"]).await;
+    expect(server, "rudder why --from shop/client --to misspelt", 1, &["does not reach", "NoEndpoints:"]).await;
+
+    add("default", "deny", json!({"podSelector": {"matchLabels": {"app": "web"}}})).await;
+    check(1, &["does not reach", "IngressDenied:", "NetworkPolicy deny", "port 8080/TCP", "app=client"], false).await;
+    let from = json!([{"namespaceSelector": {"matchLabels": {"team": "sales"}}}]);
+    add("default", "sales", json!({"podSelector": {}, "ingress": [{"from": from, "ports": [{"port": "http"}]}]})).await;
+    check(0, &["allowed by NetworkPolicy default/sales"], true).await;
+
+    // A policy sees the target port, not the Service's.
+    let egress = |ports: Object| json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"ports": ports}]});
+    add("shop", "service-port", egress(json!([{"port": 80}]))).await;
+    check(1, &["EgressDenied:", "NetworkPolicy shop/service-port"], false).await;
+    add("shop", "target-port", egress(json!([{"port": 8080}]))).await;
+    check(1, &["client reaches", "DNSBlocked:", "53/UDP"], true).await;
+    assert!(!connects(name));
+    add("shop", "dns", egress(json!([{"port": 53, "protocol": "UDP"}]))).await;
+    check(0, &["shop/target-port", "default/sales"], true).await;
+    until("the name is found", async || connects(name)).await;
+    expect(
+        server,
+        "rudder why --from shop/client --to kube-system/kube-dns:53/udp",
+        0,
+        &["allowed by NetworkPolicy shop/dns"],
+    )
+    .await;
+}
+
+async fn a_user_gets_what_their_permissions_show(server: &Machine, client: &Client) {
+    let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
+    let token = client.create_subresource(&SERVICE_ACCOUNTS, "default", "viewer", "token", &request).await.unwrap();
+    let mut config: Object = serde_json::from_slice(&std::fs::read(server.path(ADMIN_CONF)).unwrap()).unwrap();
+    config["users"][0]["user"] = json!({"token": token["status"]["token"]});
+    server.write("/run/viewer.conf", config.to_string());
+    let why = |arguments: &str| format!("rudder why --kubeconfig /run/viewer.conf {arguments}");
+
+    expect(server, &why("pod/huge"), 1, &["The scheduler says: 0/2", "Not checked:\n  nodes: forbidden"]).await;
+    let parts = ["MissingSecret:", "The kubelet reports", "Secret default/database: forbidden"];
+    expect(server, &why("pod/no-secret"), 1, &parts).await;
+    expect(server, &why("pod/no-config"), 1, &["MissingConfigMap:", "The kubelet reports"]).await;
+    let printed = expect(server, &why("pod/unready"), 1, &["ProbeFailed:", "log of pod unready: forbidden"]).await;
+    assert!(!printed.contains("Its log"), "{printed}");
+    expect(server, &why("--from unready --to web:80"), 2, &["cannot be told", "endpointslices in default"]).await;
+    expect(server, &why("deploy/web"), 2, &["forbidden"]).await;
+
+    // Neither admin.conf nor a configuration file that only root may read is in the way of another user.
+    server.write("/etc/rudder/config.yaml", "data-dir: /var/lib/rudder\n");
+    server.must(&format!(
+        "chmod 600 /etc/rudder/config.yaml; touch /run/rudder-copy; mount --bind {PROGRAM} /run/rudder-copy"
+    ));
+    let as_nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups /run/rudder-copy why pod/gated";
+    expect(server, as_nobody, 2, &["no kubeconfig", "Permission denied"]).await;
+    expect(server, &format!("{as_nobody} --kubeconfig /run/viewer.conf"), 1, &["SchedulingGated:"]).await;
+}
+
+async fn kubeconfigs_are_found_as_by_kubectl(server: &Machine) {
+    let context = json!({"name": "shop", "context": {"cluster": "rudder", "user": "admin", "namespace": "shop"}});
+    server.write("/run/shop.conf", json!({"current-context": "shop", "contexts": [context]}).to_string());
+    let both = format!("KUBECONFIG=/run/absent:/run/shop.conf:{ADMIN_CONF} rudder why pod/client");
+    expect(server, &both, 0, &["Pod shop/client is healthy"]).await;
+    expect(server, &format!("{both} --context rudder"), 2, &["Pod default/client does not exist"]).await;
+    expect(server, &format!("{both} --context other"), 2, &["context \"other\" is missing"]).await;
+    expect(server, "KUBECONFIG=/run/absent rudder why node/m1", 2, &["names no file"]).await;
+    let at_home = "mkdir -p /run/user/.kube; cp /run/viewer.conf /run/user/.kube/config; HOME=/run/user";
+    expect(server, &format!("{at_home} rudder why node/m1"), 2, &["forbidden"]).await;
+
+    server.install("kubectl-why", PROGRAM.as_ref());
+    expect(server, "kubectl-why pod gated", 1, &["SchedulingGated:"]).await;
+    expect(server, "kubectl-why --help", 0, &["Usage: kubectl why"]).await;
+}

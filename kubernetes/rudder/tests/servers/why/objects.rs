@@ -1,0 +1,80 @@
+//! Creates the objects of `objects.yaml`.
+
+use std::borrow::Cow;
+
+use api_client::{Client, Resource, resource};
+use schema::{Object, ObjectExt as _};
+use serde_json::json;
+use test_machine::image;
+
+use crate::harness::until;
+
+const WIDGETS: Resource = Resource {
+    group: Cow::Borrowed("example.test"),
+    version: Cow::Borrowed("v1"),
+    plural: Cow::Borrowed("widgets"),
+    kind: Cow::Borrowed("Widget"),
+    namespaced: true,
+};
+
+const RESOURCES: &[Resource] = &[
+    resource::CONFIG_MAPS,
+    resource::CRON_JOBS,
+    resource::CUSTOM_RESOURCE_DEFINITIONS,
+    resource::DAEMON_SETS,
+    resource::DEPLOYMENTS,
+    resource::INGRESSES,
+    resource::JOBS,
+    resource::NAMESPACES,
+    resource::NODES,
+    resource::PERSISTENT_VOLUME_CLAIMS,
+    resource::PODS,
+    resource::RESOURCE_QUOTAS,
+    resource::ROLES,
+    resource::ROLE_BINDINGS,
+    resource::SECRETS,
+    resource::SERVICES,
+    resource::SERVICE_ACCOUNTS,
+    resource::STATEFUL_SETS,
+    WIDGETS,
+];
+
+pub async fn create(client: &Client) {
+    let objects: Vec<Object> = serde_saphyr::from_str(include_str!("objects.yaml")).unwrap();
+    for mut object in objects {
+        let resource = RESOURCES.iter().find(|resource| resource.kind == object.text("/kind")).unwrap();
+        complete(&mut object, resource);
+        let created = client.create(resource, &object).await.unwrap_or_else(|error| panic!("{object}: {error}"));
+        let (namespace, name) = (created.namespace(), created.name());
+        // Later objects depend on what the controllers do with these.
+        until(&format!("{name} is in effect"), async || match &*resource.kind {
+            "Namespace" => client.get(&resource::SERVICE_ACCOUNTS, name, "default").await.is_ok(),
+            "ResourceQuota" => client.get(resource, namespace, name).await.unwrap().map("/status/used").is_some(),
+            "CustomResourceDefinition" => client.list(&WIDGETS, &Default::default()).await.is_ok(),
+            _ => true,
+        })
+        .await;
+    }
+}
+
+fn complete(object: &mut Object, resource: &Resource) {
+    let labels = json!({"app": object.name()});
+    object["apiVersion"] = resource.api_version().as_ref().into();
+    if resource.namespaced && object.namespace().is_empty() {
+        object["metadata"]["namespace"] = "default".into();
+    }
+    if resource.group == "apps" {
+        object["spec"]["selector"]["matchLabels"] = labels.clone();
+    }
+    let pod = match &*resource.kind {
+        "Pod" => object,
+        "CronJob" => &mut object["spec"]["jobTemplate"]["spec"]["template"],
+        "DaemonSet" | "Deployment" | "Job" | "StatefulSet" => &mut object["spec"]["template"],
+        _ => return,
+    };
+    pod["metadata"]["labels"] = labels;
+    pod["spec"]["terminationGracePeriodSeconds"] = 1.into();
+    let container = pod["spec"]["containers"][0].as_object_mut().unwrap();
+    container.insert("name".into(), "main".into());
+    container.entry("image").or_insert(image::NAME.into());
+}
