@@ -7,6 +7,7 @@
 //! | `rudder leave`, `rudder member` | [`membership`]: the servers of a cluster |
 //! | `rudder rotate`, `encrypt-secrets`, `certificates`, `kubeconfig` | [`credentials`]: encryption at rest, new keys and users |
 //! | `rudder reset`, `rudder replace-authority` | [`reset`], [`replace_authority`] |
+//! | `rudder console` | [`console`]: a web page about the cluster |
 //! | `rudder check-config` | [`config`], which also reads the configuration file for every command |
 //! | `rudder backup`, `rudder restore` | [`backup`]: backups of the store and the keys |
 //! | `rudder history`, `rudder undelete` | [`history`] |
@@ -23,7 +24,7 @@
 //! | [`built_ins`], [`wireguard`], [`cloud`], [`manifests`] | `--disable`; `--wireguard`; `--cloud-provider`; the directory of manifests |
 //! | [`settings`], [`registries`], [`images`] | the parts' own settings; mirrors and credentials; image archives |
 //! | [`addons`], [`cluster_info`] | the objects that Rudder adds to a cluster |
-//! | [`preflight`], [`confirm`], [`options`] | checks before a command runs; the command line |
+//! | [`preflight`], [`confirm`], [`options`], [`caller`] | checks before a command runs; the command line; the caller's kubeconfig |
 //! | [`data_dir`], [`kubeconfig`], [`certificates`], [`ranges`], [`families`] | the state on disk |
 //! | [`containerd`], [`pause_image`], [`systemd`], [`host`] | the machine |
 //! | [`supervisor`], [`files`], [`limits`], [`allocator`], [`table`], [`progress`] | restarts of failed components, atomic writes, kernel settings, memory, output |
@@ -38,6 +39,7 @@ mod allocator;
 mod backup;
 mod balancer;
 mod built_ins;
+mod caller;
 mod certificates;
 mod cloud;
 mod cluster;
@@ -45,6 +47,7 @@ mod cluster_info;
 mod components;
 mod config;
 mod confirm;
+mod console;
 mod containerd;
 mod credentials;
 mod data_dir;
@@ -155,6 +158,7 @@ fn run_command() -> ExitCode {
             join::run(options, stop).await
         }),
         Some(Command::CheckConfig(options)) => run("warn", |_| async move { config::check::run(&options) }),
+        Some(Command::Console(options)) => run("warn", |stop| console::run(*options, stop)),
         Some(Command::Credentials(command)) => run("warn", |stop| credentials::commands::run(command, stop)),
         Some(Command::Token(options::TokenOptions { command: Some(command), .. })) => {
             run("warn", |_| credentials::tokens::run(command))

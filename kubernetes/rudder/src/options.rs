@@ -96,6 +96,8 @@ pub enum Command {
         /// The directory for the pages, such as /usr/local/share/man/man8.
         directory: PathBuf,
     },
+    /// Serves a web page about the cluster, with your permissions, and prints its link.
+    Console(Box<crate::console::Options>),
     /// Checks the configuration file, the variables and the flags given, and changes nothing.
     CheckConfig(ClusterOptions),
     #[cfg(feature = "embedded-store")]

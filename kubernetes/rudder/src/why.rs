@@ -1,21 +1,18 @@
-//! `rudder why`, which is also the plugin `kubectl why`: its arguments, the choice of a kubeconfig, and its output.
+//! `rudder why`, which is also the plugin `kubectl why`: its arguments and its output.
 //! The crate `explain` finds the causes.
 
 use std::{
     env,
     ffi::OsString,
-    fs::File,
     io::{self, Write as _},
-    path::{Path, PathBuf},
+    path::Path,
     process::ExitCode,
 };
 
-use anyhow::Context as _;
-use api_client::Context;
 use clap::{Args, ValueEnum};
 use explain::{Connection, Explanation, Target};
 
-use crate::{data_dir::DataDir, options::DataOptions};
+use crate::{caller::KubeconfigOptions, options::DataOptions};
 
 /// The program name under which kubectl finds the plugin.
 const PLUGIN: &str = "kubectl-why";
@@ -41,13 +38,8 @@ pub struct Options {
     #[arg(long, short)]
     namespace: Option<String>,
 
-    /// The kubeconfig. By default the files in KUBECONFIG, or ~/.kube/config, or admin.conf in the data directory.
-    #[arg(long, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
-
-    /// The kubeconfig's context. By default its current one.
-    #[arg(long)]
-    context: Option<String>,
+    #[command(flatten)]
+    kubeconfig: KubeconfigOptions,
 
     /// The output format.
     #[arg(long, short, value_name = "FORMAT", default_value = "text")]
@@ -90,39 +82,12 @@ pub fn run(options: &Options) -> ExitCode {
 }
 
 async fn ask(options: &Options) -> anyhow::Result<Explanation> {
-    let context = Context::read(&kubeconfigs(options)?, options.context.as_deref())?;
-    let mut namespaces = [options.namespace.clone(), context.namespace].into_iter().flatten();
-    let namespace = namespaces.find(|name| !name.is_empty()).unwrap_or_else(|| "default".into());
-    let client = context.config.connect()?;
+    let (client, namespace) = options.kubeconfig.connect(&options.data)?;
+    let namespace = options.namespace.clone().filter(|name| !name.is_empty()).unwrap_or(namespace);
     Ok(match options.from.as_ref().zip(options.to.as_ref()) {
         Some((from, to)) => explain::explain_connection(&client, &Connection::parse(from, to, &namespace)?).await?,
         None => explain::explain(&client, &Target::parse(&options.object.join("/"), &namespace)?).await?,
     })
-}
-
-/// The files that kubectl would read. Only a user who has named none, and has none, gets `admin.conf`.
-fn kubeconfigs(options: &Options) -> anyhow::Result<Vec<PathBuf>> {
-    if let Some(path) = &options.kubeconfig {
-        return Ok(vec![path.clone()]);
-    }
-    if let Some(list) = env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
-        let paths: Vec<PathBuf> = env::split_paths(&list).filter(|path| may_exist(path)).collect();
-        anyhow::ensure!(!paths.is_empty(), "KUBECONFIG={} names no file that exists", list.display());
-        return Ok(paths);
-    }
-    if let Some(path) = env::home_dir().map(|home| home.join(".kube/config")).filter(|path| may_exist(path)) {
-        return Ok(vec![path]);
-    }
-    let admin = DataDir::at(&options.data.data_dir).admin_conf();
-    File::open(&admin).with_context(|| {
-        format!("no kubeconfig: pass --kubeconfig, set KUBECONFIG, or run as root on a server ({})", admin.display())
-    })?;
-    Ok(vec![admin])
-}
-
-/// A file in a directory that the user cannot search counts, so that the error names it.
-fn may_exist(path: &Path) -> bool {
-    path.try_exists().unwrap_or(true)
 }
 
 fn print(explanation: &Explanation, format: Format) -> anyhow::Result<()> {

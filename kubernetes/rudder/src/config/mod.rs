@@ -171,8 +171,8 @@ fn read_files(path: Option<&Path>, keys: &[Key], names: &[String], command: &cla
     }
     let is_used =
         |key: &Key| command.get_arguments().any(|flag| !flag.is_hide_set() && flag.get_env() == key.flag.get_env());
-    if names == ["why"] && path.is_none() {
-        // Any user runs it, and the file may be for root only. It gives only the last place to look for a kubeconfig.
+    if (names == ["why"] || names == ["console"]) && path.is_none() {
+        // Any user runs these, and the file may be for root only. It only says where admin.conf and the backups are.
         return Ok(Files::read(path, keys, is_used).unwrap_or_default());
     }
     Files::read(path, keys, is_used).map_err(|error| {

@@ -30,6 +30,12 @@ pub struct Target {
 }
 
 impl Selection {
+    /// `namespace` is empty for an object outside of namespaces.
+    pub fn new(kind: &str, namespace: &str, name: &str) -> Self {
+        let namespace = if namespace.is_empty() { "default" } else { namespace };
+        Self { object: vec![kind.to_owned(), name.to_owned()], namespace: namespace.to_owned() }
+    }
+
     pub async fn resolve(&self, past: &Past) -> anyhow::Result<Target> {
         let text = self.object.join("/");
         let parts = text.split_once('/').filter(|(kind, name)| !kind.is_empty() && is_segment(name));

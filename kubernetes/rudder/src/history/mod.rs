@@ -3,9 +3,11 @@
 //! | module | job |
 //! |---|---|
 //! | [`show`], [`undelete`] | the commands |
+//! | [`archive`] | the same versions for `rudder console --backups` |
 //! | [`kinds`] | from `KIND/NAME` to a key of the store |
 //! | [`past`] | versions and former states, from the store and the backups |
 
+mod archive;
 mod kinds;
 mod past;
 mod show;
@@ -15,6 +17,8 @@ use anyhow::Context as _;
 use schema::{Encoding, Object, ObjectExt as _, Strictness};
 
 pub use self::{
+    archive::Backups,
+    past::Options as SourceOptions,
     show::{Options as ShowOptions, run as show},
     undelete::{Options as UndeleteOptions, run as undelete},
 };

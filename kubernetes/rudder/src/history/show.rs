@@ -1,9 +1,10 @@
 //! `rudder history`: a table of an object's versions, their differences, or one of them as YAML.
 
-use std::{collections::BTreeSet, fmt::Write as _};
+use std::fmt::Write as _;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use cluster_console::changes::{self, yaml};
 use offline::backup::catalog::Goal;
 use schema::{Object, ObjectExt as _};
 use tokio_util::sync::CancellationToken;
@@ -112,15 +113,9 @@ fn row(version: &Version, before: Option<&Object>, after: Option<&Object>, is_ol
         (Some(before), Some(after)) if after.is_deleted() && !before.is_deleted() => "deleting",
         (Some(_), Some(_)) => "updated",
     };
-    // A write updates the entry of its field manager.
-    let earlier = before.map_or(&[][..], |before| before.items("/metadata/managedFields"));
-    let entries = after.map_or(&[][..], |after| after.items("/metadata/managedFields"));
-    let writer = entries.iter().filter(|entry| !earlier.contains(entry)).max_by_key(|entry| entry.text("/time"));
+    let writer = after.and_then(|after| changes::writer(before, after));
     let time = version.time.map(|time| time.to_string()).or(writer.map(|entry| entry.text("/time").to_owned()));
-    let mut fields = Vec::new();
-    if let Some((before, after)) = before.zip(after) {
-        changed_fields(before, after, "", &mut fields);
-    }
+    let mut fields = before.zip(after).map(|(before, after)| changes::fields(before, after)).unwrap_or_default();
     if fields.len() > FIELDS_SHOWN {
         let more = fields.split_off(FIELDS_SHOWN).len();
         fields.push(format!("{more} more"));
@@ -130,41 +125,9 @@ fn row(version: &Version, before: Option<&Object>, after: Option<&Object>, is_ol
     cells.map(|cell| cell.escape_debug().to_string())
 }
 
-fn changed_fields(before: &Object, after: &Object, path: &str, found: &mut Vec<String>) {
-    if before == after || ["metadata.managedFields", "metadata.generation"].contains(&path) {
-        return;
-    }
-    let Some((old, new)) = before.as_object().zip(after.as_object()) else { return found.push(path.to_owned()) };
-    for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-        let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-        changed_fields(&before[name], &after[name], &path, found);
-    }
-}
-
 fn diff(before: Option<&Object>, after: &Object, show_secrets: bool) -> String {
     let old = before.map(|before| yaml(before, None, show_secrets)).unwrap_or_default();
     similar::TextDiff::from_lines(old, yaml(after, before, show_secrets)).unified_diff().to_string()
-}
-
-/// A hidden value says whether it differs from that in `before`.
-fn yaml(object: &Object, before: Option<&Object>, show_secrets: bool) -> String {
-    let mut object = object.clone();
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.remove("managedFields");
-    }
-    if object["kind"] == "Secret" && !show_secrets {
-        // kubectl, kapp and others keep a copy of the applied manifest in an annotation, each under its own name.
-        for map in ["/data", "/stringData", "/metadata/annotations"] {
-            let values = object.pointer_mut(map).and_then(Object::as_object_mut).into_iter().flatten();
-            for (name, value) in values {
-                let is_changed = before.and_then(|before| before.map(map)?.get(name)).is_some_and(|old| old != value);
-                *value = if is_changed { "(hidden, changed)" } else { "(hidden)" }.into();
-            }
-        }
-    }
-    let mut options = serde_saphyr::ser_options! {};
-    options.compact_list_indent = true;
-    serde_saphyr::to_string_with_options(&object, options).expect("JSON can be written as YAML")
 }
 
 #[cfg(test)]

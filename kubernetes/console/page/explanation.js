@@ -1,0 +1,63 @@
+// The explanations of `rudder why`: one line beside an unhealthy row, and in full on an object's page.
+
+import { get, poll } from "./api.js";
+import { el } from "./dom.js";
+import { isUnhealthy, kindAndName, visible } from "./format.js";
+
+/**
+ * @typedef {import("./api.js").Row} Row
+ * @typedef {{reason: string, chain: import("./api.js").Reference[], cause: string, details?: string[], nextStep?: string}} Finding
+ * @typedef {{healthy: boolean, summary: string, findings: Finding[], notChecked?: string[]}} Explanation
+ */
+
+const REFRESH_MS = 8000;
+// A slow explanation is an expensive one, so it is kept for this multiple of the time that it took.
+const REFRESH_FACTOR = 15;
+
+/** @param {string} text with commands in backquotes */
+const prose = (text) => visible(text).split("`").map((part, i) => (i % 2 === 1 ? el("code", {}, part) : part));
+
+/**
+ * Returns a function that gives the cause for a row. Causes are fetched one at a time and only for rows on the screen,
+ * because each takes several API requests.
+ * @param {Element} container holds the rows
+ * @param {AbortSignal} signal
+ * @param {() => void} redraw
+ * @param {{withNextStep?: boolean}} [options]
+ * @returns {(row: Row) => ?Element}
+ */
+export function causes(container, signal, redraw, { withNextStep = false } = {}) {
+  /** @type {Map<string, {expires: number, status: string, cause: string, nextStep?: string}>} */
+  const known = new Map();
+  const expiry = ({ dataset }) => (known.get(dataset.object)?.status === dataset.status ? known.get(dataset.object).expires : 0);
+  const isOnScreen = (node) => node.getBoundingClientRect().top < innerHeight && node.getBoundingClientRect().bottom > 0;
+  poll(signal, container, 100, async () => {
+    const due = [...container.querySelectorAll(".cause")].filter((node) => expiry(node) < Date.now() && isOnScreen(node));
+    const next = due.sort((a, b) => expiry(a) - expiry(b))[0];
+    if (!next) return;
+    const { object, status } = next.dataset;
+    const began = Date.now();
+    const { cause, nextStep } = await get("explanation", JSON.parse(object), signal).then(
+      ({ findings, summary }) => findings[0] ?? { cause: summary },
+      (error) => ({ cause: `No explanation: ${error.message}` }));
+    known.set(object, { expires: Date.now() + Math.max(REFRESH_MS, REFRESH_FACTOR * (Date.now() - began)), status, cause, nextStep });
+    if (!signal.aborted) redraw();
+  });
+  return (row) => {
+    if (!isUnhealthy(row)) return null;
+    const object = JSON.stringify({ kind: row.kind, namespace: row.namespace, name: row.name });
+    const { cause = "…", nextStep } = known.get(object) ?? {};
+    return el("span", { class: "cause", "data-object": object, "data-status": row.status }, prose(cause),
+      withNextStep && nextStep ? el("span", { class: "sub" }, prose(nextStep)) : null);
+  };
+}
+
+/** @param {Explanation} explanation */
+export const findings = ({ findings, notChecked = [] }) => [
+  ...findings.map(({ chain, cause, details = [], nextStep }) => el("section", { class: "card finding" },
+    el("h2", {}, prose(cause)),
+    chain.length > 1 && el("p", { class: "chain" }, chain.map((object, i) => [i > 0 && " → ", kindAndName(object)])),
+    details.length > 0 && el("pre", {}, visible(details.join("\n"))),
+    nextStep && el("p", {}, el("b", {}, "Next step: "), prose(nextStep)))),
+  ...notChecked.map((what) => el("p", { class: "soft" }, `Not checked: ${visible(what)}`)),
+];

@@ -1,0 +1,81 @@
+// One object: its status, and tabs for its summary, logs, YAML and history.
+
+import { get, poll, update } from "./api.js";
+import { el } from "./dom.js";
+import { findings } from "./explanation.js";
+import { address, age, facts, kindAndName, link, pill, shortKind, visible } from "./format.js";
+import { versions } from "./history.js";
+import { liveTable } from "./list.js";
+import { logs } from "./logs.js";
+import { plots } from "./usage.js";
+
+/**
+ * @typedef {import("./api.js").Reference} Reference
+ * @typedef {import("./api.js").View} View
+ * @typedef {{row: import("./api.js").Row, labels: Record<string, string>, selector: ?string, owners: Reference[],
+ *   containers: string[], yaml: string}} Details
+ */
+
+/** @param {Details} details */
+function heading({ row, labels, owners }) {
+  const value = (term, text) => (term === "Node" && text ? link({ kind: "Node", namespace: "", name: text }) : visible(text));
+  return [
+    el("h1", {}, el("span", { class: "soft" }, `${shortKind(row.kind)} `), visible(row.name), pill(row)),
+    facts([["Namespace", row.namespace], ["Owner", owners.map((owner) => [kindAndName(owner), " "])],
+      ...row.cells.map(([term, text]) => [term, value(term, text)]), ["Age", age(row.time)]]),
+    el("p", { class: "labels" }, Object.entries(labels).map(([key, value]) => el("code", {}, `${key}=${value}`))),
+  ];
+}
+
+/**
+ * @param {AbortSignal} signal
+ * @param {Reference} object
+ * @param {Details} details
+ */
+function summary(signal, object, { row, selector }) {
+  const { kind, namespace, name, allocatable } = row;
+  const explanation = el("div");
+  poll(signal, explanation, 5000, async () => update(explanation, findings(await get("explanation", object, signal))));
+  const pods = (query) => liveTable(signal, "Pods", { kinds: "Pod", namespace, ...query }, { withCauses: kind === "Node" }).card;
+  // The events of objects outside namespaces are in `default`.
+  const events = { kinds: "Event", namespace: namespace || "default", about: `${shortKind(kind)}/${name}`, sort: "age" };
+  return [
+    explanation,
+    kind === "Node" && [plots(signal, "the node", { nodes: true, name }, () => allocatable), pods({ node: name })],
+    kind === "Pod" && plots(signal, "the pod", { namespace, name }),
+    selector && [plots(signal, "its pods", { namespace, labels: selector }), pods({ labels: selector })],
+    liveTable(signal, "Events", events).card,
+  ];
+}
+
+/** @param {View} view */
+export function object(view) {
+  const { session, parameters, signal } = view;
+  const [kind, namespace, name] = ["kind", "namespace", "name"].map((field) => parameters.get(field) ?? "");
+  const id = { kind, namespace, name };
+  const tabs = { summary: "Summary", ...(kind === "Pod" ? { logs: "Logs" } : {}), yaml: "YAML", history: "History" };
+  const tab = Object.hasOwn(tabs, parameters.get("tab")) ? parameters.get("tab") : "summary";
+  const reveal = parameters.has("reveal") && session.showsSecrets;
+  const [head, body, yaml] = [el("div"), el("div"), el("pre", { tabindex: 0 })];
+  /** @type {Details} */
+  let details;
+
+  const secrecy = () => kind === "Secret" && el("p", { class: "soft" }, session.showsSecrets
+    ? el("a", { href: address(id, reveal ? { tab } : { tab, reveal: "" }) }, reveal ? "Hide the values" : "Show the values")
+    : "The values are hidden. To see them, start rudder console with --show-secrets.");
+  const contents = {
+    summary: () => summary(signal, id, details),
+    logs: () => logs(signal, id, details.containers),
+    yaml: () => [secrecy(), el("section", { class: "card" }, yaml)],
+    history: () => [secrecy(), versions(view, { ...id, reveal })],
+  };
+  poll(signal, head, 2000, async () => {
+    details = await get("object", { ...id, reveal }, signal);
+    update(head, heading(details));
+    update(yaml, new Text(visible(details.yaml)));
+    if (body.hasChildNodes()) return;
+    const links = Object.entries(tabs).map(([other, text]) => el("a", { href: address(id, { tab: other }), "aria-current": other === tab && "page" }, text));
+    body.append(el("nav", { class: "tabs", "aria-label": "Parts of the object" }, links), el("div", {}, contents[tab]()));
+  });
+  return [head, body];
+}

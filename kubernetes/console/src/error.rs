@@ -1,0 +1,47 @@
+//! The error of a request, which the page shows as text.
+
+use axum::{
+    Json,
+    response::{IntoResponse, Response},
+};
+use http::StatusCode;
+use serde_json::json;
+
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    pub status: StatusCode,
+    pub message: String,
+}
+
+impl Error {
+    pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    pub fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    pub fn is_forbidden(&self) -> bool {
+        self.status == StatusCode::FORBIDDEN
+    }
+}
+
+impl From<api_client::Error> for Error {
+    fn from(error: api_client::Error) -> Self {
+        match error.code().and_then(|code| StatusCode::from_u16(code).ok()) {
+            // To the page, 401 means that its own token is wrong.
+            Some(StatusCode::UNAUTHORIZED) => {
+                Self::new(StatusCode::BAD_GATEWAY, "the API server does not accept the kubeconfig's credentials")
+            }
+            status => Self::new(status.unwrap_or(StatusCode::BAD_GATEWAY), error.to_string()),
+        }
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        (self.status, Json(json!({"message": self.message}))).into_response()
+    }
+}

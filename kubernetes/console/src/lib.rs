@@ -1,0 +1,35 @@
+//! The web console of a cluster: a page, and the HTTP server behind it that `rudder console` runs on loopback.
+//!
+//! The server is an ordinary API client with the caller's kubeconfig, so the API server authorizes every read. It is no
+//! proxy: it answers a fixed set of GET requests, and cannot be made to write, exec or forward.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`server`] | routes, and the server's lifetime |
+//! | [`access`] | the token, and the checks of `Host` and `Origin` |
+//! | [`page`] | the files of `page/`, and those shared with Pintle's console |
+//! | [`overview`], [`list`], [`object`], [`history`] | the responses |
+//! | [`kinds`] | the cluster's kinds, from discovery |
+//! | [`tables`], [`row`], [`health`] | one row for each object, kept current by a watch |
+//! | [`usage`] | five minutes of CPU and memory, sampled from `metrics.k8s.io` |
+//! | [`feeds`] | background tasks that run while the page asks for their data |
+//! | [`changes`] | an object as YAML, and what a version changed; `rudder history` uses it too |
+
+mod access;
+pub mod changes;
+mod error;
+mod feeds;
+mod health;
+mod history;
+mod kinds;
+mod list;
+mod object;
+mod overview;
+mod page;
+mod row;
+mod server;
+mod tables;
+mod usage;
+
+pub use history::{Archive, Version};
+pub use server::{Server, Settings, StartError};

@@ -1,0 +1,84 @@
+//! The cluster's health: the API server's checks, counts by kind, and the first unhealthy objects.
+
+use std::sync::Arc;
+
+use api_client::{
+    Resource,
+    resource::{
+        DAEMON_SETS, DEPLOYMENTS, JOBS, NAMESPACES, NODES, PERSISTENT_VOLUME_CLAIMS, PODS, SERVICES, STATEFUL_SETS,
+    },
+};
+use futures::future::join_all;
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::{error::Error, list, row::Row, server::Console, usage::Usage};
+
+const PROBLEMS_MAX: usize = 10;
+
+/// Causes come before their effects: a node before a workload, and a workload before its pods and its Service.
+static GROUPS: [(&str, Resource); 9] = [
+    ("nodes", NODES),
+    ("namespaces", NAMESPACES),
+    ("workloads", DEPLOYMENTS),
+    ("workloads", STATEFUL_SETS),
+    ("workloads", DAEMON_SETS),
+    ("workloads", JOBS),
+    ("claims", PERSISTENT_VOLUME_CLAIMS),
+    ("services", SERVICES),
+    ("pods", PODS),
+];
+
+pub async fn overview(console: &Console, namespace: &str) -> Result<Value, Error> {
+    let failed_checks = failed_checks(console).await?;
+    let lists = join_all(GROUPS.each_ref().map(|(_, resource)| list::rows(console, resource, namespace))).await;
+    let (mut counts, mut allocatable) = (json!({}), Usage::default());
+    let (mut problems, mut errors, mut forbidden) = (Vec::<Arc<Row>>::new(), Vec::new(), Vec::new());
+    for ((group, resource), rows) in GROUPS.iter().zip(lists) {
+        let rows = match rows {
+            Ok(rows) => rows,
+            Err(error) if error.is_forbidden() => {
+                forbidden.push(&resource.plural);
+                continue;
+            }
+            Err(error) => {
+                errors.push(format!("{}: {error}", resource.plural));
+                continue;
+            }
+        };
+        allocatable = rows.iter().filter_map(|row| row.allocatable).chain([allocatable]).sum();
+        let mut unhealthy: Vec<&Arc<Row>> = rows.iter().filter(|row| row.health.is_unhealthy()).collect();
+        for (field, number) in [("total", rows.len()), ("unhealthy", unhealthy.len())] {
+            let count = &mut counts[group][field];
+            *count = (count.as_u64().unwrap_or(0) + number as u64).into();
+        }
+        unhealthy.sort_by_key(|row| row.health);
+        // A pod's problem is told once, at its workload or Service. One more than is shown tells that there are more.
+        let is_told = |row: &Row| *resource == PODS && problems.iter().any(|problem| problem.selects(row));
+        let room = PROBLEMS_MAX + 1 - problems.len();
+        let new: Vec<Arc<Row>> = unhealthy.into_iter().filter(|row| !is_told(row)).take(room).cloned().collect();
+        problems.extend(new);
+    }
+    let namespaces = console.tables.rows(&console.client, &NAMESPACES, "").await.unwrap_or_default();
+    Ok(json!({
+        "failedChecks": failed_checks,
+        "counts": counts,
+        "allocatable": allocatable,
+        "problems": problems.iter().take(PROBLEMS_MAX).map(|row| json!(**row)).collect::<Value>(),
+        "hasMoreProblems": problems.len() > PROBLEMS_MAX,
+        "namespaces": namespaces.iter().map(|row| row.id.name.as_str()).collect::<Value>(),
+        "forbidden": forbidden,
+        "errors": errors,
+    }))
+}
+
+/// The lines of `/readyz` that report a failure. The check `etcd` covers the store.
+async fn failed_checks(console: &Console) -> Result<Vec<String>, Error> {
+    match console.client.request_bytes(Method::GET, "/readyz", None).await {
+        Ok(_) => Ok(Vec::new()),
+        Err(error) if error.code() == Some(500) => {
+            Ok(error.to_string().lines().filter_map(|line| line.strip_prefix("[-]")).map(str::to_owned).collect())
+        }
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,49 @@
+//! The backups as a source of versions for the console.
+
+use cluster_console::{Archive, Version};
+use futures::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    kinds::Selection,
+    past::{self, Past},
+};
+
+pub struct Backups {
+    options: past::Options,
+    stop: CancellationToken,
+}
+
+impl Backups {
+    /// Fails if the caller cannot read the backups.
+    pub async fn open(options: past::Options, stop: CancellationToken) -> anyhow::Result<Self> {
+        Past::open(&options, &stop).await?;
+        Ok(Self { options, stop })
+    }
+
+    async fn read(&self, selection: Selection, limit: usize) -> anyhow::Result<Vec<Version>> {
+        // The backups grow and are pruned while the console runs.
+        let past = Past::open(&self.options, &self.stop).await?;
+        let key = selection.resolve(&past).await?.key;
+        let mut versions = Vec::new();
+        for past::Version { revision, time, value, .. } in past.versions(&key).await?.into_iter().rev().take(limit) {
+            let Some(value) = value else { continue };
+            let object = past.decode(&key, &value).await?;
+            versions.push(Version { revision, time: time.map(|time| time.to_string()), object });
+        }
+        Ok(versions)
+    }
+}
+
+impl Archive for Backups {
+    fn versions<'a>(
+        &'a self,
+        resource: &'a str,
+        namespace: &'a str,
+        name: &'a str,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<Version>, String>> {
+        let selection = Selection::new(resource, namespace, name);
+        Box::pin(async move { self.read(selection, limit).await.map_err(|error| format!("{error:#}")) })
+    }
+}
