@@ -8,6 +8,7 @@ mod workloads;
 
 mod backups;
 mod config;
+mod console;
 mod credentials;
 mod failover;
 mod families;
@@ -26,6 +27,7 @@ fn main() -> std::process::ExitCode {
         config::file::files_describe_a_server_and_a_worker,
         config::manifests::manifests_are_kept_applied,
         config::registries::mirrors_get_only_their_own_credentials,
+        console::the_console_shows_a_cluster_within_the_users_permissions,
         credentials::encryption::secrets_are_encrypted_and_their_keys_are_never_replaced_silently,
         credentials::external_store::keys_of_an_external_store_reach_only_its_servers_and_outlive_a_reset,
         credentials::rotation::keys_are_rotated_without_a_failed_request,

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// From here on only the backups have the past.
-async fn compact(server: &Machine, client: &Client) {
+pub async fn compact(server: &Machine, client: &Client) {
     let revision = backed_up(server, client, "", 1).await;
     let socket = format!("unix://{}", server.path("/var/lib/rudder/store.sock").display());
     let store = client::Client::with_options([socket], client::Options::default()).unwrap();

@@ -9,7 +9,7 @@ use api_client::{Client, resource::CONFIG_MAPS};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
 
-pub use self::restore::a_lost_cluster_returns_from_s3_and_its_worker_follows;
+pub use self::{history::compact, restore::a_lost_cluster_returns_from_s3_and_its_worker_follows};
 use crate::harness::{Lab, Machine, until};
 
 /// One server with no flags.

@@ -1,0 +1,242 @@
+//! `rudder console`, in Chromium.
+//!
+//! `PINTLE_REWRITE=1` takes the screenshots in `docs/cluster-console` again. `RUDDER_TEST_CONSOLE_PODS=10000` measures
+//! the page with that many pods.
+
+#[allow(dead_code, reason = "the tests of Pintle's console use the rest")]
+#[path = "../../../../../server/tests/browser/mod.rs"]
+mod browser;
+mod command;
+mod shop;
+
+use std::{env, fs, path::Path, time::Instant};
+
+use api_client::{Client, DeleteOptions, Patch, Selection, resource::*};
+use schema::ObjectExt as _;
+use serde_json::json;
+
+use self::{
+    browser::Page,
+    command::Console,
+    shop::{MARKUP, PASSWORD},
+};
+use crate::{
+    backups::compact,
+    harness::{Lab, Machine, until, within},
+};
+
+const ROWS: &str = "document.querySelectorAll('tbody tr').length";
+const SECRET: &str = "kind=Secret&namespace=shop&name=login";
+
+pub async fn the_console_shows_a_cluster_within_the_users_permissions(lab: Lab) {
+    let [server] = lab.servers("").await;
+    let client = server.client();
+    shop::open(&client).await;
+    let console = Console::start(&mut Console::command(&server, None));
+    only_the_link_gives_access(&server, &console).await;
+
+    let mut page = Page::open(&console.link).await;
+    let pod = problems_are_explained(&mut page, &client).await;
+    usage_is_plotted(&mut page, &console).await;
+    users_text_stays_text(&mut page, &client, &pod).await;
+    history_is_shown_as_diffs(&mut page, &client).await;
+    let own = format!("http://{}/", console.host);
+    assert_eq!(page.asked.iter().find(|url| !url.starts_with(&own)), None);
+    // Chromium also logs error responses, such as those for metrics and logs that are not there yet.
+    page.complaints.retain(|complaint| !(complaint.contains("responded with a status") && complaint.contains("/api/")));
+    assert_eq!(page.complaints, [""; 0]);
+
+    secrets_and_backups_need_their_flags(&mut page, &server, &console).await;
+    a_viewer_sees_only_its_namespace(&mut page, &server, &pod).await;
+    many_pods_are_paged(&mut page, &server).await;
+}
+
+async fn visit(page: &mut Page, address: &str) {
+    // The old view is removed, so that nothing of it satisfies a wait.
+    page.evaluate(&format!("document.querySelector('main').replaceChildren(); location.hash = '#/{address}'")).await;
+}
+
+async fn click(page: &mut Page, text: &str) {
+    let target = format!("[...document.querySelectorAll('a, button')].find((it) => it.innerText === {})", json!(text));
+    page.wait_for(&target).await;
+    page.evaluate(&format!("{target}.click()")).await;
+}
+
+async fn text(page: &mut Page) -> String {
+    page.evaluate("document.body.innerText").await.as_str().unwrap().to_owned()
+}
+
+async fn screenshot(page: &mut Page, name: &str) {
+    if env::var_os("PINTLE_REWRITE").is_some() {
+        page.size(1240, 660).await;
+        page.screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/cluster-console").join(name)).await;
+    }
+}
+
+async fn only_the_link_gives_access(server: &Machine, console: &Console) {
+    let (own, bearer) = ("Host: localhost", format!("Authorization: Bearer {}", console.token));
+    for path in ["session", "overview", "usage", "list", "object", "explanation", "logs", "history"] {
+        assert_eq!(console.send(&format!("GET /api/{path}"), &[own]).await.0, 401, "{path}");
+    }
+    assert_eq!(console.send("GET /api/session", &["Host: example.com", &bearer]).await.0, 403);
+    assert_eq!(console.send("GET /api/session", &[own, "Origin: http://example.com", &bearer]).await.0, 403);
+    assert_eq!(console.send(&format!("DELETE /api/object?{SECRET}"), &[own, &bearer]).await.0, 405);
+    assert_eq!(console.get("v1/namespaces/shop/secrets").await.0, 404);
+    for name in ["", "..", "login%2Fstatus"] {
+        assert_eq!(console.get(&format!("object?kind=Secret&namespace=shop&name={name}")).await.0, 400, "{name}");
+    }
+    let (status, index) = console.send("GET /", &[own]).await;
+    assert!(status == 200 && index.contains("content-security-policy: default-src 'self'"), "{index}");
+
+    let mut brief = Console::start(Console::command(server, None).args(["--ttl", "1s"]));
+    assert!(within("the console exits", async || brief.process.try_wait().unwrap()).await.success());
+    let refused = Console::command(server, Some("wrong")).output().unwrap();
+    assert!(!refused.status.success() && refused.stdout.is_empty(), "{refused:?}");
+}
+
+/// Returns the name of the pod that crashes.
+async fn problems_are_explained(page: &mut Page, client: &Client) -> String {
+    page.wait_for_text("Deployment/reports").await;
+    assert_eq!(page.evaluate("location.hash").await, "#/cluster", "the token leaves the address bar");
+    let pod = within("the pod has crashed", async || {
+        let pods = client.list(&PODS, &Selection::all().labels("app=checkout")).await.unwrap().items;
+        pods.into_iter().find(|pod| pod.int("/status/containerStatuses/0/restartCount") > Some(0))
+    })
+    .await;
+    for (object, cause) in [("Deployment/search", "search-settings"), ("Service/catalog", "catalogue")] {
+        let beside = format!("(item) => item.innerText.includes('{object}') && item.innerText.includes('{cause}')");
+        page.wait_for(&format!("[...document.querySelectorAll('.problems li')].some({beside})")).await;
+    }
+    click(page, "Deployment/reports").await;
+    page.wait_for("/memory/.test(document.querySelector('.finding')?.innerText)").await;
+    page.wait_for_text("ScalingReplicaSet").await;
+    visit(page, "events?unhealthy=true").await;
+    page.wait_for_text("FailedScheduling").await;
+    assert!(!text(page).await.contains("ScalingReplicaSet"));
+    pod.name().to_owned()
+}
+
+async fn usage_is_plotted(page: &mut Page, console: &Console) {
+    let points = if env::var_os("PINTLE_REWRITE").is_some() { 12 } else { 2 };
+    for _ in 0..points {
+        let count = async || console.get("usage?namespace=shop&labels=app%3Dfrontend").await.1.matches("cpu").count();
+        let before = count().await;
+        until("there is a further sample", async || before >= points || count().await > before).await;
+    }
+    for view in ["object?kind=Deployment&namespace=shop&name=frontend", "object?kind=Node&name=m1", "nodes"] {
+        visit(page, view).await;
+        page.wait_for("document.querySelectorAll('.plot path[d^=M]').length === 2").await;
+        page.wait_for("/\\d [KMG]iB/.test(document.querySelector('tbody')?.innerText)").await;
+    }
+    visit(page, "cluster").await;
+    page.wait_for("document.querySelector('.plot') && document.querySelectorAll('.cause .sub').length === 4").await;
+    screenshot(page, "cluster.png").await;
+}
+
+async fn users_text_stays_text(page: &mut Page, client: &Client, pod: &str) {
+    visit(page, &format!("object?kind=Pod&namespace=shop&name={pod}&tab=logs")).await;
+    page.wait_for_text(&format!("{MARKUP}\ncannot connect to db:5432")).await;
+    // The names of roles, unlike most, may hold any character.
+    let metadata = json!({"name": MARKUP, "labels": {"tier": "test"}, "annotations": {"note": "a\u{202e}b"}});
+    shop::create(client, &ROLES, json!({"metadata": metadata})).await;
+    visit(page, "objects?kinds=Role.rbac.authorization.k8s.io&search=tier=test").await;
+    click(page, MARKUP).await;
+    click(page, "YAML").await;
+    page.wait_for("document.querySelector('pre')?.innerText.includes('kind: Role')").await;
+    assert!(!text(page).await.contains('\u{202e}'));
+    assert_eq!(page.evaluate("document.querySelectorAll('main img').length").await, 0);
+}
+
+async fn history_is_shown_as_diffs(page: &mut Page, client: &Client) {
+    shop::create(client, &CONFIG_MAPS, json!({"metadata": {"name": "prices"}, "data": {"tea": "low"}})).await;
+    let editor = client.clone().with_user_agent("editor");
+    editor.patch(&CONFIG_MAPS, "shop", "prices", &Patch::Merge(json!({"data": {"tea": "high"}}))).await.unwrap();
+    visit(page, "object?kind=ConfigMap&namespace=shop&name=prices&tab=history").await;
+    for part in ["-   tea: low\n+   tea: high", "data.tea", "by editor", "created"] {
+        page.wait_for_text(part).await;
+    }
+}
+
+async fn secrets_and_backups_need_their_flags(page: &mut Page, server: &Machine, console: &Console) {
+    let client = server.client();
+    let patch = Patch::Merge(json!({"data": {"password": "bmV3"}}));
+    client.patch(&SECRETS, "shop", "login", &patch).await.unwrap();
+    for path in ["list?kinds=Secret&", "object?", "history?", "explanation?"] {
+        let (_, response) = console.get(&format!("{path}{SECRET}")).await;
+        assert!(!response.contains(PASSWORD) && !response.contains("bmV3"), "{response}");
+    }
+    for path in ["object", "history"] {
+        assert_eq!(console.get(&format!("{path}?{SECRET}&reveal=true")).await.0, 403);
+    }
+    compact(server, &client).await;
+    visit(page, &format!("object?{SECRET}&tab=history")).await;
+    page.wait_for_text("rudder console --backups").await;
+
+    let flags = ["--show-secrets", "--backups", "--data-dir"];
+    let full = Console::start(Console::command(server, None).args(flags).arg(server.path("/var/lib/rudder")));
+    page.go(&full.link).await;
+    page.wait_for_text("Problems").await;
+    visit(page, &format!("object?{SECRET}&tab=history")).await;
+    page.wait_for_text("+   password: (hidden, changed)").await;
+    assert!(!text(page).await.contains(PASSWORD));
+    click(page, "Show the values").await;
+    page.wait_for_text(&format!("-   password: {PASSWORD}\n+   password: bmV3")).await;
+}
+
+async fn a_viewer_sees_only_its_namespace(page: &mut Page, server: &Machine, pod: &str) {
+    let client = server.client();
+    let mut command = Console::command(server, Some(&shop::viewer_token(&client).await));
+    // Neither flag adds a permission.
+    let console =
+        Console::start(command.args(["--show-secrets", "--backups", "--data-dir"]).arg(server.path("/var/lib/rudder")));
+    until("the binding applies", async || console.get("list?kinds=Pod&namespace=shop").await.0 == 200).await;
+    page.go(&console.link).await;
+    for part in ["system:serviceaccount:shop:viewer", "search-settings", "you may not list them: nodes, namespaces"] {
+        page.wait_for_text(part).await;
+    }
+    let secret = ["object", "history", "explanation"].map(|path| format!("{path}?{SECRET}&reveal=true"));
+    for path in secret.iter().map(String::as_str).chain(["list?kinds=Pod", "list?kinds=Node"]) {
+        let (status, response) = console.get(path).await;
+        assert!(status == 403 && response.contains("shop:viewer"), "{path}: {response}");
+    }
+
+    visit(page, "pods").await;
+    page.wait_for_text(pod).await;
+    client.delete(&ROLE_BINDINGS, "shop", "viewer", &DeleteOptions::default()).await.unwrap();
+    page.wait_for(&format!("{ROWS} === 0 && document.body.innerText.includes('forbidden')")).await;
+    assert_eq!(console.get(&format!("logs?kind=Pod&namespace=shop&name={pod}")).await.0, 403);
+
+    page.evaluate("location.hash = '#token=wrong'").await;
+    page.wait_for_text("Signed out").await;
+}
+
+async fn many_pods_are_paged(page: &mut Page, server: &Machine) {
+    let client = server.client();
+    let count = env::var("RUDDER_TEST_CONSOLE_PODS").map_or(120, |count| count.parse().unwrap());
+    shop::add_waiting_pods(&client, count).await;
+    let console = Console::start(&mut Console::command(server, None));
+    let mut began = Instant::now();
+    let mut measure = |what: &str| println!("{what}: {:.2?}", std::mem::replace(&mut began, Instant::now()).elapsed());
+
+    page.go(&console.link).await;
+    until("the overview is shown", async || text(page).await.contains("Deployment/reports")).await;
+    measure("first overview");
+    visit(page, "pods").await;
+    page.wait_for(&format!("{ROWS} === 50")).await;
+    measure("table of pods");
+    click(page, "Next").await;
+    page.wait_for_text(&format!("page 2 of {}", (count + 5).div_ceil(50))).await;
+    measure("next page");
+    let last = format!("waiting-{:05}", count - 1);
+    page.evaluate("document.querySelector('input[type=search]').focus()").await;
+    page.write(&last).await;
+    page.wait_for(&format!("{ROWS} === 1")).await;
+    measure("filter");
+    page.wait_for("document.querySelector('.cause')?.innerText.length > 1").await;
+    measure("explanation");
+    client.delete(&PODS, "shop", &last, &DeleteOptions::default()).await.unwrap();
+    page.wait_for(&format!("{ROWS} === 0")).await;
+    measure("a deletion shows");
+    let status = fs::read_to_string(format!("/proc/{}/status", console.process.id())).unwrap();
+    println!("{} pods, {}", count + 5, status.lines().find(|line| line.starts_with("RssAnon")).unwrap());
+}
