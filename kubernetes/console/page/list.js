@@ -21,7 +21,11 @@ const USAGE_SORTS = [...SORTS, ["cpu", "Most CPU"], ["memory", "Most memory"]];
 const cell = (row, heading) => visible(row.cells.find(([other]) => other === heading)?.[1] ?? "");
 
 /** @type {(heading: string, style?: string) => Column} */
-const printed = (heading, style = "text") => [heading, style, (row) => cell(row, heading)];
+const printed = (heading, style = "text") => [heading, style, (row) => {
+  const text = cell(row, heading);
+  // Addresses and ports stay on one line.
+  return el("span", { class: text.length <= 24 && "id" }, text);
+}];
 
 /** @type {(heading: string, field: "cpu" | "memory", write: (value: number) => string) => Column} */
 const usage = (heading, field, write) => [heading, "number", (row) => {
