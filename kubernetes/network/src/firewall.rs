@@ -47,6 +47,11 @@ pub struct Openings {
 }
 
 impl Openings {
+    /// Each built-in chain, with the name and the rules of the chain that opens it.
+    pub(crate) fn chains(&self, family: Family) -> [(&'static str, &'static str, Vec<String>); 2] {
+        [("FORWARD", FORWARD, self.forward(family)), ("INPUT", INPUT, self.input(family))]
+    }
+
     fn peers(&self, family: Family) -> impl Iterator<Item = &IpAddr> {
         self.peers.iter().filter(move |peer| Family::of(**peer) == family)
     }
@@ -150,10 +155,7 @@ impl Firewall {
         let listing = iptables.list(TABLE).await?;
         let unchanged = self.listed.get(&iptables) == Some(&own_lines(&listing));
         let mut commands = String::new();
-        let family = iptables.family;
-        for (built_in, ours, rules) in
-            [("FORWARD", FORWARD, openings.forward(family)), ("INPUT", INPUT, openings.input(family))]
-        {
+        for (built_in, ours, rules) in openings.chains(iptables.family) {
             let jump = format!("-j {ours}");
             let present = rules_of(&listing, built_in);
             let jumps: Vec<usize> = (0..present.len()).filter(|at| present[*at] == jump).collect();
@@ -186,7 +188,7 @@ impl Firewall {
     }
 }
 
-fn rules_of<'a>(listing: &'a str, chain: &str) -> Vec<&'a str> {
+pub fn rules_of<'a>(listing: &'a str, chain: &str) -> Vec<&'a str> {
     let prefix = format!("-A {chain} ");
     listing.lines().filter_map(|line| line.strip_prefix(&prefix)).collect()
 }
@@ -197,7 +199,7 @@ fn own_lines(listing: &str) -> String {
 
 /// Returns the position for the jump to our chain: after the administrator's specific rules, which keep their effect,
 /// and before the default verdict. Returns `None` if the default is to accept.
-fn jump_position(listing: &str, rules: &[&str], policy_drops: bool) -> Option<usize> {
+pub fn jump_position(listing: &str, rules: &[&str], policy_drops: bool) -> Option<usize> {
     // ufw logs what is left as blocked, and then rejects it or leaves it to the policy.
     let is_ufw = |target: &str| target.starts_with("ufw") && target.contains("-after-logging-");
     let is_default = |at: &usize| {

@@ -12,11 +12,12 @@
 //! direct, VXLAN or WireGuard; alone: [`run_routes`]), `host_ports` and `firewall`.
 //! [`floating`] holds and announces an address that moves
 //! between machines, and [`api_connections`] frees pods from a lost API server. `remove` undoes everything.
+//! [`inspect`] reads the host's routes and firewall for `rudder doctor`.
 //!
 //! Imports point down this list:
 //!
 //! ```text
-//! remove
+//! remove, inspect
 //! node
 //! firewall, balancer
 //! services, dns, policies, routes, host_ports, floating, api_connections
@@ -41,6 +42,7 @@ mod firewall;
 pub mod floating;
 mod host_ports;
 mod http;
+pub mod inspect;
 mod kernel;
 mod node;
 mod objects;

@@ -187,7 +187,8 @@ impl Forwarder {
     }
 }
 
-fn name_servers(text: &str) -> Vec<SocketAddr> {
+/// The servers in the text of a resolv.conf.
+pub fn name_servers(text: &str) -> Vec<SocketAddr> {
     let servers = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.split_whitespace().next());
     let parse = |server: &str| match server.split_once('%') {
         // Routers often advertise their link-local address, which needs an interface: `fe80::1%eth0`.

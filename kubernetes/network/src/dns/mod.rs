@@ -46,7 +46,10 @@ use self::{
     zone::Zone,
 };
 pub use self::{custom::CONFIG_MAP, host::remove};
-pub use self::{forward::Resolvers, zone::PodNames};
+pub use self::{
+    forward::{Resolvers, name_servers},
+    zone::PodNames,
+};
 use crate::{
     Error,
     error::Failure,

@@ -113,6 +113,11 @@ fn has_plugin(network: &PodNetwork, name: &str) -> bool {
     network.plugin_dirs.iter().any(|dir| dir.join(name).exists())
 }
 
+pub fn missing_plugins(network: &PodNetwork, bridged: bool) -> Vec<&'static str> {
+    let needed = [if bridged { "bridge" } else { "ptp" }, "host-local", "portmap", "loopback"];
+    needed.into_iter().filter(|plugin| !has_plugin(network, plugin)).collect()
+}
+
 /// Without iptables, newer versions of portmap use nftables, and refuse conditions in iptables' syntax.
 fn has_iptables() -> bool {
     std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join("iptables").exists()))
@@ -120,8 +125,7 @@ fn has_iptables() -> bool {
 
 /// Returns our configuration. Fails if a plugin is missing, since the node would then be Ready and start no pod.
 pub fn conflist(network: &PodNetwork, service_ranges: &[IpNet], bridged: bool) -> Result<Value, Error> {
-    let needed = [if bridged { "bridge" } else { "ptp" }, "host-local", "portmap", "loopback"];
-    let missing: Vec<&str> = needed.into_iter().filter(|plugin| !has_plugin(network, plugin)).collect();
+    let missing = missing_plugins(network, bridged);
     if !missing.is_empty() {
         return Err(Failure::MissingPlugins { plugins: missing, directories: network.plugin_dirs.clone() }.into());
     }

@@ -3,9 +3,9 @@
 //! traffic between nodes goes through WireGuard instead.
 
 mod plan;
-mod table;
-mod tunnel;
-mod wireguard;
+pub mod table;
+pub mod tunnel;
+pub mod wireguard;
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 

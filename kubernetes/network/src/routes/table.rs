@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The protocol number that marks routes as ours. No routing daemon uses it.
-const PROTOCOL: &str = "177";
+pub const PROTOCOL: &str = "177";
 /// The route to the cluster's range must not replace the bridge's, where this node has the whole range.
 const CLUSTER_METRIC: u32 = 2048;
 
@@ -57,7 +57,7 @@ impl Hop {
     }
 }
 
-fn destination(route: &Value, family: Family) -> Option<IpNet> {
+pub fn destination(route: &Value, family: Family) -> Option<IpNet> {
     match (route.text("/dst"), family) {
         ("default", Family::V4) => "0.0.0.0/0".parse().ok(),
         ("default", Family::V6) => "::/0".parse().ok(),

@@ -30,7 +30,6 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-pub(crate) use self::table::CONNECTION_MARK;
 pub use self::{
     command::Command,
     conntrack::Conntrack,
@@ -40,6 +39,7 @@ pub use self::{
     proxier::remove_services,
 };
 use self::{health::Health, proxier::Proxier};
+pub(crate) use self::{proxier::ROUTE_PROTOCOL, table::CONNECTION_MARK};
 use crate::{
     Error,
     kernel::{RouteEvents, exec, sysctl},

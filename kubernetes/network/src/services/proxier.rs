@@ -39,7 +39,7 @@ use crate::{
 const FULL_SYNC_EVERY: Duration = Duration::from_secs(3600);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The protocol number that marks the route to the Service range as ours. No routing daemon uses it.
-const ROUTE_PROTOCOL: &str = "178";
+pub const ROUTE_PROTOCOL: &str = "178";
 /// After a backlog of this many deltas, all Services are compared with the table. A subscription that is so far behind
 /// omits objects that were created and deleted meanwhile, although a sync may have read them from the cache.
 const LONG_BACKLOG: usize = 4096;
