@@ -11,6 +11,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `standalone`, `run`, `reset` | entry points: bootstrap TLS, start all parts, remove all pods |
+//! | [`inspect`] | the runtime, disks and resolver as the kubelet would see them, for `rudder doctor` |
 //! | `server`, `eviction` | the kubelet's API on port 10250; the eviction manager and image garbage collection |
 //! | `pod` | the pod manager and the pod workers |
 //! | `shutdown`, `stats`, `log` | graceful node shutdown, resource usage, container logs |
@@ -42,6 +43,7 @@ mod eviction;
 mod hardware;
 mod host;
 mod images;
+pub mod inspect;
 mod log;
 mod manifest;
 mod metrics;

@@ -19,7 +19,7 @@ pub struct RuntimeState {
 }
 
 impl RuntimeState {
-    async fn of(runtime: &Runtime) -> Self {
+    pub async fn of(runtime: &Runtime) -> Self {
         let status = match runtime.status().await {
             Ok(response) => response.status.unwrap_or_default(),
             Err(status) => {
