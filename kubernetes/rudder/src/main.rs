@@ -9,6 +9,7 @@
 //! | `rudder reset`, `rudder replace-authority` | [`reset`], [`replace_authority`] |
 //! | `rudder console` | [`console`]: a web page about the cluster |
 //! | `rudder check-config` | [`config`], which also reads the configuration file for every command |
+//! | `rudder doctor`, `rudder status` | [`doctor`], [`status`]: what is wrong with a machine or a cluster, as [`findings`] |
 //! | `rudder backup`, `rudder restore` | [`backup`]: backups of the store and the keys |
 //! | `rudder history`, `rudder undelete` | [`history`] |
 //! | `rudder why`, `kubectl why` | [`why`]: what is wrong with an object or a connection |
@@ -52,8 +53,10 @@ mod containerd;
 mod credentials;
 mod data_dir;
 mod directory;
+mod doctor;
 mod families;
 mod files;
+mod findings;
 mod help;
 #[cfg(feature = "embedded-store")]
 mod history;
@@ -76,6 +79,7 @@ mod registries;
 mod replace_authority;
 mod reset;
 mod settings;
+mod status;
 mod supervisor;
 mod systemd;
 mod table;
@@ -85,6 +89,7 @@ mod yaml;
 
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use components::Component;
 use membership::commands;
 use options::Command;
@@ -143,7 +148,7 @@ fn run_command() -> ExitCode {
     unsafe { libc::umask(libc::umask(0o022) | 0o022) };
     // SAFETY: the process has one thread so far.
     unsafe {
-        if let Some(Command::Join(options)) = &line.command {
+        if let Some(Command::Join(options) | Command::Doctor(doctor::Options { join: options, .. })) = &line.command {
             join::hide_token(options);
         }
         systemd::take_notify_socket();
@@ -159,6 +164,18 @@ fn run_command() -> ExitCode {
         }),
         Some(Command::CheckConfig(options)) => run("warn", |_| async move { config::check::run(&options) }),
         Some(Command::Console(options)) => run("warn", |stop| console::run(*options, stop)),
+        Some(Command::Status(options)) => {
+            run(
+                "warn",
+                |stop| async move { stop.run_until_cancelled(status::run(&options)).await.context("interrupted")? },
+            )
+        }
+        Some(Command::Doctor(options)) => {
+            run(
+                "warn",
+                |stop| async move { stop.run_until_cancelled(doctor::run(options)).await.context("interrupted")? },
+            )
+        }
         Some(Command::Credentials(command)) => run("warn", |stop| credentials::commands::run(command, stop)),
         Some(Command::Token(options::TokenOptions { command: Some(command), .. })) => {
             run("warn", |_| credentials::tokens::run(command))

@@ -98,6 +98,18 @@ pub enum Command {
     },
     /// Serves a web page about the cluster, with your permissions, and prints its link.
     Console(Box<crate::console::Options>),
+    /// Shows the servers, the store, the last backup, the certificates and the nodes.
+    ///
+    /// Exit status: 0 without findings, 3 with only warnings, 4 with an error, 1 if it could not run.
+    Status(crate::status::Options),
+    /// Checks this machine, before or after the start, and names the cure for each finding.
+    ///
+    /// Give it the flags of `rudder`, or the address and flags of `rudder join`. It changes nothing, and contacts only
+    /// the cluster's servers.
+    ///
+    /// Exit status: 0 without findings, 3 with only warnings, 4 with an error, 1 if it could not run.
+    #[command(mut_args = crate::doctor::adapt_join_flag)]
+    Doctor(crate::doctor::Options),
     /// Checks the configuration file, the variables and the flags given, and changes nothing.
     CheckConfig(ClusterOptions),
     #[cfg(feature = "embedded-store")]

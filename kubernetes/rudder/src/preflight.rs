@@ -108,8 +108,6 @@ pub fn node_ip(address: IpAddr, ranges: &Ranges) -> anyhow::Result<()> {
 /// Checks the ranges against the machine's own addresses. A conflict is an error for a new cluster. An existing one
 /// gets a warning, since a laptop that visits such a network must still start.
 pub fn host_networks(ranges: &Ranges, is_new: bool) -> anyhow::Result<()> {
-    let is_the_clusters =
-        |name: &str| name == "lo" || ["cni", "flannel", "rudder-wg", "veth"].iter().any(|ours| name.starts_with(ours));
     for interface in if_addrs::get_if_addrs()?.iter().filter(|interface| !is_the_clusters(&interface.name)) {
         for (flag, range) in with_flag_names(ranges).filter(|(_, range)| range.contains(&interface.ip())) {
             let conflict = format!("{flag} {range} contains {}, the address of {}", interface.ip(), interface.name);
@@ -120,7 +118,12 @@ pub fn host_networks(ranges: &Ranges, is_new: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn with_flag_names(ranges: &Ranges) -> impl Iterator<Item = (&'static str, IpNet)> {
+/// Whether an interface of this name may have addresses of the cluster's ranges.
+pub fn is_the_clusters(name: &str) -> bool {
+    name == "lo" || ["cni", "flannel", "rudder-wg", "veth"].iter().any(|ours| name.starts_with(ours))
+}
+
+pub fn with_flag_names(ranges: &Ranges) -> impl Iterator<Item = (&'static str, IpNet)> {
     let pods = ranges.cluster_cidr.iter().map(|range| ("--cluster-cidr", *range));
     pods.chain(ranges.service_cidr.iter().map(|range| ("--service-cidr", *range)))
 }
@@ -132,7 +135,7 @@ fn special_ranges() -> impl Iterator<Item = IpNet> {
         .map(|range| range.parse().expect("a valid literal"))
 }
 
-fn overlap(one: &IpNet, other: &IpNet) -> bool {
+pub fn overlap(one: &IpNet, other: &IpNet) -> bool {
     one.contains(other) || other.contains(one)
 }
 

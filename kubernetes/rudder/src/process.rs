@@ -16,6 +16,11 @@ use crate::{cluster, config, limits, progress, systemd};
 /// How long the remaining tasks may take to finish after the command has returned.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Ends a command that has printed its result with this exit code, and without a further message.
+#[derive(Debug, thiserror::Error)]
+#[error("exit code {0}")]
+pub struct Exit(pub i32);
+
 /// Runs `command` with a token that SIGINT and SIGTERM cancel, then exits. `log` is the value of `--log`.
 pub fn run<F>(log: &str, command: impl FnOnce(CancellationToken) -> F) -> ExitCode
 where
@@ -49,6 +54,9 @@ where
     match result {
         Ok(()) => exit(libc::EXIT_SUCCESS),
         Err(error) => {
+            if let Some(Exit(code)) = error.downcast_ref() {
+                exit(*code);
+            }
             eprintln!("rudder: {}", config::describe(&error));
             if error.is::<cluster::Restart>() {
                 eprintln!("rudder: {}", exec_self());

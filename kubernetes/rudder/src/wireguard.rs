@@ -64,7 +64,7 @@ impl Options {
     }
 }
 
-fn setting(info: &ConfigMap) -> Option<bool> {
+pub fn setting(info: &ConfigMap) -> Option<bool> {
     info.data.get_str(KEY)?.parse().ok()
 }
 

@@ -41,7 +41,7 @@ const CLUSTER_ID_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The backup counts as failing if the store has not added to it for this long. A cluster writes every few seconds.
-const STALE: Duration = Duration::from_secs(120);
+pub const STALE: Duration = Duration::from_secs(120);
 /// How long the last upload may delay the exit.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
 const DAY: Duration = Duration::from_secs(86_400);

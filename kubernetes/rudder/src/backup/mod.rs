@@ -28,6 +28,7 @@ mod series;
 use std::{
     io::{self, Write as _},
     path::PathBuf,
+    time::SystemTime,
 };
 
 use anyhow::Context as _;
@@ -35,7 +36,7 @@ use clap::Subcommand;
 use tokio_util::sync::CancellationToken;
 
 pub use self::{
-    keeper::{Keeper, check, prepare, store_arguments},
+    keeper::{Keeper, STALE, check, prepare, store_arguments},
     options::{Options, SourceOptions},
 };
 use crate::{data_dir::DataDir, history};
@@ -73,6 +74,12 @@ pub fn print(text: &str) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
+}
+
+/// When the store last added to this server's series. `dir` is `--backup-dir`.
+pub fn last_write(data_dir: &DataDir, dir: Option<PathBuf>) -> Option<SystemTime> {
+    let name = std::fs::read_to_string(data_dir.backup_series()).ok().filter(|name| series::is_name(name))?;
+    series::last_write(&dir.unwrap_or_else(|| series::default_dir(data_dir)).join(name))
 }
 
 /// The backups in the data directory, and the stores that restores have set aside. They hold the cluster's keys.

@@ -44,6 +44,15 @@ const HOLD_REQUESTS: Duration = Duration::from_secs(5);
 /// How long the worker must have been without a server before it follows a [`recall`].
 const RECALL_AFTER: Duration = Duration::from_secs(10);
 
+/// The URLs at which a worker that has joined this address looks for an API server.
+pub fn urls(data_dir: &DataDir, joined: &str) -> Vec<String> {
+    let url = |candidate| match candidate {
+        Candidate::Joined => joined.to_owned(),
+        Candidate::Server(address) => format!("https://{address}"),
+    };
+    KnownServers::read(data_dir.known_servers(), joined).candidates().into_iter().map(url).collect()
+}
+
 #[derive(Clone)]
 pub struct Balancer(Arc<Shared>);
 

@@ -60,7 +60,7 @@ use crate::{
 };
 
 /// The label that `kubectl get nodes` shows as the node's role. A kubelet may not set it on its own Node.
-const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+pub const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
 /// The backoff before a restart that follows a failure.
 const RESTART_BACKOFF: Duration = Duration::from_secs(5);
@@ -175,7 +175,14 @@ async fn run_member(
 
 /// Checks the address ranges and the domain that a new cluster would have.
 pub fn check_new_ranges(options: &ClusterOptions) -> anyhow::Result<()> {
-    check_ranges(options, &stored::resolve_ranges(options, &Stored::default())?)
+    checked_ranges(options, None).map(drop)
+}
+
+/// The ranges that a server with these flags would use in a cluster that has `existing`, or in a new one.
+pub fn checked_ranges(options: &ClusterOptions, existing: Option<&Ranges>) -> anyhow::Result<Ranges> {
+    let ranges = stored::resolve_ranges(options, &existing.map_or_else(Stored::default, Stored::with))?;
+    check_ranges(options, &ranges)?;
+    Ok(ranges)
 }
 
 fn check_ranges(options: &ClusterOptions, ranges: &Ranges) -> anyhow::Result<()> {
@@ -186,13 +193,7 @@ fn check_ranges(options: &ClusterOptions, ranges: &Ranges) -> anyhow::Result<()>
 /// The node of a server that is about to join a cluster with these ranges.
 pub fn joining_node(options: &ClusterOptions, data_dir: &DataDir, ranges: &Ranges) -> anyhow::Result<Node> {
     preflight::tls_names(&options.tls_san)?;
-    let stored = Stored {
-        cluster_cidr: Some(ranges.cluster_cidr.clone()),
-        service_cidr: Some(ranges.service_cidr.clone()),
-        cluster_domain: Some(ranges.cluster_domain.clone()),
-        ..Stored::default()
-    };
-    checked_node(options, data_dir, &stored)
+    checked_node(options, data_dir, &Stored::with(ranges))
 }
 
 /// The node that the flags describe, checked against the machine and the stored cluster.

@@ -35,6 +35,17 @@ pub struct Stored {
     pub disabled: Option<Disabled>,
 }
 
+impl Stored {
+    pub fn with(ranges: &Ranges) -> Self {
+        Self {
+            cluster_cidr: Some(ranges.cluster_cidr.clone()),
+            service_cidr: Some(ranges.service_cidr.clone()),
+            cluster_domain: Some(ranges.cluster_domain.clone()),
+            ..Self::default()
+        }
+    }
+}
+
 pub fn connect(options: &ClusterOptions) -> anyhow::Result<Client> {
     let (endpoints, tls) = store::endpoints(options);
     Client::with_options(endpoints, client::Options { tls, ..client::Options::default() }).context("--etcd-servers")

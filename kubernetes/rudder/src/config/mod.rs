@@ -131,6 +131,7 @@ fn parse_from(mut arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, File
     let mut line = CommandLine::from_arg_matches(&matches)?;
     match &mut line.command {
         Some(Command::Join(options)) => read_token_file(options)?,
+        Some(Command::Doctor(options)) => read_token_file(&mut options.join)?,
         None if !has_server => refuse_join_keys(&files, &line.options)?,
         Some(Command::CheckConfig(options)) if !has_server => refuse_join_keys(&files, options)?,
         _ => {}

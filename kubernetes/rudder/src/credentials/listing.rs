@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context as _, ensure};
+use serde::{Serialize, Serializer};
 use time::OffsetDateTime;
 
 use crate::{
@@ -11,7 +12,33 @@ use crate::{
     kubeconfig, table,
 };
 
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Certificate {
+    /// Relative to the data directory.
+    pub file: String,
+    pub subject: String,
+    pub issuer: String,
+    #[serde(serialize_with = "rfc3339")]
+    pub not_before: OffsetDateTime,
+    #[serde(serialize_with = "rfc3339")]
+    pub not_after: OffsetDateTime,
+}
+
+fn rfc3339<S: Serializer>(time: &OffsetDateTime, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&schema::time::format(*time))
+}
+
 pub fn print(data_dir: &DataDir) -> anyhow::Result<()> {
+    let rows: Vec<_> = read(data_dir)?.into_iter().map(row).collect();
+    table::print(["FILE", "SUBJECT", "ISSUER", "EXPIRES", "LEFT"], &rows);
+    if data_dir.is_server() {
+        println!("\nThe certificates of the API server and the kubelet are in memory, and expire with the authority.");
+    }
+    Ok(())
+}
+
+pub fn read(data_dir: &DataDir) -> anyhow::Result<Vec<Certificate>> {
     let root = data_dir.path();
     ensure!(data_dir.is_server() || data_dir.is_worker(), "--data-dir {} holds no cluster", root.display());
     let mut paths = vec![data_dir.authority(), data_dir.admin_conf()];
@@ -24,18 +51,14 @@ pub fn print(data_dir: &DataDir) -> anyhow::Result<()> {
     );
     paths.extend(data_dir.store_tls());
     paths.sort();
-    let mut rows = Vec::new();
+    let mut all = Vec::new();
     for path in paths.iter().filter(|path| path.exists()) {
         let name = path.strip_prefix(root).unwrap_or(path).display().to_string();
         for certificate in certificates_in(path, data_dir).with_context(|| path.display().to_string())? {
-            rows.push(row(name.clone(), &certificate).with_context(|| path.display().to_string())?);
+            all.push(parse(name.clone(), &certificate).with_context(|| path.display().to_string())?);
         }
     }
-    table::print(["FILE", "SUBJECT", "ISSUER", "EXPIRES", "LEFT"], &rows);
-    if data_dir.is_server() {
-        println!("\nThe certificates of the API server and the kubelet are in memory, and expire with the authority.");
-    }
-    Ok(())
+    Ok(all)
 }
 
 fn certificates_in(path: &Path, data_dir: &DataDir) -> anyhow::Result<Vec<String>> {
@@ -47,13 +70,17 @@ fn certificates_in(path: &Path, data_dir: &DataDir) -> anyhow::Result<Vec<String
     Ok(pem_blocks(&chain.unwrap_or_default()).into_iter().take(1).collect())
 }
 
-fn row(file: String, pem: &str) -> anyhow::Result<[String; 5]> {
+fn parse(file: String, pem: &str) -> anyhow::Result<Certificate> {
     let der = certificates::der(pem)?;
     let certificate = certificates::parse(&der)?;
     let name = |raw| pki::Subject::from_der(raw).map(|subject| subject.common_name);
-    let until = certificate.validity().not_after.to_datetime();
-    let left = until - OffsetDateTime::now_utc();
-    let left = if left.is_negative() { "expired".to_owned() } else { format!("{}d", left.whole_days()) };
     let (subject, issuer) = (name(certificate.subject().as_raw())?, name(certificate.issuer().as_raw())?);
-    Ok([file, subject, issuer, schema::time::format(until), left])
+    let (not_before, not_after) = certificates::validity(pem)?;
+    Ok(Certificate { file, subject, issuer, not_before, not_after })
+}
+
+fn row(Certificate { file, subject, issuer, not_after, .. }: Certificate) -> [String; 5] {
+    let left = not_after - OffsetDateTime::now_utc();
+    let left = if left.is_negative() { "expired".to_owned() } else { format!("{}d", left.whole_days()) };
+    [file, subject, issuer, schema::time::format(not_after), left]
 }

@@ -18,7 +18,7 @@ pub mod commands;
 pub mod encryption;
 pub mod follower;
 pub mod key_files;
-mod listing;
+pub mod listing;
 pub mod node;
 mod phases;
 mod records;

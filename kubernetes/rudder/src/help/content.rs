@@ -110,6 +110,18 @@ pub const EXAMPLES: &[(&str, &str)] = &[
   rudder check-config --config new.yaml",
     ),
     (
+        "rudder status",
+        "  rudder status
+  rudder status -o json",
+    ),
+    (
+        "rudder doctor",
+        "  # Before a first start, with its flags
+  rudder doctor --cluster-cidr 10.42.0.0/16
+  # Before this machine joins
+  rudder doctor https://10.0.0.1:6443",
+    ),
+    (
         "rudder backup",
         "  rudder backup list
   rudder backup verify --from /mnt/backups",

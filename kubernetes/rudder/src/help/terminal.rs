@@ -68,7 +68,9 @@ fn lay_out_flag(flag: Arg) -> Arg {
             values.iter().filter(|value| !value.is_hide_set()).map(|value| value.get_name()).collect();
         let _ = write!(text, " [values: {}]", names.join(", "));
     }
-    if let [default] = flag.get_default_values() {
+    if let [default] = flag.get_default_values()
+        && !default.is_empty()
+    {
         let _ = write!(text, " [default: {}]", default.to_string_lossy());
     }
     if let Some(variable) = flag.get_env() {

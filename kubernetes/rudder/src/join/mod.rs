@@ -9,7 +9,7 @@
 //!
 //! With `--control-plane` it adds a [`server`] instead.
 
-mod discovery;
+pub mod discovery;
 mod membership;
 pub mod server;
 mod token;

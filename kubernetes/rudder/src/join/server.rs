@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// In seconds. Beyond it, one server would reject the service account tokens that another has just issued.
-const CLOCK_SKEW_MAX: i64 = 60;
+pub const CLOCK_SKEW_MAX: i64 = 60;
 
 #[derive(Debug, Clone, Args)]
 #[group(skip)]

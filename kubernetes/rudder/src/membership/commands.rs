@@ -63,12 +63,7 @@ pub async fn list(data_dir: &DataDir) -> anyhow::Result<()> {
     let statuses = join_all(entries.iter().map(|server| protocol::status(&server.url, data_dir))).await;
     let mut rows = Vec::new();
     for (server, status) in entries.into_iter().zip(statuses) {
-        let role = match server.member.and_then(|id| roster.member(id)) {
-            None => "-",
-            Some(member) if member.is_learner => "learner",
-            Some(member) if own.as_ref().is_some_and(|own| own.leader == member.id) => "leader",
-            Some(_) => "voter",
-        };
+        let role = roster.role(&server, own.as_ref().map_or(0, |own| own.leader)).unwrap_or("-");
         let health = match &status {
             Some(_) => "Running",
             None if own.is_some() && server.name == own_name => "Waiting",

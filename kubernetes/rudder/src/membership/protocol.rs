@@ -14,7 +14,7 @@ use crate::data_dir::DataDir;
 pub const PREFIX: &str = "/rudder/v1/";
 
 /// Every API server's certificate has this name, and no node can obtain one for it.
-const SERVER_NAME: &str = "kubernetes.default.svc";
+pub const SERVER_NAME: &str = "kubernetes.default.svc";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(30);
 

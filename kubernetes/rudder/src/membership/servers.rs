@@ -67,6 +67,15 @@ impl Roster {
         self.members.iter().find(|member| member.id == id)
     }
 
+    /// The role of the server's member in the embedded store, whose leader has this id.
+    pub fn role(&self, server: &Server, leader: u64) -> Option<&'static str> {
+        Some(match self.member(server.member?)? {
+            member if member.is_learner => "learner",
+            member if member.id == leader => "leader",
+            _ => "voter",
+        })
+    }
+
     /// A member whose join was interrupted may have no record. It goes by its id.
     pub fn name_of(&self, id: u64) -> String {
         let server = self.servers().find(|server| server.member == Some(id));

@@ -15,13 +15,13 @@ use sha2::{Digest as _, Sha256};
 use super::Registries;
 use crate::files;
 
-const CONFIG: &str = "/etc/containerd/config.toml";
+pub const CONFIG: &str = "/etc/containerd/config.toml";
 const DIRECTORY: &str = "/etc/containerd/certs.d";
 const HOSTS: &str = "hosts.toml";
 const MARKER: &str = "# Written by Rudder from its setting `registries`. Do not edit. Checksum:";
 
 /// containerd's effective configuration.
-fn dump() -> anyhow::Result<String> {
+pub fn dump() -> anyhow::Result<String> {
     // containerd 1.6 refuses to dump its configuration if there is no file.
     let action = if Path::new(CONFIG).exists() { "dump" } else { "default" };
     let output = Command::new("containerd").args(["config", action]).stdin(Stdio::null()).output();
@@ -31,12 +31,12 @@ fn dump() -> anyhow::Result<String> {
 }
 
 /// The name of the table that a line opens, without quotes.
-fn table(line: &str) -> Option<String> {
+pub fn table(line: &str) -> Option<String> {
     Some(line.trim().strip_prefix('[')?.split(']').next()?.replace(['"', '\'', ' '], ""))
 }
 
 /// The value of `key` in these lines, before they open a table.
-fn value<'a>(lines: impl Iterator<Item = &'a str>, key: &str) -> Option<&'a str> {
+pub fn value<'a>(lines: impl Iterator<Item = &'a str>, key: &str) -> Option<&'a str> {
     lines.take_while(|line| table(line).is_none()).find_map(|line| {
         let value = line.trim().strip_prefix(key)?.trim_start().strip_prefix('=')?;
         Some(value.split('#').next()?.trim().trim_matches(['"', '\'']))

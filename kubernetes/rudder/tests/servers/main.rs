@@ -10,11 +10,13 @@ mod backups;
 mod config;
 mod console;
 mod credentials;
+mod doctor;
 mod failover;
 mod families;
 mod ingress;
 mod machines;
 mod membership;
+mod status;
 mod traffic;
 mod upgrade;
 mod why;
@@ -31,12 +33,14 @@ fn main() -> std::process::ExitCode {
         credentials::encryption::secrets_are_encrypted_and_their_keys_are_never_replaced_silently,
         credentials::external_store::keys_of_an_external_store_reach_only_its_servers_and_outlive_a_reset,
         credentials::rotation::keys_are_rotated_without_a_failed_request,
+        doctor::each_planted_fault_is_found_before_the_start,
         failover::the_control_plane_survives_the_loss_of_its_leader,
         families::pods_and_services_have_both_families,
         families::servers_and_a_worker_need_no_ipv4,
         ingress::an_ingress_is_served_through_updates_and_restarts,
         ingress::the_class_is_not_the_default_beside_another_controller,
         machines::a_worker_returns_after_each_fault,
+        status::status_and_doctor_follow_a_cluster_through_its_faults,
         traffic::addresses::pool_addresses_move_and_dns_settings_reach_workers,
         traffic::addresses::the_pool_skips_the_virtual_ip_and_survives_its_leader,
         traffic::pods_do_not_notice_that_rudder_is_away,

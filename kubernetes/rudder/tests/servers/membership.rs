@@ -169,6 +169,8 @@ pub async fn servers_share_an_external_store(lab: Lab) {
     write(&b, "shared").await;
     assert!(has(&a, "shared").await);
     assert_eq!(members(&a), "m1 m2");
+    crate::status::status_until(&a, 0, &["2 of 2 ready", "external, quorum (needs 1 of 1 voter), leader default"])
+        .await;
     b.stop().await;
     b.refused("rudder", "--etcd-servers is missing");
     b.respawn();

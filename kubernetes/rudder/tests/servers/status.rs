@@ -1,0 +1,81 @@
+//! `rudder status` and `rudder doctor` in a cluster of two servers and a worker.
+
+use api_client::resource::NODES;
+use schema::ObjectExt as _;
+use serde_json::{Value, json};
+
+use crate::{
+    doctor::{ERROR, SHIFTED, WARNING, add_name_server, finds, is_healthy, run},
+    harness::{Lab, Machine, within},
+};
+
+/// Waits until `rudder status` exits with this code and shows these texts. Each screen is in the machine's logs.
+pub async fn status_until(machine: &Machine, code: i32, texts: &[&str]) -> String {
+    within(&format!("the status of {} has {texts:?} and exit code {code}", machine.name()), async || {
+        let process = machine.background("status", "exec rudder status");
+        let (exited, screen) = (process.wait().code(), process.log());
+        (exited == Some(code) && texts.iter().all(|text| screen.contains(text))).then_some(screen)
+    })
+    .await
+}
+
+pub async fn status_and_doctor_follow_a_cluster_through_its_faults(lab: Lab) {
+    let [a, b, worker] = lab.machines();
+    [&a, &b, &worker].into_iter().for_each(add_name_server);
+    a.start("--service-cidr 10.90.0.0/16").await;
+    before_the_join(&a, &worker);
+    tokio::join!(b.join_server(&a, ""), worker.join_worker(&a, ""));
+
+    let healthy = ["2 of 2 ready", "quorum (needs 2 of 2 voters)", "of 2.0 GiB, no alarms", "s ago", "3 of 3 Ready"];
+    status_until(&b, 0, &healthy).await;
+    status_until(&worker, 0, &["m3: worker, running", "2 of 2 ready", "unknown on a worker", "3 of 3 Ready"]).await;
+    let report: Value = serde_json::from_str(&a.must("rudder status -o json --timeout 30s")).unwrap();
+    assert_eq!((report.text("/result"), report.text("/servers/1/name")), ("ok", "m2"));
+    assert!(report.flag("/store/hasQuorum") && report.int("/backups/0/ageSeconds").is_some(), "{report}");
+    [&a, &b, &worker].into_iter().for_each(|machine| is_healthy(machine, "rudder doctor"));
+    finds(&worker, &format!("{SHIFTED}=+400d rudder doctor"), ERROR, "certificates", "have expired");
+    a_firewall_is_cured(&worker);
+
+    let client = a.client();
+    for number in 0..20 {
+        client.create(&NODES, &json!({"metadata": {"name": format!("lost-{number:02}")}})).await.unwrap();
+    }
+    let screen = status_until(&a, WARNING, &["3 of 23 Ready", "and 12 more", "20 nodes not Ready: lost-00,"]).await;
+    assert!(screen.lines().count() <= 24, "{screen}");
+
+    b.kill().await;
+    status_until(&a, ERROR, &["NO QUORUM", "1 of 2 voters answer", "member recover", "m2 is unreachable"]).await;
+    status_until(&b, ERROR, &["m2: server, stopped", "systemctl start rudder", "directory "]).await;
+    status_until(&worker, ERROR, &["0 of 2 ready"]).await;
+    a.freeze();
+    let (code, screen) = run(&a, "timeout 60 rudder status --timeout 200ms");
+    assert!(code == ERROR && screen.contains("its API server does not answer"), "{screen}");
+}
+
+fn before_the_join(server: &Machine, worker: &Machine) {
+    let doctor = format!("rudder {}", server.join_arguments("").replacen("join", "doctor", 1));
+    is_healthy(worker, &doctor);
+    finds(worker, &format!("rudder doctor {}:6444", server.address()), ERROR, "servers", "Connection refused");
+    finds(worker, &format!("{SHIFTED}=+40 {doctor}"), WARNING, "clock", "s ahead of");
+    finds(worker, &format!("{SHIFTED}=-3d {doctor}"), ERROR, "clock", "s behind");
+
+    // The ranges come from the server.
+    worker.must("ip route add 10.90.3.0/24 dev eth0");
+    finds(worker, &doctor, WARNING, "ranges", "--service-cidr 10.90.0.0/16 overlaps");
+    worker.must("ip route delete 10.90.3.0/24");
+
+    server.must("ip link set eth0 mtu 1400");
+    finds(worker, &doctor, WARNING, "mtu", "only 1400");
+    server.must("ip link set eth0 mtu 1500");
+    let small = "chain input { type filter hook input priority 0; iif eth0 meta length > 1400 drop; }";
+    server.must(&format!("nft 'table ip path {{ {small}; }}'"));
+    finds(worker, &doctor, ERROR, "mtu", "full packets of 1500 bytes do not");
+    server.must("nft delete table ip path");
+}
+
+fn a_firewall_is_cured(worker: &Machine) {
+    let chain = "chain input { type filter hook input priority 0; policy drop; ct state established accept; }";
+    worker.must(&format!("nft 'table inet wall {{ {chain}; }}'"));
+    worker.must(&finds(worker, "rudder doctor", ERROR, "firewall", "logs and exec (10250/tcp)"));
+    is_healthy(worker, "rudder doctor");
+}
