@@ -35,6 +35,7 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
         let message = format!("{flag} {range} overlaps the route to {}: {effect}", some_of(&described));
         let taken: Vec<IpNet> = routes.iter().map(|route| route.destination).chain(ranges.both()).collect();
         let cure = match free_range(range, &taken, is_for_pods) {
+            _ if !is_new && !is_fatal => format!("narrow that route, and use no address of {range} on that network"),
             _ if !is_new => move_it.to_owned(),
             Some(free) => format!("choose another range before the first start, such as {flag} {free}"),
             None => "choose another range before the first start".to_owned(),

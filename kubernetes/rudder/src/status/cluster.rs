@@ -147,6 +147,10 @@ impl Cluster {
                     format!("rudder runs, but its API server does not answer: {cause}"),
                     "it may still be starting; `journalctl -u rudder` shows what it waits for".to_owned(),
                 ),
+                Health::Unreachable if !is_served => (
+                    format!("the server {name} is unreachable: {cause}"),
+                    "start it, or run `rudder doctor` there and here".to_owned(),
+                ),
                 Health::Unreachable => (
                     format!("the server {name} is unreachable: {cause}"),
                     "start it, or run `rudder doctor` there and here. If it is lost for good, run `rudder member \

@@ -158,7 +158,7 @@ impl Store {
         };
         for Alarm { name, member } in &self.alarms {
             let first = if name == "NOSPACE" { more_room } else { "replace the member whose data differs" };
-            let endpoint = if self.is_external { "" } else { " --endpoints unix://DATA-DIR/store.sock" };
+            let endpoint = if self.is_external { "" } else { " --endpoints unix://<data-dir>/store.sock" };
             findings.push(Finding::error(
                 format!("the store refuses writes: {member} has raised the alarm {name}"),
                 format!("{first}. Then run `etcdctl{endpoint} alarm disarm`"),

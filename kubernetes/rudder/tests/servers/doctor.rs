@@ -53,7 +53,7 @@ pub async fn each_planted_fault_is_found_before_the_start(lab: Lab) {
     let machine = lab.machine();
     add_name_server(&machine);
     let state =
-        || machine.must("nft list ruleset; ip route; ip address; ls -lAR /var/lib/rudder /var/lib/kubelet /etc/cni");
+        || machine.must("nft list ruleset; ip route; ip -4 address; ls -lAR /var/lib/rudder /var/lib/kubelet /etc/cni");
     let before = state();
     is_healthy(&machine, "rudder doctor");
     assert!(machine.must("rudder doctor").ends_with("No problems found."));

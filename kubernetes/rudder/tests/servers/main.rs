@@ -41,6 +41,7 @@ fn main() -> std::process::ExitCode {
         ingress::the_class_is_not_the_default_beside_another_controller,
         machines::a_worker_returns_after_each_fault,
         status::status_and_doctor_follow_a_cluster_through_its_faults,
+        status::status_shows_failing_backups_and_a_full_store,
         traffic::addresses::pool_addresses_move_and_dns_settings_reach_workers,
         traffic::addresses::the_pool_skips_the_virtual_ip_and_survives_its_leader,
         traffic::pods_do_not_notice_that_rudder_is_away,

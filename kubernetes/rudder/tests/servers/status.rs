@@ -1,6 +1,6 @@
 //! `rudder status` and `rudder doctor` in a cluster of two servers and a worker.
 
-use api_client::resource::NODES;
+use api_client::resource::{CONFIG_MAPS, NODES};
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
 
@@ -50,6 +50,20 @@ pub async fn status_and_doctor_follow_a_cluster_through_its_faults(lab: Lab) {
     a.freeze();
     let (code, screen) = run(&a, "timeout 60 rudder status --timeout 200ms");
     assert!(code == ERROR && screen.contains("its API server does not answer"), "{screen}");
+}
+
+pub async fn status_shows_failing_backups_and_a_full_store(lab: Lab) {
+    let server = lab.machine();
+    server.write("/run/s3", "aws_access_key_id=a\naws_secret_access_key=b\n");
+    // Nothing listens on this port of the test machine.
+    let s3 = "--backup-s3 s3://bucket --backup-s3-endpoint http://127.0.0.1:9000 --backup-s3-credentials-file /run/s3";
+    server.start(&format!("{s3} --store-arg quota-backend-bytes=8000000")).await;
+    status_until(&server, WARNING, &["s3 none since the start", "backups to S3 fail", "of 7.6 MiB"]).await;
+
+    let client = server.client();
+    let large = json!({"metadata": {"generateName": "a", "namespace": "default"}, "data": {"a": "a".repeat(900_000)}});
+    within("the store is full", async || client.create(&CONFIG_MAPS, &large).await.err()).await;
+    status_until(&server, ERROR, &["m1 has raised the alarm NOSPACE"]).await;
 }
 
 fn before_the_join(server: &Machine, worker: &Machine) {
