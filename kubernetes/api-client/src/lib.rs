@@ -7,7 +7,8 @@
 //! | events | [`EventRecorder::record`] | [`EventRecorder::event`] |
 //!
 //! Both caches are filled by `client/reflector.rs`. [`Queue`] is the work queue with backoff, [`LeaderLease`] the
-//! leader election, and [`Kubeconfig`] and [`ClientConfig`] make connections.
+//! leader election, and [`Kubeconfig`] and [`ClientConfig`] make connections. [`metrics`] has what the components'
+//! metrics pages share.
 
 mod api;
 mod cache;
@@ -20,6 +21,7 @@ mod events;
 mod key;
 mod kubeconfig;
 mod leader;
+pub mod metrics;
 mod queue;
 pub mod resource;
 mod text_file;

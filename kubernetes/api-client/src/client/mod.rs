@@ -19,6 +19,7 @@ use crate::{
     Body, ClientConfig, Error, Resource, Service, Token, Trust, Watcher, body,
     connect::server_url,
     envelope,
+    metrics::Requests,
     transport::{parse, transport},
 };
 use informer::Registry;
@@ -135,11 +136,12 @@ impl DeleteOptions {
 pub struct Client {
     service: Service,
     /// `None` for a server in the same process.
-    config: Option<Arc<ClientConfig>>,
+    pub(crate) config: Option<Arc<ClientConfig>>,
     token: Option<Token>,
     user_agent: HeaderValue,
     accept: HeaderValue,
     pub(crate) informers: Registry,
+    pub(crate) requests: Option<Arc<Requests>>,
 }
 
 impl ClientConfig {
@@ -165,7 +167,7 @@ impl Client {
     pub fn anonymous(&self) -> Result<Self, Error> {
         let in_process = || Error::Config("a client in the API server's process cannot drop its identity".into());
         let client = self.config.as_ref().ok_or_else(in_process)?.without_credentials().connect()?;
-        Ok(Self { user_agent: self.user_agent.clone(), accept: self.accept.clone(), ..client })
+        Ok(Self { user_agent: self.user_agent.clone(), accept: self.accept.clone(), ..client }.with_metrics_of(self))
     }
 
     /// A client of an API server in the same process. The identity comes from the service or from `with_token`.
@@ -177,6 +179,7 @@ impl Client {
             user_agent: HeaderValue::from_static(concat!("rudder/", env!("CARGO_PKG_VERSION"))),
             accept: JSON,
             informers: Registry::default(),
+            requests: None,
         }
     }
 
@@ -398,8 +401,13 @@ impl Client {
         if let Some(token) = &self.token {
             headers.insert(header::AUTHORIZATION, token.header()?);
         }
+        let measured = self.requests.as_ref().map(|requests| (requests, request.method().clone(), Instant::now()));
         let response: BoxFuture<'static, _> = Box::pin(self.service.clone().oneshot(request));
-        response.await.map_err(Error::Transport)
+        let response = response.await.map_err(Error::Transport);
+        if let Some((requests, method, began)) = measured {
+            requests.record(&method, response.as_ref().ok().map(Response::status), began.elapsed());
+        }
+        response
     }
 }
 

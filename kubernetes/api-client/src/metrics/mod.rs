@@ -1,0 +1,34 @@
+//! What the metrics pages of all components share: the series of their requests and their process, and [`Pages`],
+//! through which one component's server serves the metrics of another.
+
+mod pages;
+mod requests;
+
+use std::sync::LazyLock;
+
+use prometheus::{Registry, TextEncoder, core::Collector, process_collector::ProcessCollector, proto::MetricFamily};
+
+pub use self::pages::{Pages, Registration};
+pub(crate) use self::requests::Requests;
+
+/// Adds a newly declared metric to a registry, and returns it.
+///
+/// # Panics
+/// If its name is invalid or taken.
+pub fn register<C: Collector + Clone + 'static>(registry: &Registry, collector: prometheus::Result<C>) -> C {
+    let collector = collector.expect("the metric's name is valid");
+    registry.register(Box::new(collector.clone())).expect("metric names are unique");
+    collector
+}
+
+/// The `process_*` series. Components in one process report the same values.
+pub fn process() -> Vec<MetricFamily> {
+    static PROCESS: LazyLock<ProcessCollector> = LazyLock::new(ProcessCollector::for_self);
+    PROCESS.collect()
+}
+
+/// Writes Prometheus's text format. Families without samples are left out, because the encoder rejects them.
+pub fn encode(mut families: Vec<MetricFamily>) -> String {
+    families.retain(|family| !family.get_metric().is_empty());
+    TextEncoder::new().encode_to_string(&families).expect("every family has a name and a sample")
+}
