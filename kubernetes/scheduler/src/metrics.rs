@@ -99,7 +99,7 @@ impl Metrics {
     }
 
     pub fn record_scheduled(&self, attempts: u32, since_arrival: Duration) {
-        let label = if attempts > 15 { "16+".to_owned() } else { attempts.to_string() };
+        let label = if attempts >= 15 { "15+".to_owned() } else { attempts.to_string() };
         self.sli_seconds.with_label_values(&[&label]).observe(since_arrival.as_secs_f64());
         self.attempts_per_pod.observe(f64::from(attempts));
     }

@@ -27,7 +27,7 @@ mod taints;
 mod tolerations;
 mod webhooks;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 pub(crate) use pod_security::template;
 pub use webhooks::PATCH_ANNOTATION;
@@ -46,7 +46,36 @@ use crate::{
     authorization::{Authorizer, rbac},
     config::Config,
     loopback::View,
+    metrics::admission::PluginSeries,
 };
+
+/// One step of admission for one request.
+#[derive(Clone, Copy)]
+struct Step {
+    enabled: Plugins,
+    /// `admit` or `validate`.
+    name: &'static str,
+    operation: Operation,
+}
+
+/// Runs a plugin if it is enabled, records its duration, and returns its rejection from the calling function.
+macro_rules! run_plugin {
+    ($step:ident, $plugin:ident, infallible $call:expr) => {
+        run_plugin!($step, $plugin, {
+            $call;
+            Ok(())
+        })
+    };
+    ($step:ident, $plugin:ident, $call:expr) => {
+        if $step.enabled.has(Plugin::$plugin) {
+            static SERIES: PluginSeries = PluginSeries::new();
+            let began = Instant::now();
+            let result: Result<(), Status> = $call;
+            SERIES.record(stringify!($plugin), $step.name, $step.operation, began, result.is_err());
+            result?;
+        }
+    };
+}
 
 /// The chain of admission plugins.
 pub struct Admission {
@@ -120,108 +149,67 @@ impl Admission {
         policy_state: &mut PolicyReinvocation,
         webhook_state: &mut WebhookReinvocation,
     ) -> Result<(), Status> {
-        if self.enabled.has(Plugin::MutatingAdmissionPolicy) {
-            self.policies.mutate(&self.cluster, policy_state, attributes).await?;
-        }
-        if self.enabled.has(Plugin::MutatingAdmissionWebhook) {
-            self.webhooks.mutate(&self.cluster, webhook_state, attributes).await?;
-        }
+        let step = Step { enabled: self.enabled, name: "admit", operation: attributes.operation };
+        run_plugin!(step, MutatingAdmissionPolicy, self.policies.mutate(&self.cluster, policy_state, attributes).await);
+        run_plugin!(
+            step,
+            MutatingAdmissionWebhook,
+            self.webhooks.mutate(&self.cluster, webhook_state, attributes).await
+        );
         Ok(())
     }
 
     /// Runs the built-in mutating plugins.
     async fn mutate_builtin(&self, attributes: &mut Attributes) -> Result<(), Status> {
         let (enabled, cluster) = (self.enabled, &self.cluster);
-        if enabled.has(Plugin::NamespaceAutoProvision) {
-            optional::provision(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::NamespaceLifecycle) {
-            namespace_lifecycle::check(cluster, &self.deleted, attributes).await?;
-        }
-        if enabled.has(Plugin::LimitRanger) {
-            limit_ranger::mutate(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::ServiceAccount) {
-            service_account::mutate(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::NodeRestriction) {
-            node_restriction::check(cluster, &self.authorizer, attributes).await?;
-        }
-        if enabled.has(Plugin::TaintNodesByCondition) {
-            taints::mutate(attributes);
-        }
+        let step = Step { enabled, name: "admit", operation: attributes.operation };
+        run_plugin!(step, NamespaceAutoProvision, optional::provision(cluster, attributes).await);
+        run_plugin!(step, NamespaceLifecycle, namespace_lifecycle::check(cluster, &self.deleted, attributes).await);
+        run_plugin!(step, LimitRanger, limit_ranger::mutate(cluster, attributes).await);
+        run_plugin!(step, ServiceAccount, service_account::mutate(cluster, attributes).await);
+        run_plugin!(step, NodeRestriction, node_restriction::check(cluster, &self.authorizer, attributes).await);
+        run_plugin!(step, TaintNodesByCondition, infallible taints::mutate(attributes));
         optional::mutate(enabled, cluster, attributes).await?;
-        if enabled.has(Plugin::Priority) {
-            priority::mutate(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::DefaultTolerationSeconds) {
-            taints::tolerate(attributes, self.toleration_seconds);
-        }
-        if enabled.has(Plugin::DefaultStorageClass) {
-            storage::set_class(cluster, attributes).await;
-        }
-        if enabled.has(Plugin::StorageObjectInUseProtection) {
-            storage::protect(attributes);
-        }
-        if enabled.has(Plugin::RuntimeClass) {
-            runtime_class::mutate(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::DefaultIngressClass) {
-            ingress_class::mutate(cluster, attributes).await;
-        }
-        if enabled.has(Plugin::PodTopologyLabels) {
-            pod_node::label(cluster, attributes).await?;
-        }
+        run_plugin!(step, Priority, priority::mutate(cluster, attributes).await);
+        run_plugin!(step, DefaultTolerationSeconds, infallible taints::tolerate(attributes, self.toleration_seconds));
+        run_plugin!(step, DefaultStorageClass, infallible storage::set_class(cluster, attributes).await);
+        run_plugin!(step, StorageObjectInUseProtection, infallible storage::protect(attributes));
+        run_plugin!(step, RuntimeClass, runtime_class::mutate(cluster, attributes).await);
+        run_plugin!(step, DefaultIngressClass, infallible ingress_class::mutate(cluster, attributes).await);
+        run_plugin!(step, PodTopologyLabels, pod_node::label(cluster, attributes).await);
         Ok(())
     }
 
     /// Runs validating admission on the object as it would be stored.
     pub async fn validate(&self, attributes: &mut Attributes) -> Result<(), Status> {
         let (enabled, cluster) = (self.enabled, &self.cluster);
-        if enabled.has(Plugin::LimitRanger) {
-            limit_ranger::validate(cluster, attributes).await?;
+        let step = Step { enabled, name: "validate", operation: attributes.operation };
+        run_plugin!(step, LimitRanger, limit_ranger::validate(cluster, attributes).await);
+        run_plugin!(step, ServiceAccount, service_account::validate(cluster, attributes).await);
+        if let Some(images) = &cluster.settings.images {
+            run_plugin!(step, ImagePolicyWebhook, Box::pin(images.check(attributes)).await);
         }
-        if enabled.has(Plugin::ServiceAccount) {
-            service_account::validate(cluster, attributes).await?;
-        }
-        if let Some(images) = cluster.settings.images.as_ref().filter(|_| enabled.has(Plugin::ImagePolicyWebhook)) {
-            Box::pin(images.check(attributes)).await?;
-        }
-        if enabled.has(Plugin::PodSecurity) {
-            pod_security::validate(&cluster.settings.pod_security, cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::Priority) {
-            priority::validate(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::OwnerReferencesPermissionEnforcement) {
-            owner_references::validate(&self.authorizer, cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::PersistentVolumeClaimResize) {
-            storage::check_resize(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::RuntimeClass) {
-            runtime_class::validate(cluster, attributes).await?;
-        }
+        run_plugin!(
+            step,
+            PodSecurity,
+            pod_security::validate(&cluster.settings.pod_security, cluster, attributes).await
+        );
+        run_plugin!(step, Priority, priority::validate(cluster, attributes).await);
+        run_plugin!(
+            step,
+            OwnerReferencesPermissionEnforcement,
+            owner_references::validate(&self.authorizer, cluster, attributes).await
+        );
+        run_plugin!(step, PersistentVolumeClaimResize, storage::check_resize(cluster, attributes).await);
+        run_plugin!(step, RuntimeClass, runtime_class::validate(cluster, attributes).await);
         certificates::validate(enabled, &self.authorizer, attributes).await?;
         optional::validate(enabled, cluster, attributes).await?;
-        if enabled.has(Plugin::PodGroupWorkloadExists) {
-            pod_group::validate(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::NodeDeclaredFeatureValidator) {
-            pod_node::check_features(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::PodResizeValidator) {
-            pod_node::check_resize(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::ValidatingAdmissionPolicy) {
-            self.policies.validate(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::ValidatingAdmissionWebhook) {
-            self.webhooks.validate(cluster, attributes).await?;
-        }
-        if enabled.has(Plugin::ResourceQuota) {
-            self.quotas.charge(cluster, attributes).await?;
-        }
+        run_plugin!(step, PodGroupWorkloadExists, pod_group::validate(cluster, attributes).await);
+        run_plugin!(step, NodeDeclaredFeatureValidator, pod_node::check_features(cluster, attributes).await);
+        run_plugin!(step, PodResizeValidator, pod_node::check_resize(cluster, attributes).await);
+        run_plugin!(step, ValidatingAdmissionPolicy, self.policies.validate(cluster, attributes).await);
+        run_plugin!(step, ValidatingAdmissionWebhook, self.webhooks.validate(cluster, attributes).await);
+        run_plugin!(step, ResourceQuota, self.quotas.charge(cluster, attributes).await);
         Ok(())
     }
 }

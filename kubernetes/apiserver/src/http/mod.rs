@@ -47,7 +47,7 @@ use self::{
 use crate::{
     api::{Status, User, Verb},
     authorization::{Action, node::node_name},
-    metrics::Labels,
+    metrics::{self, Labels},
     registry::{RequestState, loopback::LoopbackClient, metadata::new_uid, patch::APPLY},
 };
 
@@ -116,7 +116,10 @@ async fn authenticated(server: &Arc<Server>, id: &HeaderValue, mut parts: Parts,
         Negotiated::read(&parts.headers, &query, EndpointRestrictions::PLAIN).unwrap_or_else(|_| Negotiated::json());
     let served = async {
         let target = path::read(&parts.method, parts.uri.path(), &query)?;
-        match server.authenticator.authenticate(&parts).await {
+        let began = Instant::now();
+        let user = server.authenticator.authenticate(&parts).await;
+        metrics::authentication::attempt(user.as_ref().ok().map(|user| user.name.as_str()), began.elapsed());
+        match user {
             Ok(user) => Ok((target, user)),
             Err(status) => {
                 unauthorized(server, id, &parts, &target, &status).await;
@@ -163,9 +166,10 @@ pub async fn serve(
     let long_running = is_long_running(&target);
     let reject = |retry_after: u32| {
         let labels = labels(server, &parts, &target);
-        server.metrics.terminated(&labels, 429);
-        server.metrics.answered(&labels, 429, Default::default(), query.find("dryRun").is_some());
-        Ok(too_many_requests(retry_after))
+        server.metrics.requests.terminated(&labels, 429);
+        let mut response = too_many_requests(retry_after);
+        server.metrics.requests.answered(&labels, &mut response, Default::default(), query.find("dryRun").is_some());
+        Ok(response)
     };
     let (mut seat, _starting) = if !long_running || starts_with_objects(&target, &query) {
         let entering: BoxFuture<'_, _> = Box::pin(server.flow.enter(&user, &target.info));
@@ -218,17 +222,17 @@ pub async fn serve(
     let is_write = !matches!(context.parts.method, http::Method::GET | http::Method::HEAD);
     let limit = server.registry.config.limits.request;
     let mut response = if let Some(deadline) = deadline {
-        let _running = server.metrics.begin(is_write);
+        let _running = server.metrics.requests.begin(is_write);
         match tokio::time::timeout_at(deadline, handling).await {
             Ok(response) => response,
             Err(_) => {
-                server.metrics.terminated(&labels, 504);
+                server.metrics.requests.terminated(&labels, 504);
                 let status = Status::timeout("request did not complete within the allotted timeout", 0);
                 refusal(&status, &Negotiated::json())
             }
         }
     } else {
-        let watching = server.metrics.watching(&labels);
+        let watching = server.metrics.requests.watching(&labels);
         seat::hold_until_response(&mut seat, handling, limit).await.map(|body| {
             let counted = body.map_frame(move |frame| {
                 // The gauge counts the request until the body is dropped.
@@ -241,7 +245,7 @@ pub async fn serve(
     audit_context.annotate(&context.notes.annotations.lock());
     let is_dry_run = context.query.find("dryRun").is_some();
     let times = [began.elapsed(), *context.notes.admission.lock()];
-    server.metrics.answered(&labels, response.status().as_u16(), times, is_dry_run);
+    server.metrics.requests.answered(&labels, &mut response, times, is_dry_run);
     if let Some(seat) = &seat {
         for (name, uid) in [(FLOW_SCHEMA, &seat.schema_uid), (PRIORITY_LEVEL, &seat.level_uid)] {
             if let Ok(uid) = HeaderValue::from_str(uid) {

@@ -32,6 +32,11 @@ pub async fn serve(server: &Arc<Server>, context: &RequestContext, _body: Body) 
         }
         ["metrics"] => Ok(metrics(server).await),
         ["metrics", "slis"] => Ok(body::response(200, METRICS_CONTENT_TYPE, server.metrics.health.text())),
+        ["metrics", name] => Ok(match server.metrics.pages.render(name).await {
+            Some(Ok(text)) => body::response(200, METRICS_CONTENT_TYPE, text),
+            Some(Err(error)) => body::response(503, "text/plain; charset=utf-8", error.to_string()),
+            None => page_not_found(),
+        }),
         ["version"] if !context.parts.method.is_safe() => Err(super::route::method_not_allowed()),
         ["version"] => {
             let pretty = Negotiated { pretty: true, ..Negotiated::json() };

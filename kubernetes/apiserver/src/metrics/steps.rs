@@ -1,18 +1,24 @@
-//! Process-wide metrics for the stages of a request: flow control, admission and storage.
+//! Process-wide metrics for the stages of a request: flow control, admission, encryption and storage.
 
 use std::{sync::LazyLock, time::Instant};
 
 use prometheus::{
-    HistogramVec, IntCounterVec, IntGaugeVec, register_histogram_vec, register_int_counter_vec, register_int_gauge_vec,
+    HistogramVec, IntCounterVec, IntGaugeVec, exponential_buckets, register_histogram_vec, register_int_counter_vec,
+    register_int_gauge_vec,
 };
 
-use super::{DURATION_BUCKETS, GaugeGuard};
-use crate::api::Attributes;
+use super::{DURATION_BUCKETS, GaugeGuard, admission, bool_label};
+use crate::api::{Attributes, qualified};
+
+const WEBHOOK_BUCKETS: [f64; 8] = [0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0];
+const WAIT_BUCKETS: [f64; 13] = [0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
 
 struct Steps {
     store_seconds: HistogramVec,
     store_requests: IntCounterVec,
     store_errors: IntCounterVec,
+    transformations: IntCounterVec,
+    transformation_seconds: HistogramVec,
     cached_lists: IntCounterVec,
     history_reads: IntCounterVec,
     admission_seconds: HistogramVec,
@@ -31,14 +37,25 @@ static STEPS: LazyLock<Steps> = LazyLock::new(|| {
     let new = "the name is valid and new";
     let counter = |name: &str, help: &str, labels: &[&str]| register_int_counter_vec!(name, help, labels).expect(new);
     let gauge = |name: &str, help: &str, labels: &[&str]| register_int_gauge_vec!(name, help, labels).expect(new);
-    let seconds = |name: &str, help: &str, labels: &[&str]| {
-        register_histogram_vec!(name, help, labels, DURATION_BUCKETS.to_vec()).expect(new)
+    let seconds = |name: &str, help: &str, labels: &[&str], buckets: &[f64]| {
+        register_histogram_vec!(name, help, labels, buckets.to_vec()).expect(new)
     };
     let (store, flow) = (["operation", "group", "resource"], ["flow_schema", "priority_level"]);
     Steps {
-        store_seconds: seconds("etcd_request_duration_seconds", "How long the store took.", &store),
+        store_seconds: seconds("etcd_request_duration_seconds", "How long the store took.", &store, &DURATION_BUCKETS),
         store_requests: counter("etcd_requests_total", "Requests to the store.", &store),
         store_errors: counter("etcd_request_errors_total", "Requests to the store that failed.", &store),
+        transformations: counter(
+            "apiserver_storage_transformation_operations_total",
+            "Values that were encrypted or decrypted.",
+            &["transformation_type", "transformer_prefix", "resource", "status"],
+        ),
+        transformation_seconds: seconds(
+            "apiserver_storage_transformation_duration_seconds",
+            "How long encrypting or decrypting a value took.",
+            &["transformation_type", "transformer_prefix"],
+            &exponential_buckets(5e-6, 2.0, 25).expect("the buckets increase"),
+        ),
         cached_lists: counter("apiserver_cache_list_total", "Lists that were answered from memory.", &store[1..]),
         history_reads: counter(
             "apiserver_watch_history_reads_total",
@@ -49,11 +66,13 @@ static STEPS: LazyLock<Steps> = LazyLock::new(|| {
             "apiserver_admission_step_admission_duration_seconds",
             "How long all plugins took.",
             &["type", "operation", "rejected"],
+            &admission::BUCKETS,
         ),
         webhook_seconds: seconds(
             "apiserver_admission_webhook_admission_duration_seconds",
             "How long a webhook took.",
             &["name", "type", "operation", "rejected"],
+            &WEBHOOK_BUCKETS,
         ),
         webhook_rejections: counter(
             "apiserver_admission_webhook_rejection_count",
@@ -65,6 +84,7 @@ static STEPS: LazyLock<Steps> = LazyLock::new(|| {
             "apiserver_flowcontrol_request_wait_duration_seconds",
             "How long a request waited for a seat.",
             &["flow_schema", "priority_level", "execute"],
+            &WAIT_BUCKETS,
         ),
         executing: gauge("apiserver_flowcontrol_current_executing_requests", "Requests that have a seat.", &flow),
         seats: [
@@ -85,10 +105,6 @@ static STEPS: LazyLock<Steps> = LazyLock::new(|| {
     }
 });
 
-fn bool_label(value: bool) -> &'static str {
-    if value { "true" } else { "false" }
-}
-
 pub fn store(operation: &str, (group, resource): (&str, &str), began: Instant, has_failed: bool) {
     let labels = [operation, group, resource];
     STEPS.store_seconds.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
@@ -96,6 +112,20 @@ pub fn store(operation: &str, (group, resource): (&str, &str), began: Instant, h
     if has_failed {
         STEPS.store_errors.with_label_values(&labels).inc();
     }
+}
+
+/// `direction` is `to_storage` or `from_storage`. Without `began` nothing is recorded.
+pub fn transformation(
+    direction: &str,
+    prefix: &str,
+    (group, resource): (&str, &str),
+    began: Option<Instant>,
+    is_ok: bool,
+) {
+    let Some(began) = began else { return };
+    let status = if is_ok { "OK" } else { "unknown-non-grpc" };
+    STEPS.transformations.with_label_values(&[direction, prefix, &qualified(group, resource), status]).inc();
+    STEPS.transformation_seconds.with_label_values(&[direction, prefix]).observe(began.elapsed().as_secs_f64());
 }
 
 pub fn cached_list(group: &str, resource: &str) {

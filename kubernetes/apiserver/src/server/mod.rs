@@ -206,6 +206,11 @@ impl Handle {
         self.server.mounted.get_or_init(|| (prefix, service));
     }
 
+    /// The pages that are served below `/metrics/`, to users who may `get` their paths.
+    pub fn metrics_pages(&self) -> &api_client::metrics::Pages {
+        &self.server.metrics.pages
+    }
+
     /// Reloads the server's certificates and CAs from `config`. If one is invalid, none is replaced.
     pub async fn renew(&self, config: &Config) -> Result<(), Error> {
         let (serving, kubelet_tls) = (tls::serving(config)?, KubeletTls::new(config).map_err(tls::tls_error)?);

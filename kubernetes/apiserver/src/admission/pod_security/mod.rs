@@ -15,12 +15,13 @@ use serde_json::Value;
 pub use self::settings::Settings;
 use self::{
     checks::{Pod, Violation, violations},
-    policy::{Level, Mode, PREFIX, Policy},
+    policy::{Level, Mode, PREFIX, Policy, Version},
 };
 use super::cluster::Cluster;
 use crate::{
     api::{Attributes, Status, pod_references::containers},
     authentication::aggregate,
+    metrics::admission as metrics,
 };
 
 /// How many existing pods are checked when a namespace's enforce level becomes stricter.
@@ -64,15 +65,18 @@ pub async fn validate(settings: &Settings, cluster: &Cluster, attributes: &mut A
     let runtime_class = pod.text("/spec/runtimeClassName");
     if let Some(reason) = settings.exemptions.reason(&attributes.namespace, &attributes.user.name, runtime_class) {
         annotate(attributes, "exempt", reason);
+        metrics::pod_security_exemption(attributes);
         return Ok(());
     }
     let Some(namespace) = cluster.namespace(&attributes.namespace).await? else {
+        metrics::pod_security_error(attributes, true);
         return Err(Status::internal(&format!("failed to lookup namespace {:?}", attributes.namespace)));
     };
     let (policy, causes) = Policy::of(&namespace, settings.defaults);
     if is_pod {
         if causes.is_empty() && policy.is_fully_privileged() {
             annotate(attributes, "enforce-policy", "privileged:latest");
+            record(attributes, true, "enforce", policy.enforce);
             return Ok(());
         }
         if attributes.is_update() && !is_significant(&attributes.object, attributes.old()) {
@@ -86,6 +90,7 @@ pub async fn validate(settings: &Settings, cluster: &Cluster, attributes: &mut A
     let result = evaluated.map_or(Ok(()), |pod| evaluate(attributes, &policy, &Pod { object: pod }, is_pod, &object));
     attributes.object = object;
     if !causes.is_empty() {
+        metrics::pod_security_error(attributes, false);
         let causes: Vec<String> = causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
         annotate(attributes, "error", &format!("Failed to parse policy: {}", aggregate(&causes)));
     }
@@ -94,6 +99,17 @@ pub async fn validate(settings: &Settings, cluster: &Cluster, attributes: &mut A
 
 fn annotate(attributes: &mut Attributes, key: &str, value: &str) {
     attributes.annotations.insert(format!("{PREFIX}{key}"), value.to_owned());
+}
+
+fn record(attributes: &Attributes, is_allowed: bool, mode: &str, Mode { level, version }: Mode) {
+    let version = match version {
+        _ if level == Level::Privileged => "latest",
+        Version::Latest => "latest",
+        // Labels of namespaces must not create unbounded series.
+        Version::Minor(37..) => "future",
+        Version::Minor(minor) => &format!("v1.{minor}"),
+    };
+    metrics::pod_security_evaluation(attributes, is_allowed, mode, level.as_str(), version);
 }
 
 /// Evaluates the policy. Only pods are rejected; pod templates get warnings and audit annotations.
@@ -118,10 +134,12 @@ fn evaluate(
     let (audited, warned) = (find(audit), find(warn));
     if is_pod {
         annotate(attributes, "enforce-policy", &enforce.to_string());
+        record(attributes, enforced.is_empty(), "enforce", enforce);
     }
     if !audited.is_empty() {
         let text = format!("would violate PodSecurity \"{audit}\": {}", detail(&audited));
         annotate(attributes, "audit-violations", &text);
+        record(attributes, false, "audit", audit);
     }
     if !enforced.is_empty() {
         let why = format!("violates PodSecurity \"{enforce}\": {}", detail(&enforced));
@@ -130,6 +148,7 @@ fn evaluate(
         return Err(Status::forbidden(&attributes.group, &attributes.resource, name, &why));
     }
     if !warned.is_empty() {
+        record(attributes, false, "warn", warn);
         attributes.warnings.push(format!("would violate PodSecurity \"{warn}\": {}", detail(&warned)));
     }
     Ok(())

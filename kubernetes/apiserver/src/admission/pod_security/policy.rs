@@ -36,13 +36,19 @@ pub struct Policy {
 pub const PREFIX: &str = "pod-security.kubernetes.io/";
 const PRIVILEGED: Mode = Mode { level: Level::Privileged, version: Version::Latest };
 
+impl Level {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Level::Privileged => "privileged",
+            Level::Baseline => "baseline",
+            Level::Restricted => "restricted",
+        }
+    }
+}
+
 impl fmt::Display for Mode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.level {
-            Level::Privileged => "privileged:",
-            Level::Baseline => "baseline:",
-            Level::Restricted => "restricted:",
-        })?;
+        write!(f, "{}:", self.level.as_str())?;
         match self.version {
             Version::Latest => f.write_str("latest"),
             Version::Minor(minor) => write!(f, "v1.{minor}"),

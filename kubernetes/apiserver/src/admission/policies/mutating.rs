@@ -1,5 +1,7 @@
 //! The MutatingAdmissionPolicy plugin.
 
+use std::time::Instant;
+
 use schema::{Object, ObjectExt};
 
 use super::{
@@ -8,7 +10,10 @@ use super::{
     input::{self, Activation},
     merge, namespace,
 };
-use crate::api::{Attributes, Status};
+use crate::{
+    api::{Attributes, Status},
+    metrics,
+};
 
 /// A rejection's message, and whether an expression caused it.
 struct Rejection {
@@ -51,8 +56,17 @@ impl Engine {
                 invocation.params.name()
             );
             let should_invoke = !state.is_reinvocation || state.to_reinvoke.contains(&key);
+            let began = Instant::now();
             let (object, errors) =
                 invoke(invocation, cluster, attributes, &namespace, &decisions, should_invoke).await?;
+            if object.is_some() || !errors.is_empty() {
+                metrics::admission::mutation(
+                    &policy.name,
+                    &binding.name,
+                    errors.first().map(String::as_str),
+                    began.elapsed(),
+                );
+            }
             if !policy.program.ignores_failures {
                 rejections.extend(errors.iter().map(|error| Rejection::new(&policy.name, &binding.name, error, true)));
             }

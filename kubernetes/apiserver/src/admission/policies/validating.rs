@@ -1,6 +1,6 @@
 //! The ValidatingAdmissionPolicy plugin.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Instant};
 
 use cel_rules::Denial;
 use serde_json::json;
@@ -11,7 +11,10 @@ use super::{
     input::{self, Activation},
     namespace,
 };
-use crate::api::{Attributes, Status};
+use crate::{
+    api::{Attributes, Status},
+    metrics,
+};
 
 /// A rejection's message, which names policy and binding, and its reason, which may be empty.
 struct Rejection(String, String);
@@ -36,6 +39,7 @@ impl Engine {
         let (namespace, decisions) = (namespace(cluster, attributes).await?, DecisionCache::default());
         let mut notes: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for invocation in &invocations {
+            let began = Instant::now();
             let verdict = {
                 let versioned = invocation.matched.of(cluster, attributes).await?;
                 let request = input::request(&versioned, attributes);
@@ -48,10 +52,13 @@ impl Engine {
                 };
                 decisions.resolve(&cluster.authorizer, || invocation.policy.program.validate(&activation.input())).await
             };
+            let (policy, binding, took) = (&invocation.policy.name, &invocation.binding.name, began.elapsed());
             for denial in &verdict.denials {
+                for action in &invocation.binding.actions {
+                    metrics::admission::validation_failed(policy, binding, action, &denial.message, took);
+                }
                 rejections.extend(apply_actions(invocation, denial, attributes));
             }
-            let (policy, binding) = (&invocation.policy.name, &invocation.binding.name);
             rejections.extend(verdict.note_failures.iter().map(|why| Rejection::new(policy, binding, why, "")));
             for (key, value) in verdict.notes {
                 let known = notes.entry(format!("{policy}/{key}")).or_default();

@@ -16,7 +16,7 @@ mod kms;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::HashMap, path::Path, sync::Arc};
+use std::{collections::HashMap, path::Path, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -27,7 +27,10 @@ use self::{
     error::{ConfigError, ProbeError},
     kms::Kms,
 };
-use crate::config_file::{ReloadableFile, read};
+use crate::{
+    config_file::{ReloadableFile, read},
+    metrics::steps,
+};
 
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 
@@ -50,6 +53,11 @@ impl Provider {
             Provider::Identity => "",
             Provider::Keys { prefix, .. } | Provider::Kms { prefix, .. } => prefix,
         }
+    }
+
+    /// Unencrypted values, which are most, are not measured.
+    fn start_timer(&self) -> Option<Instant> {
+        (!matches!(self, Provider::Identity)).then(Instant::now)
     }
 
     fn encrypt(&self, plain: &Bytes, store_key: &[u8]) -> Result<Bytes, CryptoError> {
@@ -158,7 +166,11 @@ impl Encryption {
         store_key: &[u8],
     ) -> Result<Bytes, CryptoError> {
         let rules = self.0.read().clone();
-        rules.of(group, plural)[0].encrypt(plain, store_key)
+        let provider = &rules.of(group, plural)[0];
+        let began = provider.start_timer();
+        let result = provider.encrypt(plain, store_key);
+        steps::transformation("to_storage", provider.prefix(), (group, plural), began, result.is_ok());
+        result
     }
 
     /// Decrypts a value, and also returns whether it is stale.
@@ -175,7 +187,10 @@ impl Encryption {
             if !value.starts_with(provider.prefix().as_bytes()) {
                 continue;
             }
-            match provider.decrypt(&value.slice(prefix..), store_key).await {
+            let began = provider.start_timer();
+            let result = provider.decrypt(&value.slice(prefix..), store_key).await;
+            steps::transformation("from_storage", provider.prefix(), (group, plural), began, result.is_ok());
+            match result {
                 Ok((plain, is_stale)) => return Ok((plain, is_stale || at > 0)),
                 // A later provider may still decrypt the value.
                 Err(why) if prefix > 0 || rules.of(group, plural).len() == 1 => errors.push(why),
