@@ -23,7 +23,11 @@ use time::{OffsetDateTime, macros::format_description};
 use tracing::{info, warn};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, pem::Pem};
 
-use crate::{Options, tree::at};
+use crate::{
+    Options,
+    metrics::{exposition::Page, operations::OPERATIONS},
+    tree::at,
+};
 
 pub const RETRY: Duration = Duration::from_secs(10);
 
@@ -86,6 +90,21 @@ fn validity(file: &Path) -> Option<(i64, i64)> {
     })
 }
 
+/// The metrics of the certificates that this kubelet renews itself.
+pub fn metrics_text(options: &Options) -> String {
+    let mut page = Page::default();
+    for (purpose, name, is_renewed) in [
+        (Purpose::Client, "kubelet_certificate_manager_client_ttl_seconds", true),
+        (Purpose::Server, "kubelet_certificate_manager_server_ttl_seconds", options.server_bootstrap),
+    ] {
+        if is_renewed && let Some((_, end)) = validity(&purpose.file(options)) {
+            let left = time::Duration::seconds(end - OffsetDateTime::now_utc().unix_timestamp());
+            page.gauge(name, "Seconds until the certificate expires").sample(&[], left.as_seconds_f64(), None);
+        }
+    }
+    page.encode()
+}
+
 /// Applies a function to the first certificate in a PEM text.
 fn inspect<T>(pem: &[u8], read: impl FnOnce(&X509Certificate) -> T) -> Option<T> {
     let block = Pem::iter_from_buffer(pem).flatten().find(|block| block.label == "CERTIFICATE")?;
@@ -138,6 +157,10 @@ pub async fn get(client: &Client, options: &Options, purpose: Purpose, addresses
         match request(client, options, purpose, addresses).await {
             Ok(()) => return info!(purpose = purpose.name(), "a certificate was issued"),
             Err(error) => warn!(purpose = purpose.name(), %error, "no certificate yet, retrying"),
+        }
+        match purpose {
+            Purpose::Client => OPERATIONS.client_renew_errors.inc(),
+            Purpose::Server => OPERATIONS.server_renew_errors.inc(),
         }
         // No event says that the API server is back or would now approve, so this is a backoff.
         tokio::time::sleep(RETRY).await;

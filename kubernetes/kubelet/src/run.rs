@@ -59,7 +59,8 @@ pub async fn supervise(
     server::check_identity(options)?;
     node::preflight::adjust_oom_score(options);
     loop {
-        run_parts(client.clone(), options.clone(), extension.clone(), images, registered).await?;
+        // The future is large, and an unoptimized build has copies of it on the stack of each caller.
+        Box::pin(run_parts(client.clone(), options.clone(), extension.clone(), images, registered)).await?;
     }
 }
 
@@ -214,7 +215,7 @@ async fn run_parts(
         )
     };
     tokio::select! {
-        _ = parts => {}
+        _ = Box::pin(parts) => {}
         () = outdated(&host.options, &runtime, &ips) => {}
     }
     Ok(())

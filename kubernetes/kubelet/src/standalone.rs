@@ -53,7 +53,7 @@ pub async fn connect(options: &Options) -> Result<Client, Error> {
         certificate::write_kubeconfig(options, bootstrap, kubeconfig)
             .map_err(|error| at(kubeconfig)(std::io::Error::other(error)))?;
     }
-    Ok(Client::from_kubeconfig(kubeconfig)?)
+    Ok(Client::from_kubeconfig(kubeconfig)?.with_metrics())
 }
 
 /// Returns when the caller has to [`connect`] again: the node has a new certificate that the client does not use yet,

@@ -8,6 +8,7 @@
 //! ```
 //! The systemd driver has the same tree with other names. The runtime creates the containers' cgroups below a pod's.
 
+pub mod activity;
 mod dbus;
 mod huge_pages;
 pub mod pressure;
@@ -20,6 +21,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Instant,
 };
 
 use api_types::{
@@ -32,6 +34,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::{
     hardware,
+    metrics::operations::OPERATIONS,
     spec::{
         exclusive,
         resources::{self, Limits},
@@ -167,7 +170,7 @@ impl Cgroups {
         if applied.get(path) == Some(wanted) && self.exists(path) {
             return Ok(());
         }
-        applied.remove(path);
+        let (began, operation) = (Instant::now(), if applied.remove(path).is_some() { "update" } else { "create" });
         let mut limits = Limits { quota: wanted.quota.map(|quota| if self.cpu_quota { quota } else { 0 }), ..*wanted };
         if let Some(systemd) = &self.systemd {
             limits.quota = limits.quota.map(systemd::round_quota);
@@ -177,6 +180,7 @@ impl Cgroups {
         // logs what the kernel rejects.
         self.write(path, &limits)?;
         applied.insert(path.to_owned(), *wanted);
+        OPERATIONS.cgroup(operation, began);
         Ok(())
     }
 
@@ -232,7 +236,10 @@ impl Cgroups {
         // The pod's QoS class may no longer be known.
         let own = format!("pod{}", pod.uid());
         let paths = [self.path(&[&own]), self.path(&["burstable", &own]), self.path(&["besteffort", &own])];
-        blocking(|| paths.iter().try_for_each(|path| self.remove(path)))
+        let began = Instant::now();
+        blocking(|| paths.iter().try_for_each(|path| self.remove(path)))?;
+        OPERATIONS.cgroup("destroy", began);
+        Ok(())
     }
 
     /// Removes the cgroups of all pods and those above them. There must be no process left in them.

@@ -1,10 +1,8 @@
 //! Builds a metrics page from values that are measured for each scrape. Unlike the `prometheus` crate's collectors, its
 //! samples can carry timestamps.
 
-use prometheus::{
-    TextEncoder,
-    proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType},
-};
+use api_client::metrics::encode;
+use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 
 use crate::time::Time;
 
@@ -59,12 +57,6 @@ impl Family<'_> {
         self.0.mut_metric().push(metric);
         self
     }
-}
-
-/// Writes the text format. Families without samples are left out, because the encoder rejects them.
-pub fn encode(mut families: Vec<MetricFamily>) -> String {
-    families.retain(|family| !family.get_metric().is_empty());
-    TextEncoder::new().encode_to_string(&families).expect("every family has a name and a sample")
 }
 
 #[allow(clippy::cast_precision_loss, reason = "the format has no integers")]

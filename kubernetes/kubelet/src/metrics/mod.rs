@@ -1,9 +1,11 @@
 //! The kubelet's own metrics: `/metrics`, `/metrics/probes` and `/metrics/slis`.
 
 pub mod exposition;
+pub mod operations;
 
 use std::{sync::Arc, time::Duration};
 
+use api_client::metrics::{encode, process};
 use api_types::{
     ApiObject,
     core::{Pod, PodConditionType, PodStatus},
@@ -11,7 +13,8 @@ use api_types::{
 use prometheus::{CounterVec, GaugeVec, HistogramOpts, HistogramVec, Opts, Registry};
 
 use crate::{spec, time::Time};
-use exposition::{Page, encode, number, seconds};
+use exposition::{Page, number, seconds};
+use operations::{OPERATIONS, POD_START_BUCKETS};
 
 const SUCCESSFUL: &str = "successful";
 const FAILED: &str = "failed";
@@ -40,19 +43,17 @@ impl Metrics {
         probing.register(Box::new(probes.clone()))?;
         probing.register(Box::new(probe_seconds.clone()))?;
 
-        let buckets = vec![0.25, 0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 300.0];
         let options = HistogramOpts::new(
             "kubelet_pod_start_total_duration_seconds",
             "From a pod's creation until all its containers run",
         );
-        let start_seconds = HistogramVec::new(options.buckets(buckets), &[])?;
+        let start_seconds = HistogramVec::new(options.buckets(POD_START_BUCKETS.to_vec()), &[])?;
         let evictions = CounterVec::new(Opts::new("kubelet_evictions", "Evicted pods"), &["eviction_signal"])?;
         own.register(Box::new(start_seconds.clone()))?;
         own.register(Box::new(evictions.clone()))?;
         let options = Opts::new("kubelet_terminated_containers_total", "Containers that have terminated");
         let terminations = CounterVec::new(options, &["container_type", "exit_code", "reason"])?;
         own.register(Box::new(terminations.clone()))?;
-        own.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
 
         let slis = Registry::new();
         let options = Opts::new("kubernetes_healthcheck", "1 if the health check passed the last time");
@@ -144,7 +145,7 @@ impl Metrics {
         encode(self.slis.gather()) + &page.encode()
     }
 
-    pub fn text(&self, node_name: &str, pods: &[Arc<Pod>]) -> String {
+    pub fn text(&self, node_name: &str, version: &str, pods: &[Arc<Pod>]) -> String {
         let (mut sandboxes, mut running, mut exited) = (0, 0, 0);
         for pod in pods {
             sandboxes += u64::from(pod.status.conditions.is_true(PodConditionType::PodReadyToStartContainers));
@@ -154,12 +155,14 @@ impl Metrics {
             }
         }
         let mut page = Page::default();
+        let build = [("git_version", version), ("major", "1"), ("minor", "36")];
+        page.gauge("kubernetes_build_info", "The kubelet's version").sample(&build, 1.0, None);
         page.gauge("kubelet_node_name", "The node's name").sample(&[("node", node_name)], 1.0, None);
         page.gauge("kubelet_running_pods", "Pods with a running sandbox").sample(&[], number(sandboxes), None);
         page.gauge("kubelet_running_containers", "Containers by their state")
             .sample(&[("container_state", "running")], number(running), None)
             .sample(&[("container_state", "exited")], number(exited), None);
         page.gauge("kubelet_desired_pods", "Pods that are to run here").sample(&[], number(pods.len() as u64), None);
-        page.encode() + &encode(self.own.gather())
+        page.encode() + &encode([self.own.gather(), OPERATIONS.gather(), process()].concat())
     }
 }

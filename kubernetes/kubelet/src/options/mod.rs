@@ -77,6 +77,8 @@ pub struct Options {
     pub cluster_domain: String,
     /// Awaited before a container is created.
     pub network_gate: Option<NetworkGate>,
+    /// The metrics of the node's other components, served below `/metrics/`.
+    pub metrics_pages: api_client::metrics::Pages,
     /// The resolv.conf that pods inherit. With `None`, they have only the cluster's DNS.
     pub resolv_conf: Option<PathBuf>,
     /// The serving certificate chain and key in PEM. With `None`, a self-signed one is generated at startup.
@@ -310,6 +312,7 @@ impl Options {
                 .ok_or_else(|| out_of_range("/containerLogMaxFiles"))?,
             manifest_dir: path(document.text("/staticPodPath")),
             network_gate: None,
+            metrics_pages: api_client::metrics::Pages::default(),
             cluster_dns: addresses(
                 "clusterDNS",
                 document.items("/clusterDNS").iter().filter_map(Object::as_str).collect(),

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     host::Host,
+    metrics::operations::OPERATIONS,
     runtime::{PlegEvent, labels},
     spec,
     termination::{Termination, TerminationRequest},
@@ -76,6 +77,7 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
     };
     let sync_loop = async {
         let (mut synced, mut sources_ready) = (false, false);
+        let mut relisted: Option<Instant> = None;
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING_PERIOD);
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -103,7 +105,12 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
                 }
                 Some(event) = pleg_events.recv() => match event {
                     PlegEvent::Pod(uid) => manager.wake(&uid),
-                    PlegEvent::Relist => manager.wake_all(),
+                    PlegEvent::Relist => {
+                        if let Some(previous) = relisted.replace(Instant::now()) {
+                            OPERATIONS.relist_interval.observe(previous.elapsed().as_secs_f64());
+                        }
+                        manager.wake_all();
+                    }
                 },
                 uids = host.waker.next() => uids.iter().for_each(|uid| manager.wake(uid)),
                 Some(result) = manager.tasks.join_next() => match result {

@@ -28,6 +28,8 @@ pub use pleg::PlegEvent;
 pub use rpc_error::{RpcError, rpc_text};
 pub use settings::{RuntimeSettings, runtime_settings};
 
+use crate::metrics::operations::runtime_call;
+
 /// The timeout of most calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_RESPONSE_SIZE: usize = 16 << 20;
@@ -76,24 +78,34 @@ impl Runtime {
 
     pub async fn version(&self) -> Result<cri::VersionResponse, Status> {
         let request = with_default_timeout(cri::VersionRequest { version: "0.1.0".into() });
-        Ok(self.runtime.clone().version(request).await?.into_inner())
+        Ok(runtime_call("version", self.runtime.clone().version(request)).await?.into_inner())
     }
 
     pub async fn status(&self) -> Result<cri::StatusResponse, Status> {
-        Ok(self.runtime.clone().status(with_default_timeout(cri::StatusRequest { verbose: false })).await?.into_inner())
+        Ok(runtime_call(
+            "status",
+            self.runtime.clone().status(with_default_timeout(cri::StatusRequest { verbose: false })),
+        )
+        .await?
+        .into_inner())
     }
 
     /// The pause image. No container refers to it, but image garbage collection must keep it.
     pub async fn sandbox_image(&self) -> Result<Option<String>, Status> {
         let request = with_default_timeout(cri::StatusRequest { verbose: true });
-        let info = self.runtime.clone().status(request).await?.into_inner().info;
+        let info = runtime_call("status", self.runtime.clone().status(request)).await?.into_inner().info;
         let config = info.get("config").and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok());
         Ok(config.and_then(|config| Some(config["sandboxImage"].as_str()?.to_owned())))
     }
 
     /// Whether the runtime uses the systemd cgroup driver. Older runtimes do not report it.
     pub async fn systemd_cgroups(&self) -> Result<Option<bool>, Status> {
-        match self.runtime.clone().runtime_config(with_default_timeout(cri::RuntimeConfigRequest {})).await {
+        match runtime_call(
+            "runtime_config",
+            self.runtime.clone().runtime_config(with_default_timeout(cri::RuntimeConfigRequest {})),
+        )
+        .await
+        {
             Ok(response) => {
                 let linux = response.into_inner().linux;
                 Ok(linux.map(|linux| linux.cgroup_driver() == cri::CgroupDriver::Systemd))
@@ -107,49 +119,62 @@ impl Runtime {
     pub async fn sandboxes(&self, uid: Option<&str>) -> Result<Vec<cri::PodSandbox>, Status> {
         let filter = cri::PodSandboxFilter { label_selector: pod_selector(uid), ..Default::default() };
         let request = with_default_timeout(cri::ListPodSandboxRequest { filter: Some(filter) });
-        Ok(self.runtime.clone().list_pod_sandbox(request).await?.into_inner().items)
+        Ok(runtime_call("list_podsandbox", self.runtime.clone().list_pod_sandbox(request)).await?.into_inner().items)
     }
 
     pub async fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus, Status> {
         let request =
             with_default_timeout(cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false });
-        let response = self.runtime.clone().pod_sandbox_status(request).await?.into_inner();
+        let response =
+            runtime_call("podsandbox_status", self.runtime.clone().pod_sandbox_status(request)).await?.into_inner();
         response.status.ok_or_else(|| Status::internal("the response of the runtime has no status"))
     }
 
     pub async fn run_sandbox(&self, config: cri::PodSandboxConfig, handler: &str) -> Result<String, Status> {
         let request = cri::RunPodSandboxRequest { config: Some(config), runtime_handler: handler.to_owned() };
-        let response = self.runtime.clone().run_pod_sandbox(with_timeout(CALL_TIMEOUT * 2, request)).await?;
+        let response = runtime_call(
+            "run_podsandbox",
+            self.runtime.clone().run_pod_sandbox(with_timeout(CALL_TIMEOUT * 2, request)),
+        )
+        .await?;
         Ok(response.into_inner().pod_sandbox_id)
     }
 
     pub async fn stop_sandbox(&self, id: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() });
-        self.runtime.clone().stop_pod_sandbox(request).await.map(drop)
+        runtime_call("stop_podsandbox", self.runtime.clone().stop_pod_sandbox(request)).await.map(drop)
     }
 
     pub async fn remove_sandbox(&self, id: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() });
-        self.runtime.clone().remove_pod_sandbox(request).await.map(drop)
+        runtime_call("remove_podsandbox", self.runtime.clone().remove_pod_sandbox(request)).await.map(drop)
     }
 
     /// All containers, or those of one pod.
     pub async fn containers(&self, uid: Option<&str>) -> Result<Vec<cri::Container>, Status> {
         let filter = cri::ContainerFilter { label_selector: pod_selector(uid), ..Default::default() };
         let request = with_default_timeout(cri::ListContainersRequest { filter: Some(filter) });
-        Ok(self.runtime.clone().list_containers(request).await?.into_inner().containers)
+        Ok(runtime_call("list_containers", self.runtime.clone().list_containers(request))
+            .await?
+            .into_inner()
+            .containers)
     }
 
     /// The list entry of one container, or `None` if it is gone.
     pub async fn container(&self, id: &str) -> Result<Option<cri::Container>, Status> {
         let filter = cri::ContainerFilter { id: id.to_owned(), ..Default::default() };
         let request = with_default_timeout(cri::ListContainersRequest { filter: Some(filter) });
-        Ok(self.runtime.clone().list_containers(request).await?.into_inner().containers.pop())
+        Ok(runtime_call("list_containers", self.runtime.clone().list_containers(request))
+            .await?
+            .into_inner()
+            .containers
+            .pop())
     }
 
     pub async fn container_status(&self, id: &str) -> Result<cri::ContainerStatus, Status> {
         let request = with_default_timeout(cri::ContainerStatusRequest { container_id: id.to_owned(), verbose: false });
-        let response = self.runtime.clone().container_status(request).await?.into_inner();
+        let response =
+            runtime_call("container_status", self.runtime.clone().container_status(request)).await?.into_inner();
         response.status.ok_or_else(|| Status::internal("the response of the runtime has no status"))
     }
 
@@ -164,19 +189,27 @@ impl Runtime {
             config: Some(config),
             sandbox_config: Some(sandbox_config),
         });
-        Ok(self.runtime.clone().create_container(request).await?.into_inner().container_id)
+        Ok(runtime_call("create_container", self.runtime.clone().create_container(request))
+            .await?
+            .into_inner()
+            .container_id)
     }
 
     pub async fn start_container(&self, id: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::StartContainerRequest { container_id: id.to_owned() });
-        self.runtime.clone().start_container(request).await.map(drop)
+        runtime_call("start_container", self.runtime.clone().start_container(request)).await.map(drop)
     }
 
     /// Returns when the container has exited after its stop signal, or has been killed after `grace`.
     pub async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), Status> {
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
         let request = cri::StopContainerRequest { container_id: id.to_owned(), timeout };
-        match self.runtime.clone().stop_container(with_timeout(CALL_TIMEOUT.saturating_add(grace), request)).await {
+        match runtime_call(
+            "stop_container",
+            self.runtime.clone().stop_container(with_timeout(CALL_TIMEOUT.saturating_add(grace), request)),
+        )
+        .await
+        {
             Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
             other => other.map(drop),
         }
@@ -184,7 +217,7 @@ impl Runtime {
 
     pub async fn remove_container(&self, id: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::RemoveContainerRequest { container_id: id.to_owned() });
-        self.runtime.clone().remove_container(request).await.map(drop)
+        runtime_call("remove_container", self.runtime.clone().remove_container(request)).await.map(drop)
     }
 
     pub async fn update_resources(&self, id: &str, linux: cri::LinuxContainerResources) -> Result<(), Status> {
@@ -193,7 +226,7 @@ impl Runtime {
             linux: Some(linux),
             annotations: HashMap::new(),
         });
-        self.runtime.clone().update_container_resources(request).await.map(drop)
+        runtime_call("update_container", self.runtime.clone().update_container_resources(request)).await.map(drop)
     }
 
     /// Tells the runtime of a pod's new size. Most runtimes do not implement this, and have no need to.
@@ -205,7 +238,12 @@ impl Runtime {
     ) -> Result<(), Status> {
         let (resources, overhead) = (Some(resources), Some(overhead));
         let request = cri::UpdatePodSandboxResourcesRequest { pod_sandbox_id: id.to_owned(), resources, overhead };
-        match self.runtime.clone().update_pod_sandbox_resources(with_default_timeout(request)).await {
+        match runtime_call(
+            "update_podsandbox_resources",
+            self.runtime.clone().update_pod_sandbox_resources(with_default_timeout(request)),
+        )
+        .await
+        {
             // containerd 2.2 says so only in the message.
             Err(status)
                 if status.code() == tonic::Code::Unimplemented || status.message().contains("not implemented") =>
@@ -220,7 +258,9 @@ impl Runtime {
     pub async fn update_pod_cidr(&self, ranges: &str) -> Result<(), Status> {
         let network_config = Some(cri::NetworkConfig { pod_cidr: ranges.to_owned() });
         let request = cri::UpdateRuntimeConfigRequest { runtime_config: Some(cri::RuntimeConfig { network_config }) };
-        self.runtime.clone().update_runtime_config(with_default_timeout(request)).await.map(drop)
+        runtime_call("update_runtime_config", self.runtime.clone().update_runtime_config(with_default_timeout(request)))
+            .await
+            .map(drop)
     }
 
     /// As upstream, `limit` can only extend the default timeout.
@@ -229,12 +269,14 @@ impl Runtime {
         let timeout = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX);
         let request =
             cri::CheckpointContainerRequest { container_id: id.to_owned(), location: location.to_owned(), timeout };
-        self.runtime.clone().checkpoint_container(with_timeout(limit, request)).await.map(drop)
+        runtime_call("checkpoint_container", self.runtime.clone().checkpoint_container(with_timeout(limit, request)))
+            .await
+            .map(drop)
     }
 
     pub async fn reopen_log(&self, id: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::ReopenContainerLogRequest { container_id: id.to_owned() });
-        self.runtime.clone().reopen_container_log(request).await.map(drop)
+        runtime_call("reopen_container_log", self.runtime.clone().reopen_container_log(request)).await.map(drop)
     }
 
     pub async fn exec_sync(
@@ -246,38 +288,47 @@ impl Runtime {
         let timeout = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX);
         let request = cri::ExecSyncRequest { container_id: id.to_owned(), cmd: command, timeout };
         // The runtime enforces `limit`. The longer timeout only guards against a runtime that hangs.
-        let response =
-            self.runtime.clone().exec_sync(with_timeout(limit.saturating_add(CALL_TIMEOUT), request)).await?;
+        let response = runtime_call(
+            "exec_sync",
+            self.runtime.clone().exec_sync(with_timeout(limit.saturating_add(CALL_TIMEOUT), request)),
+        )
+        .await?;
         Ok(response.into_inner())
     }
 
     /// Returns the URL at which the runtime serves the streams.
     pub async fn exec(&self, request: cri::ExecRequest) -> Result<String, Status> {
-        Ok(self.runtime.clone().exec(with_default_timeout(request)).await?.into_inner().url)
+        Ok(runtime_call("exec", self.runtime.clone().exec(with_default_timeout(request))).await?.into_inner().url)
     }
 
     pub async fn attach(&self, request: cri::AttachRequest) -> Result<String, Status> {
-        Ok(self.runtime.clone().attach(with_default_timeout(request)).await?.into_inner().url)
+        Ok(runtime_call("attach", self.runtime.clone().attach(with_default_timeout(request))).await?.into_inner().url)
     }
 
     pub async fn port_forward(&self, request: cri::PortForwardRequest) -> Result<String, Status> {
-        Ok(self.runtime.clone().port_forward(with_default_timeout(request)).await?.into_inner().url)
+        Ok(runtime_call("port_forward", self.runtime.clone().port_forward(with_default_timeout(request)))
+            .await?
+            .into_inner()
+            .url)
     }
 
     pub async fn container_stats(&self) -> Result<Vec<cri::ContainerStats>, Status> {
         let request = with_default_timeout(cri::ListContainerStatsRequest { filter: None });
-        Ok(self.runtime.clone().list_container_stats(request).await?.into_inner().stats)
+        Ok(runtime_call("list_container_stats", self.runtime.clone().list_container_stats(request))
+            .await?
+            .into_inner()
+            .stats)
     }
 
     /// Returns `None` if the image is not on the node.
     pub async fn image(&self, name: &str) -> Result<Option<cri::Image>, Status> {
         let request = with_default_timeout(cri::ImageStatusRequest { image: Some(image_spec(name)), verbose: false });
-        Ok(self.images.clone().image_status(request).await?.into_inner().image)
+        Ok(runtime_call("image_status", self.images.clone().image_status(request)).await?.into_inner().image)
     }
 
     pub async fn images(&self) -> Result<Vec<cri::Image>, Status> {
         let request = with_default_timeout(cri::ListImagesRequest { filter: None });
-        Ok(self.images.clone().list_images(request).await?.into_inner().images)
+        Ok(runtime_call("list_images", self.images.clone().list_images(request)).await?.into_inner().images)
     }
 
     /// A pull has no timeout here, because the runtime cancels one that makes no progress.
@@ -288,16 +339,20 @@ impl Runtime {
         sandbox_config: Option<cri::PodSandboxConfig>,
     ) -> Result<String, Status> {
         let request = cri::PullImageRequest { image: Some(image_spec(name)), auth, sandbox_config };
-        Ok(self.images.clone().pull_image(request).await?.into_inner().image_ref)
+        Ok(runtime_call("pull_image", self.images.clone().pull_image(request)).await?.into_inner().image_ref)
     }
 
     pub async fn remove_image(&self, name: &str) -> Result<(), Status> {
         let request = with_default_timeout(cri::RemoveImageRequest { image: Some(image_spec(name)) });
-        self.images.clone().remove_image(request).await.map(drop)
+        runtime_call("remove_image", self.images.clone().remove_image(request)).await.map(drop)
     }
 
     pub async fn image_filesystems(&self) -> Result<Vec<cri::FilesystemUsage>, Status> {
-        let response = self.images.clone().image_fs_info(with_default_timeout(cri::ImageFsInfoRequest {})).await?;
+        let response = runtime_call(
+            "image_fs_info",
+            self.images.clone().image_fs_info(with_default_timeout(cri::ImageFsInfoRequest {})),
+        )
+        .await?;
         Ok(response.into_inner().image_filesystems)
     }
 }

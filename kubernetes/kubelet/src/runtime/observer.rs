@@ -9,7 +9,7 @@ use super::{
     observed::{Observed, RuntimeContainer, RuntimeState, Sandbox},
     termination_message::termination_message,
 };
-use crate::time::Time;
+use crate::{metrics::operations::OPERATIONS, time::Time};
 
 /// Caches statuses, and requests one again only when the listed state has changed.
 pub struct Observer {
@@ -39,6 +39,7 @@ impl Observer {
     }
 
     pub async fn observe(&mut self) -> Result<Observed, Status> {
+        let _timer = OPERATIONS.relist_seconds.start_timer();
         let mut observed = Observed::default();
         for sandbox in self.runtime.sandboxes(Some(&self.uid)).await? {
             observed.sandboxes.push(self.sandbox(sandbox).await?);

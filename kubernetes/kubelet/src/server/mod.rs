@@ -9,6 +9,7 @@
 //! | `/pods`, `/runningpods/` | [`pods`] |
 //! | `/stats/summary`, `/metrics/{cadvisor,resource}` | [`crate::stats`] |
 //! | `/metrics`, `/metrics/{probes,slis}` | [`crate::metrics`] |
+//! | `/metrics/{name}` | [`crate::Options::metrics_pages`] |
 //! | `/healthz` | [`health`] |
 //! | `/statusz`, `/flagz` | [`zpages`] |
 //! | `/configz` | this one |
@@ -31,14 +32,16 @@ mod zpages;
 
 use std::{net::SocketAddr, sync::Arc};
 
-use api_client::{Body, body};
+use api_client::{Body, body, metrics::encode};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
+    certificate,
     host::Host,
+    node,
     stats::{self, StatsProvider},
 };
 use auth::{Auth, Peer};
@@ -150,20 +153,29 @@ async fn handle(
     in_progress.until_end_of(route(&server, &parts, request).await.unwrap_or_else(HttpError::into_response))
 }
 
-/// The text of `/metrics` or `/metrics/<page>`, if there is such a page.
-async fn metrics(Server { host, stats, .. }: &Server, page: &str) -> Option<String> {
-    match page {
+/// The text of `/metrics` or `/metrics/<page>`.
+async fn metrics(Server { host, stats, .. }: &Server, page: &str) -> Result<String, HttpError> {
+    Ok(match page {
         "" => {
             let own = host.clone();
-            let claims = tokio::task::spawn_blocking(move || stats::claims::text(&own)).await.ok()?;
-            Some(host.metrics.text(&host.options.node_name, &host.status_cache.list()) + &claims)
+            let read = move || stats::claims::text(&own) + &certificate::metrics_text(&own.options);
+            let read =
+                tokio::task::spawn_blocking(read).await.map_err(|error| HttpError::internal(error.to_string()))?;
+            let requests = encode(host.client.request_metrics());
+            host.metrics.text(&host.options.node_name, node::VERSION, &host.status_cache.list()) + &read + &requests
         }
-        "probes" => Some(host.metrics.probes()),
-        "slis" => Some(host.metrics.slis(host.start_time)),
-        "resource" => Some(stats::resource::text(&stats.cpu_and_memory())),
-        "cadvisor" => Some(stats::cadvisor::text(host, &stats.snapshot().await)),
-        _ => None,
-    }
+        "probes" => host.metrics.probes(),
+        "slis" => host.metrics.slis(host.start_time),
+        "resource" => stats::resource::text(&stats.cpu_and_memory()),
+        "cadvisor" => {
+            let (snapshot, pause_image) = tokio::join!(stats.snapshot(), stats.pause_image());
+            stats::cadvisor::text(host, &snapshot, pause_image)
+        }
+        other => {
+            let text = host.options.metrics_pages.render(other).await.ok_or_else(unknown_path)?;
+            text.map_err(|error| HttpError(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?
+        }
+    })
 }
 
 async fn route(server: &Server, parts: &[&str], request: Request<Body>) -> Result<Response<Body>, HttpError> {
@@ -193,8 +205,8 @@ async fn route(server: &Server, parts: &[&str], request: Request<Body>) -> Resul
         }
         ["stats", "summary"] if is_get => Ok(json(&stats::summary(host, &server.stats).await)),
         ["metrics", page @ ..] if is_get => {
-            let text = metrics(server, page.first().copied().unwrap_or_default()).await;
-            let mut response = Response::new(body(text.ok_or_else(unknown_path)?));
+            let text = metrics(server, page.first().copied().unwrap_or_default()).await?;
+            let mut response = Response::new(body(text));
             let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
             response.headers_mut().insert(header::CONTENT_TYPE, kind);
             Ok(response)

@@ -1,11 +1,17 @@
 //! `/metrics/cadvisor`: the series that dashboards use, under cAdvisor's names.
 
+use std::collections::HashMap;
+
 use api_types::{ApiObject, core::Pod};
 use prometheus::proto::MetricType::{self, COUNTER, GAUGE};
 
 use super::{DiskUsage, Snapshot};
 use crate::{
-    cgroup::{Usage, pressure},
+    cgroup::{
+        Usage,
+        activity::{BlockIo, Throttling, device_path},
+        pressure,
+    },
     host::Host,
     metrics::exposition::{Page, number, seconds},
     time::Time,
@@ -62,7 +68,21 @@ const NETWORK: [&str; 8] = [
     "container_network_transmit_packets_dropped_total",
 ];
 
-pub fn text(host: &Host, snapshot: &Snapshot) -> String {
+const THROTTLING: [(&str, &str, fn(&Throttling) -> f64); 3] = [
+    ("container_cpu_cfs_periods_total", "Periods under a CPU limit", |cpu| number(cpu.periods)),
+    ("container_cpu_cfs_throttled_periods_total", "Throttled periods", |cpu| number(cpu.throttled_periods)),
+    ("container_cpu_cfs_throttled_seconds_total", "Throttled time", |cpu| seconds(cpu.throttled_nanoseconds)),
+];
+
+const BLOCK_IO: [(&str, &str, fn(&BlockIo) -> u64); 4] = [
+    ("container_fs_reads_total", "Reads from a block device", |io| io.reads),
+    ("container_fs_writes_total", "Writes to a block device", |io| io.writes),
+    ("container_fs_reads_bytes_total", "Bytes read from a block device", |io| io.read_bytes),
+    ("container_fs_writes_bytes_total", "Bytes written to a block device", |io| io.written_bytes),
+];
+
+/// As upstream, a pod's network counters have the label of `pause_image`, because many queries select `image!=""`.
+pub fn text(host: &Host, snapshot: &Snapshot, pause_image: &str) -> String {
     let (machine, mut page) = (&host.machine, Page::default());
     let cgroups = cgroups(snapshot);
     let time = Some(snapshot.time);
@@ -77,6 +97,7 @@ pub fn text(host: &Host, snapshot: &Snapshot) -> String {
             family.sample(&labels, value, time);
         }
     }
+    add_activity(&mut page, host, &cgroups, time);
     for resource in pressure::RESOURCES {
         let measured =
             cgroups.iter().filter_map(|cgroup| Some((cgroup, host.cgroups.pressure(cgroup.path, resource)?)));
@@ -96,7 +117,7 @@ pub fn text(host: &Host, snapshot: &Snapshot) -> String {
         let mut family = page.family(name, COUNTER, "A counter of a pod's network interface");
         for pod in &snapshot.pods {
             for interface in &pod.interfaces {
-                let mut labels = labels(&pod.cgroup, "", "", "", Some(&pod.pod)).to_vec();
+                let mut labels = labels(&pod.cgroup, "", "", pause_image, Some(&pod.pod)).to_vec();
                 labels.insert(3, ("interface", &interface.name));
                 family.sample(&labels, number(interface.counters[index]), time);
             }
@@ -105,6 +126,32 @@ pub fn text(host: &Host, snapshot: &Snapshot) -> String {
     page.gauge("machine_cpu_cores", "Logical CPUs").sample(&[], number(machine.cpus.unsigned_abs()), None);
     page.gauge("machine_memory_bytes", "Memory capacity").sample(&[], number(machine.memory.unsigned_abs()), None);
     page.encode()
+}
+
+fn add_activity(page: &mut Page, host: &Host, cgroups: &[Cgroup], time: Option<Time>) {
+    let limited = cgroups.iter().filter_map(|cgroup| Some((cgroup, host.cgroups.throttling(cgroup.path)?)));
+    let limited: Vec<_> = limited.collect();
+    for (name, help, value) in THROTTLING {
+        let mut family = page.family(name, COUNTER, help);
+        for (cgroup, throttling) in &limited {
+            family.sample(&cgroup.labels, value(throttling), time);
+        }
+    }
+    let (mut paths, mut used) = (HashMap::new(), Vec::new());
+    for cgroup in cgroups {
+        for (device, io) in host.cgroups.block_io(cgroup.path) {
+            let path = paths.entry(device).or_insert_with_key(|device| device_path(device));
+            used.extend(path.clone().map(|path| (cgroup, path, io)));
+        }
+    }
+    for (name, help, value) in BLOCK_IO {
+        let mut family = page.family(name, COUNTER, help);
+        for (cgroup, device, io) in &used {
+            let mut labels = cgroup.labels.to_vec();
+            labels.insert(1, ("device", device));
+            family.sample(&labels, number(value(io)), time);
+        }
+    }
 }
 
 fn labels<'a>(

@@ -13,6 +13,7 @@ use api_types::{
     core::{Pod, StorageMedium, Volume},
 };
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 
 use super::{
     claims,
@@ -46,6 +47,7 @@ pub struct StatsProvider {
     /// The last measurement of each pod's volumes, by uid.
     volumes: Mutex<HashMap<Str, (Time, Vec<VolumeUsage>)>>,
     remote: RemoteDisks,
+    pause_image: OnceCell<Option<String>>,
 }
 
 #[derive(Clone, Copy)]
@@ -62,6 +64,7 @@ impl StatsProvider {
             cpu_samples: Mutex::default(),
             volumes: Mutex::default(),
             remote: RemoteDisks::default(),
+            pause_image: OnceCell::new(),
         })
     }
 
@@ -105,6 +108,12 @@ impl StatsProvider {
             snapshot
         });
         measured.await.expect("measuring does not panic")
+    }
+
+    /// The image of the sandboxes. It is empty if the runtime does not report it.
+    pub async fn pause_image(&self) -> &str {
+        let image = self.pause_image.get_or_try_init(|| self.host.runtime.sandbox_image()).await;
+        image.ok().and_then(Option::as_deref).unwrap_or_default()
     }
 
     /// The usage of all pods together. Eviction does not need it, so it is not part of a snapshot.

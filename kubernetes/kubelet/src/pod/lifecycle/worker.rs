@@ -2,7 +2,10 @@
 //!
 //! An interrupted step (the pod is deleted, the kubelet dies) needs no rollback: the next observation shows its effect.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use api_client::Kind;
 use api_types::{
@@ -20,6 +23,7 @@ use super::{
 };
 use crate::{
     host::Host,
+    metrics::operations::OPERATIONS,
     pod::{
         admission, gc,
         preemption::Preemption,
@@ -89,7 +93,9 @@ impl Worker {
     pub async fn run(mut self) {
         let (wake, mirror_changed) = (self.signals.wake.clone(), self.signals.mirror_changed.clone());
         let mut monitor = Monitor::new(self.host.clone(), self.signals.desired.clone(), wake, mirror_changed);
+        let first_seen = Instant::now();
         loop {
+            let began = Instant::now();
             let pod = monitor.with_status(self.desired());
             let observed = match monitor.observe().await {
                 Ok(observed) => observed,
@@ -131,14 +137,21 @@ impl Worker {
                 && let Some(created) = self.created.take()
             {
                 self.host.metrics.record_pod_start(now.since(created));
+                OPERATIONS.pod_start_seconds.observe(first_seen.elapsed().as_secs_f64());
             }
             let delayed_until = monitor.publish(&pod, &observed, status, now);
             // The phase may have just become terminal.
             let pod = monitor.with_status(pod);
 
+            let operation = match self.created {
+                _ if self.state.is_terminating(&pod) => "kill",
+                Some(_) => "create",
+                None => "sync",
+            };
             match plan::next(&pod, &observed, &self.state, now) {
                 Step::Wait(until) => {
                     self.collect_garbage(&pod, &observed).await;
+                    OPERATIONS.pod_worker(operation, began);
                     self.wait(&pod, [until, delayed_until].into_iter().flatten().min()).await;
                 }
                 Step::Finish => {
@@ -173,6 +186,7 @@ impl Worker {
                         () = monitor.follow_step(start) => {}
                         () = interrupted => {}
                     }
+                    OPERATIONS.pod_worker(operation, began);
                 }
             }
         }

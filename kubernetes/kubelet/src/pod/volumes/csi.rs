@@ -10,9 +10,11 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::debug;
 
+use super::metrics::csi_plugin_name;
 use super::tokens::Tokens;
 use crate::{
     host::Host,
+    metrics::operations::OPERATIONS,
     termination::Termination,
     volume::{
         Mounted,
@@ -129,7 +131,10 @@ impl Task {
     async fn publish_with_retries(&mut self, set_group: bool) -> Option<Mounted> {
         let mut backoff = INITIAL_BACKOFF;
         loop {
-            match self.publish(set_group).await? {
+            let began = std::time::Instant::now();
+            let published = self.publish(set_group).await?;
+            OPERATIONS.storage("volume_mount", &csi_plugin_name(self.volume().driver()), began, published.is_ok());
+            match published {
                 Ok(mounted) => return Some(mounted),
                 // The scheduler has relied on an outdated limit. The pod's controller creates another pod.
                 Err(error @ Error::AttachLimit(_)) if self.first_use => {

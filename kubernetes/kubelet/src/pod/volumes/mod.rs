@@ -4,6 +4,7 @@
 mod csi;
 mod flex;
 mod local;
+mod metrics;
 mod scsi;
 mod tokens;
 
@@ -27,6 +28,7 @@ use super::{
 };
 use crate::{
     host::Host,
+    metrics::operations::OPERATIONS,
     objects::Entry,
     paths::pod_directory,
     runtime::cri,
@@ -43,6 +45,7 @@ use crate::{
     },
 };
 use csi::CsiMount;
+use metrics::VolumeMetrics;
 use tokens::Tokens;
 
 /// How long one attempt waits for the pod's CSI volumes. Their tasks continue after that.
@@ -124,6 +127,7 @@ pub struct VolumeManager {
     exclusive: Vec<Arc<String>>,
     /// Held during a mount, which continues in its thread when the worker's step is cancelled. Unmounting waits for it.
     mounting: Arc<tokio::sync::Mutex<()>>,
+    metrics: VolumeMetrics,
 }
 
 impl VolumeManager {
@@ -137,7 +141,11 @@ impl VolumeManager {
         // An image volume is mounted when a container needs it: see `with_image_volumes`.
         for volume in pod.spec.volumes.iter().filter(|volume| volume.image.is_none() && !is_unused(pod, volume)) {
             let first_use = !started && !self.mounted.contains_key(volume.name.as_str());
-            match self.set_up(host, pod, volume, first_use).await {
+            let began = std::time::Instant::now();
+            let progress = self.set_up(host, pod, volume, first_use).await;
+            let has_succeeded = (!matches!(progress, Ok(Progress::Started(_)))).then_some(progress.is_ok());
+            self.metrics.set_up(volume, self.claims.get(&volume.name), began, has_succeeded);
+            match progress {
                 Ok(Progress::Mounted(mounted)) => self.insert(host, pod, volume, mounted),
                 Ok(Progress::Started(result)) => started_tasks.push((volume, result)),
                 Err(source) => errors.push(MountError::SetUp { volume: volume.name.clone(), source }),
@@ -179,11 +187,22 @@ impl VolumeManager {
             let task = local::follow_claim(host.clone(), pod.clone(), name, persistent.clone(), mounted.path.clone());
             self.local.insert(persistent.name.clone(), AbortOnDropHandle::new(tokio::spawn(task)));
         }
+        self.metrics.mounted(volume);
         self.mounted.insert(volume.name.to_string(), mounted);
     }
 
     /// Unmounts all volumes, and releases the cached objects and the exclusive volumes.
     pub async fn unmount(&mut self, host: &Host, pod: &Pod) -> Result<(), UnmountError> {
+        let (began, had_volumes) = (std::time::Instant::now(), !self.mounted.is_empty());
+        let result = self.tear_down(host, pod).await;
+        if had_volumes {
+            // All of a pod's volumes are torn down together, so there is no time for a single plugin.
+            OPERATIONS.storage("volume_unmount", "<n/a>", began, result.is_ok());
+        }
+        result
+    }
+
+    async fn tear_down(&mut self, host: &Host, pod: &Pod) -> Result<(), UnmountError> {
         self.metered.clear();
         self.local.clear();
         drop(self.mounting.lock().await);

@@ -1,0 +1,61 @@
+//! The metrics of one pod's volumes.
+
+use std::{collections::HashMap, time::Instant};
+
+use api_types::{Str, core::Volume};
+
+use crate::{
+    metrics::operations::{CountedVolume, OPERATIONS},
+    volume::claim::Persistent,
+};
+
+/// By the volume's name in the pod.
+#[derive(Default)]
+pub struct VolumeMetrics(HashMap<Str, CountedVolume>);
+
+impl VolumeMetrics {
+    /// Records an attempt to set a volume up. `has_succeeded` is `None` if a CSI volume's task records it instead.
+    pub fn set_up(&mut self, volume: &Volume, claim: Option<&Persistent>, began: Instant, has_succeeded: Option<bool>) {
+        let Some(plugin) = plugin_name(volume, claim) else { return };
+        self.0.entry(volume.name.clone()).or_insert_with(|| CountedVolume::new(&plugin));
+        if let Some(has_succeeded) = has_succeeded {
+            OPERATIONS.storage("volume_mount", &plugin, began, has_succeeded);
+        }
+    }
+
+    pub fn mounted(&mut self, volume: &Volume) {
+        if let Some(counted) = self.0.get_mut(&volume.name) {
+            counted.mounted();
+        }
+    }
+}
+
+pub fn csi_plugin_name(driver: &str) -> String {
+    format!("kubernetes.io/csi:{driver}")
+}
+
+/// Upstream's name of the volume's plugin. A claim has none until it is resolved.
+fn plugin_name(volume: &Volume, claim: Option<&Persistent>) -> Option<String> {
+    let spec = claim.map(|claim| &claim.spec);
+    let bound_csi = spec.and_then(|spec| Some(&spec.csi.as_ref()?.driver));
+    if let Some(driver) = bound_csi.or(volume.csi.as_ref().map(|csi| &csi.driver)) {
+        return Some(csi_plugin_name(driver));
+    }
+    let bound_flex = spec.and_then(|spec| Some(&spec.flex_volume.as_ref()?.driver));
+    if let Some(driver) = bound_flex.or(volume.flex_volume.as_ref().map(|flex| &flex.driver)) {
+        return Some(format!("flexvolume-{driver}"));
+    }
+    let plugins = [
+        ("configmap", volume.config_map.is_some()),
+        ("secret", volume.secret.is_some()),
+        ("downward-api", volume.downward_api.is_some()),
+        ("projected", volume.projected.is_some()),
+        ("empty-dir", volume.empty_dir.is_some()),
+        ("local-volume", spec.is_some_and(|spec| spec.local.is_some())),
+        ("host-path", volume.host_path.is_some() || spec.is_some_and(|spec| spec.host_path.is_some())),
+        ("nfs", volume.nfs.is_some() || spec.is_some_and(|spec| spec.nfs.is_some())),
+        ("iscsi", volume.iscsi.is_some() || spec.is_some_and(|spec| spec.iscsi.is_some())),
+        ("fc", volume.fc.is_some() || spec.is_some_and(|spec| spec.fc.is_some())),
+    ];
+    plugins.into_iter().find(|(_, is_used)| *is_used).map(|(name, _)| format!("kubernetes.io/{name}"))
+}
