@@ -67,8 +67,12 @@ impl DataDir {
         Ok(())
     }
 
+    pub fn store_socket(&self) -> PathBuf {
+        self.0.join("store.sock")
+    }
+
     pub fn store_endpoint(&self) -> String {
-        format!("unix://{}", self.0.join("store.sock").display())
+        format!("unix://{}", self.store_socket().display())
     }
 
     pub fn store_peer_socket(&self) -> PathBuf {

@@ -21,6 +21,7 @@
 //! | modules | job |
 //! |---|---|
 //! | [`node`], [`metrics_api`] | the kubelet and the network of one node; `metrics.k8s.io` |
+//! | [`monitoring`] | the metrics of components without a server of their own |
 //! | [`balancer`] | a worker's choice of API server |
 //! | [`built_ins`], [`wireguard`], [`cloud`], [`manifests`] | `--disable`; `--wireguard`; `--cloud-provider`; the directory of manifests |
 //! | [`settings`], [`registries`], [`images`] | the parts' own settings; mirrors and credentials; image archives |
@@ -68,6 +69,7 @@ mod limits;
 mod manifests;
 mod membership;
 mod metrics_api;
+mod monitoring;
 mod node;
 mod options;
 mod pause_image;

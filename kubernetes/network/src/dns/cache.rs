@@ -10,6 +10,8 @@ use hickory_proto::{
     rr::{DNSClass, Name, RData, Record, RecordType},
 };
 
+use super::metrics::CacheEntry;
+
 /// The number of responses in each of the two generations.
 const GENERATION_SIZE: usize = 5000;
 /// Longer TTLs are reduced to this many seconds.
@@ -42,11 +44,11 @@ pub struct ResponseCache {
     old: HashMap<CacheKey, Entry>,
 }
 
-#[derive(Clone)]
 struct Entry {
     response: Message,
     since: Instant,
     until: Instant,
+    counted: CacheEntry,
 }
 
 fn cache_key(query: &Query, dnssec: Dnssec) -> CacheKey {
@@ -61,6 +63,7 @@ impl ResponseCache {
             self.insert_young(cache_key.clone(), entry);
         }
         let entry = self.young.get(&cache_key).filter(|entry| entry.until > now)?;
+        entry.counted.hit();
         let mut response = entry.response.clone();
         let age = u32::try_from(now.duration_since(entry.since).as_secs()).unwrap_or(u32::MAX);
         records(&mut response).for_each(|record| record.ttl = record.ttl.saturating_sub(age));
@@ -72,7 +75,9 @@ impl ResponseCache {
         let seconds = cache_ttl(response);
         if seconds > 0 {
             let until = now + Duration::from_secs(seconds.into());
-            self.insert_young(cache_key(query, dnssec), Entry { response: response.clone(), since: now, until });
+            let counted = CacheEntry::new(response.answers.is_empty());
+            let entry = Entry { response: response.clone(), since: now, until, counted };
+            self.insert_young(cache_key(query, dnssec), entry);
         }
     }
 

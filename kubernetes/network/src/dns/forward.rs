@@ -22,6 +22,7 @@ use super::{
     custom::{Custom, Hosts},
     exchange,
     health::Health,
+    metrics,
 };
 
 /// The number of concurrent queries to the upstream resolvers, and to one stub domain. Further ones are refused.
@@ -120,6 +121,7 @@ impl Forwarder {
         if let Some(response) = routes.known(request, query) {
             return Ok(response);
         }
+        metrics::cache_miss();
         let Route { servers, in_flight, health } = routes.route(query.name());
         let _permit = in_flight.try_acquire().map_err(|_| ResponseCode::Refused)?;
         let resolvers = health.order(servers.clone().unwrap_or_else(|| self.resolvers()));

@@ -18,6 +18,7 @@ mod forward;
 mod health;
 mod host;
 mod lookup;
+mod metrics;
 mod mirror;
 mod server;
 mod sockets;
@@ -45,7 +46,7 @@ use self::{
     sockets::Sockets,
     zone::Zone,
 };
-pub use self::{custom::CONFIG_MAP, host::remove};
+pub use self::{custom::CONFIG_MAP, host::remove, metrics::metrics_text};
 pub use self::{
     forward::{Resolvers, name_servers},
     zone::PodNames,

@@ -1,6 +1,6 @@
 //! Receives DNS queries over UDP and TCP, and responds from the cluster's zone or through the forwarder.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use api_types::core::ConfigMap;
 use hickory_proto::{
@@ -22,6 +22,7 @@ use super::{
     custom::Custom,
     forward::Forwarder,
     lookup::{LARGE_ANSWER, answer_size},
+    metrics::Received,
     wire,
     zone::Zone,
 };
@@ -83,19 +84,25 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
                 // The error reports that an earlier response was undeliverable. The socket still works.
                 Err(_) => continue,
             };
+            let received = Received::now(&buffer[..length], client, false);
             if wire::respond(&self.cluster, &self.zone, &buffer[..length], &mut response).is_some() {
+                received.answered(&response);
                 // A failed send is like a lost datagram: the client retries.
                 let _ = socket.send_to(&response, client).await;
                 continue;
             }
             match self.begin(&buffer[..length], false) {
-                Progress::Response(response) => drop(socket.send_to(&response, client).await),
+                Progress::Response(response) => {
+                    received.answered(&response);
+                    let _ = socket.send_to(&response, client).await;
+                }
                 Progress::Ignored => {}
                 progress => {
                     let (server, socket) = (self.clone(), socket.clone());
                     // The forwarder and `large_waiting` bound the number of these tasks.
                     tokio::spawn(async move {
                         if let Some(response) = server.complete(progress, false).await {
+                            received.answered(&response);
                             let _ = socket.send_to(&response, client).await;
                         }
                     });
@@ -109,10 +116,10 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
         loop {
             let Ok(permit) = connections.clone().acquire_owned().await else { return };
             match listener.accept().await {
-                Ok((stream, _)) => {
+                Ok((stream, client)) => {
                     let server = self.clone();
                     tokio::spawn(async move {
-                        server.serve_connection(stream).await;
+                        server.serve_connection(stream, client).await;
                         drop(permit);
                     });
                 }
@@ -125,13 +132,15 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
         }
     }
 
-    async fn serve_connection(self: &Arc<Self>, mut stream: TcpStream) {
+    async fn serve_connection(self: &Arc<Self>, mut stream: TcpStream, client: SocketAddr) {
         while let Ok(Ok(length)) = timeout(IDLE_TIMEOUT, stream.read_u16()).await {
             let mut request = vec![0; length.into()];
             if !matches!(timeout(IDLE_TIMEOUT, stream.read_exact(&mut request)).await, Ok(Ok(_))) {
                 return;
             }
+            let received = Received::now(&request, client, true);
             let Some(response) = self.complete(self.begin(&request, true), true).await else { return };
+            received.answered(&response);
             let mut framed = u16::try_from(response.len()).unwrap_or(0).to_be_bytes().to_vec();
             framed.extend(response);
             if !matches!(timeout(IDLE_TIMEOUT, stream.write_all(&framed)).await, Ok(Ok(()))) {

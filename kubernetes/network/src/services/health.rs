@@ -1,13 +1,16 @@
-//! kube-proxy's health endpoints, its metrics, and the health check node ports that load balancers probe.
+//! kube-proxy's health and metrics endpoints, and the health check node ports that load balancers probe.
 
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
-use api_client::Key;
+use api_client::{
+    Client, Key,
+    metrics::{encode, process},
+};
 use api_types::{
     ApiObject,
     core::{Node, Service, ServiceExternalTrafficPolicy, ServiceType},
@@ -15,9 +18,6 @@ use api_types::{
 };
 use http::StatusCode;
 use parking_lot::Mutex;
-use prometheus::{
-    Gauge, GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry, TextEncoder, exponential_buckets,
-};
 use serde_json::json;
 use time::OffsetDateTime;
 use tokio::{
@@ -27,6 +27,7 @@ use tokio::{
 };
 use tracing::warn;
 
+use super::metrics::Metrics;
 use crate::{
     Error,
     http::{HttpResponse, listen, response, serve},
@@ -72,123 +73,36 @@ struct State {
     checks: BTreeMap<Key, HealthCheck>,
 }
 
+#[derive(Default)]
 pub struct Health {
     state: Mutex<State>,
     listeners: Mutex<BTreeMap<Key, (u16, Vec<IpAddr>, Vec<AbortHandle>)>>,
-    registry: Registry,
-    duration: HistogramVec,
-    full: HistogramVec,
-    partial: HistogramVec,
-    failures: IntCounterVec,
-    updated: GaugeVec,
-    queued: GaugeVec,
-    no_local: GaugeVec,
-    healthz_total: IntCounterVec,
-    livez_total: IntCounterVec,
-    started: Gauge,
-}
-
-const FAMILIES: [(Family, &str); 2] = [(Family::V4, "IPv4"), (Family::V6, "IPv6")];
-
-impl Default for Health {
-    fn default() -> Self {
-        let name = |name: &str| format!("kubeproxy_{name}");
-        let registry = Registry::new();
-        let duration = |named: &str, help: &str| {
-            let buckets = exponential_buckets(0.001, 2.0, 15).expect("the buckets increase");
-            HistogramVec::new(HistogramOpts::new(name(named), help).buckets(buckets), &["ip_family"])
-                .expect("the metric's name is valid")
-        };
-        let gauge = |named: &str, help: &str, labels: &[&str]| {
-            GaugeVec::new(Opts::new(name(named), help), labels).expect("the metric's name is valid")
-        };
-        let counter = |named: &str, help: &str, labels: &[&str]| {
-            IntCounterVec::new(Opts::new(name(named), help), labels).expect("the metric's name is valid")
-        };
-        let health = Self {
-            state: Mutex::default(),
-            listeners: Mutex::default(),
-            duration: duration("sync_proxy_rules_duration_seconds", "Seconds to bring a change to the kernel"),
-            full: duration("sync_full_proxy_rules_duration_seconds", "Seconds to write the whole table"),
-            partial: duration("sync_partial_proxy_rules_duration_seconds", "Seconds to write what changed"),
-            failures: counter(
-                "sync_proxy_rules_nftables_sync_failures_total",
-                "Changes that the kernel refused",
-                &["ip_family"],
-            ),
-            updated: gauge(
-                "sync_proxy_rules_last_timestamp_seconds",
-                "When the kernel last took a change",
-                &["ip_family"],
-            ),
-            queued: gauge(
-                "sync_proxy_rules_last_queued_timestamp_seconds",
-                "When a change was last seen",
-                &["ip_family"],
-            ),
-            no_local: gauge(
-                "sync_proxy_rules_no_local_endpoints_total",
-                "Services with a Local traffic policy and no endpoint on this node",
-                &["ip_family", "traffic_policy"],
-            ),
-            healthz_total: counter("proxy_healthz_total", "Answers of /healthz", &["code"]),
-            livez_total: counter("proxy_livez_total", "Answers of /livez", &["code"]),
-            started: Gauge::new("process_start_time_seconds", "When this process began")
-                .expect("the metric's name is valid"),
-            registry,
-        };
-        let metrics: [Box<dyn prometheus::core::Collector>; 10] = [
-            Box::new(health.duration.clone()),
-            Box::new(health.full.clone()),
-            Box::new(health.partial.clone()),
-            Box::new(health.failures.clone()),
-            Box::new(health.updated.clone()),
-            Box::new(health.queued.clone()),
-            Box::new(health.no_local.clone()),
-            Box::new(health.healthz_total.clone()),
-            Box::new(health.livez_total.clone()),
-            Box::new(health.started.clone()),
-        ];
-        metrics.into_iter().for_each(|metric| health.registry.register(metric).expect("metric names are unique"));
-        health.started.set(unix_now());
-        health
-    }
-}
-
-fn unix_now() -> f64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
+    pub metrics: Metrics,
+    /// The client whose requests the metrics page shows.
+    client: Option<Client>,
 }
 
 impl Health {
+    pub fn new(client: Client) -> Self {
+        Self { client: Some(client), ..Self::default() }
+    }
+
+    pub fn metrics_text(&self) -> String {
+        let requests = self.client.as_ref().map(Client::request_metrics).unwrap_or_default();
+        encode([self.metrics.gather(), requests, process()].concat())
+    }
+
     /// Records that a change is waiting to reach the kernel.
     pub fn queued(&self, families: &[Family]) {
         self.state.lock().waiting_since.get_or_insert_with(Instant::now);
-        family_labels(families).for_each(|family| self.queued.with_label_values(&[family]).set(unix_now()));
+        self.metrics.queued(families);
     }
 
     pub fn synced(&self, families: &[Family], took: Duration, is_full_sync: bool) {
         let mut state = self.state.lock();
         state.waiting_since = None;
         state.updated = Some(OffsetDateTime::now_utc());
-        for family in family_labels(families) {
-            self.duration.with_label_values(&[family]).observe(took.as_secs_f64());
-            let kind = if is_full_sync { &self.full } else { &self.partial };
-            kind.with_label_values(&[family]).observe(took.as_secs_f64());
-            self.updated.with_label_values(&[family]).set(unix_now());
-        }
-    }
-
-    pub fn failed(&self, families: &[Family]) {
-        family_labels(families).for_each(|family| self.failures.with_label_values(&[family]).inc());
-    }
-
-    /// Records how many ports with a `Local` internal or external traffic policy have no local endpoint.
-    pub fn without_endpoints(&self, family: Family, internal: usize, external: usize) {
-        for family in family_labels(&[family]) {
-            for (policy, count) in [("internal", internal), ("external", external)] {
-                self.no_local.with_label_values(&[family, policy]).set(u32::try_from(count).unwrap_or(u32::MAX).into());
-            }
-        }
+        self.metrics.synced(families, took, is_full_sync);
     }
 
     /// `/healthz` fails while the Node is missing or about to be removed, so that load balancers drain it.
@@ -250,8 +164,8 @@ impl Health {
 
     fn serve_health(&self, path: &str) -> HttpResponse {
         let (with_node, counter) = match path {
-            "/healthz" => (true, &self.healthz_total),
-            "/livez" => (false, &self.livez_total),
+            "/healthz" => (true, &self.metrics.healthz_total),
+            "/livez" => (false, &self.metrics.livez_total),
             _ => return response(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", "404 page not found\n"),
         };
         let is_proxy_healthy = self.healthy();
@@ -279,10 +193,7 @@ impl Health {
         match path {
             "/healthz" => response(StatusCode::OK, TEXT, "ok"),
             "/proxyMode" => response(StatusCode::OK, TEXT, "nftables"),
-            "/metrics" => match TextEncoder::new().encode_to_string(&self.registry.gather()) {
-                Ok(text) => response(StatusCode::OK, TEXT, text),
-                Err(error) => response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, error.to_string()),
-            },
+            "/metrics" => response(StatusCode::OK, TEXT, self.metrics_text()),
             _ => response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
         }
     }
@@ -305,10 +216,6 @@ impl Health {
         }
         Ok(servers)
     }
-}
-
-fn family_labels(families: &[Family]) -> impl Iterator<Item = &'static str> {
-    FAMILIES.into_iter().filter(|(family, _)| families.contains(family)).map(|(_, name)| name)
 }
 
 #[cfg(test)]

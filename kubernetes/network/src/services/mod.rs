@@ -15,6 +15,7 @@ mod endpoint;
 mod flag_declarations;
 mod health;
 mod kube_proxy;
+mod metrics;
 mod options;
 mod port;
 mod proxier;
@@ -59,7 +60,9 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
             }
             return options.conntrack.apply();
         }
-        let health = Arc::new(Health::default());
+        let health = Arc::new(Health::new(client.clone()));
+        let page = health.clone();
+        let _page = options.metrics_pages.register("kube-proxy", move || std::future::ready(Ok(page.metrics_text())));
         let mut healthz = options.healthz;
         if let Some(address) = healthz.as_mut().filter(|address| address.ip().is_unspecified())
             && options.pod_ranges.iter().any(|range| range.addr().is_ipv6())

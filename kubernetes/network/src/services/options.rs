@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use api_client::metrics::Pages;
 use ipnet::IpNet;
 
 use super::Conntrack;
@@ -23,6 +24,8 @@ pub struct Options {
     pub healthz: Option<SocketAddr>,
     /// The address that serves `/metrics`.
     pub metrics: Option<SocketAddr>,
+    /// Gets the same metrics as the page `kube-proxy`.
+    pub metrics_pages: Pages,
     /// Whether it is an error if `healthz` or `metrics` cannot be bound.
     pub must_listen: bool,
     pub conntrack: Conntrack,
@@ -45,6 +48,7 @@ impl Options {
             pause: Duration::ZERO,
             healthz: Some(([0, 0, 0, 0], 10256).into()),
             metrics: Some(([127, 0, 0, 1], 10249).into()),
+            metrics_pages: Pages::default(),
             must_listen: false,
             conntrack: Conntrack::default(),
             init_only: false,

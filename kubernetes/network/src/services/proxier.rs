@@ -106,6 +106,7 @@ impl Proxier {
                 backlog += 1;
             }
             while let Some(delta) = slices.try_recv() {
+                self.health.metrics.slice_changed(&delta);
                 changed.extend(affected_services(&delta));
                 backlog += 1;
             }
@@ -128,7 +129,7 @@ impl Proxier {
                 result = self.full_sync().await;
             }
             if let Err(error) = result {
-                self.health.failed(&self.families);
+                self.health.metrics.failed(&self.families);
                 warn!(%error, "cannot sync the proxy's rules, trying again");
                 next_full_sync = Instant::now() + RETRY_AFTER;
                 tokio::time::sleep_until(next_full_sync).await;
@@ -140,7 +141,7 @@ impl Proxier {
             self.health.synced(&self.families, start.elapsed(), is_full_sync);
             for family in &self.families {
                 let (internal, external) = self.applied.no_local_endpoints(*family);
-                self.health.without_endpoints(*family, internal, external);
+                self.health.metrics.without_endpoints(*family, internal, external);
             }
             if std::mem::take(&mut self.health_checks_changed) || is_full_sync {
                 self.health.set_checks(&self.health_checks, &self.node_info.node_port_addresses).await;
@@ -152,7 +153,10 @@ impl Proxier {
             loop {
                 tokio::select! {
                     delta = services.recv() => drop(changed.insert(delta.key())),
-                    delta = slices.recv() => changed.extend(affected_services(&delta)),
+                    delta = slices.recv() => {
+                        self.health.metrics.slice_changed(&delta);
+                        changed.extend(affected_services(&delta));
+                    }
                     _ = node.recv() => if self.refresh_node_info() { next_full_sync = Instant::now(); },
                     () = tokio::time::sleep_until(next_full_sync) => {}
                     _ = kernel_checks.tick() => {

@@ -127,7 +127,13 @@ pub struct Keeper {
 
 impl Keeper {
     pub fn start(options: &ClusterOptions) -> Self {
-        let Some((series, server)) = own_series(options) else { return Self::default() };
+        let Some((series, server)) = own_series(options) else {
+            if is_on(options) {
+                // Backups that cannot begin must raise the alert for old ones.
+                LAST_SUCCESS.with_label_values(&["directory"]).set(0);
+            }
+            return Self::default();
+        };
         let (options, stop) = (options.clone(), CancellationToken::new());
         let (stopped, first_save) = (stop.clone(), CancellationToken::new());
         let saved = first_save.clone();

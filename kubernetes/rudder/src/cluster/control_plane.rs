@@ -3,7 +3,7 @@
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 
 use anyhow::Context as _;
-use api_client::Client;
+use api_client::{Client, metrics::Pages};
 use apiserver::Servers;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,7 @@ use crate::{
     addons,
     built_ins::{self, BuiltIn},
     credentials::{Credentials, Current, restarting},
-    manifests, metrics_api,
+    manifests, metrics_api, monitoring,
     node::{Clients, Node},
     options::ClusterOptions,
     supervisor::Supervisor,
@@ -54,9 +54,10 @@ pub fn start(
     loopback: &Loopback,
     credentials: &Credentials,
     setup: &Client,
-    (servers, store): (Servers, &client::Client),
+    (servers, pages, store): (Servers, &Pages, &client::Client),
 ) -> anyhow::Result<()> {
-    let manager = loopback.client(CONTROLLER_MANAGER, &[])?.with_user_agent("kube-controller-manager");
+    let manager = loopback.client(CONTROLLER_MANAGER, &[])?.with_user_agent("kube-controller-manager").with_metrics();
+    monitoring::CONTROLLER_MANAGER.serve(supervisor, pages, &manager);
     let address = servers.own().context("the API server advertises no address")?;
     let candidate = Candidate {
         identity: identity(options, node),
@@ -76,7 +77,7 @@ pub fn start(
         }
         match own.service_account(account) {
             Ok(client) => {
-                let client = client.with_user_agent("kube-controller-manager");
+                let client = client.with_user_agent("kube-controller-manager").with_metrics_of(&fallback);
                 accounts.insert(account.to_owned(), client.clone());
                 client
             }
@@ -164,7 +165,8 @@ pub fn start(
     });
 
     let scheduling = options.scheduler()?;
-    let scheduler = loopback.client("system:kube-scheduler", &[])?.with_user_agent("kube-scheduler");
+    let scheduler = loopback.client("system:kube-scheduler", &[])?.with_user_agent("kube-scheduler").with_metrics();
+    monitoring::SCHEDULER.serve(supervisor, pages, &scheduler);
     candidate.campaign(supervisor, "kube-scheduler", scheduler.clone()).spawn(
         supervisor,
         "scheduler",
@@ -173,8 +175,8 @@ pub fn start(
 
     let user = format!("system:node:{}", node.name);
     let clients = Clients {
-        node: loopback.client(&user, &["system:nodes"])?.with_user_agent("kubelet"),
-        proxy: loopback.client("system:kube-proxy", &[])?.with_user_agent("kube-proxy"),
+        node: loopback.client(&user, &["system:nodes"])?.with_user_agent("kubelet").with_metrics(),
+        proxy: loopback.client("system:kube-proxy", &[])?.with_user_agent("kube-proxy").with_metrics(),
         network: loopback.client(addons::NETWORK_USER, &[])?.with_user_agent("rudder-network"),
         pods: network::policies::PodSource::Pods,
         secrets: Some(loopback.client(CONTROLLER_MANAGER, &[])?.with_user_agent("rudder-ingress")),

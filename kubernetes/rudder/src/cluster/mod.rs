@@ -50,6 +50,7 @@ use crate::{
     data_dir::DataDir,
     files,
     membership::{self, Removed, local::Local, lost_disk, peer, transient},
+    monitoring,
     node::{Node, readiness::Startup},
     options::ClusterOptions,
     preflight,
@@ -313,8 +314,12 @@ async fn serve(
         &loopback,
         &credentials,
         &client,
-        (server.servers(), local.store()),
+        (server.servers(), server.metrics_pages(), local.store()),
     )?;
+    monitoring::certificates::start(&mut supervisor, data_dir);
+    if options.etcd_servers.is_empty() {
+        monitoring::store::serve(&mut supervisor, server.metrics_pages(), data_dir);
+    }
     Recall::new(&client, credentials.clone(), SocketAddr::new(node.address, options.port)).start(&mut supervisor);
     keys::acknowledge_for_node(&mut supervisor, credentials, client.clone(), &node);
     let reloader = keys::Reloader { options, data_dir, store: local.store(), server: &server, setup, components };

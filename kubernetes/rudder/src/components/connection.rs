@@ -20,5 +20,5 @@ pub fn connect(kubeconfig: Option<&Path>, master: Option<&str>, user_agent: &str
         ensure!(!is_plaintext, "{MASTER}={master}: the kubeconfig's credentials are not sent without TLS");
         config.server = master.to_owned();
     }
-    Ok(config.connect().with_context(|| path.display().to_string())?.with_user_agent(user_agent))
+    Ok(config.connect().with_context(|| path.display().to_string())?.with_user_agent(user_agent).with_metrics())
 }

@@ -4,7 +4,7 @@
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use api_client::{Body, Client, body};
+use api_client::{Body, Client, body, metrics::encode};
 use api_types::{
     authentication::{TokenReview, UserInfo},
     authorization::{NonResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec},
@@ -16,7 +16,6 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
-use prometheus::TextEncoder;
 use rustls::{
     ServerConfig, SupportedProtocolVersion,
     crypto::ring,
@@ -126,10 +125,7 @@ async fn respond(client: &Client, method: &Method, path: &str, headers: &HeaderM
     let (code, text) = match path {
         "/healthz" | "/livez" | "/readyz" => (StatusCode::OK, "ok".to_owned()),
         "/metrics" => match authorize(client, method, path, headers).await {
-            Ok(()) => match TextEncoder::new().encode_to_string(&prometheus::gather()) {
-                Ok(text) => (StatusCode::OK, text),
-                Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-            },
+            Ok(()) => (StatusCode::OK, encode([prometheus::gather(), client.request_metrics()].concat())),
             Err(denial) => denial,
         },
         _ => (StatusCode::NOT_FOUND, "404 page not found\n".to_owned()),

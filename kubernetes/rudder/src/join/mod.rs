@@ -182,12 +182,12 @@ async fn run_node(
     stop: &CancellationToken,
 ) -> anyhow::Result<bool> {
     let startup = Startup::now();
-    let client = balancer.client();
+    let client = balancer.client().with_metrics();
     // The shared informers use the node's identity, which may list and watch only what `addons` grants `system:nodes`.
     let client = client.clone().with_informers_of(&client.with_user_agent("rudder-informers"));
     let clients = Clients {
         node: client.clone().with_user_agent("kubelet"),
-        proxy: client.clone().with_user_agent("kube-proxy"),
+        proxy: client.clone().with_user_agent("kube-proxy").with_metrics(),
         network: client.clone().with_user_agent("rudder-network"),
         pods: network::policies::PodSource::PodNetworks,
         secrets: None,

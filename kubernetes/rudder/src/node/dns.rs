@@ -4,23 +4,23 @@
 use std::{
     io,
     net::IpAddr,
-    os::fd::{AsFd as _, AsRawFd as _},
+    os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
     path::Path,
     process::{ExitCode, Stdio},
 };
 
 use anyhow::{Context as _, bail};
-use api_client::Client;
+use api_client::{Client, metrics::Pages};
 use network::dns::{Options, detached};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
-    net::unix::pipe,
+    net::{UnixStream, unix::pipe},
     process::Command,
     signal::unix::{SignalKind, signal},
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{families::PerFamily, limits};
+use crate::{families::PerFamily, limits, monitoring};
 
 pub const PROGRAM: &str = "rudder-dns";
 const LOCK: &str = "/run/rudder-dns.lock";
@@ -30,12 +30,18 @@ pub async fn run(
     client: Client,
     addresses: Vec<IpAddr>,
     domain: String,
+    pages: Pages,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0(PROGRAM).args([PerFamily::new(addresses)?.to_string(), domain]);
     // The process gets none of our streams, whose readers would otherwise wait for its end.
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    let (metrics, its_end) = UnixStream::pair()?;
+    let its_end = OwnedFd::from(its_end.into_std()?);
+    let mut child = command.stdin(Stdio::piped()).stdout(its_end).stderr(Stdio::piped()).spawn()?;
+    // The command holds a copy of that end.
+    drop(command);
+    let _page = monitoring::dns::register(&pages, metrics);
     let (input, log) = child.stdin.take().zip(child.stderr.take()).context("the streams are piped")?;
     let relay_log = async {
         // The child exits as soon as it has forked.
@@ -110,6 +116,8 @@ async fn serve(arguments: &[String]) -> anyhow::Result<()> {
         terminate.recv().await;
         drop(guard);
     });
+    let metrics = UnixStream::from_std(io::stdout().as_fd().try_clone_to_owned()?.into())?;
+    tokio::spawn(monitoring::dns::answer(metrics));
     tokio::spawn(limits::return_freed_memory());
     Ok(detached::serve(options, input, Path::new(LOCK), stop).await?)
 }

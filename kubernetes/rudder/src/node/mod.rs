@@ -7,7 +7,7 @@ mod runtime;
 use std::net::IpAddr;
 
 use anyhow::Context as _;
-use api_client::Client;
+use api_client::{Client, metrics::Pages};
 use futures::FutureExt as _;
 use network::{NodeNetwork, policies::PodSource};
 use tokio_util::sync::CancellationToken;
@@ -132,7 +132,9 @@ impl Node {
             let reset = network::api_connections::reset_stale(client.clone(), api);
             stop.run_until_cancelled_owned(reset).map(|_| anyhow::Ok(()))
         });
+        let pages = Pages::default();
         let services = network::services::Options {
+            metrics_pages: pages.clone(),
             pod_ranges: cluster_cidr.to_vec(),
             service_ranges: service_cidr.to_vec(),
             ..self.options.settings.proxy(&self.name)?
@@ -150,8 +152,8 @@ impl Node {
         let network_gate = Some(kubelet::NetworkGate::typed(move |pod, addresses| {
             switches.unless_disabled(BuiltIn::Policies, gate.wait_for_pod(pod, addresses))
         }));
-        let kubelet = kubelet::Options { network_gate, ..kubelet };
-        let run = move |stop| dns::run(network.clone(), dns.clone(), cluster_domain.clone(), stop);
+        let kubelet = kubelet::Options { network_gate, metrics_pages: pages.clone(), ..kubelet };
+        let run = move |stop| dns::run(network.clone(), dns.clone(), cluster_domain.clone(), pages.clone(), stop);
         let remove = || async { dns::remove().await.and(network::dns::remove().await) };
         supervisor.spawn("dns", built_ins.switch(BuiltIn::Dns, run, remove));
         let (client, this) = (node.clone(), self.clone());
