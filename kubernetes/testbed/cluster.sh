@@ -34,10 +34,10 @@ await_node() {
   done
 }
 
-# Host 1 is the server, and the others are workers. Each pulls its images from the test bed's, or, with --seed after
-# HOSTS, has them all from the start. Arguments after --seed are the server's flags.
+# The first SERVERS hosts (by default one) are servers, and the others are workers. Each pulls its images from the test
+# bed's, or, with --seed after HOSTS, has them all from the start. Arguments after --seed are the first server's flags.
 start_cluster() {
-  local i join
+  local i join role
   TESTBED=$(mktemp -d -p /var/tmp cluster.XXXXXX) host_count=$1
   export TESTBED
   trap 'for i in $(seq $host_count); do cp "$(hosts log $i rudder)" "$out/h$i.log" || true; done; hosts down' EXIT
@@ -72,7 +72,11 @@ END
   done
   hosts start 1 rudder "$RUDDER" "${@:3}" --node-ip "$(per_family 10.88.0.1 fd00:88::1)" --service-cidr "$(per_family 10.90.0.0/16 fd00:90::/112)"
   await_node 1
-  read -ra join <<<"$(hosts run 1 "$RUDDER" token)"
-  for i in $(seq 2 "$1"); do hosts start "$i" rudder "$RUDDER" "${join[@]:1}" --node-ip "$(per_family "10.88.0.$i" "fd00:88::$i")"; done
+  for i in $(seq 2 "$1"); do
+    role=()
+    [ "$i" -gt "${SERVERS:-1}" ] || role=(--control-plane)
+    read -ra join <<<"$(hosts run 1 "$RUDDER" token "${role[@]}")"
+    hosts start "$i" rudder "$RUDDER" "${join[@]:1}" --node-ip "$(per_family "10.88.0.$i" "fd00:88::$i")"
+  done
   for i in $(seq 2 "$1"); do await_node "$i"; done
 }

@@ -16,6 +16,7 @@ mod families;
 mod ingress;
 mod machines;
 mod membership;
+mod monitoring;
 mod status;
 mod traffic;
 mod upgrade;
@@ -42,6 +43,7 @@ fn main() -> std::process::ExitCode {
         machines::a_worker_returns_after_each_fault,
         status::status_and_doctor_follow_a_cluster_through_its_faults,
         status::status_shows_failing_backups_and_a_full_store,
+        monitoring::every_component_has_its_metrics,
         traffic::addresses::pool_addresses_move_and_dns_settings_reach_workers,
         traffic::addresses::the_pool_skips_the_virtual_ip_and_survives_its_leader,
         traffic::pods_do_not_notice_that_rudder_is_away,

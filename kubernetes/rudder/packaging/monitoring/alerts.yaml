@@ -1,0 +1,51 @@
+# Prometheus rules for Rudder's backups, certificates and quorum. monitoring.md says what to do about each alert.
+groups:
+  - name: rudder
+    rules:
+      - alert: RudderBackupFails
+        expr: increase(rudder_backup_failures_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backups of {{ $labels.instance }} to {{ $labels.target }} fail. Its log says why."
+      - alert: RudderBackupOld
+        expr: time() - rudder_backup_last_success_timestamp_seconds > 3600
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no backup of the last hour in {{ $labels.target }}."
+      - alert: RudderCertificateExpiresSoon
+        expr: rudder_certificate_expiration_timestamp_seconds - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 30 days."
+      - alert: RudderCertificateExpires
+        expr: rudder_certificate_expiration_timestamp_seconds - time() < 7 * 86400
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 7 days, or has expired."
+      # A server that is down leaves the Service "kubernetes", and so has no `up` series. The others still know it.
+      - record: job:rudder_store_members:count
+        expr: max by (job) (count by (job, instance) (etcd_network_known_peers{job="kube-etcd"}))
+      - record: job:rudder_store_members_with_leader:count
+        expr: sum by (job) (etcd_server_has_leader{job="kube-etcd"})
+      - alert: RudderServerDown
+        expr: job:rudder_store_members:count - job:rudder_store_members_with_leader:count > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Servers that are down or cut off: {{ $value }}."
+      - alert: RudderQuorumAtRisk
+        expr: job:rudder_store_members_with_leader:count == floor(job:rudder_store_members:count / 2) + 1 < job:rudder_store_members:count
+        for: 30m
+        labels: {severity: critical}
+        annotations:
+          summary: "Only {{ $value }} servers are left. If one more fails, the API stops."
+      - alert: RudderQuorumLost
+        expr: absent(etcd_server_has_leader{job="kube-etcd"} == 1)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No server that can be scraped has a leader: the API does not work. Running pods go on."

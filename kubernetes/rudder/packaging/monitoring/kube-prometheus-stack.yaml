@@ -1,0 +1,120 @@
+# Values for the Helm chart kube-prometheus-stack on a Rudder cluster. See monitoring.md.
+
+# These components have no pods for the chart's Services to select. Their rules and dashboards stay on.
+kubeScheduler: {service: {enabled: false}, serviceMonitor: {enabled: false}}
+kubeControllerManager: {service: {enabled: false}, serviceMonitor: {enabled: false}}
+kubeEtcd: {service: {enabled: false}, serviceMonitor: {enabled: false}}
+kubeProxy: {service: {enabled: false}, serviceMonitor: {enabled: false}}
+coreDns: {service: {enabled: false}, serviceMonitor: {enabled: false}}
+
+prometheus:
+  additionalRulesForClusterRole:
+    - nonResourceURLs: [/metrics/kube-scheduler, /metrics/kube-controller-manager, /metrics/etcd]
+      verbs: [get]
+  additionalServiceMonitors:
+    # Every API server serves these.
+    - name: rudder-kube-scheduler
+      namespaceSelector: {matchNames: [default]}
+      selector: {matchLabels: {component: apiserver, provider: kubernetes}}
+      endpoints:
+        - port: https
+          path: /metrics/kube-scheduler
+          scheme: https
+          bearerTokenFile: /var/run/secrets/kubernetes.io/serviceaccount/token
+          tlsConfig: {caFile: /var/run/secrets/kubernetes.io/serviceaccount/ca.crt, serverName: kubernetes}
+          relabelings: [{action: replace, targetLabel: job, replacement: kube-scheduler}]
+    - name: rudder-kube-controller-manager
+      namespaceSelector: {matchNames: [default]}
+      selector: {matchLabels: {component: apiserver, provider: kubernetes}}
+      endpoints:
+        - port: https
+          path: /metrics/kube-controller-manager
+          scheme: https
+          bearerTokenFile: /var/run/secrets/kubernetes.io/serviceaccount/token
+          tlsConfig: {caFile: /var/run/secrets/kubernetes.io/serviceaccount/ca.crt, serverName: kubernetes}
+          relabelings: [{action: replace, targetLabel: job, replacement: kube-controller-manager}]
+    - name: rudder-kube-etcd
+      namespaceSelector: {matchNames: [default]}
+      selector: {matchLabels: {component: apiserver, provider: kubernetes}}
+      endpoints:
+        - port: https
+          path: /metrics/etcd
+          scheme: https
+          bearerTokenFile: /var/run/secrets/kubernetes.io/serviceaccount/token
+          tlsConfig: {caFile: /var/run/secrets/kubernetes.io/serviceaccount/ca.crt, serverName: kubernetes}
+          relabelings: [{action: replace, targetLabel: job, replacement: kube-etcd}]
+    # Every kubelet serves these.
+    - name: rudder-kube-proxy
+      namespaceSelector: {matchNames: [kube-system]}
+      selector: {matchLabels: {app.kubernetes.io/name: kubelet, k8s-app: kubelet}}
+      endpoints:
+        - port: https-metrics
+          path: /metrics/kube-proxy
+          scheme: https
+          bearerTokenFile: /var/run/secrets/kubernetes.io/serviceaccount/token
+          tlsConfig: {caFile: /var/run/secrets/kubernetes.io/serviceaccount/ca.crt}
+          relabelings: [{action: replace, targetLabel: job, replacement: kube-proxy}]
+    - name: rudder-coredns
+      namespaceSelector: {matchNames: [kube-system]}
+      selector: {matchLabels: {app.kubernetes.io/name: kubelet, k8s-app: kubelet}}
+      endpoints:
+        - port: https-metrics
+          path: /metrics/coredns
+          scheme: https
+          bearerTokenFile: /var/run/secrets/kubernetes.io/serviceaccount/token
+          tlsConfig: {caFile: /var/run/secrets/kubernetes.io/serviceaccount/ca.crt}
+          relabelings: [{action: replace, targetLabel: job, replacement: coredns}]
+
+# The same as alerts.yaml.
+additionalPrometheusRulesMap:
+  rudder:
+    groups:
+      - name: rudder
+        rules:
+          - alert: RudderBackupFails
+            expr: increase(rudder_backup_failures_total[5m]) > 0
+            for: 10m
+            labels: {severity: warning}
+            annotations:
+              summary: "Backups of {{ $labels.instance }} to {{ $labels.target }} fail. Its log says why."
+          - alert: RudderBackupOld
+            expr: time() - rudder_backup_last_success_timestamp_seconds > 3600
+            for: 15m
+            labels: {severity: critical}
+            annotations:
+              summary: "{{ $labels.instance }} has no backup of the last hour in {{ $labels.target }}."
+          - alert: RudderCertificateExpiresSoon
+            expr: rudder_certificate_expiration_timestamp_seconds - time() < 30 * 86400
+            for: 15m
+            labels: {severity: warning}
+            annotations:
+              summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 30 days."
+          - alert: RudderCertificateExpires
+            expr: rudder_certificate_expiration_timestamp_seconds - time() < 7 * 86400
+            for: 15m
+            labels: {severity: critical}
+            annotations:
+              summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 7 days, or has expired."
+          # A server that is down leaves the Service "kubernetes", and so has no `up` series. The others still know it.
+          - record: job:rudder_store_members:count
+            expr: max by (job) (count by (job, instance) (etcd_network_known_peers{job="kube-etcd"}))
+          - record: job:rudder_store_members_with_leader:count
+            expr: sum by (job) (etcd_server_has_leader{job="kube-etcd"})
+          - alert: RudderServerDown
+            expr: job:rudder_store_members:count - job:rudder_store_members_with_leader:count > 0
+            for: 5m
+            labels: {severity: warning}
+            annotations:
+              summary: "Servers that are down or cut off: {{ $value }}."
+          - alert: RudderQuorumAtRisk
+            expr: job:rudder_store_members_with_leader:count == floor(job:rudder_store_members:count / 2) + 1 < job:rudder_store_members:count
+            for: 30m
+            labels: {severity: critical}
+            annotations:
+              summary: "Only {{ $value }} servers are left. If one more fails, the API stops."
+          - alert: RudderQuorumLost
+            expr: absent(etcd_server_has_leader{job="kube-etcd"} == 1)
+            for: 2m
+            labels: {severity: critical}
+            annotations:
+              summary: "No server that can be scraped has a leader: the API does not work. Running pods go on."
