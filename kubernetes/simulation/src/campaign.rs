@@ -36,12 +36,17 @@ struct Campaign<'a> {
 
 /// Returns whether all runs have passed.
 pub fn run(options: &Options, mut scenes: Vec<Scene>) -> Result<bool> {
-    check_coverage(&scenes)?;
-    if let Some(unknown) = options.scene.iter().find(|name| scenes.iter().all(|scene| scene.name != **name)) {
+    if !options.cases {
+        check_coverage(&scenes)?;
+    }
+    for name in scenes.iter().flat_map(|scene| &scene.controllers) {
+        ensure!(account_of(name).is_some(), "a scene names {name}, which is no controller");
+    }
+    if let Some(unknown) = options.scene.iter().find(|name| scenes.iter().all(|scene| !scene.is_named(name))) {
         let names: Vec<_> = scenes.iter().map(|scene| scene.name.as_str()).collect();
         bail!("there is no scene {unknown}; the scenes are {}", names.join(", "));
     }
-    scenes.retain(|scene| options.scene.is_empty() || options.scene.contains(&scene.name));
+    scenes.retain(|scene| options.scene.is_empty() || options.scene.iter().any(|name| scene.is_named(name)));
 
     host::seed(0);
     let runtime = host::runtime()?;
@@ -67,9 +72,6 @@ fn check_coverage(scenes: &[Scene]) -> Result<()> {
     for (name, _) in controllers::known_controllers() {
         ensure!(scenes.iter().any(|scene| scene.controllers.iter().any(|one| one == name)), "{name} has no scene");
     }
-    for name in scenes.iter().flat_map(|scene| &scene.controllers) {
-        ensure!(account_of(name).is_some(), "a scene names {name}, which is no controller");
-    }
     Ok(())
 }
 
@@ -83,12 +85,15 @@ fn plan<'a>(options: &Options, scenes: &'a [Scene], references: &'a [Report]) ->
     if !options.without_controllers && options.crash_after.is_none() {
         let faults = if options.fault.is_empty() { Fault::value_variants() } else { &options.fault };
         let seeds = options.seed..options.seed.saturating_add(options.seeds);
-        let turn = |seed: u64| (seed % scenes.len() as u64) as usize;
-        return seeds.map(|seed| run(turn(seed), Variation::Seed(seed, faults.to_vec()))).collect();
+        let is_faulted = |index: &usize| faults.iter().any(|fault| scenes[*index].allows(*fault));
+        let faulted: Vec<usize> = (0..scenes.len()).filter(is_faulted).collect();
+        let turn = |seed: u64| Some(faulted[seed.checked_rem(faulted.len() as u64)? as usize]);
+        return seeds.filter_map(|seed| Some(run(turn(seed)?, Variation::Seed(seed, faults.to_vec())))).collect();
     }
     let mut runs = Vec::new();
     for (index, scene) in scenes.iter().enumerate() {
         let variations: Vec<_> = match options.crash_after {
+            Some(_) if !scene.allows(Fault::ControllersCrash) => Vec::new(),
             Some(Some(write)) => vec![Variation::CrashAfter(write)],
             Some(None) => (1..=references[index].writes).map(Variation::CrashAfter).collect(),
             None => scene.controllers.iter().cloned().map(Variation::Without).collect(),
@@ -127,6 +132,9 @@ impl Campaign<'_> {
             Variation::CrashAfter(write) => format!("--crash-after {write}"),
             Variation::Without(_) => "--without-controllers".to_owned(),
         };
+        if self.options.cases {
+            arguments += " --cases";
+        }
         for fault in self.options.fault.iter().filter_map(Fault::to_possible_value) {
             arguments += &format!(" --fault {}", fault.get_name());
         }
@@ -143,7 +151,7 @@ fn verdict(run: &Run, report: &Report) -> Option<String> {
     match (&run.variation, &report.failure) {
         (Variation::Without(_), Some(_)) => None,
         (Variation::Without(controller), None) => Some(format!("the scene passes without {controller}")),
-        (Variation::Reference, None) => {
+        (Variation::Reference, None) if !run.scene.is_case => {
             let has_written = |name: &str| report.writers.iter().any(|(writer, _)| Some(&**writer) == account_of(name));
             let idle = run.scene.controllers.iter().find(|name| !has_written(name))?;
             Some(format!("{idle} writes nothing in this scene"))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_client::{LeaderLease, LeaseTimings, Term};
+use api_client::{Key, LeaderLease, LeaseTimings, Term};
 use apiserver::{Config, Fence, Handle, Service};
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
@@ -33,8 +33,8 @@ pub struct ControlPlane {
     controllers: Mutex<(u32, CancellationToken)>,
     /// Held by whoever stops and starts components, so that nothing runs twice by accident.
     pub restarts: tokio::sync::Mutex<()>,
-    /// A controller that is not started.
-    pub disabled: Mutex<Option<String>>,
+    /// The controllers that are started.
+    pub enabled: Mutex<Vec<String>>,
     /// The certificate and key that sign certificate requests. The key also signs tokens.
     signer: (String, String),
 }
@@ -49,7 +49,7 @@ impl Default for ControlPlane {
             api_server: Mutex::default(),
             controllers: Mutex::new((1, CancellationToken::new())),
             restarts: tokio::sync::Mutex::default(),
-            disabled: Mutex::default(),
+            enabled: Mutex::new(controllers::known_controllers().map(|(name, _)| name.to_owned()).collect()),
             signer: (certificate.pem(), key.serialize_pem()),
         }
     }
@@ -153,6 +153,28 @@ pub fn start_controllers(world: &'static World) {
     }));
 }
 
+/// Restarts the process with only these controllers and the scheduler.
+pub fn run_only(world: &'static World, controllers: Vec<String>) {
+    *world.control_plane.enabled.lock() = controllers;
+    world.control_plane.crash_controllers();
+    start_controllers(world);
+}
+
+/// A controller manager with its own leader election, as `rudder controller-manager` runs it.
+pub async fn standalone_manager(
+    world: &'static World,
+    controllers: Vec<String>,
+    stop: CancellationToken,
+) -> Result<(), controllers::Error> {
+    const NAME: &str = "standalone";
+    let client = move |name: &str| link::client(world, name, NAME, &CancellationToken::new());
+    let (identity, lease) = (Some(NAME.to_owned()), Key::new("kube-system", NAME));
+    // The manager's own role allows no other Lease than that of the first process.
+    let options =
+        controllers::Options { controllers, identity, lease, ..controllers::Options::new(client(USER), client) };
+    controllers::run(options, stop).await
+}
+
 async fn lead(world: &'static World, host: &str, ended: &CancellationToken, term: Term) {
     // Background tasks end with the term.
     let stop = CancellationToken::new();
@@ -161,11 +183,9 @@ async fn lead(world: &'static World, host: &str, ended: &CancellationToken, term
     let client = move |name: &str| term.fence(&link::client(world, name, &host, &ended));
     let manager = client(MANAGER);
     let scheduler = client(SCHEDULER).with_informers_of(&manager);
-    let ControlPlane { disabled, signer, .. } = &world.control_plane;
-    let disabled = disabled.lock().clone();
-    let enabled = controllers::known_controllers().filter(|(name, _)| disabled.as_deref() != Some(*name));
+    let ControlPlane { enabled, signer, .. } = &world.control_plane;
     let options = controllers::Options {
-        controllers: enabled.map(|(name, _)| name.to_owned()).collect(),
+        controllers: enabled.lock().clone(),
         cluster_cidrs: vec!["10.244.0.0/16".into()],
         allocate_node_cidrs: true,
         root_ca: Some("the root authority".into()),

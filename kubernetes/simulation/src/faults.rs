@@ -80,6 +80,12 @@ pub struct Disturbances {
 }
 
 impl Disturbances {
+    /// Holds back the watch events of a resource. An earlier stall that lasts longer stays.
+    pub fn stall(&mut self, resource: &str, duration: Duration) {
+        let until = self.stalled_until.entry(resource.to_owned()).or_default();
+        *until = (*until).max(host::elapsed() + duration);
+    }
+
     pub fn request_fault(&self) -> Option<RequestFault> {
         let mut current = self.request_faults.iter().filter(|(.., until)| host::elapsed() < *until);
         current.find(|(_, probability, _)| rand::random_bool(*probability)).map(|(fault, ..)| *fault)
@@ -189,10 +195,10 @@ async fn disturb_requests(world: &World, fault: RequestFault) {
 async fn disturb_watches(world: &World, end: Option<WatchEnd>) {
     let duration = seconds(1..30);
     let mut struck = world.schedule.lock().resources.clone();
-    struck.retain(|_| rand::random_bool(0.4));
+    let certain = struck.choose(&mut rand::rng()).cloned();
+    struck.retain(|resource| rand::random_bool(0.4) || certain.as_ref() == Some(resource));
     tell(format_args!("the watches of {struck:?} stall"));
-    let until = host::elapsed() + duration;
-    world.disturbances.lock().stalled_until.extend(struck.iter().map(|resource| (resource.clone(), until)));
+    struck.iter().for_each(|resource| world.disturbances.lock().stall(resource, duration));
     sleep(duration - Duration::from_millis(1)).await;
     if let Some(end) = end {
         world.disturbances.lock().end_watches(end, |_, resource| struck.iter().any(|one| one == resource));

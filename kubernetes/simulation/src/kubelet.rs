@@ -2,7 +2,8 @@
 //!
 //! A pod's containers start and stop within seconds. They never become ready if the image is `unready`. With a
 //! `restartPolicy` other than `Always` they exit after the annotation `simulation/seconds` (default 2), with the
-//! annotation `simulation/exit-code` (default 0).
+//! annotation `simulation/exit-code` (default 0). `simulation/stop-seconds` delays their stop. A node's annotations are
+//! the defaults for its pods.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -196,7 +197,7 @@ impl Kubelet {
                 node.items("/status/volumesInUse").iter().any(|name| name == volume)
                     && node.items("/status/volumesAttached").iter().any(|attached| attached["name"] == *volume)
             });
-            let containers = self.advance(pod, is_mounted);
+            let containers = self.advance(pod, &node, is_mounted);
             if !matches!(containers, Containers::Exited { .. }) {
                 in_use.extend(volumes);
             }
@@ -226,8 +227,10 @@ impl Kubelet {
     }
 
     /// Starts or stops the pod's containers if that is due.
-    fn advance(&mut self, pod: &Object, is_mounted: bool) -> Containers {
-        let number = |annotation, default| pod.annotation(annotation).map_or(default, |text| text.parse().unwrap_or(0));
+    fn advance(&mut self, pod: &Object, node: &Object, is_mounted: bool) -> Containers {
+        let number = |name, default| {
+            pod.annotation(name).or(node.annotation(name)).map_or(default, |text| text.parse().unwrap_or(0))
+        };
         let (now, must_stop) = (host::elapsed(), pod.is_deleted() || is_terminal(pod));
         let current = self.pods.get(pod.uid()).copied().unwrap_or_else(|| Containers::Starting { until: soon() });
         let next = match current {
@@ -251,7 +254,8 @@ impl Kubelet {
                 Containers::Exited { code }
             }
             Containers::Running { exits_at } if must_stop && exits_at.is_none_or(|(_, code)| code != KILLED) => {
-                Containers::Running { exits_at: Some((soon(), KILLED)) }
+                let delay = Duration::from_secs(number("simulation/stop-seconds", 0));
+                Containers::Running { exits_at: Some((soon() + delay, KILLED)) }
             }
             unchanged => unchanged,
         };

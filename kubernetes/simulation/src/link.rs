@@ -7,7 +7,7 @@ use api_client::{Body, BoxError, Client, Service, Token, body};
 use apiserver::Fence;
 use bytes::Bytes;
 use futures::{future::BoxFuture, stream};
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode, header::RETRY_AFTER};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use parking_lot::Mutex;
@@ -22,6 +22,7 @@ use crate::{
     faults::{RequestFault, WatchEnd},
     host, kubelet,
     objects::Change,
+    requests::Refusal,
     world::{World, tell},
 };
 
@@ -166,7 +167,32 @@ fn respond(code: u16, document: &Object) -> Result<Response<Body>, BoxError> {
     Ok(Response::builder().status(code).body(body(document.to_string()))?)
 }
 
+fn refuse(refusal: &Refusal) -> Result<Response<Body>, BoxError> {
+    let code = refusal.code.unwrap_or(403);
+    let mut document =
+        status(code, &StatusCode::from_u16(code)?.canonical_reason().unwrap_or_default().replace(' ', ""));
+    let mut response = Response::builder().status(code);
+    if let Some(seconds) = refusal.retry_after_seconds {
+        document["details"]["retryAfterSeconds"] = seconds.into();
+        response = response.header(RETRY_AFTER, seconds);
+    }
+    Ok(response.body(body(document.to_string()))?)
+}
+
 impl Link {
+    /// Applies the scene's page size and refusals to a request that is not the scene's own.
+    fn intercept(&self, request: &mut Request<Body>) -> Result<Option<Refusal>, BoxError> {
+        if self.actor.host == USER {
+            return Ok(None);
+        }
+        let mut requests = self.world.requests.lock();
+        if let Some(size) = requests.page_size {
+            *request.uri_mut() = request.uri().to_string().replace("limit=500", &format!("limit={size}")).parse()?;
+        }
+        let uri = request.uri().to_string().replace("%3D", "=").replace("%2F", "/");
+        Ok(requests.record(format!("{} {} {uri}", self.actor.name, request.method())))
+    }
+
     async fn send(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (world, target) = (self.world, Target::of(request.uri().path()));
         let is_write = request.method() != Method::GET;
@@ -178,6 +204,12 @@ impl Link {
             }
         }
         latency().await;
+        if let Some(refusal) = self.intercept(&mut request)? {
+            if refusal.is_executed {
+                self.forward(request, &target).await?;
+            }
+            return refuse(&refusal);
+        }
         let held = world.disturbances.lock().held.get(&self.actor.host).cloned();
         if let Some(released) = held {
             // A write that has left its process arrives even if the sender has given up.

@@ -18,7 +18,7 @@
 //! | `invariants` | what must hold after every write |
 //! | `control_plane` | starts and crashes the product's components |
 //! | `kubelet` | the simulated nodes |
-//! | `link` | the way from a client to the API server |
+//! | `link` | the way from a client to the API server; `requests` lets a scene count and refuse what takes it |
 //! | `world` | the state that all of these share; `objects` has the stored objects |
 //! | `store` | etcd's API in memory |
 //! | `host` | randomness and clocks |
@@ -33,6 +33,7 @@ mod kubelet;
 mod link;
 mod objects;
 mod outcome;
+mod requests;
 mod run;
 mod scene;
 mod store;
@@ -56,7 +57,10 @@ struct Options {
     /// The number of seeds.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// Only these scenes.
+    /// Run the cases in the directory `cases` instead of the scenes.
+    #[arg(long)]
+    cases: bool,
+    /// Only these scenes, or these cases or files of cases.
     #[arg(long, value_delimiter = ',')]
     scene: Vec<String>,
     /// Only these faults.
@@ -94,7 +98,7 @@ fn main() -> anyhow::Result<ExitCode> {
         .without_time()
         .with_writer(writer)
         .init();
-    let scenes = scene::load(&options.scenes)?;
+    let scenes = if options.cases { scene::load_cases(&options.scenes) } else { scene::load(&options.scenes) }?;
     // On a new thread, the keys of hash maps do not depend on how many maps the lines above have made.
     let campaign =
         std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || campaign::run(&options, scenes))?;

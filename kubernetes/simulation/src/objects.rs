@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::mvccpb::KeyValue;
 use schema::{Object, ObjectExt};
 
-/// The objects by plural, then by store key. Events are left out.
+/// The objects by plural, then by store key.
 #[derive(Clone, Default)]
 pub struct Objects(BTreeMap<String, BTreeMap<Bytes, Arc<Object>>>);
 
@@ -35,13 +35,10 @@ impl Change {
 }
 
 impl Objects {
-    /// `None` for an event, and for a key that holds no object.
+    /// `None` for a key that holds no object.
     pub fn apply(&mut self, kv: &KeyValue) -> Option<Change> {
         let path = std::str::from_utf8(&kv.key).ok()?.strip_prefix("/registry/")?;
         let (_, resource) = apiserver::storage::resource_at(path);
-        if resource == "events" {
-            return None;
-        }
         let objects = self.0.entry(resource.to_owned()).or_default();
         if kv.version == 0 {
             return Some(Change { resource: resource.to_owned(), old: Some(objects.remove(&kv.key)?), new: None });

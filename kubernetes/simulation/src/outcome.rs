@@ -20,7 +20,10 @@ pub fn describe(objects: &Objects, revision: i64, ignored: &[String]) -> Vec<Str
     let generated = everything.filter_map(|object| Some((object.name(), object["metadata"]["generateName"].as_str()?)));
     let blur = Blur { generated: generated.collect(), ignored };
     let mut lines = Vec::new();
-    for resource in objects.resources().filter(|name| *name != "leases" && !ignored.iter().any(|one| one == name)) {
+    for resource in objects
+        .resources()
+        .filter(|name| !matches!(*name, "leases" | "events") && !ignored.iter().any(|one| one == name))
+    {
         let count = objects.all(resource).count();
         lines.extend((count > 0).then(|| format!("{count} {resource}")));
         // A fault can rewrite a node that the scene leaves alone.

@@ -8,10 +8,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     control_plane,
-    faults::{self, Fault, Schedule},
+    faults::{Fault, Schedule},
     host, kubelet,
     objects::Objects,
     outcome,
+    requests::Requests,
     scene::{self, Scene},
     world::{Trace, World},
 };
@@ -20,6 +21,8 @@ use crate::{
 const QUIET: Duration = Duration::from_secs(10);
 /// The same for the run without faults, which has nothing to compare with. It is above all periods of controllers.
 const QUIET_WITHOUT_FAULTS: Duration = Duration::from_secs(45);
+/// How long a case waits for its controllers to fill their caches.
+const CONTROLLERS_START: Duration = Duration::from_secs(3);
 /// How long the cluster may take to reach its final state.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(900);
 
@@ -97,6 +100,11 @@ impl Cluster {
     /// This uses the cluster up. `reference` is the report of the scene's run without faults.
     pub async fn run(&self, scene: &Scene, variation: &Variation, reference: Option<&Report>) -> Report {
         let (world, began) = (self.world, host::elapsed());
+        *world.requests.lock() = Requests { page_size: scene.page_size, ..Requests::default() };
+        if scene.is_case {
+            control_plane::run_only(world, scene.controllers.clone());
+            sleep(CONTROLLERS_START).await;
+        }
         *world.trace.lock() = Trace { oldest_backup: self.revision, ..Trace::default() };
         world.history.lock().writers.clear();
         self.prepare(scene, variation, reference).await;
@@ -128,13 +136,14 @@ impl Cluster {
             Variation::Reference => Vec::new(),
             Variation::Seed(seed, faults) => {
                 host::seed(*seed);
-                let faults: Vec<_> = faults.iter().copied().filter(|fault| !scene.without.contains(fault)).collect();
+                let faults: Vec<_> = faults.iter().copied().filter(|fault| scene.allows(*fault)).collect();
                 Schedule::random(&faults, reference.map_or(0, |reference| reference.writes))
             }
             Variation::CrashAfter(write) => vec![(*write, Fault::ControllersCrash)],
             Variation::Without(controller) => {
-                *self.world.control_plane.disabled.lock() = Some(controller.clone());
-                faults::restart_controllers(self.world).await;
+                let mut others = self.world.control_plane.enabled.lock().clone();
+                others.retain(|other| other != controller);
+                control_plane::run_only(self.world, others);
                 Vec::new()
             }
         };

@@ -22,6 +22,8 @@ use crate::{
     kubelet::Machine,
     link::{InFlight, USER},
     objects::{Change, Objects},
+    requests::Requests,
+    scene::Expectation,
     store::{Store, changed},
 };
 
@@ -48,6 +50,9 @@ pub struct World {
     pub machines: Mutex<BTreeMap<String, Machine>>,
     pub schedule: Mutex<Schedule>,
     pub disturbances: Mutex<Disturbances>,
+    pub requests: Mutex<Requests>,
+    /// What the scene expects after each write.
+    pub kept: Mutex<Vec<Expectation>>,
     /// The first violation.
     pub failure: watch::Sender<Option<String>>,
 }
@@ -88,6 +93,12 @@ impl World {
         let (mut objects, mut trace) = (self.objects.lock(), self.trace.lock());
         (host::elapsed(), &kv.key).hash(&mut trace.digest);
         let Some(change) = objects.apply(kv) else { return };
+        if let Err(error) = self.kept.lock().iter().try_for_each(|expectation| expectation.check(&objects)) {
+            self.fail(format_args!("no longer true: {error}"));
+        }
+        if change.resource == "events" {
+            return;
+        }
         // The cryptography library gets its randomness from the kernel itself, so keys and signatures differ.
         if !matches!(&*change.resource, "secrets" | "certificatesigningrequests") {
             trace.digest.write(&kv.value);

@@ -4,6 +4,8 @@ use std::process::{Command, Output};
 
 /// Each scene gets several of them.
 const SEEDS: &str = "300";
+/// At least one for each case that allows crashes.
+const CASE_SEEDS: &str = "70";
 
 fn simulate(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_rudder-simulate")).args(arguments).output().unwrap()
@@ -22,6 +24,12 @@ fn the_seeds_pass_and_each_repeats_alone() {
     // A result line begins with the scene and its arguments, and has a hash of all writes and their times.
     let seeds: Vec<&str> = all.lines().filter(|line| line.contains(" --seed ")).collect();
     assert_eq!(seeds.len().to_string(), SEEDS);
+    let help = passing(&["--help"]);
+    let (_, faults) = help.split_once("Possible values:").unwrap();
+    let faults = faults.lines().filter_map(|line| line.trim().strip_prefix("- ")?.split_once(':'));
+    let faults: Vec<String> = faults.map(|(name, _)| name.replace('-', "")).collect();
+    let summary = all.lines().last().unwrap().to_lowercase();
+    assert!(!faults.is_empty() && faults.iter().all(|fault| summary.contains(fault)), "{faults:?} in {summary}");
     for fault in ["ApiServerCrash", "SecondLeader", "StoreRestored", "NodeVanishes"] {
         let line = seeds.iter().rfind(|line| line.contains(fault)).expect("the fault occurs");
         let (run, _) = line.split_once(':').unwrap();
@@ -29,6 +37,11 @@ fn the_seeds_pass_and_each_repeats_alone() {
         let again = passing(&arguments);
         assert!(again.lines().any(|other| other == *line), "not deterministic: first\n{line}\nand then\n{again}");
     }
+}
+
+#[test]
+fn the_cases_pass_with_and_without_crashes() {
+    passing(&["--cases", "--seeds", CASE_SEEDS]);
 }
 
 #[test]

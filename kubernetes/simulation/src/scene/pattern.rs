@@ -34,10 +34,15 @@ impl<'a> Selection<'a> {
 }
 
 /// Whether `value` has all that `pattern` has. Each item of a list must match some item. `null` and `[]` match what is
-/// absent, `"*"` matches any value, and `"!text"` any other string.
+/// absent, `"*"` matches any value, `"!text"` any other string, and `"~text"` a string that contains the text. A list
+/// also has the fields `length`, `"0"`, `"1"` and so on.
 pub fn matches(pattern: &Object, value: &Object) -> bool {
     match pattern {
-        Object::Object(fields) => fields.iter().all(|(name, pattern)| matches(pattern, &value[name])),
+        Object::Object(fields) => fields.iter().all(|(name, pattern)| match value {
+            Object::Array(items) if name == "length" => *pattern == items.len(),
+            Object::Array(_) => name.parse().is_ok_and(|index: usize| matches(pattern, &value[index])),
+            _ => matches(pattern, &value[name]),
+        }),
         Object::Array(patterns) => {
             let items = value.as_array().map_or(&[][..], Vec::as_slice);
             patterns.is_empty() == items.is_empty()
@@ -45,22 +50,30 @@ pub fn matches(pattern: &Object, value: &Object) -> bool {
         }
         Object::String(text) if text == "*" => !value.is_null(),
         Object::String(text) if text.starts_with('!') => value.as_str().is_some_and(|value| value != &text[1..]),
+        Object::String(text) if text.starts_with('~') => value.as_str().is_some_and(|value| value.contains(&text[1..])),
         _ => pattern == value,
     }
 }
 
 /// The fields of `value` that `pattern` is about.
 pub fn project(pattern: &Object, value: &Object) -> Object {
-    match pattern.as_object() {
+    match pattern.as_object().filter(|_| !value.is_array()) {
         Some(fields) => fields.iter().map(|(name, pattern)| (name.clone(), project(pattern, &value[name]))).collect(),
         None => value.clone(),
     }
 }
 
-/// Replaces each `${…}` in the strings of `value`.
+/// Replaces each `${…}` in the strings and field names of `value`.
 pub fn substitute(value: &mut Object, remembered: &BTreeMap<String, String>, objects: &Objects) -> Result<()> {
     match value {
-        Object::Object(fields) => fields.values_mut().try_for_each(|value| substitute(value, remembered, objects))?,
+        Object::Object(fields) => {
+            for (name, mut value) in std::mem::take(fields) {
+                let mut name = Object::String(name);
+                substitute(&mut name, remembered, objects)?;
+                substitute(&mut value, remembered, objects)?;
+                fields.insert(name.text("").to_owned(), value);
+            }
+        }
         Object::Array(items) => items.iter_mut().try_for_each(|value| substitute(value, remembered, objects))?,
         Object::String(text) => {
             // The innermost variable comes first.

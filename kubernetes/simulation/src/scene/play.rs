@@ -6,19 +6,22 @@ use anyhow::{Context, Result, bail, ensure};
 use api_client::{Client, Error, Patch, Resource};
 use futures::future::try_join_all;
 use http::Method;
-use schema::{Object, ObjectExt};
+use schema::{Object, ObjectExt, patch::apply_merge_patch};
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     Expectation, Scene, Step,
+    expectation::Bounds,
     pattern::{self, Selection},
 };
 use crate::{
-    faults, host, kubelet,
+    control_plane, faults, host, kubelet,
     link::{self, USER},
-    objects::Objects,
     world::{World, tell},
 };
 
@@ -30,18 +33,27 @@ struct Player {
     world: &'static World,
     client: Client,
     remembered: BTreeMap<String, String>,
+    /// Faults delay the controllers and make them repeat requests.
+    has_faults: bool,
+    /// The second controller manager, and the token that stops it.
+    manager: Option<(JoinHandle<Result<(), controllers::Error>>, CancellationToken)>,
 }
 
 pub async fn play(world: &'static World, scene: &Scene) -> Result<()> {
     let client = link::client(world, USER, USER, &CancellationToken::new());
-    let mut player = Player { world, client, remembered: BTreeMap::new() };
-    for (index, step) in scene.steps.iter().enumerate() {
-        world.trace.lock().oldest_backup = *world.revision.borrow();
-        tell(format_args!("STEP {}: {step}", index + 1));
-        player.run(step.clone()).await.with_context(|| format!("step {}", index + 1))?;
-    }
+    let has_faults = !world.schedule.lock().pending.is_empty();
+    Player { world, client, remembered: BTreeMap::new(), has_faults, manager: None }.run_all(&scene.steps).await?;
     world.trace.lock().oldest_backup = *world.revision.borrow();
     Ok(())
+}
+
+fn merged(object: Object) -> Result<Object> {
+    let Object::Array(parts) = object else { return Ok(object) };
+    let mut object = json!({});
+    for part in parts {
+        apply_merge_patch(&mut object, merged(part)?)?;
+    }
+    Ok(object)
 }
 
 /// The path of an object's collection, or with `name` of the object. The plural of a custom kind adds an `s`.
@@ -95,11 +107,29 @@ async fn create(client: &Client, object: &Object) -> Result<()> {
 }
 
 impl Player {
+    async fn run_all(&mut self, steps: &[Object]) -> Result<()> {
+        for (index, step) in steps.iter().enumerate() {
+            self.world.trace.lock().oldest_backup = *self.world.revision.borrow();
+            let result = match step.as_array() {
+                Some(steps) => Box::pin(self.run_all(steps)).await,
+                None => {
+                    tell(format_args!("STEP {}: {step}", index + 1));
+                    Box::pin(self.run(step.clone())).await
+                }
+            };
+            result.with_context(|| format!("step {}", index + 1))?;
+        }
+        Ok(())
+    }
+
     async fn run(&mut self, mut step: Object) -> Result<()> {
         let (world, client) = (self.world, &self.client);
-        pattern::substitute(&mut step, &self.remembered, &world.objects.lock())?;
+        // The variables in repeated steps get their values when each of them runs.
+        if step.get("repeat").is_none() {
+            pattern::substitute(&mut step, &self.remembered, &world.objects.lock())?;
+        }
         match serde_json::from_value(step)? {
-            Step::Create(object) => create(client, &object).await?,
+            Step::Create(object) => create(client, &merged(object)?).await?,
             Step::CreateAs { node, object } => {
                 create(&link::client(world, &node, USER, &CancellationToken::new()), &object).await?;
             }
@@ -140,30 +170,67 @@ impl Player {
                     world.until(|objects| selection.find(objects).iter().all(|one| pattern::matches(&has, one)));
                 timeout(STEP_TIMEOUT, holds).await.with_context(|| format!("never true: all {of} have {has}"))?;
             }
-            Step::Gone(of) => self.expect(&Expectation { of, count: Some(0), has: None }).await?,
+            Step::Gone(of) => self.expect(&Expectation::none_of(of)).await?,
+            Step::Check(expectation) => expectation.check(&world.objects.lock()).context("not true")?,
+            Step::Always(expectation) => self.keep(expectation)?,
             Step::Keep { seconds, expect } => {
-                let selection = Selection::parse(&expect.of)?;
-                let broken = world.until(|objects| !expect.holds(&selection, objects));
-                let is_kept = timeout(Duration::from_secs(seconds), broken).await.is_err();
-                ensure!(is_kept, "no longer true: {}", expect.explain(&selection, &world.objects.lock()));
+                self.keep(expect)?;
+                sleep(Duration::from_secs(seconds)).await;
+                world.kept.lock().pop();
             }
+            Step::Wait(seconds) => sleep(Duration::from_secs(seconds)).await,
+            Step::Repeat { times, steps } => {
+                for n in 0..times {
+                    self.remembered.insert("n".into(), n.to_string());
+                    self.run_all(&steps).await?;
+                }
+            }
+            Step::Refuse(refusal) => world.requests.lock().refusals.push(refusal),
+            Step::Allow => world.requests.lock().refusals.clear(),
+            Step::Requests { matching, count, at_least, at_most } => {
+                let (requests, bounds) = (world.requests.lock(), Bounds::new(count, at_least, at_most));
+                let found = requests.matching(&matching);
+                let (number, shown) = (found.len(), found[..found.len().min(5)].join("\n  "));
+                ensure!(
+                    self.has_faults || bounds.contains(number),
+                    "{number} requests are {matching}, not {bounds}\n  {shown}"
+                );
+            }
+            Step::ForgetRequests => world.requests.lock().log.clear(),
             Step::Remember { name, value } => drop(self.remembered.insert(name, value)),
             Step::Node { name, state } => {
                 world.machines.lock().get_mut(&name).context("no such node")?.intended = state;
                 kubelet::set_state(world, &name, state);
             }
             Step::Stall { resource, seconds } => {
-                world
-                    .disturbances
-                    .lock()
-                    .stalled_until
-                    .insert(resource, host::elapsed() + Duration::from_secs(seconds));
+                world.disturbances.lock().stall(&resource, Duration::from_secs(seconds))
             }
             Step::JumpDays(days) => {
                 host::jump(Duration::from_secs(days * 86_400));
                 faults::restart_controllers(world).await;
             }
+            Step::JumpSeconds(seconds) => host::jump(Duration::from_secs(seconds)),
+            Step::RestartControllers => faults::restart_controllers(world).await,
+            Step::StartManager(names) => {
+                let stop = CancellationToken::new();
+                self.manager =
+                    Some((tokio::spawn(control_plane::standalone_manager(world, names, stop.clone())), stop));
+            }
+            Step::EndManager { error, within } => {
+                let (manager, stop) = self.manager.take().context("no manager runs")?;
+                if error.is_none() {
+                    stop.cancel();
+                }
+                let ended = timeout(Duration::from_secs(within), manager).await.context("the manager goes on")??;
+                ensure!(ended.as_ref().err().map(ToString::to_string) == error, "the manager ended with {ended:?}");
+            }
         }
+        Ok(())
+    }
+
+    fn keep(&self, expectation: Expectation) -> Result<()> {
+        expectation.check(&self.world.objects.lock()).context("not true")?;
+        self.world.kept.lock().push(expectation);
         Ok(())
     }
 
@@ -174,10 +241,11 @@ impl Player {
     }
 
     async fn expect(&self, expectation: &Expectation) -> Result<()> {
-        let selection = Selection::parse(&expectation.of)?;
-        let holds = self.world.until(|objects| expectation.holds(&selection, objects));
-        let is_met = timeout(STEP_TIMEOUT, holds).await.is_ok();
-        ensure!(is_met, "never true: {}", expectation.explain(&selection, &self.world.objects.lock()));
+        let selection = expectation.selection()?;
+        let limit = expectation.within.filter(|_| !self.has_faults).map_or(STEP_TIMEOUT, Duration::from_secs);
+        if timeout(limit, self.world.until(|objects| expectation.holds(&selection, objects))).await.is_err() {
+            expectation.check(&self.world.objects.lock()).with_context(|| format!("not true after {limit:?}"))?;
+        }
         Ok(())
     }
 }
@@ -186,19 +254,4 @@ async fn evict(client: &Client, pod: &Object) -> Result<()> {
     let path = format!("{}/eviction", path(pod, pod.name()));
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name()}});
     insist(|| client.ask(Method::POST, &path, Some(&eviction)), Error::is_not_found).await
-}
-
-impl Expectation {
-    fn holds(&self, selection: &Selection, objects: &Objects) -> bool {
-        let found = selection.find(objects);
-        found.len() == self.count.unwrap_or(1)
-            && self.has.as_ref().is_none_or(|has| found.iter().all(|object| pattern::matches(has, object)))
-    }
-
-    fn explain(&self, selection: &Selection, objects: &Objects) -> String {
-        let (found, has) = (selection.find(objects), self.has.clone().unwrap_or_else(|| json!({})));
-        let show = |object: &Arc<Object>| format!("\n  {}: {}", object.name(), pattern::project(&has, object));
-        let shown: String = found.iter().map(show).collect();
-        format!("{} are {} with {has}; there are {}{shown}", self.of, self.count.unwrap_or(1), found.len())
-    }
 }
