@@ -31,10 +31,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(70);
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// Requests only metadata. A server that does not support this sends whole objects.
-const METADATA: HeaderValue = HeaderValue::from_static(
-    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,\
-     application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json",
-);
+const METADATA: HeaderValue =
+    HeaderValue::from_static("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json");
+/// The same for a list. kube-apiserver takes the first form that it knows, and fails if that does not suit the response.
+const METADATA_LIST: HeaderValue =
+    HeaderValue::from_static("application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json");
 
 /// The namespace and the selectors of a list or watch.
 #[derive(Clone, Debug, Default)]
@@ -230,11 +231,12 @@ impl Client {
         let mut items = Vec::new();
         let mut next = String::new();
         let mut is_paged = true;
+        let lister = Self { accept: if self.accept == JSON { JSON } else { METADATA_LIST }, ..self.clone() };
         loop {
             let mut query = Vec::new();
             query.extend(is_paged.then_some(("limit", PAGE_SIZE)));
             query.extend((!next.is_empty()).then_some(("continue", next.as_str())));
-            let response = match self.request_bytes(Method::GET, &selection.path(resource, &query), None).await {
+            let response = match lister.request_bytes(Method::GET, &selection.path(resource, &query), None).await {
                 // The revision was compacted between two pages. Paging again could fail the same way for ever.
                 Err(error) if error.is_gone() && is_paged && !next.is_empty() => {
                     (items, next, is_paged) = (Vec::new(), String::new(), false);
@@ -491,6 +493,21 @@ pub(crate) mod tests {
         assert!(matches!(watcher.next().await, Some(Ok(WatchEvent::Bookmark(at))) if at == "7"));
         assert!(watcher.next().await.unwrap().unwrap_err().is_gone());
         assert!(watcher.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn only_a_list_asks_for_the_list_form_of_metadata() {
+        let server = tower::service_fn(|request: Request<Body>| async move {
+            let accept = request.headers()[header::ACCEPT].to_str()?;
+            let is_list = request.uri().query().is_some_and(|query| query.contains("limit="));
+            assert!(accept.contains("as=PartialObjectMetadata"));
+            assert_eq!(accept.contains("as=PartialObjectMetadataList"), is_list, "{}", request.uri());
+            Ok::<_, crate::BoxError>(Response::new(body(r#"{"metadata": {}, "items": []}"#)))
+        });
+        let (client, pods) = (Client::over(crate::Service::new(server)).metadata_only(), &crate::resource::PODS);
+        client.list(pods, &Selection::all()).await.unwrap();
+        client.get(pods, "a", "b").await.unwrap();
+        client.watch(pods, &Selection::all(), "1").await.unwrap();
     }
 
     #[tokio::test]
