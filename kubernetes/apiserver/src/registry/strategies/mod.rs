@@ -169,6 +169,9 @@ pub async fn remove(
         let freed = service::delete(call, object);
         let outcome = Box::pin(freed.write(Some(stored), None)).await;
         freed.finish().await;
+        if matches!(outcome, Ok(Outcome::Done(_))) {
+            service::delete_endpoints(call.registry, object).await;
+        }
         return outcome;
     }
     let outcome = storage.remove(stored).await?;

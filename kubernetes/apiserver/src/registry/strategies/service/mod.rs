@@ -10,9 +10,10 @@ mod ports;
 mod range;
 pub mod repair;
 
-use std::{collections::HashSet, net::IpAddr};
+use std::{collections::HashSet, net::IpAddr, sync::Arc};
 
 pub use allocation::Allocation;
+use futures::future::BoxFuture;
 pub use range::Range;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
@@ -22,9 +23,21 @@ use crate::{
         Cause, Status,
         paths::{copy, put, remove},
     },
-    registry::{Registry, WriteContext},
+    registry::{Registry, WriteContext, loopback::LoopbackClient},
     storage::At,
 };
+
+/// Deletes the Endpoints of a removed Service at once, so that a new Service of that name does not get them. As in
+/// upstream's `afterDelete`, a failure is only logged: the endpoints controller deletes them too.
+pub fn delete_endpoints<'a>(registry: &'a Arc<Registry>, service: &'a Object) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let Some(endpoints) = registry.catalog().preferred("", "endpoints").cloned() else { return };
+        let (namespace, name) = (service.namespace(), service.name());
+        if let Err(status) = LoopbackClient(registry.clone()).delete(&endpoints, namespace, name).await {
+            tracing::warn!(namespace, name, ?status, "the Endpoints of a deleted Service were not deleted");
+        }
+    })
+}
 
 fn ranges(registry: &Registry) -> Vec<Range> {
     registry.config.service_ranges.iter().filter_map(|text| Range::parse(text)).collect()
