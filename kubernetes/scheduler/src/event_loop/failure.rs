@@ -8,7 +8,7 @@ use time::OffsetDateTime;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::{Scheduler, schedule_one::reference_without_version};
+use super::{FollowUp, Scheduler, schedule_one::reference_without_version};
 use crate::{
     bind::{release_left_over, status},
     framework::{PluginSet, PodInfo},
@@ -114,7 +114,9 @@ impl Scheduler {
             let (client, recorder) = (self.client.clone(), self.recorders[profile].clone());
             let message = format!("Preempted by pod {} on node {node_name}", preemptor.uid());
             let patch = status::preempted(&victim.object, &self.options.profiles[profile].name, now());
-            self.spawn_write(async move {
+            let (permit, preemptor) = (self.reserve_write(), preemptor.key());
+            self.writes.spawn(async move {
+                let _permit = permit.await;
                 let pod = &*victim.object;
                 let evict = async {
                     patch_status(&client, pod, &patch).await?;
@@ -126,8 +128,12 @@ impl Scheduler {
                         recorder.record_for(reference_without_version(&victim), Kind::Normal, "Preempted", message)
                     }
                     Err(error) if error.is_not_found() => {}
-                    Err(error) => warn!(pod = %victim.key(), %error, "failed to preempt the pod"),
+                    Err(error) => {
+                        warn!(pod = %victim.key(), %error, "failed to preempt the pod, retrying");
+                        return Some(FollowUp::FailedPreemption(preemptor));
+                    }
                 }
+                None
             });
         }
     }

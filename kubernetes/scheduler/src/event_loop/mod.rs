@@ -35,8 +35,15 @@ const WRITES_MAX: u32 = 256;
 /// While the loop is busy, the gauges are updated after this many scheduling cycles.
 const CYCLES_PER_GAUGE_UPDATE: u64 = 64;
 
-/// A binding task returns a result if it has failed or has assumed devices. Other writes are not retried.
-type WriteResult = Option<Box<FinishedBinding>>;
+/// What the loop has to do after a write task. Most have nothing to report.
+enum FollowUp {
+    /// A binding has failed or has assumed devices.
+    Binding(Box<FinishedBinding>),
+    /// A victim of this pod was not deleted, so no event will retry the pod.
+    FailedPreemption(ObjectKey),
+}
+
+type WriteResult = Option<FollowUp>;
 
 struct Scheduler {
     client: Client,
@@ -138,7 +145,8 @@ impl Scheduler {
 
     fn finish_write(&mut self, result: Result<WriteResult, JoinError>) {
         match result {
-            Ok(Some(finished)) => self.finish_binding(*finished),
+            Ok(Some(FollowUp::Binding(finished))) => self.finish_binding(*finished),
+            Ok(Some(FollowUp::FailedPreemption(preemptor))) => self.queue.retry_after_backoff(&preemptor),
             Ok(None) => {}
             Err(error) => error!(%error, "a write task failed"),
         }

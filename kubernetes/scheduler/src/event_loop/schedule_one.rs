@@ -181,7 +181,8 @@ impl Scheduler {
                 let message = format!("Successfully assigned {} to {node_name}", pod.key());
                 recorder.record_for(reference_without_version(pod), Kind::Normal, "Scheduled", message);
             }
-            (result.is_err() || !claims.is_empty()).then(|| Box::new(FinishedBinding { reservation, result }))
+            (result.is_err() || !claims.is_empty())
+                .then(|| super::FollowUp::Binding(Box::new(FinishedBinding { reservation, result })))
         });
     }
 

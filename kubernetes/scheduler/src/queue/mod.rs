@@ -193,6 +193,15 @@ impl SchedulingQueue {
         }
     }
 
+    /// Treats the last attempt of an unschedulable pod as an error, so that the next follows its whole backoff.
+    pub fn retry_after_backoff(&mut self, key: &ObjectKey) {
+        if self.pods.get(key).is_some_and(|(_, state)| *state == State::Unschedulable)
+            && let Some((queued, _)) = self.take(key)
+        {
+            self.insert(QueuedPod { unschedulable_plugins: PluginSet::default(), ..queued }, State::Backoff);
+        }
+    }
+
     /// The next time at which [`SchedulingQueue::pop`] may return a pod without any event.
     pub fn next_deadline(&self) -> Option<Instant> {
         let backoff = self.in_backoff.keys().next().map(|(end, _)| *end);
