@@ -34,7 +34,6 @@ use tokio_util::sync::CancellationToken;
 pub use metrics::{Counter, leads};
 pub use plan::{Event, Outcome, Plan, Planned, Step, Stop};
 pub use read::{Read, Response, send_all};
-pub use throttle::{Throttle, period_for};
 pub use view::{LIVE_OBJECT_COST, View};
 pub use watch::{Watch, controller_keys};
 use worker::Worker;

@@ -3,7 +3,7 @@
 //! It has a node for every object in the cluster. Nodes share their strings and lists with the informers' objects.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     fmt,
     sync::Arc,
 };
@@ -40,7 +40,7 @@ struct Node {
     /// `None` for a virtual node, which is known only from the references of its dependents.
     identity: Option<Identity>,
     owners: List<OwnerReference>,
-    dependents: BTreeSet<Str>,
+    dependents: Dependents,
     is_being_deleted: bool,
     /// The object is being deleted, and waits until its blocking dependents are gone.
     is_deleting_dependents: bool,
@@ -48,6 +48,24 @@ struct Node {
     is_orphaning_dependents: bool,
     /// The object's deletion was observed. This is the only evidence left once its kind is no longer served.
     was_deleted: bool,
+}
+
+#[derive(Default)]
+struct Dependents {
+    /// Whether each uid [blocks](blocks_owner) its owner.
+    all: BTreeMap<Str, bool>,
+    blocking: usize,
+}
+
+impl Dependents {
+    fn insert(&mut self, uid: &Str, blocks: bool) {
+        let blocked = self.all.insert(uid.clone(), blocks) == Some(true);
+        self.blocking = self.blocking + usize::from(blocks) - usize::from(blocked);
+    }
+
+    fn remove(&mut self, uid: &str) {
+        self.blocking -= usize::from(self.all.remove(uid) == Some(true));
+    }
 }
 
 /// Whether a foreground deletion of the owner waits for the object that has this reference.
@@ -92,7 +110,7 @@ impl Graph {
         node.is_orphaning_dependents = node.is_being_deleted && object.has_finalizer(ORPHAN_FINALIZER);
         let starts_deleting = node.is_deleting_dependents && !was_deleting;
         if starts_deleting {
-            affected.extend(node.dependents.iter().cloned());
+            affected.extend(node.dependents.all.keys().cloned());
         }
         if starts_deleting || (node.is_orphaning_dependents && !was_orphaning) {
             affected.push(uid.clone());
@@ -101,45 +119,51 @@ impl Graph {
             return affected;
         }
         for old in &old_owners {
-            if !owners.iter().any(|new| new.uid == old.uid && blocks_owner(new)) {
-                // This object may have been the last one that the owner waited for.
-                affected.push(old.uid.clone());
-            }
             if owners.iter().all(|new| new.uid != old.uid) {
                 self.remove_edge(&old.uid, uid);
             }
         }
         for owner in owners {
+            let blocks = owners.iter().any(|same| same.uid == owner.uid && blocks_owner(same));
             let owner = self.nodes.entry(owner.uid.clone()).or_default();
-            owner.dependents.insert(uid.clone());
+            owner.dependents.insert(uid, blocks);
             if owner.identity.is_none() || owner.is_being_deleted {
                 affected.push(uid.clone());
             }
         }
+        affected.extend(self.released(&old_owners));
         affected
+    }
+
+    /// Those of the owners that have no more dependents to wait for. A check of an owner reads all its dependents, so
+    /// it must not follow the removal of each.
+    fn released(&self, owners: &[OwnerReference]) -> Vec<Str> {
+        let is_released = |node: &Node| {
+            node.is_deleting_dependents && node.dependents.blocking == 0
+                || node.is_orphaning_dependents && node.dependents.all.is_empty()
+        };
+        let uids = owners.iter().map(|owner| &owner.uid);
+        uids.filter(|uid| self.nodes.get(*uid).is_some_and(is_released)).cloned().collect()
     }
 
     /// A node with dependents stays as a virtual node.
     fn remove_node(&mut self, uid: &str, was_deleted: bool) -> Vec<Str> {
         let Some((key, Node { owners, dependents, .. })) = self.nodes.remove_entry(uid) else { return Vec::new() };
-        let mut affected: Vec<Str> = dependents.iter().cloned().collect();
-        if !dependents.is_empty() {
+        let mut affected: Vec<Str> = dependents.all.keys().cloned().collect();
+        if !affected.is_empty() {
             self.nodes.insert(key, Node { dependents, was_deleted, ..Node::default() });
         }
         for owner in &owners {
             self.remove_edge(&owner.uid, uid);
-            let node = self.nodes.get(&owner.uid);
-            if node.is_some_and(|node| node.is_deleting_dependents || node.is_orphaning_dependents) {
-                affected.push(owner.uid.clone());
-            }
         }
+        affected.extend(self.released(&owners));
         affected
     }
 
     fn remove_edge(&mut self, owner: &str, dependent: &str) {
         if let Some(node) = self.nodes.get_mut(owner) {
             node.dependents.remove(dependent);
-            if node.dependents.is_empty() && node.identity.is_none() {
+            if node.dependents.all.is_empty() && node.identity.is_none() {
                 self.nodes.remove(owner);
             }
         }
@@ -178,13 +202,13 @@ impl Graph {
     }
 
     pub fn dependents(&self, uid: &str) -> impl Iterator<Item = &Str> {
-        self.nodes.get(uid).into_iter().flat_map(|node| &node.dependents)
+        self.nodes.get(uid).into_iter().flat_map(|node| node.dependents.all.keys())
     }
 
     /// The dependents that a foreground deletion of this owner waits for.
     pub fn blocking_dependents(&self, uid: &str) -> Vec<Str> {
-        let blocks = |node: &Node| node.owners.iter().any(|owner| owner.uid == uid && blocks_owner(owner));
-        self.dependents(uid).filter(|dependent| self.nodes.get(*dependent).is_some_and(blocks)).cloned().collect()
+        let all = self.nodes.get(uid).into_iter().flat_map(|node| &node.dependents.all);
+        all.filter(|(_, blocks)| **blocks).map(|(dependent, _)| dependent.clone()).collect()
     }
 }
 

@@ -33,13 +33,13 @@ use api_types::Str;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use time::OffsetDateTime;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{sync::Notify, task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use crate::{
     objects::discovery::Discovery,
-    runner::{Controller, Plan, Planned, Throttle, View, Watch},
+    runner::{Controller, Plan, Planned, View, Watch},
 };
 use graph::Graph;
 use monitors::{Monitors, RestMapper};
@@ -51,8 +51,8 @@ const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long terminating owners wait for the informer of a resource that appears later.
 const LATER_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often these waits check the informers. It is also the initial backoff of a failed discovery.
-const POLL_PERIOD: Duration = Duration::from_millis(200);
+/// The initial backoff of a failed discovery.
+const FIRST_BACKOFF: Duration = Duration::from_millis(200);
 /// An object is logged once, after this many failures in a row (about 20 s).
 const FAILURES_BEFORE_WARNING: u32 = 12;
 
@@ -79,13 +79,14 @@ struct Collector {
     graph: Mutex<Graph>,
     /// The uids of the objects to check.
     queue: Queue<Str>,
-    /// Batches the checks of an owner that waits for many dependents, since each deletion of one queues it.
-    throttle: Throttle<Str>,
     mapper: Mutex<RestMapper>,
     /// Objects with an owner of a kind that is not served. They are queued again when the served kinds change.
     unresolved: Mutex<HashSet<Str>>,
     /// Resources whose first list is not in the graph yet, and until when owners wait for it.
     unsynced: Mutex<HashMap<Resource, Instant>>,
+    /// The terminating owners that wait for those lists.
+    deferred: Mutex<HashSet<Str>>,
+    has_synced: Notify,
 }
 
 async fn run(client: Client, stop: CancellationToken) {
@@ -94,10 +95,11 @@ async fn run(client: Client, stop: CancellationToken) {
         client: client.clone().metadata_only(),
         graph: Mutex::default(),
         queue: Queue::default(),
-        throttle: Throttle::default(),
         mapper: Mutex::default(),
         unresolved: Mutex::default(),
         unsynced: Mutex::default(),
+        deferred: Mutex::default(),
+        has_synced: Notify::new(),
     });
     let mut workers = JoinSet::new();
     stop.run_until_cancelled(collector.follow_discovery(&client, &mut workers)).await;
@@ -110,7 +112,7 @@ impl Collector {
     async fn follow_discovery(self: &Arc<Self>, client: &Client, workers: &mut JoinSet<()>) {
         let mut definitions = client.metadata_informer(&CUSTOM_RESOURCE_DEFINITIONS).subscribe();
         let mut monitors = Monitors::default();
-        let mut delay = POLL_PERIOD;
+        let mut delay = FIRST_BACKOFF;
         loop {
             match Discovery::fetch(client).await {
                 Ok(discovery) => {
@@ -118,8 +120,8 @@ impl Collector {
                     self.resync_monitors(&discovery, &mut monitors, timeout);
                     // Without the core group the graph would lack the pods.
                     if workers.is_empty() && !discovery.has_failed(&PODS) {
-                        while self.is_syncing() {
-                            tokio::time::sleep(POLL_PERIOD).await;
+                        while let Some(left) = self.sync_time_left() {
+                            let _ = tokio::time::timeout(left, self.has_synced.notified()).await;
                         }
                         (0..WORKERS).for_each(|_| drop(workers.spawn(self.clone().work())));
                     }
@@ -150,12 +152,32 @@ impl Collector {
         }
     }
 
-    /// Whether the graph may still lack dependents, because an informer has not synced yet.
-    fn is_syncing(&self) -> bool {
+    /// How much longer to wait for informers. Until they have synced, the graph may lack dependents.
+    fn sync_time_left(&self) -> Option<Duration> {
         let now = Instant::now();
         let mut unsynced = self.unsynced.lock();
         unsynced.retain(|_, deadline| *deadline > now);
-        !unsynced.is_empty()
+        unsynced.values().max().map(|deadline| *deadline - now)
+    }
+
+    /// Returns whether the owner must wait for informers. It is then queued again when that wait is over.
+    fn defer(&self, uid: &Str) -> bool {
+        let mut deferred = self.deferred.lock();
+        let Some(left) = self.sync_time_left() else {
+            deferred.remove(uid);
+            return false;
+        };
+        deferred.insert(uid.clone());
+        self.queue.add_after(uid.clone(), left);
+        true
+    }
+
+    /// Records that the resource's first list is in the graph.
+    fn set_synced(&self, resource: &Resource) {
+        let mut deferred = self.deferred.lock();
+        self.unsynced.lock().remove(resource);
+        self.enqueue(deferred.drain());
+        self.has_synced.notify_one();
     }
 
     fn enqueue(&self, uids: impl IntoIterator<Item = Str>) {
@@ -164,11 +186,6 @@ impl Collector {
 
     async fn work(self: Arc<Self>) {
         while let Some(uid) = self.queue.next().await {
-            if let Some(delay) = self.throttle.delay(&uid) {
-                self.queue.add_after(uid.clone(), delay);
-                self.queue.done(&uid);
-                continue;
-            }
             self.unresolved.lock().remove(&uid);
             match self.sync(&uid).await {
                 Ok(()) => self.queue.forget(&uid),

@@ -99,7 +99,7 @@ async fn feed_graph(
         };
         collector.enqueue(collector.graph.lock().forget(is_old_version));
     }
-    collector.unsynced.lock().remove(&*resource);
+    collector.set_synced(&resource);
     loop {
         apply(deltas.recv().await);
     }

@@ -14,11 +14,10 @@ use http::Method;
 use serde_json::Value;
 
 use super::{
-    Collector, POLL_PERIOD,
+    Collector,
     decide::{Decision, Dependents, OwnerState, decide, keep_owners, remove_finalizer},
     graph::{FOREGROUND_FINALIZER, Identity, ORPHAN_FINALIZER},
 };
-use crate::runner::period_for;
 
 /// How many dependents of one owner are orphaned concurrently.
 const ORPHAN_CONCURRENCY: usize = 16;
@@ -51,9 +50,10 @@ impl Collector {
         if !object.is_deleted() {
             return self.attempt_to_delete(&identity, &object).await;
         }
-        if self.is_syncing() {
-            self.queue.add_after(uid.clone(), POLL_PERIOD);
-        } else if object.has_finalizer(ORPHAN_FINALIZER) {
+        if self.defer(uid) {
+            return Ok(());
+        }
+        if object.has_finalizer(ORPHAN_FINALIZER) {
             self.orphan_dependents(&identity, &object).await?;
         } else if object.has_finalizer(FOREGROUND_FINALIZER) {
             self.wait_for_dependents(&identity, &object).await?;
@@ -163,7 +163,6 @@ impl Collector {
         if blocking.is_empty() {
             return self.patch(identity, remove_finalizer(owner, FOREGROUND_FINALIZER)).await;
         }
-        self.throttle.take(&owner.metadata.uid, period_for(blocking.len()));
         self.enqueue(blocking);
         Ok(())
     }
