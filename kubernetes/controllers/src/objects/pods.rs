@@ -68,6 +68,12 @@ pub fn by_node(pod: &Pod) -> Vec<Str> {
     if pod.spec.node_name.is_empty() { Vec::new() } else { vec![pod.spec.node_name.clone()] }
 }
 
+/// Indexes the terminating pods by the uid of their controller.
+#[inline(never)]
+pub fn terminating_by_controller(pod: &Pod) -> Vec<Str> {
+    pod.controller().filter(|_| is_terminating(pod)).map(|owner| owner.uid.clone()).into_iter().collect()
+}
+
 /// A pod from the template, controlled by `owner`. The API server generates its name.
 pub fn from_template(template: &PodTemplateSpec, owner: &dyn ApiObject) -> Pod {
     let name = owner.name();

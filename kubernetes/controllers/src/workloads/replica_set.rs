@@ -5,7 +5,7 @@ use std::{marker::PhantomData, sync::Arc};
 
 use api_client::{Delta, Key};
 use api_types::{
-    ApiObject, Str,
+    ApiObject,
     apps::{ReplicaSet, ReplicaSetCondition, ReplicaSetConditionType, ReplicaSetStatus},
     core::{Pod, PodTemplateSpec, ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus},
     meta::ConditionStatus,
@@ -129,7 +129,7 @@ fn calculate_status<K: AsReplicaSet>(
 ) -> ReplicaSetStatus {
     let number = |counts: &dyn Fn(&Pod) -> bool| count(active.iter().filter(|pod| counts(pod)).count());
     let labels = set.template().map(|template| &template.metadata.labels);
-    let terminating = view.by_index(terminating_by_controller, set.uid());
+    let terminating = view.by_index(pods::terminating_by_controller, set.uid());
     let terminating = terminating.iter().filter(|pod| set.selects(pod.labels()));
     ReplicaSetStatus {
         observed_generation: set.metadata().generation,
@@ -140,11 +140,6 @@ fn calculate_status<K: AsReplicaSet>(
         terminating_replicas: Some(count(terminating.count())),
         ..set.status()
     }
-}
-
-#[inline(never)]
-fn terminating_by_controller(pod: &Pod) -> Vec<Str> {
-    pod.controller().filter(|_| pods::is_terminating(pod)).map(|owner| owner.uid.clone()).into_iter().collect()
 }
 
 fn set_failure_condition(status: &mut ReplicaSetStatus, outcome: &Outcome, is_scaling_up: bool, now: OffsetDateTime) {

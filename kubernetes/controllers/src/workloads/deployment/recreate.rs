@@ -8,7 +8,10 @@ use api_types::{
 };
 
 use super::{progress, rollout::Rollout};
-use crate::runner::{Plan, View};
+use crate::{
+    objects::pods::terminating_by_controller,
+    runner::{Plan, View},
+};
 
 pub fn roll_out(mut rollout: Rollout, view: &View) -> Plan {
     let mut is_scaled = false;
@@ -33,7 +36,12 @@ pub fn roll_out(mut rollout: Rollout, view: &View) -> Plan {
 
 fn old_pods_running(rollout: &Rollout, view: &View) -> bool {
     let mut old = rollout.old().into_iter().map(|at| &rollout.sets[at].object);
-    old.any(|set| set.status.replicas > 0 || view.controlled_by::<Pod>(set.uid()).iter().any(|pod| !pod.is_terminal()))
+    // The end of each old pod causes a sync, so the pods are listed only once none is terminating.
+    old.any(|set| {
+        set.status.replicas > 0
+            || view.count_by_index(terminating_by_controller, set.uid()) > 0
+            || view.controlled_by::<Pod>(set.uid()).iter().any(|pod| !pod.is_terminal())
+    })
 }
 
 /// The Deployment that may be waiting for this pod, if the pod has terminated or is gone.
