@@ -1,20 +1,20 @@
 //! The Endpoints of Services that select pods (`endpoint/endpoints_controller.go`).
 
-use std::{net::IpAddr, sync::Arc};
+use std::{collections::HashSet, net::IpAddr, sync::Arc};
 
 use api_client::{Delta, Key};
 use api_types::{
-    ApiObject, Json, List,
+    ApiObject, Json, List, Str,
     core::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, IPFamily, Pod, Service, ServicePort},
     meta::ObjectMeta,
 };
 use time::OffsetDateTime;
 
 use super::{
-    LEADER_ANNOTATION,
+    LEADER_ANNOTATION, TRIGGER_TIME_ANNOTATION,
     service::{
         endpoint_pods, group_by_ports, has_selector, hostname, inherited_labels, is_headless, node_name, or_tcp,
-        pod_addresses, services_to_update, target_ref,
+        pod_addresses, services_to_update, target_ref, trigger_time,
     },
 };
 use crate::runner::{Controller, Event, LIVE_OBJECT_COST, Plan, Planned, View, Watch, Write};
@@ -64,8 +64,17 @@ impl Controller for EndpointsController {
         } else {
             next.metadata.annotations.remove(OVER_CAPACITY_ANNOTATION);
         }
-        Ok(match current {
-            Some(current) if *current == next => Plan::none(),
+        if current.as_deref() == Some(&next) {
+            return Ok(Plan::none());
+        }
+        let published: HashSet<_> = current.iter().flat_map(|current| targets(current)).collect();
+        let changed = targets(&next).filter(|target| !published.contains(target));
+        let changed: Vec<Str> = changed.map(|(uid, _)| uid.clone()).collect();
+        match trigger_time(&service, &pods, &changed, current.is_none()) {
+            Some(time) => next.metadata.annotations.insert(TRIGGER_TIME_ANNOTATION, time.to_string()),
+            None => next.metadata.annotations.remove(TRIGGER_TIME_ANNOTATION),
+        };
+        Ok(match &current {
             Some(_) => {
                 // Each change rewrites all addresses.
                 view.add_cost(pods.len().min(ADDRESSES_MAX) * LIVE_OBJECT_COST);
@@ -80,6 +89,15 @@ impl Controller for EndpointsController {
             }
         })
     }
+}
+
+/// The uid of each address's pod, and whether the address is ready.
+fn targets(endpoints: &Endpoints) -> impl Iterator<Item = (&Str, bool)> {
+    let lists =
+        endpoints.subsets.iter().flat_map(|subset| [(&subset.addresses, true), (&subset.not_ready_addresses, false)]);
+    lists.flat_map(|(list, is_ready)| {
+        list.iter().filter_map(move |address| Some((&address.target_ref.as_ref()?.uid, is_ready)))
+    })
 }
 
 /// One subset for each set of ports. Subsets and ports are ordered by the ports' JSON text, and addresses by IP.

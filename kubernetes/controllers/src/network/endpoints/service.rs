@@ -1,15 +1,15 @@
 //! The pods that a Service selects, and the ports that it reaches them on.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     net::IpAddr,
     sync::{Arc, LazyLock},
 };
 
 use api_client::{Delta, Key};
 use api_types::{
-    ApiObject, BuiltIn, IntOrString, Labels, Shared, Str,
-    core::{ObjectReference, Pod, Protocol, Service, ServicePort, ServiceType},
+    ApiObject, BuiltIn, IntOrString, Labels, Shared, Str, Time,
+    core::{ObjectReference, Pod, PodConditionType, Protocol, Service, ServicePort, ServiceType},
 };
 use schema::LabelSelector;
 
@@ -88,6 +88,15 @@ fn is_same_endpoint(old: &Pod, new: &Pod) -> bool {
         && old.is_ready() == new.is_ready()
         // The informer merges waiting updates, and a sync may have seen a readiness between the two states.
         && ready_transition_time(old) == ready_transition_time(new)
+}
+
+/// The earliest readiness transition among the changed pods. For a Service's first endpoints its creation counts too.
+pub fn trigger_time(service: &Service, pods: &[Arc<Pod>], changed_pods: &[Str], is_first: bool) -> Option<Time> {
+    let changed_pods: HashSet<&Str> = changed_pods.iter().collect();
+    let changed = pods.iter().filter(|pod| changed_pods.contains(&pod.metadata.uid));
+    let transitions =
+        changed.filter_map(|pod| pod.status.conditions.find(PodConditionType::Ready)?.last_transition_time);
+    transitions.chain(service.metadata.creation_timestamp.filter(|_| is_first)).min()
 }
 
 pub fn pod_addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> {

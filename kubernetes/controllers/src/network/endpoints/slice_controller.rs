@@ -1,11 +1,11 @@
 //! The EndpointSlices of Services that select pods (`endpointslice/endpointslice_controller.go`).
 
-use std::{collections::HashSet, sync::Arc};
+use std::sync::Arc;
 
 use api_client::Key;
 use api_types::{
     ApiObject, Ip, List, Str, Time,
-    core::{IPFamily, Node, Pod, PodConditionType, Service, ServicePort},
+    core::{IPFamily, Node, Pod, Service, ServicePort},
     discovery::{
         AddressType, Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
     },
@@ -17,7 +17,7 @@ use super::{
     reconciler::{SliceChanges, reconcile},
     service::{
         endpoint_pods, group_by_ports, has_selector, hostname, inherited_labels, node_name, or_tcp, pod_addresses,
-        services_to_update, target_ref,
+        services_to_update, target_ref, trigger_time,
     },
     slice::{SliceManager, address_type, has_same_ports},
     topology::{self, Topology},
@@ -227,15 +227,6 @@ fn address_types(service: &Service) -> Vec<AddressType> {
         Some(address) => vec![address_type(address)],
         None => vec![AddressType::IPv4, AddressType::IPv6],
     }
-}
-
-/// The earliest readiness transition among the changed pods. For a Service's first slices its creation counts too.
-fn trigger_time(service: &Service, pods: &[Arc<Pod>], changed_pods: &[Str], is_first: bool) -> Option<Time> {
-    let changed_pods: HashSet<&Str> = changed_pods.iter().collect();
-    let changed = pods.iter().filter(|pod| changed_pods.contains(&pod.metadata.uid));
-    let transitions =
-        changed.filter_map(|pod| pod.status.conditions.find(PodConditionType::Ready)?.last_transition_time);
-    transitions.chain(service.metadata.creation_timestamp.filter(|_| is_first)).min()
 }
 
 fn steps(service: &Service, changes: SliceChanges, trigger_time: Option<Time>) -> Vec<Step> {
