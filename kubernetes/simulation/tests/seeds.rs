@@ -4,8 +4,8 @@ use std::process::{Command, Output};
 
 /// Each scene gets several of them.
 const SEEDS: &str = "300";
-/// At least one for each case that allows crashes.
-const CASE_SEEDS: &str = "70";
+/// About one for each case that allows crashes.
+const CASE_SEEDS: &str = "77";
 
 fn simulate(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_rudder-simulate")).args(arguments).output().unwrap()

@@ -249,3 +249,39 @@ fn conditions(content: &Content, failures: &[DiscoveryError]) -> [NamespaceCondi
 fn join(items: impl IntoIterator<Item: ToString>) -> Option<String> {
     items.into_iter().map(|item| item.to_string()).reduce(|all, item| all + ", " + &item)
 }
+
+#[cfg(test)]
+mod tests {
+    use api_types::{
+        Json,
+        meta::{APIGroupList, APIResourceList},
+    };
+    use serde_json::json;
+
+    use super::*;
+
+    /// The runner limits how often one plan may stop for reads. One of the kinds has the plural of the built-in pods.
+    #[test]
+    fn all_kinds_are_listed_in_one_round_of_reads() {
+        let metadata = json!({"name": "team", "deletionTimestamp": "2026-01-01T00:00:00Z"});
+        let namespace =
+            Namespace::from_json(&json!({"metadata": metadata, "spec": {"finalizers": [FINALIZER]}})).unwrap();
+        let version = json!({"groupVersion": "example.com/v1"});
+        let groups = json!({"groups": [{"preferredVersion": version, "versions": [version]}]});
+        let served = |version: &str, plurals: &[&str]| {
+            let resource = |name| json!({"name": name, "kind": "Pod", "namespaced": true, "verbs": ["delete", "list"]});
+            let resources: Vec<_> = plurals.iter().map(resource).collect();
+            Ok(APIResourceList::from_json(&json!({"groupVersion": version, "resources": resources})).unwrap())
+        };
+        let view = View::fixed()
+            .with(namespace.clone())
+            .with_response(Read::object("", "team"), Ok(namespace))
+            .with_response(Read::path("/apis".into()), Ok(APIGroupList::from_json(&groups).unwrap()))
+            .with_response(Read::path("/api/v1".into()), served("v1", &["pods"]))
+            .with_response(Read::path("/apis/example.com/v1".into()), served("example.com/v1", &["pods", "as", "bs"]))
+            .with_response(Read::metadata_list(&PODS, "team"), Ok(Vec::new()));
+        let planned =
+            Namespaces.plan(&Key::new("", "team"), &view, schema::time::parse("2026-01-02T00:00:00Z").unwrap());
+        assert!(matches!(planned, Err(Stop::Read(reads)) if reads.len() == 3));
+    }
+}

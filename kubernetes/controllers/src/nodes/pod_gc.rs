@@ -91,3 +91,24 @@ fn force_delete(pod: &Pod, condition: Option<PodCondition>) -> Vec<Write> {
     let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
     mark_failed.into_iter().chain([Write::delete_with(pod, options)]).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json;
+    use serde_json::json;
+
+    use super::*;
+    use crate::runner::Stop;
+
+    /// The runner limits how often one plan may stop for reads.
+    #[test]
+    fn all_missing_nodes_are_confirmed_in_one_round_of_reads() {
+        let pod = |node: usize| Pod::from_json(&json!({"spec": {"nodeName": node.to_string()}})).unwrap();
+        let view = (0..3).map(pod).fold(View::fixed(), View::with);
+        let (collector, key, now) =
+            (PodGc { terminated_pod_threshold: None }, Key::default(), OffsetDateTime::UNIX_EPOCH);
+        let first = collector.plan(&key, &view, now).unwrap();
+        let second = collector.plan(&key, &view.after(first), now + time::Duration::seconds(QUARANTINE_SECONDS));
+        assert!(matches!(second, Err(Stop::Read(reads)) if reads.len() == 3));
+    }
+}

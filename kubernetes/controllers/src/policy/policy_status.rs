@@ -112,3 +112,82 @@ fn if_served<T>(response: Response<T>) -> Result<Option<Arc<T>>, Stop> {
         response => Ok(Some(response?)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use api_client::Error;
+    use schema::{ObjectExt, openapi};
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::runner::{Action, Step};
+
+    /// The status of a policy for this resource, in a cluster with Deployments and CronTabs.
+    fn status(group: &str, plural: &str, validations: &Value) -> Value {
+        let spec = json!({"type": "object", "properties": {"replicas": {"type": "integer"}}});
+        let version =
+            json!({"name": "v1", "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}});
+        let names = json!({"plural": "crontabs", "kind": "CronTab"});
+        let definition =
+            json!({"spec": {"group": "a.test", "names": names, "scope": "Namespaced", "versions": [version]}});
+        let deployments = schema::resource("apps", "v1", "deployments").unwrap();
+        let rules = json!([{"apiGroups": [group], "apiVersions": ["v1"], "resources": [plural]}]);
+        let spec = json!({
+            "matchConstraints": {"resourceRules": rules},
+            "paramKind": {"apiVersion": "a.test/v1", "kind": "CronTab"},
+            "variables": [{"name": "n", "expression": "object.spec.replicas"}],
+            "validations": validations,
+        });
+        let policy = json!({"metadata": {"name": "p", "generation": 1}, "spec": spec});
+        let not_found = Error::from_status(404, json!({"kind": "Status", "code": 404}));
+        let mut view = View::fixed()
+            .with(ValidatingAdmissionPolicy::from_json(&policy).unwrap())
+            .with_response(Read::<APIResourceList>::path("/apis/b.test/v1".into()), Err(not_found));
+        for (version, plural, kind, document) in [
+            ("apps/v1", "deployments", "Deployment", json!(openapi::of_version("apps", "v1", &[deployments]))),
+            ("a.test/v1", "crontabs", "CronTab", json!(openapi::of_custom(&definition, "v1"))),
+        ] {
+            let list = json!({"groupVersion": version, "resources": [{"name": plural, "kind": kind}]});
+            view = view
+                .with_response(Read::path(format!("/apis/{version}")), Ok(APIResourceList::from_json(&list).unwrap()))
+                .with_response(Read::json(format!("/openapi/v3/apis/{version}")), Ok(document));
+        }
+        let plan = PolicyStatus.plan(&Key::new("", "p"), &view, OffsetDateTime::UNIX_EPOCH).unwrap();
+        let [Step::One(Write { action: Action::Update { object, .. }, .. })] = &plan.steps[..] else { panic!() };
+        serde_json::from_slice::<Value>(&object.to_json_bytes()).unwrap()["status"].take()
+    }
+
+    #[test]
+    fn policies_are_type_checked_against_built_in_and_custom_kinds() {
+        let right = "variables.n < params.spec.replicas && object.metadata.labels['a'] == params.metadata.name && \
+                     object.spec.strategy.rollingUpdate.maxSurge == 1 && (oldObject == null || \
+                     oldObject.spec.template.spec.containers.all(c, quantity(c.resources.limits.cpu).isInteger()))";
+        let wrong = json!([
+            {"expression": "variables.n > '1'", "messageExpression": "'got ' + object.spec.replicas"},
+            {"expression": "object.spec.maxRetries < 10"},
+        ]);
+        let checked = json!({"observedGeneration": 1, "typeChecking": {}});
+        assert_eq!(status("apps", "deployments", &json!([{"expression": right}])), checked);
+        assert_eq!(status("*", "deployments", &wrong), checked);
+        assert_eq!(status("b.test", "things", &wrong), checked);
+        for (group, plural, kind) in
+            [("apps", "deployments", "apps/v1, Kind=Deployment: "), ("a.test", "crontabs", "a.test/v1, Kind=CronTab: ")]
+        {
+            let status = status(group, plural, &wrong);
+            let warnings = status.items("/typeChecking/expressionWarnings");
+            let expected = [
+                ("spec.validations[0].expression", "found no matching overload for '_>_' applied to '(int, string)'"),
+                ("spec.validations[0].messageExpression", "for '_+_' applied to '(string, int)'"),
+                ("spec.validations[1].expression", "undefined field 'maxRetries'"),
+            ];
+            assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
+            for (warning, (field, text)) in warnings.iter().zip(expected) {
+                assert_eq!(warning["fieldRef"], field);
+                assert!(
+                    warning.text("/warning").starts_with(kind) && warning.text("/warning").contains(text),
+                    "{warning}"
+                );
+            }
+        }
+    }
+}

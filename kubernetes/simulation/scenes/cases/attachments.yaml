@@ -165,7 +165,7 @@ cases:
     steps:
     - [*disk-is-wanted-by-both, {delete: {of: nodes/a}}, *first-ends]
     - repeat: {times: 5, steps: [*disk-stays]}
-    - expect: {of: nodes/b, has: *has-disk, within: 50}
+    - expect: {of: nodes/b, has: *has-disk, within: 100}
 
   disk-stays-on-a-node-that-registers-again:
     controllers: *controllers

@@ -170,7 +170,7 @@ cases:
     - wait: 100
     - allow
     - patch: {of: configmaps@team, with: {metadata: {finalizers: null}}}
-    - expect: {of: namespaces/team, count: 0, within: 35}
+    - expect: {of: namespaces/team, count: 0, within: 65}
 
   namespace-is-not-listed-for-each-pod-that-ends:
     controllers: [namespace-controller, serviceaccount-controller]

@@ -25,6 +25,8 @@ shared:
 
 cases:
   claim-from-a-template-lasts-until-its-pod-finishes:
+    # The pod keeps the generated name of its deleted claim.
+    ignore: [resourceClaimName]
     controllers: &controllers [resourceclaim-controller]
     steps:
     - *devices

@@ -29,7 +29,7 @@ cases:
     - expect: &four {of: replicasets, has: {spec: {replicas: 4}}, within: 5}
     - expect:
         of: horizontalpodautoscalers
-        has: {status: {currentMetrics: [{resource: {current: {averageUtilization: 200, averageValue: "104857600"}}}]}}
+        has: {status: {currentMetrics: [{resource: {current: {averageUtilization: 200, averageValue: 100Mi}}}]}}
     # Without metrics nothing changes. With little load, the highest recommendation of five minutes applies.
     - refuse: {requests: "* GET /apis/metrics.k8s.io/*", code: 404}
     - expect: {of: horizontalpodautoscalers, has: {status: {conditions: [{type: ScalingActive, reason: FailedGetResourceMetric}]}}}

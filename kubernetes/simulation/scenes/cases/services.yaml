@@ -32,6 +32,7 @@ cases:
         has:
           ports: &ports [{name: http, port: 8080, protocol: TCP}]
           endpoints: [{addresses: ["${pods/a#/status/podIP}"], zone: z1, nodeName: node-1, conditions: {ready: true, serving: true, terminating: false}}]
+    - expect: {of: endpoints/web, has: {metadata: {annotations: {endpoints.kubernetes.io/last-change-trigger-time: "*"}}}}
     - expect: {of: endpoints/web, has: {subsets: [{addresses: [{ip: "${pods/a#/status/podIP}"}], ports: *ports}]}}
     - delete: {of: pods/a}
     - expect: *placeholder

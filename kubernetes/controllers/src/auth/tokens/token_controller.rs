@@ -133,3 +133,24 @@ fn remove_reference(namespace: &str, secret: &str, account: &str, view: &View) -
         Err(error) => Err(error.into()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json;
+    use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+
+    use super::*;
+
+    #[test]
+    fn a_token_names_its_account() {
+        let tokens = TokenSecrets::new(&rcgen::KeyPair::generate().unwrap().serialize_pem(), None).unwrap();
+        let secret = Secret::from_json(&json!({"metadata": {"namespace": "team", "name": "token"}})).unwrap();
+        let account = ServiceAccount::from_json(&json!({"metadata": {"name": "ci", "uid": "1"}})).unwrap();
+        let filled = tokens.fill(&secret, &account).unwrap().to_json();
+        let token = base64::prelude::BASE64_STANDARD.decode(filled["data"]["token"].as_str().unwrap()).unwrap();
+        let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split(|byte| *byte == b'.').nth(1).unwrap()).unwrap();
+        let claims: serde_json::Value = serde_json::from_slice(&claims).unwrap();
+        assert_eq!(claims["sub"], "system:serviceaccount:team:ci");
+        assert_eq!(claims["kubernetes.io/serviceaccount/service-account.uid"], "1");
+    }
+}
