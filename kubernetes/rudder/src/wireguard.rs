@@ -1,6 +1,6 @@
 //! `--wireguard`: whether the cluster encrypts pod traffic between nodes, and this node's key for that.
 //!
-//! The setting is in `cluster-info`, which every node polls. A node has a key file exactly while the setting is on, so
+//! The setting is in `cluster-info`, which every node watches. A node has a key file exactly while the setting is on, so
 //! it stays encrypted when it cannot read the setting.
 
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! `--disable`: which built-in parts a cluster runs.
 //!
-//! The list is in `cluster-info`. A server checks or changes it at its start. Every node polls it, keeps a copy on disk
+//! The list is in `cluster-info`. A server checks or changes it at its start. Every node watches it, keeps a copy on disk
 //! for a start without a server, and stops or starts its parts while it runs.
 
 pub mod objects;
@@ -9,7 +9,7 @@ pub mod remove;
 use std::{collections::BTreeSet, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, ensure};
-use api_client::{Client, Patch};
+use api_client::{Client, Informer, Patch, Selection};
 use api_types::{core::ConfigMap, meta::ObjectMeta};
 use clap::{Args, ValueEnum};
 use futures::future::BoxFuture;
@@ -27,7 +27,7 @@ use crate::{
 
 /// The key in `cluster-info`. Without it nothing is disabled.
 const KEY: &str = "disabled";
-/// Nodes poll, since a server of an earlier release does not let them watch `cluster-info`.
+/// A node polls until its watch of `cluster-info` works, which a server of an earlier release does not allow.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -133,27 +133,38 @@ impl BuiltIns {
         Ok(())
     }
 
-    /// Follows the cluster's list, and keeps it in `file`. Each poll also updates `wireguard`.
+    /// Follows the cluster's list, and keeps it in `file`. It also updates `wireguard`.
     pub fn follow(&self, supervisor: &mut Supervisor, client: &Client, file: PathBuf, wireguard: Switch) {
         let (this, client) = (self.clone(), client.clone());
         supervisor.spawn("disabled parts", move |stop| {
-            let follow = this.clone().poll(client.clone(), file.clone(), wireguard.clone());
+            let follow = this.clone().track(client.clone(), file.clone(), wireguard.clone());
             async move { stop.run_until_cancelled(follow).await.unwrap_or(Ok(())) }
         });
     }
 
-    async fn poll(self, client: Client, file: PathBuf, wireguard: Switch) -> Result<(), files::Error> {
+    async fn track(self, client: Client, file: PathBuf, wireguard: Switch) -> Result<(), files::Error> {
         let mut saved = Disabled::parse(&files::read_if_exists(&file)?.unwrap_or_default());
         let mut was_unencrypted = false;
+        let selection = Selection::all().namespace(NAMESPACE).fields(format!("metadata.name={NAME}"));
+        let informer = Informer::<ConfigMap>::start(client.clone(), selection);
+        let mut changes = informer.subscribe();
         loop {
-            let read = timeout(POLL_INTERVAL, client.api::<ConfigMap>().get(NAMESPACE, NAME)).await;
-            match &read {
-                Ok(Ok(info)) => wireguard.observe(info),
-                Ok(Err(error)) if matches!(error.code(), Some(403 | 404)) => wireguard.observe(&ConfigMap::default()),
-                _ => {}
+            let is_watched = informer.has_synced();
+            // The outer `None` is an error that says nothing about the ConfigMap.
+            let read = if is_watched {
+                Some(informer.get(NAMESPACE, NAME))
+            } else {
+                match timeout(POLL_INTERVAL, client.api::<ConfigMap>().get(NAMESPACE, NAME)).await {
+                    Ok(Ok(info)) => Some(Some(Arc::new(info))),
+                    Ok(Err(error)) if matches!(error.code(), Some(403 | 404)) => Some(None),
+                    _ => None,
+                }
+            };
+            if let Some(info) = &read {
+                wireguard.observe(&info.clone().unwrap_or_default());
             }
-            match read {
-                Ok(Ok(info)) => {
+            match read.flatten() {
+                Some(info) => {
                     let disabled = Disabled::of(&info);
                     self.set(disabled.clone());
                     let is_unencrypted = wireguard.is_on() && disabled.contains(BuiltIn::PodNetwork);
@@ -172,7 +183,11 @@ impl BuiltIns {
                 _ if self.0.borrow().is_none() => self.set(saved.clone()),
                 _ => {}
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            if is_watched {
+                changes.recv().await;
+            } else {
+                let _ = timeout(POLL_INTERVAL, changes.recv()).await;
+            }
         }
     }
 
