@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::{Code, Response, Status};
 
 use crate::{
-    Balance, Credentials, Error, Result, Tls,
+    Balance, Credentials, Error, LocalKv, Result, Tls,
     endpoint::Member,
     endpoints::Endpoints,
     identity::{Connection, Identity, Token},
@@ -79,6 +79,7 @@ pub struct Client {
     streams: Arc<Streams>,
     /// What all keys begin with, unseen by the caller.
     pub(crate) namespace: Bytes,
+    pub(crate) local: Option<Arc<dyn LocalKv>>,
 }
 
 /// The streams that are shared by whoever watches, and keeps leases alive.
@@ -153,7 +154,7 @@ impl Client {
     }
 
     fn of(route: Route) -> Client {
-        Client { route, streams: Arc::default(), namespace: Bytes::new() }
+        Client { route, streams: Arc::default(), namespace: Bytes::new(), local: None }
     }
 
     /// The endpoints: as they were given, or as the members have last said.

@@ -183,7 +183,10 @@ pub(crate) fn fitting<R: Message>(request: R, options: &Options) -> Result<R> {
 impl Client {
     /// Reads keys.
     pub async fn get(&self, get: Get) -> Result<RangeResponse> {
-        let send = async |connection, request| kv(connection, self.options()).range(request).await;
+        let send = async |connection, request| match &self.local {
+            Some(local) => local.range(request).await,
+            None => kv(connection, self.options()).range(request).await,
+        };
         Ok(self.left(self.call(Repeat::Always, fitting(self.entered(get.0)?, self.options())?, send).await?))
     }
 

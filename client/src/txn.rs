@@ -184,7 +184,10 @@ impl Client {
     /// Carries out a transaction.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse> {
         let repeat = if txn.writes() { Repeat::IfNotProposed } else { Repeat::Always };
-        let send = async |connection, request| kv(connection, self.options()).txn(request).await;
+        let send = async |connection, request| match &self.local {
+            Some(local) => local.txn(request).await,
+            None => kv(connection, self.options()).txn(request).await,
+        };
         Ok(self.left(self.call(repeat, fitting(self.entered(txn.0)?, self.options())?, send).await?))
     }
 }

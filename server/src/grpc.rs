@@ -54,6 +54,7 @@ use crate::{
     cluster::ClusterService,
     concurrency::{self, ElectionService, LockService},
     context::Context,
+    embedded::EmbeddedKv,
     guard::{
         answers::{self, Held},
         requests::{Metered, Requests, Share},
@@ -150,6 +151,11 @@ impl Grpc {
     /// The same, with a span for each call.
     pub fn traced(self, spans: Spans) -> Grpc {
         Grpc { count: RpcCount { spans: Some(spans), ..self.count }, ..self }
+    }
+
+    /// The KV service for callers in this process.
+    pub fn embedded(&self) -> EmbeddedKv {
+        EmbeddedKv::new(&self.kv_service, &self.count)
     }
 
     /// Whether this path is one of those that are called often, and so worth a way of its own.

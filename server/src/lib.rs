@@ -10,6 +10,7 @@
 //! discovery/, join.rs                          who the other members are: of a new cluster, of one that runs
 //! member.rs                                    store, Raft node and services put together
 //! start.rs, systemd.rs                         a member's life as a process; the end in order
+//! embedded.rs                                  calls of the program that the member is a part of
 //! workers.rs                                   how many of the process's threads work
 //! listen.rs, tls/, guard/                      ports, Unix sockets, TLS, and clients that do harm
 //! serve.rs, origin.rs, grpc.rs, too_large.rs,
@@ -55,6 +56,7 @@ pub mod context;
 mod corruption;
 mod debug_vars;
 pub mod discovery;
+pub mod embedded;
 pub mod flags;
 #[cfg(fuzzing)]
 pub mod fuzzing;

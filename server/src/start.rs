@@ -33,6 +33,7 @@ use crate::{
     console,
     context::Context,
     corruption,
+    embedded::EmbeddedKv,
     gates::Gate,
     gateway,
     grpc::GRPC_OVERHEAD_BYTES,
@@ -80,20 +81,37 @@ impl Listeners {
 
 /// Runs until a signal (then all is well) or a failure of this node. `ready` is called before clients are served.
 pub async fn run(config: Config, ready: impl FnOnce()) -> anyhow::Result<()> {
-    live(config, Box::new(ready), Stop::Signals(Signals::new()?)).await
+    live(config, None, Box::new(|_| ready()), Stop::Signals(Signals::new()?)).await
 }
 
 /// The same as a part of another program, which says when to stop and keeps the process's signals.
 pub async fn run_until(config: Config, ready: impl FnOnce(), stop: CancellationToken) -> anyhow::Result<()> {
-    live(config, Box::new(ready), Stop::Asked(Some(stop))).await
+    live(config, None, Box::new(|_| ready()), Stop::Asked(stop)).await
 }
+
+/// Like [`run_until`], with a block cache of `cache_bytes`. `ready` gets the member's KV service.
+pub async fn run_embedded(
+    config: Config,
+    cache_bytes: usize,
+    ready: impl FnOnce(EmbeddedKv),
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    live(config, Some(cache_bytes), Box::new(ready), Stop::Asked(stop)).await
+}
+
+type Ready<'a> = Box<dyn FnOnce(EmbeddedKv) + 'a>;
 
 /// Boxed, so that all of it is compiled with this crate, not with each program that runs a member.
-fn live<'a>(config: Config, ready: Box<dyn FnOnce() + 'a>, signals: Stop) -> LocalBoxFuture<'a, anyhow::Result<()>> {
-    Box::pin(serve(config, ready, signals))
+fn live(
+    config: Config,
+    cache_bytes: Option<usize>,
+    ready: Ready<'_>,
+    signals: Stop,
+) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+    Box::pin(serve(config, cache_bytes, ready, signals))
 }
 
-async fn serve(config: Config, ready: Box<dyn FnOnce() + '_>, mut signals: Stop) -> anyhow::Result<()> {
+async fn serve(config: Config, cache_bytes: Option<usize>, ready: Ready<'_>, mut signals: Stop) -> anyhow::Result<()> {
     config.tuning.apply_to_process()?;
     tracing::info!(
         etcd_version = crate::ETCD_VERSION,
@@ -134,7 +152,9 @@ async fn serve(config: Config, ready: Box<dyn FnOnce() + '_>, mut signals: Stop)
         is_restart = dir.is_restart,
         "opened the data directory"
     );
-    let member = Member::start(&config, &dir, Machine::this(tls.dialer.clone(), config.election_timeout)).await?;
+    let mut machine = Machine::this(tls.dialer.clone(), config.election_timeout);
+    machine.cache_bytes = cache_bytes.unwrap_or(machine.cache_bytes);
+    let member = Member::start(&config, &dir, machine).await?;
     let services = member.grpc(&config).await?;
     drop((member.hub, member.clock));
     let (ctx, mut failures, backups) = (member.ctx.clone(), member.failures, member.backups);
@@ -184,7 +204,7 @@ async fn serve(config: Config, ready: Box<dyn FnOnce() + '_>, mut signals: Stop)
 
     let serving = async {
         wait_until_ready(&ctx, published).await;
-        ready();
+        ready(services.embedded());
         let with_http = listeners.client_http.is_empty();
         for listener in listeners.client {
             let routes = if with_http { grpc.clone().merge(http.clone()) } else { grpc.clone() };
@@ -214,11 +234,13 @@ async fn serve(config: Config, ready: Box<dyn FnOnce() + '_>, mut signals: Stop)
 
     systemd::notify(systemd::STOPPING);
     // A second signal is for those who cannot wait.
-    host::spawn(async move {
-        let signal = signals.next().await;
-        tracing::warn!(signal, "received a second signal; exiting at once");
-        end(libc::EXIT_FAILURE);
-    });
+    if let Stop::Signals(mut signals) = signals {
+        host::spawn(async move {
+            let signal = signals.next().await;
+            tracing::warn!(signal, "received a second signal; exiting at once");
+            end(libc::EXIT_FAILURE);
+        });
+    }
     shutdown.cancel();
     if tokio::time::timeout(DRAIN_MAX, server.ended()).await.is_err() {
         tracing::warn!("some client connections are still open; closing them");
@@ -323,22 +345,17 @@ async fn stopped_by(node: &raft::Node, failures: &mut mpsc::Receiver<String>) ->
 /// What ends a member that is well.
 enum Stop {
     Signals(Signals),
-    /// None when it has been asked for: there is no second time.
-    Asked(Option<CancellationToken>),
+    Asked(CancellationToken),
 }
 
 impl Stop {
     async fn next(&mut self) -> &'static str {
         match self {
             Stop::Signals(signals) => signals.next().await,
-            Stop::Asked(asked) => match asked {
-                Some(stop) => {
-                    stop.cancelled().await;
-                    *asked = None;
-                    "stop"
-                }
-                None => std::future::pending().await,
-            },
+            Stop::Asked(stop) => {
+                stop.cancelled().await;
+                "stop"
+            }
         }
     }
 }

@@ -1,16 +1,19 @@
 //! The embedded store: a Pintle member in this process, which listens on Unix sockets in the data directory.
 
-use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _};
+use std::{fmt, fs::DirBuilder, os::unix::fs::DirBuilderExt as _, sync::Arc};
 
 use anyhow::Context as _;
+use client::{LocalCall, LocalKv, pb};
 use proto::{ClusterId, MemberId};
-use server::{config::Config, flags::Flags, identity::Identity, start};
+use server::{config::Config, embedded::EmbeddedKv, flags::Flags, identity::Identity, start};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::{data_dir::DataDir, membership::protocol::Admission, options::ClusterOptions};
 
 pub const MEMBER_NAME: &str = "rudder";
+/// A quarter of Pintle's: informers and the list cache hold what is read often, and the page cache holds the files.
+const BLOCK_CACHE_BYTES: usize = 64 << 20;
 
 /// The peer URL of a member that has never had another. Its ids are derived from it.
 pub fn lone_peer_url(data_dir: &DataDir) -> String {
@@ -58,13 +61,36 @@ pub fn adopt(data_dir: &DataDir, admission: &Admission) -> anyhow::Result<()> {
     Ok(Identity { member, cluster, name: MEMBER_NAME.into(), has_log: false }.write(&path)?)
 }
 
+/// The API server's way to the member, which costs less than gRPC over the socket.
+struct Direct(EmbeddedKv);
+
+impl fmt::Debug for Direct {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("the embedded store")
+    }
+}
+
+impl LocalKv for Direct {
+    fn range(&self, request: pb::RangeRequest) -> LocalCall<'_, pb::RangeResponse> {
+        Box::pin(self.0.range(request))
+    }
+
+    fn txn(&self, request: pb::TxnRequest) -> LocalCall<'_, pb::TxnResponse> {
+        Box::pin(self.0.txn(request))
+    }
+}
+
 /// Runs until `stop` or the member's removal, and signals `ready` once requests are served.
-pub async fn run(arguments: Vec<String>, ready: oneshot::Sender<()>, stop: CancellationToken) -> anyhow::Result<()> {
+pub async fn run(
+    arguments: Vec<String>,
+    ready: oneshot::Sender<Arc<dyn LocalKv>>,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
     let flags = Flags::read(arguments, std::iter::empty())?;
     let config = Config::from_flags(&flags)?;
-    let ready = move || {
+    let ready = move |kv: EmbeddedKv| {
         // The receiver is gone if the start was cancelled.
-        let _ = ready.send(());
+        let _ = ready.send(Arc::new(Direct(kv)));
     };
-    start::run_until(config, ready, stop).await
+    start::run_embedded(config, BLOCK_CACHE_BYTES, ready, stop).await
 }

@@ -285,7 +285,7 @@ async fn serve(
         failure = store.failed() => return Err(after_store_exit(failure)),
         removed = local.monitor() => return Err(removed.into()),
     };
-    let server = apiserver::start(config).await?;
+    let server = store.start_api_server(config).await?;
     let (components, credentials) = watch::channel(Arc::new(current));
     let loopback = Loopback::new(server.service(), credentials.clone())?;
     let client = loopback.client("system:apiserver", &["system:masters"])?;

@@ -1,7 +1,8 @@
 //! Starts, monitors and stops the embedded store, or points to an external one.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use client::{Client, LocalKv};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -18,6 +19,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Store {
     stop: CancellationToken,
     task: Option<tokio::task::JoinHandle<anyhow::Result<()>>>,
+    /// Set once the embedded store serves requests.
+    direct: Option<Arc<dyn LocalKv>>,
 }
 
 impl Store {
@@ -31,7 +34,7 @@ impl Store {
         use super::embedded_store::{adopt, base_arguments, extra_arguments};
 
         if !options.etcd_servers.is_empty() {
-            return Ok(Self { stop: CancellationToken::new(), task: None });
+            return Ok(Self { stop: CancellationToken::new(), task: None, direct: None });
         }
         let data_dir = DataDir::at(&options.node.data.data_dir);
         if let Some(admission) = admission {
@@ -53,9 +56,12 @@ impl Store {
         let task = tokio::task::spawn_blocking(move || {
             tokio::runtime::Handle::current().block_on(super::embedded_store::run(arguments, ready, token))
         });
-        let mut store = Self { stop, task: Some(task) };
+        let mut store = Self { stop, task: Some(task), direct: None };
         tokio::select! {
-            ready = is_ready => if ready.is_err() { return Err(store.failed().await) },
+            ready = is_ready => match ready {
+                Ok(direct) => store.direct = Some(direct),
+                Err(_) => return Err(store.failed().await),
+            },
             () = cancelled.cancelled() => {}
         }
         Ok(store)
@@ -66,7 +72,20 @@ impl Store {
         if options.etcd_servers.is_empty() {
             anyhow::bail!("this program was built without a store: give one with --etcd-servers");
         }
-        Ok(Self { stop: CancellationToken::new(), task: None })
+        Ok(Self { stop: CancellationToken::new(), task: None, direct: None })
+    }
+
+    /// Starts the API server. Its reads and writes call the embedded store directly; its watches use the socket.
+    pub fn start_api_server(
+        &self,
+        config: apiserver::Config,
+    ) -> impl Future<Output = Result<apiserver::Handle, apiserver::Error>> + use<> {
+        let (endpoints, direct) = (config.store.clone(), self.direct.clone());
+        let connect = move |options: client::Options| {
+            let client = Client::with_options(endpoints, options)?;
+            Ok(direct.into_iter().fold(client, Client::with_local_kv))
+        };
+        apiserver::start_with_store(config, Box::new(connect))
     }
 
     /// Waits until the store exits, and returns the cause: a failure, or its member's removal.
@@ -82,7 +101,6 @@ impl Store {
     }
 
     pub async fn stop(mut self) {
-        // A store that has stopped by itself takes the request for a second signal, and ends the whole process.
         if let Some(task) = self.task.take() {
             self.stop.cancel();
             match timeout(STOP_TIMEOUT, task).await {

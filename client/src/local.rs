@@ -1,0 +1,28 @@
+//! A member in the client's own process, whose reads and transactions need no connection.
+
+use std::{fmt::Debug, pin::Pin, sync::Arc};
+
+use proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use tonic::{Response, Status};
+
+use crate::Client;
+
+/// The result of a [`LocalKv`] call.
+pub type LocalCall<'a, T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send + 'a>>;
+
+/// The two frequent calls of etcd's KV service, with the same results and errors as over gRPC.
+pub trait LocalKv: Debug + Send + Sync {
+    /// `KV.Range`.
+    fn range(&self, request: RangeRequest) -> LocalCall<'_, RangeResponse>;
+    /// `KV.Txn`.
+    fn txn(&self, request: TxnRequest) -> LocalCall<'_, TxnResponse>;
+}
+
+impl Client {
+    /// The same client, but [`Client::get`] and [`Client::txn`] call `local`, which must be the member at the client's
+    /// only endpoint. Timeouts and retries are unchanged. These calls carry no credentials.
+    pub fn with_local_kv(mut self, local: Arc<dyn LocalKv>) -> Client {
+        self.local = Some(local);
+        self
+    }
+}
