@@ -126,18 +126,19 @@ impl PriorityLevels {
         level.in_use < level.upper_limit && others + level.in_use < self.seats
     }
 
-    /// Dispatches queued requests while seats are free.
+    /// Dispatches queued requests while seats are free. Each seat goes to the waiting level that uses the least of its
+    /// nominal share, so a level gets its lent seats back: node heartbeats must not wait behind a burst of pods.
     fn dispatch(&mut self) {
-        let names: Vec<String> =
-            self.by_name.iter().filter(|(_, level)| level.has_waiters()).map(|(name, _)| name.clone()).collect();
-        for name in names {
-            while self.can_dispatch(&name) {
-                let Some(level) = self.by_name.get_mut(&name) else { break };
-                let Some(waiter) = level.next() else { break };
-                // A cancelled request needs no seat.
-                if waiter.granted.send(()).is_ok() {
-                    level.in_use += 1;
-                }
+        loop {
+            let waiting = self.by_name.iter().filter(|(name, level)| level.has_waiters() && self.can_dispatch(name));
+            let neediest = waiting.min_by(|(a, one), (b, other)| {
+                (one.in_use * other.nominal).cmp(&(other.in_use * one.nominal)).then_with(|| a.cmp(b))
+            });
+            let Some(name) = neediest.map(|(name, _)| name.clone()) else { return };
+            let level = self.by_name.get_mut(&name).expect("it was just found");
+            // A cancelled request needs no seat.
+            if level.next().is_some_and(|waiter| waiter.granted.send(()).is_ok()) {
+                level.in_use += 1;
             }
         }
     }
@@ -238,6 +239,7 @@ impl Seats {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
     use serde_json::json;
 
     use super::*;
@@ -266,6 +268,25 @@ mod tests {
         assert_eq!(seats.take("b", 0).await.err(), Some(Rejection::QueueFull));
         in_use.pop();
         assert!(seats.take("b", 0).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn lent_seats_return_to_their_level() {
+        // Either level may come first in the map.
+        for (borrower, lender) in [("a", "b"), ("b", "a")].repeat(8) {
+            let seats = Arc::new(Seats::new(10));
+            seats.configure(&[("a".to_owned(), level(1, 100, 1)), ("b".to_owned(), level(1, 100, 1))].into());
+            let mut borrowed: Vec<Seat> = Vec::new();
+            for _ in 0..10 {
+                borrowed.push(seats.take(borrower, 0).await.unwrap());
+            }
+            let mut waiting: Vec<_> =
+                [borrower, lender].repeat(10).into_iter().map(|at| seats.take(at, 0).boxed()).collect();
+            assert!(waiting.iter_mut().all(|request| request.now_or_never().is_none()));
+            borrowed.truncate(5);
+            let in_use = |name: &str| seats.0.lock().by_name[name].in_use;
+            assert_eq!((in_use(borrower), in_use(lender)), (5, 5));
+        }
     }
 
     #[tokio::test]
