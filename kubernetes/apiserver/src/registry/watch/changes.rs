@@ -20,6 +20,9 @@ use crate::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Tokio gives a task 128 units for each turn. One informer must keep up with hundreds of writing tasks, each of which
+/// gets a turn of its own; the Node authorizer refuses a kubelet's requests for pods that it has not seen yet.
+const OBJECTS_PER_BUDGET_UNIT: usize = 16;
 
 /// Lists and watches a resource until the server stops. `fields` selects fields of the storage version.
 pub fn changes(
@@ -56,7 +59,9 @@ impl Changes {
     async fn next(&mut self) -> Change {
         loop {
             while let Some(Undecoded { change, value, revision }) = self.ready.pop_front() {
-                tokio::task::consume_budget().await;
+                if self.ready.len().is_multiple_of(OBJECTS_PER_BUDGET_UNIT) {
+                    tokio::task::consume_budget().await;
+                }
                 let object = match &self.fields {
                     Some(fields) => fields.read(&value),
                     None => self.resource.decode(&value, revision).ok(),
