@@ -8,7 +8,7 @@ use schema::{
     patch::{PatchError, apply_json_patch, apply_merge_patch, apply_strategic_patch, unknown_patch_fields},
     time,
 };
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::{WriteContext, sent};
 use crate::{
@@ -30,6 +30,7 @@ const JSON: &str = "application/json-patch+json";
 const MERGE: &str = "application/merge-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
 pub const APPLY: &str = "application/apply-patch+yaml";
+const ALWAYS_DECODED: [&str; 3] = ["kind", "apiVersion", "metadata"];
 
 /// The patch media types that a resource accepts.
 pub fn accepted(resource: &Resource) -> &'static [&'static str] {
@@ -74,11 +75,13 @@ impl Patch {
         })
     }
 
-    /// Whether the patch certainly neither reads nor changes `managedFields`.
-    fn ignores_managed_fields(&self) -> bool {
-        let (Patch::Merge(patch) | Patch::Strategic(patch)) = self else { return false };
-        // A directive such as `$setElementOrder/managedFields` has the field's name at its end.
-        patch.map("/metadata").into_iter().flatten().all(|(name, _)| !name.ends_with("managedFields"))
+    /// The top-level fields of a patch that certainly reads and changes no others, and not `managedFields` either.
+    fn scope(&self) -> Option<&Map<String, Value>> {
+        let (Patch::Merge(patch) | Patch::Strategic(patch)) = self else { return None };
+        // A directive starts with `$`. One such as `$setElementOrder/managedFields` has the field's name at its end.
+        let is_plain = patch.as_object()?.keys().all(|name| !name.starts_with('$'))
+            && patch.map("/metadata").into_iter().flatten().all(|(name, _)| !name.ends_with("managedFields"));
+        patch.as_object().filter(|_| is_plain)
     }
 
     /// Applies the patch to an object in the resource's version.
@@ -122,9 +125,18 @@ impl WriteContext<'_> {
             patch.apply(&mut object, of)?;
             self.decode_patched(patch, object)
         };
-        // `managedFields` are about half of an object, and `record` takes the old ones if they are missing. Errors
-        // quote the whole object, so a failure is repeated with them.
-        let slim = patch.ignores_managed_fields().then(|| applied_to(without_managed_fields(old)).ok()).flatten();
+        // Most patches change only the status, and `record` takes the old `managedFields` if they are missing. Errors
+        // quote the whole object, so a failure is repeated with it.
+        let slim = patch.scope().and_then(|scope| {
+            // Pruning and defaulting of a custom resource need the whole object.
+            let is_affected = |name: &str| {
+                self.resource.built_in.is_none() || ALWAYS_DECODED.contains(&name) || scope.contains_key(name)
+            };
+            let mut object = applied_to(without_managed_fields(old, is_affected)).ok()?;
+            let others = old.as_object()?.iter().filter(|(name, _)| !is_affected(name));
+            object.as_object_mut()?.extend(others.map(|(name, value)| (name.clone(), value.clone())));
+            Some(object)
+        });
         let mut object = slim.map_or_else(|| applied_to(old.clone()), Ok)?;
         self.resource.complete(&mut object);
         self.record(Some(old), &mut object);
@@ -226,13 +238,14 @@ impl WriteContext<'_> {
     }
 }
 
-fn without_managed_fields(object: &Object) -> Object {
-    let except = |of: &Value, skipped: &str| -> Value {
-        let fields = of.as_object().into_iter().flatten().filter(|(name, _)| *name != skipped);
+/// Copies the metadata without `managedFields`, and the other top-level fields that `is_wanted` accepts.
+fn without_managed_fields(object: &Object, is_wanted: impl Fn(&str) -> bool) -> Object {
+    let only = |of: &Value, is_kept: &dyn Fn(&str) -> bool| -> Value {
+        let fields = of.as_object().into_iter().flatten().filter(|(name, _)| is_kept(name));
         Value::Object(fields.map(|(name, value)| (name.clone(), value.clone())).collect())
     };
-    let mut copy = except(object, "metadata");
-    copy["metadata"] = except(&object["metadata"], "managedFields");
+    let mut copy = only(object, &|name| name != "metadata" && is_wanted(name));
+    copy["metadata"] = only(&object["metadata"], &|name| name != "managedFields");
     copy
 }
 
