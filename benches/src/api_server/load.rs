@@ -27,6 +27,7 @@ use serde_json::json;
 use tokio::{net::TcpStream, task::JoinSet};
 use tokio_rustls::TlsConnector;
 
+use super::wrk;
 use crate::measure::{latencies, micros};
 
 /// Where lists and watches look; what is created goes elsewhere.
@@ -36,6 +37,8 @@ const CREATED: &str = "default";
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Work {
     Create,
+    /// Creates with `generateName`, sent by `wrk`, which must be installed.
+    CreateWrk,
     Update,
     Patch,
     Get,
@@ -51,6 +54,7 @@ impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Work::Create => "create",
+            Work::CreateWrk => "create-wrk",
             Work::Update => "update",
             Work::Patch => "patch",
             Work::Get => "get",
@@ -223,6 +227,9 @@ pub async fn fill(target: &Target, count: u32) -> anyhow::Result<()> {
 /// Works for `time`; a watch counts what its watchers see of the clients' updates.
 pub async fn run(work: Work, target: &Target, clients: u16, watchers: u16, time: Duration) -> anyhow::Result<Outcome> {
     static RUNS: AtomicU64 = AtomicU64::new(0);
+    if work == Work::CreateWrk {
+        return create_with_wrk(target, clients, time).await;
+    }
     let run = RUNS.fetch_add(1, Ordering::Relaxed);
     let events = Arc::new(AtomicU64::new(0));
     let mut watching = JoinSet::new();
@@ -267,6 +274,16 @@ pub async fn run(work: Work, target: &Target, clients: u16, watchers: u16, time:
     Ok(outcome)
 }
 
+async fn create_with_wrk(target: &Target, clients: u16, time: Duration) -> anyhow::Result<Outcome> {
+    let url = format!("https://127.0.0.1:{}{}", target.port, pods(CREATED));
+    let body = String::from_utf8_lossy(&pod("wrk-", 0)).replace(r#""name":"wrk-""#, r#""generateName":"wrk-""#);
+    let summary = wrk::post(&url, &body, target.authorization.to_str()?, clients, time).await?;
+    let mut outcome = Outcome { operations: summary.succeeded, elapsed: summary.elapsed, ..Outcome::new() };
+    summary.percentiles.into_iter().for_each(|micros| outcome.latency.saturating_record(micros));
+    outcome.errors.extend((summary.failed > 0).then(|| ("failed in wrk".to_owned(), summary.failed)));
+    Ok(outcome)
+}
+
 async fn keep_asking(work: Work, mut connection: Connection, own: String, time: Duration) -> Outcome {
     let mut outcome = Outcome::new();
     let end = Instant::now() + time;
@@ -280,7 +297,9 @@ async fn keep_asking(work: Work, mut connection: Connection, own: String, time: 
             break;
         }
         let asked = match work {
-            Work::Create => connection.done(Method::POST, &pods(CREATED), pod(&format!("{own}-{turn}"), turn)).await,
+            Work::Create | Work::CreateWrk => {
+                connection.done(Method::POST, &pods(CREATED), pod(&format!("{own}-{turn}"), turn)).await
+            }
             Work::Update | Work::Watch => connection.done(Method::PUT, &path, pod(&own, turn)).await,
             Work::Patch => {
                 let patch = format!(r#"{{"metadata":{{"labels":{{"turn":"{turn}"}}}}}}"#);

@@ -2,6 +2,7 @@
 
 mod load;
 mod process;
+mod wrk;
 
 use std::{fmt::Write as _, fs, path::PathBuf, time::Duration};
 
