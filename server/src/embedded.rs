@@ -10,7 +10,9 @@ use proto::{
 use tonic::{Request, Response, Status};
 
 use crate::{
+    guard::answers::Answers,
     kv::KvService,
+    origin::Origin,
     rpc_count::{Kind, RpcCount},
 };
 
@@ -19,6 +21,8 @@ use crate::{
 pub struct EmbeddedKv {
     /// Weak, so that a handle does not keep the files of a stopped member open.
     service: Weak<KvService>,
+    /// All calls count as one connection, which limits the number of large reads at once.
+    origin: Arc<Origin>,
     range: Option<Arc<Kind>>,
     txn: Option<Arc<Kind>>,
 }
@@ -28,21 +32,28 @@ impl EmbeddedKv {
         let kind = |path: &str| count.kind(path, &http::HeaderMap::new());
         EmbeddedKv {
             service: Arc::downgrade(service),
+            origin: Arc::new(Origin { is_secured: false, certificate: None, answers: Answers::new() }),
             range: kind("/etcdserverpb.KV/Range"),
             txn: kind("/etcdserverpb.KV/Txn"),
         }
     }
 
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.extensions_mut().insert(self.origin.clone());
+        request
+    }
+
     /// `KV.Range`.
     pub async fn range(&self, request: RangeRequest) -> Result<Response<RangeResponse>, Status> {
         let service = self.service.upgrade().ok_or(EtcdError::Stopped)?;
-        counted(self.range.clone(), request.encoded_len(), service.range(Request::new(request))).await
+        counted(self.range.clone(), request.encoded_len(), service.range(self.request(request))).await
     }
 
     /// `KV.Txn`.
     pub async fn txn(&self, request: TxnRequest) -> Result<Response<TxnResponse>, Status> {
         let service = self.service.upgrade().ok_or(EtcdError::Stopped)?;
-        counted(self.txn.clone(), request.encoded_len(), service.txn(Request::new(request))).await
+        counted(self.txn.clone(), request.encoded_len(), service.txn(self.request(request))).await
     }
 }
 
