@@ -28,7 +28,7 @@ const QUEUE_LENGTH: usize = 1000;
 /// After this many different messages, similar events are aggregated into one.
 const SIMILAR: usize = 10;
 const SIMILAR_WITHIN: Duration = Duration::from_secs(600);
-/// The spam filter's token bucket for each object.
+/// The spam filter's token bucket for each object and event type.
 const BURST: f64 = 25.0;
 const REFILL_INTERVAL: Duration = Duration::from_secs(300);
 /// The size of the correlator's caches.
@@ -137,7 +137,7 @@ impl Writer {
 
     async fn write(&mut self, event: Event) -> Result<(), Error> {
         let about = format!("{}\0{}", event.about.uid, event.about.name);
-        if !self.passes_spam_filter(&about) {
+        if !self.passes_spam_filter(&format!("{about}\0{:?}", event.kind)) {
             return Ok(());
         }
         let similar_key = format!("{about}\0{:?}\0{}", event.kind, event.reason);
@@ -267,7 +267,7 @@ mod tests {
         while let Ok(Some((_, _, event))) = tokio::time::timeout(Duration::from_secs(1), requests.recv()).await {
             messages.push(event.text("/message").to_owned());
         }
-        assert_eq!(messages.len(), 23);
+        assert_eq!(messages.len(), 25, "Normal events take no tokens from Warnings");
         assert_eq!(messages[8], "try 8");
         assert_eq!(messages[9], "(combined from similar events): try 9");
     }
