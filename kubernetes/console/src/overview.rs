@@ -1,6 +1,6 @@
 //! The cluster's health: the API server's checks, counts by kind, and the first unhealthy objects.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use api_client::{
     Resource,
@@ -9,12 +9,14 @@ use api_client::{
     },
 };
 use futures::future::join_all;
-use http::Method;
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::{error::Error, list, row::Row, server::Console, usage::Usage};
 
 const PROBLEMS_MAX: usize = 10;
+const UNREADY_LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Causes come before their effects: a node before a workload, and a workload before its pods and its Service.
 static GROUPS: [(&str, Resource); 9] = [
@@ -31,7 +33,8 @@ static GROUPS: [(&str, Resource); 9] = [
 
 pub async fn overview(console: &Console, namespace: &str) -> Result<Value, Error> {
     let failed_checks = failed_checks(console).await?;
-    let lists = join_all(GROUPS.each_ref().map(|(_, resource)| list::rows(console, resource, namespace))).await;
+    let is_ready = failed_checks.is_empty();
+    let lists = join_all(GROUPS.each_ref().map(|(_, resource)| read(console, resource, namespace, is_ready))).await;
     let (mut counts, mut allocatable) = (json!({}), Usage::default());
     let (mut problems, mut errors, mut forbidden) = (Vec::<Arc<Row>>::new(), Vec::new(), Vec::new());
     for ((group, resource), rows) in GROUPS.iter().zip(lists) {
@@ -59,7 +62,7 @@ pub async fn overview(console: &Console, namespace: &str) -> Result<Value, Error
         let new: Vec<Arc<Row>> = unhealthy.into_iter().filter(|row| !is_told(row)).take(room).cloned().collect();
         problems.extend(new);
     }
-    let namespaces = console.tables.rows(&console.client, &NAMESPACES, "").await.unwrap_or_default();
+    let namespaces = read(console, &NAMESPACES, "", is_ready).await.unwrap_or_default();
     Ok(json!({
         "failedChecks": failed_checks,
         "counts": counts,
@@ -70,6 +73,16 @@ pub async fn overview(console: &Console, namespace: &str) -> Result<Value, Error
         "forbidden": forbidden,
         "errors": errors,
     }))
+}
+
+/// A list can take a minute to fail while the store has no quorum. The failed checks must not wait for that.
+async fn read(console: &Console, resource: &Resource, namespace: &str, is_ready: bool) -> Result<Vec<Arc<Row>>, Error> {
+    let rows = list::rows(console, resource, namespace);
+    if is_ready {
+        return rows.await;
+    }
+    let result = timeout(UNREADY_LIST_TIMEOUT, rows).await;
+    result.unwrap_or_else(|_| Err(Error::new(StatusCode::GATEWAY_TIMEOUT, "the list timed out")))
 }
 
 /// The lines of `/readyz` that report a failure. The check `etcd` covers the store.

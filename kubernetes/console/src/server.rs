@@ -164,12 +164,19 @@ async fn session(State(console): State<Arc<Console>>) -> Result<Json<Value>, Err
     let Console { client, settings, token, user, .. } = &*console;
     let kinds = console.kinds.refresh(client).await?;
     let version = client.ask(Method::GET, "/version", None).await?;
-    let all_pods = client.request_bytes(Method::GET, "/api/v1/pods?limit=1", None).await;
+    // Unlike a list, a review is answered while the store is down.
+    let review = json!({
+        "apiVersion": "authorization.k8s.io/v1",
+        "kind": "SelfSubjectAccessReview",
+        "spec": {"resourceAttributes": {"verb": "list", "resource": "pods"}},
+    });
+    let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    let may_list_all_pods = client.ask(Method::POST, path, Some(&review)).await?.flag("/status/allowed");
     Ok(Json(json!({
         "user": user,
         "version": version["gitVersion"],
         "expires": token.expires.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
-        "namespace": if all_pods.is_ok() { "" } else { &settings.namespace },
+        "namespace": if may_list_all_pods { "" } else { &settings.namespace },
         "kinds": kinds.iter().map(kinds::name).collect::<Value>(),
         "showsSecrets": settings.show_secrets,
         "hasArchive": settings.archive.is_some(),
