@@ -148,18 +148,25 @@ async fn sample(client: Client, source: Source, namespace: String, state: watch:
         namespaced: source == Source::Pods,
     };
     let selection = Selection::all().namespace(namespace);
+    let mut kept = Samples::default();
     loop {
         let listed = client.list(&resource, &selection).await.map_err(Error::from);
         let now = schema::time::now();
-        state.send_modify(|state| {
-            let mut samples = state.take().and_then(Result::ok).unwrap_or_default();
-            *state = Some(listed.map(|list| {
-                samples.add(now.unix_timestamp() * 1000 + i64::from(now.millisecond()), &list.items);
-                samples
-            }));
-        });
+        let at = now.unix_timestamp() * 1000 + i64::from(now.millisecond());
+        state.send_modify(|state| record(state, &mut kept, at, listed.map(|list| list.items)));
         sleep(INTERVAL).await;
     }
+}
+
+/// While the state is an error, `kept` has the samples, so that one failed request does not empty the plots.
+fn record(state: &mut State<Samples>, kept: &mut Samples, at: i64, listed: Result<Vec<Object>, Error>) {
+    if let Some(Ok(samples)) = state.take() {
+        *kept = samples;
+    }
+    *state = Some(listed.map(|items| {
+        kept.add(at, &items);
+        std::mem::take(kept)
+    }));
 }
 
 #[cfg(test)]
@@ -167,6 +174,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn samples_outlast_failed_requests() {
+        let nodes = vec![json!({"metadata": {"name": "a"}, "usage": {"cpu": "1", "memory": "1Ki"}})];
+        let (mut state, mut kept) = (None, Samples::default());
+        record(&mut state, &mut kept, 0, Ok(nodes.clone()));
+        for at in [10, 20] {
+            record(&mut state, &mut kept, at, Err(Error::bad_request("no answer")));
+            assert!(matches!(state, Some(Err(_))));
+        }
+        record(&mut state, &mut kept, 30, Ok(nodes));
+        let points = state.unwrap().unwrap().points(&Filter::default());
+        assert_eq!(points.iter().map(|point| point.at).collect::<Vec<_>>(), [0, 30]);
+    }
 
     #[test]
     fn a_workloads_usage_is_that_of_its_pods_then_and_now() {
