@@ -13,13 +13,23 @@ import { notice, repeat, replace } from "./dom.js";
  *   What a view is given. The signal aborts when the view is left.
  */
 
+// Each tab keeps its own copy, because a later console on the same port replaces the stored token.
+let token = localStorage.getItem("token");
+
 /** Moves the link's token out of the address bar, into storage that reloads and further tabs can read. */
 export function takeToken() {
-  const token = new URLSearchParams(location.hash.slice(1)).get("token");
-  if (token === null) return false;
+  const given = new URLSearchParams(location.hash.slice(1)).get("token");
+  if (given === null) return false;
+  token = given;
   localStorage.setItem("token", token);
   history.replaceState(null, "", "#/cluster");
   return true;
+}
+
+/** Forgets this tab's token, but not one that another tab has stored since. */
+export function forgetToken() {
+  if (localStorage.getItem("token") === token) localStorage.removeItem("token");
+  token = null;
 }
 
 /**
@@ -29,7 +39,7 @@ export function takeToken() {
  * @param {AbortSignal} [signal]
  */
 export async function get(path, parameters = {}, signal = undefined) {
-  const headers = { authorization: `Bearer ${localStorage.getItem("token") ?? ""}` };
+  const headers = { authorization: `Bearer ${token ?? ""}` };
   const response = await fetch(`api/${path}?${new URLSearchParams(parameters)}`, { headers, signal }).catch(() => {
     throw new Error("rudder console does not answer. If it has ended, run it again and open the new link.");
   });

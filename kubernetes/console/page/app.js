@@ -1,6 +1,6 @@
 // The frame: the session, the header, and which view is shown. Addresses are `#/VIEW?PARAMETERS`.
 
-import { failure, get, poll, takeToken, update } from "./api.js";
+import { failure, forgetToken, get, poll, takeToken, update } from "./api.js";
 import { el } from "./dom.js";
 import { select } from "./format.js";
 import { lists } from "./list.js";
@@ -62,7 +62,7 @@ function signOut() {
   session = null;
   header.abort();
   shown.abort();
-  localStorage.removeItem("token");
+  forgetToken();
   for (const node of [health, scope, user]) node.replaceChildren();
   main.replaceChildren(el("section", { class: "card login" }, el("h1", {}, "Signed out"),
     el("p", {}, "The link is incomplete or has expired. Run ", el("code", {}, "rudder console"), " and open the link that it prints.")));
