@@ -2,6 +2,7 @@
 
 use cluster_console::{Archive, Version};
 use futures::future::BoxFuture;
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -12,16 +13,19 @@ use super::{
 pub struct Backups {
     options: past::Options,
     stop: CancellationToken,
+    /// A read unpacks a full backup into the data directory, and goes on if the page is left. Only one runs at a time.
+    reading: Mutex<()>,
 }
 
 impl Backups {
     /// Fails if the caller cannot read the backups.
     pub async fn open(options: past::Options, stop: CancellationToken) -> anyhow::Result<Self> {
         Past::open(&options, &stop).await?;
-        Ok(Self { options, stop })
+        Ok(Self { options, stop, reading: Mutex::new(()) })
     }
 
     async fn read(&self, selection: Selection, limit: usize) -> anyhow::Result<Vec<Version>> {
+        let _reading = self.reading.lock().await;
         // The backups grow and are pruned while the console runs.
         let past = Past::open(&self.options, &self.stop).await?;
         let key = selection.resolve(&past).await?.key;
