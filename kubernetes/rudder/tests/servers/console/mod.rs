@@ -36,7 +36,7 @@ pub async fn the_console_shows_a_cluster_within_the_users_permissions(lab: Lab) 
     only_the_link_gives_access(&server, &console).await;
 
     let mut page = Page::open(&console.link).await;
-    let pod = problems_are_explained(&mut page, &client).await;
+    let pod = problems_are_explained(&mut page, &console, &client).await;
     usage_is_plotted(&mut page, &console).await;
     users_text_stays_text(&mut page, &client, &pod).await;
     history_is_shown_as_diffs(&mut page, &client).await;
@@ -95,7 +95,7 @@ async fn only_the_link_gives_access(server: &Machine, console: &Console) {
 }
 
 /// Returns the name of the pod that crashes.
-async fn problems_are_explained(page: &mut Page, client: &Client) -> String {
+async fn problems_are_explained(page: &mut Page, console: &Console, client: &Client) -> String {
     page.wait_for_text("Deployment/reports").await;
     assert_eq!(page.evaluate("location.hash").await, "#/cluster", "the token leaves the address bar");
     let pod = within("the pod has crashed", async || {
@@ -103,6 +103,10 @@ async fn problems_are_explained(page: &mut Page, client: &Client) -> String {
         pods.into_iter().find(|pod| pod.int("/status/containerStatuses/0/restartCount") > Some(0))
     })
     .await;
+    // The page keeps a slow explanation for longer than a wait lasts, so the view is opened again once this one is final.
+    let search = "explanation?kind=Deployment&namespace=shop&name=search";
+    until("the missing ConfigMap is found", async || console.get(search).await.1.contains("search-settings")).await;
+    visit(page, "cluster?again").await;
     for (object, cause) in [("Deployment/search", "search-settings"), ("Service/catalog", "catalogue")] {
         let beside = format!("(item) => item.innerText.includes('{object}') && item.innerText.includes('{cause}')");
         page.wait_for(&format!("[...document.querySelectorAll('.problems li')].some({beside})")).await;
