@@ -116,18 +116,21 @@ fn parse_from(mut arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, File
     if names.is_empty() || names == ["check-config"] {
         files.settings.extend(unused.into_iter().filter(|(key, _)| is_for_join(key)));
     }
+    let typed = arguments.clone();
     let end = arguments.iter().position(|argument| argument == "--").unwrap_or(arguments.len());
     arguments.splice(end..end, from_files.into_iter().map(OsString::from));
-    let matches =
-        program.try_get_matches_from(arguments).map_err(|error| match mentions(&files, &error.to_string()) {
+    let matches = program.clone().try_get_matches_from(arguments).map_err(|error| {
+        match mentions(&files, &error.to_string()) {
             // Flags that need or exclude each other may come from a file.
             Some(places)
-                if matches!(error.kind(), ErrorKind::ArgumentConflict | ErrorKind::MissingRequiredArgument) =>
+                if matches!(error.kind(), ErrorKind::ArgumentConflict | ErrorKind::MissingRequiredArgument)
+                    && !fails_alike(&program, &typed, &error) =>
             {
                 anyhow::anyhow!("{}{places}", summary(&error))
             }
             _ => error.into(),
-        })?;
+        }
+    })?;
     let mut line = CommandLine::from_arg_matches(&matches)?;
     match &mut line.command {
         Some(Command::Join(options)) => read_token_file(options)?,
@@ -250,6 +253,11 @@ fn summary(error: &clap::Error) -> String {
     let message = error.to_string();
     let message = message.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
     message.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Whether these arguments give the same error. Clap's usage line names all given flags, also unrelated ones.
+fn fails_alike(program: &clap::Command, arguments: &[OsString], error: &clap::Error) -> bool {
+    program.clone().try_get_matches_from(arguments).is_err_and(|own| summary(&own) == summary(error))
 }
 
 /// Says where the files set the flags that a message names.
