@@ -26,14 +26,16 @@ enum Failure {
 }
 
 /// Parts of the container runtimes' messages, in the order in which they are tried.
-const FAILURES: [(Failure, &[&str]); 5] = [
+const FAILURES: [(Failure, &[&str]); 6] = [
     (Failure::RateLimit, &["toomanyrequests", "too many requests"]),
-    (
-        Failure::Denied,
-        &["unauthorized", "403 forbidden", "access denied", "authorization failed", "failed to authorize"],
-    ),
+    (Failure::Denied, &["unauthorized", "403 forbidden", "access denied", "authorization failed"]),
     (Failure::Certificate, &["x509:", "http response to https client"]),
-    (Failure::Unreachable, &["dial tcp", "no such host", "i/o timeout", "deadline exceeded", "connection reset"]),
+    (
+        Failure::Unreachable,
+        &["dial tcp", "no such host", "i/o timeout", "handshake timeout", "deadline exceeded", "connection reset"],
+    ),
+    // containerd also puts this before a failure to reach the registry's token service.
+    (Failure::Denied, &["failed to authorize"]),
     (Failure::NotFound, &["not found", "manifest unknown", "no match for platform"]),
 ];
 
@@ -135,6 +137,8 @@ mod tests {
             ("failed to do request: dial tcp: lookup r.test: no such host", Failure::Unreachable),
             ("tls: failed to verify certificate: x509: certificate signed by unknown authority", Failure::Certificate),
             ("rpc error: code = NotFound desc = failed to resolve reference: not found", Failure::NotFound),
+            ("failed to authorize: failed to fetch anonymous token: dial tcp: i/o timeout", Failure::Unreachable),
+            ("failed to authorize: failed to fetch oauth token: 400 Bad Request", Failure::Denied),
             ("write /var/lib/containerd/x: no space left on device", Failure::Other),
         ] {
             assert_eq!(classify(message), failure, "{message}");
