@@ -51,7 +51,14 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod, status: &ContainerStat
         return Vec::new();
     }
     let kind = if status.started == Some(true) { "Readiness" } else { "Startup" };
+    // A startup probe is meant to fail until the program is up. When its time is over, the container is restarted.
+    let is_starting = kind == "Startup" && status.restart_count == 0;
     let failure = probe_failure(events, name, kind).map(|event| {
+        if is_starting {
+            let cause = format!("The container {name} runs, and has not passed its startup probe yet.");
+            let finding = Finding::new(super::STARTING, cause, "Wait, and ask again.");
+            return finding.with(describe_probe(container, kind)).with([events::describe(event)]);
+        }
         let cause = format!("The container {name} runs, but its {} probe fails.", kind.to_lowercase());
         let next =
             "Check that the probe's port, path or command is right, and that the program listens on all addresses.";
