@@ -101,7 +101,12 @@ async fn node_problem(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
 }
 
 async fn terminating(reader: &mut Reader<'_>, pod: &Pod, on_node: Option<Finding>) -> Vec<Finding> {
-    let mut findings = deletion::finalizers(reader, &ObjectRef::of(pod), &pod.metadata).await;
+    // Finalizers hold nothing up while the containers may still run. Every pod of a Job has one.
+    let is_stopping = !pod.is_terminal() && text::seconds_since(pod.metadata.deletion_timestamp) < 0;
+    let mut findings = Vec::new();
+    if !is_stopping {
+        findings = deletion::finalizers(reader, &ObjectRef::of(pod), &pod.metadata).await;
+    }
     findings
         .extend(on_node.map(|finding| finding.with(["The pod stays until the kubelet confirms that it has ended."])));
     if !findings.is_empty() {
