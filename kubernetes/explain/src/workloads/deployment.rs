@@ -22,7 +22,10 @@ pub async fn diagnose(reader: &mut Reader<'_>, deployment: &Deployment) -> Diagn
     let (wanted, status) = (deployment.spec.replicas.unwrap_or(1), &deployment.status);
     let mut sets =
         reader.owned::<ReplicaSet>(deployment, deployment.spec.selector.as_deref()).await.unwrap_or_default();
-    sets.retain(|set| set.spec.replicas != Some(0) || set.status.replicas > 0);
+    // The strategy Recreate waits for terminating pods, which `replicas` does not count.
+    sets.retain(|set| {
+        set.spec.replicas != Some(0) || set.status.replicas > 0 || set.status.terminating_replicas.unwrap_or(0) > 0
+    });
     sets.sort_by_key(|set| Reverse(set.annotation(REVISION).and_then(|revision| revision.parse::<i64>().ok())));
     let (mut findings, mut is_new_set_faulty) = (Vec::new(), false);
     for set in &sets {
