@@ -51,8 +51,7 @@ fn rollout(deployment: &Deployment, is_new_set_faulty: bool) -> Option<Finding> 
         return Some(Finding::new("RolloutPaused", "The rollout is paused, so the template is not applied.", next));
     }
     if status.observed_generation < deployment.metadata.generation {
-        let cause = "The controller has not handled its last change yet.";
-        return Some(Finding::new("RollingOut", cause, "Ask again. If this lasts, run `rudder status` on a server."));
+        return Some(super::not_observed());
     }
     // Without old pods there is no rollout to speak of, and the pods' findings say everything.
     if old <= 0 {

@@ -66,6 +66,12 @@ async fn refused(reader: &mut Reader<'_>, owner: &dyn ApiObject) -> Option<Findi
     (!is_over).then(|| admission::finding(owner.namespace(), &event.message))
 }
 
+/// The finding for an object whose status is about an earlier spec.
+fn not_observed() -> Finding {
+    let cause = "The controller has not handled its last change yet.";
+    Finding::new("RollingOut", cause, "Ask again. If this lasts, run `rudder status` on a server.")
+}
+
 /// Whether any finding is a fault, and not just a pod that needs more time.
 fn has_fault(findings: &[Finding]) -> bool {
     findings.iter().any(|finding| ![pod::STARTING, "NotScheduled", "NotReady"].contains(&finding.reason))

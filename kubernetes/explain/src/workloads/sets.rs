@@ -7,7 +7,7 @@ use api_types::{
     meta::LabelSelector,
 };
 
-use super::{ROLLOUT_STUCK, Replicas, admission, has_fault, replicated};
+use super::{ROLLOUT_STUCK, Replicas, admission, has_fault, not_observed, replicated};
 use crate::{Finding, ObjectRef, explanation::Diagnosis, reader::Reader, text};
 
 pub async fn replica_set(reader: &mut Reader<'_>, set: &ReplicaSet) -> Diagnosis {
@@ -44,6 +44,8 @@ pub async fn stateful_set(reader: &mut Reader<'_>, set: &StatefulSet) -> Diagnos
         } else if status.current_revision != status.update_revision && status.updated_replicas < wanted {
             findings.push(stuck(set, status.updated_replicas, wanted));
         }
+    } else if status.observed_generation < set.metadata.generation {
+        findings.push(not_observed());
     }
     replicas.diagnosis(findings)
 }
@@ -52,7 +54,9 @@ pub async fn daemon_set(reader: &mut Reader<'_>, set: &DaemonSet) -> Diagnosis {
     let (wanted, status) = (set.status.desired_number_scheduled, &set.status);
     let replicas = Replicas { wanted, existing: status.current_number_scheduled, ready: status.number_ready };
     let mut findings = replicated(reader, set, set.spec.selector.as_deref(), replicas).await;
-    if wanted == 0 && status.observed_generation >= set.metadata.generation {
+    if status.observed_generation < set.metadata.generation {
+        findings.push(not_observed());
+    } else if wanted == 0 {
         let cause = "No node matches its nodeSelector and affinity and has only taints that it tolerates.";
         let selector = &set.spec.template.spec.node_selector;
         let detail = (!selector.is_empty()).then(|| format!("Its nodeSelector: {}", text::labels(selector)));
