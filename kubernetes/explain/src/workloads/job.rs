@@ -57,11 +57,17 @@ pub async fn cron_job(reader: &mut Reader<'_>, cron_job: &CronJob) -> Diagnosis 
     let latest = jobs.into_iter().max_by_key(|job| job.metadata.creation_timestamp);
     let since = latest.as_ref().and_then(|job| job.metadata.creation_timestamp);
     let events = Events::of(reader, &cron_job.metadata).await;
-    for event in events.warnings().into_iter().filter(|event| events::last_seen(event) > since) {
+    let scheduled = cron_job.status.last_schedule_time;
+    for event in events.warnings().into_iter().filter(|event| events::last_seen(event) > since.max(scheduled)) {
         findings.push(match event.reason.as_str() {
             "FailedCreate" => admission::finding(cron_job.namespace(), &event.message),
             _ => events::finding(event),
         });
+    }
+    // With successfulJobsHistoryLimit: 0, only failed Jobs stay, however old they are.
+    if scheduled > since && cron_job.status.last_successful_time >= scheduled {
+        let state = format!("its latest Job started {} ago; it has completed", text::age(scheduled));
+        return Diagnosis { state, findings };
     }
     let Some(job) = latest else {
         return Diagnosis { state: format!("it has the schedule {:?} and no Job", cron_job.spec.schedule), findings };
