@@ -17,6 +17,10 @@ pub struct Events(Vec<Arc<Event>>);
 impl Events {
     pub async fn of(reader: &mut Reader<'_>, object: &ObjectMeta) -> Self {
         let uid = object.annotations.get_str(MIRROR).unwrap_or(&object.uid);
+        // Objects that are not stored, such as metrics, have no uid. Other objects' events may lack one too.
+        if uid.is_empty() {
+            return Self(Vec::new());
+        }
         let fields = format!("involvedObject.uid={uid}");
         let mut events = reader.select::<Event>(&object.namespace, "", &fields).await.unwrap_or_default();
         // Times are whole seconds. Names end with the time of creation in nanoseconds.
