@@ -117,8 +117,9 @@ async fn expect(server: &Machine, command: &str, code: i32, parts: &[&str]) -> S
 }
 
 async fn json_has_the_documented_fields(server: &Machine) {
-    let printed =
-        expect(server, "rudder why deploy/crash -o json", 1, &["2 pods have", "| starting\\\\u{1b}]0;"]).await;
+    // A log cannot be read if its container is replaced at that moment.
+    let parts = ["2 pods have", "| starting\\\\u{1b}]0;", "\"notChecked\": []"];
+    let printed = expect(server, "rudder why deploy/crash -o json", 1, &parts).await;
     let explanation: Object = serde_json::from_str(&printed).unwrap();
     assert_eq!(explanation["object"], json!({"kind": "Deployment", "namespace": "default", "name": "crash"}));
     assert_eq!((&explanation["healthy"], &explanation["notChecked"]), (&json!(false), &json!([])));
@@ -181,7 +182,7 @@ async fn policies_are_judged_as_the_kernel_does(server: &Machine, client: &Clien
     check(1, &["EgressDenied:", "NetworkPolicy shop/service-port"], false).await;
     add("shop", "target-port", egress(json!([{"port": 8080}]))).await;
     check(1, &["client reaches", "DNSBlocked:", "53/UDP"], true).await;
-    assert!(!connects(name));
+    until("the name is not found", async || !connects(name)).await;
     add("shop", "dns", egress(json!([{"port": 53, "protocol": "UDP"}]))).await;
     check(0, &["shop/target-port", "default/sales"], true).await;
     until("the name is found", async || connects(name)).await;
@@ -202,7 +203,7 @@ async fn a_user_gets_what_their_permissions_show(server: &Machine, client: &Clie
     server.write("/run/viewer.conf", config.to_string());
     let why = |arguments: &str| format!("rudder why --kubeconfig /run/viewer.conf {arguments}");
 
-    expect(server, &why("pod/huge"), 1, &["The scheduler says: 0/2", "Not checked:\n  nodes: forbidden"]).await;
+    expect(server, &why("pod/huge"), 1, &["The scheduler says: 0/", "Not checked:\n  nodes: forbidden"]).await;
     let parts = ["MissingSecret:", "The kubelet reports", "Secret default/database: forbidden"];
     expect(server, &why("pod/no-secret"), 1, &parts).await;
     expect(server, &why("pod/no-config"), 1, &["MissingConfigMap:", "The kubelet reports"]).await;

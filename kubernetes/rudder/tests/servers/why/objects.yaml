@@ -46,7 +46,7 @@
     - command: [sh, -c, 'sleep 1; x=x; while :; do x=$x$x; done']
       resources: {limits: {memory: 32Mi}}
 - {kind: Pod, metadata: {name: typo}, spec: {containers: [{command: [no-such-program]}]}}
-- {kind: Pod, metadata: {name: unready}, spec: {containers: [{readinessProbe: {httpGet: {path: /ready, port: 81}, periodSeconds: 2}}]}}
+- {kind: Pod, metadata: {name: unready}, spec: {containers: [{readinessProbe: {httpGet: {path: /ready, port: 81}, periodSeconds: 2, timeoutSeconds: 30}}]}}
 - {kind: Pod, metadata: {name: dead}, spec: {containers: [{livenessProbe: {tcpSocket: {port: 81}, periodSeconds: 2, failureThreshold: 1}}]}}
 - {kind: Job, metadata: {name: migrate}, spec: {backoffLimit: 0, template: {spec: {restartPolicy: Never, containers: [{command: [sh, -c, 'echo no such table; exit 7']}]}}}}
 - {kind: CronJob, metadata: {name: nightly}, spec: {schedule: "0 3 1 1 *", suspend: true, jobTemplate: {spec: {template: {spec: {restartPolicy: Never, nodeSelector: {disk: ssd}, containers: [{}]}}}}}}
