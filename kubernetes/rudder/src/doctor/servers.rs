@@ -72,6 +72,8 @@ impl Contact {
             if let Some(fingerprint) = token.and_then(|token| token.rsplit('.').next()) {
                 let verified = discovery::authority(&url, fingerprint).await;
                 contact.untrusted = verified.err().map(|error| error.root_cause().to_string());
+                // Its address ranges would end up in firewall commands for root.
+                contact.cluster_info.take_if(|_| contact.untrusted.is_some());
             }
         }
         Ok(contact)
