@@ -63,10 +63,12 @@ fn check_modules(setup: &Setup, release: &str) -> Option<Finding> {
     let Some(installed) = installed_modules(release) else {
         // Not every built-in module shows in /sys/module, so nothing is known of a kernel that has loaded none.
         let loads_modules = fs::read_to_string("/proc/modules").is_ok_and(|loaded| !loaded.is_empty());
-        return (loads_modules && !missing.is_empty()).then(|| {
+        // A container has no modules of any release: its host loads them on demand.
+        let was_upgraded = fs::read_dir("/lib/modules").is_ok_and(|mut releases| releases.next().is_some());
+        return (loads_modules && was_upgraded && !missing.is_empty()).then(|| {
             Finding::warning(
                 format!("/lib/modules/{release} is missing, so {} cannot be loaded", missing.join(", ")),
-                "if the kernel was upgraded, reboot. For a container, load them on its host",
+                "if the kernel was upgraded, reboot",
             )
         });
     };
