@@ -19,6 +19,8 @@ pub fn read(machine: &Machine, findings: &mut Vec<Finding>) -> Vec<Certificate> 
         findings.push(Finding::error(format!("a certificate cannot be read: {error:#}"), cure));
         Vec::new()
     });
+    // The cross certificates of a past rotation are never renewed.
+    all.retain(|certificate| !certificate.file.ends_with("-cross.crt"));
     all.sort_by_key(|certificate| certificate.not_after);
     let now = OffsetDateTime::now_utc();
     let mut report = |severity, what: &str, cure: &str, is_meant: &dyn Fn(&Certificate) -> bool| {
