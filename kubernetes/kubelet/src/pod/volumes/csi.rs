@@ -133,7 +133,10 @@ impl Task {
         loop {
             let began = std::time::Instant::now();
             let published = self.publish(set_group).await?;
-            OPERATIONS.storage("volume_mount", &csi_plugin_name(self.volume().driver()), began, published.is_ok());
+            // Only a driver that has answered is known to exist. Any other name would be a new series.
+            let plugin =
+                if published.is_ok() { csi_plugin_name(self.volume().driver()) } else { "kubernetes.io/csi".into() };
+            OPERATIONS.storage("volume_mount", &plugin, began, published.is_ok());
             match published {
                 Ok(mounted) => return Some(mounted),
                 // The scheduler has relied on an outdated limit. The pod's controller creates another pod.

@@ -38,14 +38,17 @@ pub fn csi_plugin_name(driver: &str) -> String {
 fn plugin_name(volume: &Volume, claim: Option<&Persistent>) -> Option<String> {
     let spec = claim.map(|claim| &claim.spec);
     let bound_csi = spec.and_then(|spec| Some(&spec.csi.as_ref()?.driver));
-    if let Some(driver) = bound_csi.or(volume.csi.as_ref().map(|csi| &csi.driver)) {
+    if let Some(driver) = bound_csi {
         return Some(csi_plugin_name(driver));
     }
     let bound_flex = spec.and_then(|spec| Some(&spec.flex_volume.as_ref()?.driver));
-    if let Some(driver) = bound_flex.or(volume.flex_volume.as_ref().map(|flex| &flex.driver)) {
+    if let Some(driver) = bound_flex {
         return Some(format!("flexvolume-{driver}"));
     }
+    // The driver of an inline volume is any text that a pod's author chose, so it cannot be a label.
     let plugins = [
+        ("csi", volume.csi.is_some()),
+        ("flexvolume", volume.flex_volume.is_some()),
         ("configmap", volume.config_map.is_some()),
         ("secret", volume.secret.is_some()),
         ("downward-api", volume.downward_api.is_some()),
