@@ -7,6 +7,9 @@ controllers:
 - node-ipam-controller
 - ttl-controller
 steps:
+# Several controllers patch a node that has just registered, so those writes cannot be attributed to one of them.
+- patch: {of: nodes/node-2, with: {metadata: {annotations: {node.alpha.kubernetes.io/ttl: "600"}}}}
+- expect: {of: nodes/node-2, has: {metadata: {annotations: {node.alpha.kubernetes.io/ttl: "0"}}}}
 - patch: {of: "nodes?kubernetes.io/hostname!=node-1", with: {spec: {unschedulable: true}}}
 - expect: {of: "nodes?kubernetes.io/hostname!=node-1", count: 2, has: {spec: {taints: [{key: node.kubernetes.io/unschedulable}]}}}
 - create:
