@@ -109,7 +109,13 @@ impl Executor<'_> {
             }
             // The object is gone. Either that was the goal, or its deletion event queues the key again.
             Err(error) if error.is_not_found() && !is_create => return Ok(()),
-            Err(error) if error.is_conflict() && matches!(write.action, Action::Delete(_)) => return Ok(()),
+            // Another object has the name. If the version was a precondition, it may be the same one, and is planned again.
+            Err(error)
+                if error.is_conflict()
+                    && matches!(&write.action, Action::Delete(options) if options.resource_version.is_none()) =>
+            {
+                return Ok(());
+            }
             // Nothing can be created in a terminating namespace, and its contents are deleted anyway.
             Err(error) if error.is_namespace_terminating() => return Ok(()),
             Err(error) => Arc::new(error),
