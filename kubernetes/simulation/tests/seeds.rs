@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 /// Each scene gets several of them.
 const SEEDS: &str = "300";
 /// About one for each case that allows crashes.
-const CASE_SEEDS: &str = "77";
+const CASE_SEEDS: &str = "78";
 
 fn simulate(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_rudder-simulate")).args(arguments).output().unwrap()

@@ -81,13 +81,12 @@ impl Scheduler {
         METRICS.record_attempt(outcome, pod.scheduler_name(), queued.arrival.elapsed());
         let reason = if outcome == Outcome::Unschedulable { "Unschedulable" } else { "SchedulerError" };
         let Some(patch) = status::not_scheduled(&pod.object, reason, message, nominated, now()) else { return };
-        let client = self.client.clone();
-        self.spawn_write(async move {
-            if let Err(error) = patch_status(&client, &pod.object, &patch).await
-                && !error.is_not_found()
-            {
-                warn!(pod = %pod.key(), %error, "failed to update the pod's condition");
-            }
+        let (client, permit) = (self.client.clone(), self.reserve_write());
+        self.writes.spawn(async move {
+            let _permit = permit.await;
+            let error = patch_status(&client, &pod.object, &patch).await.err().filter(|error| !error.is_not_found())?;
+            warn!(pod = %pod.key(), %error, "failed to update the pod's condition, retrying");
+            Some(FollowUp::Retry(pod.key()))
         });
     }
 
@@ -130,7 +129,7 @@ impl Scheduler {
                     Err(error) if error.is_not_found() => {}
                     Err(error) => {
                         warn!(pod = %victim.key(), %error, "failed to preempt the pod, retrying");
-                        return Some(FollowUp::FailedPreemption(preemptor));
+                        return Some(FollowUp::Retry(preemptor));
                     }
                 }
                 None

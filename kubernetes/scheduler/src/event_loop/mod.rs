@@ -39,8 +39,8 @@ const CYCLES_PER_GAUGE_UPDATE: u64 = 64;
 enum FollowUp {
     /// A binding has failed or has assumed devices.
     Binding(Box<FinishedBinding>),
-    /// A victim of this pod was not deleted, so no event will retry the pod.
-    FailedPreemption(ObjectKey),
+    /// A victim of this pod was not deleted, or its condition was not written. No event will retry the pod.
+    Retry(ObjectKey),
 }
 
 type WriteResult = Option<FollowUp>;
@@ -146,7 +146,7 @@ impl Scheduler {
     fn finish_write(&mut self, result: Result<WriteResult, JoinError>) {
         match result {
             Ok(Some(FollowUp::Binding(finished))) => self.finish_binding(*finished),
-            Ok(Some(FollowUp::FailedPreemption(preemptor))) => self.queue.retry_after_backoff(&preemptor),
+            Ok(Some(FollowUp::Retry(pod))) => self.queue.retry_after_backoff(&pod),
             Ok(None) => {}
             Err(error) => error!(%error, "a write task failed"),
         }

@@ -101,6 +101,13 @@ cases:
     - wait: 40
     - requests: {matching: "node-controller *", count: 0}
 
+  failed-unschedulable-condition-is-written-again:
+    controllers: [ttl-controller]
+    steps:
+    - refuse: {requests: "kube-scheduler PATCH */status", code: 500, times: 2}
+    - create: [*pod, {spec: {nodeName: null, nodeSelector: {node: none}}}]
+    - expect: {of: pods/one, has: {status: {conditions: [{type: PodScheduled, reason: Unschedulable}]}}, within: 40}
+
   failed-preemption-is-retried:
     controllers: [ttl-controller]
     steps:
