@@ -113,6 +113,8 @@ cases:
     steps:
     - create: {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: nfs}, provisioner: example.com/nfs, allowVolumeExpansion: true}
     - create: [*volume, &nfs {spec: {storageClassName: nfs}}]
+    # A claim that the binder sees before the volume would be handed to the provisioner.
+    - expect: {of: persistentvolumes, has: {status: {phase: Available}}}
     - create: [*claim, *nfs]
     - expect: &unchanged {of: persistentvolumeclaims, has: {status: {phase: Bound, capacity: {storage: 2Gi}}}}
     - always: *unchanged
