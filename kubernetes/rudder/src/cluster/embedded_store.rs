@@ -12,8 +12,6 @@ use tokio_util::sync::CancellationToken;
 use crate::{data_dir::DataDir, membership::protocol::Admission, options::ClusterOptions};
 
 pub const MEMBER_NAME: &str = "rudder";
-/// A quarter of Pintle's: informers and the list cache hold what is read often, and the page cache holds the files.
-const BLOCK_CACHE_BYTES: usize = 64 << 20;
 
 /// The peer URL of a member that has never had another. Its ids are derived from it.
 pub fn lone_peer_url(data_dir: &DataDir) -> String {
@@ -92,5 +90,5 @@ pub async fn run(
         // The receiver is gone if the start was cancelled.
         let _ = ready.send(Arc::new(Direct(kv)));
     };
-    start::run_embedded(config, BLOCK_CACHE_BYTES, ready, stop).await
+    start::run_embedded(config, ready, stop).await
 }
