@@ -10,8 +10,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::{Revision, mvccpb::KeyValue};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRawIterator, FlushOptions,
-    Options, ReadOptions, WaitForCompactOptions, WriteBatch, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
+    DBRawIterator, FlushOptions, Options, ReadOptions, WaitForCompactOptions, WriteBatch, WriteOptions,
 };
 
 use crate::{
@@ -450,6 +450,10 @@ fn family_options(name: &str, cache: &Cache) -> Result<Options, rocksdb::Error> 
     table.set_block_size(16 << 10);
     table.set_bloom_filter(10.0, false);
     table.set_cache_index_and_filter_blocks(true);
+    // The whole index of a table with well compressed values takes megabytes. If that exceeds one of the cache's 64
+    // shards, each get reads and decompresses it again.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_format_version(6);
     let mut options = Options::default();
@@ -534,6 +538,23 @@ mod tests {
         assert_eq!(reason, "the disk has 64 MiB left; to rewrite the store's files takes 65 MiB");
         assert_eq!(tables(dir.path()), before);
         assert_eq!(db.compact(|| true, || Ok(2 * LEFT_FREE_BYTES)).unwrap(), Defragmented::Whole);
+    }
+
+    #[test]
+    fn a_get_loads_only_a_part_of_a_large_index() {
+        let dir = TempDir::new().unwrap();
+        let key = |number: u16| [&[b'k'; 1000][..], &number.to_be_bytes()].concat();
+        let db = Db::open(dir.path(), 64 << 20).unwrap();
+        // Each value fills a block, so the index has a megabyte.
+        let mut batch = WriteBatch::default();
+        (0..1000).for_each(|number| batch.put_cf(db.cf(DATA), key(number), [0; 16 << 10]));
+        db.write(batch).unwrap();
+        assert_eq!(db.compact(|| true, || Ok(u64::MAX)).unwrap(), Defragmented::Whole);
+        drop(db);
+        let db = Db::open(dir.path(), 64 << 20).unwrap();
+        assert!(db.get(DATA, &key(500)).unwrap().is_some());
+        let cached = db.shared_property("rocksdb.block-cache-usage").unwrap();
+        assert!(cached < 512 << 10, "{cached}");
     }
 
     #[test]
