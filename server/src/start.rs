@@ -81,31 +81,39 @@ impl Listeners {
 
 /// Runs until a signal (then all is well) or a failure of this node. `ready` is called before clients are served.
 pub async fn run(config: Config, ready: impl FnOnce()) -> anyhow::Result<()> {
-    live(config, Box::new(|_| ready()), Stop::Signals(Signals::new()?)).await
+    live(config, None, Box::new(|_| ready()), Stop::Signals(Signals::new()?)).await
 }
 
 /// The same as a part of another program, which says when to stop and keeps the process's signals.
 pub async fn run_until(config: Config, ready: impl FnOnce(), stop: CancellationToken) -> anyhow::Result<()> {
-    live(config, Box::new(|_| ready()), Stop::Asked(stop)).await
+    live(config, None, Box::new(|_| ready()), Stop::Asked(stop)).await
 }
 
-/// Like [`run_until`], but `ready` gets the member's KV service.
+/// The block cache of an embedded member. Its host caches what it reads often, and the page cache holds the files.
+const EMBEDDED_CACHE_BYTES: usize = 64 << 20;
+
+/// Like [`run_until`], but with a smaller block cache, and `ready` gets the member's services.
 pub async fn run_embedded(
     config: Config,
     ready: impl FnOnce(EmbeddedKv),
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    live(config, Box::new(ready), Stop::Asked(stop)).await
+    live(config, Some(EMBEDDED_CACHE_BYTES), Box::new(ready), Stop::Asked(stop)).await
 }
 
 type Ready<'a> = Box<dyn FnOnce(EmbeddedKv) + 'a>;
 
 /// Boxed, so that all of it is compiled with this crate, not with each program that runs a member.
-fn live(config: Config, ready: Ready<'_>, signals: Stop) -> LocalBoxFuture<'_, anyhow::Result<()>> {
-    Box::pin(serve(config, ready, signals))
+fn live(
+    config: Config,
+    cache_bytes: Option<usize>,
+    ready: Ready<'_>,
+    signals: Stop,
+) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+    Box::pin(serve(config, cache_bytes, ready, signals))
 }
 
-async fn serve(config: Config, ready: Ready<'_>, mut signals: Stop) -> anyhow::Result<()> {
+async fn serve(config: Config, cache_bytes: Option<usize>, ready: Ready<'_>, mut signals: Stop) -> anyhow::Result<()> {
     config.tuning.apply_to_process()?;
     tracing::info!(
         etcd_version = crate::ETCD_VERSION,
@@ -146,7 +154,9 @@ async fn serve(config: Config, ready: Ready<'_>, mut signals: Stop) -> anyhow::R
         is_restart = dir.is_restart,
         "opened the data directory"
     );
-    let member = Member::start(&config, &dir, Machine::this(tls.dialer.clone(), config.election_timeout)).await?;
+    let mut machine = Machine::this(tls.dialer.clone(), config.election_timeout);
+    machine.cache_bytes = cache_bytes.unwrap_or(machine.cache_bytes);
+    let member = Member::start(&config, &dir, machine).await?;
     let services = member.grpc(&config).await?;
     drop((member.hub, member.clock));
     let (ctx, mut failures, backups) = (member.ctx.clone(), member.failures, member.backups);
