@@ -6,7 +6,7 @@ mod failure;
 mod gang;
 mod schedule_one;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use api_client::{Client, EventRecorder, Informer};
 use api_types::{core::PersistentVolumeClaim, resource::ResourceClaim, scheduling_v1alpha2::PodGroup};
@@ -32,8 +32,10 @@ use crate::{
 
 /// No pod is scheduled while this many writes are in flight.
 const WRITES_MAX: u32 = 256;
-/// While the loop is busy, the gauges are updated after this many scheduling cycles.
-const CYCLES_PER_GAUGE_UPDATE: u64 = 64;
+/// The loop yields after this many scheduling cycles, or after this time. In a busy API server's process a turn comes
+/// only every few milliseconds, and pods that are bound one by one each cause an update of their owners and Services.
+const CYCLES_PER_TURN: u32 = 64;
+const TURN_MAX: Duration = Duration::from_millis(5);
 
 /// What the loop has to do after a write task. Most have nothing to report.
 enum FollowUp {
@@ -88,7 +90,7 @@ pub async fn run(client: Client, options: Options, stop: CancellationToken) {
         options,
     };
 
-    let mut cycles = 0u64;
+    let (mut cycles, mut turn_began) = (0, Instant::now());
     while !stop.is_cancelled() {
         while let Some(result) = scheduler.writes.try_join_next() {
             scheduler.finish_write(result);
@@ -102,10 +104,11 @@ pub async fn run(client: Client, options: Options, stop: CancellationToken) {
                 subscriptions.add_pod_groups(informer);
             }
             cycles += 1;
-            if cycles.is_multiple_of(CYCLES_PER_GAUGE_UPDATE) {
+            if cycles == CYCLES_PER_TURN || turn_began.elapsed() >= TURN_MAX {
                 scheduler.update_gauges();
+                tokio::task::yield_now().await;
+                (cycles, turn_began) = (0, Instant::now());
             }
-            tokio::task::yield_now().await;
             continue;
         }
         scheduler.update_gauges();
@@ -117,6 +120,7 @@ pub async fn run(client: Client, options: Options, stop: CancellationToken) {
             () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
             () = stop.cancelled() => {}
         }
+        (cycles, turn_began) = (0, Instant::now());
     }
     // This waits for the requests in flight, but not for bindings that still wait for volumes.
     let _ = scheduler.write_permits.acquire_many(WRITES_MAX).await;

@@ -306,3 +306,19 @@ async fn nothing_is_bound_after_the_lease_is_lost_until_the_next_run() {
     settle().await;
     assert_eq!(node_of(&api, "p"), "a");
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_pods_are_scheduled_in_one_turn_of_a_busy_runtime() {
+    let api = running(&["a", "b", "c"], "none").await;
+    let pods: Vec<String> = (0..300).map(|number| format!("pod-{number}")).collect();
+    pods.iter().for_each(|pod| drop(api.put("pods", pod, json!({"spec": {}}))));
+    let other_task = tokio::spawn(async move {
+        let mut turns = 0;
+        while turns < 100 && pods.iter().any(|pod| node_of(&api, pod).is_empty()) {
+            tokio::task::yield_now().await;
+            turns += 1;
+        }
+        turns
+    });
+    assert!(other_task.await.unwrap() < 100);
+}
