@@ -13,9 +13,27 @@ use super::Stored;
 const BYTES_MAX: usize = 8 << 20;
 /// The age limit of a generation, which keeps the cache of a quiet cluster small.
 const AGE_MAX: Duration = Duration::from_secs(15);
+/// Values up to this size, such as Leases, are kept apart, so that a burst of pod updates does not evict them.
+const SMALL_BYTES: usize = 1024;
 
 #[derive(Debug, Default)]
 pub struct LastWritten {
+    small: Generations,
+    large: Generations,
+}
+
+impl LastWritten {
+    pub fn insert(&mut self, stored: Stored) {
+        if stored.value.len() <= SMALL_BYTES { self.small.insert(stored) } else { self.large.insert(stored) }
+    }
+
+    pub fn take(&mut self, key: &[u8]) -> Option<Stored> {
+        [self.small.take(key), self.large.take(key)].into_iter().flatten().max_by_key(|stored| stored.revision)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Generations {
     newer: HashMap<Bytes, Stored>,
     older: HashMap<Bytes, Stored>,
     /// The bytes inserted into `newer`, including entries removed since.
@@ -24,8 +42,8 @@ pub struct LastWritten {
     began: Option<Instant>,
 }
 
-impl LastWritten {
-    pub fn insert(&mut self, stored: Stored) {
+impl Generations {
+    fn insert(&mut self, stored: Stored) {
         let now = Instant::now();
         if self.bytes > BYTES_MAX || self.began.is_none_or(|began| now > began + AGE_MAX) {
             (self.older, self.bytes, self.began) = (std::mem::take(&mut self.newer), 0, Some(now));
@@ -34,7 +52,21 @@ impl LastWritten {
         self.newer.insert(stored.key.clone(), stored);
     }
 
-    pub fn take(&mut self, key: &[u8]) -> Option<Stored> {
+    fn take(&mut self, key: &[u8]) -> Option<Stored> {
         self.newer.remove(key).or(self.older.remove(key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_of_large_values_does_not_evict_a_small_one() {
+        let stored = |key: String, bytes: usize| Stored::new(key.into(), vec![0; bytes].into(), 1);
+        let mut cache = LastWritten::default();
+        cache.insert(stored("lease".into(), 700));
+        (0..3 * BYTES_MAX / 4096).for_each(|number| cache.insert(stored(format!("pod-{number}"), 4096)));
+        assert!(cache.take(b"pod-0").is_none() && cache.take(b"lease").is_some());
     }
 }
