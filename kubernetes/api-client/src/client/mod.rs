@@ -415,6 +415,8 @@ impl Client {
 
 async fn status_error(response: Response<Body>) -> Error {
     let code = response.status();
+    let retry_after = response.headers().get(http::header::RETRY_AFTER);
+    let retry_after: Option<u32> = retry_after.and_then(|seconds| seconds.to_str().ok()?.parse().ok());
     let bytes = match response.into_body().collect().await {
         Ok(body) => body.to_bytes(),
         Err(error) => return Error::Transport(error),
@@ -424,7 +426,12 @@ async fn status_error(response: Response<Body>) -> Error {
     let status = status.unwrap_or_else(|| {
         let text = String::from_utf8_lossy(&bytes);
         let text = if text.trim().is_empty() { phrase(code) } else { text.trim() };
-        json!({"kind": "Status", "code": code.as_u16(), "message": text})
+        let mut status = json!({"kind": "Status", "code": code.as_u16(), "message": text});
+        // Flow control rejects a request in plain text, so only the header has the delay.
+        if let Some(seconds) = retry_after {
+            status["details"] = json!({"retryAfterSeconds": seconds});
+        }
+        status
     });
     Error::from_status(code.as_u16(), status)
 }

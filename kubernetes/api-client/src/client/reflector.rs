@@ -21,6 +21,8 @@ use crate::{
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// A longer `Retry-After` is cut to this.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(180);
 /// A watch that lasts this long resets the backoff. A successful list does not: its watch may fail at once each time.
 const STABLE: Duration = Duration::from_secs(10);
 
@@ -188,12 +190,12 @@ impl<S: Store> Reflector<S> {
         if self.failures >= 3 && !std::mem::replace(&mut self.warned, true) {
             warn!(resource = %self.resource.plural, %error, "cannot list and watch, retrying");
         }
-        let backoff = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(10));
-        let backoff = backoff.max(error.retry_after().unwrap_or_default()).min(MAX_BACKOFF);
+        let backoff = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(10)).min(MAX_BACKOFF);
+        let retry_after = error.retry_after().unwrap_or_default().min(RETRY_AFTER_MAX);
         self.failures = self.failures.saturating_add(1);
         // No event signals the server's recovery, so this is a delay. The jitter keeps the clients of a restarted
         // server from all listing at once.
         let jitter = rand::rng().random_range(1.0..1.5);
-        tokio::time::sleep(backoff.mul_f64(jitter)).await;
+        tokio::time::sleep(backoff.mul_f64(jitter).max(retry_after)).await;
     }
 }

@@ -124,6 +124,16 @@ async fn a_watch_is_continued_after_its_timeout_and_after_429() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_rejected_watch_waits_as_long_as_the_header_says() {
+    let (mut server, _cache) = Server::with_cache(&[]).await;
+    let rejection = http::Response::builder().status(429).header("retry-after", "90");
+    server.watch().await.respond(rejection.body(api_client::body("Too many requests")).unwrap());
+    let began = Instant::now();
+    server.watch().await;
+    assert_eq!(began.elapsed().as_secs(), 90);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_watch_that_hangs_is_given_up() {
     let (mut server, _cache) = Server::with_cache(&[]).await;
     let _without_response = server.watch().await;
