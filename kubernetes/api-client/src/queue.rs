@@ -100,6 +100,8 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
 
     /// The next key to work on, `None` once the queue is closed. [`Queue::done`] must follow.
     pub async fn next(&self) -> Option<K> {
+        // After a start, thousands of keys need no write, and their syncs would never yield.
+        tokio::task::consume_budget().await;
         loop {
             let due = {
                 let mut state = self.state.lock();
