@@ -94,7 +94,6 @@ async fn used(registry: &Registry) -> Result<Used, Status> {
     let fields = Projection::of(["/metadata/name", "/metadata/namespace", "/spec"]);
     while !cursor.is_over() {
         for stored in cursor.next().await? {
-            tokio::task::consume_budget().await;
             let service = read(&fields, &stored)?;
             let parent = Parent { namespace: service.namespace().to_owned(), name: service.name().to_owned() };
             for address in addresses_of(&service) {
@@ -115,7 +114,6 @@ async fn repair_addresses(registry: &Arc<Registry>, mut used: HashMap<IpAddr, Pa
     let mut cursor = Cursor::below(registry.storage.clone(), resource.prefix(""), At::Newest);
     while !cursor.is_over() {
         for stored in cursor.next().await? {
-            tokio::task::consume_budget().await;
             let object = read(&fields, &stored)?;
             let (Ok(address), Some(parent)) = (object.name().parse(), Parent::of(&object)) else { continue };
             let created = time::parse(object.text("/metadata/creationTimestamp"));
