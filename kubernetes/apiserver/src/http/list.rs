@@ -1,11 +1,13 @@
 //! Streams the body of a list response.
 //!
 //! JSON is encoded while the client reads it, so a list of any length needs the memory of one page. Protobuf is
-//! length-prefixed: the first pages are buffered, and the rest are read twice, to measure and to send them.
+//! length-prefixed: pages are buffered while they fit, the later ones compressed. The rest are read twice, to measure
+//! and to send them.
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use schema::{TypeRef, codec};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{
     body::Chunks,
@@ -18,7 +20,30 @@ use crate::{
     registry::list::ListResult,
 };
 
+/// How much of each protobuf list is buffered as it is.
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
+/// A permit for each byte of the compressed pages of all lists. A list may exceed it by one page.
+static COMPRESSED_BYTES: Semaphore = Semaphore::const_new(96 << 20);
+
+/// A page of a long protobuf list.
+struct Compressed {
+    block: Box<[u8]>,
+    /// `None` if the page compresses badly, or the memory for such pages is used up.
+    permit: Option<SemaphorePermit<'static>>,
+}
+
+impl Compressed {
+    fn new(chunk: &[u8]) -> Compressed {
+        let block: Box<[u8]> = lz4_flex::compress_prepend_size(chunk).as_slice().into();
+        let bytes = u32::try_from(block.len()).ok().filter(|_| block.len() <= chunk.len() / 2);
+        let permit = bytes.and_then(|bytes| COMPRESSED_BYTES.try_acquire_many(bytes).ok());
+        Compressed { block, permit }
+    }
+
+    fn into_chunk(self) -> Bytes {
+        lz4_flex::decompress_size_prepended(&self.block).expect("the block was compressed in this process").into()
+    }
+}
 
 pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks, Status> {
     let (list, field) = encoder.empty_list(&listing.meta);
@@ -34,11 +59,20 @@ pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks,
             bytes += chunk.len();
             buffered.push(chunk);
         }
+        let mut compressed: Vec<Compressed> = Vec::new();
+        while compressed.last().is_none_or(|last| last.permit.is_some())
+            && let Some(page) = listing.next().await?
+        {
+            let chunk = encoder.items(page, item_type.as_ref())?;
+            bytes += chunk.len();
+            compressed.push(Compressed::new(&chunk));
+        }
         let mut rest = items(encoder.clone(), listing.clone(), item_type.clone());
         while let Some(chunk) = rest.try_next().await? {
             bytes += chunk.len();
         }
         let (before, after) = codec::around_protobuf_items(&list, &of, bytes);
+        let buffered = buffered.into_iter().chain(compressed.into_iter().map(Compressed::into_chunk));
         let first = stream::iter(std::iter::once(before.into()).chain(buffered)).map(Ok);
         return Ok(first.chain(items(encoder, listing, item_type)).chain(stream::iter([Ok(after.into())])).boxed());
     }

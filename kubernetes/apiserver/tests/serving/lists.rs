@@ -3,6 +3,7 @@
 use client::{Client, Delete, Op, Put, Txn};
 use http::Method;
 use http_body_util::BodyExt;
+use rand::distr::{Alphanumeric, SampleString as _};
 use schema::{Encoding, ObjectExt, Strictness, codec};
 use serde_json::{Value, json};
 
@@ -15,6 +16,10 @@ pub async fn filled() -> (Server, Client) {
 }
 
 async fn filled_with(bytes: usize) -> (Server, Client) {
+    filled_by(|| "x".repeat(bytes)).await
+}
+
+async fn filled_by(text: impl Fn() -> String) -> (Server, Client) {
     let mut urls = Vec::new();
     let server = Server::start(|config| urls.clone_from(&config.store)).await;
     let store = Client::connect(urls).unwrap();
@@ -22,7 +27,7 @@ async fn filled_with(bytes: usize) -> (Server, Client) {
         let puts = (first..first + 25).map(|number| {
             let (name, labels) = (format!("m{number:03}"), json!({"hundred": (number / 100).to_string()}));
             let object = json!({
-                "kind": "ConfigMap", "apiVersion": "v1", "data": {"items": "x".repeat(bytes)},
+                "kind": "ConfigMap", "apiVersion": "v1", "data": {"items": text()},
                 "metadata": {"name": name, "namespace": "default", "labels": labels},
             });
             Op::put(Put::new(
@@ -93,8 +98,19 @@ async fn a_slow_reader_gets_a_consistent_snapshot_or_an_aborted_response() {
 }
 
 #[tokio::test]
+async fn a_long_protobuf_list_that_compresses_well_is_read_only_once() {
+    let (server, store) = filled_with(48_000).await;
+    let slow = server.open(MAPS, ("accept", PROTOBUF)).await;
+    let later = server.create(MAPS, &named("z")).await;
+    store.compact(later.resource_version().parse().unwrap(), true).await.unwrap();
+    let (body, of) = (slow.collect().await.unwrap().to_bytes(), schema::builtin("core/v1.ConfigMapList").unwrap());
+    let list = codec::decode(&body, &of, Encoding::Protobuf, Strictness::Strict).unwrap().object;
+    assert_eq!((list.items("/items").len(), list.text("/items/599/data/items").len()), (COUNT, 48_000));
+}
+
+#[tokio::test]
 async fn a_long_protobuf_list_is_streamed() {
-    let (server, store) = filled_with(36_000).await;
+    let (server, store) = filled_by(|| Alphanumeric.sample_string(&mut rand::rng(), 48_000)).await;
     let (slow, slower) = (server.open(MAPS, ("accept", PROTOBUF)).await, server.open(MAPS, ("accept", PROTOBUF)).await);
     let later = server.create(MAPS, &named("z")).await;
     let (body, of) = (slow.collect().await.unwrap().to_bytes(), schema::builtin("core/v1.ConfigMapList").unwrap());
