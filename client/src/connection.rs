@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::{Code, Response, Status};
 
 use crate::{
-    Balance, Credentials, Error, LocalKv, Result, Tls,
+    Balance, Credentials, Error, LocalKv, LocalWatch, Result, Tls,
     endpoint::Member,
     endpoints::Endpoints,
     identity::{Connection, Identity, Token},
@@ -80,6 +80,7 @@ pub struct Client {
     /// What all keys begin with, unseen by the caller.
     pub(crate) namespace: Bytes,
     pub(crate) local: Option<Arc<dyn LocalKv>>,
+    pub(crate) local_watch: Option<Arc<dyn LocalWatch>>,
 }
 
 /// The streams that are shared by whoever watches, and keeps leases alive.
@@ -154,7 +155,7 @@ impl Client {
     }
 
     fn of(route: Route) -> Client {
-        Client { route, streams: Arc::default(), namespace: Bytes::new(), local: None }
+        Client { route, streams: Arc::default(), namespace: Bytes::new(), local: None, local_watch: None }
     }
 
     /// The endpoints: as they were given, or as the members have last said.

@@ -7,7 +7,7 @@
 //! | [`tls`](Tls), [`identity`](Credentials) | whom to trust; who the client is, and its token |
 //! | [`retry`] | which failed requests may be sent again, and how long to wait before |
 //! | [`keys`](Keys), [`kv`](Get), [`txn`](Txn) | reads, writes, transactions |
-//! | [`local`](LocalKv) | reads and transactions without a connection, for a member in the same process |
+//! | [`local`](LocalKv) | reads, transactions and watches without a connection, for a member in the same process |
 //! | [`watch`](Watch) | watches that survive failures without a gap and without repeating an event |
 //! | [`lease`](LeaseKeeper) | leases, and a task that keeps one alive |
 //! | [`namespace`](Client::namespaced) | keys with a prefix that the caller does not see |
@@ -91,7 +91,7 @@ pub use identity::{Connection, Credentials, WithToken};
 pub use keys::Keys;
 pub use kv::{Delete, Get, Put};
 pub use lease::LeaseKeeper;
-pub use local::{LocalCall, LocalKv};
+pub use local::{LocalCall, LocalKv, LocalStream, LocalWatch};
 pub use lock::Lock;
 pub use proto::{EtcdError, LeaseId, MemberId, authpb, etcdserverpb as pb, mvccpb};
 pub use session::Session;

@@ -1,11 +1,15 @@
-//! Reads and transactions for the program that a member is a part of, without gRPC.
+//! Reads, transactions and watches for the program that a member is a part of, without gRPC.
 
 use std::sync::{Arc, Weak};
 
+use futures::{StreamExt as _, stream::BoxStream};
 use prost::Message;
 use proto::{
     EtcdError,
-    etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse, kv_server::Kv as _},
+    etcdserverpb::{
+        RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse, kv_server::Kv as _,
+    },
+    mvccpb, raw,
 };
 use tonic::{Request, Response, Status};
 
@@ -14,27 +18,32 @@ use crate::{
     kv::KvService,
     origin::Origin,
     rpc_count::{Kind, RpcCount},
+    watch::WatchService,
 };
 
-/// The KV service of a member in this process. Calls are counted in the gRPC metrics, and carry no credentials.
+/// The KV and Watch services of a member in this process. Calls are counted in the gRPC metrics, and carry no credentials.
 #[derive(Clone)]
 pub struct EmbeddedKv {
     /// Weak, so that a handle does not keep the files of a stopped member open.
     service: Weak<KvService>,
+    watch_service: Weak<WatchService>,
     /// All calls count as one connection, which limits the number of large reads at once.
     origin: Arc<Origin>,
     range: Option<Arc<Kind>>,
     txn: Option<Arc<Kind>>,
+    watch: Option<Arc<Kind>>,
 }
 
 impl EmbeddedKv {
-    pub(crate) fn new(service: &Arc<KvService>, count: &RpcCount) -> EmbeddedKv {
+    pub(crate) fn new(service: &Arc<KvService>, watch_service: &Arc<WatchService>, count: &RpcCount) -> EmbeddedKv {
         let kind = |path: &str| count.kind(path, &http::HeaderMap::new());
         EmbeddedKv {
             service: Arc::downgrade(service),
+            watch_service: Arc::downgrade(watch_service),
             origin: Arc::new(Origin { is_secured: false, certificate: None, answers: Answers::new() }),
             range: kind("/etcdserverpb.KV/Range"),
             txn: kind("/etcdserverpb.KV/Txn"),
+            watch: kind("/etcdserverpb.Watch/Watch"),
         }
     }
 
@@ -55,6 +64,33 @@ impl EmbeddedKv {
         let service = self.service.upgrade().ok_or(EtcdError::Stopped)?;
         counted(self.txn.clone(), request.encoded_len(), service.txn(self.request(request))).await
     }
+
+    /// `Watch.Watch`.
+    pub fn watch(
+        &self,
+        mut request: Request<BoxStream<'static, Result<WatchRequest, Status>>>,
+    ) -> Result<BoxStream<'static, Result<WatchResponse, Status>>, Status> {
+        let service = self.watch_service.upgrade().ok_or(EtcdError::Stopped)?;
+        request.extensions_mut().insert(self.origin.clone());
+        let mut count = self.watch.clone().map(Kind::begin_stream);
+        let responses = service.watch_embedded(request).inspect_err(|status| {
+            count.iter_mut().for_each(|count| count.see(Err(status)));
+        })?;
+        let decode = move |response: Result<raw::WatchResponse, Status>| {
+            count.iter_mut().for_each(|count| count.see(response.as_ref().map(Message::encoded_len)));
+            with_decoded_events(response?)
+        };
+        Ok(responses.map(decode).boxed())
+    }
+}
+
+/// Keys and values are not copied: they share the buffer of their event.
+fn with_decoded_events(response: raw::WatchResponse) -> Result<WatchResponse, Status> {
+    let raw::WatchResponse { header, watch_id, created, canceled, compact_revision, cancel_reason, fragment, events } =
+        response;
+    let events = events.into_iter().map(mvccpb::Event::decode).collect::<Result<_, _>>();
+    let events = events.map_err(|error| Status::internal(error.to_string()))?;
+    Ok(WatchResponse { header, watch_id, created, canceled, compact_revision, cancel_reason, fragment, events })
 }
 
 async fn counted<T: Message>(

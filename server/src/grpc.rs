@@ -153,9 +153,9 @@ impl Grpc {
         Grpc { count: RpcCount { spans: Some(spans), ..self.count }, ..self }
     }
 
-    /// The KV service for callers in this process.
+    /// The KV and Watch services for callers in this process.
     pub fn embedded(&self) -> EmbeddedKv {
-        EmbeddedKv::new(&self.kv_service, &self.count)
+        EmbeddedKv::new(&self.kv_service, &self.watch_service, &self.count)
     }
 
     /// Whether this path is one of those that are called often, and so worth a way of its own.

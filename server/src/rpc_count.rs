@@ -68,6 +68,11 @@ impl Kind {
         Unary(self.begun())
     }
 
+    /// Counts that a stream begins whose responses are not encoded.
+    pub fn begin_stream(self: Arc<Self>) -> Streamed {
+        Streamed(self.begun())
+    }
+
     /// From here on the end is counted in any case: when the client goes away, on drop.
     fn begun(self: Arc<Self>) -> End {
         self.method.started.inc();
@@ -89,6 +94,22 @@ impl Unary {
                 method.sent.inc();
                 method.sent_bytes.inc_by((bytes - PREFIX_BYTES) as u64);
                 self.0.count(Code::Ok);
+            }
+            Err(status) => self.0.count(status.code()),
+        }
+    }
+}
+
+/// Counts the responses of a stream, and its end.
+pub struct Streamed(End);
+
+impl Streamed {
+    /// A response of so many bytes, or the error that ends the stream.
+    pub fn see(&mut self, response: Result<usize, &Status>) {
+        match response {
+            Ok(bytes) => {
+                self.0.kind.method.sent.inc();
+                self.0.kind.method.sent_bytes.inc_by(bytes as u64);
             }
             Err(status) => self.0.count(status.code()),
         }

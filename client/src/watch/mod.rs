@@ -220,7 +220,10 @@ impl Watcher {
             Err(error) => return Err(Broken::ForGood(error)),
         };
         let create = WatchCreateRequest { start_revision: self.position.next, ..self.watch.create.clone() };
-        let mut subscription = self.client.watches().join(route, token, create, self.watch.alone);
+        let mut subscription = match &self.client.local_watch {
+            Some(local) => Subscription::local(route, token, create, local.clone()),
+            None => self.client.watches().join(route, token, create, self.watch.alone),
+        };
         // A member that hangs must not hold the watch for ever.
         let created = match timeout(within, subscription.responses.recv()).await {
             Ok(Some(created)) => self.look_at(&subscription, created)?,

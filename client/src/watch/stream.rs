@@ -18,11 +18,11 @@ use tokio::{
     sync::mpsc::{self, error::TrySendError},
     task::AbortHandle,
 };
-use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_stream::{StreamExt as _, wrappers::UnboundedReceiverStream};
 use tonic::{Code, Request, Status, metadata::MetadataValue};
 
 use super::position::ALL;
-use crate::{Error, connection::Route, endpoint::Member, identity::Token};
+use crate::{Error, LocalStream, LocalWatch, connection::Route, endpoint::Member, identity::Token};
 
 /// How many responses wait for a watcher that is slow.
 const QUEUE: usize = 32;
@@ -82,14 +82,14 @@ impl Hub {
     /// Puts a watcher on the stream, or on a new one.
     pub(super) fn join(&self, route: &Route, token: Token, create: WatchCreateRequest, alone: bool) -> Subscription {
         if alone {
-            return Stream::open(route, token, create, true).1;
+            return Stream::open(route, token, create, true, None).1;
         }
         let mut current = self.current.lock();
         let open = current.as_ref().filter(|stream| stream.token.is_same(&token));
         if let Some(joined) = open.and_then(|stream| stream.join(&create)) {
             return joined;
         }
-        let (stream, subscription) = Stream::open(route, token, create, false);
+        let (stream, subscription) = Stream::open(route, token, create, false, None);
         *current = Some(stream);
         subscription
     }
@@ -97,7 +97,13 @@ impl Hub {
 
 impl Stream {
     /// A stream with its first watcher.
-    fn open(route: &Route, token: Token, create: WatchCreateRequest, is_alone: bool) -> (Arc<Stream>, Subscription) {
+    fn open(
+        route: &Route,
+        token: Token,
+        create: WatchCreateRequest,
+        is_alone: bool,
+        local: Option<Arc<dyn LocalWatch>>,
+    ) -> (Arc<Stream>, Subscription) {
         let (requests, to_send) = mpsc::unbounded_channel();
         let watchers =
             Watchers { requests, queues: HashMap::new(), pending: VecDeque::new(), next_id: 1, progress_requests: 0 };
@@ -110,7 +116,7 @@ impl Stream {
             reader: OnceLock::new(),
         });
         let subscription = stream.join(&create).expect("nobody has closed it yet");
-        let reader = tokio::spawn(read(stream.clone(), route.clone(), to_send));
+        let reader = tokio::spawn(read(stream.clone(), route.clone(), to_send, local));
         stream.reader.get_or_init(|| reader.abort_handle());
         (stream, subscription)
     }
@@ -205,6 +211,11 @@ impl Watchers {
 }
 
 impl Subscription {
+    /// A watcher on a stream of its own to the member in this process.
+    pub fn local(route: &Route, token: Token, create: WatchCreateRequest, member: Arc<dyn LocalWatch>) -> Subscription {
+        Stream::open(route, token, create, true, Some(member)).1
+    }
+
     /// Asks the server to say how far it is.
     pub fn request_progress(&self) {
         if let Some(watchers) = self.stream.watchers.lock().as_mut() {
@@ -221,15 +232,25 @@ impl Drop for Subscription {
     }
 }
 
-async fn read(stream: Arc<Stream>, route: Route, requests: mpsc::UnboundedReceiver<WatchRequest>) {
+async fn read(
+    stream: Arc<Stream>,
+    route: Route,
+    requests: mpsc::UnboundedReceiver<WatchRequest>,
+    local: Option<Arc<dyn LocalWatch>>,
+) {
     let mut request = Request::new(UnboundedReceiverStream::new(requests));
     // A member that has lost its leader shall end the stream, so that we go to one that has not.
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-    let connection = stream.token.connection(stream.target.channel.clone());
-    let mut client = WatchClient::new(connection).max_decoding_message_size(route.answer_bytes_max());
     let ended = async {
-        let mut responses = client.watch(request).await?.into_inner();
-        while let Some(response) = responses.message().await? {
+        let mut responses: LocalStream<WatchResponse> = match local {
+            Some(member) => member.watch(request.map(|requests| Box::pin(requests.map(Ok)) as LocalStream<_>))?,
+            None => {
+                let connection = stream.token.connection(stream.target.channel.clone());
+                let mut client = WatchClient::new(connection).max_decoding_message_size(route.answer_bytes_max());
+                Box::pin(client.watch(request).await?.into_inner())
+            }
+        };
+        while let Some(response) = responses.try_next().await? {
             stream.target.works();
             match stream.only_queue() {
                 // Fails when the watcher has gone, and the stream with it.

@@ -46,6 +46,17 @@ impl WatchService {
         Ok(self.open(request)?.encoded().boxed())
     }
 
+    /// Watch, for a caller in this process.
+    pub(crate) fn watch_embedded<S>(
+        &self,
+        request: Request<S>,
+    ) -> Result<BoxStream<'static, Result<WatchResponse, Status>>, Status>
+    where
+        S: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
+    {
+        Ok(self.open(request)?.one_by_one().boxed())
+    }
+
     fn open<S>(&self, request: Request<S>) -> Result<Responses, Status>
     where
         S: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,

@@ -3,12 +3,15 @@
 use std::{fmt, fs::DirBuilder, os::unix::fs::DirBuilderExt as _, sync::Arc};
 
 use anyhow::Context as _;
-use client::{LocalCall, LocalKv, pb};
+use client::{LocalCall, LocalKv, LocalStream, LocalWatch, pb};
 use proto::{ClusterId, MemberId};
 use server::{config::Config, embedded::EmbeddedKv, flags::Flags, identity::Identity, start};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use tonic::{Request, Status};
+
+use super::store::LocalStore;
 use crate::{data_dir::DataDir, membership::protocol::Admission, options::ClusterOptions};
 
 pub const MEMBER_NAME: &str = "rudder";
@@ -78,10 +81,16 @@ impl LocalKv for Direct {
     }
 }
 
+impl LocalWatch for Direct {
+    fn watch(&self, request: Request<LocalStream<pb::WatchRequest>>) -> Result<LocalStream<pb::WatchResponse>, Status> {
+        self.0.watch(request)
+    }
+}
+
 /// Runs until `stop` or the member's removal, and signals `ready` once requests are served.
 pub async fn run(
     arguments: Vec<String>,
-    ready: oneshot::Sender<Arc<dyn LocalKv>>,
+    ready: oneshot::Sender<Arc<dyn LocalStore>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let flags = Flags::read(arguments, std::iter::empty())?;

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Client, LocalKv};
+use client::{Client, LocalKv, LocalWatch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -15,12 +15,17 @@ use crate::{
 /// How long the store may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The calls of a store in this process.
+pub trait LocalStore: LocalKv + LocalWatch {}
+
+impl<T: LocalKv + LocalWatch> LocalStore for T {}
+
 /// The embedded store. With `--etcd-servers` it has no task and does nothing.
 pub struct Store {
     stop: CancellationToken,
     task: Option<tokio::task::JoinHandle<anyhow::Result<()>>>,
     /// Set once the embedded store serves requests.
-    direct: Option<Arc<dyn LocalKv>>,
+    direct: Option<Arc<dyn LocalStore>>,
 }
 
 impl Store {
@@ -75,7 +80,7 @@ impl Store {
         Ok(Self { stop: CancellationToken::new(), task: None, direct: None })
     }
 
-    /// Starts the API server. Its reads and writes call the embedded store directly; its watches use the socket.
+    /// Starts the API server. Its reads, writes and watches call the embedded store directly.
     pub fn start_api_server(
         &self,
         config: apiserver::Config,
@@ -83,7 +88,10 @@ impl Store {
         let (endpoints, direct) = (config.store.clone(), self.direct.clone());
         let connect = move |options: client::Options| {
             let client = Client::with_options(endpoints, options)?;
-            Ok(direct.into_iter().fold(client, Client::with_local_kv))
+            Ok(match direct {
+                Some(store) => client.with_local_kv(store.clone()).with_local_watch(store),
+                None => client,
+            })
         };
         apiserver::start_with_store(config, Box::new(connect))
     }
