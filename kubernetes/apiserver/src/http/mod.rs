@@ -70,7 +70,7 @@ impl RequestContext {
     }
 }
 
-const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+pub const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 /// Handles a request. Errors become `Status` responses.
 pub fn answer(server: Arc<Server>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {

@@ -1,8 +1,13 @@
 //! Accepts client connections: TLS, then HTTP/1.1 or HTTP/2.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
-use http::{Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body_util::BodyExt;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -21,7 +26,7 @@ use tracing::debug;
 use super::{Error, cut_off};
 use crate::{
     api::{PeerAddress, PeerCertificates},
-    http::{body::Body, incoming, state::Server, watch::BookmarkPhase},
+    http::{AUDIT_ID, body::Body, incoming, state::Server, watch::BookmarkPhase},
     transport::dial::Stream,
 };
 
@@ -168,6 +173,16 @@ impl Drop for InProgress {
     }
 }
 
+/// Tells HTTP/2 not to index the headers whose values never repeat. They would fill the table of each connection,
+/// which then takes 9 KiB.
+fn keep_out_of_header_table(headers: &mut HeaderMap) {
+    let now = || HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())).expect("a date is plain text");
+    headers.entry(header::DATE).or_insert_with(now).set_sensitive(true);
+    if let Some(id) = headers.get_mut(AUDIT_ID) {
+        id.set_sensitive(true);
+    }
+}
+
 /// Serves until the client disconnects or the connection is idle. hyper has no timeout for the first byte, or for an
 /// HTTP/2 connection without requests, so unauthenticated clients could otherwise exhaust the file descriptors.
 async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
@@ -179,7 +194,11 @@ async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
     let activity = Arc::new(Activity(Mutex::new((0, Instant::now() + HEADER_TIMEOUT))));
     let service = service_fn(|request| {
         let (in_progress, response) = (activity.begin(), handle(request));
-        async move { Ok::<_, std::convert::Infallible>(response.await.map(|body| in_progress.until_end_of(body))) }
+        async move {
+            let mut response = response.await.map(|body| in_progress.until_end_of(body));
+            keep_out_of_header_table(response.headers_mut());
+            Ok::<_, std::convert::Infallible>(response)
+        }
     });
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
