@@ -32,7 +32,9 @@ impl SyncError {
 
     /// The delay that the API server requested.
     pub fn retry_after(&self) -> Option<Duration> {
-        if let Self::Write { error, .. } = self { error.retry_after() } else { None }
+        let Self::Write { error, .. } = self else { return None };
+        // A rejection by flow control has no reason. It always asks for one second, and needs the growing backoff.
+        error.retry_after().filter(|_| !error.reason().is_empty())
     }
 
     /// Keeps the error that is worth reporting: the first one that a stale cache does not explain.
