@@ -76,12 +76,18 @@ impl ObjectCache {
             }
         };
         let Some(entry) = entry else { return fetch.await };
+        let mut last = entry.fetched.lock().clone().map(|last| last.map(K::downcast));
         if let Some((informer, _)) = &entry.watch
             && tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await.is_ok()
         {
-            return Ok(informer.get(namespace, name).map(K::downcast));
+            let cached = informer.get(namespace, name).map(K::downcast);
+            // A restarted server may delay the watch for minutes, and a container keeps the environment that it gets.
+            if !informer.is_interrupted() {
+                *entry.fetched.lock() = None;
+                return Ok(cached);
+            }
+            last = last.or(Some(cached));
         }
-        let last = entry.fetched.lock().clone().map(|last| last.map(K::downcast));
         let object = match last {
             None => fetch.await?,
             Some(last) => tokio::time::timeout(REFRESH_TIMEOUT, fetch).await.ok().and_then(Result::ok).unwrap_or(last),
@@ -146,5 +152,27 @@ mod tests {
         drop(held);
         assert!(cache.get::<Secret>("n", "s0").await.is_err());
         assert_eq!(cache.watches.available_permits(), MAX_WATCHES);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_object_is_fetched_while_its_watch_is_rejected() {
+        let server = tower::service_fn(|request: Request<Body>| async move {
+            let uri = request.uri().to_string();
+            let secret =
+                |version: &str| json!({"metadata": {"namespace": "n", "name": "s", "resourceVersion": version}});
+            let response = Response::builder();
+            Ok::<_, BoxError>(if uri.contains("watch=true") {
+                response.status(429).header("retry-after", "100").body(body("Too many requests"))?
+            } else if uri.contains("fieldSelector") {
+                response
+                    .body(body(json!({"metadata": {"resourceVersion": "1"}, "items": [secret("1")]}).to_string()))?
+            } else {
+                response.body(body(secret("2").to_string()))?
+            })
+        });
+        let cache = ObjectCache::new(Client::over(Service::new(server)));
+        let _held = cache.hold::<Secret>("n", "s");
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(cache.get::<Secret>("n", "s").await.unwrap().unwrap().resource_version(), "2");
     }
 }

@@ -58,6 +58,8 @@ struct Progress {
     list_loaded: u64,
     /// Whether the API server has ever answered Forbidden or NotFound.
     was_refused: bool,
+    /// Whether a request has failed, and no list or watch has succeeded since.
+    is_interrupted: bool,
 }
 
 impl ReflectorHandle {
@@ -108,6 +110,10 @@ impl ReflectorHandle {
         let _ = progress.wait_for(|now| now.revision.is_some() || now.was_refused).await;
     }
 
+    pub fn is_interrupted(&self) -> bool {
+        self.progress.borrow().is_interrupted
+    }
+
     /// `None` before the first list.
     pub fn revision(&self) -> Option<u64> {
         self.progress.borrow().revision
@@ -148,6 +154,7 @@ impl<S: Store> Reflector<S> {
         self.progress.send_modify(|progress| {
             progress.revision = Some(revision.parse().unwrap_or(0));
             progress.list_loaded = progress.lists_begun;
+            progress.is_interrupted = false;
         });
         loop {
             let began = Instant::now();
@@ -167,6 +174,7 @@ impl<S: Store> Reflector<S> {
     /// `Ok` if the watch ran until its timeout.
     async fn watch(&mut self, resource: &Resource, revision: &mut String) -> Result<(), Error> {
         let mut watcher = self.client.watch(resource, &self.selection, revision).await?;
+        self.progress.send_if_modified(|progress| std::mem::take(&mut progress.is_interrupted));
         while let Some(line) = watcher.next_line().await {
             let line = line?;
             let (event_type, json) = envelope::event(&line)?;
@@ -187,6 +195,7 @@ impl<S: Store> Reflector<S> {
     }
 
     async fn back_off(&mut self, error: &Error) {
+        self.progress.send_modify(|progress| progress.is_interrupted = true);
         if self.failures >= 3 && !std::mem::replace(&mut self.warned, true) {
             warn!(resource = %self.resource.plural, %error, "cannot list and watch, retrying");
         }

@@ -109,6 +109,11 @@ impl<K: Cached + ?Sized> Informer<K> {
         self.running.reflector.revision().unwrap_or(0)
     }
 
+    /// Whether the cache gets no changes at the moment, because its list or watch has failed.
+    pub fn is_interrupted(&self) -> bool {
+        self.running.reflector.is_interrupted()
+    }
+
     /// The namespace is empty for a cluster-scoped kind.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
         self.running.state.lock().get(namespace, name).cloned().map(K::downcast)
