@@ -5,6 +5,7 @@
 
 mod rules;
 mod seats;
+mod volume_watches;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -20,9 +21,9 @@ use schema::{Object, ObjectExt, time};
 pub use seats::Rejection;
 use seats::Seats;
 use serde_json::{Value, json};
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::task::TaskTracker;
 use tracing::warn;
+use volume_watches::VolumeWatches;
 
 use crate::{
     api::{RequestInfo, User},
@@ -34,10 +35,6 @@ use crate::{
 
 /// The field manager of a FlowSchema's status.
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
-
-/// After a start, the watches of all nodes wait until the Node authorizer has read the pods. A waiting request takes
-/// several times the memory of a running watch, so their number is limited.
-const STARTING_NODE_WATCHES_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
 struct State {
@@ -52,7 +49,7 @@ struct State {
 pub struct FlowController {
     state: RwLock<Arc<State>>,
     seats: Arc<Seats>,
-    starting_node_watches: Semaphore,
+    pub volume_watches: VolumeWatches,
 }
 
 /// The seat of an executing request, released on drop.
@@ -67,13 +64,10 @@ impl FlowController {
         FlowController {
             state: RwLock::default(),
             seats: Arc::new(Seats::new(seats)),
-            starting_node_watches: Semaphore::new(STARTING_NODE_WATCHES_MAX),
+            volume_watches: VolumeWatches::new(
+                std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u32),
+            ),
         }
-    }
-
-    /// Admits a node's watch that takes no seat. The permit is held until the response begins.
-    pub fn start_node_watch(&self) -> Result<SemaphorePermit<'_>, Rejection> {
-        self.starting_node_watches.try_acquire().map_err(|_| Rejection::QueueFull)
     }
 
     /// Waits for a seat. Returns `None` if no known FlowSchema and priority level apply.

@@ -157,13 +157,6 @@ pub async fn serve(
     audit_context: &AuditContext,
 ) -> Result<Response<Body>, Status> {
     let (parts, target, query, mut user) = known;
-    // This precedes authorization, because on the first start the bootstrap roles are not all written yet.
-    starting::check(server, &target)?;
-    if let Some(other) = server.guard.authorizer.impersonate(&user, &target.info, &parts.headers).await? {
-        audit_context.impersonated(&other);
-        user = other.user;
-    }
-    let long_running = is_long_running(&target);
     let reject = |retry_after: u32| {
         let labels = labels(server, &parts, &target);
         server.metrics.requests.terminated(&labels, 429);
@@ -171,16 +164,25 @@ pub async fn serve(
         server.metrics.requests.answered(&labels, &mut response, Default::default(), query.find("dryRun").is_some());
         Ok(response)
     };
-    let (mut seat, _starting) = if !long_running || starts_with_objects(&target, &query) {
+    // Before the check below, whose Retry-After is the same for all.
+    let is_paced = node_name(&user).is_some() && resumes_volume_watch(&target, &query);
+    let _starting = match is_paced.then(|| server.flow.volume_watches.start(server.is_bootstrapped())).transpose() {
+        Ok(permit) => permit,
+        Err(retry_after) => return reject(retry_after),
+    };
+    // This precedes authorization, because on the first start the bootstrap roles are not all written yet.
+    starting::check(server, &target)?;
+    if let Some(other) = server.guard.authorizer.impersonate(&user, &target.info, &parts.headers).await? {
+        audit_context.impersonated(&other);
+        user = other.user;
+    }
+    let long_running = is_long_running(&target);
+    let mut seat = if !long_running || starts_with_objects(&target, &query) {
         let entering: BoxFuture<'_, _> = Box::pin(server.flow.enter(&user, &target.info));
         let Ok(seat) = entering.await else { return reject(1) };
-        (seat, None)
-    } else if target.info.verb == Verb::Watch && node_name(&user).is_some() {
-        // So many retries must be spread out.
-        let Ok(starting) = server.flow.start_node_watch() else { return reject(rand::random_range(2..=8)) };
-        (None, Some(starting))
+        seat
     } else {
-        (None, None)
+        None
     };
     let mut action = Action::from(&target.info);
     // Other verbs ignore selectors, so an authorizer must not take them as narrowing the request.
@@ -265,6 +267,13 @@ pub async fn serve(
 fn starts_with_objects(target: &ParsedPath, query: &Query) -> bool {
     let is_from_any = || matches!(query.text("resourceVersion"), "" | "0");
     target.info.verb == Verb::Watch && query.flag("sendInitialEvents").unwrap_or_else(is_from_any)
+}
+
+fn resumes_volume_watch(target: &ParsedPath, query: &Query) -> bool {
+    let info = &target.info;
+    info.verb == Verb::Watch
+        && matches!((info.group.as_str(), info.resource.as_str()), ("", "secrets" | "configmaps"))
+        && !starts_with_objects(target, query)
 }
 
 fn labels<'a>(server: &Server, parts: &Parts, target: &'a ParsedPath) -> Labels<'a> {
