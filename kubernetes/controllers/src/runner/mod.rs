@@ -51,11 +51,9 @@ pub trait Controller: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// How many keys are processed concurrently. A sync mostly waits for its writes, and each replaced pod causes
-    /// several syncs in the controllers that summarize pods: five workers of those barely keep up with 20 pods a second
-    /// in a busy server.
+    /// How many keys are processed concurrently.
     fn workers(&self) -> usize {
-        if self.batches_updates() { 20 } else { 5 }
+        5
     }
 
     /// The ceiling of the backoff of a key that keeps failing.
