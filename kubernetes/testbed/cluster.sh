@@ -30,12 +30,13 @@ await_node() {
   local end=$((SECONDS + 180))
   until admin kubectl wait --for=condition=Ready "node/h$1" >/dev/null 2>&1; do
     [ $SECONDS -lt $end ] || fail "h$1 is not Ready: see $out/h$1.log"
-    sleep 1
+    sleep 0.2
   done
 }
 
 # The first SERVERS hosts (by default one) are servers, and the others are workers. Each pulls its images from the test
 # bed's, or, with --seed after HOSTS, has them all from the start. Arguments after --seed are the first server's flags.
+# Sets `first_start` to the time at which that server is started.
 start_cluster() {
   local i join role
   TESTBED=$(mktemp -d -p /var/tmp cluster.XXXXXX) host_count=$1
@@ -70,6 +71,7 @@ END
     [ "${2:-}" != --seed ] || "$testbed/images" seed "$(hosts disk "$i")/containerd"
     hosts start "$i" registry "$testbed/images" serve 127.0.0.1 5001
   done
+  first_start=$EPOCHREALTIME
   hosts start 1 rudder "$RUDDER" "${@:3}" --node-ip "$(per_family 10.88.0.1 fd00:88::1)" --service-cidr "$(per_family 10.90.0.0/16 fd00:90::/112)"
   await_node 1
   for i in $(seq 2 "$1"); do
@@ -79,4 +81,42 @@ END
     hosts start "$i" rudder "$RUDDER" "${join[@]:1}" --node-ip "$(per_family "10.88.0.$i" "fd00:88::$i")"
   done
   for i in $(seq 2 "$1"); do await_node "$i"; done
+}
+
+# Boots a further host for a kubelet alone: with containerd, the images, a bridge for pods, and /etc/kubelet.yaml.
+prepare_kubelet_host() {
+  local host=$1
+  hosts up "$host"
+  hosts run "$host" mkdir -p /etc/containerd /etc/cni/net.d
+  hosts run "$host" tee /etc/containerd/config.toml >/dev/null <<END
+version = 2
+[plugins."io.containerd.grpc.v1.cri"]
+  restrict_oom_score_adj = true
+  sandbox_image = "registry.k8s.io/pause:3.10"
+  [plugins."io.containerd.grpc.v1.cri".cni]
+    bin_dir = "/usr/lib/cni"
+END
+  hosts run "$host" tee /etc/cni/net.d/pods.conflist >/dev/null <<END
+{"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "bridge", "isDefaultGateway": true,
+  "ipam": {"type": "host-local", "subnet": "10.89.$host.0/24"}}]}
+END
+  hosts run "$host" tee /etc/kubelet.yaml >/dev/null <<END
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+cgroupDriver: cgroupfs
+failSwapOn: false
+failCgroupV1: false
+evictionHard: {memory.available: 100Mi}
+imageGCHighThresholdPercent: 100
+volumePluginDir: /var/lib/kubelet/volume-plugins
+containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
+maxPods: 250
+kubeAPIQPS: 10000
+kubeAPIBurst: 10000
+eventRecordQPS: 10000
+eventBurst: 10000
+END
+  "$testbed/images" seed "$(hosts disk "$host")/containerd"
+  hosts start "$host" containerd containerd
+  hosts run "$host" ctr --connect-timeout 60s version >/dev/null
 }
