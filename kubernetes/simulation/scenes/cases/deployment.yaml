@@ -29,8 +29,6 @@ cases:
     - always: {of: pods, where: {metadata: {deletionTimestamp: null}, status: {phase: Running}}, at-least: 3}
     - patch: {of: deployments/web, with: {spec: {template: {spec: *v2}}}}
     - expect: {of: pods, count: 3, has: {spec: *v2}}
-    # As upstream, a rollback counts the old ReplicaSet's available pods by its status, even if that is outdated.
-    - expect: {of: replicasets, where: {spec: {replicas: 0}}, count: 1, has: {status: {replicas: 0}}}
     # After a rollback as by `kubectl rollout undo`, the old ReplicaSet is reused.
     - patch: {of: deployments/web, with: {spec: {template: {spec: *v1}}}}
     - expect: {of: pods, count: 3, has: {spec: *v1}}

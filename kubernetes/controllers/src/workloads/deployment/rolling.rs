@@ -31,12 +31,12 @@ fn reconcile_old_sets(rollout: &mut Rollout) -> bool {
     let Some(new) = rollout.new_set().filter(|_| !old.is_empty()) else { return false };
     let min_available = rollout.replicas() - max_unavailable(&rollout.deployment);
     // New pods that are not available yet must not replace available old ones.
-    let new_unavailable = new.replicas() - new.available();
+    let new_unavailable = new.replicas() - new.confirmed_available();
     let max_scaled_down = rollout.sets.iter().map(Set::replicas).sum::<i64>() - min_available - new_unavailable;
     if max_scaled_down <= 0 {
         return false;
     }
-    let available = new.available() + old.iter().map(|at| rollout.sets[*at].available()).sum::<i64>();
+    let available: i64 = rollout.sets.iter().map(Set::confirmed_available).sum();
 
     // Unhealthy replicas go first, since removing them does not reduce availability.
     let mut is_scaled = false;
@@ -55,4 +55,50 @@ fn reconcile_old_sets(rollout: &mut Rollout) -> bool {
         spare -= fewer;
     }
     is_scaled
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use api_types::{Json, apps::Deployment};
+    use serde_json::{Value, json};
+    use time::OffsetDateTime;
+
+    use super::*;
+
+    fn template(image: &str) -> Value {
+        json!({"spec": {"containers": [{"image": image}]}})
+    }
+
+    /// A ReplicaSet of generation 5.
+    fn replica_set(image: &str, replicas: i64, available: i64, observed_generation: i64) -> Value {
+        json!({
+            "metadata": {"name": image, "generation": 5},
+            "spec": {"replicas": replicas, "template": template(image)},
+            "status": {"availableReplicas": available, "observedGeneration": observed_generation},
+        })
+    }
+
+    /// The replicas of the ReplicaSets after one step, for a Deployment of the image `a` that needs 3 available pods.
+    fn scaled_down(sets: &[Value]) -> Vec<i64> {
+        let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 2, "maxUnavailable": 0}});
+        let deployment = json!({"spec": {"replicas": 3, "strategy": strategy, "template": template("a")}});
+        let deployment = Arc::new(Deployment::from_json(&deployment).unwrap());
+        let sets = sets.iter().map(|set| Arc::new(Json::from_json(set).unwrap())).collect();
+        let mut rollout = Rollout::new(deployment, sets, OffsetDateTime::UNIX_EPOCH);
+        reconcile_old_sets(&mut rollout);
+        rollout.sets.iter().map(Set::replicas).collect()
+    }
+
+    #[test]
+    fn a_rollback_does_not_rely_on_the_status_for_an_earlier_spec() {
+        assert_eq!(scaled_down(&[replica_set("a", 1, 1, 4), replica_set("b", 3, 3, 5)]), [1, 3]);
+        assert_eq!(scaled_down(&[replica_set("a", 1, 1, 5), replica_set("b", 3, 3, 5)]), [1, 2]);
+    }
+
+    #[test]
+    fn pods_that_are_about_to_be_deleted_do_not_count_as_available() {
+        assert_eq!(scaled_down(&[replica_set("a", 2, 2, 5), replica_set("b", 2, 3, 5)]), [2, 1]);
+    }
 }

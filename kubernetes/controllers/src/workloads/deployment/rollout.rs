@@ -67,6 +67,13 @@ impl Set {
         self.object.status.available_replicas.into()
     }
 
+    /// The available pods that a scale-down can rely on. The status may still count pods that were deleted for an
+    /// earlier spec, or that are about to be deleted for this one.
+    pub fn confirmed_available(&self) -> i64 {
+        let is_current = self.object.status.observed_generation >= self.object.metadata.generation;
+        if is_current { self.available().min(self.replicas()) } else { 0 }
+    }
+
     /// Sets the replicas, and with them the replica annotations. Returns whether the number changed.
     pub fn scale(&mut self, replicas: i64, deployment: &Deployment) -> bool {
         if self.replicas() == replicas {
