@@ -66,6 +66,7 @@ mod tests {
     use time::OffsetDateTime;
 
     use super::*;
+    use crate::workloads::deployment::{annotations, scaling};
 
     fn template(image: &str) -> Value {
         json!({"spec": {"containers": [{"image": image}]}})
@@ -80,21 +81,51 @@ mod tests {
         })
     }
 
-    /// The replicas of the ReplicaSets after one step, for a Deployment of the image `a` that needs 3 available pods.
-    fn scaled_down(sets: &[Value]) -> Vec<i64> {
+    /// Of a Deployment of the image `a` that needs 3 available pods.
+    fn rollout(sets: &[Value]) -> Rollout {
         let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 2, "maxUnavailable": 0}});
         let deployment = json!({"spec": {"replicas": 3, "strategy": strategy, "template": template("a")}});
         let deployment = Arc::new(Deployment::from_json(&deployment).unwrap());
         let sets = sets.iter().map(|set| Arc::new(Json::from_json(set).unwrap())).collect();
-        let mut rollout = Rollout::new(deployment, sets, OffsetDateTime::UNIX_EPOCH);
-        reconcile_old_sets(&mut rollout);
+        Rollout::new(deployment, sets, OffsetDateTime::UNIX_EPOCH)
+    }
+
+    fn replicas(rollout: &Rollout) -> Vec<i64> {
         rollout.sets.iter().map(Set::replicas).collect()
+    }
+
+    /// The replicas of the ReplicaSets after one step.
+    fn scaled_down(sets: &[Value]) -> Vec<i64> {
+        let mut rollout = rollout(sets);
+        reconcile_old_sets(&mut rollout);
+        replicas(&rollout)
     }
 
     #[test]
     fn a_rollback_does_not_rely_on_the_status_for_an_earlier_spec() {
         assert_eq!(scaled_down(&[replica_set("a", 1, 1, 4), replica_set("b", 3, 3, 5)]), [1, 3]);
         assert_eq!(scaled_down(&[replica_set("a", 1, 1, 5), replica_set("b", 3, 3, 5)]), [1, 2]);
+    }
+
+    #[test]
+    fn a_paused_rollback_does_not_rely_on_the_status_for_an_earlier_spec() {
+        let scaled = |observed_generation: i64| {
+            let mut rollout = rollout(&[replica_set("a", 3, 3, observed_generation), replica_set("b", 2, 2, 5)]);
+            annotations::set_replicas(Arc::make_mut(&mut rollout.sets[0].object), &rollout.deployment);
+            scaling::scale_sets(&mut rollout);
+            replicas(&rollout)
+        };
+        assert_eq!(scaled(4), [3, 2]);
+        assert_eq!(scaled(5), [3, 0]);
+    }
+
+    #[test]
+    fn a_status_for_other_min_ready_seconds_is_not_relied_on() {
+        let mut rollout = rollout(&[replica_set("a", 1, 1, 5), replica_set("b", 3, 3, 5)]);
+        Arc::make_mut(&mut rollout.deployment).spec.min_ready_seconds = 60;
+        rollout.sync_revision();
+        reconcile_old_sets(&mut rollout);
+        assert_eq!(replicas(&rollout), [1, 3]);
     }
 
     #[test]

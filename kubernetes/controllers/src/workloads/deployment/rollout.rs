@@ -68,9 +68,12 @@ impl Set {
     }
 
     /// The available pods that a scale-down can rely on. The status may still count pods that were deleted for an
-    /// earlier spec, or that are about to be deleted for this one.
+    /// earlier spec, that are about to be deleted for this one, or that a longer `minReadySeconds` makes unavailable.
     pub fn confirmed_available(&self) -> i64 {
-        let is_current = self.object.status.observed_generation >= self.object.metadata.generation;
+        let is_current = self.stored.as_deref().is_some_and(|stored| {
+            stored.status.observed_generation >= stored.metadata.generation
+                && stored.spec.min_ready_seconds == self.object.spec.min_ready_seconds
+        });
         if is_current { self.available().min(self.replicas()) } else { 0 }
     }
 

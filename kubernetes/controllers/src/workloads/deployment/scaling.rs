@@ -28,7 +28,7 @@ pub fn scale(mut rollout: Rollout) -> Plan {
     rollout.finish(progress::calculate_status)
 }
 
-fn scale_sets(rollout: &mut Rollout) {
+pub(super) fn scale_sets(rollout: &mut Rollout) {
     let desired = rollout.replicas();
     let active: Vec<_> = (0..rollout.sets.len()).filter(|at| rollout.sets[*at].is_active()).collect();
     if active.len() <= 1 {
@@ -41,7 +41,7 @@ fn scale_sets(rollout: &mut Rollout) {
     let is_saturated = rollout.new_set().is_some_and(|set| {
         set.replicas() == desired
             && annotations::desired_replicas(&set.object) == Some(desired)
-            && set.available() == desired
+            && set.confirmed_available() == desired
     });
     if is_saturated {
         for at in rollout.old() {
