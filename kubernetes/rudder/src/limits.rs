@@ -21,19 +21,27 @@ static DISABLE_HUGE_PAGES: extern "C" fn() = {
     disable
 };
 
-/// Returns freed memory to the kernel, for ever. mimalloc does that only while it is busy, so the buffers of the last
-/// burst would stay resident in an idle process.
+/// Returns freed memory to the kernel, for ever.
 pub async fn return_freed_memory() {
+    tokio::time::sleep(COLLECT_INTERVAL).await;
+    unmap_startup_code();
+    loop {
+        trim_heaps();
+        tokio::time::sleep(COLLECT_INTERVAL).await;
+    }
+}
+
+/// mimalloc returns memory only while it is busy, so the buffers of the last burst would stay resident in an idle
+/// process. RocksDB uses glibc's allocator, which by itself returns only the free end of each thread's arena.
+fn trim_heaps() {
     unsafe extern "C" {
         /// Declared in `mimalloc.h`; the crate does not export it.
         fn mi_collect(force: bool);
     }
-    tokio::time::sleep(COLLECT_INTERVAL).await;
-    unmap_startup_code();
-    loop {
-        // SAFETY: any thread may call it at any time.
-        unsafe { mi_collect(true) };
-        tokio::time::sleep(COLLECT_INTERVAL).await;
+    // SAFETY: any thread may call these at any time.
+    unsafe {
+        mi_collect(true);
+        libc::malloc_trim(0);
     }
 }
 
@@ -59,6 +67,33 @@ pub fn raise_open_files() {
         if libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 {
             limit.rlim_cur = limit.rlim_max;
             libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn glibc_returns_freed_memory_between_blocks_in_use() {
+        // RocksDB's write buffers consist of such blocks, which are too small for a mapping of their own.
+        const BLOCK_BYTES: usize = 64 << 10;
+        // SAFETY: each block is written within its size and freed once. `mincore` does not read the page.
+        unsafe {
+            let page_bytes = usize::try_from(libc::sysconf(libc::_SC_PAGESIZE)).unwrap();
+            let is_resident = |address: &usize| {
+                let mut state = 0_u8;
+                let page = std::ptr::without_provenance_mut(address / page_bytes * page_bytes);
+                libc::mincore(page, page_bytes, &raw mut state) == 0 && state & 1 == 1
+            };
+            let blocks: Vec<*mut libc::c_void> = (0..200).map(|_| libc::malloc(BLOCK_BYTES)).collect();
+            blocks.iter().for_each(|block| block.byte_add(BLOCK_BYTES / 2).cast::<u8>().write_volatile(1));
+            let freed: Vec<usize> = blocks.iter().step_by(2).map(|block| block.addr() + BLOCK_BYTES / 2).collect();
+            blocks.iter().step_by(2).for_each(|block| libc::free(*block));
+            trim_heaps();
+            assert_eq!(freed.into_iter().filter(is_resident).count(), 0);
+            blocks.iter().skip(1).step_by(2).for_each(|block| libc::free(*block));
         }
     }
 }
