@@ -17,8 +17,10 @@ pub async fn run(flags: &[String]) {
     programs::prepare();
     let server = Program::start("kube-apiserver", Path::new(RUDDER), &[]);
     programs::ready().await;
+    let start = |name: &str, flags: &[&str]| Program::start(name, &upstream(name), flags);
+    // By default the controller manager creates this directory below /usr.
     let components =
-        ["kube-controller-manager", "kube-scheduler"].map(|name| Program::start(name, &upstream(name), &[]));
+        [start("kube-controller-manager", &["--flex-volume-plugin-dir=/run/volumes"]), start("kube-scheduler", &[])];
     let flags = [&["--skip".to_owned(), NEED_CONTAINERS.to_owned()], flags].concat();
     specs::run(ADMIN, &flags, &["--allowed-not-ready-nodes=-1", "--num-nodes=0"]);
     components.into_iter().for_each(Program::stop);
