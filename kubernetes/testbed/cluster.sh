@@ -26,10 +26,19 @@ prepare() {
   mkdir -p "$out"
 }
 
+# Copies Rudder's log on the host I to hI.log, and that of any other program to hI-NAME.log.
+save_logs() {
+  local log host name
+  for log in "$TESTBED"/[1-9]*/log/*; do
+    host=${log%/log/*} name=-${log##*/}
+    cp "$log" "$out/h${host##*/}${name#-rudder}.log"
+  done
+}
+
 await_node() {
   local end=$((SECONDS + 180))
   until admin kubectl wait --for=condition=Ready "node/h$1" >/dev/null 2>&1; do
-    [ $SECONDS -lt $end ] || fail "h$1 is not Ready: see $out/h$1.log"
+    [ $SECONDS -lt $end ] || fail "h$1 is not Ready: see its logs in $out"
     sleep 0.2
   done
 }
@@ -39,9 +48,9 @@ await_node() {
 # Sets `first_start` to the time at which that server is started.
 start_cluster() {
   local i join role
-  TESTBED=$(mktemp -d -p /var/tmp cluster.XXXXXX) host_count=$1
+  TESTBED=$(mktemp -d -p /var/tmp cluster.XXXXXX)
   export TESTBED
-  trap 'for i in $(seq $host_count); do cp "$(hosts log $i rudder)" "$out/h$i.log" || true; done; hosts down' EXIT
+  trap 'save_logs || true; hosts down' EXIT
   hosts up "$1"
   for i in $(seq "$1"); do
     hosts run "$i" mkdir -p /etc/containerd/certs.d/{_default,localhost:5000}
