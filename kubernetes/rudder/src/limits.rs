@@ -23,10 +23,12 @@ static DISABLE_HUGE_PAGES: extern "C" fn() = {
 
 /// Returns freed memory to the kernel, for ever.
 pub async fn return_freed_memory() {
+    // A delay: the components start in tasks of their own, and unmapping too early only saves less.
     tokio::time::sleep(COLLECT_INTERVAL).await;
     unmap_startup_code();
     loop {
         trim_heaps();
+        // A delay: neither allocator signals that it has memory to return.
         tokio::time::sleep(COLLECT_INTERVAL).await;
     }
 }
