@@ -16,7 +16,7 @@ use proto::{
     etcdserverpb::LeaseTimeToLiveResponse,
 };
 use storage::{LeaseChange, host, planted};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 use tonic::Status;
 
 use super::{
@@ -39,6 +39,9 @@ pub struct Clock {
     granted: Notify,
     /// Leases were revoked, or this member does not lead any more.
     changed: Notify,
+    /// Keeps an entry that clears a checkpoint from overtaking the checkpoint. Written while checkpoints are proposed,
+    /// and read while one is cleared.
+    checkpoint_order: RwLock<()>,
     /// Weak: the member's services hold the clock.
     member: OnceLock<Weak<dyn Member>>,
     renewed: AtomicU64,
@@ -200,8 +203,25 @@ impl Clock {
     }
 
     async fn clear_checkpoint(&self, member: &dyn Member, id: LeaseId, term: u64) -> Result<(), Status> {
+        let _order = self.checkpoint_order.read().await;
         let checkpoints = vec![lease_checkpoint::Entry { id: id.0, remaining_ttl: 0 }];
-        member.propose_as_leader(Op::LeaseCheckpoint(LeaseCheckpoint { checkpoints, term })).await
+        member.propose_as_leader(Op::LeaseCheckpoint(LeaseCheckpoint { checkpoints, term })).await?;
+        self.table.lock().checkpoint_cleared(id, term);
+        Ok(())
+    }
+
+    /// Proposes the checkpoints that are due.
+    async fn checkpoint(&self, member: &dyn Member, term: u64) {
+        let _order = self.checkpoint_order.write().await;
+        let left = self.table.lock().due_checkpoints(CHECKPOINTED_MAX, host::now());
+        if left.is_empty() {
+            return;
+        }
+        let checkpoints =
+            left.iter().map(|&(id, remaining_ttl)| lease_checkpoint::Entry { id: id.0, remaining_ttl }).collect();
+        if let Err(error) = member.propose_as_leader(Op::LeaseCheckpoint(LeaseCheckpoint { checkpoints, term })).await {
+            tracing::warn!(%error, leases = left.len(), "what is left of leases could not be noted");
+        }
     }
 
     async fn run(self: Arc<Self>, member: Arc<dyn Member>) {
@@ -228,13 +248,10 @@ impl Clock {
                 () = self.granted.notified() => {}
                 Some(()) = checkpointing.next(), if !checkpointing.is_empty() => {}
                 () = until(checkpoint_due), if checkpointing.is_empty() => if let Some(term) = term {
-                    let due = self.table.lock().due_checkpoints(CHECKPOINTED_MAX, host::now());
-                    if !due.is_empty() {
-                        checkpointing.push(checkpoint(member.as_ref(), due, term).boxed());
-                    }
+                    checkpointing.push(self.checkpoint(member.as_ref(), term).boxed());
                 },
                 () = until(due), if expiring.is_empty() => if let Some(term) = term {
-                    let ids = self.table.lock().due(EXPIRED_MAX, host::now());
+                    let ids = self.table.lock().expire(EXPIRED_MAX, host::now());
                     if !ids.is_empty() {
                         expiring.push(self.expire(member.as_ref(), ids, term).boxed());
                     }
@@ -276,14 +293,5 @@ async fn until(time: Option<Instant>) {
         // A delay: a lease expires by the clock, and nothing else tells of it.
         Some(time) => tokio::time::sleep(time.saturating_duration_since(host::now())).await,
         None => std::future::pending().await,
-    }
-}
-
-/// Proposes to note what is left of these leases.
-async fn checkpoint(member: &dyn Member, left: Vec<(LeaseId, i64)>, term: u64) {
-    let checkpoints =
-        left.iter().map(|&(id, remaining_ttl)| lease_checkpoint::Entry { id: id.0, remaining_ttl }).collect();
-    if let Err(error) = member.propose_as_leader(Op::LeaseCheckpoint(LeaseCheckpoint { checkpoints, term })).await {
-        tracing::warn!(%error, leases = left.len(), "what is left of leases could not be noted");
     }
 }

@@ -13,7 +13,9 @@
 //! - A member that does not lead expires nothing. One that begins to lead gives every lease its full time again (or
 //!   what a checkpoint left of it), for it cannot know of renewals before: a lease may live longer than was promised,
 //!   never shorter.
-//! - An expiry names the term in which it was decided, and has no effect in another.
+//! - An expiry names the term in which it was decided, and has no effect in another. Within that term the lease is
+//!   not renewed any more, even if the leader loses its majority and regains it.
+//! - A renewal first clears every checkpoint of the lease, also one that is only proposed.
 //! - A lease is renewed only by a leader that a majority has just confirmed.
 
 mod clock;

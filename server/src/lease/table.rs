@@ -56,6 +56,10 @@ struct Lease {
     queued: Option<Instant>,
     /// Where it stands in `checkpoints`.
     next_checkpoint: Option<Instant>,
+    /// The term in which its expiry was proposed. Within that term the entry may be committed at any time.
+    expiry_term: Option<u64>,
+    /// The term in which a checkpoint was proposed that no later entry has cleared.
+    checkpoint_term: Option<u64>,
 }
 
 impl Lease {
@@ -99,13 +103,14 @@ impl Table {
         }
     }
 
-    /// Begins to lead in `term`: every lease has its time from now on, and `extension` on top.
+    /// Begins to lead in `term`: every lease has its time from now on, and `extension` on top. A leader that has
+    /// regained its majority begins the same term again, so the expiries that it has proposed still hold.
     pub fn lead(&mut self, term: u64, extension: Duration, now: Instant) {
         self.leading = Some(term);
         self.due.clear();
         for (&id, lease) in &mut self.leases {
             let lasts = if planted!(LeaseShortened) { lease.lasts() / 4 } else { lease.lasts() + extension };
-            let expiry = now + lasts;
+            let expiry = if lease.expiry_term == Some(term) { now } else { now + lasts };
             (lease.expiry, lease.queued) = (Some(expiry), Some(expiry));
             self.due.insert((expiry, id));
         }
@@ -142,15 +147,23 @@ impl Table {
         let mut due = Vec::new();
         while let Some(&(_, id)) = self.checkpoints.first().filter(|(at, _)| *at <= now && due.len() < max) {
             self.schedule_checkpoint(id, now);
-            let lease = &self.leases[&id];
+            let lease = self.leases.get_mut(&id).expect("only leases have checkpoints");
             let expiry = lease.expiry.expect("every lease of a leader expires");
             let left = expiry.saturating_duration_since(now).as_secs_f64().ceil() as i64;
             // One that has just been renewed needs no note, and one that is overdue is being revoked.
             if (1..lease.ttl).contains(&left) {
+                lease.checkpoint_term = self.leading;
                 due.push((id, left));
             }
         }
         due
+    }
+
+    /// Records that an entry of `term` has cleared every checkpoint that was proposed for the lease.
+    pub fn checkpoint_cleared(&mut self, id: LeaseId, term: u64) {
+        if let Some(lease) = self.leases.get_mut(&id) {
+            lease.checkpoint_term.take_if(|proposed| *proposed == term);
+        }
     }
 
     /// Extends a lease, on behalf of the leader of `term`.
@@ -163,7 +176,7 @@ impl Table {
         if expiry <= now {
             return Renewal::Expired;
         }
-        if lease.checkpoint > 0 {
+        if lease.checkpoint > 0 || lease.checkpoint_term == Some(term) {
             return Renewal::Checkpointed;
         }
         // Extended at the election, it may last longer already.
@@ -188,13 +201,22 @@ impl Table {
     }
 
     /// Up to `max` leases whose time has run out, the oldest first.
-    pub fn due(&mut self, max: usize, now: Instant) -> Vec<LeaseId> {
+    fn due(&mut self, max: usize, now: Instant) -> Vec<LeaseId> {
         let (mut due, mut behind) = (Vec::new(), Unbounded);
         while due.len() < max
             && let Some(next) = self.due_behind(behind).filter(|(expiry, _)| *expiry <= now)
         {
             due.push(next.1);
             behind = Excluded(next);
+        }
+        due
+    }
+
+    /// The leases that are due, for a proposal to expire them. None of them is renewed in this term any more.
+    pub fn expire(&mut self, max: usize, now: Instant) -> Vec<LeaseId> {
+        let due = self.due(max, now);
+        for id in &due {
+            self.leases.get_mut(id).expect("only leases are due").expiry_term = self.leading;
         }
         due
     }
@@ -249,7 +271,15 @@ impl Table {
 
     fn add(&mut self, lease: LeaseInfo, now: Instant) {
         let LeaseInfo { id, ttl, remaining_ttl } = lease;
-        let mut lease = Lease { ttl, checkpoint: remaining_ttl, expiry: None, queued: None, next_checkpoint: None };
+        let mut lease = Lease {
+            ttl,
+            checkpoint: remaining_ttl,
+            expiry: None,
+            queued: None,
+            next_checkpoint: None,
+            expiry_term: None,
+            checkpoint_term: None,
+        };
         if self.leading.is_some() {
             let expiry = now + lease.lasts();
             (lease.expiry, lease.queued) = (Some(expiry), Some(expiry));
@@ -325,6 +355,11 @@ mod tests {
         assert_eq!(due(&mut table, 299.0), []);
         assert_eq!(due(&mut table, 301.5), [(id(1), 700), (id(3), 600)]);
         table.apply(LeaseChange::Checkpointed { id: id(1), remaining_ttl: 700 }, start + seconds(302.0));
+        // The third's checkpoint may still be applied.
+        assert_eq!(table.renew(id(3), 3, start + seconds(601.4)), Renewal::Checkpointed);
+        table.checkpoint_cleared(id(3), 2);
+        assert_eq!(table.renew(id(3), 3, start + seconds(601.4)), Renewal::Checkpointed);
+        table.checkpoint_cleared(id(3), 3);
         assert_eq!(table.renew(id(3), 3, start + seconds(601.4)), Renewal::Renewed { ttl: 900 });
         // The third has its full time again, and the first is noted until it is short.
         assert_eq!(due(&mut table, 602.0), [(id(1), 399)]);

@@ -1,11 +1,14 @@
 //! The clock on a member that is played.
 
 use std::{
+    pin::pin,
     sync::Arc,
+    task::Poll,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use futures::poll;
 use parking_lot::Mutex;
 use proto::{
     EtcdError, LeaseId,
@@ -126,6 +129,17 @@ impl World {
         self.member.status.send_replace(RaftStatus { term, ..Default::default() });
     }
 
+    /// Loses the majority and hears from it again before there is an election.
+    async fn lose_and_regain_quorum(&self, term: u64) {
+        self.follow(term);
+        let began = Instant::now();
+        while self.clock.leading().is_some() {
+            assert!(began.elapsed() < PATIENCE);
+            tokio::task::yield_now().await;
+        }
+        self.lead(term).await;
+    }
+
     async fn proposal(&mut self) -> Proposal {
         tokio::time::timeout(PATIENCE, self.proposals.recv()).await.expect("a proposal in time").unwrap()
     }
@@ -210,6 +224,41 @@ async fn a_lease_that_expired_while_it_was_kept_alive_is_gone_or_lives() {
     assert!(!second.is_finished());
     world.follow(6);
     assert_eq!(second.await.unwrap().unwrap_err().message(), "etcdserver: not leader");
+}
+
+#[tokio::test]
+async fn a_lease_is_not_renewed_in_the_term_of_its_proposed_expiry() {
+    let mut world = World::new(&[(1, 1), (2, 1)]);
+    world.lead(5).await;
+    let (ids, _, answer) = world.expiry().await;
+    assert_eq!(ids, [1, 2]);
+    // The entry is in the log and may still be committed.
+    answer.send(Err(EtcdError::Timeout.into())).unwrap();
+    world.lose_and_regain_quorum(5).await;
+    let mut renewal = pin!(world.clock.keep_alive(LeaseId(1)));
+    assert_eq!(poll!(&mut renewal).map(Result::ok), Poll::Pending);
+    world.revoked(&[1]);
+    assert_eq!(renewal.await.unwrap(), 0);
+    // In a later term the entry has been applied or never will be.
+    world.lead(6).await;
+    assert_eq!(world.keep_alive(2).await.unwrap().unwrap(), 1);
+}
+
+#[tokio::test]
+async fn a_renewal_clears_a_checkpoint_that_is_proposed_and_not_applied() {
+    let mut world = World::with_checkpoints(&[(1, 600)], Some(Duration::from_millis(1100)));
+    world.lead(5).await;
+    let (_, answer) = world.proposal().await;
+    let clock = world.clock.clone();
+    let mut renewal = Box::pin(async move { clock.keep_alive(LeaseId(1)).await });
+    assert_eq!(poll!(&mut renewal).map(Result::ok), Poll::Pending);
+    assert!(world.proposals.is_empty(), "the clearing entry could overtake the checkpoint");
+    let renewal = tokio::spawn(renewal);
+    answer.send(Err(EtcdError::Timeout.into())).unwrap();
+    let (Op::LeaseCheckpoint(clearing), answer) = world.proposal().await else { panic!("not a checkpoint") };
+    assert_eq!(clearing.checkpoints[0].remaining_ttl, 0);
+    answer.send(Ok(())).unwrap();
+    assert_eq!(renewal.await.unwrap().unwrap(), 600);
 }
 
 #[tokio::test]
