@@ -28,6 +28,7 @@ use super::{
 const EXPIRED_MAX: usize = 500;
 /// The pause after a full entry (so etcd's 1000 leases per second at most), and after one that had no effect.
 const PAUSE: Duration = Duration::from_millis(500);
+const CATCH_UP_RETRY: Duration = Duration::from_millis(50);
 /// How many leases one entry notes the rest of. (etcd: `lease/lessor.go`, maxLeaseCheckpointBatchSize.)
 const CHECKPOINTED_MAX: usize = 1000;
 
@@ -39,8 +40,8 @@ pub struct Clock {
     granted: Notify,
     /// Leases were revoked, or this member does not lead any more.
     changed: Notify,
-    /// Keeps an entry that clears a checkpoint from overtaking the checkpoint. Written while checkpoints are proposed,
-    /// and read while one is cleared.
+    /// Keeps an entry that clears a checkpoint from overtaking the checkpoint. Held exclusively while checkpoints
+    /// are proposed, and shared while one is cleared.
     checkpoint_order: RwLock<()>,
     /// Weak: the member's services hold the clock.
     member: OnceLock<Weak<dyn Member>>,
@@ -230,11 +231,18 @@ impl Clock {
         let mut expiring: FuturesUnordered<BoxFuture<'_, bool>> = FuturesUnordered::new();
         let mut checkpointing: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
         let mut paused_until = host::now();
+        // The term in which this member leads, and the same once it has applied the entries of earlier terms.
+        let (mut elected, mut term) = (None, None);
+        let mut catching_up: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
         loop {
-            let term = {
+            let now_elected = {
                 let status = status.borrow_and_update();
                 status.is_leader.then_some(status.term)
             };
+            if now_elected != elected {
+                (elected, term) = (now_elected, None);
+                catching_up = elected.iter().map(|_| catch_up(member.as_ref()).boxed()).collect();
+            }
             let due = self.set_leading(term, member.election_timeout()).map(|due| due.max(paused_until));
             let checkpoint_due = self.table.lock().next_checkpoint();
             tokio::select! {
@@ -242,6 +250,7 @@ impl Clock {
                 changed = status.changed() => if changed.is_err() {
                     break;
                 },
+                Some(()) = catching_up.next(), if !catching_up.is_empty() => term = elected,
                 Some(pause) = expiring.next(), if !expiring.is_empty() => if pause {
                     paused_until = host::now() + PAUSE;
                 },
@@ -285,6 +294,15 @@ impl Clock {
         self.expired.fetch_add(ids.len() as u64, Relaxed);
         let table = self.table.lock();
         ids.len() == EXPIRED_MAX || ids.iter().any(|&id| table.contains(id))
+    }
+}
+
+/// Waits until all committed entries are applied. One of them may clear a checkpoint of a lease that was renewed.
+async fn catch_up(member: &dyn Member) {
+    while let Err(error) = member.read_index().await {
+        tracing::debug!(%error, "the lease clock waits for the leader's first entry");
+        // A delay: the request may have failed at once, and no event tells when another would succeed.
+        tokio::time::sleep(CATCH_UP_RETRY).await;
     }
 }
 

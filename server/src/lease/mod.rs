@@ -16,7 +16,11 @@
 //! - An expiry names the term in which it was decided, and has no effect in another. Within that term the lease is
 //!   not renewed any more, even if the leader loses its majority and regains it.
 //! - A renewal first clears every checkpoint of the lease, also one that is only proposed.
+//! - A new leader times leases only once it has applied the entries of its predecessors.
 //! - A lease is renewed only by a leader that a majority has just confirmed.
+//!
+//! Entries name a lease by id alone, as etcd's do. One that is proposed while the same id is granted again hits the new
+//! lease.
 
 mod clock;
 mod leader_request;

@@ -262,6 +262,19 @@ async fn a_renewal_clears_a_checkpoint_that_is_proposed_and_not_applied() {
 }
 
 #[tokio::test]
+async fn a_new_leader_applies_the_entries_of_its_predecessor_before_it_times_leases() {
+    let world = World::new(&[(1, 600)]);
+    let checkpoint = |remaining_ttl| [LeaseChange::Checkpointed { id: LeaseId(1), remaining_ttl }];
+    world.clock.applied(&checkpoint(10));
+    // The predecessor has cleared the checkpoint and acknowledged a keep-alive.
+    let clock = world.clock.clone();
+    *world.member.while_confirming.lock() = Some(Box::new(move || clock.applied(&checkpoint(0))));
+    world.lead(5).await;
+    let ttl = world.clock.time_to_live(LeaseId(1), false).await.unwrap().ttl;
+    assert!(ttl > 500, "{ttl}");
+}
+
+#[tokio::test]
 async fn a_leader_that_was_replaced_renews_nothing() {
     let world = World::new(&[(1, 1000)]);
     assert_eq!(world.keep_alive(1).await.unwrap().unwrap_err().message(), "etcdserver: not leader");
