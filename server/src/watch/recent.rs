@@ -15,8 +15,13 @@ use super::History;
 /// How much is kept at most (but always the newest change).
 const EVENTS_MAX: usize = 16_384;
 const BYTES_MAX: usize = 16 << 20;
+/// Only the newest events, up to this many bytes, keep their encodings, which are up to three times as large. A watcher
+/// that is further behind encodes them again.
+const ENCODED_BYTES_MAX: usize = 2 << 20;
 /// What an event takes beside its key and its value.
 const EVENT_OVERHEAD: usize = 128;
+// A batch loses its encodings before it is evicted.
+const _: () = assert!(ENCODED_BYTES_MAX <= BYTES_MAX && ENCODED_BYTES_MAX <= EVENTS_MAX * EVENT_OVERHEAD);
 
 /// An event, and what it is on the wire: encoded once, however many watchers it goes to.
 #[derive(Debug)]
@@ -75,6 +80,17 @@ pub struct Batch {
     bytes: usize,
 }
 
+impl Batch {
+    /// A copy without encodings, if there are any.
+    fn without_encodings(&self) -> Option<Arc<Batch>> {
+        let is_encoded = |event: &Arc<SharedEvent>| event.plain.get().is_some() || event.with_previous.get().is_some();
+        self.events.iter().any(is_encoded).then(|| {
+            let events = self.events.iter().map(|shared| SharedEvent::new(shared.event.clone())).collect();
+            Arc::new(Batch { events, ..*self })
+        })
+    }
+}
+
 /// What [`Recent::since`] found.
 #[derive(Debug)]
 pub enum Since {
@@ -93,12 +109,24 @@ pub struct Recent {
     compacted: i64,
     events: usize,
     bytes: usize,
+    /// The number and the size of the newest batches, which keep their encodings.
+    encoded_batches: usize,
+    encoded_bytes: usize,
 }
 
 impl Recent {
     /// Of a store at `revision`: nothing before is known.
     pub fn new(revision: i64, compacted: i64) -> Self {
-        Recent { batches: VecDeque::new(), floor: revision, revision, compacted, events: 0, bytes: 0 }
+        Recent {
+            batches: VecDeque::new(),
+            floor: revision,
+            revision,
+            compacted,
+            events: 0,
+            bytes: 0,
+            encoded_batches: 0,
+            encoded_bytes: 0,
+        }
     }
 
     pub fn revision(&self) -> i64 {
@@ -124,11 +152,26 @@ impl Recent {
         self.events += events.len();
         self.bytes += bytes;
         self.batches.push_back(Arc::new(Batch { events, last, bytes }));
+        self.encoded_batches += 1;
+        self.encoded_bytes += bytes;
+        self.drop_old_encodings();
         while self.batches.len() > 1 && (self.events > EVENTS_MAX || self.bytes > BYTES_MAX) {
             let oldest = self.batches.pop_front().expect("there is more than one");
             self.floor = oldest.last;
             self.events -= oldest.events.len();
             self.bytes -= oldest.bytes;
+        }
+    }
+
+    fn drop_old_encodings(&mut self) {
+        while self.encoded_batches > 1 && self.encoded_bytes > ENCODED_BYTES_MAX {
+            let index = self.batches.len() - self.encoded_batches;
+            let batch = &mut self.batches[index];
+            self.encoded_batches -= 1;
+            self.encoded_bytes -= batch.bytes;
+            if let Some(plain) = batch.without_encodings() {
+                *batch = plain;
+            }
         }
     }
 
@@ -194,6 +237,19 @@ mod tests {
         assert_eq!(revisions(recent.since(8, 10)), Some((vec![8, 8, 9, 9], 9, true)));
         assert_eq!(revisions(recent.since(6, 3)), Some((vec![6, 6, 7, 7], 7, false)));
         assert_eq!(revisions(recent.since(12, 3)), Some((vec![], 9, true)));
+    }
+
+    #[test]
+    fn only_the_newest_events_keep_their_encodings() {
+        let mut recent = Recent::new(1, -1);
+        for revision in 2..=40 {
+            recent.push(change(revision, 1, ENCODED_BYTES_MAX / 4));
+            recent.batches.back().unwrap().events[0].encoded();
+        }
+        let events = recent.batches.iter().map(|batch| &batch.events[0]);
+        let encoded: Vec<i64> = events.filter(|it| it.plain.get().is_some()).map(|it| it.revision()).collect();
+        assert_eq!(encoded, [38, 39, 40]);
+        assert_eq!(revisions(recent.since(20, 100)), Some(((20..=40).collect(), 40, true)));
     }
 
     #[test]
