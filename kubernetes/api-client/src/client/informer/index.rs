@@ -14,14 +14,19 @@ pub type IndexFunction = Box<dyn Fn(&Object) -> Vec<Str> + Send>;
 /// Where the informer keeps an object. It stays the same until the object is deleted.
 pub type Slot = usize;
 
+/// A longer bucket becomes a map, in which a change moves no entries and reads no other object.
+const FEW_MAX: usize = 128;
+
 pub struct Index {
     function: IndexFunction,
     buckets: HashMap<Str, Bucket, RandomState>,
 }
 
-/// The objects with one index value. Most values, such as addresses, have one, and a map's first node takes 280 bytes.
+/// The objects with one index value, by namespace and name. Most values, such as addresses, nodes and owners, have one
+/// or a few, and a map takes about 50 bytes for each.
 enum Bucket {
     One(Slot),
+    Few(Vec<Slot>),
     Many(BTreeMap<NamespacedName, Slot>),
 }
 
@@ -48,17 +53,19 @@ impl Index {
 
     /// Ordered by namespace and name.
     pub fn slots(&self, value: &str) -> impl Iterator<Item = Slot> {
-        let (one, many) = match self.buckets.get(value) {
-            Some(Bucket::One(only)) => (Some(only), None),
-            Some(Bucket::Many(slots)) => (None, Some(slots.values())),
-            None => (None, None),
+        let (few, many): (&[Slot], _) = match self.buckets.get(value) {
+            Some(Bucket::One(only)) => (std::slice::from_ref(only), None),
+            Some(Bucket::Few(slots)) => (slots, None),
+            Some(Bucket::Many(slots)) => (&[], Some(slots.values())),
+            None => (&[], None),
         };
-        one.into_iter().chain(many.into_iter().flatten()).copied()
+        few.iter().chain(many.into_iter().flatten()).copied()
     }
 
     pub fn count(&self, value: &str) -> usize {
         match self.buckets.get(value) {
             Some(Bucket::One(_)) => 1,
+            Some(Bucket::Few(slots)) => slots.len(),
             Some(Bucket::Many(slots)) => slots.len(),
             None => 0,
         }
@@ -67,11 +74,25 @@ impl Index {
 
 impl Bucket {
     fn insert(&mut self, name: NamespacedName, slot: Slot, objects: &[Option<Object>]) {
+        let object = |slot: &Slot| objects[*slot].as_deref().expect("a slot in an index holds an object");
         match self {
             Self::One(only) if *only == slot => {}
             Self::One(only) => {
-                let other = objects[*only].as_deref().expect("a slot in an index holds an object");
-                *self = Self::Many([(name_of(other), *only), (name, slot)].into());
+                *self = Self::Few(vec![*only]);
+                self.insert(name, slot, objects);
+            }
+            Self::Few(slots) if slots.len() < FEW_MAX => {
+                let compare = |other: &Slot| {
+                    let other = object(other).metadata();
+                    (&other.namespace, &other.name).cmp(&(&name.0, &name.1))
+                };
+                if let Err(at) = slots.binary_search_by(compare) {
+                    slots.insert(at, slot);
+                }
+            }
+            Self::Few(slots) => {
+                let named = slots.iter().map(|slot| (name_of(object(slot)), *slot));
+                *self = Self::Many(named.chain([(name, slot)]).collect());
             }
             Self::Many(slots) => drop(slots.insert(name, slot)),
         }
@@ -81,10 +102,48 @@ impl Bucket {
     fn remove(&mut self, name: &NamespacedName, slot: Slot) -> bool {
         match self {
             Self::One(only) => *only == slot,
+            Self::Few(slots) => {
+                slots.retain(|other| *other != slot);
+                slots.is_empty()
+            }
             Self::Many(slots) => {
                 slots.remove(name);
                 slots.is_empty()
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use api_types::core::ConfigMap;
+
+    use super::*;
+
+    #[test]
+    fn a_bucket_of_any_size_is_ordered_by_name() {
+        for count in [1, 2, FEW_MAX, FEW_MAX + 1, 3 * FEW_MAX] {
+            // An object may have the same value twice.
+            let mut index = Index::new(Box::new(|_| vec!["value".into(), "value".into()]));
+            let (mut objects, mut expected) = (Vec::new(), BTreeMap::new());
+            for slot in 0..count {
+                let mut map = ConfigMap::default();
+                map.metadata.namespace = (slot % 3).to_string().as_str().into();
+                map.metadata.name = (slot * 7919 % 1000).to_string().as_str().into();
+                expected.insert(name_of(&map), slot);
+                objects.push(Some(Arc::new(map) as Object));
+                index.update(slot, None, objects[slot].as_ref(), &objects);
+            }
+            for slot in 0..count {
+                assert!(index.slots("value").eq(expected.values().copied()), "{count} objects, {slot} removed");
+                assert_eq!(index.count("value"), count - slot);
+                let old = objects[slot].take();
+                index.update(slot, old.as_ref(), None, &objects);
+                expected.retain(|_, other| *other != slot);
+            }
+            assert!(index.buckets.is_empty());
         }
     }
 }
