@@ -23,7 +23,7 @@ impl VolumePlugin for EmptyDirVolumeSource {
         };
         let path = request.directory("empty-dir")?;
         let mut is_new = directories::create(&path, directories::PRIVATE)?;
-        if in_memory && !mounter::is_mounted(&path)? {
+        if in_memory && !mounter::is_local_mount(&path)? {
             let limits = [
                 self.size_limit.as_ref().map(|limit| limit.value()),
                 resources::cgroup_limits(request.pod).memory,
@@ -33,7 +33,7 @@ impl VolumePlugin for EmptyDirVolumeSource {
             is_new = true;
         }
         if let Some(size) = page_size
-            && !mounter::is_mounted(&path)?
+            && !mounter::is_local_mount(&path)?
         {
             mounter::mount(Path::new("nodev"), &path, "hugetlbfs", MountFlags::empty(), &format!("pagesize={size}"))?;
             is_new = true;

@@ -39,7 +39,7 @@ pub(super) enum Medium {
 pub(super) fn write(request: &Request, plugin: &str, medium: Medium, payload: &Payload) -> Result<Mounted, Error> {
     let path = request.directory(plugin)?;
     directories::create(&path, directories::PRIVATE)?;
-    if medium == Medium::Memory && !mounter::is_mounted(&path)? {
+    if medium == Medium::Memory && !mounter::is_local_mount(&path)? {
         mounter::mount_tmpfs(&path, None)?;
     }
     directories::open_to_containers(&path, request.fs_group())?;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use rustix::{
-    fs::StatVfsMountFlags,
+    fs::{AtFlags, CWD, StatVfsMountFlags, StatxAttributes, StatxFlags},
     mount::{MountFlags, MountPropagationFlags, UnmountFlags},
 };
 use tracing::warn;
@@ -123,6 +123,18 @@ pub fn is_mounted(path: &Path) -> io::Result<bool> {
     Ok(mounts_below(&path)?.contains(&path))
 }
 
+/// Like [`is_mounted`], without reading the mount table, which grows with every pod. It accesses the path, so it is not
+/// for network file systems.
+pub fn is_local_mount(path: &Path) -> io::Result<bool> {
+    match rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
+        Ok(stat) if stat.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
+            Ok(stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+        }
+        // Linux reports that attribute since 5.8.
+        _ => is_mounted(path),
+    }
+}
+
 /// Unmounts everything at or below `path`. An error names a mount that remains.
 pub fn unmount_below(path: &Path) -> io::Result<()> {
     let Some(path) = resolved(path)? else { return Ok(()) };
@@ -214,6 +226,18 @@ mod tests {
     use std::os::unix::ffi::OsStrExt;
 
     use super::*;
+
+    #[test]
+    fn a_local_mount_is_what_the_mount_table_lists() {
+        let directory = tempfile::tempdir().unwrap();
+        let (link, missing) = (directory.path().join("link"), directory.path().join("missing"));
+        std::os::unix::fs::symlink("/proc", &link).unwrap();
+        for (path, expected) in
+            [(Path::new("/proc"), true), (directory.path(), false), (&link, false), (&missing, false)]
+        {
+            assert_eq!((is_local_mount(path).unwrap(), is_mounted(path).unwrap()), (expected, expected), "{path:?}");
+        }
+    }
 
     #[test]
     fn mount_points_are_unescaped() {
