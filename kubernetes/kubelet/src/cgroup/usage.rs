@@ -1,6 +1,10 @@
 //! Reads a cgroup's counters, in v1 and v2.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+};
 
 use super::Cgroups;
 
@@ -36,14 +40,14 @@ impl Cgroups {
         if !memory.exists() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let stat = fs::read_to_string(memory.join("memory.stat")).unwrap_or_default();
+        let stat = read(&memory.join("memory.stat")).unwrap_or_default();
         let counted = |name: &str| field(&stat, name);
         let (processes, threads) = (processes(&memory), number(&pids.join("pids.current")));
         let oom_kills = if self.unified { "memory.events" } else { "memory.oom_control" };
-        let oom_kills = field(&fs::read_to_string(memory.join(oom_kills)).unwrap_or_default(), "oom_kill");
+        let oom_kills = field(&read(&memory.join(oom_kills)).unwrap_or_default(), "oom_kill");
         if self.unified {
             let used = number(&memory.join("memory.current"));
-            let cpu = fs::read_to_string(cpu.join("cpu.stat")).unwrap_or_default();
+            let cpu = read(&cpu.join("cpu.stat")).unwrap_or_default();
             return Ok(Usage {
                 cpu: field(&cpu, "usage_usec").saturating_mul(1000),
                 memory: used,
@@ -89,7 +93,7 @@ impl Cgroups {
             (self.root.join("memory").join(self.path(&[])), "memory.usage_in_bytes", "total_inactive_file")
         };
         // Without the statistics, the whole page cache would count and pods would be evicted for it.
-        let Ok(stat) = fs::read_to_string(directory.join("memory.stat")) else { return 0 };
+        let Ok(stat) = read(&directory.join("memory.stat")) else { return 0 };
         // The kernel frees its dentry and inode caches at the limit. Only cgroup v2 reports them.
         let reclaimable = field(&stat, inactive).saturating_add(field(&stat, "slab_reclaimable"));
         number(&directory.join(used)).saturating_sub(reclaimable)
@@ -106,22 +110,34 @@ impl Cgroups {
     /// Any process of the cgroup or its direct children.
     pub fn any_process(&self, path: &str) -> Option<u32> {
         let directory = if self.unified { self.root.join(path) } else { self.root.join("memory").join(path) };
-        let below = fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
-        let mut cgroups = std::iter::once(directory.clone()).chain(below.filter(|path| path.is_dir()));
-        cgroups.find_map(|cgroup| fs::read_to_string(cgroup.join("cgroup.procs")).ok()?.lines().next()?.parse().ok())
+        let mut cgroups = std::iter::once(directory.clone()).chain(children(&directory));
+        cgroups.find_map(|cgroup| read(&cgroup.join("cgroup.procs")).ok()?.lines().next()?.parse().ok())
     }
 }
 
 /// Counts the processes of the cgroup and its descendants.
 fn processes(directory: &Path) -> u64 {
-    let own = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default().lines().count() as u64;
-    let below = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    own + below.filter(|path| path.is_dir()).map(|path| processes(&path)).sum::<u64>()
+    let own = read(&directory.join("cgroup.procs")).unwrap_or_default().lines().count() as u64;
+    own + children(directory).map(|path| processes(&path)).sum::<u64>()
+}
+
+/// The child cgroups. The type comes from the directory entry: a `stat` of each of a cgroup's dozens of files would
+/// make the kernel create an inode for it.
+fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())
+}
+
+/// Reads a cgroup's file. It reports no size, so `fs::read_to_string` would begin with reads of 32 bytes.
+fn read(path: &Path) -> io::Result<String> {
+    let mut text = String::with_capacity(4096);
+    File::open(path)?.take(u64::MAX).read_to_string(&mut text)?;
+    Ok(text)
 }
 
 /// Reads a number. It is zero for `max` and for a missing file.
 fn number(path: &Path) -> u64 {
-    fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+    read(path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
 pub(super) fn field(text: &str, name: &str) -> u64 {
