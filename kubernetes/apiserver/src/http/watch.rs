@@ -2,18 +2,24 @@
 //!
 //! The body is produced as the client reads it. A slow client gets its events later and does not accumulate memory.
 
-use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
 use bytes::{Bytes, BytesMut};
 use futures::{
-    FutureExt,
-    future::{BoxFuture, select},
+    FutureExt, StreamExt,
+    stream::{BoxStream, try_unfold},
 };
 use http::{Extensions, Response};
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::BodyExt;
 use hyper::body::Frame;
 use rand::Rng;
-use tokio::time::{Instant, Sleep, sleep, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
@@ -26,7 +32,7 @@ use crate::{
     registry::{
         Registry,
         selection::{SelectionPredicate, WatchFilter},
-        watch::{Event, Kind, WatchReader},
+        watch::{End, Event, Kind, WatchReader, end_of},
     },
     storage::{Cursor, Stored},
 };
@@ -35,8 +41,6 @@ use crate::{
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// The last bookmark is sent this long before the watch times out.
 const LAST_BOOKMARK_MARGIN: Duration = Duration::from_secs(2);
-/// How long a watch continues after its resource is removed.
-const DRAIN_DELAY: Duration = Duration::from_secs(1);
 /// Events are coalesced into chunks of up to this size. Events queued beyond it stay shared with other watchers.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -72,24 +76,31 @@ pub struct InitialEvents {
     pub sent: CancellationToken,
 }
 
-/// The initial objects that remain to be sent.
-struct Initial {
-    first: Option<Vec<Stored>>,
-    cursor: Box<Cursor>,
-    /// Cancels [`InitialEvents::sent`].
-    _sent: DropGuard,
+/// The pages of initial objects, each with whether it is the last.
+type InitialPages = BoxStream<'static, Result<(Vec<Stored>, bool), Status>>;
+
+/// Dropping the stream cancels `sent`.
+fn initial_pages(first: Vec<Stored>, cursor: Box<Cursor>, sent: DropGuard) -> InitialPages {
+    let pages = try_unfold((Some(first), cursor, sent), |(first, mut cursor, sent)| async move {
+        let page = match first {
+            Some(first) => first,
+            None => cursor.next().await?,
+        };
+        Ok(Some(((page, cursor.is_over()), (None, cursor, sent))))
+    });
+    pages.boxed()
 }
 
-/// The state of a watch. There can be hundreds of thousands, so what only some of them need is boxed.
+/// The state of a watch. There can be hundreds of thousands, so it is polled without a future, and what only
+/// some of them need is boxed.
 struct Stream {
-    /// Completes with [`end_of`].
-    end: BoxFuture<'static, ()>,
+    end: End,
     encoder: Encoder,
     filter: WatchFilter,
     follower: WatchReader,
     /// `None` if the client wants no bookmarks.
     bookmarks: Option<BookmarkPhase>,
-    initial: Option<Box<Initial>>,
+    initial: Option<InitialPages>,
     ready: VecDeque<Bytes>,
     deadline: Instant,
     /// Fires for the next bookmark, or at the deadline.
@@ -114,17 +125,13 @@ pub fn response(
         Start::Everything(first, cursor) => {
             let sent = CancellationToken::new();
             response.extensions_mut().insert(InitialEvents { sent: sent.clone() });
-            (cursor.revision(), Some(Box::new(Initial { first: Some(first), cursor, _sent: sent.drop_guard() })))
+            (cursor.revision(), Some(initial_pages(first, cursor, sent.drop_guard())))
         }
         Start::After(revision) => (revision, None),
     };
-    let mut end = end_of(registry, resource);
-    if request.get::<PeerAddress>().is_some() {
-        end = select(end, registry.presence.cut_off().boxed()).map(drop).boxed();
-    }
     let deadline = Instant::now() + within;
-    let mut state = Box::new(Stream {
-        end,
+    let mut state = Stream {
+        end: end_of(registry, resource, request.get::<PeerAddress>().is_some()),
         encoder,
         follower: registry.follow(resource, selection.topic(resource, &prefix), revision),
         filter: selection.into_filter(resource, prefix),
@@ -135,67 +142,62 @@ pub fn response(
         timer: Box::pin(sleep_until(deadline)),
         sent_revision: revision,
         is_over: false,
-    });
+    };
     state.schedule_bookmark();
-    let frames = futures::stream::unfold(state, |mut state| async move {
-        let bytes = state.next().await?;
-        Some((Ok::<_, BoxError>(Frame::data(bytes)), state))
-    });
-    response.map(|_| StreamBody::new(frames).boxed_unsync())
+    response.map(|_| state.boxed_unsync())
 }
 
-/// Completes when the server stops or the CRD changes. The watch would otherwise keep using the old schema.
-fn end_of(registry: &Arc<Registry>, resource: &Resource) -> BoxFuture<'static, ()> {
-    let stopping = registry.stopping.child_token();
-    let Some(custom) = &resource.custom else { return stopping.cancelled_owned().boxed() };
-    let (retired, registry) = (custom.retired.clone(), registry.clone());
-    let (group, version, plural) = (resource.group.clone(), resource.version.clone(), resource.plural.clone());
-    let retired = async move {
-        retired.cancelled().await;
-        if registry.catalog().find(&group, &version, &plural).is_none() {
-            // The client cannot reconnect for the last events, and they arrive on a different watch than the CRD's
-            // deletion, so wait for them.
-            sleep(DRAIN_DELAY).await;
+impl hyper::body::Body for Stream {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        loop {
+            if let Some(bytes) = self.take() {
+                return Poll::Ready(Some(Ok(Frame::data(bytes))));
+            }
+            if self.is_over {
+                return Poll::Ready(None);
+            }
+            ready!(self.poll_advance(cx));
         }
-    };
-    stopping.run_until_cancelled_owned(retired).map(drop).boxed()
+    }
 }
 
 impl Stream {
-    async fn next(&mut self) -> Option<Bytes> {
-        loop {
-            if let Some(bytes) = self.take() {
-                return Some(bytes);
+    /// Waits for the next initial page, bookmark or events, and queues their frames, or for the end.
+    fn poll_advance(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(initial) = &mut self.initial {
+            match ready!(initial.poll_next_unpin(cx)).expect("the pages are dropped after the last or an error") {
+                Ok((page, is_last)) => self.enqueue_initial(page, is_last),
+                Err(status) => self.fail(&status),
             }
-            if self.is_over {
-                return None;
+            return Poll::Ready(());
+        }
+        self.ready.shrink_to_fit();
+        if self.end.poll_unpin(cx).is_ready() {
+            self.is_over = true;
+        } else if self.timer.poll_unpin(cx).is_ready() {
+            self.on_timer();
+        } else {
+            match ready!(self.follower.poll_next(cx)) {
+                Ok(events) => self.enqueue(&events),
+                Err(status) => self.fail(&status),
             }
-            if self.initial.is_some() {
-                if let Err(status) = Box::pin(self.read_initial()).await {
-                    self.fail(&status);
-                }
-                continue;
-            }
-            self.ready.shrink_to_fit();
-            tokio::select! {
-                biased;
-                () = &mut self.end => return None,
-                () = &mut self.timer => {
-                    if self.timer.deadline() >= self.deadline {
-                        return None;
-                    }
-                    self.schedule_bookmark();
-                    let revision = self.follower.revision();
-                    if revision > self.sent_revision {
-                        self.sent_revision = revision;
-                        self.ready.extend(self.encoder.bookmark(revision, false));
-                    }
-                }
-                events = self.follower.next() => match events {
-                    Ok(events) => self.enqueue(&events),
-                    Err(status) => self.fail(&status),
-                },
-            }
+        }
+        Poll::Ready(())
+    }
+
+    fn on_timer(&mut self) {
+        if self.timer.deadline() >= self.deadline {
+            self.is_over = true;
+            return;
+        }
+        self.schedule_bookmark();
+        let revision = self.follower.revision();
+        if revision > self.sent_revision {
+            self.sent_revision = revision;
+            self.ready.extend(self.encoder.bookmark(revision, false));
         }
     }
 
@@ -213,23 +215,18 @@ impl Stream {
         Some(chunk.freeze())
     }
 
-    async fn read_initial(&mut self) -> Result<(), Status> {
-        let Some(mut initial) = self.initial.take() else { return Ok(()) };
-        let page = match initial.first.take() {
-            Some(first) => first,
-            None => initial.cursor.next().await?,
-        };
+    fn enqueue_initial(&mut self, page: Vec<Stored>, is_last: bool) {
         for item in page {
             if self.filter.matches_stored(&item) {
                 self.ready.extend(self.encoder.frame(Kind::Added, &item.value, item.revision));
             }
         }
-        if !initial.cursor.is_over() {
-            self.initial = Some(initial);
-        } else if self.bookmarks.is_some() {
-            self.ready.extend(self.encoder.bookmark(initial.cursor.revision(), true));
+        if is_last {
+            self.initial = None;
+            if self.bookmarks.is_some() {
+                self.ready.extend(self.encoder.bookmark(self.sent_revision, true));
+            }
         }
-        Ok(())
     }
 
     fn enqueue(&mut self, events: &[Arc<Event>]) {
@@ -250,7 +247,7 @@ impl Stream {
             _ => status.clone(),
         };
         self.ready.push_back(self.encoder.status("ERROR", &status.to_object()));
-        self.is_over = true;
+        (self.initial, self.is_over) = (None, true);
     }
 
     fn schedule_bookmark(&mut self) {
@@ -264,6 +261,11 @@ impl Stream {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_state_of_a_watch_fits_a_block_of_256_bytes() {
+        assert!(size_of::<Stream>() <= 256, "{}", size_of::<Stream>());
+    }
 
     #[test]
     fn bookmarks_of_one_connection_coincide() {

@@ -73,6 +73,7 @@ pub struct Registry {
     pub renewed: tokio::sync::watch::Sender<()>,
     /// The shared store watches, by key prefix.
     hubs: Mutex<HashMap<Arc<str>, Arc<SharedWatch>>>,
+    watch_ends: watch::SharedEnds,
     pub cache: Cache,
     /// Whether the store sends a progress notification only after all events up to its revision. If not, progress is
     /// never requested and no list is served from memory.
@@ -112,6 +113,7 @@ impl Registry {
             changed: tokio::sync::watch::Sender::new(()),
             remotes: RwLock::new(Arc::new([])),
             hubs: Mutex::default(),
+            watch_ends: watch::SharedEnds::default(),
             cache: Cache::default(),
             is_progress_reliable: Arc::default(),
             node_index: OnceLock::new(),

@@ -11,6 +11,9 @@ use super::{
     log::{Batch, Log},
 };
 
+/// So few readers can resume from the store's history at little cost.
+const FEW_READERS: usize = 16;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReaderId {
     pub topic: Topic,
@@ -53,6 +56,15 @@ impl Dispatcher {
 
     pub fn remove(&mut self, id: ReaderId) {
         self.readers.remove(&id);
+    }
+
+    pub fn readers(&self) -> usize {
+        self.readers.len()
+    }
+
+    /// Whether there are few readers and all of them have read everything.
+    pub fn is_read_by_few(&self) -> bool {
+        self.readers.len() <= FEW_READERS && self.readers.values().all(|reader| reader.unread_after.is_none())
     }
 
     #[must_use]

@@ -109,6 +109,12 @@ impl Event {
         encoded.push((form, kind, bytes.clone()));
         Some(bytes)
     }
+
+    /// Drops the cached frames and fields, unless they are locked. A late watcher computes them again.
+    pub fn clear_caches(&self) {
+        drop(self.encoded.try_lock().map(|mut frames| std::mem::take(&mut *frames)));
+        drop(self.selected.try_lock().map(|mut fields| std::mem::take(&mut *fields)));
+    }
 }
 
 fn kind(is_in: bool, was_in: bool) -> Option<Kind> {

@@ -1,7 +1,13 @@
 //! Reads the changes after a revision, from the hub's buffer or, if that no longer has them, from its history.
 
-use std::{future::poll_fn, sync::Arc};
+use std::{
+    future::poll_fn,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
 
+use futures::FutureExt;
+use tokio::task::coop::poll_proceed;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -34,26 +40,37 @@ impl WatchReader {
 
     /// The next events. The result is empty if only the revision has advanced. This method is cancel safe.
     pub async fn next(&mut self) -> Result<Vec<Arc<Event>>, Status> {
-        tokio::task::consume_budget().await;
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    /// [`Self::next`] for callers that keep no future.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Arc<Event>>, Status>> {
+        let budget = ready!(poll_proceed(cx));
+        let events = ready!(self.poll_events(cx));
+        budget.made_progress();
+        Poll::Ready(events)
+    }
+
+    fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Arc<Event>>, Status>> {
         let (hub, id) = (&self.shared.hub, self.id);
         let segment = loop {
             if let Some(fetching) = &mut self.fetching {
-                let fetched = fetching.await;
+                let fetched = ready!(fetching.poll_unpin(cx));
                 self.fetching = None;
                 break fetched.map_err(|error| Status::internal(&error.to_string()))??;
             }
-            let floor = match poll_fn(|cx| hub.dispatcher.lock().poll(id, &mut self.revision, cx.waker())).await {
-                Ok(events) => return Ok(events),
+            let floor = match ready!(hub.dispatcher.lock().poll(id, &mut self.revision, cx.waker())) {
+                Ok(events) => return Poll::Ready(Ok(events)),
                 Err(Behind(floor)) => floor,
             };
             if let Some(segment) = hub.history.find(self.revision) {
                 break segment;
             }
-            let (hub, revision) = (hub.clone(), self.revision);
-            let fetch = async move { hub.history.fetch(&hub.source, revision, floor).await };
+            let (hub, revision, readers) = (hub.clone(), self.revision, hub.dispatcher.lock().readers());
+            let fetch = async move { hub.history.fetch(&hub.source, revision, floor, readers).await };
             self.fetching = Some(AbortOnDropHandle::new(tokio::spawn(fetch)));
         };
-        Ok(segment.read(id.topic, &mut self.revision))
+        Poll::Ready(Ok(segment.read(id.topic, &mut self.revision)))
     }
 }
 

@@ -49,8 +49,9 @@ impl History {
         Some(segment.clone())
     }
 
-    /// A segment that continues after `revision`, from the cache or the store. `floor` is the hub's.
-    pub async fn fetch(&self, source: &Source, revision: i64, floor: i64) -> Result<Arc<Log>, Status> {
+    /// A segment that continues after `revision`, from the cache or the store. `floor` and `readers` are the
+    /// hub's.
+    pub async fn fetch(&self, source: &Source, revision: i64, floor: i64, readers: usize) -> Result<Arc<Log>, Status> {
         // Without progress notifications a read lasts until the next event, and must not hold up the others.
         let _turn = if source.is_progress_reliable() { Some(self.turn.lock().await) } else { None };
         if let Some(segment) = self.find(revision) {
@@ -67,7 +68,7 @@ impl History {
         let segment = Box::pin(read(source, revision, until)).await.map(Arc::new);
         let mut cache = self.cache.lock();
         match &segment {
-            Ok(segment) => cache.insert(segment.clone(), FULL_SEGMENTS_MAX * source.buffer_bytes),
+            Ok(segment) => cache.insert(segment.clone(), source.buffer_bytes, readers),
             Err(status) if status.code == 410 => cache.oldest = cache.oldest.max(revision + 1),
             Err(_) => {}
         }
@@ -86,14 +87,17 @@ impl History {
 }
 
 impl Cache {
-    /// Makes room by evicting the least recently used segments.
-    fn insert(&mut self, segment: Arc<Log>, bytes_max: usize) {
+    /// Makes room by evicting the least recently used segments. At most one full segment for each reader is kept: an
+    /// informer that catches up after a burst would otherwise fill the cache with segments that nobody reads again.
+    fn insert(&mut self, segment: Arc<Log>, full_bytes: usize, readers: usize) {
         self.segments.sort_by_key(|(_, used)| std::cmp::Reverse(*used));
         self.segments.truncate(SEGMENTS_MAX - 1);
-        let mut bytes = segment.bytes();
+        let is_full = |segment: &Log| segment.bytes() >= full_bytes;
+        let (mut bytes, mut full) = (segment.bytes(), usize::from(is_full(&segment)));
         self.segments.retain(|(older, _)| {
             bytes += older.bytes();
-            bytes <= bytes_max
+            full += usize::from(is_full(older));
+            bytes <= FULL_SEGMENTS_MAX * full_bytes && (full <= readers || !is_full(older))
         });
         self.segments.push((segment, Instant::now()));
     }
@@ -117,6 +121,38 @@ async fn read(source: &Source, revision: i64, until: i64) -> Result<Log, Status>
         let is_enough = segment.bytes() >= source.buffer_bytes || !source.is_progress_reliable();
         if segment.reached() >= until || is_enough && segment.reached() > revision {
             return Ok(segment);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use client::mvccpb;
+
+    use super::{
+        super::{
+            Event, Topic,
+            log::{Batch, Entry},
+        },
+        *,
+    };
+
+    fn segment(floor: i64) -> Arc<Log> {
+        let (event, revision) = (Arc::new(Event::from(mvccpb::Event::default())), floor + 1);
+        let entry = Entry { revision, topics: [Topic::ALL; 5], received: Instant::now(), event };
+        let mut segment = Log::after(floor);
+        segment.append(Batch { entries: vec![entry], revision });
+        Arc::new(segment)
+    }
+
+    #[test]
+    fn the_cache_has_a_full_segment_for_each_reader_up_to_its_size() {
+        // A full segment usually exceeds its nominal size.
+        let full_bytes = segment(0).bytes() - 1;
+        for (readers, expected) in [(1, 1), (3, 3), (5000, FULL_SEGMENTS_MAX - 1)] {
+            let mut cache = Cache::default();
+            (0..40).for_each(|floor| cache.insert(segment(floor), full_bytes, readers));
+            assert_eq!(cache.segments.len(), expected, "{readers} readers");
         }
     }
 }

@@ -11,6 +11,10 @@ use crate::api::Status;
 
 /// How long events are buffered, so that clients can resume after a short disconnect.
 const RETENTION: Duration = Duration::from_secs(60);
+/// The size of a buffer that its few readers have read. Most resources have only an informer or two.
+const READ_BYTES_MAX: usize = 1 << 20;
+/// How long an event keeps its encoded frames. By then nearly all watchers have read it.
+const CACHE_RETENTION: Duration = Duration::from_secs(1);
 /// The interval between progress requests, which advance bookmarks.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -116,7 +120,10 @@ impl Hub {
 
     fn trim(&self, dispatcher: &mut Dispatcher) {
         let now = Instant::now();
-        dispatcher.log.trim(self.source.buffer_bytes, |received| now.duration_since(received) > RETENTION);
+        let bytes_max =
+            self.source.buffer_bytes.min(if dispatcher.is_read_by_few() { READ_BYTES_MAX } else { usize::MAX });
+        dispatcher.log.trim(bytes_max, |received| now.duration_since(received) > RETENTION);
+        dispatcher.log.clear_caches(|received| now.duration_since(received) > CACHE_RETENTION);
     }
 }
 

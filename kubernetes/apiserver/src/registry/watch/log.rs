@@ -33,6 +33,8 @@ pub struct Batch {
 #[derive(Debug, Default)]
 pub struct Log {
     entries: VecDeque<Entry>,
+    /// The number of the oldest entries whose caches have been cleared.
+    cleared: usize,
     bytes: usize,
     floor: i64,
     reached: i64,
@@ -69,9 +71,18 @@ impl Log {
             self.bytes -= first.event.bytes();
             self.floor = first.revision;
             self.entries.pop_front();
+            self.cleared = self.cleared.saturating_sub(1);
         }
         if self.entries.is_empty() {
             self.entries.shrink_to_fit();
+        }
+    }
+
+    /// Clears the [caches](Event::clear_caches) of old events, once for each.
+    pub fn clear_caches(&mut self, is_old: impl Fn(Instant) -> bool) {
+        while let Some(entry) = self.entries.get(self.cleared).filter(|entry| is_old(entry.received)) {
+            entry.event.clear_caches();
+            self.cleared += 1;
         }
     }
 

@@ -13,6 +13,7 @@
 
 mod changes;
 mod dispatch;
+mod end;
 pub mod event;
 mod follow;
 mod history;
@@ -25,6 +26,7 @@ mod tests;
 mod topic;
 
 pub use changes::changes;
+pub use end::{End, SharedEnds, end_of};
 pub use event::{Event, Kind};
 pub use follow::WatchReader;
 pub use hub::SharedWatch;

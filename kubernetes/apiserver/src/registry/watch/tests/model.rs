@@ -6,6 +6,7 @@ use std::{
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     task::{Poll, Wake, Waker},
+    time::Duration,
 };
 
 use client::mvccpb::{self, KeyValue, event::EventType};
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{
     super::{
-        Event, Topic,
+        Event, Kind, Topic,
         dispatch::{Behind, Dispatcher, ReaderId},
         log::{Batch, Entry, Log},
     },
@@ -168,4 +169,37 @@ fn each_reader_gets_exactly_its_events_and_wakes_only_for_them() {
             world.check(at);
         }
     }
+}
+
+#[test]
+fn old_events_lose_their_frames_also_after_evictions() {
+    let pod = |revision| entry(&Change { revision, namespace: "a", name: "a", old: None, new: Some("n") });
+    let (mut log, start) = (Log::after(0), Instant::now());
+    let at = |revision: i64| start + Duration::from_secs(revision.unsigned_abs());
+    let entries: Vec<Entry> = (1..=6).map(|revision| Entry { received: at(revision), ..pod(revision) }).collect();
+    let events: Vec<Arc<Event>> = entries.iter().map(|entry| entry.event.clone()).collect();
+    log.append(Batch { entries, revision: 6 });
+    events.iter().for_each(|event| drop(event.encoded(0, Kind::Added, || Some("frame".into()))));
+    log.clear_caches(|received| received <= at(2));
+    log.trim(usize::MAX, |received| received <= at(3));
+    log.clear_caches(|received| received <= at(5));
+    let has_frame = events[3..].iter().map(|event| event.encoded(0, Kind::Added, || None).is_some());
+    assert_eq!(has_frame.collect::<Vec<bool>>(), [false, false, true]);
+}
+
+#[test]
+fn a_buffer_is_needed_while_a_reader_lags_or_many_may_resume() {
+    let mut dispatcher = Dispatcher::default();
+    let read_all = |dispatcher: &mut Dispatcher, id: ReaderId| drop(dispatcher.poll(id, &mut 0, Waker::noop()));
+    let id = dispatcher.add(Topic::ALL);
+    let change = Change { revision: 1, namespace: "a", name: "a", old: None, new: Some("n") };
+    drop(dispatcher.append(Batch { entries: vec![entry(&change)], revision: 1 }));
+    assert!(!dispatcher.is_read_by_few());
+    read_all(&mut dispatcher, id);
+    assert!(dispatcher.is_read_by_few());
+    for _ in 0..16 {
+        let id = dispatcher.add(Topic::ALL);
+        read_all(&mut dispatcher, id);
+    }
+    assert!(!dispatcher.is_read_by_few());
 }
