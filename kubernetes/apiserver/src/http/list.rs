@@ -23,7 +23,7 @@ use crate::{
 /// How much of each protobuf list is buffered as it is.
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
 /// A permit for each byte of the compressed pages of all lists. A list may exceed it by one page.
-static COMPRESSED_BYTES: Semaphore = Semaphore::const_new(96 << 20);
+static COMPRESSED_BYTES: Semaphore = Semaphore::const_new(32 << 20);
 
 /// A page of a long protobuf list.
 struct Compressed {
