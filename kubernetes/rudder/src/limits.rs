@@ -21,6 +21,13 @@ static DISABLE_HUGE_PAGES: extern "C" fn() = {
     disable
 };
 
+/// Makes all threads share one arena of glibc's allocator, which only RocksDB uses much. A cached block that one thread
+/// evicts can then hold the block that another reads. It must be called before the first thread starts.
+pub fn share_malloc_arena() {
+    // SAFETY: the call only sets a limit. If it fails, nothing changes.
+    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+}
+
 /// Returns freed memory to the kernel, for ever.
 pub async fn return_freed_memory() {
     // A delay: the components start in tasks of their own, and unmapping too early only saves less.

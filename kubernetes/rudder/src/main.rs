@@ -99,6 +99,7 @@ use process::run;
 
 fn main() -> ExitCode {
     limits::raise_open_files();
+    limits::share_malloc_arena();
     let arguments: Vec<String> = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
     if let [program, arguments @ ..] = &arguments[..]
         && program == node::dns::PROGRAM
