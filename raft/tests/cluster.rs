@@ -196,10 +196,13 @@ async fn no_snapshot_is_made_for_a_member_that_is_not_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_takes_its_time_on_a_narrow_link() {
-    let (mut cluster, late, _) = one_far_behind().await;
+    let (mut cluster, late, leader) = one_far_behind().await;
+    let applied = cluster.store(leader).applied().index;
     cluster.links.narrow.set(cluster.url(late)).unwrap();
     cluster.start_node(late).await;
-    timeout(60 * ELECTION, cluster.node(late).read_index()).await.unwrap().unwrap();
+    // A read has a deadline of its own, which the transfer may exceed.
+    until(|| cluster.store(late).applied().index >= applied).await;
+    cluster.node(late).read_index().await.unwrap();
     assert_eq!(value(cluster.store(late), "first").unwrap(), "1");
 }
 
