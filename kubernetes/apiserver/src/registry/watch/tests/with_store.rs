@@ -171,3 +171,18 @@ async fn progress_is_requested_only_from_a_store_that_reports_it_reliably() {
     let other = cluster.write_elsewhere().await;
     assert!(events(&hub, &mut reader, other).await.is_empty());
 }
+
+#[tokio::test]
+async fn a_buffer_that_its_only_reader_has_read_stays_small() {
+    let cluster = Cluster::start(true).await;
+    let first = cluster.write_elsewhere().await;
+    let hub = cluster.hub(first, 8 << 20);
+    let mut reader = WatchReader::new(hub.clone(), Topic::ALL, first);
+    for number in 0..40 {
+        let put = Put::new(format!("{PREFIX}a/{number}"), vec![b'x'; 100 << 10]);
+        let revision = cluster.storage.client().put(put).await.unwrap().header.unwrap().revision;
+        assert_eq!(events(&hub, &mut reader, revision).await.len(), 1);
+    }
+    let bytes = hub.hub.dispatcher.lock().log.bytes();
+    assert!((512 << 10..2 << 20).contains(&bytes), "{bytes}");
+}
