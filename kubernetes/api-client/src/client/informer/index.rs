@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_bucket_of_any_size_is_ordered_by_name() {
-        for count in [1, 2, FEW_MAX, FEW_MAX + 1, 3 * FEW_MAX] {
+        for count in [1, 2, 30, FEW_MAX - 1, FEW_MAX, FEW_MAX + 1, 3 * FEW_MAX] {
             // An object may have the same value twice.
             let mut index = Index::new(Box::new(|_| vec!["value".into(), "value".into()]));
             let (mut objects, mut expected) = (Vec::new(), BTreeMap::new());
