@@ -128,7 +128,7 @@ async fn leadership_is_not_handed_to_the_dead_and_the_leader_leads_on() {
     put.unwrap();
     assert!(matches!(refused, Err(RaftError::Timeout)), "{refused:?}");
     assert_eq!((node.status().is_leader, node.status().term), (true, term));
-    // As soon as it is known to be silent, it is nobody's choice.
+    // A delay: a handover skips a member after two election timeouts of silence, and no event marks that moment.
     tokio::time::sleep(2 * ELECTION).await;
     node.transfer_leadership(None).await.unwrap();
     assert_eq!(cluster.leader_among(&[leader, other]).await, other);
@@ -185,7 +185,7 @@ async fn no_snapshot_is_made_for_a_member_that_is_not_there() {
     let checkpoints = cluster.dirs[leader].path().join("member").join("snapshots");
     let changed = || fs::metadata(&checkpoints).unwrap().modified().unwrap();
     let before = changed();
-    // The leader tries to reach it all the time; that nothing comes of it can only be waited out.
+    // A delay: the leader keeps trying to reach it, and there is no event for a snapshot that is not made.
     tokio::time::sleep(6 * ELECTION).await;
     assert_eq!(changed(), before);
     // It is a snapshot that it needs.
