@@ -56,8 +56,8 @@ use crate::{
     types::{Entry, LogId, Payload, TypeConfig, Vote},
 };
 
-/// Entries kept in memory, in bytes, beside those that are not written yet.
-const RECENT_BYTES: usize = 32 << 20;
+/// Entries kept in memory, in bytes, beside those that are not written yet. Older ones are read from the page cache.
+const RECENT_BYTES: usize = 8 << 20;
 /// Entries of one replication message, in bytes, unless it is a single one.
 const MESSAGE_BYTES: usize = 1 << 20;
 
