@@ -246,6 +246,22 @@ impl Index {
     }
 }
 
+/// Grows a node's vector by a quarter. Doubling would leave half of the index's memory unused.
+fn reserve<T>(items: &mut Vec<T>, more: usize) {
+    if items.capacity() - items.len() < more {
+        items.reserve_exact(more + items.len() / 4);
+    }
+}
+
+/// Splits a node's vector into two without spare capacity. Allocators ignore a small `shrink_to_fit`, so both are new.
+fn split_off<T>(items: &mut Vec<T>, at: usize) -> Vec<T> {
+    let right = items.split_off(at);
+    let mut left = Vec::with_capacity(at);
+    left.append(items);
+    *items = left;
+    right
+}
+
 impl Keys {
     fn len(&self) -> usize {
         self.ends.len()
@@ -278,6 +294,8 @@ impl Keys {
 
     fn insert(&mut self, at: usize, key: &[u8]) {
         let start = self.start(at);
+        reserve(&mut self.ends, 1);
+        reserve(&mut self.bytes, key.len());
         self.ends.insert(at, start as u32);
         self.replace(at, key);
     }
@@ -297,9 +315,9 @@ impl Keys {
 
     fn split_off(&mut self, at: usize) -> Keys {
         let start = self.start(at);
-        let mut ends = self.ends.split_off(at);
+        let mut ends = split_off(&mut self.ends, at);
         ends.iter_mut().for_each(|end| *end -= start as u32);
-        Keys { bytes: self.bytes.split_off(start), ends }
+        Keys { bytes: split_off(&mut self.bytes, start), ends }
     }
 
     fn append(&mut self, other: &Keys) {
@@ -325,6 +343,7 @@ impl<T> Table<T> {
 
     fn insert(&mut self, at: usize, key: &[u8], value: T) {
         self.keys.insert(at, key);
+        reserve(&mut self.values, 1);
         self.values.insert(at, value);
     }
 
@@ -334,7 +353,7 @@ impl<T> Table<T> {
     }
 
     fn split_off(&mut self, at: usize) -> Self {
-        Table { keys: self.keys.split_off(at), values: self.values.split_off(at) }
+        Table { keys: self.keys.split_off(at), values: split_off(&mut self.values, at) }
     }
 
     fn append(&mut self, other: Self) {
@@ -540,6 +559,27 @@ mod tests {
         let all = KeyRange::all();
         assert!(index.range(&all).eq(model.iter().map(|(key, entry)| (key.as_slice(), entry))));
         assert_eq!(index.len(), model.len());
+    }
+
+    /// The bytes that the leaves have allocated for keys and entries.
+    fn allocated(node: &Node) -> usize {
+        match node {
+            Node::Leaf(leaf) => leaf.keys.bytes.capacity() + leaf.values.capacity() * size_of::<Entry>(),
+            Node::Inner(inner) => inner.values.iter().map(|child| allocated(&child.node)).sum(),
+        }
+    }
+
+    #[test]
+    fn leaves_have_little_spare_capacity() {
+        const KEYS: usize = 10_000;
+        const KEY_BYTES: usize = 60;
+        // In ascending order, and scattered.
+        for step in [1, 7919] {
+            let mut index = Index::default();
+            (0..KEYS).for_each(|n| index.insert(format!("{:KEY_BYTES$}", n * step % KEYS).as_bytes(), entry(1)));
+            let (allocated, used) = (allocated(&index.root), KEYS * (KEY_BYTES + size_of::<Entry>()));
+            assert!(allocated < used * 5 / 4, "{allocated} bytes for {used}");
+        }
     }
 
     proptest! {
