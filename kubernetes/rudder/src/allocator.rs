@@ -13,15 +13,20 @@ static ALLOCATOR: Allocator = Allocator;
 
 /// The alignment that every block of mimalloc has.
 const NATURAL_ALIGNMENT: usize = size_of::<usize>();
+/// Larger blocks are not worth copying to make them smaller: they are few, and their unused pages may not be resident.
+const MOVED_BYTES_MAX: usize = 64 << 10;
 
 // Declared in `mimalloc.h`; the crate does not export them.
 unsafe extern "C" {
     fn mi_malloc(size: usize) -> *mut c_void;
     fn mi_zalloc(size: usize) -> *mut c_void;
+    safe fn mi_good_size(size: usize) -> usize;
 }
 
 /// [`MiMalloc`] calls `mi_malloc_aligned` for every block. Unless a free block is at hand, that takes a slow path and
 /// adds the alignment to any size that is not a power of two, which often moves the block to the next size class.
+///
+/// mimalloc also leaves a block as it is when it shrinks by up to a half, so `shrink_to_fit` would rarely free anything.
 struct Allocator;
 
 // SAFETY: all blocks are mimalloc's, and have the alignment of their layout.
@@ -54,8 +59,20 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: as in `dealloc`. For a natural alignment mimalloc takes the plain path by itself.
-        unsafe { MiMalloc.realloc(block, layout, size) }
+        let may_move_down = size < layout.size() && layout.size() <= MOVED_BYTES_MAX;
+        if !may_move_down || mi_good_size(size) == mi_good_size(layout.size()) {
+            // SAFETY: as in `dealloc`. For a natural alignment mimalloc takes the plain path by itself.
+            return unsafe { MiMalloc.realloc(block, layout, size) };
+        }
+        // SAFETY: the caller guarantees that the size is valid for this alignment, and both blocks have that size.
+        unsafe {
+            let smaller = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+            if !smaller.is_null() {
+                smaller.copy_from_nonoverlapping(block, size);
+                self.dealloc(block, layout);
+            }
+            smaller
+        }
     }
 }
 
@@ -80,6 +97,19 @@ mod tests {
                     ALLOCATOR.dealloc(block, layout);
                 }
             }
+        }
+    }
+
+    #[test]
+    fn shrinking_keeps_the_content_and_frees_the_rest() {
+        for (before, after) in [(768, 512), (4096, 2560), (64, 48), (1024, 8)] {
+            let content: Vec<u8> = (0..=u8::MAX).cycle().take(after).collect();
+            let mut bytes = Vec::with_capacity(before);
+            bytes.extend_from_slice(&content);
+            bytes.shrink_to_fit();
+            // SAFETY: the block is alive, and mimalloc's.
+            assert_eq!(unsafe { mi_usable_size(bytes.as_ptr().cast()) }, after);
+            assert_eq!(bytes, content);
         }
     }
 }
