@@ -1,6 +1,8 @@
 //! Looks up the objects that tokens depend on, and distinguishes a missing object from a storage failure.
 
 use std::{
+    collections::HashMap,
+    hash::{BuildHasher, RandomState},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -11,7 +13,7 @@ use crate::{
     api::Status,
     loopback::{
         View,
-        informer::{Indexer, InformerCache, Table},
+        informer::{Indexer, InformerCache},
     },
 };
 
@@ -71,30 +73,65 @@ impl LiveUids {
     /// Also returns false if the cache is stale: the caller must then read the store.
     pub fn has(&self, resource: &str, namespace: &str, name: &str, uid: &str) -> bool {
         let mirror = self.0.get().into_iter().flatten().find(|(known, _)| *known == resource);
-        mirror.is_some_and(|(_, mirror)| mirror.read().0.get(namespace, name).is_some_and(|known| *known.0 == *uid))
+        mirror.is_some_and(|(_, mirror)| mirror.read().has(namespace, name, uid))
     }
 }
 
-#[derive(Clone)]
-struct Uid(Box<str>);
-
-impl crate::loopback::informer::Parse for Uid {
-    fn parse(object: &Arc<Object>) -> Self {
-        Self(object.uid().into())
-    }
-}
-
+/// Keeps only hashes, which take a quarter of the memory. Their key is random, so no client can choose names that
+/// collide, and names that do by chance only cost a read from the store.
 #[derive(Default)]
-struct Uids(Table<Uid>);
+struct Uids {
+    hasher: RandomState,
+    /// The hash of namespace, name and UID, by that of namespace and name.
+    objects: HashMap<u64, u64>,
+}
+
+impl Uids {
+    fn has(&self, namespace: &str, name: &str, uid: &str) -> bool {
+        self.objects.get(&self.hasher.hash_one((namespace, name)))
+            == Some(&self.hasher.hash_one((namespace, name, uid)))
+    }
+}
 
 impl Indexer for Uids {
     const FIELDS: &[&str] = &["/metadata/namespace", "/metadata/name", "/metadata/uid", "/metadata/deletionTimestamp"];
 
     fn insert(&mut self, object: &Arc<Object>) {
-        if object.is_deleted() { self.0.remove(object.namespace(), object.name()) } else { self.0.insert(object) }
+        let (namespace, name, uid) = (object.namespace(), object.name(), object.uid());
+        if object.is_deleted() {
+            self.remove(namespace, name);
+        } else {
+            self.objects.insert(self.hasher.hash_one((namespace, name)), self.hasher.hash_one((namespace, name, uid)));
+        }
     }
 
     fn remove(&mut self, namespace: &str, name: &str) {
-        self.0.remove(namespace, name);
+        self.objects.remove(&self.hasher.hash_one((namespace, name)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_current_uid_of_an_object_that_is_not_being_deleted_is_known() {
+        let pod = |name: &str, uid: &str| json!({"metadata": {"namespace": "a", "name": name, "uid": uid}});
+        let mut uids = Uids::default();
+        for (name, uid) in [("bc", "old"), ("bc", "new"), ("deleting", "1"), ("gone", "2")] {
+            uids.insert(&Arc::new(pod(name, uid)));
+        }
+        let mut deleting = pod("deleting", "1");
+        deleting["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        uids.insert(&Arc::new(deleting));
+        uids.remove("a", "gone");
+        assert!(uids.has("a", "bc", "new"));
+        for (namespace, name, uid) in
+            [("a", "bc", "old"), ("b", "bc", "new"), ("ab", "c", "new"), ("a", "deleting", "1"), ("a", "gone", "2")]
+        {
+            assert!(!uids.has(namespace, name, uid), "{namespace}/{name} {uid}");
+        }
     }
 }
