@@ -50,8 +50,12 @@ struct Node {
     was_deleted: bool,
 }
 
+/// It is boxed because most objects have none.
 #[derive(Default)]
-struct Dependents {
+struct Dependents(Option<Box<Edges>>);
+
+#[derive(Default)]
+struct Edges {
     /// Whether each uid [blocks](blocks_owner) its owner.
     all: BTreeMap<Str, bool>,
     blocking: usize,
@@ -59,12 +63,31 @@ struct Dependents {
 
 impl Dependents {
     fn insert(&mut self, uid: &Str, blocks: bool) {
-        let blocked = self.all.insert(uid.clone(), blocks) == Some(true);
-        self.blocking = self.blocking + usize::from(blocks) - usize::from(blocked);
+        let edges = self.0.get_or_insert_default();
+        let blocked = edges.all.insert(uid.clone(), blocks) == Some(true);
+        edges.blocking = edges.blocking + usize::from(blocks) - usize::from(blocked);
     }
 
     fn remove(&mut self, uid: &str) {
-        self.blocking -= usize::from(self.all.remove(uid) == Some(true));
+        let Some(edges) = &mut self.0 else { return };
+        edges.blocking -= usize::from(edges.all.remove(uid) == Some(true));
+        self.0.take_if(|edges| edges.all.is_empty());
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    fn any_blocks(&self) -> bool {
+        self.0.as_ref().is_some_and(|edges| edges.blocking > 0)
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&Str, &bool)> {
+        self.0.iter().flat_map(|edges| &edges.all)
+    }
+
+    fn uids(&self) -> impl Iterator<Item = &Str> {
+        self.iter().map(|(uid, _)| uid)
     }
 }
 
@@ -110,7 +133,7 @@ impl Graph {
         node.is_orphaning_dependents = node.is_being_deleted && object.has_finalizer(ORPHAN_FINALIZER);
         let starts_deleting = node.is_deleting_dependents && !was_deleting;
         if starts_deleting {
-            affected.extend(node.dependents.all.keys().cloned());
+            affected.extend(node.dependents.uids().cloned());
         }
         if starts_deleting || (node.is_orphaning_dependents && !was_orphaning) {
             affected.push(uid.clone());
@@ -139,8 +162,8 @@ impl Graph {
     /// it must not follow the removal of each.
     fn released(&self, owners: &[OwnerReference]) -> Vec<Str> {
         let is_released = |node: &Node| {
-            node.is_deleting_dependents && node.dependents.blocking == 0
-                || node.is_orphaning_dependents && node.dependents.all.is_empty()
+            node.is_deleting_dependents && !node.dependents.any_blocks()
+                || node.is_orphaning_dependents && node.dependents.is_empty()
         };
         let uids = owners.iter().map(|owner| &owner.uid);
         uids.filter(|uid| self.nodes.get(*uid).is_some_and(is_released)).cloned().collect()
@@ -149,7 +172,7 @@ impl Graph {
     /// A node with dependents stays as a virtual node.
     fn remove_node(&mut self, uid: &str, was_deleted: bool) -> Vec<Str> {
         let Some((key, Node { owners, dependents, .. })) = self.nodes.remove_entry(uid) else { return Vec::new() };
-        let mut affected: Vec<Str> = dependents.all.keys().cloned().collect();
+        let mut affected: Vec<Str> = dependents.uids().cloned().collect();
         if !affected.is_empty() {
             self.nodes.insert(key, Node { dependents, was_deleted, ..Node::default() });
         }
@@ -163,7 +186,7 @@ impl Graph {
     fn remove_edge(&mut self, owner: &str, dependent: &str) {
         if let Some(node) = self.nodes.get_mut(owner) {
             node.dependents.remove(dependent);
-            if node.dependents.all.is_empty() && node.identity.is_none() {
+            if node.dependents.is_empty() && node.identity.is_none() {
                 self.nodes.remove(owner);
             }
         }
@@ -202,12 +225,12 @@ impl Graph {
     }
 
     pub fn dependents(&self, uid: &str) -> impl Iterator<Item = &Str> {
-        self.nodes.get(uid).into_iter().flat_map(|node| node.dependents.all.keys())
+        self.nodes.get(uid).into_iter().flat_map(|node| node.dependents.uids())
     }
 
     /// The dependents that a foreground deletion of this owner waits for.
     pub fn blocking_dependents(&self, uid: &str) -> Vec<Str> {
-        let all = self.nodes.get(uid).into_iter().flat_map(|node| &node.dependents.all);
+        let all = self.nodes.get(uid).into_iter().flat_map(|node| node.dependents.iter());
         all.filter(|(_, blocks)| **blocks).map(|(dependent, _)| dependent.clone()).collect()
     }
 }
