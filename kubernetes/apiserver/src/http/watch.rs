@@ -39,7 +39,7 @@ use crate::{
 
 /// The interval between bookmarks.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
-/// The last bookmark is sent this long before the watch times out.
+/// A bookmark is sent this long before the watch times out, for clients that have the same timeout.
 const LAST_BOOKMARK_MARGIN: Duration = Duration::from_secs(2);
 /// Events are coalesced into chunks of up to this size. Events queued beyond it stay shared with other watchers.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -188,14 +188,13 @@ impl Stream {
         Poll::Ready(())
     }
 
+    /// A watch also ends with a bookmark. In a busy cluster the one before may already have left the hub's buffer, and
+    /// each client that resumes from it would read the store's history.
     fn on_timer(&mut self) {
-        if self.timer.deadline() >= self.deadline {
-            self.is_over = true;
-            return;
-        }
+        self.is_over = self.timer.deadline() >= self.deadline;
         self.schedule_bookmark();
         let revision = self.follower.revision();
-        if revision > self.sent_revision {
+        if self.bookmarks.is_some() && revision > self.sent_revision {
             self.sent_revision = revision;
             self.ready.extend(self.encoder.bookmark(revision, false));
         }

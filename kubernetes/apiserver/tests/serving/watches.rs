@@ -89,6 +89,25 @@ async fn the_bookmark_of_an_idle_watch_has_the_revision_of_other_objects() {
 }
 
 #[tokio::test]
+async fn a_watch_that_times_out_ends_with_a_bookmark_if_it_allows_them() {
+    let server = Server::start(|_| {}).await;
+    let from = server.create(MAPS, &named("idle")).await.resource_version().to_owned();
+    let all = format!("{MAPS}?watch=1&resourceVersion={from}");
+    // This watch keeps the hub running, and shows that the change is in its buffer.
+    let mut witness = server.open(&all, ("accept", "*/*")).await;
+    let other: i64 = server.create(MAPS, &named("other")).await.resource_version().parse().unwrap();
+    events(&mut witness, 1).await;
+    // The timeout is too short for the bookmark that precedes it.
+    let idle = format!("{all}&fieldSelector=metadata.name=idle&timeoutSeconds=2");
+    let mut with = server.open(&format!("{idle}&allowWatchBookmarks=true"), ("accept", "*/*")).await;
+    let bookmark = events(&mut with, 1).await.remove(0);
+    assert_eq!(bookmark["type"], "BOOKMARK");
+    assert!(bookmark["object"].resource_version().parse::<i64>().unwrap() >= other);
+    assert!(with.frame().await.is_none());
+    assert!(server.open(&idle, ("accept", "*/*")).await.frame().await.is_none());
+}
+
+#[tokio::test]
 async fn lists_and_initial_events_hold_a_seat_until_they_are_sent() {
     let (server, _) = crate::lists::filled().await;
     let (flow, name) = ("/apis/flowcontrol.apiserver.k8s.io/v1", json!({"name": "one"}));
