@@ -121,7 +121,7 @@ impl Executor<'_> {
             Err(error) => Arc::new(error),
         };
         if matches!(*error, Error::Transport(_)) || error.code().is_some_and(|code| code >= 500) {
-            self.expect(write, Expectation::Unknown(write.resource.clone(), write.key.clone()));
+            self.expect(write, Expectation::Unknown(write.resource.clone().into(), write.key.clone()));
         }
         outcome.failed = true;
         // The conflict of a create does not come from a stale cache: a contended quota causes it.
@@ -141,8 +141,8 @@ impl Executor<'_> {
             if let Some(uid) = &options.uid {
                 self.expect(write, Expectation::Deleted(write.key.clone(), uid.clone()));
             }
-        } else if !stored.resource_version.is_empty() {
-            self.expect(write, Expectation::Revision(stored.resource_version));
+        } else if let Ok(revision) = stored.resource_version.parse() {
+            self.expect(write, Expectation::Revision(revision));
         }
         outcome.created += usize::from(matches!(write.action, Action::Create(_)));
         for (counter, labels, count) in &write.counts {

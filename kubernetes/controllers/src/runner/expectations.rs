@@ -13,11 +13,11 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(PartialEq)]
 pub enum Expectation {
     /// The informer has reached this resource version.
-    Revision(String),
+    Revision(u64),
     /// The object with this uid is gone or is being deleted.
     Deleted(Key, String),
     /// A write got no clear response and may have been stored. The name is empty if the server generates it.
-    Unknown(Resource, Key),
+    Unknown(Box<Resource>, Key),
 }
 
 /// The unmet expectations of each queue key.
@@ -33,11 +33,11 @@ impl Expectations {
     pub fn expect(&self, key: &Key, informer: &Informer<dyn ApiObject>, expectation: Expectation) {
         let mut all = self.0.lock();
         let own = all.entry(key.clone()).or_default();
-        // One live list settles all failed creates of a batch.
-        let is_repeated =
-            matches!(expectation, Expectation::Unknown(..)) && own.last().is_some_and(|(_, last)| *last == expectation);
-        if !is_repeated {
-            own.push((informer.clone(), expectation));
+        match (own.last_mut().filter(|(last, _)| last.is_same(informer)).map(|(_, last)| last), &expectation) {
+            (Some(Expectation::Revision(last)), Expectation::Revision(new)) => *last = u64::max(*last, *new),
+            // One live list settles all failed creates of a batch.
+            (Some(last), Expectation::Unknown(..)) if *last == expectation => {}
+            _ => own.push((informer.clone(), expectation)),
         }
     }
 
@@ -67,7 +67,7 @@ impl Expectations {
 impl Expectation {
     async fn wait(&self, informer: &Informer<dyn ApiObject>, reader: &Client) -> Result<(), Error> {
         match self {
-            Self::Revision(revision) => informer.reached(revision).await,
+            Self::Revision(revision) => informer.reached(&revision.to_string()).await,
             Self::Deleted(key, uid) => deleted(informer, key, uid).await,
             Self::Unknown(resource, key) => {
                 let cached = informer.by_key(key);
@@ -96,5 +96,26 @@ async fn deleted(informer: &Informer<dyn ApiObject>, key: &Key, uid: &str) {
             return;
         }
         informer.reached(&(revision + 1).to_string()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_client::{Body, BoxError, Service};
+    use api_types::core::{Node, Pod};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn of_consecutive_revisions_of_one_informer_the_highest_is_kept() {
+        let silent = tower::service_fn(|_| std::future::pending::<Result<http::Response<Body>, BoxError>>());
+        let client = Client::over(Service::new(silent));
+        let (pods, nodes) = (client.informer::<Pod>().erase(), client.informer::<Node>().erase());
+        let (expectations, key) = (Expectations::default(), Key::new("default", "a"));
+        for (informer, revision) in [(&pods, 5), (&pods, 10), (&pods, 9), (&nodes, 7), (&pods, 11)] {
+            expectations.expect(&key, informer, Expectation::Revision(revision));
+        }
+        let all = expectations.0.lock();
+        assert!(all[&key].iter().map(|(_, kept)| kept).eq(&[10, 7, 11].map(Expectation::Revision)));
     }
 }

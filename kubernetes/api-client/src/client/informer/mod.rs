@@ -66,6 +66,11 @@ impl<K: ?Sized> Informer<K> {
     fn over(running: Arc<Running>) -> Self {
         Self { running, kind: PhantomData }
     }
+
+    /// Whether both are handles to one cache.
+    pub fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.running, &other.running)
+    }
 }
 
 impl<K: BuiltIn> Informer<K> {
