@@ -123,7 +123,7 @@ impl Runtime {
         let (begun, mut pause) = (Instant::now(), Duration::from_millis(2));
         loop {
             let (running, mut labels) = match self.container(id).await.ok()? {
-                Some(container) => (container.state() == cri::ContainerState::ContainerRunning, container.labels),
+                Some(container) => (precedes_exit(container.state()), container.labels),
                 None => {
                     let filter = cri::PodSandboxFilter { id: id.to_owned(), ..Default::default() };
                     let request = super::with_default_timeout(cri::ListPodSandboxRequest { filter: Some(filter) });
@@ -139,6 +139,11 @@ impl Runtime {
             pause = (pause * 2).min(MAX_EXIT_POLL);
         }
     }
+}
+
+/// A very short process can exit before containerd has recorded its start.
+fn precedes_exit(state: cri::ContainerState) -> bool {
+    matches!(state, cri::ContainerState::ContainerCreated | cri::ContainerState::ContainerRunning)
 }
 
 async fn forward_cri_events(
