@@ -47,10 +47,11 @@ pub fn generate(
     let mut conditions = vec![
         (PodConditionType::PodReadyToStartContainers, condition(has_sandbox, "", "")),
         (PodConditionType::Initialized, initialized(pod, phase, init, regular)),
-        (PodConditionType::Ready, ready(pod, &containers_ready)),
-        (PodConditionType::ContainersReady, containers_ready),
+        (PodConditionType::ContainersReady, containers_ready.clone()),
         (PodConditionType::PodScheduled, condition(true, "", "")),
     ];
+    let ready = if containers_ready.is_true() { gates_ready(pod, &conditions) } else { containers_ready };
+    conditions.insert(2, (PodConditionType::Ready, ready));
     if let Some(termination) = state.termination.as_ref().filter(|termination| termination.disrupted) {
         let disruption = condition(true, "TerminationByKubelet", &termination.message);
         conditions.push((PodConditionType::DisruptionTarget, disruption));
@@ -112,12 +113,11 @@ fn containers_ready(
     unless_any(unready, "ContainersNotReady", "containers with unready status")
 }
 
-fn ready(pod: &Pod, containers_ready: &PodCondition) -> PodCondition {
-    if !containers_ready.is_true() {
-        return containers_ready.clone();
-    }
+/// A gate may name one of the kubelet's `own` conditions, which are newer than the pod's.
+fn gates_ready(pod: &Pod, own: &[(PodConditionType, PodCondition)]) -> PodCondition {
+    let find_own = |gate: &PodConditionType| own.iter().find(|(type_, _)| type_ == gate).map(|(_, found)| found);
     let gates = pod.spec.readiness_gates.iter().map(|gate| &gate.condition_type);
-    let unready = gates.filter_map(|gate| match pod.status.conditions.find(gate) {
+    let unready = gates.filter_map(|gate| match find_own(gate).or_else(|| pod.status.conditions.find(gate)) {
         None => Some(format!("corresponding condition of pod readiness gate \"{gate}\" does not exist.")),
         Some(found) if found.is_true() => None,
         Some(found) => {
@@ -135,5 +135,24 @@ fn all_containers_restarting(observed: &Observed, state: &WorkerState) -> PodCon
         condition(true, "RestartAllContainersStarted", "a container's exit matched a restart rule")
     } else {
         condition(false, "", "")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::spec::fixture;
+
+    #[test]
+    fn a_gate_sees_the_new_value_of_a_condition_of_the_kubelet() {
+        let spec = json!({"containers": [{"name": "c"}], "readinessGates": [{"conditionType": "ContainersReady"}]});
+        let old = json!({"conditions": [{"type": "ContainersReady", "status": "False"}]});
+        let pod: Pod = fixture(json!({"spec": spec, "status": old}));
+        let regular = [fixture(json!({"name": "c", "ready": true}))];
+        let (observed, state) = (Observed::default(), WorkerState::default());
+        let new = generate(&pod, &PodPhase::Running, &[], &regular, &observed, &state, Time::now());
+        assert!(new.iter().any(|one| one.type_ == PodConditionType::Ready && one.is_true()));
     }
 }
