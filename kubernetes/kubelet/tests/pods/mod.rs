@@ -58,6 +58,7 @@ pub async fn run() {
         a_pod_follows_a_new_node_label(&api),
         an_evicted_pod_fails_last_and_leaves_nothing(&api),
         readiness_is_reported_during_a_hook(&api),
+        readiness_follows_the_condition_of_a_gate(&api),
         a_rule_restarts_all_containers_with_a_new_env_file(&api),
         what_the_node_lacks_is_refused(&api),
         resources::a_pod_is_resized_as_a_whole(&api),
@@ -266,6 +267,26 @@ async fn readiness_is_reported_during_a_hook(api: &Api) {
     fs::remove_file(directory.join("ok")).unwrap();
     let pod = pod(api, "hooked", |pod| !pod.flag(&format!("{FIRST}/ready"))).await;
     assert_eq!(pod.text("/status/containerStatuses/1/state/waiting/reason"), "ContainerCreating");
+}
+
+/// Only the pod's status changes here, as when the kubelet's own update comes back.
+async fn readiness_follows_the_condition_of_a_gate(api: &Api) {
+    let is_true = |pod: &Object, type_: &str| {
+        pod.items("/status/conditions").iter().any(|one| one["type"] == type_ && one["status"] == "True")
+    };
+    create(api, "balanced", json!({"readinessGates": [{"conditionType": "example.com/registered"}]}));
+    pod(api, "balanced", |pod| is_true(pod, "ContainersReady") && !is_true(pod, "Ready")).await;
+    for (status, is_ready) in [("True", true), ("False", false), ("True", true)] {
+        let began = tokio::time::Instant::now();
+        api.change("pods", "balanced", |pod| {
+            let conditions = pod["status"]["conditions"].as_array_mut().unwrap();
+            conditions.retain(|one| one["type"] != "example.com/registered");
+            conditions.push(json!({"type": "example.com/registered", "status": status}));
+        });
+        pod(api, "balanced", |pod| is_true(pod, "Ready") == is_ready).await;
+        // The periodic relist would find the change too, after 30 s.
+        assert!(began.elapsed() < Duration::from_secs(20));
+    }
 }
 
 async fn a_rule_restarts_all_containers_with_a_new_env_file(api: &Api) {

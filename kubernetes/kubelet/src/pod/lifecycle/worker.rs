@@ -152,7 +152,7 @@ impl Worker {
                 Step::Wait(until) => {
                     self.collect_garbage(&pod, &observed).await;
                     OPERATIONS.pod_worker(operation, began);
-                    self.wait(&pod, [until, delayed_until].into_iter().flatten().min()).await;
+                    self.wait(&pod, &monitor, [until, delayed_until].into_iter().flatten().min()).await;
                 }
                 Step::Finish => {
                     if self.finish(&pod, &observed, &mut monitor.writer).await {
@@ -237,14 +237,19 @@ impl Worker {
         Pod::clone(&self.signals.desired.borrow_and_update())
     }
 
-    async fn wait(&mut self, pod: &Pod, until: Option<Time>) {
+    async fn wait(&mut self, pod: &Pod, monitor: &Monitor, until: Option<Time>) {
         let resync = self.volumes.renew_at().map_or(self.next_resync, |renew| renew.min(self.next_resync));
         let mounted = self.state.volumes == VolumeState::Mounted;
         let next = until.map_or(resync, |until| if mounted { until.min(resync) } else { until });
         // The upper bound keeps the worker going if the clock is set back.
         let delay = next.since(Time::now()).min(Duration::from_secs(RESYNC_SECONDS.end));
+        // Upstream updates volumes at every event of a running pod, so a container that restarts gets current files.
+        let is_outdated = |worker: &Self| !worker.state.is_terminating(pod) && worker.volumes.has_changed_objects();
+        // A container's start is such an event, but wakes nobody.
+        let was_outdated = mounted && is_outdated(self);
         tokio::select! {
-            _ = self.signals.desired.changed() => {}
+            () = std::future::ready(()), if was_outdated => {}
+            () = monitor.changed(&mut self.signals.desired, pod) => {}
             Ok(()) = self.signals.termination.changed() => {}
             () = self.signals.wake.notified() => {}
             () = tokio::time::sleep(delay), if until.is_some() || mounted => {}
@@ -256,9 +261,7 @@ impl Worker {
                 || new.metadata.annotations != pod.metadata.annotations
                 || new.spec.ephemeral_containers.len() != pod.spec.ephemeral_containers.len()
         };
-        // Upstream updates volumes at every event of a running pod, so a container that restarts gets current files.
-        let outdated = !self.state.is_terminating(pod) && self.volumes.has_changed_objects();
-        if mounted && (resync <= Time::now() || changed || outdated) {
+        if mounted && (resync <= Time::now() || changed || is_outdated(self)) {
             let pod = self.desired();
             self.mount(&pod).await;
         }

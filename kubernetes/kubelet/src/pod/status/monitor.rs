@@ -137,6 +137,18 @@ impl Monitor {
         pod
     }
 
+    /// Waits until `desired` differs from `pod`, which has the last computed status. The kubelet's own status updates
+    /// come back from the API server, and are no reason to observe the runtime again.
+    pub async fn changed(&self, desired: &mut watch::Receiver<Arc<Pod>>, pod: &Pod) {
+        while desired.changed().await.is_ok() {
+            let mut new = self.with_status(Pod::clone(&desired.borrow_and_update()));
+            new.metadata.resource_version.clone_from(&pod.metadata.resource_version);
+            if new != *pod {
+                return;
+            }
+        }
+    }
+
     /// Records one event each time that a container enters its restart backoff.
     fn record_backoff(&self, pod: &Pod, status: &PodStatus) {
         let was_in_backoff = |name| self.status.iter().flat_map(containers_in_backoff).any(|other| other == name);
