@@ -32,6 +32,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The sum stays well below the 50 s after which a silent node counts as unreachable.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+/// As in client-go, only each stream's window limits the server, so an unread response blocks no other. h2 also closes
+/// a connection whose unread small frames take more memory than half of this window.
+const CONNECTION_WINDOW: u32 = 1 << 30;
 
 /// Opens a byte stream to the server, directly or through a proxy.
 type Dialer = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
@@ -102,6 +105,7 @@ impl ClientConfig {
         let client = HttpClient::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .timer(TokioTimer::new())
+            .http2_initial_connection_window_size(CONNECTION_WINDOW)
             .http2_keep_alive_interval(PROBE_INTERVAL)
             .http2_keep_alive_timeout(PROBE_TIMEOUT)
             .http2_keep_alive_while_idle(true)

@@ -84,6 +84,11 @@ async fn echo(request: Request<Incoming>, has_certificate: bool) -> Result<Respo
         let silence = futures::stream::pending::<Result<Frame<Bytes>, api_client::BoxError>>();
         return Ok(Response::new(StreamBody::new(silence).boxed_unsync()));
     }
+    if let Some((count, size)) = request.uri().path().strip_prefix("/frames/").and_then(|rest| rest.split_once('/')) {
+        let chunks = std::iter::repeat_n(Bytes::from(vec![0; size.parse().unwrap()]), count.parse().unwrap());
+        let frames = futures::stream::iter(chunks.map(|chunk| Ok(Frame::data(chunk))));
+        return Ok(Response::new(StreamBody::new(frames).boxed_unsync()));
+    }
     let headers = request.headers().iter().filter(|(name, _)| !["accept", "user-agent"].contains(&name.as_str()));
     let mut headers: Vec<_> =
         headers.map(|(name, value)| format!("{name}: {}", String::from_utf8_lossy(value.as_bytes()))).collect();
@@ -212,6 +217,24 @@ async fn a_dead_connection_is_replaced() {
     assert!(matches!(ended, Some(Err(Error::Transport(_)))), "{ended:?}");
     tokio::time::resume();
     get(&client).await.unwrap();
+}
+
+#[tokio::test]
+async fn unread_responses_neither_close_nor_block_the_connection() {
+    let client = connect(&insecure(Server::start().await.address), &Value::Null).unwrap();
+    // A followed log with a frame for each short line, and responses that fill their streams' windows.
+    for (count, size) in [(10_000, 2), (256, 16 << 10)] {
+        let mut responses = Vec::new();
+        for _ in 0..4 {
+            let request = Request::get(format!("/frames/{count}/{size}")).body(api_client::body("")).unwrap();
+            responses.push(client.send(request).await.unwrap());
+        }
+        // The server sends them in turn, so the others pile up while the last is read.
+        while let Some(response) = responses.pop() {
+            let body = timeout(Duration::from_secs(60), response.collect()).await.expect("the connection is blocked");
+            assert_eq!(body.unwrap().to_bytes().len(), count * size);
+        }
+    }
 }
 
 #[tokio::test]
