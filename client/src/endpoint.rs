@@ -36,7 +36,9 @@ const PASSED_OVER_MOST: Duration = Duration::from_secs(8);
 /// What a server may send before it must hear that it was read. HTTP/2's 64 KiB would make a large answer, or many
 /// streams together, wait for the way there and back again and again.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// Only each stream's window limits the server, so an unread watch blocks no other request. h2 also closes a connection
+/// whose unread small frames take more memory than half of this window.
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Address {

@@ -57,6 +57,34 @@ async fn a_watch_goes_on_elsewhere_without_gap_and_without_duplicate() {
 }
 
 #[tokio::test]
+async fn unread_watches_neither_close_nor_block_the_connection() {
+    const UNREAD: usize = 5;
+    const LAST: i64 = 40_000;
+    // Without a large response, small ones pile up. With one, each stream's window fills.
+    for large_bytes in [0, 5 << 20] {
+        let script = |_| {
+            let mut large = events(1, &[1]);
+            large.events[0].kv.as_mut().unwrap().value = vec![0; large_bytes].into();
+            // These fill the watcher's queue, so that the rest stays in the connection.
+            let first = Act::SendUpTo(100);
+            vec![Act::Send(created(0)), first, Act::Send(large), Act::SendUpTo(LAST), Act::Hold]
+        };
+        let server = Fake::start((0..=UNREAD).map(script)).await;
+        let options = Options { request_timeout: Duration::from_secs(60), ..Options::default() };
+        let client = Client::with_options([server.url()], options).unwrap();
+        let alone = Watch::all().from_revision(1).on_its_own_stream();
+        let mut unread = Vec::new();
+        for _ in 0..UNREAD {
+            unread.push(client.watch(alone.clone()).await.unwrap());
+        }
+        // The server sends in turn, so the others' responses pile up while this one is read.
+        let seen = timeout(Duration::from_secs(60), watch(&client, alone, LAST as usize)).await;
+        assert!(seen.expect("the connection is blocked").into_iter().eq(1..=LAST));
+        assert_eq!(server.watch_streams(), UNREAD + 1);
+    }
+}
+
+#[tokio::test]
 async fn a_watch_that_saw_nothing_yet_resumes_from_its_creation() {
     let server = Fake::start([
         vec![Act::Send(created(4)), Act::Fail(Status::unknown("broken pipe"))],
