@@ -78,7 +78,7 @@ impl Body for RequestBody {
             this.position += 1;
             return Poll::Ready(Some(Ok(Frame::data(chunk.clone()))));
         }
-        let Poll::Ready(frame) = Pin::new(&mut source.body).poll_frame(context) else {
+        let Poll::Ready(frame) = poll_nonempty(&mut source.body, context) else {
             if source.may_stall {
                 return Poll::Pending;
             }
@@ -105,6 +105,17 @@ impl Body for RequestBody {
 
     fn is_end_stream(&self) -> bool {
         self.source.is_none()
+    }
+}
+
+/// Skips the empty frame with which gRPC clients end a stream. hyper would forward it without its END_STREAM flag, and
+/// some backends allow only a few such frames on a connection.
+fn poll_nonempty(body: &mut Incoming, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+    loop {
+        match ready!(Pin::new(&mut *body).poll_frame(context)) {
+            Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
+            other => return Poll::Ready(other),
+        }
     }
 }
 

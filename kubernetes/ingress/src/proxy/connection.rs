@@ -40,6 +40,9 @@ const MAX_HEAD: usize = 64 * 1024;
 /// For each direction of an HTTP/1 connection.
 pub const BUFFER: usize = 128 * 1024;
 const MAX_STREAMS: u32 = 128;
+/// h2 closes a connection whose unread small frames take more memory than half of this window. This size lets a gRPC
+/// client fill one stream's window of 1 MiB with messages of 16 bytes.
+const CONNECTION_WINDOW: u32 = 32 << 20;
 
 pub struct Connection {
     pub proxy: Arc<Proxy>,
@@ -113,6 +116,7 @@ async fn serve_http(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(BUFFER).title_case_headers(true);
     builder.http2().max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEAD as u32);
+    builder.http2().initial_connection_window_size(CONNECTION_WINDOW);
     let own = connection.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         own.is_http2.store(request.version() == Version::HTTP_2, Relaxed);

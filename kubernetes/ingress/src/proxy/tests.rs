@@ -257,3 +257,30 @@ async fn http2_and_grpc_over_tls_with_a_reloaded_certificate() {
     let present = ["POST http://a.test/secure HTTP/2", "te=trailers", "body=data", r#""grpc-status": "0""#];
     check(&post("a.test", "application/grpc+proto").await, &present, &[]);
 }
+
+/// Sends a frame for each of the `messages`, and ends the stream with an empty one. Returns the echo.
+async fn post_frames(fixture: &Fixture, type_: &str, messages: usize) -> String {
+    let stream = TokioIo::new(TcpStream::connect(fixture.http).await.unwrap());
+    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let frames = futures::stream::repeat_with(|| Ok::<_, Infallible>(Frame::data(Bytes::from("message"))));
+    let request = Request::post("http://a.test/app").header("content-type", type_);
+    let response = sender.send_request(request.body(StreamBody::new(frames.take(messages))).unwrap()).await.unwrap();
+    String::from_utf8(response.collect().await.unwrap().to_bytes().into()).unwrap()
+}
+
+/// Go's gRPC client sends a frame for each message of a stream.
+#[tokio::test]
+async fn a_burst_of_small_frames_is_forwarded() {
+    let fixture = Fixture::new(&[echo().await]).await;
+    assert_eq!(post_frames(&fixture, "text/plain", 20_000).await.matches("message").count(), 20_000);
+}
+
+/// A backend on h2 closes its connection, which all calls share, after 100 empty frames that end no stream.
+#[tokio::test]
+async fn empty_frames_are_not_forwarded() {
+    let fixture = Fixture::new(&[echo().await]).await;
+    for _ in 0..110 {
+        check(&post_frames(&fixture, "application/grpc", 1).await, &["HTTP/2", "body=message"], &[]);
+    }
+}
