@@ -12,6 +12,10 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
+/// h2 closes a connection whose unread small frames take more memory than half of this window. With this size, a slow
+/// reader's stream window fills first.
+const CONNECTION_WINDOW: u32 = 1 << 30;
+
 /// Why a gRPC call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
@@ -47,7 +51,8 @@ impl Socket {
             let path = path.clone();
             async move { UnixStream::connect(path).await.map(TokioIo::new) }
         });
-        Socket(Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector))
+        let endpoint = Endpoint::from_static("http://localhost").initial_connection_window_size(CONNECTION_WINDOW);
+        Socket(endpoint.connect_with_connector_lazy(connector))
     }
 
     /// Returns a client that is ready for one call.

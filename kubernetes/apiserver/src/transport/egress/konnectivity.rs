@@ -122,3 +122,57 @@ async fn relay(
         () = &mut inbound => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{convert::Infallible, future::ready};
+
+    use futures::{StreamExt, stream};
+    use http::{Request, Response};
+    use http_body_util::StreamBody;
+    use hyper::{
+        body::{Frame, Incoming},
+        server::conn::http2,
+        service::service_fn,
+    };
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use tokio::net::UnixListener;
+
+    use super::*;
+
+    fn frame(packet: Packet) -> Result<Frame<Bytes>, Infallible> {
+        let message = packet.encode_to_vec();
+        let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+        Ok(Frame::data([&[0][..], &length, &message].concat().into()))
+    }
+
+    /// As `kubectl logs --follow` with short lines and a pager.
+    #[tokio::test]
+    async fn small_packets_wait_for_a_slow_reader() {
+        const PACKETS: usize = 100_000;
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("socket");
+        let listener = UnixListener::bind(&path).unwrap();
+        let (ended, mut end) = mpsc::unbounded();
+        let service = service_fn(move |request: Request<Incoming>| {
+            let dialed = Packet { dial_response: Some(DialResponse::default()), ..Packet::default() };
+            let data =
+                || Packet { kind: DATA, data: Some(Data { connection: 0, bytes: "x".into() }), ..Packet::default() };
+            let packets = stream::iter([dialed]).chain(stream::repeat_with(data).take(PACKETS));
+            let ended = ended.clone();
+            let silence = stream::once(async move {
+                let _open = request;
+                ended.unbounded_send(()).unwrap();
+                std::future::pending().await
+            });
+            ready(Ok::<_, Infallible>(Response::new(StreamBody::new(packets.chain(silence).map(frame)))))
+        });
+        tokio::spawn(async move {
+            let stream = TokioIo::new(listener.accept().await.unwrap().0);
+            http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await
+        });
+        let mut tunnel = open(path.to_str().unwrap(), "node:10250".into()).await.unwrap();
+        end.next().await.expect("the connection was closed");
+        tunnel.read_exact(&mut vec![0; PACKETS]).await.unwrap();
+    }
+}
