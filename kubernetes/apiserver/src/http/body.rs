@@ -90,6 +90,8 @@ fn chunked(request: &HeaderMap, code: u16, content_type: &str, mut chunks: Chunk
         response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
         chunks = gzip(chunks);
     }
+    // Each would be an empty HTTP/2 frame, of which some clients allow only a few on a connection.
+    let chunks = chunks.try_filter(|chunk| std::future::ready(!chunk.is_empty()));
     response.map(|_| StreamBody::new(chunks.map(|chunk| Ok::<_, BoxError>(Frame::data(chunk?)))).boxed_unsync())
 }
 
@@ -103,5 +105,18 @@ fn gzip(chunks: Chunks) -> Chunks {
         written.expect("writing to a Vec cannot fail");
         Bytes::from(std::mem::take(gzip.get_mut()))
     });
-    packed.try_filter(|chunk| std::future::ready(!chunk.is_empty())).boxed()
+    packed.boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn empty_chunks_are_not_sent() {
+        let chunks = stream::iter([GZIP_BYTES_MIN, 0, 1, 0]).map(|length| Ok(Bytes::from(vec![0; length])));
+        let body = streamed(&HeaderMap::new(), "text/plain", chunks.boxed()).await.unwrap().into_body();
+        let lengths: Vec<usize> = body.into_data_stream().map_ok(|chunk| chunk.len()).try_collect().await.unwrap();
+        assert_eq!(lengths, [GZIP_BYTES_MIN, 1]);
+    }
 }
