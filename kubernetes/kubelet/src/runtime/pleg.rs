@@ -156,3 +156,43 @@ async fn forward_cri_events(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{convert::Infallible, future::ready};
+
+    use cri::ContainerState::{ContainerCreated, ContainerExited, ContainerRunning};
+    use hyper::{body::Incoming, server::conn::http2, service::service_fn};
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use parking_lot::Mutex;
+    use tokio::net::UnixListener;
+    use tonic::server::Grpc;
+    use tonic_prost::ProstCodec;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_exit_is_reported_only_once_cri_shows_it() {
+        static STATES: Mutex<&[cri::ContainerState]> =
+            Mutex::new(&[ContainerCreated, ContainerRunning, ContainerExited]);
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("cri");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let list = tower::service_fn(|_: tonic::Request<cri::ListContainersRequest>| {
+            let state = *STATES.lock().split_off_first().unwrap();
+            let labels = [(labels::POD_UID.to_owned(), "uid".to_owned())].into();
+            let containers = vec![cri::Container { state: state.into(), labels, ..Default::default() }];
+            ready(Ok::<_, Status>(tonic::Response::new(cri::ListContainersResponse { containers })))
+        });
+        let service = service_fn(move |request: http::Request<Incoming>| async move {
+            Ok::<_, Infallible>(Grpc::new(ProstCodec::default()).unary(list, request).await)
+        });
+        tokio::spawn(async move {
+            let stream = TokioIo::new(listener.accept().await.unwrap().0);
+            http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await
+        });
+        let runtime = Runtime::new(socket.to_str().unwrap()).unwrap();
+        assert_eq!(runtime.wait_for_exit("c").await.as_deref(), Some("uid"));
+        assert_eq!(*STATES.lock(), []);
+    }
+}
