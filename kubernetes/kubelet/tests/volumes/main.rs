@@ -73,6 +73,8 @@ async fn run() {
         pods::what_cannot_be_mounted_is_refused,
         pods::images_are_mounted_and_released,
     );
+    // Alone, since the removal of any pod wakes all workers.
+    together!(pods::a_config_map_that_changes_during_the_start_is_updated);
     together!(pods::a_pod_outlasts_a_config_map_and_the_api_server);
     together!(
         csi::a_volume_is_attached_staged_shared_and_released,

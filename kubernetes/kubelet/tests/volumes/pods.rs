@@ -161,6 +161,30 @@ pub async fn a_restarted_container_sees_a_changed_config_map(api: &Api) {
     tokio::join!(pod.delete(), witness.delete());
 }
 
+pub async fn a_config_map_that_changes_during_the_start_is_updated(api: &Api) {
+    // The periodic relist would find the change too, but cannot come soon enough in both rounds.
+    for name in ["starting-1", "starting-2"] {
+        let object = |value: &str| json!({"metadata": {"namespace": "default", "name": name}, "data": {"A": value}});
+        let volumes = vec![json!({"name": "edited", "configMap": {"name": name}})];
+        let script = "until grep 2 /edited/A; do sleep 0.1; done";
+        let hook = format!("touch /out/{name}.hook; while [ -e /out/{name}.hook ]; do sleep 0.1; done");
+        let lifecycle = json!({"postStart": {"exec": {"command": ["sh", "-c", hook]}}});
+        api.put("configmaps", object("1"));
+        let pod = Pod::new(api, name, script, volumes.clone()).container("lifecycle", lifecycle).create();
+        let in_hook = format!("/run/out/{name}.hook");
+        until(|| pod.describe("the hook"), || exists(&in_hook).then_some(())).await;
+
+        api.put("configmaps", object("2"));
+        let witness = Pod::new(api, &format!("{name}-witness"), script, volumes).create();
+        assert_eq!(witness.output().await, "2");
+        let began = Instant::now();
+        fs::remove_file(in_hook).unwrap();
+        assert_eq!(pod.output().await, "2");
+        assert!(began.elapsed().as_secs() < 20);
+        tokio::join!(pod.delete(), witness.delete());
+    }
+}
+
 pub async fn what_cannot_be_mounted_is_refused(api: &Api) {
     let persistent = |name: &str, spec: Object| claim(api, name, json!({}), spec);
     let elsewhere = json!({"path": "/run/data/elsewhere", "type": "DirectoryOrCreate"});
