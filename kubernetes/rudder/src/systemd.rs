@@ -115,6 +115,18 @@ pub async fn disable() -> io::Result<()> {
     Ok(())
 }
 
+/// Waits until the unit has stopped, and clears its failed state: a removed server exits with an error even if it was
+/// asked to leave.
+pub async fn stop_and_clear_failure() -> io::Result<()> {
+    if is_available() {
+        stop().await?;
+        if systemctl(&["is-failed", UNIT]).await.is_ok() {
+            systemctl(&["reset-failed", UNIT]).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Makes the unit run `rudder` with these arguments, now and after every boot.
 pub async fn install(arguments: &[String]) -> anyhow::Result<()> {
     // Variables of the caller's shell go into the unit, except those that the settings file has given.

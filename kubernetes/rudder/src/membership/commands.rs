@@ -139,6 +139,7 @@ pub async fn leave(options: &ChangeOptions, stop: &CancellationToken) -> anyhow:
     };
     State { stage: Stage::Removed { reason: Removed::from_cluster().0 }, ..state }.write(&data_dir)?;
     systemd::disable().await?;
+    systemd::stop_and_clear_failure().await?;
     println!("{name} has left the cluster.");
     print_next_steps(&name, &roster);
     Ok(())
