@@ -65,6 +65,7 @@ impl Runtime {
                     RELIST_PERIOD
                 }
             };
+            // A delay: the runtime is down or has no events, so it can only be polled.
             tokio::time::sleep(wait).await;
             let _ = sender.send(PlegEvent::Relist).await;
         }
@@ -85,8 +86,10 @@ impl Runtime {
         // The response to a subscription arrives only with its first event, so relisting cannot wait for it. The first
         // relist finds what exited while the runtime was restarting.
         let relist = async {
+            // A delay: nothing confirms the subscription, and an exit between the relist and it would be missed.
             tokio::time::sleep(RELIST_PERIOD).await;
             while sender.send(PlegEvent::Relist).await.is_ok() {
+                // A delay: this relist is for lost events, which nothing announces.
                 tokio::time::sleep(EVENTED_RELIST_PERIOD).await;
             }
         };
@@ -135,6 +138,7 @@ impl Runtime {
             if !running || begun.elapsed() > EXIT_TIMEOUT {
                 return labels.remove(labels::POD_UID);
             }
+            // A delay: containerd has no event for the moment at which CRI shows the exit.
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(MAX_EXIT_POLL);
         }

@@ -174,6 +174,7 @@ async fn until<T>(what: impl Fn() -> String, poll: impl Fn() -> Option<T>) -> T 
             return found;
         }
         assert!(Instant::now() < deadline, "waited in vain for {}", what());
+        // A delay: the conditions are on files and mounts of other processes, which have no common event.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
