@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::{
-    Json, Router,
+    Router,
     extract::{Path, Request, State},
     handler::HandlerWithoutStateExt as _,
     http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
@@ -27,6 +27,7 @@ use crate::{
     context::Context,
     corruption, debug_vars,
     join::PeerMember,
+    json_response::Json,
     metrics::Now,
     peer_http::CLUSTER_HEADER,
     plain::{error, text},

@@ -205,6 +205,7 @@ mod tests {
     use axum::routing::get;
 
     use super::*;
+    use crate::json_response::Json;
     use crate::{flags::Flags, tls::Dialer};
 
     fn config(cluster: &str) -> Config {
@@ -243,8 +244,8 @@ mod tests {
     /// Answers as a member that knows of these members.
     async fn serve(listener: tokio::net::TcpListener, cluster: Cluster) {
         let members =
-            move || async move { ([(CLUSTER_HEADER, cluster.id.to_string())], axum::Json(cluster.members.clone())) };
-        let version = || async { axum::Json(serde_json::json!({ "pintle": "0" })) };
+            move || async move { ([(CLUSTER_HEADER, cluster.id.to_string())], Json(cluster.members.clone())) };
+        let version = || async { Json(serde_json::json!({ "pintle": "0" })) };
         let routes = axum::Router::new().route("/members", get(members)).route("/version", get(version));
         axum::serve(listener, routes).await.unwrap();
     }

@@ -66,6 +66,7 @@ mod grpc;
 mod guard;
 mod http;
 mod join;
+mod json_response;
 mod kv;
 mod lease;
 mod listen;

@@ -143,10 +143,11 @@ impl Answer {
 
 #[cfg(test)]
 mod tests {
-    use axum::{Json, Router, http::Uri, routing};
+    use axum::{Router, http::Uri, routing};
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::json_response::Json;
 
     async fn serve() -> String {
         let routes = Router::new()

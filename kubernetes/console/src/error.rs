@@ -1,9 +1,6 @@
 //! The error of a request, which the page shows as text.
 
-use axum::{
-    Json,
-    response::{IntoResponse, Response},
-};
+use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde_json::json;
 
@@ -42,6 +39,6 @@ impl From<api_client::Error> for Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        (self.status, Json(json!({"message": self.message}))).into_response()
+        (self.status, crate::response::json(json!({"message": self.message}))).into_response()
     }
 }

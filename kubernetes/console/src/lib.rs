@@ -26,6 +26,7 @@ mod list;
 mod object;
 mod overview;
 mod page;
+mod response;
 mod row;
 mod server;
 mod tables;

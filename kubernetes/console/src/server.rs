@@ -9,7 +9,7 @@ use std::{
 
 use api_client::Client;
 use axum::{
-    Json, Router,
+    Router,
     extract::{Query, Request, State},
     middleware::{Next, from_fn, from_fn_with_state},
     response::{IntoResponse as _, Response},
@@ -26,7 +26,7 @@ use crate::{
     error::Error,
     history::{self, Archive},
     kinds::{self, Kinds},
-    list, object, overview, page,
+    list, object, overview, page, response,
     tables::Tables,
     usage::{Filter, Sampler, Source},
 };
@@ -127,7 +127,7 @@ impl Server {
 macro_rules! read {
     ($function:path, $query:ty) => {
         get(|State(console): State<Arc<Console>>, Query(query): Query<$query>| async move {
-            $function(&console, &query).await.map(Json)
+            $function(&console, &query).await.map(response::json)
         })
     };
 }
@@ -160,7 +160,7 @@ async fn guard(request: Request, next: Next) -> Response {
     }
 }
 
-async fn session(State(console): State<Arc<Console>>) -> Result<Json<Value>, Error> {
+async fn session(State(console): State<Arc<Console>>) -> Result<Response, Error> {
     let Console { client, settings, token, user, .. } = &*console;
     let kinds = console.kinds.refresh(client).await?;
     let version = client.ask(Method::GET, "/version", None).await?;
@@ -172,7 +172,7 @@ async fn session(State(console): State<Arc<Console>>) -> Result<Json<Value>, Err
     });
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let may_list_all_pods = client.ask(Method::POST, path, Some(&review)).await?.flag("/status/allowed");
-    Ok(Json(json!({
+    Ok(response::json(json!({
         "user": user,
         "version": version["gitVersion"],
         "expires": token.expires.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),

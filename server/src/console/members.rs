@@ -3,12 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{Json, Router, extract::State, routing::get};
+use axum::{Router, extract::State, routing::get};
 use proto::{MemberId, etcdserverpb::AlarmMember};
 use raft::Member;
 use serde::{Deserialize, Serialize};
 
-use crate::{ETCD_VERSION, context::Context, maintenance};
+use crate::{ETCD_VERSION, context::Context, json_response::Json, maintenance};
 
 const PATH: &str = "/pintle/state";
 /// A member that takes longer is shown as one that does not answer.

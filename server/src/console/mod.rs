@@ -23,7 +23,7 @@ mod writes;
 use std::{collections::HashMap, sync::Arc};
 
 use axum::{
-    Json, Router,
+    Router,
     extract::{Query, State},
     http::{HeaderMap, header},
     response::{IntoResponse as _, Response},
@@ -39,7 +39,7 @@ use tonic::Status;
 
 use self::series::Series;
 pub use self::{members::peer_routes, writes::Writes};
-use crate::{auth::Caller, context::Context, gateway};
+use crate::{auth::Caller, context::Context, gateway, json_response::Json};
 
 /// All routes of the console begin so.
 pub const PREFIX: &str = "/console";

@@ -4,7 +4,6 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    Json,
     body::Bytes,
     extract::State,
     http::{HeaderMap, StatusCode},
@@ -14,7 +13,7 @@ use proto::{EtcdError, MemberId};
 use serde::{Deserialize, Serialize};
 use storage::HashKv;
 
-use crate::{context::Context, peer_http::CLUSTER_HEADER, plain};
+use crate::{context::Context, json_response::Json, peer_http::CLUSTER_HEADER, plain};
 
 pub const PATH: &str = "/members/hashkv";
 const OTHER_CLUSTER: &str = "cluster ID mismatch";
