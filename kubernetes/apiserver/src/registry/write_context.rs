@@ -236,6 +236,7 @@ impl WriteContext<'_> {
     }
 
     pub(super) fn ttl_seconds(&self) -> i64 {
-        if self.resource.plural == "events" { self.registry.config.event_seconds } else { 0 }
+        let is_event = self.resource.built_in.is_some() && self.resource.plural == "events";
+        if is_event { self.registry.config.event_seconds } else { 0 }
     }
 }
