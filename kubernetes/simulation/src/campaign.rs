@@ -118,7 +118,7 @@ impl Campaign<'_> {
                 running.push_back((run, child));
             }
             let Some((run, child)) = running.pop_front() else { return Ok(reports) };
-            let mut report = child.wait()?;
+            let mut report = child.wait(|failure| Report { failure: Some(failure), ..Report::default() })?;
             report.failure = verdict(run, &report);
             self.print(run, &report);
             reports.push(report);

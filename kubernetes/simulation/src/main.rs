@@ -11,6 +11,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `campaign` | which runs are made, and what is printed |
+//! | `generated` | runs with generated objects instead of scenes and faults |
 //! | `fork` | each run in a copy of the process |
 //! | `run` | one run; `outcome` describes its final state |
 //! | `scene` | the format of `scenes/*.yaml`, and the user who plays them |
@@ -27,6 +28,7 @@ mod campaign;
 mod control_plane;
 mod faults;
 mod fork;
+mod generated;
 mod host;
 mod invariants;
 mod kubelet;
@@ -49,8 +51,10 @@ const STACK_BYTES: usize = 64 << 20;
 
 /// Runs Rudder's control plane under simulated faults. Each scene first runs without faults, as the reference.
 #[derive(Parser)]
-#[command(name = "rudder-simulate")]
+#[command(name = "rudder-simulate", args_conflicts_with_subcommands = true)]
 struct Options {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// The first seed. The seeds take turns among the scenes.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -86,6 +90,12 @@ struct Options {
     scenes: PathBuf,
 }
 
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Sends generated objects of every built-in kind, without faults.
+    Objects(generated::Options),
+}
+
 fn main() -> anyhow::Result<ExitCode> {
     let options = Options::parse();
     // Warnings are formatted even if nobody reads them, so that `--tell` does not change the run.
@@ -98,10 +108,14 @@ fn main() -> anyhow::Result<ExitCode> {
         .without_time()
         .with_writer(writer)
         .init();
-    let scenes = if options.cases { scene::load_cases(&options.scenes) } else { scene::load(&options.scenes) }?;
     // On a new thread, the keys of hash maps do not depend on how many maps the lines above have made.
-    let campaign =
-        std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || campaign::run(&options, scenes))?;
+    let thread = std::thread::Builder::new();
+    let campaign = if let Some(Command::Objects(options)) = options.command {
+        thread.stack_size(generated::STACK_BYTES).spawn(move || generated::run(&options))?
+    } else {
+        let scenes = if options.cases { scene::load_cases(&options.scenes) } else { scene::load(&options.scenes) }?;
+        thread.stack_size(STACK_BYTES).spawn(move || campaign::run(&options, scenes))?
+    };
     let has_passed = campaign.join().map_err(|_| anyhow::anyhow!("the simulation panicked"))??;
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

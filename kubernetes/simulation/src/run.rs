@@ -28,7 +28,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// A cluster with ready nodes and no workloads. Every run starts from a copy of it.
 pub struct Cluster {
-    world: &'static World,
+    pub world: &'static World,
     revision: i64,
     initial: Objects,
 }
