@@ -26,6 +26,7 @@ pub mod custom;
 pub mod defaults;
 mod formats;
 mod go_format;
+pub mod interrupt;
 mod object;
 pub mod openapi;
 pub mod patch;

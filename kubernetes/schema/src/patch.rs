@@ -45,6 +45,13 @@ impl PatchError {
     }
 }
 
+fn check_interrupt() -> Result<(), PatchError> {
+    if crate::interrupt::is_requested() {
+        return Err(PatchError::TooLarge("the patch takes too long to apply".to_owned()));
+    }
+    Ok(())
+}
+
 /// Returns the name that Go's error messages use for the type of a JSON value.
 fn go_kind(value: &serde_json::Value) -> &'static str {
     use serde_json::Value;

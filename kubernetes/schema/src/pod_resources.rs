@@ -135,7 +135,12 @@ pub fn aggregate_containers<'a>(
                 add(&mut sidecars, &resources);
             }
             ContainerType::Init => {
-                add(&mut resources, &sidecars);
+                // For a resource that this container does not use, `running` has at least the sidecars' sum.
+                for (name, own) in &mut resources {
+                    if let Some(of_sidecars) = sidecars.get(name) {
+                        *own += *of_sidecars;
+                    }
+                }
                 max(&mut init_peak, &resources);
             }
         }

@@ -6,6 +6,7 @@
 
 mod empty;
 mod error;
+pub mod footprint;
 mod gotime;
 mod json;
 mod protobuf;

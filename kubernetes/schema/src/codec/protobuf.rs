@@ -5,6 +5,7 @@
 //! that a length is known by the time its prefix is written.
 
 mod decode;
+pub mod footprint;
 pub mod transcode;
 
 use base64::Engine;

@@ -1,13 +1,11 @@
 //! JSON Patch (RFC 6902), with the deviations of the library that upstream uses: negative indexes count from the end,
 //! and `replace` adds a missing field.
 
-use std::io;
-
 use serde_json::Value;
 
-use super::{PatchError, go_kind};
+use super::{PatchError, check_interrupt, go_kind};
 use crate::Object;
-use crate::codec::MAX_DEPTH;
+use crate::codec::{MAX_DEPTH, footprint};
 
 const OPERATIONS_MAX: usize = 10_000;
 /// The estimated depth above which the object's real depth is measured. Recursing this deep cannot overflow the stack.
@@ -36,7 +34,7 @@ enum OperationError {
     NotAnIndex(String),
     #[error("unable to remove nonexistent key: {0}")]
     KeyNotFound(String),
-    #[error("copies of {0} bytes, {COPIED_BYTES_MAX} are allowed")]
+    #[error("copies of {0} bytes exceed the limits of size or memory")]
     CopyLimit(usize),
     #[error("invalid index {key} of {len} items")]
     IndexOutOfRange { key: String, len: usize },
@@ -97,8 +95,10 @@ pub fn try_json_patch(object: &mut Object, patch: &Value) -> Result<JsonPatchOut
             operations.len()
         )));
     }
-    let (mut copied, mut depth_bound) = (0, depth(object));
+    let (mut copied, mut depth_bound) = (Copied::default(), depth(object));
     for operation in operations {
+        // An operation on a long list moves all its items.
+        check_interrupt()?;
         match apply_operation(object, operation, &mut copied) {
             Ok(()) => {}
             Err(OperationError::TestFailed(path)) => return Ok(JsonPatchOutcome::TestFailed { path }),
@@ -144,7 +144,7 @@ pub fn unknown_patch_fields(patch: &Value) -> Vec<String> {
     unknown
 }
 
-fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) -> Result<(), OperationError> {
+fn apply_operation(document: &mut Value, operation: &Value, copied: &mut Copied) -> Result<(), OperationError> {
     let text = |name: &str| operation.get(name).and_then(Value::as_str);
     let path = || text("path").ok_or(OperationError::MissingPathField);
     let from = || text("from").ok_or(OperationError::MissingFromField);
@@ -183,11 +183,11 @@ fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) 
         "copy" => {
             let (container, key) = find(document, from()?)?;
             let source = get(container, &key)?.cloned().unwrap_or_default();
-            let mut size = Counter(0);
-            serde_json::to_writer(&mut size, &source)?;
-            *copied += size.0;
-            if *copied > COPIED_BYTES_MAX {
-                return Err(OperationError::CopyLimit(*copied));
+            let text = serde_json::to_vec(&source)?;
+            copied.bytes += text.len();
+            copied.footprint += footprint::of_json(&text);
+            if copied.bytes > COPIED_BYTES_MAX || copied.footprint > footprint::MAX {
+                return Err(OperationError::CopyLimit(copied.bytes));
             }
             let (container, key) = find(document, path()?)?;
             add(container, &key, source)
@@ -269,18 +269,11 @@ fn remove(container: &mut Value, key: &str) -> Result<Value, OperationError> {
     }
 }
 
-/// A writer that only counts bytes.
-struct Counter(usize);
-
-impl io::Write for Counter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len();
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+/// What the `copy` operations have added so far.
+#[derive(Default)]
+struct Copied {
+    bytes: usize,
+    footprint: usize,
 }
 
 #[cfg(test)]

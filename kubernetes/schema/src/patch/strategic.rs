@@ -14,7 +14,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
-use super::{PatchError, go_kind};
+use super::{PatchError, check_interrupt, go_kind};
 use crate::Object;
 use crate::go_format::go_text;
 use crate::types::{Field, Type};
@@ -238,11 +238,11 @@ fn merge_lists(old: Vec<Value>, new: Vec<Value>, field: Option<&Field>) -> Resul
     let (directives, new): (Vec<Value>, Vec<Value>) = new.into_iter().partition(|item| item.get(DIRECTIVE).is_some());
     let mut merged = old;
     let mut repositions = false;
+    let mut deleted: HashSet<&Value> = HashSet::new();
     for item in &directives {
         match item[DIRECTIVE].as_str() {
             Some("delete") => {
-                let deleted = item.get(key).ok_or_else(|| no_merge_key(item, key))?;
-                merged.retain(|old| old.get(key) != Some(deleted));
+                deleted.insert(item.get(key).ok_or_else(|| no_merge_key(item, key))?);
             }
             Some("replace") => repositions = true,
             Some("merge") => {
@@ -254,6 +254,7 @@ fn merge_lists(old: Vec<Value>, new: Vec<Value>, field: Option<&Field>) -> Resul
     if repositions {
         return Ok(new);
     }
+    merged.retain(|old| old.get(key).is_none_or(|identity| !deleted.contains(identity)));
     let order: Vec<Value> = new.iter().map(|item| only_key(item, key)).collect();
     let mut positions: HashMap<Value, usize> = HashMap::new();
     for (at, item) in merged.iter().enumerate() {
@@ -262,6 +263,8 @@ fn merge_lists(old: Vec<Value>, new: Vec<Value>, field: Option<&Field>) -> Resul
         }
     }
     for item in new {
+        // A patch may name one item many times, and each merge then reorders that item's lists.
+        check_interrupt()?;
         let identity = item.get(key).ok_or_else(|| no_merge_key(&item, key))?.clone();
         match (positions.get(&identity), item) {
             (Some(&at), Value::Object(item)) => {

@@ -11,6 +11,9 @@ use crate::formats;
 use crate::go_format::quote;
 use crate::{Object, ObjectExt};
 
+/// How many invalid values of one requirement are reported.
+const ERRORS_MAX: usize = 16;
+
 /// How a label's value is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operator {
@@ -93,6 +96,10 @@ impl Requirement {
             _ => {}
         }
         for (at, value) in values.iter().enumerate() {
+            // Each error repeats the key.
+            if errors.len() >= ERRORS_MAX {
+                break;
+            }
             let value_errors = formats::label_value(value);
             if !value_errors.is_empty() {
                 errors.push(format!(

@@ -1,6 +1,8 @@
 //! Validation of admission webhooks and policies, except their CEL expressions
 //! (`pkg/apis/admissionregistration/validation`).
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::at::At;
@@ -22,7 +24,7 @@ pub fn webhooks(configuration: At<'_>, old: Option<At<'_>>, is_mutating: bool) {
         let versions = hook.at("admissionReviewVersions");
         versions.is_empty() || versions.texts().any(|version| REVIEW_VERSIONS.contains(&version))
     });
-    let mut names: Vec<&str> = Vec::new();
+    let mut names: HashSet<&str> = HashSet::new();
     for hook in configuration.at("webhooks").items() {
         name(hook.at("name"));
         hook.at("rules").items().for_each(rule);
@@ -56,7 +58,7 @@ pub fn webhooks(configuration: At<'_>, old: Option<At<'_>>, is_mutating: bool) {
         if names.contains(&name.text()) && !name.is_empty() {
             name.duplicate();
         }
-        names.push(name.text());
+        names.insert(name.text());
     }
 }
 
@@ -71,13 +73,12 @@ pub fn review_versions(at: At<'_>, needs_known: bool, missing: &str) {
     if at.is_empty() {
         return at.required(missing);
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for version in at.items() {
-        if seen.contains(&version.text()) {
+        if !seen.insert(version.text()) {
             version.invalid("duplicate version");
             continue;
         }
-        seen.push(version.text());
         version.check_format(formats::dns1035_label);
     }
     if needs_known && !seen.iter().any(|version| REVIEW_VERSIONS.contains(version)) {
@@ -183,8 +184,8 @@ fn rule(rule: At<'_>) {
 
 fn resources(list: At<'_>) {
     list.require();
-    let mut with_all_subresources: Vec<&str> = Vec::new();
-    let mut subresources_of_all: Vec<&str> = Vec::new();
+    let mut with_all_subresources: HashSet<&str> = HashSet::new();
+    let mut subresources_of_all: HashSet<&str> = HashSet::new();
     for field_path in list.items() {
         let text = field_path.text();
         if !field_path.require() {
@@ -198,10 +199,10 @@ fn resources(list: At<'_>) {
             field_path.invalid(&format!("if '*/{part}' is present, must not specify {text}"));
         }
         if part == "*" {
-            with_all_subresources.push(resource);
+            with_all_subresources.insert(resource);
         }
         if resource == "*" {
-            subresources_of_all.push(part);
+            subresources_of_all.insert(part);
         }
     }
     let has = |wanted: &str| list.texts().any(|text| text == wanted);
@@ -217,7 +218,7 @@ fn match_conditions(list: At<'_>) {
     if list.len() > CONDITIONS_MAX {
         list.too_many(CONDITIONS_MAX);
     }
-    let mut names: Vec<&str> = Vec::new();
+    let mut names: HashSet<&str> = HashSet::new();
     for condition in list.items() {
         let (expression, name) = (condition.at("expression"), condition.at("name"));
         if expression.text().trim().is_empty() {
@@ -225,10 +226,9 @@ fn match_conditions(list: At<'_>) {
         }
         if name.require() {
             name.check_format(formats::qualified_name);
-            if names.contains(&name.text()) {
+            if !names.insert(name.text()) {
                 name.duplicate();
             }
-            names.push(name.text());
         }
     }
 }
@@ -265,13 +265,12 @@ fn match_resources(at: At<'_>) {
     }
     for rules in ["resourceRules", "excludeResourceRules"] {
         for named in at.at(rules).items() {
-            let mut names: Vec<&str> = Vec::new();
+            let mut names: HashSet<&str> = HashSet::new();
             for name in named.at("resourceNames").items() {
                 name.check_format(formats::path_segment);
-                if names.contains(&name.text()) {
+                if !names.insert(name.text()) {
                     name.duplicate();
                 }
-                names.push(name.text());
             }
             rule(named);
         }
@@ -378,7 +377,7 @@ fn validations(spec: At<'_>, policy: At<'_>) {
     if annotations.len() > 20 {
         annotations.invalid("must not have more than 20 auditAnnotations");
     }
-    let mut keys: Vec<&str> = Vec::new();
+    let mut keys: HashSet<&str> = HashSet::new();
     for annotation in annotations.items() {
         let (key, value) = (annotation.at("key"), annotation.at("valueExpression"));
         if policy.is_empty() {
@@ -392,10 +391,9 @@ fn validations(spec: At<'_>, policy: At<'_>) {
         } else if value.text().trim().len() > EXPRESSION_BYTES_MAX {
             value.required(&format!("must not exceed {EXPRESSION_BYTES_MAX} bytes in length"));
         }
-        if keys.contains(&key.text()) {
+        if !keys.insert(key.text()) {
             key.duplicate();
         }
-        keys.push(key.text());
     }
 }
 
@@ -445,13 +443,12 @@ pub fn policy_binding(binding: At<'_>, is_mutating: bool) {
         return;
     }
     let actions = spec.at("validationActions");
-    let mut seen: Vec<&Value> = Vec::new();
+    let mut seen: HashSet<&Value> = HashSet::new();
     for action in actions.items() {
         action.one_of(&["Audit", "Deny", "Warn"]);
-        if seen.contains(&action.value) {
+        if !seen.insert(action.value) {
             action.duplicate();
         }
-        seen.push(action.value);
     }
     let has = |wanted: &str| actions.texts().any(|action| action == wanted);
     if has("Deny") && has("Warn") {

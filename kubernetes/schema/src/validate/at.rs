@@ -5,22 +5,37 @@
 //! port.invalid("must be …");                                 spec.ports[0].port: Invalid value: 0: must be …
 //! ```
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, HashSet};
 use std::fmt::Write;
 
 use serde_json::Value;
 
 use super::formats::Messages;
 use super::{Cause, quote};
-use crate::Quantity;
+use crate::{Quantity, Shape, interrupt};
 
 static NULL: Value = Value::Null;
 
+/// Validation stops after this many errors, or bytes of errors.
+const ERRORS_MAX: usize = 1000;
+const ERROR_BYTES_MAX: usize = 1 << 20;
+/// Validation stops after visiting this many fields. Each visit keeps a path segment.
+const VISITS_MAX: usize = 1 << 23;
+const VISITS_PER_INTERRUPT_CHECK: usize = 1024;
+
 /// The errors recorded so far, and the path segments of all visited fields.
+///
+/// At a limit the report stops: from then on all lists and maps appear to end, and the object is invalid.
 #[derive(Default)]
 pub struct Report<'a> {
     segments: RefCell<Vec<(u32, Segment<'a>)>>,
     causes: RefCell<Vec<Cause>>,
+    error_bytes: Cell<usize>,
+    /// Why validation stopped.
+    stopped: Cell<Option<&'static str>>,
+    /// The number of errors since then.
+    omitted: Cell<usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -37,15 +52,48 @@ pub struct At<'a> {
     /// The 1-based index of the last path segment in the report, or 0 for the root.
     position: u32,
     report: &'a Report<'a>,
+    /// The value's type, if it is known. Only builds with debug assertions track it, to reject misspelt field names.
+    shape: Option<&'a Shape>,
 }
 
 impl<'a> Report<'a> {
     pub fn root(&'a self, object: &'a Value) -> At<'a> {
-        At { value: object, position: 0, report: self }
+        At { value: object, position: 0, report: self, shape: None }
+    }
+
+    /// Like [`Self::root`], for an object of a known type.
+    pub fn typed_root(&'a self, object: &'a Value, shape: Option<&'a Shape>) -> At<'a> {
+        At { shape: shape.filter(|_| cfg!(debug_assertions)), ..self.root(object) }
     }
 
     pub fn take(&self) -> Vec<Cause> {
-        self.causes.take()
+        let mut causes = self.causes.take();
+        causes.extend(self.stopped.get().map(|why| Cause {
+            reason: "FieldValueTooMany",
+            field: "<nil>".to_owned(),
+            message: format!("Too many: validation stopped early because {why}"),
+        }));
+        causes
+    }
+
+    fn stop(&self, why: &'static str) {
+        self.stopped.set(self.stopped.get().or(Some(why)));
+    }
+
+    fn is_running(&self) -> bool {
+        self.stopped.get().is_none()
+    }
+
+    fn add(&self, cause: impl FnOnce() -> Cause) {
+        if self.causes.borrow().len() >= ERRORS_MAX || self.error_bytes.get() >= ERROR_BYTES_MAX {
+            self.stop("there are too many errors");
+        }
+        if !self.is_running() {
+            return self.omitted.set(self.omitted.get() + 1);
+        }
+        let cause = cause();
+        self.error_bytes.set(self.error_bytes.get() + cause.field.len() + cause.message.len());
+        self.causes.borrow_mut().push(cause);
     }
 }
 
@@ -53,11 +101,47 @@ impl<'a> At<'a> {
     fn step(self, part: Segment<'a>, value: &'a Value) -> At<'a> {
         let mut segments = self.report.segments.borrow_mut();
         segments.push((self.position, part));
-        At { value, position: u32::try_from(segments.len()).unwrap_or(u32::MAX), report: self.report }
+        if segments.len().is_multiple_of(VISITS_PER_INTERRUPT_CHECK) {
+            if segments.len() >= VISITS_MAX {
+                self.report.stop("the object has too many fields");
+            } else if interrupt::is_requested() {
+                self.report.stop("it takes too long");
+            }
+        }
+        let shape = match self.shape {
+            Some(Shape::List(list)) => Some(&list.items),
+            Some(Shape::Map(map)) => Some(&map.values),
+            _ => None,
+        };
+        At { value, position: u32::try_from(segments.len()).unwrap_or(u32::MAX), report: self.report, shape }
     }
 
+    /// Returns a field. With debug assertions, it panics if the value's type is known and has no such field.
+    #[track_caller]
     pub fn at(self, name: &'a str) -> At<'a> {
-        self.step(Segment::Name(name), self.value.get(name).unwrap_or(&NULL))
+        match self.shape {
+            Some(Shape::Struct(of)) => assert!(of.field(name).is_some(), "{} has no field {name:?}", of.name),
+            None
+            | Some(Shape::Map(_) | Shape::Any | Shape::SchemaOrBool | Shape::SchemaOrList | Shape::SchemaOrNames) => {}
+            Some(shape) => panic!("{shape:?} has no field {name:?}"),
+        }
+        self.at_unchecked(name)
+    }
+
+    /// Returns a field that the type may lack: in code that several types share, or for a path that only upstream's
+    /// errors have.
+    pub fn at_unchecked(self, name: &'a str) -> At<'a> {
+        let at = self.step(Segment::Name(name), self.value.get(name).unwrap_or(&NULL));
+        match self.shape {
+            Some(Shape::Struct(of)) => At { shape: of.field(name).map(|field| &field.shape), ..at },
+            _ => at,
+        }
+    }
+
+    /// Returns the key and value of a map entry, if it exists.
+    pub fn entry(self, key: &str) -> Option<(&'a str, At<'a>)> {
+        let (key, value) = self.value.as_object()?.get_key_value(key)?;
+        Some((key, self.step(Segment::Key(key), value)))
     }
 
     /// Returns the map entry with this key.
@@ -71,23 +155,22 @@ impl<'a> At<'a> {
 
     /// Returns the same value with another field name, for errors in which upstream uses that name.
     pub fn renamed(self, name: &'a str) -> At<'a> {
-        let parent = self.parent();
-        parent.step(Segment::Name(name), self.value)
+        self.under(self.parent(), name)
     }
 
     /// Returns the same path with another value.
     pub fn with(self, value: &'a Value) -> At<'a> {
-        At { value, ..self }
+        At { value, shape: None, ..self }
     }
 
     /// Returns the same value at the path `parent.name`, for errors that upstream reports there.
     pub fn under(self, parent: At<'a>, name: &'a str) -> At<'a> {
-        parent.step(Segment::Name(name), self.value)
+        At { shape: self.shape, ..parent.step(Segment::Name(name), self.value) }
     }
 
     /// Returns the same value with the last path segment replaced by a map key.
     pub fn as_key(self, key: &'a str) -> At<'a> {
-        self.parent().step(Segment::Key(key), self.value)
+        At { shape: self.shape, ..self.parent().step(Segment::Key(key), self.value) }
     }
 
     /// Returns the same value with an empty path, for errors about the whole object.
@@ -99,24 +182,41 @@ impl<'a> At<'a> {
     fn parent(self) -> At<'a> {
         let segments = self.report.segments.borrow();
         let position = (self.position as usize).checked_sub(1).map_or(0, |at| segments[at].0);
-        At { value: &NULL, position, report: self.report }
+        At { value: &NULL, position, report: self.report, shape: None }
     }
 
-    pub fn items(self) -> impl ExactSizeIterator<Item = At<'a>> + use<'a> {
+    pub fn items(self) -> impl Iterator<Item = At<'a>> + use<'a> {
         let items = self.value.as_array().map_or(&[][..], Vec::as_slice);
-        items.iter().enumerate().map(move |(at, item)| self.step(Segment::Index(at), item))
+        let items = items.iter().take_while(move |_| self.report.is_running());
+        items.enumerate().map(move |(at, item)| self.step(Segment::Index(at), item))
     }
 
     /// Iterates over the keys and values of a map.
     pub fn entries(self) -> impl Iterator<Item = (&'a str, At<'a>)> + use<'a> {
-        self.value.as_object().into_iter().flatten().map(move |(key, value)| {
+        let entries = self.value.as_object().into_iter().flatten().take_while(move |_| self.report.is_running());
+        entries.map(move |(key, value)| {
             let key = key.as_str();
             (key, self.step(Segment::Key(key), value))
         })
     }
 
     pub fn texts(self) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.value.as_array().into_iter().flatten().filter_map(Value::as_str)
+        let items = self.value.as_array().into_iter().flatten().take_while(move |_| self.report.is_running());
+        items.filter_map(Value::as_str)
+    }
+
+    /// Returns the values that a string field has in the items of a list.
+    pub fn texts_of(self, field: &'a str) -> HashSet<&'a str> {
+        self.items().map(|item| item.at(field).text()).collect()
+    }
+
+    /// Returns the first item of each name in a list.
+    pub fn by_name(self) -> HashMap<&'a str, At<'a>> {
+        let mut by_name = HashMap::new();
+        for item in self.items() {
+            by_name.entry(item.at("name").text()).or_insert(item);
+        }
+        by_name
     }
 
     pub fn is_set(self) -> bool {
@@ -182,7 +282,7 @@ impl<'a> At<'a> {
 
     /// Returns the number of errors so far. Callers compare it before and after a check.
     pub fn count(self) -> usize {
-        self.report.causes.borrow().len()
+        self.report.causes.borrow().len() + self.report.omitted.get()
     }
 
     /// Drops all errors after the first `count`.
@@ -192,7 +292,9 @@ impl<'a> At<'a> {
 
     /// Sorts the errors after the first `count` by their text.
     pub fn sort(self, count: usize) {
-        self.report.causes.borrow_mut()[count..].sort_by_cached_key(Cause::to_string);
+        if let Some(causes) = self.report.causes.borrow_mut().get_mut(count..) {
+            causes.sort_by_cached_key(Cause::to_string);
+        }
     }
 
     fn record(self, reason: &'static str, kind: &str, value: Option<String>, detail: &str) {
@@ -201,7 +303,7 @@ impl<'a> At<'a> {
             message.push_str(": ");
             message.push_str(part);
         }
-        self.report.causes.borrow_mut().push(Cause { reason, field: self.path(), message });
+        self.report.add(|| Cause { reason, field: self.path(), message });
     }
 
     /// Formats the value for a message. An absent value appears as an empty string.
@@ -241,7 +343,7 @@ impl<'a> At<'a> {
         let path = self.path();
         let dot = if path.is_empty() || cause.field.is_empty() { "" } else { "." };
         let field = format!("{path}{dot}{}", cause.field);
-        self.report.causes.borrow_mut().push(Cause { field, ..cause });
+        self.report.add(|| Cause { field, ..cause });
     }
 
     /// Records one `Invalid value` error for each message.

@@ -31,7 +31,7 @@ fn rule(at: At<'_>, is_namespaced: bool) {
 pub fn role(role: At<'_>, old: Option<At<'_>>, is_namespaced: bool) {
     meta::create(role.at("metadata"), is_namespaced, formats::path_segment);
     role.at("rules").items().for_each(|at| rule(at, is_namespaced));
-    let aggregation = role.at("aggregationRule");
+    let aggregation = role.at_unchecked("aggregationRule");
     if aggregation.is_set() {
         let selectors = aggregation.at("clusterRoleSelectors");
         if selectors.is_empty() {

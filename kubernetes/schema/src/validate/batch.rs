@@ -2,6 +2,8 @@
 
 mod status;
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::at::At;
@@ -179,12 +181,9 @@ fn failure_policy(policy: At<'_>, spec: At<'_>) {
     if rules.len() > 20 {
         rules.too_many(20);
     }
-    let is_container = |name: &str| {
-        ["containers", "initContainers"]
-            .into_iter()
-            .flat_map(|kind| pod.at(kind).items())
-            .any(|at| at.at("name").text() == name)
-    };
+    let containers = ["containers", "initContainers"].into_iter().flat_map(|kind| pod.at(kind).items());
+    let names: HashSet<&str> = containers.map(|container| container.at("name").text()).collect();
+    let is_container = |name: &str| names.contains(name);
     for rule in rules.items() {
         let (action, codes, conditions) = (rule.at("action"), rule.at("onExitCodes"), rule.at("onPodConditions"));
         if action.text() == "FailIndex" {
@@ -227,17 +226,17 @@ fn exit_codes(at: At<'_>, operator: &str) {
     } else if at.len() > 255 {
         at.too_many(255);
     }
-    let mut seen: Vec<i64> = Vec::new();
+    let (mut seen, mut last) = (HashSet::new(), i64::MIN);
     let mut is_ordered = true;
     for code in at.items() {
         if operator == "In" && code.int() == 0 {
             code.invalid("must not be 0 for the In operator");
         }
-        if seen.contains(&code.int()) {
+        if !seen.insert(code.int()) {
             code.duplicate();
         }
-        is_ordered &= seen.last().is_none_or(|last| *last <= code.int());
-        seen.push(code.int());
+        is_ordered &= last <= code.int();
+        last = code.int();
     }
     if !is_ordered {
         at.invalid("must be ordered");

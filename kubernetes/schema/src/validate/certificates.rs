@@ -1,5 +1,7 @@
 //! Validation of CertificateSigningRequest and ClusterTrustBundle (`pkg/apis/certificates/validation`).
 
+use std::collections::HashSet;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
@@ -42,13 +44,12 @@ pub fn signing_request(request: At<'_>, old: Option<At<'_>>, subresource: &str) 
         request.invalid_as(request.value.clone(), "PEM block type must be CERTIFICATE REQUEST");
     }
     spec.at("usages").require();
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for usage in spec.at("usages").items() {
         usage.one_of(&USAGES);
-        if seen.contains(&usage.text()) {
+        if !seen.insert(usage.text()) {
             usage.duplicate();
         }
-        seen.push(usage.text());
     }
     if spec.at("signerName").text() == "kubernetes.io/legacy-unknown" {
         spec.at("signerName").invalid("the legacy signerName is not allowed via this API version");
@@ -59,7 +60,7 @@ pub fn signing_request(request: At<'_>, old: Option<At<'_>>, subresource: &str) 
     if seconds.is_set() && seconds.int() < 600 {
         seconds.invalid("may not specify a duration less than 600 seconds (10 minutes)");
     }
-    let mut kinds: Vec<&str> = Vec::new();
+    let mut kinds: HashSet<&str> = HashSet::new();
     for condition in conditions.items() {
         let (kind, status) = (condition.at("type"), condition.at("status"));
         kind.require();
@@ -75,10 +76,9 @@ pub fn signing_request(request: At<'_>, old: Option<At<'_>>, subresource: &str) 
         if kinds.contains(&other) {
             conditions.invalid_as(kind.text(), "Approved and Denied conditions are mutually exclusive");
         }
-        if kinds.contains(&kind.text()) {
+        if !kinds.insert(kind.text()) {
             kind.duplicate();
         }
-        kinds.push(kind.text());
     }
     if let Some(old) = old {
         signing_request_update(request, old, subresource);

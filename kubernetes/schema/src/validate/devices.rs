@@ -3,6 +3,8 @@
 mod slice;
 mod status;
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::at::At;
@@ -32,13 +34,13 @@ fn distinct<'a>(list: At<'a>, max: usize, key: impl Fn(At<'a>) -> At<'a>, check:
     if !each(list, max, check) {
         return;
     }
-    let mut seen: Vec<&Value> = Vec::new();
+    let mut seen: HashSet<&Value> = HashSet::new();
     for item in list.items() {
         let key = key(item);
         if seen.contains(&key.value) {
             item.duplicate_as(key.value.clone(), "");
         } else {
-            seen.push(key.value);
+            seen.insert(key.value);
         }
     }
 }
@@ -269,13 +271,13 @@ fn binding_conditions(device: At<'_>) {
         each(list, 4, meta::label_name);
     }
     for (list, other) in [(ready, None), (failed, Some(ready))] {
-        let mut seen: Vec<&str> = Vec::new();
+        let mut seen: HashSet<&str> = HashSet::new();
+        let other: HashSet<&str> = other.into_iter().flat_map(At::texts).collect();
         for condition in list.items() {
-            if seen.contains(&condition.text()) {
+            if !seen.insert(condition.text()) {
                 condition.duplicate();
             }
-            seen.push(condition.text());
-            if other.is_some_and(|other| other.texts().any(|text| text == condition.text())) {
+            if other.contains(condition.text()) {
                 condition.invalid("bindingFailureConditions must not overlap with bindingConditions");
             }
         }

@@ -1,6 +1,7 @@
 //! Unified diffs with three lines of context, by the algorithm of Python's `difflib`: find the longest matching run of
 //! lines, then recurse before and after it.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::fmt::Write;
 use std::ops::Range;
@@ -10,12 +11,15 @@ use similar::{DiffOp, group_diff_ops};
 
 /// From this many lines on, frequent lines are ignored in the search for a run (`difflib`'s autojunk heuristic).
 const LONG: usize = 200;
+/// The search can take cubic time. After so many comparisons it ends, and the remaining lines are shown as replaced.
+const COMPARISONS_MAX: usize = 500_000;
 
 struct Texts<'a> {
     old: Vec<&'a str>,
     new: Vec<&'a str>,
     /// The indexes of each line in the new text.
     indexes: HashMap<&'a str, Vec<usize>>,
+    comparisons: Cell<usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -35,17 +39,22 @@ impl<'a> Texts<'a> {
         if new.len() >= LONG {
             indexes.retain(|_, indexes| indexes.len() <= new.len() / 100 + 1);
         }
-        Texts { old, new, indexes }
+        Texts { old, new, indexes, comparisons: Cell::new(0) }
+    }
+
+    fn is_spent(&self) -> bool {
+        self.comparisons.get() > COMPARISONS_MAX
     }
 
     fn longest(&self, old: Range<usize>, new: Range<usize>) -> Run {
         let mut best = Run { old: old.start, new: new.start, len: 0 };
         // The lengths of the runs that end at the previous old line, by their last index in the new text.
         let mut ending: HashMap<usize, usize> = HashMap::new();
-        for at in old.clone() {
+        for at in old.clone().take_while(|_| !self.is_spent()) {
             let mut longer = HashMap::new();
-            let indexes = self.indexes.get(self.old[at]).into_iter().flatten();
-            for &index in indexes.filter(|index| new.contains(index)) {
+            let indexes = self.indexes.get(self.old[at]).map_or(&[][..], Vec::as_slice);
+            self.comparisons.set(self.comparisons.get() + 1 + indexes.len());
+            for &index in indexes.iter().filter(|index| new.contains(index)) {
                 let len = 1 + index.checked_sub(1).and_then(|before| ending.get(&before)).unwrap_or(&0);
                 longer.insert(index, len);
                 if len > best.len {
@@ -63,7 +72,7 @@ impl<'a> Texts<'a> {
     }
 
     fn runs(&self, old: Range<usize>, new: Range<usize>, found: &mut Vec<Run>) {
-        if old.is_empty() || new.is_empty() {
+        if old.is_empty() || new.is_empty() || self.is_spent() {
             return;
         }
         let run = self.longest(old.clone(), new.clone());

@@ -1,6 +1,8 @@
 //! Validation of API Priority and Fairness: FlowSchema and PriorityLevelConfiguration
 //! (`pkg/apis/flowcontrol/validation`).
 
+use std::collections::HashSet;
+
 use super::at::At;
 use super::{formats, meta};
 
@@ -135,12 +137,11 @@ fn subject(subject: At<'_>) {
 }
 
 pub fn conditions(object: At<'_>) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for kind in object.at("status").at("conditions").items().map(|condition| condition.at("type")) {
-        if seen.contains(&kind.text()) {
+        if !seen.insert(kind.text()) {
             kind.duplicate();
         }
-        seen.push(kind.text());
         kind.require();
     }
 }

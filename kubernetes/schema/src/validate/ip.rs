@@ -1,5 +1,6 @@
 //! Validation of IP addresses and CIDRs. Existing objects may keep spellings that are rejected in new ones.
 
+use std::collections::HashSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 use super::at::At;
@@ -51,9 +52,9 @@ fn is_mapped(address: IpAddr) -> bool {
 }
 
 /// Validates an address in a field that predates strict IP validation. The values in `old` remain valid.
-pub fn legacy_address(at: At<'_>, old: &[&str]) -> bool {
+pub fn legacy_address(at: At<'_>, old: &HashSet<&str>) -> bool {
     let text = at.text();
-    if old.contains(&text) {
+    if old.contains(text) {
         return true;
     }
     legacy_address_error(text).inspect(|detail| at.invalid(detail)).is_none()
@@ -82,8 +83,8 @@ pub fn address_error(text: &str) -> Option<String> {
     (text != canonical).then(|| format!("must be in canonical form ({})", super::quote(&canonical)))
 }
 
-pub fn legacy_cidr(at: At<'_>, text: &str, old: &[&str]) -> bool {
-    if old.contains(&text) {
+pub fn legacy_cidr(at: At<'_>, text: &str, old: &HashSet<&str>) -> bool {
+    if old.contains(text) {
         return true;
     }
     let before = at.count();
@@ -104,7 +105,7 @@ pub fn legacy_cidr(at: At<'_>, text: &str, old: &[&str]) -> bool {
 }
 
 pub fn cidr(at: At<'_>) -> bool {
-    if !legacy_cidr(at, at.text(), &[]) {
+    if !legacy_cidr(at, at.text(), &HashSet::new()) {
         return false;
     }
     let canonical = parse_cidr(at.text()).map(|(address, length)| format!("{address}/{length}")).unwrap_or_default();

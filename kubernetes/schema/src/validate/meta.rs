@@ -1,5 +1,7 @@
 //! Validation of `ObjectMeta`, conditions and label selectors.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::at::At;
@@ -73,7 +75,7 @@ pub fn update(meta: At<'_>, old: At<'_>) {
 pub fn generic_update(meta: At<'_>, old: At<'_>) {
     let finalizers = meta.at("finalizers");
     if old.at("deletionTimestamp").is_set() {
-        let before: Vec<&str> = old.at("finalizers").texts().collect();
+        let before: HashSet<&str> = old.at("finalizers").texts().collect();
         let mut added: Vec<&str> = finalizers.texts().filter(|finalizer| !before.contains(finalizer)).collect();
         added.sort_unstable();
         if !added.is_empty() {
@@ -259,13 +261,13 @@ pub fn selects_template(selector: At<'_>, template: At<'_>) {
 }
 
 pub fn conditions(at: At<'_>) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for condition in at.items() {
         let kind = condition.at("type");
         if seen.contains(&kind.text()) {
             kind.duplicate();
         } else {
-            seen.push(kind.text());
+            seen.insert(kind.text());
         }
         label_name(kind);
         condition.at("status").one_of(&["False", "True", "Unknown"]);

@@ -1,6 +1,8 @@
 //! Validation of Ingress, IngressClass, NetworkPolicy, EndpointSlice, IPAddress and ServiceCIDR
 //! (`pkg/apis/networking/validation`).
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::at::At;
@@ -21,7 +23,7 @@ pub fn network_policy(policy: At<'_>, old: Option<At<'_>>) {
     let options = meta::Options {
         invalid_values: before.is_some_and(|before| meta::has_invalid_values(before.get("podSelector"))),
     };
-    let blocks: Vec<&str> = before.map(ip_blocks).unwrap_or_default();
+    let blocks: HashSet<&str> = before.map(ip_blocks).unwrap_or_default();
     meta::label_selector(spec.at("podSelector"), options);
     for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
         for rule in spec.at(direction).items() {
@@ -40,7 +42,7 @@ pub fn network_policy(policy: At<'_>, old: Option<At<'_>>) {
     }
 }
 
-fn ip_blocks(spec: &Value) -> Vec<&str> {
+fn ip_blocks(spec: &Value) -> HashSet<&str> {
     let peers = [("/ingress", "/from"), ("/egress", "/to")]
         .into_iter()
         .flat_map(|(rules, peers)| spec.items(rules).iter().flat_map(move |rule| rule.items(peers)));
@@ -79,7 +81,7 @@ fn port(at: At<'_>) {
     }
 }
 
-fn peer(at: At<'_>, options: meta::Options, old: &[&str]) {
+fn peer(at: At<'_>, options: meta::Options, old: &HashSet<&str>) {
     let block = at.at("ipBlock");
     let mut count = 0;
     for selector in [at.at("podSelector"), at.at("namespaceSelector")].into_iter().filter(|selector| selector.is_set())
@@ -98,7 +100,7 @@ fn peer(at: At<'_>, options: meta::Options, old: &[&str]) {
     }
 }
 
-fn ip_block(at: At<'_>, old: &[&str]) {
+fn ip_block(at: At<'_>, old: &HashSet<&str>) {
     let network = at.at("cidr");
     if !network.require() {
         return;
@@ -228,7 +230,7 @@ fn reference(at: At<'_>) {
 pub fn ingress_status(ingress: At<'_>, old: At<'_>) {
     meta::update(ingress.at("metadata"), old.at("metadata"));
     let before = old.value.items("/status/loadBalancer/ingress");
-    let before: Vec<&str> = before.iter().map(|item| item.text("/ip")).filter(|ip| !ip.is_empty()).collect();
+    let before: HashSet<&str> = before.iter().map(|item| item.text("/ip")).filter(|ip| !ip.is_empty()).collect();
     for item in ingress.at("status").at("loadBalancer").at("ingress").items() {
         if !item.at("ip").is_empty() {
             ip::legacy_address(item.at("ip"), &before);
@@ -334,13 +336,12 @@ pub fn endpoint_slice(slice: At<'_>, old: Option<At<'_>>) {
     if ports.len() > 20000 {
         ports.too_many(20000);
     } else {
-        let mut names: Vec<&str> = Vec::new();
+        let mut names: HashSet<&str> = HashSet::new();
         for port in ports.items() {
             port.at("name").check_format_if_set(formats::dns_label);
-            if names.contains(&port.at("name").text()) {
+            if !names.insert(port.at("name").text()) {
                 port.at("name").duplicate();
             }
-            names.push(port.at("name").text());
             if port.at("protocol").is_set() {
                 port.at("protocol").one_of(&["SCTP", "TCP", "UDP"]);
             } else {
@@ -376,8 +377,11 @@ fn endpoint(at: At<'_>, kind: &str) {
             formats::fully_qualified_domain(address);
             continue;
         }
-        let is_ok =
-            if kind == "IPv4" { ip::legacy_address(address, &[]) } else { kind == "IPv6" && ip::address(address) };
+        let is_ok = if kind == "IPv4" {
+            ip::legacy_address(address, &HashSet::new())
+        } else {
+            kind == "IPv6" && ip::address(address)
+        };
         if !is_ok {
             continue;
         }
@@ -402,12 +406,11 @@ fn endpoint(at: At<'_>, kind: &str) {
         if list.len() > 8 {
             return list.too_many(8);
         }
-        let mut seen: Vec<&str> = Vec::new();
+        let mut seen: HashSet<&str> = HashSet::new();
         for name in list.items().map(|hint| hint.at("name")) {
-            if seen.contains(&name.text()) {
+            if !seen.insert(name.text()) {
                 name.duplicate();
             }
-            seen.push(name.text());
             name.check_format(format);
         }
     }

@@ -1,5 +1,7 @@
 //! Validation of Node, Namespace and Binding.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::at::At;
@@ -9,7 +11,7 @@ use super::{formats, ip, meta, resources};
 const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
 
 fn taints(at: At<'_>) {
-    let mut seen: Vec<(&str, &str)> = Vec::new();
+    let mut seen: HashSet<(&str, &str)> = HashSet::new();
     for taint in at.items() {
         let (key, value, effect) = (taint.at("key"), taint.at("value"), taint.at("effect"));
         meta::label_name(key);
@@ -19,12 +21,11 @@ fn taints(at: At<'_>) {
         }
         taint_effect(effect);
         let this = (effect.text(), key.text());
-        if seen.contains(&this) {
+        if !seen.insert(this) {
             let rendered = super::internal::rendered(taint.value, "core/v1.Taint");
             taint.duplicate_detail(&rendered, "taints must be unique by key and effect pair");
             continue;
         }
-        seen.push(this);
     }
 }
 
@@ -77,12 +78,12 @@ pub fn create(node: At<'_>) {
     status(node);
     let swap = node.at("status").at("nodeInfo").at("swap").at("capacity");
     if swap.is_set() {
-        swap.under(metadata.at("nodeSwapStatus"), "capacity").positive();
+        swap.under(metadata.at_unchecked("nodeSwapStatus"), "capacity").positive();
     }
     features(node.at("status").at("declaredFeatures"));
     let networks = spec.at("podCIDRs");
     for network in networks.items() {
-        ip::legacy_cidr(network, network.text(), &[]);
+        ip::legacy_cidr(network, network.text(), &HashSet::new());
     }
     let addresses = || networks.texts().map(|text| text.split('/').next().unwrap_or(""));
     if networks.len() > 1 && (networks.len() > 2 || !ip::is_dual_stack(addresses())) {
@@ -96,12 +97,11 @@ pub fn update(node: At<'_>, old: At<'_>) {
     annotations(metadata);
     status(node);
     features(node.at("status").at("declaredFeatures"));
-    let mut seen: Vec<&Value> = Vec::new();
+    let mut seen: HashSet<&Value> = HashSet::new();
     for address in node.at("status").at("addresses").items() {
-        if seen.contains(&address.value) {
+        if !seen.insert(address.value) {
             address.duplicate_text(&super::internal::rendered(address.value, "core/v1.NodeAddress"));
         }
-        seen.push(address.value);
     }
     let networks = (spec.at("podCIDRs"), before.at("podCIDRs"));
     const DETAIL: &str = "node updates may not change podCIDR except from \"\" to valid";

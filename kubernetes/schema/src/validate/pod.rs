@@ -13,6 +13,8 @@ mod status;
 mod update;
 mod volume;
 
+use std::collections::{BTreeSet, HashSet};
+
 use serde_json::Value;
 
 use super::at::At;
@@ -115,7 +117,7 @@ pub fn spec<'a>(at: At<'a>, metadata: Option<At<'a>>, options: &Options<'_>) {
         grace.required("");
     }
     let volumes = volume::volumes(at.at("volumes"), metadata, options);
-    let claims: Vec<&str> =
+    let claims: BTreeSet<&str> =
         at.at("resourceClaims").items().map(|claim| claim.at("name").text()).filter(|name| !name.is_empty()).collect();
     resource_claims(at.at("resourceClaims"), metadata);
     let pod = container::Pod { spec: at, volumes: &volumes, claims: &claims, options };
@@ -152,7 +154,7 @@ pub fn spec<'a>(at: At<'a>, metadata: Option<At<'a>>, options: &Options<'_>) {
     at.at("subdomain").check_format_if_set(formats::dns_label);
     tolerations(at.at("tolerations"));
     for alias in at.at("hostAliases").items() {
-        ip::legacy_address(alias.at("ip"), &[]);
+        ip::legacy_address(alias.at("ip"), &HashSet::new());
         alias.at("hostnames").items().for_each(|name| name.check_format(formats::dns_subdomain));
     }
     at.at("priorityClassName").check_format_if_set(formats::dns_subdomain);
@@ -184,7 +186,7 @@ fn overhead(at: At<'_>) {
 }
 
 fn resource_claims(at: At<'_>, metadata: Option<At<'_>>) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     let is_mirror = metadata.is_some_and(|metadata| metadata.at("annotations").at(MIRROR).is_set());
     for claim in at.items() {
         if is_mirror {
@@ -198,7 +200,7 @@ fn resource_claims(at: At<'_>, metadata: Option<At<'_>>) {
             name.duplicate();
         } else {
             name.check_format(formats::dns_label);
-            seen.push(name.text());
+            seen.insert(name.text());
         }
         let (direct, template) = (claim.at("resourceClaimName"), claim.at("resourceClaimTemplateName"));
         let rendered = || serde_json::json!({"Name": name.text(), "ResourceClaimName": direct.value, "ResourceClaimTemplateName": template.value});
@@ -219,7 +221,7 @@ fn resource_claims(at: At<'_>, metadata: Option<At<'_>>) {
     }
 }
 
-fn pod_resources(spec: At<'_>, claims: &[&str], options: &Options<'_>) {
+fn pod_resources(spec: At<'_>, claims: &BTreeSet<&str>, options: &Options<'_>) {
     let at = spec.at("resources");
     if !at.is_set() {
         return;
@@ -285,7 +287,7 @@ fn dns_config(spec: At<'_>) {
         servers.invalid("must not have more than 3 nameservers");
     }
     servers.items().for_each(|server| {
-        ip::legacy_address(server, &[]);
+        ip::legacy_address(server, &HashSet::new());
     });
     if searches.len() > 32 {
         searches.invalid("must not have more than 32 search paths");
@@ -306,16 +308,15 @@ fn dns_config(spec: At<'_>) {
 }
 
 fn scheduling_gates(at: At<'_>) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for gate in at.items() {
         let name = gate.at("name").text();
         for error in formats::qualified_name(name) {
             gate.invalid_as(name, &error);
         }
-        if seen.contains(&name) {
+        if !seen.insert(name) {
             gate.duplicate_as(name, "");
         }
-        seen.push(name);
     }
 }
 

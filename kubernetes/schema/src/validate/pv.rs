@@ -218,7 +218,7 @@ pub fn update(volume: At<'_>, old: At<'_>) {
     }
     if source != old_source {
         let difference = internal::difference(&old_source, &source, "core/v1.PersistentVolumeSource");
-        let field_path = volume.at("spec").at("persistentvolumesource");
+        let field_path = volume.at("spec").at_unchecked("persistentvolumesource");
         field_path.forbidden(&format!("spec.persistentvolumesource is immutable after creation\n{difference}"));
     }
     new.at("volumeMode").under(volume, "volumeMode").immutable(before.at("volumeMode"));

@@ -1,6 +1,6 @@
 //! Validation of ResourceQuota and LimitRange.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use super::at::At;
 use super::resources::{self, quantity_value, quota_resource_name};
@@ -121,7 +121,7 @@ fn spec(at: At<'_>) {
 
 pub fn limit_range(range: At<'_>) {
     meta::create(range.at("metadata"), true, formats::dns_subdomain);
-    let mut kinds: Vec<&str> = Vec::new();
+    let mut kinds: HashSet<&str> = HashSet::new();
     for limit in range.at("spec").at("limits").items() {
         let kind = limit.at("type");
         let before = kind.count();
@@ -132,10 +132,9 @@ pub fn limit_range(range: At<'_>) {
         {
             kind.invalid("must be a standard limit type or fully qualified");
         }
-        if kinds.contains(&kind.text()) {
+        if !kinds.insert(kind.text()) {
             kind.duplicate();
         }
-        kinds.push(kind.text());
         limits(limit, kind.text());
     }
 }
@@ -180,7 +179,7 @@ fn compare(name: &str, limit: At<'_>, is_pod: bool) {
     type Amount<'a> = Option<(At<'a>, Quantity, &'a str)>;
     let of = |kind: &'static str| -> Amount<'_> {
         let value = limit.at(kind).value.get(name)?;
-        let at = limit.at(kind).entries().find(|(key, _)| *key == name)?.1;
+        let at = limit.at(kind).entry(name)?.1;
         Some((at, super::at::quantity(value), value.as_str().unwrap_or("")))
     };
     let (min, max, ratio) = (of("min"), of("max"), of("maxLimitRequestRatio"));

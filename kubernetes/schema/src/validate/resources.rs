@@ -1,5 +1,7 @@
 //! Validation of resource names and quantities: CPU, memory, storage and a quota's object counts.
 
+use std::collections::{BTreeSet, HashMap, HashSet};
+
 use serde_json::Value;
 
 use super::at::{At, quantity};
@@ -130,7 +132,7 @@ pub struct Options {
     pub indivisible_huge_pages: bool,
 }
 
-pub fn requirements(at: At<'_>, is_pod_level: bool, claims: &[&str], options: Options) {
+pub fn requirements(at: At<'_>, is_pod_level: bool, claims: &BTreeSet<&str>, options: Options) {
     let name = if is_pod_level { pod_resource_name } else { container_resource_name };
     let (limits, requests) = (at.at("limits"), at.at("requests"));
     let (mut has_compute, mut has_huge_pages) = (false, false);
@@ -182,34 +184,36 @@ fn is_divisible(resource: &str, amount: Quantity) -> bool {
 }
 
 /// Checks that a container refers only to resource claims of its pod.
-fn resource_claims(at: At<'_>, pod_claims: &[&str]) {
-    let mut seen: Vec<String> = Vec::new();
+fn resource_claims(at: At<'_>, pod_claims: &BTreeSet<&str>) {
+    let mut seen: HashSet<String> = HashSet::new();
+    // How many entries name one request of each claim.
+    let mut partial: HashMap<&str, usize> = HashMap::new();
     for claim in at.items() {
         let (name, request) = (claim.at("name").text(), claim.at("request"));
         if name.is_empty() {
             claim.required("");
             continue;
         }
-        if seen.iter().any(|seen| seen == name) {
+        if seen.contains(name) {
             claim.duplicate_as(name, "");
         } else {
             let mut key = name.to_owned();
             if !request.is_empty() {
                 request.check_format(formats::dns_label);
                 key = format!("{name}/{}", request.text());
+                *partial.entry(name).or_default() += 1;
             }
             if seen.contains(&key) {
                 claim.duplicate_as(key.as_str(), "");
             } else if request.is_empty() {
-                for _ in seen.iter().filter(|seen| seen.split_once('/').is_some_and(|(other, _)| other == name)) {
+                for _ in 0..partial.get(name).copied().unwrap_or(0) {
                     claim.duplicate_as(name, "");
                 }
             }
-            seen.push(key);
+            seen.insert(key);
         }
-        if !pod_claims.contains(&name) {
-            let mut known: Vec<&str> = pod_claims.to_vec();
-            known.sort_unstable();
+        if !pod_claims.contains(name) {
+            let known: Vec<&str> = pod_claims.iter().copied().collect();
             let which = if known.is_empty() { " which is empty".to_owned() } else { format!(": {}", known.join(", ")) };
             claim.not_found(name, &format!("must be one of the names in pod.spec.resourceClaims{which}"));
         }

@@ -1,5 +1,7 @@
 //! Validation of RuntimeClass (`pkg/apis/node/validation`).
 
+use std::collections::HashSet;
+
 use super::at::At;
 use super::{formats, internal, meta, pod, resources};
 
@@ -22,12 +24,11 @@ pub fn runtime_class(class: At<'_>, old: Option<At<'_>>) {
     meta::labels(scheduling.at("nodeSelector"));
     let tolerations = scheduling.at("tolerations");
     pod::tolerations(tolerations);
-    let mut seen: Vec<[&str; 4]> = Vec::new();
+    let mut seen: HashSet<[&str; 4]> = HashSet::new();
     for toleration in tolerations.items() {
         let this = ["key", "operator", "value", "effect"].map(|name| toleration.at(name).text());
-        if seen.contains(&this) {
+        if !seen.insert(this) {
             toleration.duplicate_text(&internal::rendered(toleration.value, "core/v1.Toleration"));
         }
-        seen.push(this);
     }
 }

@@ -1,5 +1,7 @@
 //! Validation of Service and Endpoints.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::at::At;
@@ -55,7 +57,7 @@ fn annotations_and_spec(service: At<'_>, old: Option<&Value>) {
     meta::labels(spec.at("selector"));
     affinity(spec);
     cluster_ips(service, old);
-    let before: Vec<&str> =
+    let before: HashSet<&str> =
         old.map(|old| old.items("/spec/externalIPs")).unwrap_or_default().iter().filter_map(Value::as_str).collect();
     for address in spec.at("externalIPs").items() {
         if ip::legacy_address(address, &before) {
@@ -91,7 +93,7 @@ fn annotations_and_spec(service: At<'_>, old: Option<&Value>) {
 }
 
 fn service_ports(ports: At<'_>) {
-    let mut names: Vec<&str> = Vec::new();
+    let mut names: HashSet<&str> = HashSet::new();
     for port in ports.items() {
         let name = port.at("name");
         if name.is_empty() {
@@ -100,10 +102,9 @@ fn service_ports(ports: At<'_>) {
             }
         } else {
             name.check_format(formats::dns_label);
-            if names.contains(&name.text()) {
+            if !names.insert(name.text()) {
                 name.duplicate();
             }
-            names.push(name.text());
         }
         port.at("port").within(1, 65535);
         protocol(port.at("protocol"));
@@ -115,21 +116,20 @@ fn service_ports(ports: At<'_>) {
 }
 
 fn unique_ports(ports: At<'_>) {
-    let mut seen: Vec<(&str, i64)> = Vec::new();
+    let mut seen: HashSet<(&str, i64)> = HashSet::new();
     for port in ports.items() {
         let (protocol, number) = (port.at("protocol").text(), port.at("nodePort"));
         if number.is_empty() {
             continue;
         }
-        if seen.contains(&(protocol, number.int())) {
+        if !seen.insert((protocol, number.int())) {
             number.duplicate();
         }
-        seen.push((protocol, number.int()));
     }
     seen.clear();
     for port in ports.items() {
         let key = (port.at("protocol").text(), port.at("port").int());
-        if seen.contains(&key) {
+        if !seen.insert(key) {
             // Upstream shows its internal `ServicePort` with only the protocol and port set.
             let rendered = format!(
                 "{{\"Name\":\"\",\"Protocol\":\"{}\",\"AppProtocol\":null,\"Port\":{},\"TargetPort\":0,\"NodePort\":0}}",
@@ -137,7 +137,6 @@ fn unique_ports(ports: At<'_>) {
             );
             port.duplicate_text(&rendered);
         }
-        seen.push(key);
     }
 }
 
@@ -178,18 +177,17 @@ pub fn cluster_ips(service: At<'_>, old: Option<&Value>) {
     } else if addresses.item(0).text() != single.text() {
         addresses.invalid("first value must match `clusterIP`");
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for family in spec.at("ipFamilies").items() {
         family.one_of(&["IPv4", "IPv6"]);
-        if seen.contains(&family.text()) {
+        if !seen.insert(family.text()) {
             family.duplicate();
         }
-        seen.push(family.text());
     }
     if spec.at("ipFamilyPolicy").is_set() {
         spec.at("ipFamilyPolicy").one_of(&["PreferDualStack", "RequireDualStack", "SingleStack"]);
     }
-    let before: Vec<&str> =
+    let before: HashSet<&str> =
         old.map(|old| old.items("/spec/clusterIPs")).unwrap_or_default().iter().filter_map(Value::as_str).collect();
     let mut is_valid = true;
     for (index, address) in addresses.items().enumerate() {
@@ -234,7 +232,7 @@ fn source_ranges(service: At<'_>, old: Option<&Value>) {
             list.forbidden(ONLY);
         }
         let before = old.map(|old| old.items("/spec/loadBalancerSourceRanges")).unwrap_or_default();
-        let before: Vec<&str> = before.iter().filter_map(Value::as_str).map(str::trim).collect();
+        let before: HashSet<&str> = before.iter().filter_map(Value::as_str).map(str::trim).collect();
         for range in list.items() {
             ip::legacy_cidr(range, range.text().trim(), &before);
         }
@@ -245,7 +243,7 @@ fn source_ranges(service: At<'_>, old: Option<&Value>) {
         let is_old = old.and_then(|old| old.annotation(RANGES)) == Some(annotation.text());
         if !is_old && !annotation.text().trim().is_empty() {
             for range in annotation.text().split(',') {
-                ip::legacy_cidr(annotation, range.trim(), &[]);
+                ip::legacy_cidr(annotation, range.trim(), &HashSet::new());
             }
         }
     }
@@ -374,7 +372,7 @@ fn load_balancer(at: At<'_>, before: At<'_>, kind: &str) {
     if kind != "LoadBalancer" && !list.is_empty() {
         return list.forbidden("may only be used when `spec.type` is 'LoadBalancer'");
     }
-    let old: Vec<&str> = before.at("ingress").items().map(|item| item.at("ip").text()).collect();
+    let old = before.at("ingress").texts_of("ip");
     for item in list.items() {
         let (address, mode, name) = (item.at("ip"), item.at("ipMode"), item.at("hostname"));
         if !address.is_empty() {
@@ -413,7 +411,7 @@ pub fn endpoints(endpoints: At<'_>, old: Option<At<'_>>) {
             subset.required("must specify `addresses` or `notReadyAddresses`");
         }
         for address in lists.into_iter().flat_map(At::items) {
-            ip::legacy_address(address.at("ip"), &[]);
+            ip::legacy_address(address.at("ip"), &HashSet::new());
             address.at("hostname").check_format_if_set(formats::dns_label);
             if address.at("nodeName").is_set() {
                 address.at("nodeName").check_format(formats::dns_subdomain);

@@ -1,6 +1,6 @@
 //! Validation of the `storage.k8s.io` group (`pkg/apis/storage/validation`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde_json::Value;
 
@@ -65,28 +65,28 @@ pub fn class(class: At<'_>, old: Option<At<'_>>) {
     type Term<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
     let topologies = class.at("allowedTopologies");
     // The list starts with empty terms, so a term without requirements is reported as a duplicate.
-    let mut terms: Vec<Term<'_>> = vec![Term::new(); topologies.len()];
+    let mut terms: BTreeMap<Term<'_>, usize> = [(Term::new(), topologies.len())].into();
     for term in topologies.items() {
         let mut keys = Term::new();
         for requirement in term.at("matchLabelExpressions").items() {
             let (key, values) = (requirement.at("key"), requirement.at("values"));
             values.require();
-            let mut seen: Vec<&str> = Vec::new();
+            let mut seen: HashSet<&str> = HashSet::new();
             for value in values.items() {
-                if seen.contains(&value.text()) {
+                if !seen.insert(value.text()) {
                     value.duplicate();
                 }
-                seen.push(value.text());
             }
             meta::label_name(key);
             if keys.insert(key.text(), seen.into_iter().collect()).is_some() {
                 key.duplicate();
             }
         }
-        for _ in terms.iter().filter(|known| **known == keys) {
+        let earlier = terms.entry(keys).or_default();
+        for _ in 0..*earlier {
             term.at("matchLabelExpressions").duplicate_as("", "");
         }
-        terms.push(keys);
+        *earlier += 1;
     }
 }
 
@@ -144,7 +144,7 @@ pub fn attachment(attachment: At<'_>, old: Option<At<'_>>) {
 
 pub fn csi_node(node: At<'_>, old: Option<At<'_>>) {
     meta::create(node.at("metadata"), false, formats::dns_subdomain);
-    let mut names: Vec<&str> = Vec::new();
+    let mut names: HashSet<&str> = HashSet::new();
     let drivers = node.at("spec").at("drivers");
     for driver in drivers.items() {
         let (name, id) = (driver.at("name"), driver.at("nodeID"));
@@ -154,19 +154,17 @@ pub fn csi_node(node: At<'_>, old: Option<At<'_>>) {
             id.invalid("must be 256 characters or less");
         }
         driver.at("allocatable").at("count").not_negative();
-        if names.contains(&name.text()) {
+        if !names.insert(name.text()) {
             name.duplicate();
         }
-        names.push(name.text());
-        let mut keys: Vec<&str> = Vec::new();
+        let mut keys: HashSet<&str> = HashSet::new();
         for key in driver.at("topologyKeys").texts() {
             if key.is_empty() {
                 driver.required("");
             }
-            if keys.contains(&key) {
+            if !keys.insert(key) {
                 driver.duplicate_as(key, "");
             }
-            keys.push(key);
             formats::qualified_name(key).iter().for_each(|error| driver.invalid_as(key, error));
         }
     }
@@ -200,14 +198,13 @@ pub fn csi_driver(driver: At<'_>, old: Option<At<'_>>) {
         spec.at("fsGroupPolicy").one_of(&["File", "None", "ReadWriteOnceWithFSType"]);
     }
     let requests = spec.at("tokenRequests");
-    let mut audiences: Vec<&str> = Vec::new();
+    let mut audiences: HashSet<&str> = HashSet::new();
     for request in requests.items() {
         let (audience, seconds) = (request.at("audience"), request.at("expirationSeconds"));
-        if audiences.contains(&audience.text()) {
+        if !audiences.insert(audience.text()) {
             audience.duplicate();
             continue;
         }
-        audiences.push(audience.text());
         if seconds.is_set() && seconds.int() < 600 {
             seconds.invalid("may not specify a duration less than 10 minutes");
         }

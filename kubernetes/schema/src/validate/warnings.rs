@@ -3,6 +3,8 @@
 mod paths;
 mod pod;
 
+use std::collections::HashSet;
+
 use super::at::{At, Report};
 use super::{crd, formats, ip};
 use crate::validate::Change;
@@ -28,17 +30,26 @@ fn deprecated_label(name: &str) -> Option<&'static str> {
     DEPRECATED_LABELS.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
 }
 
+/// A response has room for fewer than this.
+const WARNINGS_MAX: usize = 256;
+
 /// The warnings collected so far.
 #[derive(Default)]
 struct Warnings(Vec<String>);
 
 impl Warnings {
     fn push(&mut self, text: impl Into<String>) {
-        self.0.push(text.into());
+        if !self.is_full() {
+            self.0.push(text.into());
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.0.len() >= WARNINGS_MAX
     }
 
     fn at(&mut self, field_path: At<'_>, text: &str) {
-        self.0.push(format!("{}: {text}", field_path.path()));
+        self.push(format!("{}: {text}", field_path.path()));
     }
 
     fn address(&mut self, field_path: At<'_>) {
@@ -121,7 +132,7 @@ impl Change<'_> {
         let report = Report::default();
         let (new, old) = (report.root(self.new), self.old.map(|old| report.root(old)));
         let mut warnings = Warnings::default();
-        let spec = new.at("spec");
+        let spec = new.at_unchecked("spec");
         match (self.resource.plural, self.subresource) {
             ("pods", "status") => {
                 for list in ["podIPs", "hostIPs"] {
@@ -237,9 +248,9 @@ impl Change<'_> {
                 }
             }
             ("customresourcedefinitions", _) => {
-                let before = self.old.map(crd::unknown_formats).unwrap_or_default();
+                let before: HashSet<_> = self.old.into_iter().flat_map(crd::unknown_formats).collect();
                 let now = crd::unknown_formats(self.new);
-                for format in now.iter().filter(|format| !before.contains(format)) {
+                for format in now.iter().filter(|format| !before.contains(*format)) {
                     warnings.push(format!("unrecognized format {format:?}"));
                 }
             }

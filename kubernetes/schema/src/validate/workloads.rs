@@ -303,7 +303,7 @@ fn stateful_template(spec: At<'_>, old: Option<At<'_>>) {
         pod.remove("hostname");
         if !claims.is_empty() {
             let own = pod.get("volumes").and_then(Value::as_array).into_iter().flatten();
-            let own = own.filter(|volume| !claims.contains(&volume.text("/name"))).cloned();
+            let own = own.filter(|volume| !seen.contains(volume.text("/name"))).cloned();
             let all: Vec<Value> = claims
                 .iter()
                 .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))

@@ -16,7 +16,7 @@ use crate::types::{Member, Shape, Type};
 
 /// Why a body cannot be decoded. The messages follow those of upstream's generated code.
 #[derive(Debug, PartialEq, thiserror::Error)]
-enum WireError {
+pub(super) enum WireError {
     #[error("empty data")]
     Empty,
     #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
@@ -77,14 +77,14 @@ pub fn protobuf_kind(bytes: &[u8]) -> Option<Value> {
     Some(serde_json::json!({"kind": kind, "apiVersion": api_version}))
 }
 
-struct Envelope<'a> {
+pub(super) struct Envelope<'a> {
     api_version: &'a str,
     kind: &'a str,
-    message: &'a [u8],
-    content: &'a str,
+    pub message: &'a [u8],
+    pub content: &'a str,
 }
 
-fn envelope(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
+pub(super) fn envelope(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
     let unreadable = |error: WireError| DecodeError::Unreadable(error.to_string());
     if bytes.is_empty() {
         return Err(unreadable(WireError::Empty));
@@ -112,19 +112,19 @@ fn envelope(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
     Ok(Envelope { api_version, kind, message, content })
 }
 
-enum WireValue<'a> {
+pub(super) enum WireValue<'a> {
     Number(u64),
     Double(f64),
     Bytes(&'a [u8]),
 }
 
 /// Iterates over the fields of a message in wire order.
-struct WireReader<'a> {
-    bytes: &'a [u8],
+pub(super) struct WireReader<'a> {
+    pub bytes: &'a [u8],
 }
 
 impl<'a> WireReader<'a> {
-    fn next(&mut self) -> Result<Option<(u32, WireValue<'a>)>, WireError> {
+    pub fn next(&mut self) -> Result<Option<(u32, WireValue<'a>)>, WireError> {
         loop {
             if self.bytes.is_empty() {
                 return Ok(None);

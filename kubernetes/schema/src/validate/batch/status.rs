@@ -1,5 +1,7 @@
 //! Validation of Job status updates. Most rules apply only when the fields that they cover change.
 
+use std::collections::HashSet;
+
 use super::index_count;
 use crate::ObjectExt;
 use crate::validate::at::At;
@@ -11,14 +13,14 @@ pub fn job_status(job: At<'_>, old: At<'_>) {
     meta::update(job.at("metadata"), old.at("metadata"));
     let status = job.at("status");
     ["active", "succeeded", "failed", "ready", "terminating"].iter().for_each(|name| status.at(name).not_negative());
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for uid in uncounted(status) {
         if uid.is_empty() {
             uid.invalid("must not be empty");
         } else if seen.contains(&uid.text()) {
             uid.duplicate();
         }
-        seen.push(uid.text());
+        seen.insert(uid.text());
     }
     terminal_conditions(job, old);
     finished_job(job, old);

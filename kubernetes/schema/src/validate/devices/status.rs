@@ -1,5 +1,7 @@
 //! Validation of ResourceClaim status: the allocation, the consumers and the status of each device.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::{
@@ -22,24 +24,25 @@ pub fn claim_status(claim: At<'_>, old: At<'_>) {
         |consumer| consumer.at("uid"),
         |consumer| consumer.require_all(&["resource", "name", "uid"]),
     );
-    let results = allocation.at("devices").at("results");
-    let mut seen: Vec<String> = Vec::new();
+    let results = allocation.at("devices").at("results").items();
+    let allocated: HashSet<String> = results.map(|result| device_id(result.value)).collect();
+    let mut seen: HashSet<String> = HashSet::new();
     for device in status.at("devices").items() {
-        device_status(device, results);
+        device_status(device, &allocated);
     }
     for device in status.at("devices").items() {
         let id = device_id(device.value);
         if seen.contains(&id) {
             device.duplicate_text(&id);
         } else {
-            seen.push(id);
+            seen.insert(id);
         }
     }
     if !consumers.is_empty() {
         if !allocation.is_set() {
             consumers.forbidden("may not be specified when `allocated` is not set");
         } else if claim.at("metadata").at("deletionTimestamp").is_set() {
-            let known: Vec<&Value> = before.at("reservedFor").items().map(|consumer| consumer.value).collect();
+            let known: HashSet<&Value> = before.at("reservedFor").items().map(|consumer| consumer.value).collect();
             if consumers.items().any(|consumer| !known.contains(&consumer.value)) {
                 consumers.forbidden(
                     "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set",
@@ -100,13 +103,13 @@ fn share(at: At<'_>) {
     }
 }
 
-fn device_status(device: At<'_>, results: At<'_>) {
+fn device_status(device: At<'_>, allocated: &HashSet<String>) {
     pod::driver_name(device.at("driver"));
     pool_name(device.at("pool"));
     device.at("device").check_format(formats::dns_label);
     share(device.at("shareID"));
     let id = device_id(device.value);
-    if !results.items().any(|result| device_id(result.value) == id) {
+    if !allocated.contains(&id) {
         device.invalid_text(&id, "must be an allocated device in the claim");
     }
     let (conditions, data, network) = (device.at("conditions"), device.at("data"), device.at("networkData"));

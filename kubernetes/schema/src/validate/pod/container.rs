@@ -1,6 +1,6 @@
 //! Validation of regular, init and ephemeral containers.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use super::volume::Volumes;
 use super::{Options, env, handler, mounts, security};
@@ -11,7 +11,7 @@ use crate::validate::{formats, resources};
 pub struct Pod<'p, 'a> {
     pub spec: At<'a>,
     pub volumes: &'p Volumes<'a>,
-    pub claims: &'p [&'a str],
+    pub claims: &'p BTreeSet<&'a str>,
     pub options: &'p Options<'p>,
 }
 
@@ -77,13 +77,12 @@ pub fn protocol(at: At<'_>) {
 }
 
 fn resize_policy(at: At<'_>, restart: &str) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for policy in at.items() {
         let (resource, how) = (policy.at("resourceName").text(), policy.at("restartPolicy").text());
-        if seen.contains(&resource) {
+        if !seen.insert(resource) {
             policy.duplicate_as(resource, "");
         }
-        seen.push(resource);
         let one_of = |value: &str, supported: [&str; 2]| match value {
             "" => at.required(""),
             _ if supported.contains(&value) => {}

@@ -8,6 +8,7 @@ use crate::validate::at::At;
 pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
     let (list, devices) = (container.at("volumeMounts"), container.at("volumeDevices"));
     let mut paths: HashSet<&str> = HashSet::new();
+    let (device_names, device_paths) = (devices.texts_of("name"), devices.texts_of("devicePath"));
     for mount in list.items() {
         let (name, path) = (mount.at("name"), mount.at("mountPath"));
         name.require();
@@ -18,10 +19,10 @@ pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
         if !paths.insert(path.text()) {
             path.invalid("must be unique");
         }
-        if devices.items().any(|device| device.at("name").text() == name.text()) {
+        if device_names.contains(name.text()) {
             name.invalid("must not already exist in volumeDevices");
         }
-        if devices.items().any(|device| device.at("devicePath").text() == path.text()) {
+        if device_paths.contains(path.text()) {
             path.invalid("must not already exist as a path in volumeDevices");
         }
         // From here on, upstream's field paths mostly omit the index of the mount.
@@ -62,6 +63,10 @@ pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
 pub fn devices(container: At<'_>, volumes: &Volumes<'_>) {
     let (list, mounts) = (container.at("volumeDevices"), container.at("volumeMounts"));
     let (mut names, mut paths): (HashSet<&str>, HashSet<&str>) = (HashSet::new(), HashSet::new());
+    if list.is_empty() {
+        return;
+    }
+    let (mount_names, mount_paths) = (mounts.texts_of("name"), mounts.texts_of("mountPath"));
     for device in list.items() {
         let (name, path) = (device.at("name"), device.at("devicePath"));
         name.require();
@@ -87,10 +92,10 @@ pub fn devices(container: At<'_>, volumes: &Volumes<'_>) {
         } else {
             paths.insert(path.text());
         }
-        if mounts.items().any(|mount| mount.at("name").text() == name.text()) {
+        if mount_names.contains(name.text()) {
             name.invalid("must not already exist in volumeMounts");
         }
-        if mounts.items().any(|mount| mount.at("mountPath").text() == path.text()) {
+        if mount_paths.contains(path.text()) {
             path.invalid("must not already exist as a path in volumeMounts");
         }
         if !name.is_empty() {

@@ -1,18 +1,32 @@
 //! Upstream's `PodValidationOptions`: checks that are relaxed because the old pod already violates them.
 
+use std::cell::OnceCell;
+
 use serde_json::Value;
 
 use super::all_container_values;
 use crate::ObjectExt;
 use crate::validate::{formats, meta, resources};
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub struct Options<'a> {
     /// Whether the object is a pod rather than a template.
     pub is_pod: bool,
     /// The pod spec before the update.
     pub old: Option<&'a Value>,
     pub allows_invalid_deletion_cost: bool,
+    /// The results that take a pass over the old spec, and are asked for at each item of a list in the new one.
+    known: Known,
+}
+
+#[derive(Default)]
+struct Known {
+    huge_pages: OnceCell<bool>,
+    selectors: OnceCell<bool>,
+    spread_selectors: OnceCell<bool>,
+    token_path: OnceCell<bool>,
+    volume_devices: OnceCell<bool>,
+    init_restart: OnceCell<bool>,
 }
 
 impl<'a> Options<'a> {
@@ -27,6 +41,7 @@ impl<'a> Options<'a> {
             is_pod: false,
             old: old.and_then(|old| old.get("spec")),
             allows_invalid_deletion_cost: cost.is_some_and(|cost| !super::is_deletion_cost(cost)),
+            known: Known::default(),
         }
     }
 
@@ -34,9 +49,13 @@ impl<'a> Options<'a> {
         self.old.is_some_and(has)
     }
 
+    fn old_has_once(&self, known: &OnceCell<bool>, has: impl Fn(&Value) -> bool) -> bool {
+        *known.get_or_init(|| self.old_has(has))
+    }
+
     pub fn resources(&self) -> resources::Options {
         // A pod that already uses huge pages may keep quantities that are not multiples of the page size.
-        resources::Options { indivisible_huge_pages: self.old_has(uses_huge_pages) }
+        resources::Options { indivisible_huge_pages: self.old_has_once(&self.known.huge_pages, uses_huge_pages) }
     }
 
     /// Allows invalid label values in pod affinity selectors if the old pod has any.
@@ -53,7 +72,7 @@ impl<'a> Options<'a> {
                     || meta::has_invalid_values(term.get("namespaceSelector"))
             })
         };
-        meta::Options { invalid_values: self.old_has(has_invalid) }
+        meta::Options { invalid_values: self.old_has_once(&self.known.selectors, has_invalid) }
     }
 
     /// Whether the old pod's required node affinity has invalid label values.
@@ -65,14 +84,14 @@ impl<'a> Options<'a> {
     }
 
     pub fn allows_invalid_spread_selectors(&self) -> bool {
-        self.old_has(|spec| {
+        self.old_has_once(&self.known.spread_selectors, |spec| {
             let constraints = spec.items("/topologySpreadConstraints").iter();
             constraints.into_iter().any(|constraint| meta::has_invalid_values(constraint.get("labelSelector")))
         })
     }
 
     pub fn allows_any_token_path(&self) -> bool {
-        self.old_has(|spec| {
+        self.old_has_once(&self.known.token_path, |spec| {
             let volumes = spec.items("/volumes").iter();
             let sources = volumes.flat_map(|volume| volume.items("/projected/sources"));
             let mut paths = sources.map(|source| source.text("/serviceAccountToken/path"));
@@ -92,7 +111,7 @@ impl<'a> Options<'a> {
     }
 
     pub fn allows_volume_devices_in_user_namespace(&self) -> bool {
-        self.old_has(|spec| {
+        self.old_has_once(&self.known.volume_devices, |spec| {
             spec.pointer("/hostUsers") == Some(&Value::Bool(false))
                 && all_container_values(spec).any(|container| !container.items("/volumeDevices").is_empty())
         })
@@ -104,7 +123,7 @@ impl<'a> Options<'a> {
 
     /// Whether the old pod has a non-sidecar init container with the resize policy `RestartContainer`.
     pub fn allows_init_restart(&self) -> bool {
-        self.old_has(|spec| {
+        self.old_has_once(&self.known.init_restart, |spec| {
             let mut inits =
                 spec.items("/initContainers").iter().filter(|container| container["restartPolicy"] != "Always");
             inits.any(|container| {

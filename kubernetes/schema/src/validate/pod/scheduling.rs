@@ -1,5 +1,7 @@
 //! Validation of scheduling constraints: affinity, tolerations and topology spread.
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::Value;
 
 use super::Options;
@@ -90,7 +92,7 @@ fn pod_term(at: At<'_>, options: &Options<'_>) {
     meta::label_selector(at.at("namespaceSelector"), options.selectors());
     for namespace in at.at("namespaces").texts() {
         for error in formats::dns_label(namespace) {
-            at.at("namespace").invalid_as(namespace, &error);
+            at.at_unchecked("namespace").invalid_as(namespace, &error);
         }
     }
     label_keys(at, true);
@@ -104,8 +106,8 @@ fn pod_term(at: At<'_>, options: &Options<'_>) {
 /// Validates `matchLabelKeys` and `mismatchLabelKeys`, which add the pod's own labels to the selector.
 fn label_keys(at: At<'_>, has_mismatch: bool) {
     let selector = at.at("labelSelector");
-    let (matching, other) = (at.at("matchLabelKeys"), at.at("mismatchLabelKeys"));
-    for keys in [matching, other].into_iter().take(1 + usize::from(has_mismatch)) {
+    let (matching, other) = (at.at("matchLabelKeys"), has_mismatch.then(|| at.at("mismatchLabelKeys")));
+    for keys in std::iter::once(matching).chain(other) {
         if keys.is_empty() {
             continue;
         }
@@ -115,16 +117,21 @@ fn label_keys(at: At<'_>, has_mismatch: bool) {
         }
         keys.items().for_each(meta::label_name);
     }
-    let mut selected: Vec<&str> = selector.at("matchLabels").entries().map(|(key, _)| key).collect();
+    if matching.is_empty() {
+        return;
+    }
+    let last_positions: HashMap<&str, usize> = matching.texts().zip(0..).collect();
+    let mut selected: HashSet<&str> = selector.at("matchLabels").entries().map(|(key, _)| key).collect();
     for expression in selector.at("matchExpressions").items() {
         let key = expression.at("key").text();
-        let positions = matching.texts().enumerate().filter(|(_, matching)| *matching == key);
-        if let Some((position, _)) = positions.last().filter(|_| selected.contains(&key)) {
+        if !selected.insert(key)
+            && let Some(&position) = last_positions.get(key)
+        {
             at.item(position).invalid_as(key, "exists in both matchLabelKeys and labelSelector");
         }
-        selected.push(key);
     }
-    for key in matching.items().filter(|key| has_mismatch && other.texts().any(|other| other == key.text())) {
+    let other: HashSet<&str> = other.into_iter().flat_map(At::texts).collect();
+    for key in matching.items().filter(|key| other.contains(key.text())) {
         key.invalid("exists in both matchLabelKeys and mismatchLabelKeys");
     }
 }
@@ -169,20 +176,18 @@ pub fn taint_effect(at: At<'_>) {
 }
 
 pub fn spread_constraints(list: At<'_>, options: &Options<'_>) {
-    let constraints: Vec<At<'_>> = list.items().collect();
-    for (index, at) in constraints.iter().enumerate() {
+    let pairs = list.items().map(|at| (at.at("topologyKey").text(), at.at("whenUnsatisfiable").text()));
+    let last_positions: HashMap<(&str, &str), usize> = pairs.zip(0..).collect();
+    for (index, at) in list.items().enumerate() {
         at.at("maxSkew").positive();
         let (key, action) = (at.at("topologyKey"), at.at("whenUnsatisfiable"));
         if key.is_empty() {
             key.required("can not be empty");
         }
         action.one_of(&["DoNotSchedule", "ScheduleAnyway"]);
-        let is_same = |other: &At<'_>| {
-            other.at("topologyKey").text() == key.text() && other.at("whenUnsatisfiable").text() == action.text()
-        };
-        if constraints[index + 1..].iter().any(is_same) {
+        if last_positions.get(&(key.text(), action.text())).is_some_and(|last| *last > index) {
             let pair = format!("{{{}, {}}}", key.text(), action.text());
-            at.at("{topologyKey, whenUnsatisfiable}").duplicate_as(pair.as_str(), "");
+            at.at_unchecked("{topologyKey, whenUnsatisfiable}").duplicate_as(pair.as_str(), "");
         }
         let domains = at.at("minDomains");
         if domains.is_set() {
@@ -197,7 +202,7 @@ pub fn spread_constraints(list: At<'_>, options: &Options<'_>) {
                 at.at(policy).one_of(&["Honor", "Ignore"]);
             }
         }
-        label_keys(*at, false);
+        label_keys(at, false);
         if !options.allows_invalid_spread_selectors() {
             meta::label_selector(at.at("labelSelector"), meta::Options::default());
         }

@@ -1,5 +1,7 @@
 //! Validation of security contexts, seccomp and AppArmor profiles, host namespaces and OS-specific fields.
 
+use std::cell::LazyCell;
+use std::collections::HashSet;
 use std::sync::LazyLock;
 
 use regex::Regex;
@@ -67,7 +69,7 @@ fn sysctls(at: At<'_>, spec: At<'_>, options: &Options<'_>) {
         "kernel.msgmni",
         "kernel.msg",
     ];
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for setting in at.items() {
         let name = setting.at("name");
         if name.is_empty() {
@@ -86,7 +88,7 @@ fn sysctls(at: At<'_>, spec: At<'_>, options: &Options<'_>) {
                 name.invalid("may not be specified when 'hostIPC' is true");
             }
         }
-        seen.push(name.text());
+        seen.insert(name.text());
     }
 }
 
@@ -193,9 +195,10 @@ pub fn annotations(at: At<'_>, spec: At<'_>) {
     for (key, _) in at.entries().filter(|(key, _)| key.starts_with(SECCOMP_CONTAINER)) {
         seccomp(at.at(key));
     }
+    let names = LazyCell::new(|| all_containers(spec).map(|one| one.at("name").text()).collect::<HashSet<&str>>());
     for (key, annotation) in at.entries() {
         let Some(name) = key.strip_prefix(APPARMOR) else { continue };
-        if !all_containers(spec).any(|container| container.at("name").text() == name) {
+        if !names.contains(name) {
             annotation.invalid_as(name, "container not found");
         }
         let text = annotation.text();

@@ -1,6 +1,7 @@
 //! Validation of pod status updates.
 
-use std::collections::HashSet;
+use std::cell::LazyCell;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
@@ -60,7 +61,7 @@ fn observed_generation(at: At<'_>) {
 }
 
 /// Checks that a terminated container stays terminated unless it may restart (`ValidateContainerStateTransition`).
-fn container_state_transitions(new: At<'_>, old: At<'_>, spec: At<'_>, kind: &str) {
+fn container_state_transitions(new: At<'_>, old: At<'_>, spec: At<'_>, kind: &'static str) {
     let containers = || spec.value.items("/containers").iter().chain(spec.value.items("/initContainers"));
     let restarts_all = |container: &Value| {
         container.items("/restartPolicyRules").iter().any(|rule| rule["action"] == "RestartAllContainers")
@@ -69,21 +70,22 @@ fn container_state_transitions(new: At<'_>, old: At<'_>, spec: At<'_>, kind: &st
     if !is_ephemeral && containers().any(restarts_all) {
         return;
     }
+    let running = LazyCell::new(|| {
+        let running = new.items().filter(|status| !status.at("state").at("terminated").is_set());
+        running.map(|status| status.at("name").text()).collect::<HashSet<&str>>()
+    });
+    let specs = LazyCell::new(|| spec.at(kind).by_name());
     for (index, before) in old.items().enumerate() {
         let ended = before.at("state").at("terminated");
         if !ended.is_set() {
             continue;
         }
         let name = before.at("name").text();
-        let is_running =
-            |status: At<'_>| status.at("name").text() == name && !status.at("state").at("terminated").is_set();
-        if !new.items().any(is_running) {
+        if !running.contains(name) {
             continue;
         }
-        let container =
-            spec.value.get(kind).and_then(Value::as_array).into_iter().flatten().find(|at| at["name"] == name);
         let code = ended.at("exitCode").int();
-        if is_ephemeral || !container.is_some_and(|container| restarts(container, spec, code)) {
+        if is_ephemeral || !specs.get(name).is_some_and(|container| restarts(container.value, spec, code)) {
             new.item(index).at("state").forbidden("may not be transitioned to non-terminated state");
         }
     }
@@ -105,17 +107,16 @@ fn restarts(container: &Value, spec: At<'_>, code: i64) -> bool {
 }
 
 fn claims(pod: At<'_>) {
-    let (status, wanted) = (pod.at("status"), pod.at("spec").at("resourceClaims"));
-    let mut seen: Vec<&str> = Vec::new();
+    let (status, wanted) = (pod.at("status"), pod.at("spec").at("resourceClaims").texts_of("name"));
+    let mut seen: HashSet<&str> = HashSet::new();
     for claim in status.at("resourceClaimStatuses").items() {
         let name = claim.at("name");
-        if !wanted.items().any(|wanted| wanted.at("name").text() == name.text()) {
+        if !wanted.contains(name.text()) {
             name.invalid("must match the name of an entry in `spec.resourceClaims`");
         }
-        if seen.contains(&name.text()) {
+        if !seen.insert(name.text()) {
             name.duplicate();
         }
-        seen.push(name.text());
         if claim.at("resourceClaimName").is_set() {
             claim.at("resourceClaimName").check_format(formats::dns_subdomain);
         }
@@ -129,10 +130,13 @@ fn claims(pod: At<'_>) {
         mappings.required("at least one request mapping is required");
     }
     let mut mapped: HashSet<&Value> = HashSet::new();
+    let mut containers: HashMap<&str, &Value> = HashMap::new();
+    for container in super::all_container_values(pod.at("spec").value) {
+        containers.entry(container.text("/name")).or_insert(container);
+    }
     for mapping in mappings.items() {
         let (container, resource) = (mapping.at("containerName"), mapping.at("resourceName"));
-        let found = super::all_container_values(pod.at("spec").value).find(|at| at["name"] == container.text());
-        match found {
+        match containers.get(container.text()) {
             None => {
                 container.invalid("must match the name of an entry in spec.initContainers.name or spec.containers.name")
             }
@@ -158,7 +162,7 @@ fn addresses(status: At<'_>, before: At<'_>) {
         if kind == "hostIPs" && !list.is_empty() && first.text() != status.at("hostIP").text() {
             first.invalid("must be equal to `hostIP`");
         }
-        let old: Vec<&str> = before.at(kind).items().map(|address| address.at("ip").text()).collect();
+        let old = before.at(kind).texts_of("ip");
         for item in list.items() {
             ip::legacy_address(item.with(item.at("ip").value), &old);
         }
@@ -188,24 +192,26 @@ fn users(list: At<'_>, os: At<'_>) {
 
 /// Validates `allocatedResourcesStatus`, which may only name the container's own requests and claims.
 fn allocated_resources_status(list: At<'_>, containers: At<'_>) {
+    let containers = LazyCell::new(|| containers.by_name());
     for status in list.items() {
         let resources = status.at("allocatedResourcesStatus");
-        if containers.value.items("").is_empty() && resources.is_empty() {
+        if resources.is_empty() {
             continue;
         }
-        let container = containers.items().find(|at| at.at("name").text() == status.at("name").text());
+        let container = containers.get(status.at("name").text());
+        let claims = container.into_iter().flat_map(|container| container.at("resources").at("claims").items());
+        let claims: HashSet<String> = claims
+            .map(|claim| match (claim.at("name").text(), claim.at("request").text()) {
+                (of, "") => format!("claim:{of}"),
+                (of, request) => format!("claim:{of}/{request}"),
+            })
+            .collect();
         for resource in resources.items() {
             let name = resource.at("name");
             if let Some(container) = container {
-                let claims = container.at("resources").at("claims");
-                let is_claim = |claim: At<'_>| {
-                    let (of, request) = (claim.at("name").text(), claim.at("request").text());
-                    let text = if request.is_empty() { format!("claim:{of}") } else { format!("claim:{of}/{request}") };
-                    text == name.text()
-                };
                 let (is_known, detail) = if name.text().starts_with("claim:") {
                     (
-                        claims.items().any(is_claim),
+                        claims.contains(name.text()),
                         "must match one of the container's resource claims in a format 'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty",
                     )
                 } else {
@@ -216,7 +222,7 @@ fn allocated_resources_status(list: At<'_>, containers: At<'_>) {
                     name.invalid(detail);
                 }
             }
-            let mut seen: Vec<&str> = Vec::new();
+            let mut seen: HashSet<&str> = HashSet::new();
             for device in resource.at("resources").items() {
                 device.at("health").one_of(&["Healthy", "Unhealthy", "Unknown"]);
                 match device.at("message") {
@@ -225,10 +231,9 @@ fn allocated_resources_status(list: At<'_>, containers: At<'_>) {
                     _ => {}
                 }
                 let id = device.at("resourceID");
-                if seen.contains(&id.text()) {
+                if !seen.insert(id.text()) {
                     id.duplicate();
                 }
-                seen.push(id.text());
             }
         }
     }

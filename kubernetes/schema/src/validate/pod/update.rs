@@ -1,5 +1,7 @@
 //! Validation of pod updates.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::{MIRROR, Options, annotations, metadata_and_spec, scheduling};
@@ -116,7 +118,7 @@ fn tolerations_update(spec: At<'_>, before: At<'_>) {
         toleration.as_object_mut().map(|fields| fields.remove("tolerationSeconds"));
         toleration
     };
-    let new: Vec<Value> = spec.value.items("/tolerations").iter().map(without_seconds).collect();
+    let new: HashSet<Value> = spec.value.items("/tolerations").iter().map(without_seconds).collect();
     if !before.value.items("/tolerations").iter().all(|old| new.contains(&without_seconds(old))) {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
         return spec.at("tolerations").forbidden(detail);
@@ -125,8 +127,8 @@ fn tolerations_update(spec: At<'_>, before: At<'_>) {
 }
 
 fn gates_only_removed(new: At<'_>, old: At<'_>) {
-    let before: Vec<&str> = old.items().map(|gate| gate.at("name").text()).collect();
-    for name in new.items().map(|gate| gate.at("name")).filter(|name| !before.contains(&name.text())) {
+    let before = old.texts_of("name");
+    for name in new.items().map(|gate| gate.at("name")).filter(|name| !before.contains(name.text())) {
         name.forbidden(&format!("only deletion is allowed, but found new scheduling gate '{}'", name.text()));
     }
 }
@@ -169,9 +171,10 @@ pub fn ephemeral_containers_update<'a>(pod: At<'a>, old: At<'a>) {
         return pod.key("").forbidden("static pods do not support ephemeral containers");
     }
     let list = pod.at("spec").at("ephemeralContainers");
+    let by_name = list.by_name();
     for container in old.at("spec").at("ephemeralContainers").items() {
         let name = container.at("name").text();
-        match list.items().find(|new| new.at("name").text() == name) {
+        match by_name.get(name) {
             None => list.forbidden(&format!("existing ephemeral containers {} may not be removed\n", quote(name))),
             Some(new) if new.value != container.value => {
                 let difference = internal::difference(container.value, new.value, "core/v1.EphemeralContainer");

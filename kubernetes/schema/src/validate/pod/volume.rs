@@ -16,11 +16,8 @@ const ONLY_ONE: &str = "may not specify more than 1 volume type";
 
 pub fn volumes<'a>(list: At<'a>, metadata: Option<At<'a>>, options: &Options<'_>) -> Volumes<'a> {
     let pod = metadata.map_or("", |metadata| metadata.at("name").text());
-    let created: HashSet<String> = list
-        .items()
-        .filter(|volume| !pod.is_empty() && volume.at("ephemeral").is_set())
-        .map(|volume| format!("{pod}-{}", volume.at("name").text()))
-        .collect();
+    let ephemeral = list.items().filter(|volume| !pod.is_empty() && volume.at("ephemeral").is_set());
+    let ephemeral: HashSet<&str> = ephemeral.map(|volume| volume.at("name").text()).collect();
     let mut volumes = Volumes::new();
     for volume in list.items() {
         let before = volume.count();
@@ -36,7 +33,8 @@ pub fn volumes<'a>(list: At<'a>, metadata: Option<At<'a>>, options: &Options<'_>
             volumes.insert(name.text(), volume);
         }
         let claim = volume.at("persistentVolumeClaim").at("claimName");
-        if created.contains(claim.text()) {
+        let suffix = claim.text().strip_prefix(pod).and_then(|rest| rest.strip_prefix('-'));
+        if suffix.is_some_and(|name| ephemeral.contains(name)) {
             claim.invalid("must not reference a PVC that gets created for an ephemeral volume");
         }
     }
@@ -174,7 +172,7 @@ pub fn source(at: At<'_>, kind: &str, volume: &str, is_persistent: bool) {
         "iscsi" => iscsi(at, volume, is_persistent),
         "glusterfs" => {
             at.require_all(&["endpoints", "path"]);
-            let namespace = at.at("endpointsNamespace");
+            let namespace = at.at_unchecked("endpointsNamespace");
             if namespace.is_set() && namespace.is_empty() {
                 namespace.invalid("if the endpointnamespace is set, it must be a valid namespace name");
             } else if namespace.is_set() {
@@ -212,7 +210,7 @@ pub fn source(at: At<'_>, kind: &str, volume: &str, is_persistent: bool) {
         }
         "azureFile" => {
             at.require_all(&["secretName", "shareName"]);
-            let namespace = at.at("secretNamespace");
+            let namespace = at.at_unchecked("secretNamespace");
             if namespace.is_set() {
                 namespace.require();
             }

@@ -28,20 +28,24 @@ fn file(path: At<'_>, source: &str) -> File {
 
 /// Finds the pairs of paths that are equal or of which one contains the other.
 fn collisions(files: Vec<File>) -> Vec<String> {
-    let mut found = Vec::new();
-    let is_in = |inner: &File, outer: &File| format!("{}/", inner.path).starts_with(&format!("{}/", outer.path));
-    for (at, file) in files.iter().enumerate().filter(|(_, file)| !file.path.is_empty()) {
-        for other in files[..at].iter().filter(|other| !other.path.is_empty()) {
-            if is_in(file, other) || is_in(other, file) {
-                found.push(format!("{file} with {other}"));
-            }
-        }
-    }
-    found
+    let named = files.iter().enumerate().filter(|(_, file)| !file.path.is_empty());
+    let mut sorted: Vec<(String, usize)> = named.map(|(at, file)| (format!("{}/", file.path), at)).collect();
+    // In this order, the paths inside a directory follow it directly.
+    sorted.sort_unstable();
+    let pairs = sorted.iter().enumerate().flat_map(|(position, (outer, a))| {
+        let inside = sorted[position + 1..].iter().take_while(move |(inner, _)| inner.starts_with(outer));
+        inside.map(move |(_, b)| (*a.max(b), *a.min(b)))
+    });
+    let mut pairs: Vec<(usize, usize)> = pairs.take(super::WARNINGS_MAX).collect();
+    pairs.sort_unstable();
+    pairs.into_iter().map(|(later, earlier)| format!("{} with {}", files[later], files[earlier])).collect()
 }
 
 pub fn overlapping(warnings: &mut Warnings, volumes: At<'_>) {
     for volume in volumes.items() {
+        if warnings.is_full() {
+            return;
+        }
         let name = volume.at("name").text();
         let (map, secret) = (volume.at("configMap"), volume.at("secret"));
         let plain = [

@@ -1,5 +1,7 @@
 //! Warnings about pods and pod templates.
 
+use std::collections::{HashMap, HashSet};
+
 use super::{Warnings, deprecated_label, paths};
 use crate::validate::at::At;
 
@@ -77,7 +79,7 @@ pub fn pod(warnings: &mut Warnings, pod: At<'_>, is_template: bool) {
     let has_profile = |at: At<'_>, name: &'static str| {
         at.value.pointer("/securityContext").is_some_and(|context| context.get(name).is_some())
     };
-    let named = |start: &str, name: &str| annotations.entries().find(|(key, _)| key.strip_prefix(start) == Some(name));
+    let named = |start: &str, name: &str| annotations.entry(&format!("{start}{name}"));
     const SECCOMP: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
     let seccomp = annotations.key("seccomp.security.alpha.kubernetes.io/pod");
     if seccomp.is_set() && !has_profile(spec, "seccompProfile") {
@@ -127,22 +129,20 @@ fn null_label_selector(warnings: &mut Warnings, field_path: At<'_>) {
 }
 
 fn repeated(warnings: &mut Warnings, list: At<'_>, field: &'static str) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for value in list.items().map(|item| item.at(field)) {
-        if seen.contains(&value.text()) {
+        if !seen.insert(value.text()) {
             warnings.at(value, &format!("duplicate {field} {:?}", value.text()));
         }
-        seen.push(value.text());
     }
 }
 
 /// Warns about a variable that hides an earlier one of the same name without referring to it.
 fn hidden_variables(warnings: &mut Warnings, list: At<'_>) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: HashSet<&str> = HashSet::new();
     for variable in list.items() {
         let (name, value) = (variable.at("name").text(), variable.at("value").text());
-        if !seen.contains(&name) {
-            seen.push(name);
+        if seen.insert(name) {
             continue;
         }
         let reference = format!("$({name})");
@@ -154,7 +154,10 @@ fn hidden_variables(warnings: &mut Warnings, list: At<'_>) {
 }
 
 fn ports<'a>(warnings: &mut Warnings, ports: impl Iterator<Item = At<'a>>) {
-    let mut seen: Vec<At<'a>> = Vec::new();
+    /// Each port is compared with the first so many that have its number and protocol.
+    const COMPARED_MAX: usize = 100;
+    let mut by_number: HashMap<(i64, &str), Vec<(At<'a>, &str, i64)>> = HashMap::new();
+    let mut by_name: HashMap<&str, At<'a>> = HashMap::new();
     let mut named = Warnings::default();
     for port in ports {
         let (address, host) = (port.at("hostIP").text(), port.at("hostPort").int());
@@ -167,12 +170,11 @@ fn ports<'a>(warnings: &mut Warnings, ports: impl Iterator<Item = At<'a>>) {
             );
             warnings.at(port, &format!("hostIP set without hostPort: {rendered}"));
         }
-        for other in &seen {
-            let is_same = |name: &'static str| port.at(name).value == other.at(name).value;
-            if !is_same("containerPort") || !is_same("protocol") {
-                continue;
+        let same_number = by_number.entry((port.at("containerPort").int(), port.at("protocol").text())).or_default();
+        for &(other, other_address, other_host) in same_number.iter() {
+            if warnings.is_full() {
+                break;
             }
-            let (other_address, other_host) = (other.at("hostIP").text(), other.at("hostPort").int());
             let what = if (address, host) == (other_address, other_host) {
                 "duplicate"
             } else if host == 0 || other_host == 0 {
@@ -185,11 +187,14 @@ fn ports<'a>(warnings: &mut Warnings, ports: impl Iterator<Item = At<'a>>) {
             warnings.at(port, &format!("{what} port definition with {}", other.path()));
         }
         let name = port.at("name").text();
-        if let Some(other) = seen.iter().find(|other| !name.is_empty() && other.at("name").text() == name) {
+        if let Some(other) = by_name.get(name).filter(|_| !name.is_empty()) {
             let other = other.path();
             named.at(port, &format!("duplicate port name {name:?} with {other}, services and probes that select ports by name will use {other}"));
         }
-        seen.push(port);
+        by_name.entry(name).or_insert(port);
+        if same_number.len() < COMPARED_MAX {
+            same_number.push((port, address, host));
+        }
     }
     warnings.0.append(&mut named.0);
 }
