@@ -25,6 +25,7 @@
 //! | `config` | [`Config`] |
 //! | `transport` | outgoing TCP, TLS and gRPC connections; the egress selector |
 //! | `config_file` | reading and reloading configuration files |
+//! | `budget` | threads, memory and CPU time for costly requests |
 //! | `metrics` | the Prometheus metrics |
 //! | `api` | [`Status`], [`User`], [`RequestInfo`], [`Attributes`] |
 
@@ -34,6 +35,7 @@ pub mod audit;
 pub mod authentication;
 pub mod authorization;
 pub mod bootstrap;
+mod budget;
 mod catalog;
 mod config;
 mod config_file;

@@ -1,6 +1,8 @@
 //! The OwnerReferencesPermissionEnforcement plugin. An owner reference can cause or block a deletion, so setting one
 //! requires the corresponding permission.
 
+use std::collections::HashSet;
+
 use schema::ObjectExt;
 use serde_json::Value;
 
@@ -39,7 +41,8 @@ pub async fn validate(authorizer: &Authorizer, cluster: &Cluster, attributes: &A
         }
     }
     let is_blocking = |owner: &&Value| owner.flag("/blockOwnerDeletion");
-    let was_blocking = |owner: &&Value| old.iter().any(|known| known["uid"] == owner["uid"] && is_blocking(&known));
+    let blocked: HashSet<&str> = old.iter().filter(is_blocking).map(|known| known.text("/uid")).collect();
+    let was_blocking = |owner: &&Value| blocked.contains(owner.text("/uid"));
     let blocking: Vec<&Value> = owners.iter().filter(is_blocking).filter(|owner| !was_blocking(owner)).collect();
     let finalize = Action { verb: "update", version: "*", subresource: "finalizers", ..Action::default() };
     let any = Action { group: "*", resource: "*", name: "*", ..finalize };

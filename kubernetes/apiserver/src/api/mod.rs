@@ -15,7 +15,7 @@ pub use self::{
     conditions::set_condition,
     kinds::type_of,
     request::{PeerAddress, PeerCertificates, RequestInfo, User, Verb},
-    status::{Cause, Status, qualified},
+    status::{Cause, Status, qualified, shortened},
 };
 
 /// The Kubernetes release that Rudder implements. The kubelet reports the same.

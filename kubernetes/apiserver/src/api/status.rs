@@ -1,9 +1,14 @@
 //! The API error type, which clients receive as a `Status` object.
 
-use std::fmt;
+use std::{borrow::Cow, collections::HashSet, fmt};
 
 use schema::Object;
 use serde_json::{Value, json};
+
+/// Errors quote what the client sent, so their number and size are limited.
+const CAUSES_MAX: usize = 1000;
+const CAUSE_BYTES_MAX: usize = 32 << 10;
+const MESSAGE_BYTES_MAX: usize = 512 << 10;
 
 /// A failed request (upstream's `StatusError`).
 #[derive(Debug, Clone, PartialEq)]
@@ -67,12 +72,27 @@ fn with_detail(what: &str, why: &str) -> String {
     if why.is_empty() { what.to_owned() } else { format!("{what}: {why}") }
 }
 
+/// Cuts out the middle of a long text, which keeps both the field and the reason around a quoted value.
+pub fn shortened(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    if text.len() <= bytes_max {
+        return text.into();
+    }
+    let boundary = |from: usize| (from..text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
+    let (head, tail) = (boundary(bytes_max / 2), boundary(text.len() - bytes_max / 2));
+    format!("{}...({} bytes omitted)...{}", &text[..head], tail - head, &text[tail..]).into()
+}
+
 impl Status {
     pub fn new(code: u16, reason: &str, message: impl Into<String>) -> Self {
+        let message = message.into();
         Self {
             code,
             reason: reason.to_owned(),
-            message: message.into(),
+            message: if message.len() > MESSAGE_BYTES_MAX {
+                shortened(&message, MESSAGE_BYTES_MAX).into()
+            } else {
+                message
+            },
             details: Value::Null,
             continue_token: String::new(),
         }
@@ -82,7 +102,7 @@ impl Status {
         let mut details = serde_json::Map::new();
         for (key, value) in [("name", name), ("group", group), ("kind", kind)] {
             if !value.is_empty() {
-                details.insert(key.to_owned(), value.into());
+                details.insert(key.to_owned(), shortened(value, CAUSE_BYTES_MAX).into());
             }
         }
         self.details = Value::Object(details);
@@ -106,10 +126,11 @@ impl Status {
         let mut cause = serde_json::Map::new();
         for (key, value) in [("reason", reason), ("message", message), ("field", field)] {
             if !value.is_empty() {
-                cause.insert(key.to_owned(), value.into());
+                cause.insert(key.to_owned(), shortened(value, CAUSE_BYTES_MAX).into());
             }
         }
         match self.details["causes"].as_array_mut() {
+            Some(causes) if causes.len() >= CAUSES_MAX => {}
             Some(causes) => causes.push(cause.into()),
             None => self.details["causes"] = json!([cause]),
         }
@@ -146,12 +167,20 @@ impl Status {
     }
 
     pub fn invalid(group: &str, kind: &str, name: &str, causes: &[Cause]) -> Self {
-        let mut texts: Vec<String> = Vec::new();
-        for cause in causes {
-            let text = format!("{}: {}", cause.field, cause.message);
-            if !texts.contains(&text) {
+        let (mut texts, mut seen, mut shown, mut bytes) = (Vec::new(), HashSet::new(), 0, 0);
+        for cause in causes.iter().take(CAUSES_MAX) {
+            if bytes >= MESSAGE_BYTES_MAX / 2 {
+                break;
+            }
+            let text =
+                format!("{}: {}", shortened(&cause.field, CAUSE_BYTES_MAX), shortened(&cause.message, CAUSE_BYTES_MAX));
+            (shown, bytes) = (shown + 1, bytes + text.len());
+            if seen.insert((&cause.field, &cause.message)) {
                 texts.push(text);
             }
+        }
+        if shown < causes.len() {
+            texts.push("and more errors".to_owned());
         }
         let mut message = format!("{} {name:?} is invalid", qualified(group, kind));
         match texts.as_slice() {
@@ -160,7 +189,7 @@ impl Status {
             _ => message.push_str(&format!(": [{}]", texts.join(", "))),
         }
         let status = Self::new(422, "Invalid", message).with_details(group, kind, name);
-        causes.iter().fold(status, |status, cause| status.cause(&cause.reason, &cause.field, &cause.message))
+        causes[..shown].iter().fold(status, |status, cause| status.cause(&cause.reason, &cause.field, &cause.message))
     }
 
     pub fn bad_request(message: impl Into<String>) -> Self {
@@ -219,6 +248,20 @@ impl std::error::Error for Status {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_are_limited_in_number_and_size() {
+        let invalid = |count: usize, value: &str| {
+            let causes = (0..count).map(|at| Cause::invalid(&format!("data[{at}]"), value, "the reason"));
+            Status::invalid("", "ConfigMap", "a", &causes.collect::<Vec<Cause>>())
+        };
+        let many = invalid(5000, "x");
+        assert_eq!(many.details["causes"].as_array().unwrap().len(), CAUSES_MAX);
+        assert!(many.message.ends_with("data[999]: Invalid value: \"x\": the reason, and more errors]"));
+        let long = invalid(100, &"é".repeat(50_000));
+        assert!(long.to_object().to_string().len() < 1 << 20);
+        assert!(long.details["causes"][0]["message"].as_str().unwrap().ends_with("é\": the reason"));
+    }
 
     #[test]
     fn messages_match_upstream() {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{
     AuthenticatedRequest,
     body::{self, Body},
-    is_long_running,
+    decode, is_long_running,
     negotiate::Negotiated,
     path::ParsedPath,
     refusal, serve,
@@ -22,6 +22,7 @@ use crate::{
     api::{PeerAddress, PeerCertificates, Status, User},
     audit::{Decision, Level, decode_body, event, user_info},
     authorization::{Decision as Access, Impersonated},
+    budget::{self, Budget},
 };
 
 /// The audit context: annotations and the impersonated user, collected while a request is served.
@@ -126,6 +127,22 @@ async fn buffer_response(response: Response<Body>, accepted: &Negotiated) -> (Re
     }
 }
 
+/// Reads a request body, and decodes it for the event. One that takes too much memory is rejected.
+async fn read_request(
+    budget: Arc<Budget>,
+    body: Body,
+    headers: HeaderMap,
+    omits_managed_fields: bool,
+) -> Result<(Bytes, Value), Status> {
+    let reading = Box::pin(async move {
+        let bytes = body::read(body).await?;
+        decode::reserve_for_any(&bytes, &headers).await?;
+        let object = if bytes.is_empty() { Value::Null } else { decode_body(&headers, &bytes, omits_managed_fields) };
+        Ok((bytes, object))
+    });
+    budget.run(reading, || {}).await?
+}
+
 /// Serves a request and records the events that the audit policy requires.
 pub async fn with_audit(
     server: &Arc<Server>,
@@ -150,11 +167,14 @@ pub async fn with_audit(
     let mut guard = CompletionGuard { server: server.clone(), decision, event, audit_context };
     let CompletionGuard { decision, event, audit_context, .. } = &mut guard;
     let long_running = is_long_running(target);
+    let flow = server.pool.flow_of(user, &target.info.namespace);
     if decision.level >= Level::Request && !long_running {
-        match body::read(body).await {
-            Ok(bytes) => {
+        match read_request(Budget::new(&server.pool, flow), body, parts.headers.clone(), decision.omits_managed_fields)
+            .await
+        {
+            Ok((bytes, object)) => {
                 if !bytes.is_empty() {
-                    event["requestObject"] = decode_body(&parts.headers, &bytes, decision.omits_managed_fields);
+                    event["requestObject"] = object;
                 }
                 body = body::full(bytes);
             }
@@ -187,7 +207,12 @@ pub async fn with_audit(
     if code >= 400 || decision.level == Level::RequestResponse {
         let (whole, bytes) = buffer_response(response, accepted).await;
         response = whole;
-        let content = decode_body(response.headers(), &bytes, decision.omits_managed_fields);
+        let (headers, omits_managed_fields) = (response.headers().clone(), decision.omits_managed_fields);
+        let decoding = Box::pin(async move {
+            budget::offload_for(bytes.len()).await;
+            decode_body(&headers, &bytes, omits_managed_fields)
+        });
+        let content = Budget::new(&server.pool, flow).run(decoding, || {}).await.unwrap_or_default();
         event["responseStatus"] = status(code, &content);
         if decision.level == Level::RequestResponse {
             event["responseObject"] = content;

@@ -1,6 +1,6 @@
 //! Request and response bodies: size limit, streaming and gzip compression.
 
-use std::io::Write;
+use std::{io::Write, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use futures::{
@@ -11,7 +11,10 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::Frame;
 
-use crate::api::Status;
+use crate::{
+    api::Status,
+    budget::{self, Budget},
+};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
@@ -31,12 +34,24 @@ pub fn full(bytes: impl Into<Bytes>) -> Body {
 pub async fn read(mut body: Body) -> Result<Bytes, Status> {
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
+    let mut buffered = Vec::new();
+    let (mut length, mut accounted, mut rejection) = (0, budget::SHARED_BYTES_MAX, None);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Status::bad_request(format!("the body cannot be read: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
-        if first.len() + all.len() + data.len() > BODY_BYTES_MAX {
-            let why = format!("Request entity too large: limit is {BODY_BYTES_MAX}");
-            return Err(Status::new(413, "RequestEntityTooLarge", why));
+        length += data.len();
+        if length > BODY_BYTES_MAX {
+            return Err(budget::too_large(&format!("limit is {BODY_BYTES_MAX}")));
+        }
+        if length > accounted && rejection.is_none() {
+            let more = (length - accounted).next_multiple_of(budget::SHARED_BYTES_MAX);
+            accounted += more;
+            rejection = budget::buffer(more).map(|reservation| buffered.push(reservation)).err();
+        }
+        // The rest is read all the same, because many clients read no response before they have sent their body.
+        if rejection.is_some() {
+            (first, all, buffered) = Default::default();
+            continue;
         }
         // Most bodies arrive in one frame, which is used without copying.
         if first.is_empty() && all.is_empty() {
@@ -46,7 +61,18 @@ pub async fn read(mut body: Body) -> Result<Bytes, Status> {
         all.extend_from_slice(&std::mem::take(&mut first));
         all.extend_from_slice(&data);
     }
-    Ok(if all.is_empty() { first } else { all.freeze() })
+    buffered.into_iter().for_each(budget::Reservation::keep);
+    rejection.map_or_else(|| Ok(if all.is_empty() { first } else { all.freeze() }), Err)
+}
+
+/// Generates a response body within a budget.
+pub fn within(budget: Arc<Budget>, body: Body) -> Body {
+    let frames = stream::try_unfold((budget, body), |(budget, mut body)| async move {
+        let next = async move { (body.frame().await, body) };
+        let (frame, body) = budget.run(Box::pin(next), || {}).await?;
+        Ok::<_, BoxError>(frame.transpose()?.map(|frame| (frame, (budget, body))))
+    });
+    StreamBody::new(frames).boxed_unsync()
 }
 
 pub fn response(code: u16, content_type: &str, body: impl Into<Bytes>) -> Response<Body> {
@@ -97,6 +123,10 @@ fn chunked(request: &HeaderMap, code: u16, content_type: &str, mut chunks: Chunk
 
 fn gzip(chunks: Chunks) -> Chunks {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    let chunks = chunks.and_then(|chunk| async move {
+        budget::offload_for(chunk.len()).await;
+        Ok(chunk)
+    });
     let packed = chunks.map_ok(Some).chain(stream::iter([Ok(None)])).map_ok(move |chunk| {
         let written = match chunk {
             Some(chunk) => gzip.write_all(&chunk),

@@ -1,14 +1,17 @@
 //! Decodes objects from request bodies.
 
+use http::{HeaderMap, header::CONTENT_TYPE};
 use schema::{
-    DecodeError, Decoded, Encoding, Object, ObjectExt, Strictness, TypeRef, builtin,
-    codec::{decode_untyped, joined},
+    DecodeError, Decoded, Encoding, Object, ObjectExt, Strictness, Type, TypeRef, builtin,
+    codec::{decode_untyped, footprint, joined, protobuf_kind},
 };
 
 use super::{RequestContext, negotiate::Media};
 use crate::{
-    api::Status,
+    api::{Status, type_of},
+    budget,
     catalog::{Resource, custom},
+    registry::{Patch, WriteContext, patch::APPLY},
 };
 
 impl From<Media> for Encoding {
@@ -21,17 +24,47 @@ impl From<Media> for Encoding {
     }
 }
 
+/// Reserves the memory for decoding a body until the request ends, or rejects the body. Only protobuf needs its type.
+async fn reserve(body: &[u8], encoding: Encoding, of: Option<&Type>) -> Result<(), Status> {
+    let may_have_aliases = encoding == Encoding::Yaml && body.contains(&b'*');
+    if body.len() <= budget::UNMEASURED_BYTES_MAX && !may_have_aliases {
+        return Ok(());
+    }
+    budget::offload_for(body.len()).await;
+    let bytes = match encoding {
+        Encoding::Json => footprint::of_json(body),
+        Encoding::Yaml => footprint::of_yaml(body),
+        Encoding::Protobuf => of.map_or(0, |of| footprint::of_protobuf(body, of)),
+    };
+    if bytes > footprint::MAX {
+        let limit = footprint::MAX >> 20;
+        return Err(budget::too_large(&format!("its objects and values would take more than {limit} MiB of memory")));
+    }
+    budget::reserve(bytes).await.keep();
+    Ok(())
+}
+
+/// Like [`reserve`], for a body of any type, which may be a patch.
+pub async fn reserve_for_any(body: &[u8], headers: &HeaderMap) -> Result<(), Status> {
+    let is_yaml = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).is_some_and(|it| it.contains("yaml"));
+    match protobuf_kind(body) {
+        Some(kind) => reserve(body, Encoding::Protobuf, type_of(&kind).as_deref()).await,
+        None => reserve(body, if is_yaml { Encoding::Yaml } else { Encoding::Json }, None).await,
+    }
+}
+
 /// Decodes an object of `resource`. Warnings are added to the request context.
-pub fn object(
+pub async fn object(
     context: &RequestContext,
     body: &[u8],
     resource: &Resource,
     strictness: Strictness,
 ) -> Result<Object, Status> {
     if resource.built_in.is_some() {
-        return of_type(context, body, &resource.schema, strictness);
+        return of_type(context, body, &resource.schema, strictness).await;
     }
     let encoding = Media::of_body(&context.parts.headers)?.into();
+    reserve(body, encoding, None).await?;
     let bad_request = |error: DecodeError| Status::bad_request(error.message(&resource.kind, body));
     // Duplicate fields are reported together with unknown fields.
     let is_strict = strictness == Strictness::Strict;
@@ -57,16 +90,28 @@ pub fn object(
 }
 
 /// Decodes an object of the built-in type `name`, such as `core/v1.Binding`.
-pub fn named(context: &RequestContext, body: &[u8], name: &str) -> Result<Object, Status> {
+pub async fn named(context: &RequestContext, body: &[u8], name: &str) -> Result<Object, Status> {
     let of = builtin(name).ok_or_else(|| Status::internal(&format!("{name} is unknown")))?;
-    of_type(context, body, &of, Strictness::Ignore)
+    of_type(context, body, &of, Strictness::Ignore).await
 }
 
-fn of_type(context: &RequestContext, body: &[u8], of: &TypeRef, strictness: Strictness) -> Result<Object, Status> {
+async fn of_type(
+    context: &RequestContext,
+    body: &[u8],
+    of: &TypeRef,
+    strictness: Strictness,
+) -> Result<Object, Status> {
     let encoding = Media::of_body(&context.parts.headers)?.into();
+    reserve(body, encoding, Some(of)).await?;
     let decoded = schema::decode(body, of, encoding, strictness)
         .map_err(|error| Status::bad_request(error.message(of.short_name(), body)))?;
     Ok(record_warnings(context, decoded))
+}
+
+/// Decodes a patch of the media type `kind`.
+pub async fn patch(call: &WriteContext<'_>, kind: &str, body: &[u8]) -> Result<Patch, Status> {
+    reserve(body, if kind == APPLY { Encoding::Yaml } else { Encoding::Json }, None).await?;
+    Patch::read(call, kind, body)
 }
 
 fn record_warnings(context: &RequestContext, decoded: Decoded) -> Object {

@@ -125,6 +125,11 @@ impl Encoder {
             && value.starts_with(&self.resource.head)
     }
 
+    /// The number of bytes that encoding a stored value has to parse.
+    pub fn cost(&self, value: &[u8]) -> usize {
+        if self.can_copy(value) { 0 } else { value.len() }
+    }
+
     /// Whether a stored value can be transcoded to protobuf without decoding.
     fn can_transcode(&self, value: &[u8]) -> bool {
         let Negotiated { media, form, .. } = self.accepted;

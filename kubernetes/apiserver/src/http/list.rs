@@ -1,12 +1,12 @@
 //! Streams the body of a list response.
 //!
-//! JSON is encoded while the client reads it, so a list of any length needs the memory of one page. Protobuf is
+//! JSON and YAML are encoded while the client reads them, so a list of any length needs the memory of one page. Protobuf is
 //! length-prefixed: pages are buffered while they fit, the later ones compressed. The rest are read twice, to measure
 //! and to send them.
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use schema::{TypeRef, codec};
+use schema::{Object, TypeRef, codec};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{
@@ -17,11 +17,15 @@ use super::{
 };
 use crate::{
     api::{Status, type_of},
+    budget,
     registry::list::ListResult,
+    storage::Stored,
 };
 
 /// How much of each protobuf list is buffered as it is.
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
+/// A page is encoded in parts of about this size.
+const BATCH_BYTES: usize = 1 << 20;
 /// A permit for each byte of the compressed pages of all lists. A list may exceed it by one page.
 static COMPRESSED_BYTES: Semaphore = Semaphore::const_new(32 << 20);
 
@@ -55,7 +59,7 @@ pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks,
         while bytes < BUFFERED_BYTES_MAX
             && let Some(page) = listing.next().await?
         {
-            let chunk = encoder.items(page, item_type.as_ref())?;
+            let chunk = encode(&encoder, page, item_type.as_ref()).await?;
             bytes += chunk.len();
             buffered.push(chunk);
         }
@@ -63,7 +67,7 @@ pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks,
         while compressed.last().is_none_or(|last| last.permit.is_some())
             && let Some(page) = listing.next().await?
         {
-            let chunk = encoder.items(page, item_type.as_ref())?;
+            let chunk = encode(&encoder, page, item_type.as_ref()).await?;
             bytes += chunk.len();
             compressed.push(Compressed::new(&chunk));
         }
@@ -76,12 +80,11 @@ pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks,
         let first = stream::iter(std::iter::once(before.into()).chain(buffered)).map(Ok);
         return Ok(first.chain(items(encoder, listing, item_type)).chain(stream::iter([Ok(after.into())])).boxed());
     }
-    let json = splice_items(document(&Negotiated::json(), &list)?, field, items(encoder, listing, item_type)).await?;
+    let (empty, items) = (document(&Negotiated::json(), &list)?, items(encoder, listing, item_type));
     if accepted.media == Media::Yaml {
-        let json = json.try_collect::<Vec<Bytes>>().await?.concat();
-        let list = serde_json::from_slice(&json).map_err(|error| Status::internal(&error.to_string()))?;
-        return Ok(stream::iter([document(&accepted, &list)]).boxed());
+        return yaml(accepted, empty, field, items).await;
     }
+    let json = splice_items(empty, field, items).await?;
     let mut depth = 0;
     Ok(if accepted.pretty { json.map_ok(move |chunk| indent_from(&mut depth, &chunk).into()).boxed() } else { json })
 }
@@ -90,8 +93,56 @@ fn items(encoder: Encoder, listing: ListResult, of: Option<TypeRef>) -> Chunks {
     let pages = stream::try_unfold(listing, |mut listing| async move {
         Ok::<_, Status>(listing.next().await?.map(|items| (items, listing)))
     });
-    let pages = pages.try_filter(|items| std::future::ready(!items.is_empty()));
-    pages.map(move |items| encoder.items(items?, of.as_ref())).boxed()
+    let batches = pages.map_ok(|page| stream::iter(batches(page)).map(Ok)).try_flatten();
+    let encoded = stream::try_unfold((batches.boxed(), encoder, of), |(mut batches, encoder, of)| async move {
+        let Some(batch) = batches.try_next().await? else { return Ok::<_, Status>(None) };
+        Ok(Some((encode(&encoder, batch, of.as_ref()).await?, (batches, encoder, of))))
+    });
+    encoded.boxed()
+}
+
+fn batches(page: Vec<Stored>) -> impl Iterator<Item = Vec<Stored>> {
+    let mut items = page.into_iter();
+    std::iter::from_fn(move || {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES
+            && let Some(item) = items.next()
+        {
+            bytes += item.value.len();
+            batch.push(item);
+        }
+        (!batch.is_empty()).then_some(batch)
+    })
+}
+
+async fn encode(encoder: &Encoder, items: Vec<Stored>, of: Option<&TypeRef>) -> Result<Bytes, Status> {
+    budget::offload_for(items.iter().map(|item| encoder.cost(&item.value)).sum()).await;
+    encoder.items(items, of)
+}
+
+/// Converts a list to YAML chunk by chunk: each becomes a list of its own, of which only the items are kept.
+async fn yaml(accepted: Negotiated, empty: Bytes, field: &'static str, mut items: Chunks) -> Result<Chunks, Status> {
+    let mut list: Object = serde_json::from_slice(&empty).map_err(|error| Status::internal(&error.to_string()))?;
+    let Some(first) = items.try_next().await? else { return Ok(stream::iter([document(&accepted, &list)]).boxed()) };
+    let mut parts = move |chunk: Bytes| {
+        let items = serde_json::from_slice(&[b"[", &chunk[1..], b"]"].concat());
+        list[field] = items.map_err(|error| Status::internal(&error.to_string()))?;
+        let text = document(&accepted, &list)?;
+        list[field].take();
+        around_items(text, field).ok_or_else(|| Status::internal("a list has no place for its items"))
+    };
+    let [before, first, after] = parts(first)?;
+    let rest = items.map(move |chunk| parts(chunk?).map(|[_, items, _]| items));
+    Ok(stream::iter([Ok(before), Ok(first)]).chain(rest).chain(stream::iter([Ok(after)])).boxed())
+}
+
+/// Splits a YAML document before and after the items of its top-level `field`. Only top-level keys start a line.
+fn around_items(mut text: Bytes, field: &str) -> Option<[Bytes; 3]> {
+    let key = format!("\n{field}:\n");
+    let before = text.split_to(text.windows(key.len()).position(|line| line == key.as_bytes())? + key.len());
+    let next_key = text.windows(2).position(|pair| pair[0] == b'\n' && pair[1].is_ascii_alphabetic());
+    let items = text.split_to(next_key.map_or(text.len(), |at| at + 1));
+    Some([before, items, text])
 }
 
 /// Splices `items`, each preceded by a comma, into `field` of the `empty` list.

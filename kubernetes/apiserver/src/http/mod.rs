@@ -28,11 +28,12 @@ mod subresources;
 mod warnings;
 pub mod watch;
 
-use std::{sync::Arc, time::Duration};
+use std::{mem::take, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Request, Response, header, request::Parts};
 use http_body_util::BodyExt;
+use hyper::body::Body as _;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -47,8 +48,10 @@ use self::{
 use crate::{
     api::{Status, User, Verb},
     authorization::{Action, node::node_name},
+    budget::Budget,
     metrics::{self, Labels},
     registry::{RequestState, loopback::LoopbackClient, metadata::new_uid, patch::APPLY},
+    storage::Fence,
 };
 
 /// The request context: the parsed request, its user, and what is collected while handling it.
@@ -196,8 +199,14 @@ pub async fn serve(
         return Err(action.forbidden(&user, &decision.reason));
     }
     let deadline = if long_running { None } else { Some(Instant::now() + request_timeout(server, &query)?) };
-    let context =
-        RequestContext { parts, target, query, user, notes: RequestState::until(deadline.map(Instant::into_std)) };
+    let flow = server.pool.flow_of(&user, &target.info.namespace);
+    let notes = RequestState::until(deadline.map(Instant::into_std));
+    let context = Arc::new(RequestContext { parts, target, query, user, notes });
+    let is_listing = matches!(context.target.info.verb, Verb::List | Verb::Watch);
+    let mut budget = Budget::new(&server.pool, flow);
+    let seat_uids = seat.as_mut().map(|seat| [take(&mut seat.schema_uid), take(&mut seat.level_uid)]);
+    // A request that is queued for the pool would keep other flows from their seats. A list needs its seat for longer.
+    let mut early_seat = if is_listing { None } else { seat.take() };
     let handling = async {
         let info = &context.target.info;
         let remote = if info.is_resource { server.registry.remote(&info.group, &info.version) } else { None };
@@ -205,12 +214,12 @@ pub async fn serve(
             let loopback = LoopbackClient(server.registry.clone());
             return Box::pin(aggregation::serve(&loopback, &context, &remote, body)).await;
         }
-        let answer: BoxFuture<'_, _> = if info.is_resource {
-            Box::pin(resources::serve(server, &context, body))
+        let answer = if info.is_resource {
+            serve_resource(server, &context, body, &budget, || early_seat = None).await
         } else {
-            Box::pin(root::serve(server, &context, body))
+            let answer: BoxFuture<'_, _> = Box::pin(root::serve(server, &context, body));
+            answer.await
         };
-        let answer = answer.await;
         let mut response = answer.unwrap_or_else(|status| {
             refusal(&status, &context.accepted(EndpointRestrictions::PLAIN).unwrap_or_else(|_| Negotiated::json()))
         });
@@ -248,19 +257,39 @@ pub async fn serve(
     let is_dry_run = context.query.find("dryRun").is_some();
     let times = [began.elapsed(), *context.notes.admission.lock()];
     server.metrics.requests.answered(&labels, &mut response, times, is_dry_run);
-    if let Some(seat) = &seat {
-        for (name, uid) in [(FLOW_SCHEMA, &seat.schema_uid), (PRIORITY_LEVEL, &seat.level_uid)] {
-            if let Ok(uid) = HeaderValue::from_str(uid) {
-                response.headers_mut().insert(name, uid);
-            }
+    for (name, uid) in [FLOW_SCHEMA, PRIORITY_LEVEL].into_iter().zip(seat_uids.into_iter().flatten()) {
+        if let Ok(uid) = HeaderValue::try_from(uid) {
+            response.headers_mut().insert(name, uid);
         }
+    }
+    if !long_running && response.body().size_hint().exact().is_none() {
+        // Only a list still uses the memory that it has reserved.
+        if !is_listing {
+            budget = Budget::new(&server.pool, flow);
+        }
+        response = response.map(|body| body::within(budget.clone(), body));
     }
     match context.target.info.verb {
         Verb::List if !long_running => response = response.map(|body| seat::hold_for_list(seat, body, limit)),
-        Verb::Watch => seat::hold_for_initial_events(seat, &mut response, limit.saturating_sub(began.elapsed())),
+        Verb::Watch => {
+            seat::hold_for_initial_events((seat, budget), &mut response, limit.saturating_sub(began.elapsed()));
+        }
         _ => {}
     }
     Ok(response)
+}
+
+async fn serve_resource(
+    server: &Arc<Server>,
+    context: &Arc<RequestContext>,
+    body: Body,
+    budget: &Arc<Budget>,
+    on_offload: impl FnOnce(),
+) -> Result<Response<Body>, Status> {
+    budget.admit()?;
+    let (server, context) = (server.clone(), context.clone());
+    let work = Fence::inherited(async move { resources::serve(&server, &context, body).await });
+    budget.run(work, on_offload).await?
 }
 
 /// Whether the request is a watch that first sends the current objects, which is as much work as a list.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{Response, header};
 use rand::Rng;
-use schema::ObjectExt;
+use schema::{Object, ObjectExt};
 use serde_json::json;
 use streams::Framing;
 
@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     api::{Status, Verb},
+    budget,
     catalog::Resource,
     http::{
         state::Server,
@@ -29,7 +30,7 @@ use crate::{
         watch::{self, Start},
     },
     registry::{
-        self, Change, DeleteOptions, Deleted, Patch, WriteContext, Written,
+        self, Change, DeleteOptions, Deleted, Item, WriteContext, Written,
         list::ListResult,
         options::{ListOptions, WriteOptions},
         patch::{self, APPLY},
@@ -91,6 +92,8 @@ pub struct Request<'a> {
 
 /// The concurrency of deletecollection. Concurrent deletes share the store's fsyncs.
 const DELETE_CONCURRENCY: usize = 16;
+/// Longer selectors are costly to match against a whole list.
+const SHARED_SELECTOR_BYTES_MAX: usize = 1024;
 
 impl<'a> Request<'a> {
     pub fn encoder(&self, stream: bool) -> Result<Encoder, Status> {
@@ -146,18 +149,27 @@ impl<'a> Request<'a> {
         }
         let (group, plural) = (&self.resource.group, &self.resource.plural);
         let found = found.ok_or_else(|| Status::not_found(group, plural, &self.context.target.info.name))?;
-        self.answer(200, &encoder, encoder.item(&found.into())?)
+        self.item(200, &encoder, &found.into()).await
     }
 
     pub fn answer(&self, code: u16, encoder: &Encoder, bytes: Bytes) -> Result<Response<Body>, Status> {
         Ok(body::packed(&self.context.parts.headers, code, &encoder.accepted.content_type(false), bytes))
     }
 
-    pub fn written(&self, encoder: &Encoder, written: &Written) -> Result<Response<Body>, Status> {
-        self.answer(if written.created { 201 } else { 200 }, encoder, encoder.item(&written.item)?)
+    /// Responds with a stored object.
+    pub async fn item(&self, code: u16, encoder: &Encoder, item: &Item) -> Result<Response<Body>, Status> {
+        budget::offload_for(encoder.cost(&item.value)).await;
+        self.answer(code, encoder, encoder.item(item)?)
     }
 
-    fn selection(&self, options: &ListOptions) -> Result<(SelectionPredicate, String), Status> {
+    pub async fn written(&self, encoder: &Encoder, written: &Written) -> Result<Response<Body>, Status> {
+        self.item(if written.created { 201 } else { 200 }, encoder, &written.item).await
+    }
+
+    async fn selection(&self, options: &ListOptions) -> Result<(SelectionPredicate, String), Status> {
+        if options.labels.len() + options.fields.len() > SHARED_SELECTOR_BYTES_MAX {
+            budget::offload().await;
+        }
         let info = &self.context.target.info;
         // A name in the path narrows the selection like a field selector.
         let selection = SelectionPredicate::read(&options.labels, &options.fields, &info.name, self.resource)?;
@@ -172,12 +184,22 @@ impl<'a> Request<'a> {
     async fn list(&self) -> Result<Response<Body>, Status> {
         let encoder = self.encoder(false)?;
         let options = ListOptions::read(&self.context.query, false)?;
-        let (selection, prefix) = self.selection(&options)?;
-        self.list_response(
-            encoder,
-            registry::list::list(&self.server.registry, self.resource, &prefix, selection, &options).await?,
-        )
-        .await
+        let (selection, prefix) = self.selection(&options).await?;
+        let listing = registry::list::list(&self.server.registry, self.resource, &prefix, selection, &options);
+        self.list_response(encoder, self.read_list(Box::pin(listing), ListResult::buffered_bytes).await?).await
+    }
+
+    /// Reads the start of a list within the request's budget.
+    async fn read_list<T>(
+        &self,
+        read: impl Future<Output = Result<T, Status>>,
+        bytes: impl FnOnce(&T) -> usize,
+    ) -> Result<T, Status> {
+        // Kubelets list and watch many single objects at once.
+        if !self.context.target.info.name.is_empty() {
+            return read.await;
+        }
+        budget::read_list((&self.resource.group, &self.resource.plural), read, bytes).await
     }
 
     async fn list_response(&self, encoder: Encoder, listing: ListResult) -> Result<Response<Body>, Status> {
@@ -188,14 +210,15 @@ impl<'a> Request<'a> {
     async fn watch(&self) -> Result<Response<Body>, Status> {
         let encoder = self.encoder(true)?;
         let options = ListOptions::read(&self.context.query, true)?;
-        let (mut selection, prefix) = self.selection(&options)?;
+        let (mut selection, prefix) = self.selection(&options).await?;
         let context = registry::list::revision(&options.resource_version)?;
         let registry = &self.server.registry;
         let start = if options.initial_events == Some(true) {
             let cached = selection.cached_cursor(registry, self.resource, &prefix, At::Newest).await?;
             let mut cursor = cached.unwrap_or_else(|| selection.cursor(registry, self.resource, &prefix, At::Newest));
             // The first page tells the revision, so that a watch of one object takes a single read.
-            let first = cursor.next().await?;
+            let bytes = |page: &Vec<Stored>| page.iter().map(|item| item.value.len()).sum();
+            let first = self.read_list(Box::pin(cursor.next()), bytes).await?;
             if context > cursor.revision() {
                 return Err(too_new(context, cursor.revision()));
             }
@@ -219,7 +242,7 @@ impl<'a> Request<'a> {
         let encoder = self.encoder(false)?;
         let options = self.options("CreateOptions", false)?;
         let bytes = body::read(body).await?;
-        let object = decode::object(self.context, &bytes, self.resource, options.field_validation)?;
+        let object = decode::object(self.context, &bytes, self.resource, options.field_validation).await?;
         *self.context.notes.body.lock() = bytes;
         let mut call = self.call(&options);
         let name = object.name().to_owned();
@@ -227,17 +250,17 @@ impl<'a> Request<'a> {
             call.namespace = &name;
         }
         call.name = &name;
-        self.written(&encoder, &registry::create(&call, object).await?)
+        self.written(&encoder, &registry::create(&call, object).await?).await
     }
 
     async fn update(&self, body: Body) -> Result<Response<Body>, Status> {
         let encoder = self.encoder(false)?;
         let options = self.options("UpdateOptions", false)?;
         let bytes = body::read(body).await?;
-        let object = decode::object(self.context, &bytes, self.resource, options.field_validation)?;
+        let object = decode::object(self.context, &bytes, self.resource, options.field_validation).await?;
         *self.context.notes.body.lock() = bytes;
         let written = registry::update(&self.call(&options), &Change::Replace(object), false).await?;
-        self.written(&encoder, &written)
+        self.written(&encoder, &written).await
     }
 
     pub async fn patch(&self, body: Body) -> Result<Response<Body>, Status> {
@@ -245,9 +268,9 @@ impl<'a> Request<'a> {
         let (call_options, kind) = self.patch_options()?;
         let bytes = body::read(body).await?;
         let call = self.call(&call_options);
-        let patch = Patch::read(&call, kind, &bytes)?;
+        let patch = decode::patch(&call, kind, &bytes).await?;
         let written = registry::update(&call, &Change::Patch(patch), kind == APPLY).await?;
-        self.written(&encoder, &written)
+        self.written(&encoder, &written).await
     }
 
     /// Returns the patch options and the patch type.
@@ -277,7 +300,7 @@ impl<'a> Request<'a> {
             }
             object
         } else {
-            decode::named(self.context, &bytes, "meta/v1.DeleteOptions")?
+            decode::named(self.context, &bytes, "meta/v1.DeleteOptions").await?
         };
         write.dry_run |= !object.items("/dryRun").is_empty();
         write.given = object.as_object().cloned().unwrap_or_default();
@@ -294,7 +317,7 @@ impl<'a> Request<'a> {
             call.namespace = if self.resource.is("", "namespaces") { namespace } else { "" };
         }
         match registry::delete(&call, &options).await? {
-            Deleted::Object(item) => self.answer(200, &encoder, encoder.item(&item)?),
+            Deleted::Object(item) => self.item(200, &encoder, &item).await,
             Deleted::Gone { name, uid } => {
                 let mut details = json!({"name": name, "kind": self.resource.plural, "uid": uid});
                 if !self.resource.group.is_empty() {
@@ -313,7 +336,7 @@ impl<'a> Request<'a> {
         let list_options = ListOptions::read(&self.context.query, false)?;
         let (options, write_options) = self.delete_options(body).await?;
         let write_options = WriteOptions { is_for_collection: true, ..write_options };
-        let (selection, prefix) = self.selection(&list_options)?;
+        let (selection, prefix) = self.selection(&list_options).await?;
         let registry = &self.server.registry;
         let mut listing = registry::list::list(registry, self.resource, &prefix, selection, &list_options).await?;
         let (call, mut deleted) = (self.call(&write_options), Vec::new());
@@ -330,9 +353,10 @@ impl<'a> Request<'a> {
 }
 
 async fn delete_listed(call: WriteContext<'_>, options: &DeleteOptions, item: Stored) -> Result<Stored, Status> {
-    let object = call.resource.decode(&item.value, item.revision)?;
-    match registry::delete(&WriteContext { namespace: object.namespace(), name: object.name(), ..call }, options).await
-    {
+    budget::offload_for(item.value.len()).await;
+    let names = |object: Object| (object.namespace().to_owned(), object.name().to_owned());
+    let (namespace, name) = names(call.resource.decode(&item.value, item.revision)?);
+    match registry::delete(&WriteContext { namespace: &namespace, name: &name, ..call }, options).await {
         Err(status) if !status.is_not_found() => Err(status),
         _ => Ok(item.detached()),
     }

@@ -19,7 +19,7 @@ use super::{
     body::{Body, BoxError},
     watch::InitialEvents,
 };
-use crate::flow_control::Seat;
+use crate::{budget::Budget, flow_control::Seat};
 
 /// Waits for the response to a long-running request, which has no deadline. Releases its seat after `limit`.
 pub async fn hold_until_response<F: Future>(seat: &mut Option<Seat>, response: F, limit: Duration) -> F::Output {
@@ -33,12 +33,12 @@ pub async fn hold_until_response<F: Future>(seat: &mut Option<Seat>, response: F
     response.await
 }
 
-/// Releases the seat of a watch when its initial events are sent, or after `limit`.
-pub fn hold_for_initial_events(seat: Option<Seat>, response: &mut Response<Body>, limit: Duration) {
-    if let Some((InitialEvents { sent }, seat)) = response.extensions_mut().remove().zip(seat) {
+/// Releases the seat and the budget of a watch when its initial events are sent, or after `limit`.
+pub fn hold_for_initial_events(held: (Option<Seat>, Arc<Budget>), response: &mut Response<Body>, limit: Duration) {
+    if let Some(InitialEvents { sent }) = response.extensions_mut().remove() {
         tokio::spawn(async move {
             let _ = timeout(limit, sent.cancelled()).await;
-            drop(seat);
+            drop(held);
         });
     }
 }

@@ -15,6 +15,7 @@ use tower::util::BoxCloneSyncService;
 use crate::{
     audit::Auditor,
     authentication::Authenticator,
+    budget::Pool,
     config::Config,
     flow_control::FlowController,
     http::{
@@ -38,6 +39,7 @@ pub struct Server {
     pub insecure_tls: Arc<ClientConfig>,
     pub audit: Option<Auditor>,
     pub flow: Arc<FlowController>,
+    pub pool: Arc<Pool>,
     pub metrics: Metrics,
     pub documents: OpenApiCache,
     pub bootstrapped: AtomicBool,

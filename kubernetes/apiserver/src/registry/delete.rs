@@ -98,6 +98,7 @@ pub async fn delete(call: &WriteContext<'_>, options: &DeleteOptions) -> Result<
     let mut current = storage.get(&key, At::Newest).await?.0;
     loop {
         let stored = current.ok_or_else(|| call.not_found())?;
+        let _memory = call.reserve_for(&stored.value).await;
         let old = Arc::new(resource.decode(&stored.value, stored.revision)?);
         check_preconditions(resource, &old, options)?;
         let planned = plan(resource, &old, options, time::now());

@@ -55,6 +55,11 @@ impl ListResult {
         ListResult { meta, read: Some(items), rest: None }
     }
 
+    /// The size of the objects that have been read and not yet returned.
+    pub fn buffered_bytes(&self) -> usize {
+        self.read.iter().flatten().map(|item| item.value.len()).sum()
+    }
+
     /// The next batch of objects. It is empty if the selector matched nothing in a page.
     pub async fn next(&mut self) -> Result<Option<Vec<Stored>>, Status> {
         if self.read.is_some() {

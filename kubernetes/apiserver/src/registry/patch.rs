@@ -84,6 +84,11 @@ impl Patch {
         patch.as_object().filter(|_| is_plain)
     }
 
+    /// Whether the patch has a `copy` operation, with which a few bytes can make a huge object.
+    pub fn copies(&self) -> bool {
+        matches!(self, Patch::Json(operations) if operations.items("").iter().any(|one| one["op"] == "copy"))
+    }
+
     /// Applies the patch to an object in the resource's version.
     pub fn apply(&self, object: &mut Object, of: &schema::Type) -> Result<(), Status> {
         let done = match self {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use schema::{Object, ObjectExt};
+use schema::{Object, ObjectExt, codec::footprint};
 
 use super::{
     Item, Patch, WriteContext, Written,
@@ -13,6 +13,7 @@ use super::{
 use crate::{
     api::{Operation, Status, paths},
     authorization::Action,
+    budget,
     catalog::Resource,
     storage::{At, Outcome, Stored, value},
 };
@@ -131,6 +132,10 @@ async fn replace(
     stored: &Stored,
 ) -> Result<Step, Status> {
     let resource = call.resource;
+    let _memory = match change {
+        Change::Patch(patch) if patch.copies() => budget::reserve(footprint::MAX).await,
+        _ => call.reserve_for(&stored.value).await,
+    };
     let old = Arc::new(resource.decode(&stored.value, stored.revision)?);
     let changed = || match change {
         Change::Replace(object) => {

@@ -13,12 +13,17 @@ use schema::Object;
 use super::{Item, Registry, conversions, metadata, options::WriteOptions};
 use crate::{
     admission::Admission,
-    api::{Attributes, Operation, Status, User},
+    api::{Attributes, Operation, Status, User, shortened},
     authorization::{Action, Authorizer},
+    budget::{self, Reservation},
     catalog::Resource,
     metrics::steps,
     storage::{At, Outcome, is_too_large},
 };
+
+/// The headers of a response have room for fewer and shorter warnings than these limits allow.
+const WARNINGS_MAX: usize = 256;
+const WARNING_BYTES_MAX: usize = 20 << 10;
 
 /// The authorizer and the admission chain. The loopback client's writes skip both.
 pub struct AccessControl {
@@ -48,8 +53,11 @@ impl RequestState {
     }
 
     pub fn warn(&self, warning: impl Into<String>) {
-        let (mut warnings, warning) = (self.warnings.lock(), warning.into());
-        if !warnings.contains(&warning) {
+        let (mut warnings, mut warning) = (self.warnings.lock(), warning.into());
+        if warning.len() > WARNING_BYTES_MAX {
+            warning = shortened(&warning, WARNING_BYTES_MAX).into();
+        }
+        if warnings.len() < WARNINGS_MAX && !warnings.contains(&warning) {
             warnings.push(warning);
         }
     }
@@ -89,6 +97,12 @@ impl WriteContext<'_> {
 
     pub fn modified(&self) -> Status {
         self.conflict("the object has been modified; please apply your changes to the latest version and try again")
+    }
+
+    /// Reserves the memory for decoding a stored value. A loopback write is a step of another request, which may hold
+    /// reservations and locks, so it must not wait.
+    pub(super) async fn reserve_for(&self, value: &[u8]) -> Reservation {
+        if self.guard.is_some() { budget::reserve_for(value).await } else { Reservation::default() }
     }
 
     /// Checks a permission that a write needs in addition to that of the request itself.
@@ -198,7 +212,7 @@ impl WriteContext<'_> {
         let result = guard.admission.validate(&mut attributes).await;
         steps::admission(false, &attributes, began, result.is_err());
         self.keep_notes(&mut attributes, began);
-        result.map(|()| attributes.object)
+        result.and_then(|()| budget::check()).map(|()| attributes.object)
     }
 
     fn keep_notes(&self, attributes: &mut Attributes, began: Instant) {

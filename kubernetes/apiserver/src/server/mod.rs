@@ -26,6 +26,7 @@ use crate::{
     audit::Auditor,
     authentication::Authenticator,
     authorization::Authorizer,
+    budget::{self, Pool},
     config::Config,
     flow_control::{self, FlowController},
     http::{
@@ -138,6 +139,10 @@ pub fn start_with_store(
             registry: registry.clone(),
             audit,
             flow: Arc::new(FlowController::new(config.limits.seats)),
+            pool: Arc::new(Pool::new(
+                std::thread::available_parallelism().map_or(1, usize::from),
+                budget::CPU_TIME_MAX,
+            )),
             metrics: Metrics::default(),
             documents: OpenApiCache::default(),
             bootstrapped: AtomicBool::new(false),

@@ -8,6 +8,7 @@ use std::sync::{
 };
 
 use client::{Compare, Get, Op, Txn, pb};
+use futures::future::BoxFuture;
 use schema::{Object, ObjectExt};
 use tokio_util::sync::CancellationToken;
 
@@ -61,6 +62,14 @@ impl Fence {
     pub(crate) fn around<F: Future>(self, storage: &Storage, request: F) -> impl Future<Output = F::Output> + use<F> {
         let leases = storage.scoped(Some(&storage.key("leases/")), None);
         CURRENT.scope(Guard { fence: self, leases }, request)
+    }
+
+    /// Keeps `work` under the current request's fence, if it has one, on whichever thread it is polled.
+    pub(crate) fn inherited<F: Future + Send + 'static>(work: F) -> BoxFuture<'static, F::Output> {
+        match CURRENT.try_with(Guard::clone) {
+            Ok(guard) => Box::pin(CURRENT.scope(guard, work)),
+            Err(_) => Box::pin(work),
+        }
     }
 
     fn check(&self, found: Option<Stored>) -> Result<(), Status> {

@@ -1,10 +1,11 @@
 //! Oversized requests and large numbers of watches.
 
 use http::Method;
+use http_body_util::BodyExt;
 use schema::ObjectExt;
 use serde_json::json;
 
-use crate::{MAPS, Server, first_event, named};
+use crate::{MAPS, PODS, PROTOBUF, Server, first_event, named};
 
 #[tokio::test]
 async fn oversized_patches_are_rejected_and_change_nothing() {
@@ -39,4 +40,48 @@ async fn thousands_of_unread_watches_do_not_block_writes() {
     for watch in watches {
         assert_eq!(first_event(watch).await["object"]["data"]["a"], "b");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn bodies_that_would_take_too_much_memory_are_rejected_in_each_encoding() {
+    let server = Server::start(|_| {}).await;
+    let json = format!(r#"{{"spec":{{"imagePullSecrets":[{}{{}}]}}}}"#, "{},".repeat(100_000));
+    let level = |at: usize| format!("l{at}: &l{at} [{}]\n", format!("*l{}, ", at - 1).repeat(10));
+    let yaml = format!("l0: &l0 {{a: b}}\n{}", (1..=6).map(level).collect::<String>());
+    let pod = serde_json::from_str(&json).unwrap();
+    let protobuf = schema::encode_protobuf(&pod, &schema::builtin("core/v1.Pod").unwrap());
+    for (method, path, kind, body) in [
+        (Method::POST, PODS.to_owned(), "application/json", json.clone().into_bytes()),
+        (Method::POST, PODS.to_owned(), PROTOBUF, protobuf),
+        (Method::POST, PODS.to_owned(), "application/yaml", yaml.clone().into_bytes()),
+        (Method::PATCH, format!("{PODS}/a"), "application/merge-patch+json", json.into_bytes()),
+        (Method::PATCH, format!("{PODS}/a?fieldManager=a"), "application/apply-patch+yaml", yaml.into_bytes()),
+    ] {
+        let request = http::Request::builder().method(method).uri(path).header("content-type", kind);
+        let response = server.send(request.body(api_client::body(body)).unwrap()).await;
+        let status = response.into_body().collect().await.unwrap().to_bytes();
+        let status: serde_json::Value = serde_json::from_slice(&status).unwrap();
+        assert!(status["code"] == 413 && status.text("/message").ends_with("64 MiB of memory"), "{kind}: {status}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn large_objects_pass_through_every_verb_and_their_errors_stay_small() {
+    let server = Server::start(|_| {}).await;
+    let data =
+        |prefix: &str| (0..8000).map(|at| (format!("{prefix}{at}"), "x\n".repeat(25))).collect::<serde_json::Value>();
+    let (code, status) = server.post(MAPS, &json!({"metadata": {"name": "a"}, "data": data("/")})).await;
+    assert_eq!((code, status.items("/details/causes").len() <= 1000), (422, true));
+    assert!(status.to_string().len() < 1 << 20);
+    for name in ["a", "b", "c"] {
+        server.create(MAPS, &json!({"metadata": {"name": name}, "data": data("k")})).await;
+    }
+    let copy = r#"[{"op":"copy","from":"/data/k0","path":"/data/copy"}]"#;
+    let (code, patched) = server.ask(Method::PATCH, &format!("{MAPS}/a"), "application/json-patch+json", copy).await;
+    assert_eq!((code, &patched["data"]["copy"]), (200, &patched["data"]["k0"]));
+    // This list is converted to YAML in two parts.
+    let yaml = server.bytes(MAPS, ("accept", "application/yaml")).await;
+    let yaml = schema::codec::decode_untyped(&yaml, schema::Encoding::Yaml, schema::Strictness::Strict).unwrap().object;
+    assert!(yaml["kind"] == "ConfigMapList" && yaml["items"] == server.get(MAPS).await.1["items"]);
+    assert_eq!(server.ask(Method::DELETE, MAPS, "", "").await.1.items("/items").len(), 3);
 }

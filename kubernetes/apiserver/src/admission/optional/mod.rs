@@ -6,6 +6,8 @@ mod namespaces;
 mod node_selector;
 mod pods;
 
+use std::collections::HashSet;
+
 use schema::ObjectExt;
 
 use super::{
@@ -62,7 +64,7 @@ pub async fn validate(enabled: Plugins, cluster: &Cluster, attributes: &Attribut
         limits.check(attributes)?;
     }
     if enabled.has(Plugin::DenyServiceExternalIPs) && attributes.is("", "services") && is_written {
-        let old = attributes.old().items("/spec/externalIPs");
+        let old: HashSet<_> = attributes.old().items("/spec/externalIPs").iter().collect();
         if attributes.object.items("/spec/externalIPs").iter().any(|address| !old.contains(address)) {
             return Err(attributes.forbidden("Use of external IPs is denied by admission control"));
         }

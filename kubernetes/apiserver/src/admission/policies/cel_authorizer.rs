@@ -36,6 +36,7 @@ pub struct DecisionCache {
 impl DecisionCache {
     /// Evaluates until no check is pending. Each check is authorized once, and the cost budget bounds their number.
     pub async fn resolve<T>(&self, authorizer: &Authorizer, evaluate: impl Fn() -> T) -> T {
+        crate::budget::offload().await;
         loop {
             let value = evaluate();
             let Some(check) = self.pending.lock().take() else { return value };

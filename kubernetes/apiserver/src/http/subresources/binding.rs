@@ -19,7 +19,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     let encoder = request.encoder(false)?;
     let options = request.options("CreateOptions", false)?;
     let bytes = body::read(body).await?;
-    let mut binding = decode::named(request.context, &bytes, "core/v1.Binding")?;
+    let mut binding = decode::named(request.context, &bytes, "core/v1.Binding").await?;
     metadata::place(&mut binding, request.namespace())?;
     let name = binding.name().to_owned();
     if !["", &name].contains(&request.context.target.info.name.as_str()) {

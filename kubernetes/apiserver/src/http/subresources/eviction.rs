@@ -25,8 +25,10 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     let encoder = request.encoder(false)?;
     let mut options = request.options("CreateOptions", false)?;
     let bytes = body::read(body).await?;
-    let mut eviction = decode::named(request.context, &bytes, "policy/v1.Eviction")
-        .or_else(|_| decode::named(request.context, &bytes, "policy/v1beta1.Eviction"))?;
+    let mut eviction = match decode::named(request.context, &bytes, "policy/v1.Eviction").await {
+        Ok(eviction) => eviction,
+        Err(_) => decode::named(request.context, &bytes, "policy/v1beta1.Eviction").await?,
+    };
     let name = &request.context.target.info.name;
     if eviction.name() != name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));

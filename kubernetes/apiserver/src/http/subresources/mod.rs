@@ -38,16 +38,16 @@ pub async fn serve(request: &Request<'_>, subresource: &Subresource, body: Body)
             let encoder = request.encoder(false)?;
             let registry = &request.server.registry;
             let item = registry.get(request.resource, request.namespace(), &info.name, At::Newest).await?;
-            request.answer(200, &encoder, encoder.item(&item)?)
+            request.item(200, &encoder, &item).await
         }
         (_, Verb::Patch) => request.patch(body).await,
         _ => {
             let encoder = request.encoder(false)?;
             let options = request.options("UpdateOptions", false)?;
             let bytes = body::read(body).await?;
-            let object = decode::object(request.context, &bytes, request.resource, options.field_validation)?;
+            let object = decode::object(request.context, &bytes, request.resource, options.field_validation).await?;
             let written = registry::update(&request.call(&options), &Change::Replace(object), false).await?;
-            request.written(&encoder, &written)
+            request.written(&encoder, &written).await
         }
     }
 }
@@ -64,7 +64,7 @@ pub async fn create_virtual(request: &Request<'_>, body: Body) -> Result<Respons
     }
     let encoder = request.encoder(false)?;
     let bytes = body::read(body).await?;
-    let mut object = decode::object(request.context, &bytes, resource, schema::Strictness::Warn)?;
+    let mut object = decode::object(request.context, &bytes, resource, schema::Strictness::Warn).await?;
     if resource.namespaced {
         registry::metadata::place(&mut object, request.namespace())?;
     }
@@ -89,7 +89,7 @@ pub async fn create_virtual(request: &Request<'_>, body: Body) -> Result<Respons
 async fn token(request: &Request<'_>, body: Body) -> Result<Response<Body>, Status> {
     let encoder = request.encoder(false)?;
     let bytes = body::read(body).await?;
-    let object = decode::named(request.context, &bytes, "authentication.k8s.io/v1.TokenRequest")?;
+    let object = decode::named(request.context, &bytes, "authentication.k8s.io/v1.TokenRequest").await?;
     let options = request.options("CreateOptions", false)?;
     // NodeRestriction admission limits a node to tokens for its own pods.
     let object = request.call(&options).admit_create(object).await?;

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::{
     api::{Cause, Status, Verb, paths},
+    budget,
     catalog::{Resource, custom::Scale},
     http::{
         body::{self, Body},
@@ -73,6 +74,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     if info.verb == Verb::Get {
         let registry = &request.server.registry;
         let item = registry.get(resource, request.namespace(), &info.name, At::Newest).await?;
+        budget::offload_for(item.value.len()).await;
         return request.answer(200, &encoder, shown(&item)?);
     }
     let is_patch = info.verb == Verb::Patch;
@@ -81,15 +83,19 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
     let bytes = body::read(body).await?;
     let call = request.call(&options);
     let (given, patch) = if is_patch {
-        (Value::Null, Some(Patch::read(&call, kind, &bytes)?))
+        (Value::Null, Some(decode::patch(&call, kind, &bytes).await?))
     } else {
-        (decode::named(request.context, &bytes, "autoscaling/v1.Scale")?, None)
+        (decode::named(request.context, &bytes, "autoscaling/v1.Scale").await?, None)
     };
     loop {
         let stored = call.registry.get(resource, request.namespace(), &info.name, At::Newest).await?;
+        budget::offload_for(stored.value.len()).await;
         let old = Arc::new(scale_of(resource, &resource.decode(&stored.value, stored.revision)?));
         let mut scale = given.clone();
         if let Some(patch) = &patch {
+            if patch.copies() {
+                budget::offload().await;
+            }
             scale = Object::clone(&old);
             patch.apply(&mut scale, &of)?;
             let text = scale.to_string();
@@ -113,6 +119,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
         )
         .await?;
         if let Some(item) = written {
+            budget::offload_for(item.value.len()).await;
             return request.answer(200, &encoder, shown(&item)?);
         }
     }

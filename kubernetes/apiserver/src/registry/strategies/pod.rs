@@ -1,6 +1,6 @@
 //! The Pod strategy: initial status, QoS class, and what each subresource may change.
 
-use std::collections::HashMap;
+use std::{cell::Cell, collections::HashMap};
 
 use schema::{Object, ObjectExt, time, validate::qos};
 use serde_json::{Value, json};
@@ -133,14 +133,22 @@ fn profile(annotation: &str) -> Option<Value> {
 
 /// Merges `matchLabelKeys` and `mismatchLabelKeys` into the label selectors, with the pod's label values.
 fn merge_label_keys(pod: &mut Object) {
-    let labels = pod["metadata"]["labels"].clone();
+    /// More expressions than this make the pod too large for the store. Adding all could exhaust the memory first.
+    const ADDED_MAX: usize = 100_000;
+    let (labels, room) = (pod["metadata"]["labels"].clone(), Cell::new(ADDED_MAX));
     let add = |term: &mut Value, keys: &str, operator: &str| {
         let keys: Vec<String> =
             term[keys].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect();
-        for key in keys {
-            let Some(value) = labels[&key].as_str() else { continue };
+        let expression = |key: &String| {
+            // Validation rejects a longer label.
+            let value = labels[key].as_str().filter(|value| value.len() <= 63)?;
+            Some(json!({"key": key, "operator": operator, "values": [value]}))
+        };
+        let mut added: Vec<Value> = keys.iter().filter_map(expression).take(room.get()).collect();
+        room.set(room.get() - added.len());
+        if !added.is_empty() {
             let mut expressions = term.items("/labelSelector/matchExpressions").to_vec();
-            expressions.push(json!({"key": key, "operator": operator, "values": [value]}));
+            expressions.append(&mut added);
             put(term, "labelSelector.matchExpressions", expressions.into());
         }
     };

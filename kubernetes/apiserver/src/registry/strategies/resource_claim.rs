@@ -1,6 +1,6 @@
 //! The ResourceClaim strategy: authorizes admin access, allocation changes and drivers' status updates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
@@ -17,13 +17,13 @@ const RESULTS: &str = "/status/allocation/devices/results";
 
 /// Drops the status of devices that were deallocated.
 pub fn status(old: &Object, new: &mut Object) {
-    let has = |claim: &Object, device: &Value| {
-        let is_same =
-            |result: &Value| ["driver", "pool", "device", "shareID"].iter().all(|id| result[id] == device[id]);
-        claim.items(RESULTS).iter().any(is_same)
-    };
-    let mut devices = new.items("/status/devices").to_vec();
-    devices.retain(|device| has(new, device) || !has(old, device));
+    fn id(device: &Value) -> [&Value; 4] {
+        ["driver", "pool", "device", "shareID"].map(|field| &device[field])
+    }
+    let [is_now, was] = [&*new, old].map(|claim| claim.items(RESULTS).iter().map(id).collect::<HashSet<_>>());
+    let devices = new.items("/status/devices").iter();
+    let devices: Vec<Value> =
+        devices.filter(|it| is_now.contains(&id(it)) || !was.contains(&id(it))).cloned().collect();
     if devices.is_empty() {
         paths::remove(new, "status.devices");
     } else {

@@ -15,6 +15,7 @@ use crate::{
     admission::template,
     api::{Cause, Status},
     bootstrap::flow_control,
+    budget,
     catalog::custom::Custom,
     registry::{WriteContext, sent},
 };
@@ -22,8 +23,14 @@ use crate::{
 /// These groups are validated in one version, whatever the version of the request.
 const VALIDATION_VERSIONS: [(&str, &str); 2] = [("autoscaling", "v2"), ("resource.k8s.io", "v1")];
 
+/// Quoting values as they were sent takes two more copies of the object, which is not worth it for a larger body.
+const AS_SENT_BYTES_MAX: usize = 64 << 10;
+
 /// Validates an object before it is stored. `old` is `None` for a create.
 pub async fn validate(call: &WriteContext<'_>, new: &Object, old: Option<&Object>) -> Result<(), Status> {
+    if uses_cel(call) {
+        budget::offload().await;
+    }
     check(call, new, old)?;
     let denied = match (call.resource.group.as_ref(), call.resource.plural.as_ref()) {
         ("admissionregistration.k8s.io", _) => {
@@ -35,6 +42,17 @@ pub async fn validate(call: &WriteContext<'_>, new: &Object, old: Option<&Object
         _ => Vec::new(),
     };
     reject(call, denied)
+}
+
+/// Whether validation compiles or evaluates CEL, whose cost does not follow from the object's size.
+fn uses_cel(call: &WriteContext<'_>) -> bool {
+    let resource = call.resource;
+    match (&resource.custom, resource.group.as_ref()) {
+        (Some(custom), _) => custom.rules.is_some(),
+        (None, "admissionregistration.k8s.io" | "apiextensions.k8s.io") => call.subresource.is_empty(),
+        (None, "resource.k8s.io") => call.subresource.is_empty() && resource.plural != "resourceslices",
+        _ => false,
+    }
 }
 
 /// The validation that does not depend on the user.
@@ -104,10 +122,11 @@ fn privileged(info: &ResourceInfo, object: &Object) -> Vec<schema::Cause> {
 
 /// Rewrites the errors so that they quote empty lists and maps as the client sent them, instead of as null.
 fn as_sent(call: &WriteContext<'_>, change: &Change<'_>, faults: Vec<schema::Cause>) -> Vec<schema::Cause> {
-    if faults.is_empty() {
+    let body = call.notes.body.lock().clone();
+    if faults.is_empty() || body.len() > AS_SENT_BYTES_MAX {
         return faults;
     }
-    let Ok(body) = serde_json::from_slice(&call.notes.body.lock()) else { return faults };
+    let Ok(body) = serde_json::from_slice(&body) else { return faults };
     let mut new = change.new.clone();
     sent::restore(&body, &mut new, &change.resource.schema, |_| true);
     let shown = Change { new: &new, ..*change }.validate();

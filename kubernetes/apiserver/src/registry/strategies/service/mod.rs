@@ -10,7 +10,11 @@ mod ports;
 mod range;
 pub mod repair;
 
-use std::{collections::HashSet, net::IpAddr, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    net::IpAddr,
+    sync::Arc,
+};
 
 pub use allocation::Allocation;
 use futures::future::BoxFuture;
@@ -189,9 +193,9 @@ fn patch_allocated_values(old: &Object, new: &mut Object) {
             .filter_map(|item| item["nodePort"].as_u64())
             .filter(|port| *port != 0)
             .collect();
-        let had = old.items("/spec/ports").to_vec();
+        let had: HashMap<&Value, &Value> = old.items("/spec/ports").iter().rev().map(|it| (&it["name"], it)).collect();
         for item in new["spec"]["ports"].as_array_mut().into_iter().flatten() {
-            let before = had.iter().find(|before| before["name"] == item["name"]);
+            let before = had.get(&item["name"]);
             if port(&item["nodePort"]).is_none()
                 && let Some(number) = before.and_then(|before| before["nodePort"].as_u64())
                 && !used.contains(&number)
@@ -341,17 +345,20 @@ struct PortRequest {
 /// port: the second result has pairs of an index and the index that it copies from.
 fn node_ports_for_create(items: &mut [Value], allocates: bool) -> (Vec<PortRequest>, Vec<(usize, usize)>) {
     let (mut wanted, mut shares): (Vec<PortRequest>, Vec<(usize, usize)>) = (Vec::new(), Vec::new());
+    // For each `port`, the first node port that an entry asks for, and the position of its first request.
+    let asked = items.iter().rev().filter_map(|item| Some((item["port"].as_i64(), port(&item["nodePort"])?)));
+    let (asked, mut firsts): (HashMap<_, u16>, HashMap<_, usize>) = (asked.collect(), HashMap::new());
     for index in 0..items.len() {
         let own = port(&items[index]["nodePort"]);
         if own.is_none() && !allocates {
             continue;
         }
-        let number = &items[index]["port"];
-        let like = wanted.iter().find(|known| known.index.is_some_and(|at| items[at]["port"] == *number));
+        let number = items[index]["port"].as_i64();
+        let like = firsts.get(&number).map(|at| &wanted[*at]);
         match (like, own) {
             (None, _) => {
-                let same = items.iter().filter(|item| item["port"] == *number);
-                let requested = same.filter_map(|item| port(&item["nodePort"])).next();
+                firsts.insert(number, wanted.len());
+                let requested = asked.get(&number).copied();
                 if let Some(requested) = requested {
                     items[index]["nodePort"] = requested.into();
                 }
@@ -369,11 +376,11 @@ fn node_ports_for_create(items: &mut [Value], allocates: bool) -> (Vec<PortReque
 
 /// The node ports to allocate in an update.
 fn node_ports_for_update(items: &[Value], allocates: bool, had: &HashSet<u16>) -> Vec<PortRequest> {
-    let mut wanted: Vec<PortRequest> = Vec::new();
+    let (mut wanted, mut seen) = (Vec::new(), HashSet::new());
     for (index, item) in items.iter().enumerate() {
         let requested = port(&item["nodePort"]);
         let is_new = match requested {
-            Some(number) => !had.contains(&number) && wanted.iter().all(|known| known.requested != requested),
+            Some(number) => !had.contains(&number) && seen.insert(number),
             None => allocates,
         };
         if is_new {

@@ -56,12 +56,12 @@ impl Bitmap {
 
     /// Allocates the requested ports, and a free port for each `None`. An error includes the index in `wanted`.
     pub fn choose(mut self, wanted: &[Option<u16>]) -> Result<Vec<u16>, (usize, AllocationError)> {
-        let mut chosen = Vec::new();
+        let (mut chosen, requested) = (Vec::new(), wanted.iter().flatten().copied().collect());
         for (index, port) in wanted.iter().enumerate() {
             let port = match *port {
                 Some(port) if self.covers(port) => port,
                 Some(_) => return Err((index, AllocationError::Outside(self.range.0, self.range.1))),
-                None => self.free(wanted).ok_or((index, AllocationError::Full))?,
+                None => self.free(&requested).ok_or((index, AllocationError::Full))?,
             };
             if !self.ports.insert(port) {
                 return Err((index, AllocationError::Allocated));
@@ -87,13 +87,13 @@ impl Bitmap {
     }
 
     /// Picks a random port that is neither allocated nor requested. The static band at the bottom is used last.
-    fn free(&self, wanted: &[Option<u16>]) -> Option<u16> {
+    fn free(&self, requested: &BTreeSet<u16>) -> Option<u16> {
         let (first, last) = self.range;
         let size = last.checked_sub(first)?.saturating_add(1);
         let low = first + if size <= 16 { 0 } else { (size / 32).clamp(16, 128) };
         let start = rand::rng().random_range(low..=last);
         let mut ports = (start..=last).chain(low..start).chain(first..low);
-        ports.find(|port| !self.ports.contains(port) && !wanted.contains(&Some(*port)))
+        ports.find(|port| !self.ports.contains(port) && !requested.contains(port))
     }
 }
 

@@ -1,0 +1,155 @@
+use std::{
+    sync::{atomic::AtomicUsize, mpsc},
+    thread,
+};
+
+use futures::{FutureExt, future::join_all};
+use tokio::{sync::oneshot, task::JoinHandle};
+
+use super::*;
+use crate::api::User;
+
+/// Two CPUs give each flow one thread.
+fn pool() -> Arc<Pool> {
+    Arc::new(Pool::new(2, CPU_TIME_MAX))
+}
+
+fn budget(pool: &Arc<Pool>, user: &str) -> Arc<Budget> {
+    Budget::new(pool, pool.flow_of(&User { name: user.to_owned(), ..User::default() }, "a"))
+}
+
+fn spawn<T: Send + 'static>(
+    pool: &Arc<Pool>,
+    user: &str,
+    work: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<Result<T, Status>> {
+    let budget = budget(pool, user);
+    tokio::spawn(async move { budget.run(work.boxed(), || {}).await })
+}
+
+/// Whether work that does not ask for it is offloaded.
+async fn is_offloaded(pool: &Arc<Pool>, user: &str) -> bool {
+    let caller = thread::current().id();
+    budget(pool, user).run(async move { thread::current().id() != caller }.boxed(), || {}).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_tenant_with_many_accounts_blocks_neither_the_runtime_nor_other_flows() {
+    let (pool, running) = (pool(), Arc::new(AtomicUsize::new(0)));
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    let (mut releases, mut requests) = (Vec::new(), Vec::new());
+    for account in 0..REQUESTS_PER_FLOW_MAX {
+        let ((release, released), started, running) = (mpsc::channel::<()>(), started.clone(), running.clone());
+        releases.push(release);
+        requests.push(spawn(&pool, &format!("system:serviceaccount:team:{account}"), async move {
+            offload().await;
+            let others = running.fetch_add(1, Ordering::SeqCst);
+            started.send(()).unwrap();
+            released.recv().unwrap_err();
+            running.fetch_sub(1, Ordering::SeqCst);
+            others
+        }));
+    }
+    starts.recv().await.unwrap();
+    while budget(&pool, "system:serviceaccount:team:next").admit().is_ok() {
+        tokio::task::yield_now().await;
+    }
+    budget(&pool, "alice").admit().unwrap();
+    assert!(!is_offloaded(&pool, "alice").await);
+    spawn(&pool, "alice", offload()).await.unwrap().unwrap();
+    drop(releases);
+    assert!(join_all(requests).await.into_iter().all(|others| others.unwrap() == Ok(0)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_slow_request_offloads_the_next_ones_of_its_flow() {
+    let pool = pool();
+    let slow = async {
+        let began = thread_cpu_time();
+        while thread_cpu_time() - began <= SHARED_POLL_MAX {}
+    };
+    spawn(&pool, "alice", slow).await.unwrap().unwrap();
+    assert_eq!((is_offloaded(&pool, "alice").await, is_offloaded(&pool, "bob").await), (true, false));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn work_is_interrupted_when_its_cpu_time_is_spent() {
+    let pool = Arc::new(Pool::new(2, Duration::from_millis(20)));
+    let endless = async {
+        offload().await;
+        while check().is_ok() {
+            tokio::task::yield_now().await;
+        }
+    };
+    let status = spawn(&pool, "alice", endless).await.unwrap().unwrap_err();
+    assert_eq!((status.code, &*status.message), (413, "Request entity too large: it needs more than 20ms of CPU time"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn work_is_interrupted_when_its_request_is_dropped() {
+    let pool = Arc::new(Pool::new(2, Duration::MAX));
+    let (started, has_started) = oneshot::channel();
+    let request = spawn(&pool, "alice", async {
+        offload().await;
+        started.send(()).unwrap();
+        while check().is_ok() {}
+    });
+    has_started.await.unwrap();
+    request.abort();
+    // The flow has only one thread.
+    spawn(&pool, "alice", offload()).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn requests_that_need_memory_twice_stay_within_the_limit_and_all_end() {
+    let (pool, holders) = (pool(), Arc::new(AtomicUsize::new(0)));
+    let requests = (0..20).map(|_| {
+        let holders = holders.clone();
+        spawn(&pool, "alice", async move {
+            let _body = reserve(footprint::MAX / 2).await;
+            let others = holders.fetch_add(1, Ordering::SeqCst);
+            tokio::task::yield_now().await;
+            let _stored = reserve(2 * footprint::MAX).await;
+            tokio::task::yield_now().await;
+            holders.fetch_sub(1, Ordering::SeqCst);
+            others
+        })
+    });
+    assert!(join_all(requests).await.into_iter().all(|others| others.unwrap().unwrap() < 2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn bodies_beyond_the_share_of_a_flow_are_rejected_until_a_request_ends() {
+    let pool = pool();
+    let read = async |budget: &Arc<Budget>| {
+        budget.run(async { buffer(40 << 20).map(Reservation::keep) }.boxed(), || {}).await.unwrap()
+    };
+    let first = budget(&pool, "alice");
+    read(&first).await.unwrap();
+    assert_eq!(read(&budget(&pool, "alice")).await.unwrap_err().code, 429);
+    read(&budget(&pool, "bob")).await.unwrap();
+    drop(first);
+    read(&budget(&pool, "alice")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_large_list_delays_the_next_until_its_request_ends() {
+    let pool = pool();
+    let list = || read_list("secrets", async { Ok(()) }, |()| 1 << 30).boxed();
+    let (first, second) = (budget(&pool, "alice"), budget(&pool, "alice"));
+    first.run(list(), || {}).await.unwrap().unwrap();
+    let mut waiting = second.run(list(), || {}).boxed();
+    assert!(futures::poll!(&mut waiting).is_pending());
+    budget(&pool, "bob").run(list(), || {}).await.unwrap().unwrap();
+    drop(first);
+    waiting.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_single_threaded_runtime_keeps_all_work() {
+    let work = async {
+        let _memory = reserve(footprint::MAX).await;
+        thread::current().id()
+    };
+    assert_eq!(budget(&pool(), "alice").run(work.boxed(), || {}).await, Ok(thread::current().id()));
+}
