@@ -1,14 +1,21 @@
 //! The NodeRestriction plugin: a kubelet may write only the objects of its own node and the status of its own pods,
 //! so that a compromised node cannot affect others.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
-use schema::{Object, ObjectExt};
-use serde_json::Value;
+use api_types::{
+    ApiObject, BuiltIn, Json, Str,
+    authentication::TokenRequest,
+    certificates::CertificateSigningRequest,
+    core::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, ServiceAccount, Volume, VolumeProjection},
+    meta::PartialObjectMetadata,
+    resource::ResourceSlice,
+    storage::CSIDriver,
+};
 
-use super::{certificates::subject, cluster::Cluster};
+use super::cluster::Cluster;
 use crate::{
-    api::{Attributes, Operation, Status, pod_references},
+    api::{Attributes, Operation, Status, pod_references, typed::PodCertificateRequestSpec},
     authorization::{Action, Authorizer, node::node_name},
 };
 
@@ -25,8 +32,6 @@ pub async fn check(cluster: &Cluster, authorizer: &Authorizer, attributes: &Attr
     if node.is_empty() {
         return request.forbid(format!("could not determine node from user {:?}", attributes.user.name));
     }
-    let object = &attributes.object;
-    let own_name = if attributes.is_create() { object.name() } else { attributes.name.as_str() };
     match (attributes.group.as_str(), attributes.resource.as_str(), attributes.subresource.as_str()) {
         ("", "pods", "") => request.pod().await,
         ("", "pods", "status") => request.pod_status(),
@@ -42,9 +47,9 @@ pub async fn check(cluster: &Cluster, authorizer: &Authorizer, attributes: &Attr
             if attributes.namespace != LEASE_NAMESPACE {
                 return request.forbid(format!("can only access leases in the {LEASE_NAMESPACE:?} system namespace"));
             }
-            request.require_node_name(own_name, "node lease")
+            request.require_node_name("node lease")
         }
-        ("storage.k8s.io", "csinodes", _) => request.require_node_name(own_name, "CSINode"),
+        ("storage.k8s.io", "csinodes", _) => request.require_node_name("CSINode"),
         ("resource.k8s.io", "resourceslices", _) => request.resource_slice(),
         (CERTIFICATES, "podcertificaterequests", _) => request.pod_certificate().await,
         (CERTIFICATES, "certificatesigningrequests", _) if attributes.is_create() => request.certificate(),
@@ -64,7 +69,37 @@ impl Request<'_> {
         Err(self.attributes.forbidden(why.as_ref()))
     }
 
-    fn require_node_name(&self, name: &str, what: &str) -> Result<(), Status> {
+    /// Decodes some fields of the request's object.
+    fn object<T: Json + Default>(&self, pointers: &[&str]) -> Result<T, Status> {
+        self.attributes.decode(&self.attributes.object, pointers)
+    }
+
+    /// Decodes some fields of the stored object. On a create, all have their defaults.
+    fn old<T: Json + Default>(&self, pointers: &[&str]) -> Result<T, Status> {
+        self.attributes
+            .old_object
+            .as_ref()
+            .map_or_else(|| Ok(T::default()), |old| self.attributes.decode(old, pointers))
+    }
+
+    /// Reads some fields of another object. `None` if it does not exist.
+    async fn find<T: BuiltIn + Default>(&self, name: &str, pointers: &[&str]) -> Result<Option<T>, Status> {
+        let namespace = if T::NAMESPACED { &self.attributes.namespace } else { "" };
+        let found = self.cluster.get(T::GROUP, T::PLURAL, namespace, name).await?;
+        found.map(|object| self.attributes.decode(&object, pointers)).transpose()
+    }
+
+    async fn uid_of<T: BuiltIn + Default>(&self, name: &str) -> Result<Str, Status> {
+        let found = self.find::<T>(name, &["/metadata/uid"]).await?;
+        Ok(found.ok_or_else(|| Status::not_found(T::GROUP, T::PLURAL, name))?.metadata().uid.clone())
+    }
+
+    fn name_in_body(&self) -> Result<Str, Status> {
+        Ok(self.object::<PartialObjectMetadata>(&["/metadata/name"])?.metadata.name)
+    }
+
+    fn require_node_name(&self, what: &str) -> Result<(), Status> {
+        let name = if self.attributes.is_create() { &self.name_in_body()? } else { self.attributes.name.as_str() };
         if name == self.node {
             return Ok(());
         }
@@ -72,7 +107,7 @@ impl Request<'_> {
     }
 
     /// Reads the fields of a pod that the checks need.
-    async fn existing_pod(&self, name: &str) -> Result<Arc<Object>, Status> {
+    async fn existing_pod(&self, name: &str) -> Result<Pod, Status> {
         const FIELDS: &[&str] = &[
             "/metadata/name",
             "/metadata/namespace",
@@ -82,16 +117,17 @@ impl Request<'_> {
             "/spec/serviceAccountName",
             "/spec/volumes",
         ];
-        self.cluster.view.get_fields("pods", &self.attributes.namespace, name, FIELDS).await
+        let pod = self.cluster.view.get_fields("pods", &self.attributes.namespace, name, FIELDS).await?;
+        self.attributes.decode(&pod, FIELDS)
     }
 
     async fn pod(&self) -> Result<(), Status> {
-        let (node, pod) = (self.node, &self.attributes.object);
+        let node = self.node;
         match self.attributes.operation {
             Operation::Create => {}
             Operation::Delete => {
                 let existing = self.existing_pod(&self.attributes.name).await?;
-                if existing.text("/spec/nodeName") == node {
+                if existing.spec.node_name == node {
                     return Ok(());
                 }
                 return self.forbid(format!("node {node:?} can only delete pods with spec.nodeName set to itself"));
@@ -103,58 +139,63 @@ impl Request<'_> {
                 ));
             }
         }
+        let pod: Pod = self.object(&["/metadata/annotations", "/metadata/ownerReferences", "/spec"])?;
         if pod.annotation(MIRROR_ANNOTATION).is_none() {
             let why = format!(
                 "pod does not have {MIRROR_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"
             );
             return self.forbid(why);
         }
-        if pod.text("/spec/nodeName") != node {
+        if pod.spec.node_name != node {
             return self.forbid(format!("node {node:?} can only create pods with spec.nodeName set to itself"));
         }
         let only = |what: &str| format!("node {node:?} can only create pods with {what} owner reference set to itself");
-        let owner = match pod.items("/metadata/ownerReferences") {
+        let owner = match &pod.metadata.owner_references[..] {
             [owner] => owner,
             [] => return self.forbid(only("an")),
             _ => return self.forbid(only("a single")),
         };
-        if owner["apiVersion"] != "v1" || owner["kind"] != "Node" || owner["name"] != node {
+        if owner.api_version != "v1" || owner.kind != "Node" || owner.name != node {
             return self.forbid(only("an"));
         }
-        if !owner.flag("/controller") {
+        if owner.controller != Some(true) {
             return self.forbid(only("a controller"));
         }
-        if owner.flag("/blockOwnerDeletion") {
+        if owner.block_owner_deletion == Some(true) {
             return self.forbid(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
         }
-        let uid = self.cluster.view.get("", "nodes", "", node).await?.uid().to_owned();
-        if owner.text("/uid") != uid {
-            return self.forbid(format!("node {node} UID mismatch: expected {} got {uid}", owner.text("/uid")));
+        let uid = self.uid_of::<Node>(node).await?;
+        if owner.uid != uid {
+            return self.forbid(format!("node {node} UID mismatch: expected {} got {uid}", owner.uid));
         }
-        match api_reference(pod) {
+        match api_reference(&pod.spec) {
             Some(what) => self.forbid(format!("node {node:?} can not create pods that reference {what}")),
             None => Ok(()),
         }
     }
 
     fn pod_status(&self) -> Result<(), Status> {
-        let (node, pod, old) = (self.node, &self.attributes.object, self.attributes.old());
+        const FIELDS: &[&str] = &[
+            "/metadata/labels",
+            "/spec/nodeName",
+            "/status/resourceClaimStatuses",
+            "/status/extendedResourceClaimStatus",
+        ];
         if !self.attributes.is_update() {
             return self.forbid(format!("unexpected operation {:?}", self.attributes.operation.as_str()));
         }
-        if old.text("/spec/nodeName") != node {
+        let (node, pod, old) = (self.node, self.object::<Pod>(FIELDS)?, self.old::<Pod>(FIELDS)?);
+        if old.spec.node_name != node {
             let why = format!("node {node:?} can only update pod status for pods with spec.nodeName set to itself");
             return self.forbid(why);
         }
-        let labels = |pod: &Object| pod.map("/metadata/labels").cloned().unwrap_or_default();
-        if labels(pod) != labels(old) {
+        if pod.labels() != old.labels() {
             return self.forbid(format!("node {node:?} cannot update labels through pod status"));
         }
-        if pod.items("/status/resourceClaimStatuses") != old.items("/status/resourceClaimStatuses") {
+        if pod.status.resource_claim_statuses != old.status.resource_claim_statuses {
             return self.forbid(format!("node {node:?} cannot update resource claim statues"));
         }
-        let extended = |pod: &Object| pod["status"]["extendedResourceClaimStatus"].clone();
-        if extended(pod) != extended(old) {
+        if pod.status.extended_resource_claim_status != old.status.extended_resource_claim_status {
             return self.forbid(format!("node {node:?} cannot update extended resource claim status"));
         }
         Ok(())
@@ -165,13 +206,13 @@ impl Request<'_> {
             return self.forbid(format!("unexpected operation {}", self.attributes.operation.as_str()));
         }
         let name = match self.attributes.name.as_str() {
-            "" => self.attributes.object.name(),
-            name => name,
+            "" => self.name_in_body()?,
+            name => name.into(),
         };
         if name.is_empty() {
             return self.forbid("could not determine pod from request data");
         }
-        if self.existing_pod(name).await?.text("/spec/nodeName") == self.node {
+        if self.existing_pod(&name).await?.spec.node_name == self.node {
             return Ok(());
         }
         self.forbid(format!("node {} can only evict pods with spec.nodeName set to itself", self.node))
@@ -181,19 +222,14 @@ impl Request<'_> {
         if !self.attributes.is_update() {
             return self.forbid(format!("unexpected operation {:?}", self.attributes.operation.as_str()));
         }
-        let rest = |claim: &Object| {
-            let mut claim = claim.clone();
-            for (part, fields) in [
-                ("metadata", ["resourceVersion", "managedFields", "", ""]),
-                ("status", ["capacity", "conditions", "allocatedResourceStatuses", "allocatedResources"]),
-            ] {
-                if let Some(part) = claim.get_mut(part).and_then(Value::as_object_mut) {
-                    part.retain(|field, _| !fields.contains(&field.as_str()));
-                }
-            }
+        // Decoding drops `managedFields`.
+        let rest = |mut claim: PersistentVolumeClaim| {
+            let status = &mut claim.status;
+            (claim.metadata.resource_version, status.capacity, status.conditions) = Default::default();
+            (status.allocated_resources, status.allocated_resource_statuses) = Default::default();
             claim
         };
-        if rest(&self.attributes.object) == rest(self.attributes.old()) {
+        if rest(self.object(&[""])?) == rest(self.old(&[""])?) {
             return Ok(());
         }
         self.forbid(format!(
@@ -203,7 +239,8 @@ impl Request<'_> {
     }
 
     fn node(&self) -> Result<(), Status> {
-        let (node, object, old) = (self.node, &self.attributes.object, self.attributes.old());
+        const FIELDS: &[&str] = &["/metadata/labels", "/metadata/ownerReferences", "/spec"];
+        let node = self.node;
         if self.attributes.name != node {
             let other = &self.attributes.name;
             return self.forbid(format!("node {node:?} is not allowed to modify node {other:?}"));
@@ -212,32 +249,28 @@ impl Request<'_> {
         if !is_create && !self.attributes.is_update() {
             return Ok(());
         }
-        if object.pointer("/spec/configSource").is_some_and(|source| *source != old["spec"]["configSource"]) {
+        let (object, old) = (self.object::<Node>(FIELDS)?, self.old::<Node>(FIELDS)?);
+        if object.spec.config_source.is_some() && object.spec.config_source != old.spec.config_source {
             let what = if is_create { "create pods with a" } else { "update configSource to a new" };
             return self.forbid(format!("node {node:?} is not allowed to {what} non-nil configSource"));
         }
         // Upstream lets a node set its pod CIDRs. We do not, because all other nodes route these ranges to it.
-        let ranges = |node: &Object| (node.text("/spec/podCIDR").to_owned(), node.items("/spec/podCIDRs").to_vec());
+        let has_same_ranges = object.spec.pod_cidr == old.spec.pod_cidr && object.spec.pod_cidrs == old.spec.pod_cidrs;
         // A status update ignores the spec in its body.
-        if self.attributes.subresource.is_empty() && ranges(object) != ranges(old) {
+        if self.attributes.subresource.is_empty() && !has_same_ranges {
             return self.forbid(format!("node {node:?} is not allowed to set or modify podCIDRs"));
         }
+        if !is_create && object.spec.taints != old.spec.taints {
+            return self.forbid(format!("node {node:?} is not allowed to modify taints"));
+        }
         // By deleting an owner, a node could have its Node garbage collected and register again without taints.
-        if is_create && !object.items("/metadata/ownerReferences").is_empty() {
-            return self.forbid(format!("node {node:?} is not allowed to set ownerReferences"));
+        if object.metadata.owner_references != old.metadata.owner_references {
+            let verb = if is_create { "set" } else { "modify" };
+            return self.forbid(format!("node {node:?} is not allowed to {verb} ownerReferences"));
         }
-        if !is_create {
-            for (pointer, what) in [("/spec/taints", "taints"), ("/metadata/ownerReferences", "ownerReferences")] {
-                if object.items(pointer) != old.items(pointer) {
-                    return self.forbid(format!("node {node:?} is not allowed to modify {what}"));
-                }
-            }
-        }
-        let empty = serde_json::Map::new();
-        let labels = object.map("/metadata/labels").unwrap_or(&empty);
-        let old_labels = old.map("/metadata/labels").unwrap_or(&empty);
-        let changed = labels.keys().chain(old_labels.keys()).filter(|key| labels.get(*key) != old_labels.get(*key));
-        let forbidden: BTreeSet<&str> = changed.map(String::as_str).filter(|key| !is_kubelet_label(key)).collect();
+        let (labels, old_labels) = (object.labels(), old.labels());
+        let changed = labels.keys().chain(old_labels.keys()).filter(|key| labels.get(key) != old_labels.get(key));
+        let forbidden: BTreeSet<&str> = changed.map(Str::as_str).filter(|key| !is_kubelet_label(key)).collect();
         if forbidden.is_empty() {
             return Ok(());
         }
@@ -251,28 +284,27 @@ impl Request<'_> {
     /// A node may request tokens only for its own pods, and for audiences that their volumes reference or that it is
     /// authorized for.
     async fn token(&self) -> Result<(), Status> {
-        let spec = &self.attributes.object["spec"];
-        let bound = &spec["boundObjectRef"];
-        if bound["apiVersion"] != "v1" || bound["kind"] != "Pod" || bound.text("/name").is_empty() {
-            return self.forbid("node requested token not bound to a pod");
-        }
-        let uid = bound.text("/uid");
+        let TokenRequest { spec, .. } = self.object(&["/spec"])?;
+        let bound =
+            spec.bound_object_ref.filter(|it| it.api_version == "v1" && it.kind == "Pod" && !it.name.is_empty());
+        let Some(bound) = bound else { return self.forbid("node requested token not bound to a pod") };
+        let uid = bound.uid.as_str();
         if uid.is_empty() {
             return self.forbid("node requested token with a pod binding without a uid");
         }
-        let pod = self.existing_pod(bound.text("/name")).await?;
+        let pod = self.existing_pod(&bound.name).await?;
         if pod.uid() != uid {
             return self.forbid(format!(
                 "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have \
                  been deleted and then recreated"
             ));
         }
-        if pod.text("/spec/nodeName") != self.node {
+        if pod.spec.node_name != self.node {
             return self.forbid("node requested token bound to a pod scheduled on a different node");
         }
-        let audience = match spec.items("/audiences") {
+        let audience = match &spec.audiences[..] {
             [] => "",
-            [audience] => audience.as_str().unwrap_or(""),
+            [audience] => audience.as_str(),
             _ => return self.forbid("node may only request 0 or 1 audiences"),
         };
         if self.references_audience(&pod, audience).await? {
@@ -296,62 +328,62 @@ impl Request<'_> {
     }
 
     /// Whether a volume of the pod, or its CSI driver, requests tokens for this audience.
-    async fn references_audience(&self, pod: &Object, audience: &str) -> Result<bool, Status> {
-        let view = &self.cluster.view;
-        for volume in pod.items("/spec/volumes") {
-            let mut tokens = volume.items("/projected/sources").iter().filter_map(|it| it.get("serviceAccountToken"));
-            if tokens.any(|token| token.text("/audience") == audience) {
-                return Ok(true);
-            }
-            let claim = match volume.get("ephemeral") {
-                Some(_) => format!("{}-{}", pod.name(), volume.text("/name")),
-                None => volume.text("/persistentVolumeClaim/claimName").to_owned(),
-            };
-            let mut driver = volume.text("/csi/driver").to_owned();
-            if !claim.is_empty() {
-                let Ok(claim) = view.get("", "persistentvolumeclaims", pod.namespace(), &claim).await else { continue };
-                let name = claim.text("/spec/volumeName");
-                let Some(volume) = self.cluster.get("", "persistentvolumes", "", name).await? else { continue };
-                driver = volume.text("/spec/csi/driver").to_owned();
-            }
-            if driver.is_empty() {
-                continue;
-            }
-            let Some(driver) = self.cluster.get("storage.k8s.io", "csidrivers", "", &driver).await? else { continue };
-            if driver.items("/spec/tokenRequests").iter().any(|request| request.text("/audience") == audience) {
+    async fn references_audience(&self, pod: &Pod, audience: &str) -> Result<bool, Status> {
+        let mut tokens = pod_references::projections(&pod.spec).filter_map(|it| it.service_account_token.as_ref());
+        if tokens.any(|token| token.audience == audience) {
+            return Ok(true);
+        }
+        for volume in &pod.spec.volumes {
+            let Some(driver) = self.csi_driver(pod, volume).await? else { continue };
+            let Some(driver) = self.find::<CSIDriver>(&driver, &["/spec/tokenRequests"]).await? else { continue };
+            if driver.spec.token_requests.iter().any(|request| request.audience == audience) {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
+    /// The name of a volume's CSI driver, if it has one and is bound.
+    async fn csi_driver(&self, pod: &Pod, volume: &Volume) -> Result<Option<Str>, Status> {
+        let Some(claim) = pod_references::claim(pod.name(), volume) else {
+            return Ok(volume.csi.as_ref().map(|csi| csi.driver.clone()));
+        };
+        let claim = self.find::<PersistentVolumeClaim>(&claim, &["/spec/volumeName"]).await?;
+        let Some(claim) = claim.filter(|claim| !claim.spec.volume_name.is_empty()) else { return Ok(None) };
+        let volume = self.find::<PersistentVolume>(&claim.spec.volume_name, &["/spec/csi"]).await?;
+        Ok(volume.and_then(|volume| volume.spec.csi).map(|csi| csi.driver.clone()))
+    }
+
     fn resource_slice(&self) -> Result<(), Status> {
-        let (slice, verb) = match self.attributes.operation {
-            Operation::Create => (&self.attributes.object, "create"),
-            Operation::Delete => (self.attributes.old(), "delete"),
+        let (slice, verb): (ResourceSlice, _) = match self.attributes.operation {
+            Operation::Create => (self.object(&["/spec/nodeName"])?, "create"),
+            Operation::Delete => (self.old(&["/spec/nodeName"])?, "delete"),
             _ => return Ok(()),
         };
-        if slice.text("/spec/nodeName") == self.node {
+        if slice.spec.node_name.as_deref() == Some(self.node) {
             return Ok(());
         }
         self.forbid(format!("can only {verb} ResourceSlice with the same NodeName as the requesting node"))
     }
 
     async fn pod_certificate(&self) -> Result<(), Status> {
-        let (spec, namespace) = (&self.attributes.object["spec"], &self.attributes.namespace);
+        let namespace = &self.attributes.namespace;
         if !self.attributes.is_create() || !self.attributes.subresource.is_empty() {
             return self.forbid(format!("unexpected operation {}", self.attributes.operation.as_str()));
         }
-        if spec.text("/nodeName") != self.node {
+        let spec = match PodCertificateRequestSpec::of(&self.attributes.object) {
+            Ok(spec) => spec,
+            Err(error) => return self.forbid(format!("an object cannot be decoded: {error}")),
+        };
+        if spec.node_name != self.node {
             return self.forbid(format!(
                 "PodCertificateRequest.Spec.NodeName={:?}, which is not the requesting node {:?}",
-                spec.text("/nodeName"),
-                self.node
+                spec.node_name, self.node
             ));
         }
-        let pod = self.existing_pod(spec.text("/podName")).await?;
+        let pod = self.existing_pod(&spec.pod_name).await?;
         let name = format!("{namespace}/{}", pod.name());
-        if pod.text("/spec/nodeName") != self.node {
+        if pod.spec.node_name != self.node {
             return self.forbid(format!(
                 "pod {name:?} is not running on node {:?} named in the PodCertificateRequest",
                 self.node
@@ -360,25 +392,23 @@ impl Request<'_> {
         if pod.annotation(MIRROR_ANNOTATION).is_some() {
             return self.forbid(format!("pod {name:?} is a mirror pod"));
         }
-        let account = pod.text("/spec/serviceAccountName");
-        if spec.text("/serviceAccountName") != account {
+        let account = pod.spec.service_account_name.as_str();
+        if spec.service_account_name != account {
             return self.forbid(format!(
                 "PodCertificateRequest for pod {name:?} contains serviceAccountName ({:?}) that differs from running pod \
                  ({account:?})",
-                spec.text("/serviceAccountName")
+                spec.service_account_name
             ));
         }
-        let node = self.cluster.view.get("", "nodes", "", self.node).await?;
-        let account = self.cluster.view.get("", "serviceaccounts", namespace, account).await?;
-        for (field, what, object) in
-            [("/nodeUID", "node", &node), ("/podUID", "pod", &pod), ("/serviceAccountUID", "service account", &account)]
-        {
-            if spec.text(field) != object.uid() {
+        for (what, given, running) in [
+            ("node", &spec.node_uid, self.uid_of::<Node>(self.node).await?),
+            ("pod", &spec.pod_uid, pod.metadata.uid.clone()),
+            ("service account", &spec.service_account_uid, self.uid_of::<ServiceAccount>(account).await?),
+        ] {
+            if given != running.as_str() {
                 return self.forbid(format!(
-                    "PodCertificateRequest for pod {name:?} names {what} UID {:?}, which differs from the running {what} \
-                     ({:?})",
-                    spec.text(field),
-                    object.uid()
+                    "PodCertificateRequest for pod {name:?} names {what} UID {given:?}, which differs from the running \
+                     {what} ({running:?})"
                 ));
             }
         }
@@ -387,12 +417,12 @@ impl Request<'_> {
 
     /// A CSR for a kubelet signer must have the node's own name as its common name.
     fn certificate(&self) -> Result<(), Status> {
-        let spec = &self.attributes.object["spec"];
+        let CertificateSigningRequest { spec, .. } = self.object(&["/spec"])?;
         let signers = ["kubernetes.io/kubelet-serving", "kubernetes.io/kube-apiserver-client-kubelet"];
-        if !signers.contains(&spec.text("/signerName")) {
+        if !signers.contains(&spec.signer_name.as_str()) {
             return Ok(());
         }
-        match subject(spec.text("/request")) {
+        match pki::Request::from_pem(&spec.request).map(|request| request.subject) {
             Err(error) => self.forbid(format!("unable to parse csr: {error}")),
             Ok(subject) if subject.common_name.strip_prefix("system:node:") == Some(self.node) => Ok(()),
             Ok(_) => self.forbid(format!("can only create a node CSR with CN=system:node:{}", self.node)),
@@ -426,40 +456,41 @@ fn is_kubelet_label(key: &str) -> bool {
 }
 
 /// The first API resource that the pod references, if any.
-fn api_reference(pod: &Object) -> Option<&'static str> {
-    if !pod.text("/spec/serviceAccountName").is_empty() {
-        return Some("serviceaccounts");
-    }
-    if pod_references::secrets(pod).next().is_some() {
-        return Some("secrets");
-    }
-    if pod_references::config_maps(pod).next().is_some() {
-        return Some("configmaps");
-    }
-    if !pod.items("/spec/resourceClaims").is_empty() {
-        return Some("resourceclaims");
-    }
-    let of_volumes = [
-        ("configMap", "configmaps (via configmap volumes)"),
-        ("secret", "secrets (via secret volumes)"),
-        ("csi", "csidrivers (via CSI volumes)"),
-        ("glusterfs", "endpoints (via glusterFS volumes)"),
-        ("persistentVolumeClaim", "persistentvolumeclaims"),
-        ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
-        ("azureFile", "secrets (via azureFile volumes)"),
-    ];
-    let of_sources = [
-        ("configMap", "configmaps (via projected volumes)"),
-        ("secret", "secrets (via projected volumes)"),
-        ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
-        ("clusterTrustBundle", "clustertrustbundles"),
-        ("podCertificate", "podcertificates"),
-    ];
-    let find = |value: &Value, of: &[(&str, &'static str)]| {
-        of.iter().find(|(field, _)| value.get(field).is_some()).map(|(_, what)| *what)
-    };
-    pod.items("/spec/volumes").iter().find_map(|volume| {
-        let of_source = |source| find(source, &of_sources);
-        find(volume, &of_volumes).or_else(|| volume.items("/projected/sources").iter().find_map(of_source))
-    })
+fn api_reference(spec: &PodSpec) -> Option<&'static str> {
+    first([
+        (!spec.service_account_name.is_empty(), "serviceaccounts"),
+        (pod_references::secrets(spec).next().is_some(), "secrets"),
+        (pod_references::config_maps(spec).next().is_some(), "configmaps"),
+        (!spec.resource_claims.is_empty(), "resourceclaims"),
+    ])
+    .or_else(|| spec.volumes.iter().find_map(volume_reference))
+}
+
+fn volume_reference(volume: &Volume) -> Option<&'static str> {
+    first([
+        (volume.config_map.is_some(), "configmaps (via configmap volumes)"),
+        (volume.secret.is_some(), "secrets (via secret volumes)"),
+        (volume.csi.is_some(), "csidrivers (via CSI volumes)"),
+        (volume.glusterfs.is_some(), "endpoints (via glusterFS volumes)"),
+        (volume.persistent_volume_claim.is_some(), "persistentvolumeclaims"),
+        (volume.ephemeral.is_some(), "persistentvolumeclaims (via ephemeral volumes)"),
+        (volume.azure_file.is_some(), "secrets (via azureFile volumes)"),
+        (!volume.unknown_fields.is_empty(), "a volume of an unknown type"),
+    ])
+    .or_else(|| volume.projected.as_ref()?.sources.iter().find_map(projection_reference))
+}
+
+fn projection_reference(source: &VolumeProjection) -> Option<&'static str> {
+    first([
+        (source.config_map.is_some(), "configmaps (via projected volumes)"),
+        (source.secret.is_some(), "secrets (via projected volumes)"),
+        (source.service_account_token.is_some(), "serviceaccounts (via projected volumes)"),
+        (source.cluster_trust_bundle.is_some(), "clustertrustbundles"),
+        (source.pod_certificate.is_some(), "podcertificates"),
+        (source.downward_api.is_none(), "an unknown source of a projected volume"),
+    ])
+}
+
+fn first<const N: usize>(references: [(bool, &'static str); N]) -> Option<&'static str> {
+    references.into_iter().find_map(|(is_set, what)| is_set.then_some(what))
 }

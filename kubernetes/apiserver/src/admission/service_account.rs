@@ -1,7 +1,9 @@
 //! The ServiceAccount plugin: defaults a pod's ServiceAccount, and adds its token volume and image pull secrets.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
+use api_types::core::Pod;
 use rand::seq::IndexedRandom;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
@@ -71,15 +73,14 @@ pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), 
 
 /// A mirror pod may not reference ServiceAccounts, their tokens or Secrets.
 fn check_mirror_pod(attributes: &Attributes) -> Result<(), Status> {
-    let pod = &attributes.object;
-    let sources = || pod.items("/spec/volumes").iter().flat_map(|volume| volume.items("/projected/sources"));
-    if !pod.text("/spec/serviceAccountName").is_empty() {
+    let Pod { spec, .. } = attributes.decode(&attributes.object, &["/spec"])?;
+    if !spec.service_account_name.is_empty() {
         return Err(attributes.forbidden("a mirror pod may not reference service accounts"));
     }
-    if pod_references::secrets(pod).next().is_some() {
+    if pod_references::secrets(&spec).next().is_some() {
         return Err(attributes.forbidden("a mirror pod may not reference secrets"));
     }
-    if sources().any(|source| source.get("serviceAccountToken").is_some()) {
+    if pod_references::projections(&spec).any(|source| source.service_account_token.is_some()) {
         return Err(attributes.forbidden("a mirror pod may not use ServiceAccountToken volume projections"));
     }
     Ok(())
@@ -92,7 +93,8 @@ fn enforce_mountable_secrets(account: &Object, attributes: &Attributes) -> Resul
         return Ok(());
     }
     let (pod, owner) = (&attributes.object, account.name());
-    let has = |list: &str, name: &str| account.items(list).iter().any(|secret| secret["name"] == name);
+    let names = |list: &str| account.items(list).iter().map(|secret| secret.text("/name")).collect::<HashSet<&str>>();
+    let (secrets, known_pull_secrets) = (names("/secrets"), names("/imagePullSecrets"));
     let forbid = |what: String, object: &str| {
         Err(attributes.forbidden(&format!(
             "{what} is not allowed because service account {owner} does not reference that {object}"
@@ -102,7 +104,7 @@ fn enforce_mountable_secrets(account: &Object, attributes: &Attributes) -> Resul
     let volumes = if is_ephemeral { &[] } else { pod.items("/spec/volumes") };
     for volume in volumes {
         let name = volume.text("/secret/secretName");
-        if !name.is_empty() && !has("/secrets", name) {
+        if !name.is_empty() && !secrets.contains(name) {
             return forbid(format!("volume with secret.secretName=\"{name}\""), "secret");
         }
     }
@@ -115,7 +117,7 @@ fn enforce_mountable_secrets(account: &Object, attributes: &Attributes) -> Resul
             let title = format!("{kind} {}", container.text("/name"));
             for variable in container.items("/env") {
                 let name = variable.text("/valueFrom/secretKeyRef/name");
-                if !name.is_empty() && !has("/secrets", name) {
+                if !name.is_empty() && !secrets.contains(name) {
                     let variable = variable.text("/name");
                     let what = format!("{title} with envVar {variable} referencing secret.secretName=\"{name}\"");
                     return forbid(what, "secret");
@@ -123,7 +125,7 @@ fn enforce_mountable_secrets(account: &Object, attributes: &Attributes) -> Resul
             }
             for source in container.items("/envFrom") {
                 let name = source.text("/secretRef/name");
-                if !name.is_empty() && !has("/secrets", name) {
+                if !name.is_empty() && !secrets.contains(name) {
                     return forbid(format!("{title} with envFrom referencing secret.secretName=\"{name}\""), "secret");
                 }
             }
@@ -132,7 +134,7 @@ fn enforce_mountable_secrets(account: &Object, attributes: &Attributes) -> Resul
     let pull_secrets = if is_ephemeral { &[] } else { pod.items("/spec/imagePullSecrets") };
     for (at, secret) in pull_secrets.iter().enumerate() {
         let name = secret.text("/name");
-        if !has("/imagePullSecrets", name) {
+        if !known_pull_secrets.contains(name) {
             return forbid(format!("imagePullSecrets[{at}].name=\"{name}\""), "imagePullSecret");
         }
     }

@@ -262,6 +262,48 @@ async fn a_node_may_write_only_its_own_objects() {
 }
 
 #[tokio::test]
+async fn a_node_may_not_change_protected_fields_nor_send_them_with_another_type() {
+    let fixture = Fixture::new(&[]);
+    let groups = vec!["system:nodes".to_owned()];
+    let user = Arc::new(User { name: "system:node:n1".to_owned(), groups, ..User::default() });
+    let old = json!({"metadata": {"namespace": "a", "name": "n1"}, "spec": {"nodeName": "n1"}});
+    for (resource, path, value, message) in [
+        ("pods/status", "status.phase", json!("Running"), ""),
+        ("pods/status", "metadata.labels", json!({"a": "b"}), "cannot update labels"),
+        ("pods/status", "metadata.labels", json!("a"), "cannot be decoded"),
+        ("pods/status", "status.resourceClaimStatuses", json!([{"name": "a"}]), "resource claim stat"),
+        ("pods/status", "status.extendedResourceClaimStatus", json!({}), "extended resource claim"),
+        ("nodes/", "spec.unschedulable", json!(true), ""),
+        ("nodes/", "spec.taints", json!([{"key": "a"}]), "modify taints"),
+        ("nodes/", "spec.taints", json!({"key": "a"}), "cannot be decoded"),
+        ("nodes/", "spec.podCIDRs", json!(["10.0.0.0/8"]), "podCIDRs"),
+        ("nodes/", "spec.configSource", json!({}), "configSource"),
+        ("nodes/", "metadata.ownerReferences", json!([{"name": "a"}]), "modify ownerReferences"),
+        ("persistentvolumeclaims/status", "status.capacity", json!({"storage": "1"}), ""),
+        ("persistentvolumeclaims/status", "status.phase", json!("Lost"), "fields other than"),
+    ] {
+        let (resource, subresource) = resource.split_once('/').unwrap();
+        let mut attributes =
+            Attributes { user: user.clone(), operation: Operation::Update, ..create(resource, old.clone()) };
+        (attributes.subresource, attributes.old_object) = (subresource.to_owned(), Some(Arc::new(old.clone())));
+        crate::api::paths::put(&mut attributes.object, path, value);
+        match fixture.admission.mutate(&mut attributes).await {
+            Ok(()) => assert_eq!(message, "", "{path}"),
+            Err(status) => assert!(!message.is_empty() && status.message.contains(message), "{path}: {status}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn pod_security_rejects_a_pod_that_it_cannot_decode() {
+    let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
+    let fixture = Fixture::new(&[("namespaces", json!({"metadata": {"name": "a", "labels": labels}}))]);
+    fixture.create("pods", pod(json!({"hostPID": false}))).await.unwrap();
+    let message = fixture.create("pods", pod(json!({"hostPID": "true"}))).await.unwrap_err();
+    assert!(message.contains("cannot be decoded"), "{message}");
+}
+
+#[tokio::test]
 async fn a_client_csr_for_system_masters_is_rejected() {
     let fixture = Fixture::new(&[]);
     let request = |group: &str| {

@@ -1,8 +1,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
+use api_types::Json;
 use schema::{Object, ObjectExt};
 
-use super::{Status, User};
+use super::{Status, User, typed};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
@@ -100,6 +101,12 @@ impl Attributes {
     /// The stored object, or null if there is none.
     pub fn old(&self) -> &Object {
         self.old_object.as_deref().unwrap_or(&Object::Null)
+    }
+
+    /// Decodes some fields of an object for a security check, as [`typed::fields`] does. Failure rejects the request.
+    pub(crate) fn decode<T: Json + Default>(&self, object: &Object, pointers: &[&str]) -> Result<T, Status> {
+        typed::fields(object, pointers)
+            .map_err(|error| self.forbidden(&format!("an object cannot be decoded: {error}")))
     }
 
     /// The 403 with which a plugin rejects the request.

@@ -8,6 +8,7 @@ pub mod paths;
 pub mod pod_references;
 mod request;
 mod status;
+pub mod typed;
 
 pub use self::{
     aggregate::aggregate,

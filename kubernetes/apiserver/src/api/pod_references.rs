@@ -1,50 +1,61 @@
 //! The Secrets and ConfigMaps that a pod references.
 
-use schema::{Object, ObjectExt};
-use serde_json::Value;
+use api_types::{
+    Str,
+    core::{EnvFromSource, EnvVarSource, PodSpec, Volume, VolumeProjection},
+};
 
-/// All init, regular and ephemeral containers.
-pub fn containers(pod: &Object) -> impl Iterator<Item = &Value> {
-    let lists = ["/spec/initContainers", "/spec/containers", "/spec/ephemeralContainers"];
-    lists.into_iter().flat_map(|list| pod.items(list))
+fn env_from(spec: &PodSpec) -> impl Iterator<Item = &EnvFromSource> {
+    spec.all_containers().flat_map(|container| &container.env_from)
 }
 
-/// The JSON pointers to Secret names in a volume.
-const SECRETS: [&str; 10] = [
-    "/secret/secretName",
-    "/azureFile/secretName",
-    "/cephfs/secretRef/name",
-    "/cinder/secretRef/name",
-    "/flexVolume/secretRef/name",
-    "/rbd/secretRef/name",
-    "/scaleIO/secretRef/name",
-    "/iscsi/secretRef/name",
-    "/storageos/secretRef/name",
-    "/csi/nodePublishSecretRef/name",
-];
-
-fn of_containers<'a>(pod: &'a Object, from: &'static str, key: &'static str) -> impl Iterator<Item = &'a str> {
-    containers(pod).flat_map(move |container| {
-        let all = container.items("/envFrom").iter().map(move |source| source.text(from));
-        all.chain(container.items("/env").iter().map(move |variable| variable.text(key)))
-    })
+fn env(spec: &PodSpec) -> impl Iterator<Item = &EnvVarSource> {
+    spec.all_containers().flat_map(|container| &container.env).filter_map(|variable| variable.value_from.as_deref())
 }
 
-fn projected<'a>(pod: &'a Object, name: &'static str) -> impl Iterator<Item = &'a str> {
-    let volumes = pod.items("/spec/volumes").iter();
-    volumes.flat_map(|volume| volume.items("/projected/sources")).map(move |source| source.text(name))
+/// The sources of all projected volumes.
+pub fn projections(spec: &PodSpec) -> impl Iterator<Item = &VolumeProjection> {
+    spec.volumes.iter().filter_map(|volume| volume.projected.as_ref()).flat_map(|projected| &projected.sources)
 }
 
-pub fn secrets(pod: &Object) -> impl Iterator<Item = &str> {
-    let pull = pod.items("/spec/imagePullSecrets").iter().map(|secret| secret.text("/name"));
-    let volumes = pod.items("/spec/volumes").iter();
-    let volumes = volumes.flat_map(|volume| SECRETS.into_iter().map(|place| volume.text(place)));
-    let all = pull.chain(of_containers(pod, "/secretRef/name", "/valueFrom/secretKeyRef/name"));
-    all.chain(volumes).chain(projected(pod, "/secret/name")).filter(|name| !name.is_empty())
+fn secrets_of_volume(volume: &Volume) -> impl Iterator<Item = &Str> {
+    let references = [
+        volume.cephfs.as_ref().map(|source| &source.secret_ref),
+        volume.cinder.as_ref().map(|source| &source.secret_ref),
+        volume.flex_volume.as_ref().map(|source| &source.secret_ref),
+        volume.rbd.as_ref().map(|source| &source.secret_ref),
+        volume.scale_io.as_ref().map(|source| &source.secret_ref),
+        volume.iscsi.as_ref().map(|source| &source.secret_ref),
+        volume.storageos.as_ref().map(|source| &source.secret_ref),
+        volume.csi.as_ref().map(|source| &source.node_publish_secret_ref),
+    ];
+    let names = references.into_iter().flatten().flatten().map(|reference| &reference.name);
+    let names = names.chain(volume.secret.as_ref().map(|source| &source.secret_name));
+    names.chain(volume.azure_file.as_ref().map(|source| &source.secret_name))
 }
 
-pub fn config_maps(pod: &Object) -> impl Iterator<Item = &str> {
-    let volumes = pod.items("/spec/volumes").iter().map(|volume| volume.text("/configMap/name"));
-    let all = of_containers(pod, "/configMapRef/name", "/valueFrom/configMapKeyRef/name");
-    all.chain(volumes).chain(projected(pod, "/configMap/name")).filter(|name| !name.is_empty())
+pub fn secrets(spec: &PodSpec) -> impl Iterator<Item = &str> {
+    (spec.image_pull_secrets.iter().map(|secret| &secret.name))
+        .chain(env_from(spec).filter_map(|source| Some(&source.secret_ref.as_ref()?.name)))
+        .chain(env(spec).filter_map(|source| Some(&source.secret_key_ref.as_ref()?.name)))
+        .chain(spec.volumes.iter().flat_map(secrets_of_volume))
+        .chain(projections(spec).filter_map(|source| Some(&source.secret.as_ref()?.name)))
+        .filter_map(Str::non_empty)
+}
+
+pub fn config_maps(spec: &PodSpec) -> impl Iterator<Item = &str> {
+    (env_from(spec).filter_map(|source| Some(&source.config_map_ref.as_ref()?.name)))
+        .chain(env(spec).filter_map(|source| Some(&source.config_map_key_ref.as_ref()?.name)))
+        .chain(spec.volumes.iter().filter_map(|volume| Some(&volume.config_map.as_ref()?.name)))
+        .chain(projections(spec).filter_map(|source| Some(&source.config_map.as_ref()?.name)))
+        .filter_map(Str::non_empty)
+}
+
+/// The name of the PersistentVolumeClaim that a volume of the pod `pod_name` uses.
+pub fn claim(pod_name: &str, volume: &Volume) -> Option<String> {
+    match (&volume.persistent_volume_claim, &volume.ephemeral) {
+        (Some(source), _) => source.claim_name.non_empty().map(str::to_owned),
+        (None, Some(_)) => Some(format!("{pod_name}-{}", volume.name)),
+        (None, None) => None,
+    }
 }

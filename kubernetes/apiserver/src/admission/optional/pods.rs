@@ -5,7 +5,12 @@ use std::collections::BTreeSet;
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
-use crate::api::{Attributes, Status, pod_references::containers};
+use crate::api::{Attributes, Status};
+
+fn containers(pod: &Object) -> impl Iterator<Item = &Value> {
+    let lists = ["/spec/initContainers", "/spec/containers", "/spec/ephemeralContainers"];
+    lists.into_iter().flat_map(|list| pod.items(list))
+}
 
 /// Sets the pull policy to `Always`, so that a pod cannot use a cached image without credentials for it.
 pub fn pull_always(attributes: &mut Attributes) {

@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use schema::{Object, ObjectExt};
-use serde_json::Value;
+use api_types::{
+    Json, Str,
+    core::{
+        AppArmorProfile, AppArmorProfileType, Capabilities, Container, OSName, PodTemplateSpec, ProcMountType,
+        SELinuxOptions, SeccompProfile, SeccompProfileType, SecurityContext, Volume,
+    },
+};
 
 use super::policy::{Level, Mode, Version};
-use crate::api::pod_references::containers;
 
 /// The latest minor version that changed a check.
 const LATEST_MINOR: u32 = 35;
@@ -19,12 +23,45 @@ pub struct Violation {
 }
 
 /// A pod or a pod template.
-pub struct Pod<'a> {
-    /// An object with `metadata` and `spec`.
-    pub object: &'a Object,
+pub struct Pod(pub PodTemplateSpec);
+
+/// The fields of a pod or a pod template that the checks read.
+pub const FIELDS: &[&str] = &["/metadata/annotations", "/spec"];
+
+/// The settings that the security contexts of pods and containers have in common.
+#[derive(Default)]
+struct Context<'a> {
+    app_armor: Option<&'a AppArmorProfile>,
+    selinux: Option<&'a SELinuxOptions>,
+    seccomp: Option<&'a SeccompProfile>,
+    is_host_process: bool,
+    run_as_non_root: Option<bool>,
+    run_as_user: Option<i64>,
 }
 
-type Check = fn(&Pod<'_>, u32) -> Option<Violation>;
+/// Reads the [`Context`] of a pod spec or a container.
+macro_rules! context {
+    ($owner:expr) => {
+        $owner.security_context.as_ref().map_or_else(Context::default, |context| Context {
+            app_armor: context.app_armor_profile.as_deref(),
+            selinux: context.se_linux_options.as_deref(),
+            seccomp: context.seccomp_profile.as_deref(),
+            is_host_process: context.windows_options.as_ref().is_some_and(|it| it.host_process == Some(true)),
+            run_as_non_root: context.run_as_non_root,
+            run_as_user: context.run_as_user,
+        })
+    };
+}
+
+fn setting<'a, T>(container: &'a Container, read: impl FnOnce(&'a SecurityContext) -> Option<T>) -> Option<T> {
+    read(container.security_context.as_ref()?)
+}
+
+fn capabilities(container: &Container) -> Option<&Capabilities> {
+    setting(container, |context| context.capabilities.as_deref())
+}
+
+type Check = fn(&Pod, u32) -> Option<Violation>;
 
 /// Each check with the minor version that introduced it. Violations are reported in this order, by upstream's check ID.
 const BASELINE: [(u32, Check); 12] = [
@@ -57,7 +94,7 @@ const OVERRIDDEN: [(u32, Check); 4] =
     [(22, default_capabilities), (0, host_path_volumes), (35, proc_mount), (19, seccomp)];
 
 /// All violations of the given level and version.
-pub fn violations(mode: Mode, pod: &Pod<'_>) -> Vec<Violation> {
+pub fn violations(mode: Mode, pod: &Pod) -> Vec<Violation> {
     let version = match mode.version {
         Version::Minor(minor) => minor.min(LATEST_MINOR),
         Version::Latest => LATEST_MINOR,
@@ -73,33 +110,29 @@ pub fn violations(mode: Mode, pod: &Pod<'_>) -> Vec<Violation> {
     checks.filter_map(|(_, check)| check(pod, version)).collect()
 }
 
-impl Pod<'_> {
-    fn spec(&self) -> &Value {
-        &self.object["spec"]
-    }
-
+impl Pod {
     fn is_windows(&self) -> bool {
-        self.spec()["os"]["name"] == "windows"
+        self.0.spec.os.as_ref().is_some_and(|os| os.name == OSName::Windows)
     }
 
     /// Whether the pod runs in a user namespace, where its root is unprivileged on the node.
     fn uses_user_namespace(&self) -> bool {
-        self.spec()["hostUsers"] == false
+        self.0.spec.host_users == Some(false)
     }
 
     /// The names of the containers for which `is_bad` holds.
-    fn containers(&self, mut is_bad: impl FnMut(&Value) -> bool) -> Vec<String> {
-        let bad = containers(self.object).filter(|container| is_bad(container));
-        bad.map(|container| container.text("/name").to_owned()).collect()
+    fn containers(&self, mut is_bad: impl FnMut(&Container) -> bool) -> Vec<String> {
+        let bad = self.0.spec.all_containers().filter(|container| is_bad(container));
+        bad.map(|container| container.name.to_string()).collect()
     }
 
     /// Describes where a forbidden security context is set, as in `pod and container "a"`. `None` if nowhere.
-    fn setters(&self, mut is_bad: impl FnMut(&Value) -> bool) -> Option<String> {
+    fn setters(&self, mut is_bad: impl FnMut(Context<'_>) -> bool) -> Option<String> {
         let mut setters: Vec<String> = Vec::new();
-        if is_bad(&self.spec()["securityContext"]) {
+        if is_bad(context!(self.0.spec)) {
             setters.push("pod".to_owned());
         }
-        let containers = self.containers(|container| is_bad(&container["securityContext"]));
+        let containers = self.containers(|container| is_bad(context!(container)));
         if !containers.is_empty() {
             setters.push(named("container", &containers));
         }
@@ -129,19 +162,17 @@ fn violation(reason: &str, detail: String) -> Option<Violation> {
     Some(Violation { reason: reason.to_owned(), detail })
 }
 
-fn app_armor(pod: &Pod<'_>, _: u32) -> Option<Violation> {
+fn app_armor(pod: &Pod, _: u32) -> Option<Violation> {
     let mut values: BTreeSet<String> = BTreeSet::new();
     let setters = pod.setters(|context| {
-        let profile = &context["appArmorProfile"];
-        let kind = profile.text("/type");
-        let is_bad = profile.is_object() && !["RuntimeDefault", "Localhost"].contains(&kind);
-        if is_bad {
-            values.insert(kind.to_owned());
-        }
-        is_bad
+        let kind = context.app_armor.map(|profile| &profile.type_);
+        let bad =
+            kind.filter(|kind| !matches!(kind, AppArmorProfileType::RuntimeDefault | AppArmorProfileType::Localhost));
+        values.extend(bad.map(ToString::to_string));
+        bad.is_some()
     });
-    let annotations = pod.object.map("/metadata/annotations").into_iter().flatten().filter_map(|(key, value)| {
-        let value = value.as_str().unwrap_or("");
+    let annotations = pod.0.metadata.annotations.iter().filter_map(|(key, value)| {
+        let value = value.as_str();
         let is_allowed = value.is_empty() || value == "runtime/default" || value.starts_with("localhost/");
         let is_bad = key.starts_with("container.apparmor.security.beta.kubernetes.io/") && !is_allowed;
         is_bad.then(|| format!("{key}={value:?}"))
@@ -178,10 +209,10 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
 ];
 
 /// Describes the containers that add capabilities outside `allowed`, and those capabilities.
-fn added_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Option<String> {
+fn added_capabilities(pod: &Pod, allowed: &[&str]) -> Option<String> {
     let mut added: BTreeSet<String> = BTreeSet::new();
     let containers = pod.containers(|container| {
-        let capabilities = container.items("/securityContext/capabilities/add").iter().filter_map(Value::as_str);
+        let capabilities = capabilities(container).into_iter().flat_map(|all| &all.add).map(Str::as_str);
         let bad: Vec<String> = capabilities.filter(|one| !allowed.contains(one)).map(str::to_owned).collect();
         let is_bad = !bad.is_empty();
         added.extend(bad);
@@ -191,16 +222,16 @@ fn added_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Option<String> {
     Some(format!("{subjects} must not include {} in securityContext.capabilities.add", quote(&added)))
 }
 
-fn default_capabilities(pod: &Pod<'_>, _: u32) -> Option<Violation> {
+fn default_capabilities(pod: &Pod, _: u32) -> Option<Violation> {
     violation("non-default capabilities", added_capabilities(pod, &DEFAULT_CAPABILITIES)?)
 }
 
-fn dropped_capabilities(pod: &Pod<'_>, version: u32) -> Option<Violation> {
+fn dropped_capabilities(pod: &Pod, version: u32) -> Option<Violation> {
     if version >= 25 && pod.is_windows() {
         return None;
     }
     let keeping = pod.containers(|container| {
-        !container.items("/securityContext/capabilities/drop").iter().any(|capability| capability == "ALL")
+        !capabilities(container).is_some_and(|all| all.drop.iter().any(|capability| capability == "ALL"))
     });
     let keeping = (!keeping.is_empty())
         .then(|| format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", named("container", &keeping)));
@@ -208,23 +239,25 @@ fn dropped_capabilities(pod: &Pod<'_>, version: u32) -> Option<Violation> {
     (!details.is_empty()).then(|| violation("unrestricted capabilities", details.join("; ")))?
 }
 
-fn host_namespaces(pod: &Pod<'_>, _: u32) -> Option<Violation> {
-    let fields = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
+fn host_namespaces(pod: &Pod, _: u32) -> Option<Violation> {
+    let spec = &pod.0.spec;
+    let fields =
+        [("hostNetwork", spec.host_network), ("hostPID", spec.host_pid), ("hostIPC", spec.host_ipc)].into_iter();
     let shared: Vec<String> =
-        fields.filter(|field| pod.spec()[*field] == true).map(|field| format!("{field}=true")).collect();
+        fields.filter(|(_, is_shared)| *is_shared).map(|(field, _)| format!("{field}=true")).collect();
     (!shared.is_empty()).then(|| violation("host namespaces", shared.join(", ")))?
 }
 
-fn host_path_volumes(pod: &Pod<'_>, _: u32) -> Option<Violation> {
-    let volumes = pod.object.items("/spec/volumes").iter().filter(|volume| volume.get("hostPath").is_some());
-    let volumes: Vec<String> = volumes.map(|volume| volume.text("/name").to_owned()).collect();
+fn host_path_volumes(pod: &Pod, _: u32) -> Option<Violation> {
+    let volumes = pod.0.spec.volumes.iter().filter(|volume| volume.host_path.is_some());
+    let volumes: Vec<String> = volumes.map(|volume| volume.name.to_string()).collect();
     (!volumes.is_empty()).then(|| violation("hostPath volumes", named("volume", &volumes)))?
 }
 
-fn host_ports(pod: &Pod<'_>, _: u32) -> Option<Violation> {
+fn host_ports(pod: &Pod, _: u32) -> Option<Violation> {
     let mut ports: BTreeSet<String> = BTreeSet::new();
     let containers = pod.containers(|container| {
-        let used = container.items("/ports").iter().filter_map(|port| port.int("/hostPort")).filter(|port| *port != 0);
+        let used = container.ports.iter().map(|port| port.host_port).filter(|port| *port != 0);
         let used: Vec<String> = used.map(|port| port.to_string()).collect();
         let is_bad = !used.is_empty();
         ports.extend(used);
@@ -238,13 +271,15 @@ fn host_ports(pod: &Pod<'_>, _: u32) -> Option<Violation> {
     violation("hostPort", format!("{subjects} {} {what} {}", uses(containers.len()), ports.join(", ")))
 }
 
-fn probe_hosts(pod: &Pod<'_>, _: u32) -> Option<Violation> {
-    let places = ["/livenessProbe", "/readinessProbe", "/startupProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
+fn probe_hosts(pod: &Pod, _: u32) -> Option<Violation> {
     let mut hosts: BTreeSet<String> = BTreeSet::new();
     let names = pod.containers(|container| {
-        let handlers = places.iter().filter_map(|place| container.pointer(place));
-        let named = handlers.flat_map(|handler| [handler.text("/httpGet/host"), handler.text("/tcpSocket/host")]);
-        let named: Vec<String> = named.filter(|host| !host.is_empty()).map(str::to_owned).collect();
+        let probes = [&container.liveness_probe, &container.readiness_probe, &container.startup_probe];
+        let probes = probes.into_iter().flatten().map(|probe| (&probe.http_get, &probe.tcp_socket));
+        let hooks = container.lifecycle.iter().flat_map(|hooks| [&hooks.post_start, &hooks.pre_stop]).flatten();
+        let actions = probes.chain(hooks.map(|hook| (&hook.http_get, &hook.tcp_socket)));
+        let named = actions.flat_map(|(http, tcp)| [http.as_ref().map(|it| &it.host), tcp.as_ref().map(|it| &it.host)]);
+        let named: Vec<String> = named.flatten().filter_map(Str::non_empty).map(str::to_owned).collect();
         let is_bad = !named.is_empty();
         hosts.extend(named);
         is_bad
@@ -258,17 +293,18 @@ fn probe_hosts(pod: &Pod<'_>, _: u32) -> Option<Violation> {
     violation("probe or lifecycle host", format!("{subjects} {} {what} {}", uses(names.len()), quote(&hosts)))
 }
 
-fn privileged(pod: &Pod<'_>, _: u32) -> Option<Violation> {
-    let containers = pod.containers(|container| container.flag("/securityContext/privileged"));
+fn privileged(pod: &Pod, _: u32) -> Option<Violation> {
+    let containers = pod.containers(|container| setting(container, |context| context.privileged) == Some(true));
     let detail = || format!("{} must not set securityContext.privileged=true", named("container", &containers));
     (!containers.is_empty()).then(|| violation("privileged", detail()))?
 }
 
-fn default_proc_mount(pod: &Pod<'_>, _: u32) -> Option<Violation> {
+fn default_proc_mount(pod: &Pod, _: u32) -> Option<Violation> {
     let mut kinds: BTreeSet<String> = BTreeSet::new();
     let containers = pod.containers(|container| {
-        let kind = container["securityContext"]["procMount"].as_str().filter(|kind| *kind != "Default");
-        kinds.extend(kind.map(str::to_owned));
+        let kind =
+            setting(container, |context| context.proc_mount.as_ref()).filter(|kind| **kind != ProcMountType::Default);
+        kinds.extend(kind.map(ToString::to_string));
         kind.is_some()
     });
     let detail =
@@ -276,23 +312,23 @@ fn default_proc_mount(pod: &Pod<'_>, _: u32) -> Option<Violation> {
     (!containers.is_empty()).then(|| violation("procMount", detail()))?
 }
 
-fn proc_mount(pod: &Pod<'_>, version: u32) -> Option<Violation> {
+fn proc_mount(pod: &Pod, version: u32) -> Option<Violation> {
     if version >= 35 && pod.uses_user_namespace() { None } else { default_proc_mount(pod, version) }
 }
 
-fn selinux(pod: &Pod<'_>, version: u32) -> Option<Violation> {
+fn selinux(pod: &Pod, version: u32) -> Option<Violation> {
     let allowed = ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
     let allowed = if version >= 31 { &allowed[..] } else { &allowed[..4] };
     let mut types: BTreeSet<String> = BTreeSet::new();
     let (mut has_user, mut has_role) = (false, false);
     let setters = pod.setters(|context| {
-        let options = &context["seLinuxOptions"];
-        let kind = options.text("/type");
+        let Some(options) = context.selinux else { return false };
+        let kind = options.type_.as_str();
         let is_typed = !allowed.contains(&kind);
         if is_typed {
             types.insert(kind.to_owned());
         }
-        let (user, role) = (!options.text("/user").is_empty(), !options.text("/role").is_empty());
+        let (user, role) = (!options.user.is_empty(), !options.role.is_empty());
         has_user |= user;
         has_role |= role;
         is_typed || user || role
@@ -309,34 +345,32 @@ fn selinux(pod: &Pod<'_>, version: u32) -> Option<Violation> {
     violation("seLinuxOptions", format!("{setters} set forbidden securityContext.seLinuxOptions: {}", data.join("; ")))
 }
 
-fn is_confined(kind: &str) -> bool {
-    kind == "RuntimeDefault" || kind == "Localhost"
-}
-
 /// Reports seccomp profiles that are explicitly set to an unconfined type.
-fn set_seccomp(pod: &Pod<'_>) -> Option<Violation> {
+fn set_seccomp(pod: &Pod) -> Option<Violation> {
     let mut kinds: BTreeSet<String> = BTreeSet::new();
     let setters = pod.setters(|context| {
-        let profile = &context["seccompProfile"];
-        let is_bad = profile.is_object() && !is_confined(profile.text("/type"));
-        if is_bad {
-            kinds.insert(profile.text("/type").to_owned());
-        }
-        is_bad
+        let kind = context.seccomp.map(|profile| &profile.type_);
+        let bad =
+            kind.filter(|kind| !matches!(kind, SeccompProfileType::RuntimeDefault | SeccompProfileType::Localhost));
+        kinds.extend(bad.map(ToString::to_string));
+        bad.is_some()
     })?;
     let detail = format!("{setters} must not set securityContext.seccompProfile.type to {}", quote(&kinds));
     violation("seccompProfile", detail)
 }
 
-fn seccomp(pod: &Pod<'_>, version: u32) -> Option<Violation> {
+fn seccomp(pod: &Pod, version: u32) -> Option<Violation> {
     if version >= 19 {
         return set_seccomp(pod);
     }
-    let names = containers(pod.object)
-        .map(|container| format!("container.seccomp.security.alpha.kubernetes.io/{}", container.text("/name")));
+    let names = pod
+        .0
+        .spec
+        .all_containers()
+        .map(|container| format!("container.seccomp.security.alpha.kubernetes.io/{}", container.name));
     let keys = std::iter::once("seccomp.security.alpha.kubernetes.io/pod".to_owned()).chain(names);
     let forbidden = keys.filter_map(|key| {
-        let value = pod.object.annotation(&key)?;
+        let value = pod.0.metadata.annotations.get_str(&key)?;
         let is_allowed = ["runtime/default", "docker/default"].contains(&value) || value.starts_with("localhost/");
         (!is_allowed).then(|| format!("{key}={value:?}"))
     });
@@ -346,17 +380,17 @@ fn seccomp(pod: &Pod<'_>, version: u32) -> Option<Violation> {
     (!forbidden.is_empty()).then(|| violation("seccompProfile", detail()))?
 }
 
-fn required_seccomp(pod: &Pod<'_>, version: u32) -> Option<Violation> {
+fn required_seccomp(pod: &Pod, version: u32) -> Option<Violation> {
     if version >= 25 && pod.is_windows() {
         return None;
     }
     if let Some(violation) = set_seccomp(pod) {
         return Some(violation);
     }
-    if pod.spec()["securityContext"]["seccompProfile"].is_object() {
+    if context!(pod.0.spec).seccomp.is_some() {
         return None;
     }
-    let containers = pod.containers(|container| !container["securityContext"]["seccompProfile"].is_object());
+    let containers = pod.containers(|container| context!(container).seccomp.is_none());
     let detail = || {
         format!(
             "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
@@ -382,48 +416,49 @@ const SAFE_SYSCTLS: [(u32, &str); 12] = [
     (32, "net.ipv4.tcp_wmem"),
 ];
 
-fn sysctls(pod: &Pod<'_>, version: u32) -> Option<Violation> {
-    let names = pod.object.items("/spec/securityContext/sysctls").iter().map(|sysctl| sysctl.text("/name"));
+fn sysctls(pod: &Pod, version: u32) -> Option<Violation> {
+    let names =
+        pod.0.spec.security_context.iter().flat_map(|context| &context.sysctls).map(|sysctl| sysctl.name.as_str());
     let is_safe = |name: &&str| SAFE_SYSCTLS.iter().any(|(since, safe)| since <= &version && safe == name);
     let forbidden: Vec<&str> = names.filter(|name| !is_safe(name)).collect();
     (!forbidden.is_empty()).then(|| violation("forbidden sysctls", forbidden.join(", ")))?
 }
 
-fn host_process(pod: &Pod<'_>, _: u32) -> Option<Violation> {
-    let setters = pod.setters(|context| context.flag("/windowsOptions/hostProcess"))?;
+fn host_process(pod: &Pod, _: u32) -> Option<Violation> {
+    let setters = pod.setters(|context| context.is_host_process)?;
     violation("hostProcess", format!("{setters} must not set securityContext.windowsOptions.hostProcess=true"))
 }
 
-fn privilege_escalation(pod: &Pod<'_>, version: u32) -> Option<Violation> {
+fn privilege_escalation(pod: &Pod, version: u32) -> Option<Violation> {
     if version >= 25 && pod.is_windows() {
         return None;
     }
-    let containers = pod.containers(|container| container["securityContext"]["allowPrivilegeEscalation"] != false);
+    let containers =
+        pod.containers(|container| setting(container, |context| context.allow_privilege_escalation) != Some(false));
     let subjects = named("container", &containers);
     let detail = format!("{subjects} must set securityContext.allowPrivilegeEscalation=false");
     (!containers.is_empty()).then(|| violation("allowPrivilegeEscalation != false", detail))?
 }
 
-const VOLUMES: [&str; 9] = [
-    "configMap",
-    "csi",
-    "downwardAPI",
-    "emptyDir",
-    "ephemeral",
-    "image",
-    "persistentVolumeClaim",
-    "projected",
-    "secret",
-];
+fn is_allowed_volume(volume: &Volume) -> bool {
+    volume.config_map.is_some()
+        || volume.csi.is_some()
+        || volume.downward_api.is_some()
+        || volume.empty_dir.is_some()
+        || volume.ephemeral.is_some()
+        || volume.image.is_some()
+        || volume.persistent_volume_claim.is_some()
+        || volume.projected.is_some()
+        || volume.secret.is_some()
+}
 
-fn volume_types(pod: &Pod<'_>, _: u32) -> Option<Violation> {
+fn volume_types(pod: &Pod, _: u32) -> Option<Violation> {
     let (mut names, mut kinds): (Vec<String>, BTreeSet<String>) = (Vec::new(), BTreeSet::new());
-    for volume in pod.object.items("/spec/volumes") {
-        let mut sources = volume.as_object().into_iter().flatten().map(|(field, _)| field).filter(|it| *it != "name");
-        if !sources.clone().any(|source| VOLUMES.contains(&source.as_str())) {
-            names.push(volume.text("/name").to_owned());
-            kinds.insert(sources.next().map_or_else(|| "unknown".to_owned(), String::clone));
-        }
+    for volume in pod.0.spec.volumes.iter().filter(|volume| !is_allowed_volume(volume)) {
+        names.push(volume.name.to_string());
+        let fields = volume.to_json();
+        let source = fields.as_object().into_iter().flatten().map(|(field, _)| field).find(|field| *field != "name");
+        kinds.insert(source.map_or_else(|| "unknown".to_owned(), String::clone));
     }
     if names.is_empty() {
         return None;
@@ -432,27 +467,27 @@ fn volume_types(pod: &Pod<'_>, _: u32) -> Option<Violation> {
     violation("restricted volume types", format!("{subjects} {} {what} {}", uses(names.len()), quote(&kinds)))
 }
 
-fn run_as_non_root(pod: &Pod<'_>, version: u32) -> Option<Violation> {
+fn run_as_non_root(pod: &Pod, version: u32) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
     if version >= 35 && pod.uses_user_namespace() {
         return None;
     }
-    if let Some(setters) = pod.setters(|context| context["runAsNonRoot"] == false) {
+    if let Some(setters) = pod.setters(|context| context.run_as_non_root == Some(false)) {
         return violation(REASON, format!("{setters} must not set securityContext.runAsNonRoot=false"));
     }
-    if pod.spec()["securityContext"]["runAsNonRoot"] == true {
+    if context!(pod.0.spec).run_as_non_root == Some(true) {
         return None;
     }
-    let containers = pod.containers(|container| !container["securityContext"]["runAsNonRoot"].is_boolean());
+    let containers = pod.containers(|container| context!(container).run_as_non_root.is_none());
     let subjects = named("container", &containers);
     let detail = format!("pod or {subjects} must set securityContext.runAsNonRoot=true");
     (!containers.is_empty()).then(|| violation(REASON, detail))?
 }
 
-fn run_as_user(pod: &Pod<'_>, version: u32) -> Option<Violation> {
+fn run_as_user(pod: &Pod, version: u32) -> Option<Violation> {
     if version >= 35 && pod.uses_user_namespace() {
         return None;
     }
-    let setters = pod.setters(|context| context["runAsUser"] == 0)?;
+    let setters = pod.setters(|context| context.run_as_user == Some(0))?;
     violation("runAsUser=0", format!("{setters} must not set runAsUser=0"))
 }

@@ -9,23 +9,28 @@ use std::{
     sync::Arc,
 };
 
+use api_types::core::PodTemplateSpec;
 use schema::{Object, ObjectExt};
-use serde_json::Value;
 
 pub use self::settings::Settings;
 use self::{
-    checks::{Pod, Violation, violations},
+    checks::{FIELDS, Pod, Violation, violations},
     policy::{Level, Mode, PREFIX, Policy, Version},
 };
 use super::cluster::Cluster;
 use crate::{
-    api::{Attributes, Status, pod_references::containers},
+    api::{Attributes, Status, typed},
     authentication::aggregate,
+    budget,
     metrics::admission as metrics,
 };
 
 /// How many existing pods are checked when a namespace's enforce level becomes stricter.
 const CHECKED_MAX: usize = 3000;
+
+/// The subresources of pods that cannot change the spec. Any other is checked.
+const IGNORED_SUBRESOURCES: [&str; 8] =
+    ["attach", "binding", "eviction", "exec", "log", "portforward", "proxy", "status"];
 
 /// The JSON pointer to the pod template of a workload resource.
 pub fn template(group: &str, resource: &str) -> Option<&'static str> {
@@ -57,12 +62,17 @@ pub async fn validate(settings: &Settings, cluster: &Cluster, attributes: &mut A
     let template_path = template(&attributes.group, &attributes.resource);
     let is_pod = attributes.group.is_empty()
         && attributes.resource == "pods"
-        && ["", "ephemeralcontainers", "resize"].contains(&attributes.subresource.as_str());
+        && !IGNORED_SUBRESOURCES.contains(&attributes.subresource.as_str());
     if !is_pod && (template_path.is_none() || !attributes.subresource.is_empty()) {
         return Ok(());
     }
-    let pod = attributes.object.pointer(template_path.unwrap_or("")).unwrap_or(&Value::Null);
-    let runtime_class = pod.text("/spec/runtimeClassName");
+    // Only the template of a ReplicationController is optional, and validation requires it.
+    let decode = |attributes: &Attributes, object: &Object, pointers: &[&str]| {
+        let pod = object.pointer(template_path.unwrap_or(""));
+        pod.map_or_else(|| Ok(PodTemplateSpec::default()), |pod| attributes.decode(pod, pointers))
+    };
+    let runtime_class = decode(attributes, &attributes.object, &["/spec/runtimeClassName"])?.spec.runtime_class_name;
+    let runtime_class = runtime_class.as_deref().unwrap_or("");
     if let Some(reason) = settings.exemptions.reason(&attributes.namespace, &attributes.user.name, runtime_class) {
         annotate(attributes, "exempt", reason);
         metrics::pod_security_exemption(attributes);
@@ -79,16 +89,18 @@ pub async fn validate(settings: &Settings, cluster: &Cluster, attributes: &mut A
             record(attributes, true, "enforce", policy.enforce);
             return Ok(());
         }
-        if attributes.is_update() && !is_significant(&attributes.object, attributes.old()) {
+        // Most updates leave the spec alone, and need no decoding.
+        if attributes.is_update() && attributes.object["spec"] == attributes.old()["spec"] {
             return Ok(());
         }
     } else if causes.is_empty() && [policy.warn, policy.audit].iter().all(|mode| mode.level == Level::Privileged) {
         return Ok(());
     }
-    let object = std::mem::take(&mut attributes.object);
-    let evaluated = template_path.map_or(Some(&object), |template_path| object.pointer(template_path));
-    let result = evaluated.map_or(Ok(()), |pod| evaluate(attributes, &policy, &Pod { object: pod }, is_pod, &object));
-    attributes.object = object;
+    let pod = decode(attributes, &attributes.object, FIELDS)?;
+    if is_pod && attributes.is_update() && !is_significant(&pod, &decode(attributes, attributes.old(), FIELDS)?) {
+        return Ok(());
+    }
+    let result = evaluate(attributes, &policy, &Pod(pod), is_pod);
     if !causes.is_empty() {
         metrics::pod_security_error(attributes, false);
         let causes: Vec<String> = causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
@@ -113,13 +125,7 @@ fn record(attributes: &Attributes, is_allowed: bool, mode: &str, Mode { level, v
 }
 
 /// Evaluates the policy. Only pods are rejected; pod templates get warnings and audit annotations.
-fn evaluate(
-    attributes: &mut Attributes,
-    policy: &Policy,
-    pod: &Pod<'_>,
-    is_pod: bool,
-    object: &Object,
-) -> Result<(), Status> {
+fn evaluate(attributes: &mut Attributes, policy: &Policy, pod: &Pod, is_pod: bool) -> Result<(), Status> {
     let Policy { enforce, audit, warn } = *policy;
     let mut known: Vec<(Mode, Vec<Violation>)> = Vec::new();
     let mut find = |mode: Mode| match known.iter().find(|(of, _)| *of == mode) {
@@ -144,7 +150,7 @@ fn evaluate(
     if !enforced.is_empty() {
         let why = format!("violates PodSecurity \"{enforce}\": {}", detail(&enforced));
         // A generated name is not known yet, so the message then has no name.
-        let name = if attributes.name.is_empty() { object.name() } else { &attributes.name };
+        let name = if attributes.name.is_empty() { attributes.object.name() } else { &attributes.name };
         return Err(Status::forbidden(&attributes.group, &attributes.resource, name, &why));
     }
     if !warned.is_empty() {
@@ -155,11 +161,9 @@ fn evaluate(
 }
 
 /// Whether an update changes the pod's containers or their images.
-fn is_significant(pod: &Object, old: &Object) -> bool {
-    let of = |pod: &Object| -> Vec<(Value, Value)> {
-        containers(pod).map(|container| (container["name"].clone(), container["image"].clone())).collect()
-    };
-    of(pod) != of(old)
+fn is_significant(pod: &PodTemplateSpec, old: &PodTemplateSpec) -> bool {
+    let [new, old] = [pod, old].map(|pod| pod.spec.all_containers().map(|it| (&it.name, &it.image)));
+    new.ne(old)
 }
 
 /// Rejects invalid labels, and warns about existing pods that violate a stricter enforce level.
@@ -177,6 +181,7 @@ async fn check_namespace(settings: &Settings, cluster: &Cluster, attributes: &mu
         return Ok(());
     }
     let name = attributes.object.name().to_owned();
+    budget::offload().await;
     let warnings = match cluster.view.list("", "pods", &name).await {
         Ok(mut pods) => {
             pods.retain(|pod| settings.exemptions.reason(&name, "", pod.text("/spec/runtimeClassName")).is_none());
@@ -196,11 +201,13 @@ fn warnings(namespace: &str, enforce: Mode, pods: &[Arc<Object>]) -> Vec<String>
     let (first, others): (Vec<_>, Vec<_>) = pods.iter().partition(is_first);
     let mut found: BTreeMap<String, (&str, usize)> = BTreeMap::new();
     for pod in first.into_iter().chain(others).take(CHECKED_MAX) {
-        let violations = violations(enforce, &Pod { object: pod });
-        if violations.is_empty() {
+        let reasons: Vec<String> = match typed::fields(pod, FIELDS) {
+            Ok(pod) => violations(enforce, &Pod(pod)).into_iter().map(|violation| violation.reason).collect(),
+            Err(_) => vec!["cannot be decoded".to_owned()],
+        };
+        if reasons.is_empty() {
             continue;
         }
-        let reasons: Vec<&str> = violations.iter().map(|violation| violation.reason.as_str()).collect();
         let (name, count) = found.entry(reasons.join(", ")).or_insert((pod.name(), 0));
         *name = (*name).min(pod.name());
         *count += 1;
@@ -232,13 +239,14 @@ fn warnings(namespace: &str, enforce: Mode, pods: &[Arc<Object>]) -> Vec<String>
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
     fn violation_messages(level: &str, pod: &Object) -> Vec<String> {
         let namespace = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}});
-        let found = violations(Policy::of(&namespace, Policy::default()).0.enforce, &Pod { object: pod });
+        let pod = Pod(typed::fields(pod, FIELDS).unwrap());
+        let found = violations(Policy::of(&namespace, Policy::default()).0.enforce, &pod);
         found.iter().map(|violation| detail(std::slice::from_ref(violation))).collect()
     }
 
@@ -283,6 +291,32 @@ mod tests {
                 r#"procMount (container "a" must not set securityContext.procMount to "Unmasked")"#,
                 r#"seLinuxOptions (pod set forbidden securityContext.seLinuxOptions: type "x"; user may not be set)"#,
                 "forbidden sysctls (kernel.msgmax)",
+            ]
+        );
+    }
+
+    #[test]
+    fn each_setting_is_checked_in_each_kind_of_container() {
+        let context = |settings: Value| json!({"name": "a", "securityContext": settings});
+        for (container, reason) in [
+            (context(json!({"appArmorProfile": {"type": "Unconfined"}})), "forbidden AppArmor profile"),
+            (context(json!({"seccompProfile": {"type": "Unconfined"}})), "seccompProfile"),
+            (context(json!({"seLinuxOptions": {"role": "r"}})), "seLinuxOptions"),
+            (context(json!({"windowsOptions": {"hostProcess": true}})), "hostProcess"),
+            (json!({"name": "a", "startupProbe": {"tcpSocket": {"host": "h"}}}), "probe or lifecycle host"),
+            (json!({"name": "a", "lifecycle": {"preStop": {"httpGet": {"host": "h"}}}}), "probe or lifecycle host"),
+        ] {
+            for list in ["containers", "initContainers", "ephemeralContainers"] {
+                let found = violation_messages("baseline", &json!({"spec": {list: [container]}}));
+                assert!(found.len() == 1 && found[0].starts_with(reason), "{found:?}");
+            }
+        }
+        let pod = json!({"spec": {"securityContext": {"runAsUser": 0}, "volumes": [{"name": "v", "nfs": {}}]}});
+        assert_eq!(
+            violation_messages("restricted", &pod),
+            [
+                r#"restricted volume types (volume "v" uses restricted volume type "nfs")"#,
+                "runAsUser=0 (pod must not set runAsUser=0)"
             ]
         );
     }

@@ -5,8 +5,14 @@ mod volumes;
 
 use std::{sync::Arc, time::Duration};
 
+use api_types::{
+    Json, Str,
+    core::{PersistentVolume, Pod},
+    resource::ResourceSlice,
+    storage::VolumeAttachment,
+};
 use futures::future::select;
-use schema::{Object, ObjectExt};
+use schema::ObjectExt;
 use tokio::time::{Instant, timeout_at};
 
 use self::{
@@ -15,7 +21,10 @@ use self::{
 };
 use super::{Action, Decision, rbac::Rule};
 use crate::{
-    api::{Status, User},
+    api::{
+        User,
+        typed::{self, PodCertificateRequestSpec},
+    },
     loopback::{View, informer::InformerCache},
 };
 
@@ -87,7 +96,9 @@ impl Request<'_> {
             ("", "persistentvolumeclaims") => self.get_only(self.related(Kind::Claim)).await,
             ("", "persistentvolumes") => self.get_only(self.volume()).await,
             ("resource.k8s.io", "resourceclaims") => self.get_only(self.related(Kind::ResourceClaim)).await,
-            ("storage.k8s.io", "volumeattachments") => self.get_only(self.require_node_name("volumeattachments")).await,
+            ("storage.k8s.io", "volumeattachments") => {
+                self.get_only(self.require_node_name(|it: VolumeAttachment| Some(it.spec.node_name))).await
+            }
             ("", "serviceaccounts") => self.service_account().await,
             ("coordination.k8s.io", "leases") => self.lease(),
             ("storage.k8s.io", "csinodes") => self.csi_node(),
@@ -150,9 +161,10 @@ impl Request<'_> {
         }
     }
 
-    async fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Arc<Object>> {
-        let found: Result<Arc<Object>, Status> = self.nodes.view.get(group, resource, namespace, name).await;
-        found.ok()
+    /// Reads some fields of the requested object. `None` if it is missing or cannot be decoded.
+    async fn requested<T: Json + Default>(&self, pointers: &[&str]) -> Option<T> {
+        let Action { group, resource, namespace, name, .. } = *self.action;
+        typed::fields(&*self.nodes.view.get(group, resource, namespace, name).await.ok()?, pointers).ok()
     }
 
     /// Whether a PersistentVolume that the node's pods use references the Secret, which may be in any namespace.
@@ -163,10 +175,9 @@ impl Request<'_> {
 
     /// A node may read a PersistentVolume if one of its pods uses the bound claim.
     async fn volume(&self) -> CheckResult {
-        let Some(volume) = self.get("", "persistentvolumes", "", self.action.name).await else {
-            return self.unrelated();
-        };
-        let (namespace, name) = (volume.text("/spec/claimRef/namespace"), volume.text("/spec/claimRef/name"));
+        let volume = self.requested::<PersistentVolume>(&["/spec/claimRef"]).await;
+        let Some(claim) = volume.and_then(|volume| volume.spec.claim_ref) else { return self.unrelated() };
+        let (namespace, name) = (claim.namespace.as_str(), claim.name.as_str());
         let action = Action { namespace, name, ..*self.action };
         Request { action: &action, ..*self }.related_claim().await
     }
@@ -175,11 +186,10 @@ impl Request<'_> {
         self.related(Kind::Claim).await
     }
 
-    /// Allows access to an object whose `spec.nodeName` is this node.
-    async fn require_node_name(&self, resource: &str) -> CheckResult {
-        let (namespace, name) = (self.action.namespace, self.action.name);
-        match self.get(self.action.group, resource, namespace, name).await {
-            Some(object) if object.text("/spec/nodeName") == self.node => Ok(()),
+    /// Allows access to an object whose `spec.nodeName`, which `node_name` reads, is this node.
+    async fn require_node_name<T: Json + Default>(&self, node_name: fn(T) -> Option<Str>) -> CheckResult {
+        match self.requested(&["/spec/nodeName"]).await.and_then(node_name) {
+            Some(name) if name == self.node => Ok(()),
             _ => self.unrelated(),
         }
     }
@@ -234,7 +244,9 @@ impl Request<'_> {
         }
         match self.action.verb {
             "create" => Ok(()),
-            "get" | "update" | "patch" | "delete" => self.require_node_name("resourceslices").await,
+            "get" | "update" | "patch" | "delete" => {
+                self.require_node_name(|it: ResourceSlice| it.spec.node_name).await
+            }
             "watch" | "list" | "deletecollection" if self.selects_node("spec.nodeName") => Ok(()),
             "watch" | "list" | "deletecollection" => {
                 no_opinion_because("can only list/watch/deletecollection resourceslices with nodeName field selector")
@@ -252,7 +264,14 @@ impl Request<'_> {
         }
         match self.action.verb {
             "create" => Ok(()),
-            "get" => self.require_node_name("podcertificaterequests").await,
+            "get" => {
+                let Action { group, resource, namespace, name, .. } = *self.action;
+                let request = self.nodes.view.get(group, resource, namespace, name).await.ok();
+                match request.and_then(|request| PodCertificateRequestSpec::of(&request).ok()) {
+                    Some(spec) if spec.node_name == self.node => Ok(()),
+                    _ => self.unrelated(),
+                }
+            }
             "list" | "watch" if self.selects_node("spec.nodeName") => Ok(()),
             "list" | "watch" => {
                 no_opinion_because("can only list/watch podcertificaterequests with nodeName field selector")
@@ -285,7 +304,7 @@ impl Request<'_> {
                 self.nodes.references.synced().await;
                 let (namespace, name) = (self.action.namespace, self.action.name);
                 let is_known = self.nodes.references.read().has_pod(self.node, namespace, name);
-                if is_known { Ok(()) } else { self.require_node_name("pods").await }
+                if is_known { Ok(()) } else { self.require_node_name(|pod: Pod| Some(pod.spec.node_name)).await }
             }
             _ => no_opinion_because(""),
         }

@@ -5,12 +5,14 @@ use std::{
     sync::Arc,
 };
 
+use api_types::{Json, Str, core};
 use schema::{Object, ObjectExt};
+use tracing::warn;
 
 use crate::{api::pod_references, loopback::informer::Indexer};
 
 /// The kind of object that a pod references.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     Secret,
     ConfigMap,
@@ -42,33 +44,35 @@ pub struct References {
     interned: HashSet<Arc<Names>>,
 }
 
-fn names(pod: &Object) -> Vec<(Kind, String)> {
-    let mut names: Vec<(Kind, String)> = Vec::new();
+/// The references, sorted.
+fn names(pod: &core::Pod) -> Vec<(Kind, String)> {
+    let core::Pod { metadata, spec, status, .. } = pod;
     // A node creates its mirror pods itself, so they must not grant it access.
-    if pod.annotation("kubernetes.io/config.mirror").is_some() {
-        return names;
+    if metadata.annotations.contains_key("kubernetes.io/config.mirror") {
+        return Vec::new();
     }
-    let mut add = |kind: Kind, name: &str| {
-        if !name.is_empty() && !names.iter().any(|known| known.0 == kind && known.1 == name) {
-            names.push((kind, name.to_owned()));
-        }
-    };
-    add(Kind::ServiceAccount, pod.text("/spec/serviceAccountName"));
-    pod_references::secrets(pod).for_each(|name| add(Kind::Secret, name));
-    pod_references::config_maps(pod).for_each(|name| add(Kind::ConfigMap, name));
-    for volume in pod.items("/spec/volumes") {
-        match volume.get("ephemeral") {
-            Some(_) => add(Kind::Claim, &format!("{}-{}", pod.name(), volume.text("/name"))),
-            None => add(Kind::Claim, volume.text("/persistentVolumeClaim/claimName")),
-        }
+    let mut names: Vec<(Kind, String)> = Vec::new();
+    let mut add = |kind: Kind, name: &str| names.extend((!name.is_empty()).then(|| (kind, name.to_owned())));
+    add(Kind::ServiceAccount, &spec.service_account_name);
+    pod_references::secrets(spec).for_each(|name| add(Kind::Secret, name));
+    pod_references::config_maps(spec).for_each(|name| add(Kind::ConfigMap, name));
+    for claim in spec.volumes.iter().filter_map(|volume| pod_references::claim(&metadata.name, volume)) {
+        add(Kind::Claim, &claim);
     }
-    pod.items("/spec/resourceClaims")
-        .iter()
-        .for_each(|claim| add(Kind::ResourceClaim, claim.text("/resourceClaimName")));
-    for status in pod.items("/status/resourceClaimStatuses") {
-        add(Kind::ResourceClaim, status.text("/resourceClaimName"));
+    let generated: HashMap<&str, &Option<Str>> =
+        status.resource_claim_statuses.iter().map(|claim| (&*claim.name, &claim.resource_claim_name)).collect();
+    for claim in &spec.resource_claims {
+        let name = match &claim.resource_claim_name {
+            None => generated.get(&*claim.name).and_then(|name| name.as_ref()),
+            name => name.as_ref(),
+        };
+        add(Kind::ResourceClaim, name.map_or("", Str::as_str));
     }
-    add(Kind::ResourceClaim, pod.text("/status/extendedResourceClaimStatus/resourceClaimName"));
+    if let Some(extended) = &status.extended_resource_claim_status {
+        add(Kind::ResourceClaim, &extended.resource_claim_name);
+    }
+    names.sort_unstable();
+    names.dedup();
     names
 }
 
@@ -93,11 +97,13 @@ impl Indexer for References {
     ];
 
     fn insert(&mut self, object: &Arc<Object>) {
-        let (namespace, name, node) = (object.namespace(), object.name(), object.text("/spec/nodeName"));
-        if node.is_empty() {
-            return;
-        }
-        let names = Names { namespace: namespace.into(), objects: names(object).into() };
+        let (namespace, name) = (object.namespace(), object.name());
+        let pod = core::Pod::from_json(object).unwrap_or_else(|error| {
+            warn!(namespace, name, %error, "a pod cannot be decoded, so its node may read nothing that it references");
+            core::Pod::default()
+        });
+        let Some(node) = pod.spec.node_name.non_empty() else { return self.remove(namespace, name) };
+        let names = Names { namespace: namespace.into(), objects: names(&pod).into() };
         // Most pod updates change only the status and leave the references as they are.
         if self.pod(namespace, name).is_some_and(|known| *known.node == *node && *known.names == names) {
             return;
@@ -146,7 +152,11 @@ impl References {
     }
 
     pub fn has(&self, node: &str, kind: Kind, namespace: &str, name: &str) -> bool {
-        self.of_kind(node, kind).any(|known| known == (namespace, name))
+        let mut of_pods = self.nodes.get(node).into_iter().flat_map(HashMap::keys);
+        of_pods.any(|names| {
+            *names.namespace == *namespace
+                && names.objects.binary_search_by(|known| (known.0, known.1.as_str()).cmp(&(kind, name))).is_ok()
+        })
     }
 
     pub fn has_pod(&self, node: &str, namespace: &str, name: &str) -> bool {
@@ -159,6 +169,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_the_claims_of_a_decodable_spec_are_referenced() {
+        let mut pod = json!({"metadata": {"namespace": "a", "name": "p"},
+            "spec": {"nodeName": "n", "resourceClaims": [
+                {"name": "made", "resourceClaimTemplateName": "t"}, {"name": "given", "resourceClaimName": "shared"}]},
+            "status": {"resourceClaimStatuses": [
+                {"name": "made", "resourceClaimName": "p-made"}, {"name": "given", "resourceClaimName": "other"}]}});
+        let mut references = References::default();
+        references.insert(&Arc::new(pod.clone()));
+        let has = ["p-made", "shared", "other"].map(|name| references.has("n", Kind::ResourceClaim, "a", name));
+        assert_eq!(has, [true, true, false]);
+        pod["spec"]["volumes"] = 1.into();
+        references.insert(&Arc::new(pod));
+        assert!(references.nodes.is_empty());
+    }
 
     #[test]
     fn an_object_stays_referenced_until_the_last_pod_is_removed() {

@@ -2,7 +2,12 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use api_types::{
+    Json, Str,
+    core::{PersistentVolume, PersistentVolumeSpec},
+};
 use schema::{Object, ObjectExt};
+use tracing::warn;
 
 use crate::loopback::informer::Indexer;
 
@@ -26,12 +31,18 @@ impl Indexer for Volumes {
     const FIELDS: &[&str] = &["/metadata/name", "/spec"];
 
     fn insert(&mut self, volume: &Arc<Object>) {
-        let claim = owned((volume.text("/spec/claimRef/namespace"), volume.text("/spec/claimRef/name")));
-        let secrets: Vec<Named> = secrets_of_volume(volume).map(owned).collect();
-        self.remove("", volume.name());
-        if !secrets.is_empty() && !claim.1.is_empty() {
-            self.claims.insert(volume.name().to_owned(), claim.clone());
-            self.secrets.entry(claim).or_default().insert(volume.name().to_owned(), secrets);
+        let name = volume.name();
+        self.remove("", name);
+        let spec = match PersistentVolume::from_json(volume) {
+            Ok(volume) => volume.spec,
+            Err(error) => return warn!(name, %error, "a volume cannot be decoded, so no node may read its Secrets"),
+        };
+        let Some(claim) = spec.claim_ref.as_ref().filter(|claim| !claim.name.is_empty()) else { return };
+        let secrets: Vec<Named> = secrets_of_volume(&spec, &claim.namespace).map(owned).collect();
+        if !secrets.is_empty() {
+            let claim = owned((&claim.namespace, &claim.name));
+            self.claims.insert(name.to_owned(), claim.clone());
+            self.secrets.entry(claim).or_default().insert(name.to_owned(), secrets);
         }
     }
 
@@ -52,20 +63,31 @@ impl Volumes {
 }
 
 /// Namespace and name of the secrets that a node needs to mount a volume.
-fn secrets_of_volume(volume: &Object) -> impl Iterator<Item = (&str, &str)> {
-    let spec = &volume["spec"];
-    let claim = spec.text("/claimRef/namespace");
-    let of_drivers = ["nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef"];
-    let of_drivers = of_drivers.into_iter().map(move |field| &spec["csi"][field]);
-    let kinds = ["cephfs", "cinder", "flexVolume", "rbd", "scaleIO", "iscsi", "storageos"];
-    let all = of_drivers.chain(kinds.into_iter().map(move |kind| &spec[kind]["secretRef"]));
-    let azure = match spec.text("/azureFile/secretNamespace") {
-        "" => claim,
-        namespace => namespace,
-    };
-    let named = all.map(move |reference| match reference.text("/namespace") {
-        "" => (claim, reference.text("/name")),
-        namespace => (namespace, reference.text("/name")),
-    });
-    named.chain([(azure, spec.text("/azureFile/secretName"))]).filter(|(_, name)| !name.is_empty())
+fn secrets_of_volume<'a>(
+    spec: &'a PersistentVolumeSpec,
+    claim_namespace: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let of_driver = spec
+        .csi
+        .iter()
+        .flat_map(|csi| [&csi.node_publish_secret_ref, &csi.node_stage_secret_ref, &csi.node_expand_secret_ref]);
+    let exact = of_driver.chain(spec.cinder.as_ref().map(|source| &source.secret_ref)).flatten();
+    let storage_os = spec.storageos.as_ref().and_then(|source| source.secret_ref.as_ref());
+    // The namespace of the others defaults to that of the claim.
+    let defaulted = [
+        spec.cephfs.as_ref().map(|source| &source.secret_ref),
+        spec.flex_volume.as_ref().map(|source| &source.secret_ref),
+        spec.rbd.as_ref().map(|source| &source.secret_ref),
+        spec.scale_io.as_ref().map(|source| &source.secret_ref),
+        spec.iscsi.as_ref().map(|source| &source.secret_ref),
+    ];
+    let defaulted = defaulted.into_iter().flatten().flatten().map(|secret| (Some(&secret.namespace), &secret.name));
+    let azure = spec.azure_file.as_ref().map(|source| (source.secret_namespace.as_ref(), &source.secret_name));
+    let defaulted = defaulted
+        .chain(azure)
+        .map(move |(namespace, name)| (namespace.and_then(Str::non_empty).unwrap_or(claim_namespace), name.as_str()));
+    (exact.map(|secret| (secret.namespace.as_str(), secret.name.as_str())))
+        .chain(storage_os.map(|secret| (secret.namespace.as_str(), secret.name.as_str())))
+        .chain(defaulted)
+        .filter(|(_, name)| !name.is_empty())
 }
