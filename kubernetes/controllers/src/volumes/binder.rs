@@ -9,7 +9,7 @@ use api_types::{
 };
 use time::OffsetDateTime;
 
-use super::{SELECTED_NODE, claim_uid, class, local_path, remover, sync_claim, sync_volume};
+use super::{SELECTED_NODE, claim_names, claim_uid, class, local_path, remover, sync_claim, sync_volume};
 use crate::runner::{Controller, Plan, Planned, View, Watch};
 
 /// The namespace of the keys that queue the unbound claims of the class in their name. No namespace has a slash.
@@ -83,8 +83,15 @@ fn node_changed(delta: &Delta<Node>, view: &View) -> Vec<Key> {
     volumes.chain(claims.iter().map(|claim| Key::from_object(&**claim))).collect()
 }
 
-fn pod_changed(delta: &Delta<Pod>, _: &View) -> Vec<Key> {
-    let Some(volume) = remover::volume_of(delta.object()) else { return Vec::new() };
+fn pod_changed(delta: &Delta<Pod>, view: &View) -> Vec<Key> {
+    let pod = delta.object();
+    let Some(volume) = remover::volume_of(pod) else {
+        // The pod may be the first that has had a local-path volume's directory.
+        let claims = claim_names(pod).filter_map(|name| view.get::<PersistentVolumeClaim>(pod.namespace(), &name));
+        let volumes = claims.filter_map(|claim| view.get::<PersistentVolume>("", &claim.spec.volume_name));
+        let awaiting = volumes.filter(|volume| local_path::awaits_directory(volume));
+        return awaiting.map(|volume| Key::from_object(&*volume)).collect();
+    };
     // A claim is not bound to a volume until its remover is gone.
     let mut keys = if delta.new.is_none() { vec![class_key(ANY_CLASS)] } else { Vec::new() };
     keys.push(Key::new("", volume));

@@ -1,5 +1,8 @@
 //! The local-path provisioner: volumes that are directories on a node, for clusters without other storage. The kubelet
 //! creates the directory when a pod first uses it, and a [remover](super::remover) pod removes it.
+//!
+//! The kubelet must not create a directory again that is missing later, as on a disk that is not mounted. It cannot
+//! write to the PersistentVolume, so the provisioner records there when a container has had the directory.
 
 use std::{path::Path, sync::Arc};
 
@@ -8,15 +11,15 @@ use api_types::{
     core::{
         HostPathType, HostPathVolumeSource, Node, NodeConditionType, NodeSelector, NodeSelectorOperator,
         NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim, PersistentVolumeMode,
-        PersistentVolumeReclaimPolicy, PersistentVolumeSpec, VolumeNodeAffinity,
+        PersistentVolumeReclaimPolicy, PersistentVolumeSpec, Pod, VolumeNodeAffinity,
     },
     meta::{ConditionStatus, ObjectMeta},
     storage::{StorageClass, VolumeBindingMode},
 };
 use schema::Object;
 
-use super::{BOUND_BY_CONTROLLER, PROVISIONED_BY, claim_uid, class, matching};
-use crate::runner::View;
+use super::{BOUND_BY_CONTROLLER, PROVISIONED_BY, claim_uid, class, ephemeral_claim_name, matching, pods_of_claim};
+use crate::runner::{View, Write};
 
 pub const PROVISIONER: &str = "rudder.io/local-path";
 /// Holds a volume with the reclaim policy Delete until its directory is removed.
@@ -29,6 +32,10 @@ const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 const NODE: &str = "rudder.io/node";
 /// The annotation with the provisioned path, which distinguishes a volume from an edited copy. Older volumes lack it.
 const PROVISIONED_PATH: &str = "rudder.io/provisioned-path";
+/// The annotation that says whether the directory is [`PENDING`] or [`CREATED`]. Older volumes lack it.
+const DIRECTORY: &str = "rudder.io/directory";
+const PENDING: &str = "pending";
+const CREATED: &str = "created";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProvisionError {
@@ -93,6 +100,7 @@ pub fn provision(
         (BOUND_BY_CONTROLLER, "yes"),
         (NODE, node.name()),
         (PROVISIONED_PATH, &path),
+        (DIRECTORY, PENDING),
     ]);
     if policy == PersistentVolumeReclaimPolicy::Delete {
         metadata.finalizers.push(FINALIZER.into());
@@ -165,6 +173,49 @@ pub fn root(volume: &PersistentVolume) -> Option<&str> {
     (is_own && is_uid && directory == volume.name() && is_valid_root(root)).then_some(root)
 }
 
+/// Whether this is a local-path volume whose directory is not known to have been created.
+pub fn awaits_directory(volume: &PersistentVolume) -> bool {
+    volume.annotation(PROVISIONED_BY) == Some(PROVISIONER) && volume.annotation(DIRECTORY) != Some(CREATED)
+}
+
+/// Records that the directory exists, once a container has had it.
+pub fn record_directory(volume: &PersistentVolume, view: &View) -> Option<Write> {
+    let claim = volume.spec.claim_ref.as_ref().filter(|_| awaits_directory(volume))?;
+    let pods = pods_of_claim(&claim.namespace, &claim.name, view);
+    pods.iter().any(|pod| has_mounted(pod, &claim.name, volume)).then(|| {
+        let mut volume = volume.clone();
+        volume.metadata.annotations.insert(DIRECTORY, CREATED);
+        Write::update(volume)
+    })
+}
+
+/// Whether a container of the pod was created with the volume, which is bound to `claim`.
+fn has_mounted(pod: &Pod, claim: &str, volume: &PersistentVolume) -> bool {
+    let is_claim = |name: &Str| {
+        pod.spec.volumes.iter().filter(|entry| entry.name == *name).any(|entry| match &entry.persistent_volume_claim {
+            Some(source) => source.claim_name == claim,
+            None => entry.ephemeral.is_some() && ephemeral_claim_name(pod, entry) == claim,
+        })
+    };
+    let mounts_claim = |name: &Str| {
+        let containers = pod.spec.all_containers().chain(&pod.spec.ephemeral_containers);
+        containers.filter(|one| one.name == *name).flat_map(|one| &one.volume_mounts).any(|mount| is_claim(&mount.name))
+    };
+    let status = &pod.status;
+    let mut statuses = status
+        .init_container_statuses
+        .iter()
+        .chain(&status.container_statuses)
+        .chain(&status.ephemeral_container_statuses);
+    pod.spec.node_name == node_name(volume)
+        && statuses.any(|status| {
+            // A container that ended before the volume was provisioned had an earlier claim of the same name.
+            let finished = status.state.terminated.as_ref().and_then(|state| state.finished_at);
+            let is_earlier = finished.is_some() && finished < volume.metadata.creation_timestamp;
+            !status.container_id.is_empty() && !is_earlier && mounts_claim(&status.name)
+        })
+}
+
 /// Whether the directory is removed when the volume is released.
 pub fn deletes_data(volume: &PersistentVolume) -> bool {
     volume.spec.persistent_volume_reclaim_policy == PersistentVolumeReclaimPolicy::Delete && root(volume).is_some()
@@ -194,4 +245,36 @@ pub fn by_directory(volume: &PersistentVolume) -> Vec<Str> {
 /// Users create such a volume to rescue the data.
 pub fn other_volume_in_directory(volume: &PersistentVolume, view: &View) -> Option<Arc<PersistentVolume>> {
     view.by_index(by_directory, volume.name()).into_iter().find(|other| other.name() != volume.name())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_a_container_that_had_the_volume_proves_its_directory() {
+        let metadata = json!({"creationTimestamp": "2026-01-02T00:00:00Z", "annotations": {NODE: "n"}});
+        let volume = PersistentVolume::from_json(&json!({"metadata": metadata})).unwrap();
+        let proves = |claim: &str, node: &str, status: Value| {
+            let mounts = json!([{"name": "named"}, {"name": "own"}]);
+            let volumes = json!([
+                {"name": "named", "persistentVolumeClaim": {"claimName": "data"}},
+                {"name": "unused", "persistentVolumeClaim": {"claimName": "unused"}},
+                {"name": "own", "ephemeral": {}},
+            ]);
+            let containers = json!([{"name": "c", "volumeMounts": mounts}, {"name": "other"}]);
+            let spec = json!({"nodeName": node, "volumes": volumes, "containers": containers});
+            let pod = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"containerStatuses": [status]}});
+            has_mounted(&Pod::from_json(&pod).unwrap(), claim, &volume)
+        };
+        let created = |name: &str| json!({"name": name, "containerID": "containerd://1"});
+        let ended = |at: &str| json!({"name": "c", "containerID": "x", "state": {"terminated": {"finishedAt": at}}});
+        assert!(proves("data", "n", created("c")) && proves("p-own", "n", created("c")));
+        assert!(proves("data", "n", ended("2026-01-02T00:00:00Z")));
+        assert!(!proves("data", "n", ended("2026-01-01T00:00:00Z")));
+        assert!(!proves("data", "n", json!({"name": "c"})) && !proves("data", "n", created("other")));
+        assert!(!proves("unused", "n", created("c")) && !proves("data", "elsewhere", created("c")));
+    }
 }

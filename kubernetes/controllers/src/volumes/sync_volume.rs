@@ -30,6 +30,10 @@ pub fn plan(volume: &PersistentVolume, view: &View, now: OffsetDateTime) -> Plan
         return Ok(cancel.unwrap_or_else(|| update_phase(volume, PersistentVolumePhase::Available)));
     };
 
+    if let Some(write) = local_path::record_directory(volume, view) {
+        return Ok(write.into());
+    }
+
     let (namespace, name) = (&reference.namespace, &reference.name);
     let mut claim = view.get::<PersistentVolumeClaim>(namespace, name).filter(|claim| claim.uid() == reference.uid);
     if claim.is_none() {

@@ -9,10 +9,12 @@ use api_types::{
 };
 
 use super::{Error, plugin::reject_remaining_source};
-use crate::spec;
+use crate::{spec, time::Time};
 
 const LOCAL_PATH: &str = "rudder.io/local-path";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// The local-path provisioner's record of whether a volume's directory has been created.
+const DIRECTORY: &str = "rudder.io/directory";
 pub(super) const GID_ANNOTATION: &str = "pv.beta.kubernetes.io/gid";
 /// The older form of `spec.mountOptions`. The annotation takes precedence.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
@@ -29,6 +31,8 @@ pub struct Persistent {
     pub never_written: bool,
     /// Whether the local-path provisioner created the volume.
     pub local_path: bool,
+    /// For a local-path volume, whether its directory is known or presumed to have been created.
+    pub had_directory: bool,
     /// The supplemental group from the volume's annotation.
     pub group: Option<i64>,
 }
@@ -49,6 +53,7 @@ pub fn resolve(
     volume: &Volume,
     claim: &PersistentVolumeClaim,
     persistent: &PersistentVolume,
+    kubelet_start: Time,
 ) -> Result<Persistent, Error> {
     let (namespace, claim_name) = (claim.metadata.namespace.clone(), claim.metadata.name.clone());
     let spec = &persistent.spec;
@@ -79,6 +84,11 @@ pub fn resolve(
         read_only: read_only(volume),
         never_written: read_only(volume) && uses.all(read_only),
         local_path: persistent.annotation(PROVISIONED_BY) == Some(LOCAL_PATH),
+        had_directory: match persistent.annotation(DIRECTORY) {
+            Some(state) => state != "pending",
+            // An older provisioner keeps no record. It may still be creating volumes during an upgrade.
+            None => (Time(1)..kubelet_start).contains(&Time::from_api(persistent.metadata.creation_timestamp)),
+        },
         group: group.transpose()?,
     })
 }

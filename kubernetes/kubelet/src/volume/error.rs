@@ -29,6 +29,12 @@ pub enum Error {
     HostPathBackstep(PathBuf),
     #[error("hostPath type check failed: {} is not {expected}", path.display())]
     HostPathType { path: PathBuf, expected: &'static str },
+    #[error(
+        "the volume's directory is missing on the node, and is not created again: mount the disk that has it, or, if \
+         the data is lost, start empty with `mkdir -p -m 777 {}`",
+        .0.display()
+    )]
+    DirectoryLost(PathBuf),
     #[error("the NFS server {0:?} is neither a host name nor an address")]
     InvalidNfsServer(String),
     #[error("{} is neither a directory nor a block device", .0.display())]

@@ -35,13 +35,18 @@ impl VolumePlugin for HostPathVolumeSource {
             return Ok(Mounted { path, ..Mounted::default() });
         };
 
+        // Read first: the directory of a pod that starts at the same time exists before its marker does.
+        let has_existed = persistent.had_directory || in_use::has_user(request);
+        if has_existed && !path.try_exists().map_err(at(&path))? {
+            return Err(Error::DirectoryLost(path));
+        }
         if let Some(parent) = path.parent() {
             parent.parent().map_or(Ok(false), |above| directories::create(above, directories::PUBLIC))?;
             directories::create(parent, OWNER_ONLY)?;
             restrict_parent(parent, request.first_use)?;
         }
         // The claim's pods need not run as root.
-        let is_new = directories::create(&path, 0o777)?;
+        let is_new = !has_existed && directories::create(&path, 0o777)?;
         check_type(&path, kind)?;
         in_use::register(request, &path, (is_new || request.first_use) && !persistent.read_only)?;
         Ok(Mounted { path, relabel: true, ..Mounted::default() })

@@ -29,6 +29,11 @@ pub fn register(request: &Request, path: &Path, set_group: bool) -> Result<(), E
     Ok(())
 }
 
+/// Whether a pod on the node, this one included, has had the volume since its start.
+pub fn has_user(request: &Request) -> bool {
+    marker(request, request.pod.uid()).exists() || has_other_user(request)
+}
+
 fn has_other_user(request: &Request) -> bool {
     let mut others = directories::pod_uids_on_disk(request.options).into_iter().filter(|uid| uid != request.pod.uid());
     others.any(|uid| marker(request, &uid).exists())

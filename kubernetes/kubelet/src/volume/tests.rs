@@ -58,8 +58,8 @@ fn every_field_of_a_persistent_volume_is_handled_or_rejected_by_name() {
     let handled = set(&format!("{by_kubelet} {by_controllers}"));
     let resolve = |spec: Value| {
         let persistent = PersistentVolume::from_json(&json!({"spec": spec})).unwrap();
-        let resolved =
-            claim::resolve(&Pod::default(), &Volume::default(), &PersistentVolumeClaim::default(), &persistent);
+        let (pod, volume, claim) = (Pod::default(), Volume::default(), PersistentVolumeClaim::default());
+        let resolved = claim::resolve(&pod, &volume, &claim, &persistent, Default::default());
         resolved.err().map(|error| error.to_string())
     };
     let all = fields("PersistentVolumeSpec");

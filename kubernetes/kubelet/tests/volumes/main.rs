@@ -66,6 +66,7 @@ async fn run() {
         pods::a_local_volume_is_set_up_and_survives_its_pod,
         pods::a_local_volume_is_expanded,
         pods::a_read_only_claim_cannot_be_written,
+        pods::a_lost_directory_is_not_created_again,
         pods::a_failed_fs_group_is_retried,
         pods::fs_group_spares_a_volume_in_use,
         pods::a_sub_path_needs_its_variable,

@@ -100,6 +100,49 @@ pub async fn a_read_only_claim_cannot_be_written(api: &Api) {
     pod.delete().await;
 }
 
+pub async fn a_lost_directory_is_not_created_again(api: &Api) {
+    let volume = |name: &str, state: Option<&str>| {
+        let volume = local_path(api, name, &format!("/run/data/lost/volumes/{name}"));
+        api.change("persistentvolumes", name, |volume| {
+            volume["metadata"]["creationTimestamp"] = "2020-01-01T00:00:00Z".into();
+            if let Some(state) = state {
+                volume["metadata"]["annotations"]["rudder.io/directory"] = state.into();
+            }
+        });
+        vec![volume]
+    };
+    let start =
+        |name: &str, volumes| Pod::new(api, name, "cat /pvc-*/rows; echo row >>$(echo /pvc-*)/rows", volumes).create();
+    let mount_disk = "mount --bind /run/data/lost-disk /run/data/lost";
+    sh(&format!(
+        "cd /run/data; mkdir -p lost lost-disk/volumes/pvc-older; echo old >lost-disk/volumes/pvc-older/rows; {mount_disk}"
+    ));
+    let fresh = volume("pvc-fresh", Some("pending"));
+    let first = start("lost-first", fresh.clone());
+    first.output().await;
+
+    // The provisioner has not recorded the first directory yet, an older one kept no record, and the third is gone.
+    sh("umount /run/data/lost");
+    let waiting = [
+        start("lost-second", fresh),
+        start("lost-older", volume("pvc-older", None)),
+        start("lost-gone", volume("pvc-gone", Some("created"))),
+    ];
+    for pod in &waiting {
+        pod.is_held_up_by("the volume's directory is missing on the node").await;
+    }
+    assert_eq!(sh("ls /run/data/lost"), "");
+
+    let [second, older, gone] = waiting;
+    sh(mount_disk);
+    let message = api.events("lost-gone").into_iter().find(|message| message.contains('`')).unwrap();
+    sh(message.split('`').nth(1).unwrap());
+    assert_eq!([second.output().await, older.output().await], ["row", "old"]);
+    gone.output().await;
+    assert_eq!(sh("cat /run/data/lost-disk/volumes/pvc-gone/rows"), "row");
+    tokio::join!(first.delete(), second.delete(), older.delete(), gone.delete());
+}
+
 pub async fn a_failed_fs_group_is_retried(api: &Api) {
     sh("cd /run/data; mkdir -p shared/pvc-1 shared/other; mount -t tmpfs tmpfs shared/pvc-1
         touch shared/pvc-1/file; mount -o remount,ro shared/pvc-1");

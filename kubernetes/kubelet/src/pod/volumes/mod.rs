@@ -306,7 +306,7 @@ impl VolumeManager {
             return Err(SetUpError::ClaimDeleted(full_name));
         }
         let bound = host.client.api::<PersistentVolume>().get("", bound_name).await?;
-        let persistent = claim::resolve(pod, volume, &claim, &bound)?;
+        let persistent = claim::resolve(pod, volume, &claim, &bound, host.start_time)?;
         if first_use {
             claim::check_mode(pod, volume, &persistent)?;
         }
