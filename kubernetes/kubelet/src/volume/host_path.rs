@@ -10,7 +10,7 @@ use std::{
 use api_types::core::{HostPathType, HostPathVolumeSource};
 use tracing::warn;
 
-use super::{Error, Mounted, Request, directories, in_use, plugin::VolumePlugin};
+use super::{Error, Mounted, Request, directories, in_use, mounter, plugin::VolumePlugin};
 use crate::tree::at;
 
 /// Where the default storage class keeps its volumes.
@@ -48,7 +48,12 @@ impl VolumePlugin for HostPathVolumeSource {
         // The claim's pods need not run as root.
         let is_new = !has_existed && directories::create(&path, 0o777)?;
         check_type(&path, kind)?;
-        in_use::register(request, &path, (is_new || request.first_use) && !persistent.read_only)?;
+        let set_group = (is_new || request.first_use) && !persistent.read_only;
+        // The group is applied only once, so the pod waits for a disk that has become read-only.
+        if set_group && request.fs_group().is_some() && mounter::is_read_only(&path)? {
+            return Err(Error::Ownership(at(&path)(io::ErrorKind::ReadOnlyFilesystem)));
+        }
+        in_use::register(request, &path, set_group)?;
         Ok(Mounted { path, relabel: true, ..Mounted::default() })
     }
 }

@@ -3,7 +3,8 @@
 use std::{io, os::fd::OwnedFd, path::Path};
 
 use api_types::core::{Pod, PodFSGroupChangePolicy};
-use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags};
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Stat};
+use tracing::warn;
 
 use crate::{
     spec,
@@ -33,7 +34,7 @@ impl FsGroup {
 }
 
 /// Skips the mounts below `path`. With `on_root_mismatch`, nothing is changed if the root's group and mode already
-/// match.
+/// match. As upstream, a file that cannot be changed is no error: NFS with `root_squash` refuses every change.
 pub fn apply(path: &Path, group: u32, on_root_mismatch: bool) -> io::Result<()> {
     let root = open_directory(path)?;
     let stat = rustix::fs::fstat(&root).map_err(at(path))?;
@@ -41,25 +42,36 @@ pub fn apply(path: &Path, group: u32, on_root_mismatch: bool) -> io::Result<()> 
         return Ok(());
     }
     let mount = mount_id(&root).map_err(at(path))?;
+    let (mut refusals, mut last_refusal) = (0_u64, None);
+    let mut change = |file: &OwnedFd| -> io::Result<()> {
+        if let Err(error) = change_ownership(file, &rustix::fs::fstat(file)?, group) {
+            (refusals, last_refusal) = (refusals + 1, Some(error));
+        }
+        Ok(())
+    };
     walk(root.try_clone()?, path, |parent, name, kind| {
         if kind == Kind::Mount {
             return Ok(());
         }
         let file = rustix::fs::openat(parent, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-        if mount_id(&file)? == mount { change_ownership(&file, group) } else { Ok(()) }
+        if mount_id(&file)? == mount { change(&file) } else { Ok(()) }
     })?;
     // The root comes last, so that OnRootMismatch repeats a walk that was interrupted.
-    change_ownership(&root, group).map_err(at(path))
+    change(&root).map_err(at(path))?;
+    if let Some(error) = last_refusal {
+        warn!(%error, files = refusals, volume = %path.display(), "fsGroup could not be applied to some files");
+    }
+    Ok(())
 }
 
-fn change_ownership(file: &OwnedFd, group: u32) -> io::Result<()> {
-    let stat = rustix::fs::fstat(file)?;
+fn change_ownership(file: &OwnedFd, stat: &Stat, group: u32) -> rustix::io::Result<()> {
     let other_group = stat.st_gid != group;
-    if other_group {
-        rustix::fs::chownat(file, "", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
-    }
+    let changed = match other_group {
+        true => rustix::fs::chownat(file, "", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH),
+        false => Ok(()),
+    };
     let bits = match FileType::from_raw_mode(stat.st_mode) {
-        FileType::Symlink => return Ok(()),
+        FileType::Symlink => return changed,
         FileType::Directory => DIRECTORY_BITS,
         _ => FILE_BITS,
     };
@@ -67,5 +79,5 @@ fn change_ownership(file: &OwnedFd, group: u32) -> io::Result<()> {
     if other_group || stat.st_mode & bits != bits {
         rustix::fs::chmod(proc_path(file), Mode::from_raw_mode(stat.st_mode | bits))?;
     }
-    Ok(())
+    changed
 }

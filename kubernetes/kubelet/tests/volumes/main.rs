@@ -9,6 +9,7 @@ mod flex;
 mod iscsi;
 mod pods;
 mod removal;
+mod share;
 
 use std::{
     fs,
@@ -68,6 +69,7 @@ async fn run() {
         pods::a_read_only_claim_cannot_be_written,
         pods::a_lost_directory_is_not_created_again,
         pods::a_failed_fs_group_is_retried,
+        pods::fs_group_tolerates_a_server_that_refuses_it,
         pods::fs_group_spares_a_volume_in_use,
         pods::a_sub_path_needs_its_variable,
         pods::a_restarted_container_sees_a_changed_config_map,

@@ -6,7 +6,7 @@ use schema::{Object, ObjectExt};
 use serde_json::json;
 use test_machine::image;
 
-use crate::{Api, Kubelet, Pod, claim, exists, mode, mounts, sh, until};
+use crate::{Api, Kubelet, Pod, claim, exists, mode, mounts, sh, share::Share, until};
 
 /// A claim as the default storage class provisions it.
 fn local_path(api: &Api, name: &str, path: &str) -> Object {
@@ -155,6 +155,16 @@ pub async fn a_failed_fs_group_is_retried(api: &Api) {
     sh("mount -o remount,rw /run/data/shared/pvc-1");
     assert_eq!(pod.output().await, "664 3000\n2777 3000");
     assert_eq!([mode("/run/data/made"), mode("/run/data/shared")], ["700 0", "755 0"]);
+    pod.delete().await;
+}
+
+pub async fn fs_group_tolerates_a_server_that_refuses_it(api: &Api) {
+    let _share = Share::mount("/run/data/squashed");
+    let volumes = vec![claim(api, "squashed", json!({}), json!({"local": {"path": "/run/data/squashed"}}))];
+    let pod = Pod::new(api, "squashed", "stat -c '%a %g' /squashed", volumes)
+        .spec("securityContext", json!({"fsGroup": 3000}))
+        .create();
+    assert_eq!(pod.output().await, "777 0");
     pod.delete().await;
 }
 
