@@ -71,6 +71,7 @@ async fn run() {
         pods::a_failed_fs_group_is_retried,
         pods::fs_group_tolerates_a_server_that_refuses_it,
         pods::fs_group_spares_a_volume_in_use,
+        pods::a_volume_is_mounted_when_a_container_uses_it,
         pods::a_sub_path_needs_its_variable,
         pods::a_restarted_container_sees_a_changed_config_map,
         pods::what_cannot_be_mounted_is_refused,

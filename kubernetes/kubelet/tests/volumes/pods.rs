@@ -189,6 +189,24 @@ pub async fn fs_group_spares_a_volume_in_use(api: &Api) {
     tokio::join!(one.delete(), other.delete());
 }
 
+pub async fn a_volume_is_mounted_when_a_container_uses_it(api: &Api) {
+    let mut pod = Pod::new(api, "unused", "echo runs", Vec::new());
+    pod.object["spec"]["volumes"].as_array_mut().unwrap().extend([
+        json!({"name": "secret", "secret": {"secretName": "absent"}}),
+        json!({"name": "path", "hostPath": {"path": "/absent", "type": "Directory"}}),
+        json!({"name": "later", "emptyDir": {}}),
+    ]);
+    let pod = pod.create();
+    assert_eq!(pod.output().await, "runs");
+    assert!(!exists(&format!("{}/volumes", pod.directory())));
+
+    let debugger =
+        Pod::new(api, "debugger", "stat -c %a /later", vec![json!({"name": "later"})]).container("name", json!("d"));
+    let pod = pod.spec("ephemeralContainers", debugger.object["spec"]["containers"].clone()).create();
+    assert_eq!(debugger.output().await, "777");
+    pod.delete().await;
+}
+
 pub async fn a_sub_path_needs_its_variable(api: &Api) {
     let pod = Pod::new(api, "tenant", "true", vec![json!({"name": "all", "emptyDir": {}})])
         .container("env", json!([{"name": "TENANT", "value": ""}]))

@@ -254,12 +254,10 @@ impl Worker {
             () = self.signals.wake.notified() => {}
             () = tokio::time::sleep(delay), if until.is_some() || mounted => {}
         }
-        // Downward API volumes may contain the labels and annotations. A new container may need an unused claim.
+        // Downward API volumes may contain the labels and annotations.
         let changed = {
             let new = self.signals.desired.borrow();
-            new.metadata.labels != pod.metadata.labels
-                || new.metadata.annotations != pod.metadata.annotations
-                || new.spec.ephemeral_containers.len() != pod.spec.ephemeral_containers.len()
+            new.metadata.labels != pod.metadata.labels || new.metadata.annotations != pod.metadata.annotations
         };
         if mounted && (resync <= Time::now() || changed || is_outdated(self)) {
             let pod = self.desired();
@@ -277,6 +275,9 @@ impl Worker {
             Step::MountVolumes => self.mount(pod).await,
             Step::CreateSandbox { attempt } => self.create_sandbox(pod, attempt).await,
             Step::Start { container } => {
+                if self.volumes.is_incomplete(pod) {
+                    self.mount(pod).await;
+                }
                 for name in restart_all::start_group(pod, observed, &container) {
                     self.start(pod, observed, name).await;
                 }

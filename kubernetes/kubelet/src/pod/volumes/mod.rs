@@ -138,8 +138,7 @@ impl VolumeManager {
             .map_err(|error| vec![MountError::PodDirectory(error)])?;
         let started = directories::has_started(&host.options, pod.uid());
         let (mut errors, mut started_tasks) = (Vec::new(), Vec::new());
-        // An image volume is mounted when a container needs it: see `with_image_volumes`.
-        for volume in pod.spec.volumes.iter().filter(|volume| volume.image.is_none() && !is_unused(pod, volume)) {
+        for volume in wanted(pod) {
             let first_use = !started && !self.mounted.contains_key(volume.name.as_str());
             let began = std::time::Instant::now();
             let progress = self.set_up(host, pod, volume, first_use).await;
@@ -224,6 +223,11 @@ impl VolumeManager {
         host.disks.released.notify_one();
         *self = Self::default();
         Ok(())
+    }
+
+    /// Whether a container needs a volume that is not mounted. An ephemeral one may be a volume's first user.
+    pub fn is_incomplete(&self, pod: &Pod) -> bool {
+        wanted(pod).any(|volume| !self.mounted.contains_key(volume.name.as_str()))
     }
 
     /// Whether one of the pod's Secrets and ConfigMaps has changed since the last `mount`.
@@ -329,10 +333,16 @@ impl VolumeManager {
     }
 }
 
-/// As upstream, a claim or a CSI, iscsi or fc volume that no container uses is not mounted.
+/// The volumes to set up. An image volume is mounted when a container needs it: see [`with_image_volumes`].
+fn wanted(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    pod.spec.volumes.iter().filter(|volume| volume.image.is_none() && !is_unused(pod, volume))
+}
+
+/// As upstream, a volume that no container uses is not mounted.
 fn is_unused(pod: &Pod, volume: &Volume) -> bool {
-    let is_external = volume.csi.is_some() || volume.iscsi.is_some() || volume.fc.is_some();
-    (is_external || claim::name(pod, volume).is_some()) && claim::uses(pod, volume) == (false, false)
+    let variables = spec::containers(pod).flat_map(|(_, container)| &container.env);
+    let mut env_files = variables.filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref());
+    claim::uses(pod, volume) == (false, false) && env_files.all(|file| file.volume_name != volume.name)
 }
 
 fn matches_node(volume: &PersistentVolume, node: &Node) -> bool {
