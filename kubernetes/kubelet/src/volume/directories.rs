@@ -9,7 +9,9 @@ use std::{
     path::Path,
 };
 
-use super::host_path;
+use tracing::warn;
+
+use super::{host_path, mounter};
 use crate::{Options, paths::pod_directory, tree::at};
 
 pub const PRIVATE: u32 = 0o750;
@@ -25,6 +27,10 @@ pub fn prepare(options: &Options) -> io::Result<()> {
         create(directory, PRIVATE)?;
     }
     create(&options.container_logs_dir, PUBLIC)?;
+    // The mounts that a CSI driver makes in its container must reach the node and the other pods.
+    if let Err(error) = mounter::make_shared(&options.root_dir) {
+        warn!(%error, "cannot make the kubelet's directory a shared mount, which CSI drivers need");
+    }
 
     // A configured directory may be shared with other programs, which must keep their access.
     let defaults = Options::default();

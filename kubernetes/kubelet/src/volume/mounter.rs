@@ -16,7 +16,7 @@ use rustix::{
 use tracing::warn;
 
 use super::Error;
-use crate::tree::at;
+use crate::tree::{at, mount_id, open_directory, proc_path};
 
 pub fn mount(source: &Path, target: &Path, fs_type: &str, flags: MountFlags, data: &str) -> io::Result<()> {
     let data = CString::new(data).map_err(at(target))?;
@@ -66,6 +66,31 @@ pub fn bind(source: &Path, target: &Path, to_host: bool) -> io::Result<()> {
     set_propagation(target, MountPropagationFlags::DOWNSTREAM)?;
     // Runtimes refuse HostToContainer propagation from a private mount.
     set_propagation(target, MountPropagationFlags::SHARED)
+}
+
+/// Puts a directory on a shared mount, unless it is on one (upstream's `MakeRShared`). The mounts below it stay.
+pub fn make_shared(directory: &Path) -> io::Result<()> {
+    let directory = &fs::canonicalize(directory).map_err(at(directory))?;
+    let (covered, table) = (open_directory(directory)?, mount_table()?);
+    let id = format!("{} ", mount_id(&covered)?);
+    let own = table.split(|byte| *byte == b'\n').find(|line| line.starts_with(id.as_bytes())).unwrap_or_default();
+    let mut tags = own.split(|byte| *byte == b' ').skip(6).take_while(|field| *field != b"-");
+    if tags.any(|tag| tag.starts_with(b"shared:")) {
+        return Ok(());
+    }
+    if mount_point(own).as_ref() != Some(directory) {
+        let mut below = mounts_below(directory)?;
+        below.sort();
+        rustix::mount::mount_bind_recursive(directory, directory).map_err(at(directory))?;
+        // The originals of the copied mounts are covered now, and would keep their mount points from being removed.
+        // The descriptor still leads to them. An inner one has gone with its outer one, and fails.
+        for point in below.iter().filter_map(|point| point.strip_prefix(directory).ok()) {
+            let original = proc_path(&covered).join(point);
+            let _ = set_propagation(&original, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)
+                .and_then(|()| unmount(&original, UnmountFlags::DETACH));
+        }
+    }
+    set_propagation(directory, MountPropagationFlags::SHARED | MountPropagationFlags::REC)
 }
 
 /// The flag of a generic mount option, or `None` for any other option. Options that name the default set no flag.

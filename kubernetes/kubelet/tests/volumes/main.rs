@@ -49,6 +49,7 @@ async fn run() {
     sh(&format!("mkdir -p {ROOT} /run/out /run/data; ln -s {ROOT} /run/kubelet"));
     let mut containerd = start_containerd();
     image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
+    removal::a_private_directory_is_made_shared().await;
     removal::leave_what_an_earlier_release_left();
     let busy = removal::leave_a_busy_orphan();
     // SAFETY: the call cannot fail and touches no memory.

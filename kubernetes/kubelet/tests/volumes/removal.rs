@@ -2,6 +2,9 @@
 
 use std::{fs::File, io::ErrorKind, path::Path, process::Child, time::Duration};
 
+use kubelet::Options;
+use tokio_util::sync::CancellationToken;
+
 use crate::{Api, ROOT, exists, mode, mounts, options, sh, start_containerd, until};
 
 const OLD_POD: &str = "11111111-2222-3333-4444-555555555555";
@@ -39,6 +42,31 @@ pub async fn an_earlier_release_is_taken_over(_: &Api) {
     assert_eq!(sh("cd /run/data; cat old/file old/inner/file twice/file"), "1\n2\n3");
     assert_eq!([mode(ROOT), mode(&format!("{ROOT}/pods")), mode("/var/log/pods")], ["750 0"; 3]);
     assert_eq!([mode("/var/lib/rudder/volumes"), mode("/var/log/containers")], ["700 0", "755 0"]);
+}
+
+/// A machine without systemd, on which an earlier release has left mounts in the kubelet's directory.
+pub async fn a_private_directory_is_made_shared() {
+    let volume = format!("kubelet/pods/{OLD_POD}/volumes/kubernetes.io~local-volume/old");
+    sh(&format!(
+        "mkdir /run/private; mount -t tmpfs tmpfs /run/private; mount --make-private /run/private; cd /run/private
+        mkdir -p kubelet/plugins/x {volume}; mount -t tmpfs tmpfs {volume}; mount -t tmpfs tmpfs kubelet/plugins/x
+        cd kubelet/plugins/x; mount --make-shared .; mkdir in; mount -t tmpfs tmpfs in; echo 1 >in/file"
+    ));
+    let root = Path::new("/run/private/kubelet");
+    // The second start must change nothing.
+    for _ in 0..2 {
+        let (api, stop) = (Api::default(), CancellationToken::new());
+        let options = Options { root_dir: root.into(), cert_dir: root.join("pki"), ..options() };
+        let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
+        let is_done = || api.get("nodes", "machine").is_some() && !root.join("pods").join(OLD_POD).exists();
+        until(|| "the old pod to go".into(), || is_done().then_some(())).await;
+        stop.cancel();
+        running.await.unwrap().unwrap();
+        let found = mounts("/run/private/kubelet");
+        assert!(found.len() == 3 && found.iter().all(|line| line.contains(" shared:")), "{found:#?}");
+        assert_eq!(sh("cat /run/private/kubelet/plugins/x/in/file"), "1");
+    }
+    println!("removal::a_private_directory_is_made_shared: ok");
 }
 
 /// Two mounts of a pod that is gone. One cannot be unmounted while the result is open.
