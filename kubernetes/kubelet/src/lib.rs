@@ -18,21 +18,24 @@
 //! | `host` | the state that all of the above share |
 //! | `images` | registry logins, mirrors and imported images that the caller of [`run_extended`] knows |
 //! | `credential_provider` | runs image credential provider plugins and caches their responses |
-//! | `cgroup`, `node`, `volume` | pod and QoS cgroups; the Node object and its Lease; volume plugins and CSI |
+//! | `cgroup`, `node`, `volume` | pod and QoS cgroups; the Node object and its Lease; the volume manager, volume plugins and CSI |
 //! | `dra` | dynamic resource allocation: drivers prepare the devices of ResourceClaims |
 //! | `devices` | device plugins, CDI, and the CPU, memory and topology managers |
 //! | `plugins` | registration of CSI drivers, DRA drivers and device plugins |
 //! | `runtime`, `objects`, `certificate` | the CRI client; the cache of Secrets and ConfigMaps; certificate rotation |
 //! | `metrics`, `status_cache`, `paths`, `options` | metrics, the pods' newest statuses, directories, flags |
 //! | `spec`, `hardware` | pure functions of a pod's spec; CPUs, NUMA nodes and huge pages |
+//! | `blocking` | threads for file system calls that may hang |
 //! | `error`, `manifest`, `network_gate`, `termination`, `time`, `tree` | small shared types, YAML files, and safe access to directory trees |
 //!
 //! Invariants:
 //! - The runtime holds the state. Its labels and annotations have upstream's names, so a restarted kubelet, or
 //!   upstream's, takes over the same containers.
 //! - A pure function decides a pod's next step (`pod/lifecycle/plan.rs`).
+//! - No volume's path is accessed on the async runtime (`volume/manager.rs`).
 //! - The API server may be unavailable for any length of time: containers run, restart and are probed without it.
 
+mod blocking;
 mod certificate;
 mod cgroup;
 mod credential_provider;

@@ -58,8 +58,11 @@ pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
                 first_error = first_error.or(Some(error));
                 continue;
             }
-            let torn_down = volume::tear_down(options, &runtime, uid).await.map_err(io::Error::other);
-            first_error = first_error.or(torn_down.and_then(|()| volume::remove_pod_directory(options, uid)).err());
+            let removed = match volume::tear_down(options, &runtime, uid).await {
+                Ok(()) => volume::remove_pod_directory(options, uid).await,
+                Err(error) => Err(io::Error::other(error)),
+            };
+            first_error = first_error.or(removed.err());
         }
         first_error.map_or(Ok(()), Err)?;
         volume::csi::remove_all(&options.root_dir)?;

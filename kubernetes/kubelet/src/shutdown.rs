@@ -1,5 +1,6 @@
 //! Graceful node shutdown. The kubelet holds an inhibitor lock of logind, which delays a shutdown until the pods have
-//! stopped or their time is up. It reaches logind through `busctl` and `systemd-inhibit`.
+//! stopped and their volumes are unmounted, or their time is up. It reaches logind through `busctl` and
+//! `systemd-inhibit`.
 
 use std::{fs, io, process::Stdio, sync::Arc, time::Duration};
 
@@ -143,8 +144,16 @@ async fn stop_pods(host: &Host) {
             {
                 let _ = status.wait_for(|pod| pod.is_terminal()).await;
             }
+            host.volumes.wait_until_unmounted(pod.uid()).await;
         });
-        let _ = tokio::time::timeout(time, futures::future::join_all(stops)).await;
+        // A later group may have the CSI drivers that these pods' volumes need until they are unstaged.
+        let stopped = async {
+            futures::future::join_all(stops).await;
+            host.csi.wait_until_unstaged().await;
+        };
+        if !pods.is_empty() && tokio::time::timeout(time, stopped).await.is_err() {
+            warn!(?time, "some pods were not stopped and unmounted in their time");
+        }
     }
 }
 

@@ -37,7 +37,7 @@ use crate::{
     status_cache::StatusCache,
     termination::TerminationRequest,
     time::Time,
-    volume::{csi::Csi, scsi::Disks, usage::MeteredVolumes},
+    volume::{csi::Csi, manager::VolumeManager, scsi::Disks, usage::MeteredVolumes},
 };
 
 pub struct Host {
@@ -65,6 +65,7 @@ pub struct Host {
     pub node_addresses: Vec<String>,
     pub services: Informer<Service>,
     pub objects: ObjectCache,
+    pub volumes: VolumeManager,
     pub exclusive_volumes: ExclusiveVolumes,
     pub metered_volumes: MeteredVolumes,
     pub csi: Arc<Csi>,

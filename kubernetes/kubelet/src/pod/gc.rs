@@ -1,12 +1,13 @@
 //! Container garbage collection: removes dead containers, old sandboxes, and logs that belong to no pod.
 
-use std::{collections::HashSet, fs, path::Path};
+use std::{collections::HashSet, fs, io, path::Path};
 
 use api_types::{ApiObject, core::Pod};
 use tracing::{debug, warn};
 
 use super::{log_links, restart_all, state::WorkerState};
 use crate::{
+    blocking,
     host::Host,
     options::Options,
     paths,
@@ -75,7 +76,7 @@ pub async fn remove_from_runtime(host: &Host, observed: &Observed) -> bool {
 /// Removes a terminated pod from the runtime, and its directory. The pod manager's housekeeping retries what fails.
 pub async fn remove_pod(host: &Host, uid: &str, observed: &Observed) {
     remove_from_runtime(host, observed).await;
-    if let Err(error) = volume::remove_pod_directory(&host.options, uid) {
+    if let Err(error) = volume::remove_pod_directory(&host.options, uid).await {
         warn!(%error, uid, "cannot remove the pod's directory");
     }
 }
@@ -102,8 +103,7 @@ async fn remove_container(host: &Host, container: &RuntimeContainer) -> bool {
         warn!(error = %status.message(), container = container.id, "cannot remove a container");
         return false;
     }
-    log_links::remove(&host.options, &container.id);
-    crate::log::remove(Path::new(&container.log_path));
+    log_links::remove_with_log(&host.options, &container.id, container.log_path.clone().into()).await;
     true
 }
 
@@ -114,18 +114,28 @@ async fn remove_sandbox(host: &Host, sandbox: &Sandbox) -> bool {
         .is_ok()
 }
 
-pub fn remove_logs(options: &Options, pod: &Pod) {
-    remove_log_directory(&paths::log_directory(options, pod));
+pub async fn remove_logs(options: &Options, pod: &Pod) {
+    let directory = paths::log_directory(options, pod);
+    warn_if_logs_stay(blocking::on_path(&directory.clone(), move || tree::remove_tree(&directory)).await);
 }
 
-fn remove_log_directory(directory: &Path) {
-    if let Err(error) = tree::remove_tree(directory) {
+fn warn_if_logs_stay(removed: io::Result<()>) {
+    if let Err(error) = removed {
         warn!(%error, "cannot remove a pod's logs");
     }
 }
 
 /// Removes the log directories of pods whose uids are not `known`, and the links into them.
-pub fn remove_orphaned_logs(options: &Options, known: &HashSet<String>) {
+pub async fn remove_orphaned_logs(options: &Options, known: HashSet<String>) {
+    let own = options.clone();
+    let remove = move || {
+        remove_unknown_logs(&own, &known);
+        Ok(())
+    };
+    warn_if_logs_stay(blocking::on_path(&options.pod_logs_dir, remove).await);
+}
+
+fn remove_unknown_logs(options: &Options, known: &HashSet<String>) {
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
     for entry in entries(&options.pod_logs_dir) {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -133,7 +143,7 @@ pub fn remove_orphaned_logs(options: &Options, known: &HashSet<String>) {
         // The directory may be shared with other programs: only what is named like a pod's is ours.
         let is_uid = uid.len() >= 32 && uid.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
         if is_uid && !known.contains(uid) && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove_log_directory(&entry.path());
+            warn_if_logs_stay(tree::remove_tree(&entry.path()));
         }
     }
     for link in entries(&options.container_logs_dir).map(|entry| entry.path()) {
@@ -167,7 +177,7 @@ mod tests {
             symlink(pods.join(name).join("c/0.log"), links.join(name)).unwrap();
         }
         symlink("/elsewhere/c/0.log", links.join("foreign")).unwrap();
-        remove_orphaned_logs(&options, &HashSet::from([kept]));
+        remove_unknown_logs(&options, &HashSet::from([kept]));
         assert_eq!(names.each_ref().map(|name| pods.join(name).exists()), [true, false, true]);
         assert_eq!(names.each_ref().map(|name| links.join(name).is_symlink()), [true, false, true]);
         assert!(links.join("foreign").is_symlink());

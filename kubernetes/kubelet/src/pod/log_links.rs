@@ -1,25 +1,34 @@
 //! The symbolic links in `/var/log/containers`, through which log collectors find the logs of all containers.
 
-use std::{fs, os::unix::fs::symlink, path::Path};
+use std::{fs, io, os::unix::fs::symlink, path::PathBuf};
 
 use api_types::{ApiObject, core::Pod};
 use tracing::debug;
 
-use crate::options::Options;
+use crate::{blocking, options::Options};
 
-pub fn create(options: &Options, pod: &Pod, container: &str, id: &str, log: &Path) {
-    let directory = &options.container_logs_dir;
+pub async fn create(options: &Options, pod: &Pod, container: &str, id: &str, log: PathBuf) {
+    let directory = options.container_logs_dir.clone();
     let name = format!("{}_{}_{container}-{id}.log", pod.name(), pod.namespace());
-    if let Err(error) = fs::create_dir_all(directory).and_then(|()| symlink(log, directory.join(name))) {
+    let link = move || fs::create_dir_all(&directory).and_then(|()| symlink(log, directory.join(name)));
+    if let Err(error) = blocking::on_path(&options.container_logs_dir, link).await {
         debug!(%error, container, "cannot link the container's log");
     }
 }
 
-pub fn remove(options: &Options, id: &str) {
-    let suffix = format!("-{id}.log");
-    for link in fs::read_dir(&options.container_logs_dir).into_iter().flatten().flatten() {
-        if link.file_name().to_string_lossy().ends_with(&suffix) {
-            let _ = fs::remove_file(link.path());
+/// Removes a container's link, and the log that it leads to.
+pub async fn remove_with_log(options: &Options, id: &str, log: PathBuf) {
+    let (directory, suffix) = (options.container_logs_dir.clone(), format!("-{id}.log"));
+    let remove = move || {
+        crate::log::remove(&log);
+        for link in fs::read_dir(directory)?.flatten() {
+            if link.file_name().to_string_lossy().ends_with(&suffix) {
+                fs::remove_file(link.path())?;
+            }
         }
+        io::Result::Ok(())
+    };
+    if let Err(error) = blocking::on_path(&options.container_logs_dir, remove).await {
+        debug!(%error, id, "cannot remove the link to a container's log");
     }
 }

@@ -26,7 +26,6 @@ use crate::{
     runtime::{PlegEvent, labels},
     spec,
     termination::{Termination, TerminationRequest},
-    volume,
 };
 
 /// How often the manager looks for orphaned sandboxes, directories and logs.
@@ -55,6 +54,8 @@ struct PodManager {
     workers: HashMap<String, WorkerHandle>,
     /// Each task returns its pod's uid.
     tasks: JoinSet<String>,
+    /// The clean-ups of orphaned pods that have no sandbox.
+    clean_ups: JoinSet<()>,
     /// Static pods whose manifest has changed. They start when the old pod has stopped, which may hold the same ports.
     waiting: HashMap<Name, Arc<Pod>>,
     static_pods: StaticPods,
@@ -72,6 +73,7 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
         informer: informer.clone(),
         workers: HashMap::new(),
         tasks: JoinSet::new(),
+        clean_ups: JoinSet::new(),
         waiting: HashMap::new(),
         static_pods: StaticPods::default(),
     };
@@ -250,16 +252,16 @@ impl PodManager {
             return;
         };
         let known = self.known_uids();
-        let on_disk = volume::pod_uids_on_disk(&self.host.options);
+        let on_disk = orphans::on_disk(&self.host).await;
         let in_runtime = sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(labels::POD_UID));
         if in_runtime.chain(&on_disk).any(|uid| !known.contains(uid)) {
             self.terminate_orphans().await;
         }
-        gc::remove_orphaned_logs(&self.host.options, &self.known_uids());
+        gc::remove_orphaned_logs(&self.host.options, self.known_uids()).await;
     }
 
     async fn terminate_orphans(&mut self) {
-        for pod in orphans::find(&self.host, &self.known_uids()).await {
+        for pod in orphans::find(&self.host, &self.known_uids(), &mut self.clean_ups).await {
             info!(pod = pod.name(), namespace = pod.namespace(), "terminating an orphaned pod");
             self.update(mark_deleted(Arc::new(pod)));
         }

@@ -3,6 +3,8 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    io,
+    sync::Arc,
     time::Duration,
 };
 
@@ -11,19 +13,21 @@ use api_types::{
     core::{Container, Lifecycle, Pod, PodSpec},
     meta::ObjectMeta,
 };
+use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
-use super::gc;
+use super::{gc, volumes::PodVolumes};
 use crate::{
+    blocking,
     host::Host,
     runtime::{Observer, cri, labels},
-    volume,
+    volume::{self, manager::Owner},
 };
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Returns the orphaned pods that have a sandbox, and cleans up after those that have none.
-pub async fn find(host: &Host, known: &HashSet<String>) -> Vec<Pod> {
+/// Returns the orphaned pods that have a sandbox, and starts to clean up after those that have none.
+pub async fn find(host: &Arc<Host>, known: &HashSet<String>, clean_ups: &mut JoinSet<()>) -> Vec<Pod> {
     let mut found: HashMap<String, Pod> = HashMap::new();
     let sandboxes = loop {
         match host.runtime.sandboxes(None).await {
@@ -39,29 +43,31 @@ pub async fn find(host: &Host, known: &HashSet<String>) -> Vec<Pod> {
             found.insert(uid, restore_pod(&sandbox, &containers));
         }
     }
-    for uid in volume::pod_uids_on_disk(&host.options) {
-        if !known.contains(&uid) && !found.contains_key(&uid) {
-            clean_up(host, &uid).await;
-            host.disks.released.notify_one();
+    while clean_ups.try_join_next().is_some() {}
+    for uid in on_disk(host).await {
+        // The clean-up of an earlier round may still wait for a driver or a file server.
+        if !known.contains(&uid)
+            && !found.contains_key(&uid)
+            && let Some(owner) = host.volumes.try_own(&uid)
+        {
+            clean_ups.spawn(clean_up(host.clone(), uid, owner));
         }
     }
     host.dra.unprepare_orphans(|uid| known.contains(uid) || found.contains_key(uid));
     found.into_values().collect()
 }
 
-async fn clean_up(host: &Host, uid: &str) {
-    // The next housekeeping continues after the drivers have responded.
-    let has_flex_volumes = volume::flex::has_volumes(&host.options, uid);
-    if !host.csi.release_orphan(uid) || has_flex_volumes {
-        if let Err(error) = volume::tear_down_without_csi(&host.options, uid).await {
-            warn!(%error, uid, "cannot tear down the volumes of an orphaned pod");
-        }
-        if has_flex_volumes {
-            volume::flex::release_orphan(&host.options, uid);
-        }
-        return;
-    }
-    if let Err(error) = volume::tear_down(&host.options, &host.runtime, uid).await {
+/// The uids of the pods that have a directory on the node.
+pub async fn on_disk(host: &Host) -> HashSet<String> {
+    let options = host.options.clone();
+    let list = move || io::Result::Ok(volume::pod_uids_on_disk(&options));
+    blocking::on_path(&host.options.root_dir, list).await.unwrap_or_default()
+}
+
+/// The next housekeeping retries what fails.
+async fn clean_up(host: Arc<Host>, uid: String, _owner: Owner) {
+    let (host, uid) = (&*host, uid.as_str());
+    if let Err(error) = PodVolumes::default().tear_down(host, uid).await {
         return warn!(%error, uid, "cannot tear down the volumes of an orphaned pod");
     }
     let pod = Pod { metadata: ObjectMeta { uid: uid.into(), ..ObjectMeta::default() }, ..Pod::default() };

@@ -116,7 +116,11 @@ impl Observer {
             finished: Time(status.finished_at),
             exit_code: status.exit_code,
             reason: status.reason.clone(),
-            message: if state == RuntimeState::Exited { termination_message(&status) } else { status.message.clone() },
+            message: if state == RuntimeState::Exited {
+                termination_message(&status).await
+            } else {
+                status.message.clone()
+            },
             image: status.image.as_ref().map(|image| image.image.clone()).unwrap_or_default(),
             image_ref: status.image_ref.clone(),
             log_path: status.log_path.clone(),

@@ -2,13 +2,15 @@
 
 use std::{
     fs::File,
-    io::{Read, Seek, SeekFrom},
+    io::{self, Read, Seek, SeekFrom},
     path::Path,
+    time::Duration,
 };
 
 use rustix::fs::{Mode, OFlags};
 
 use super::{cri, labels};
+use crate::blocking;
 
 const MAX_LENGTH: u64 = 4096;
 const MAX_LOG_LENGTH: usize = 2048;
@@ -16,14 +18,20 @@ const LOG_LINES: usize = 80;
 /// Enough bytes for `LOG_LINES` lines in the runtime's format.
 const LOG_TAIL: u64 = 64 << 10;
 
-pub fn termination_message(status: &cri::ContainerStatus) -> String {
+/// How long a read may take, and how long one waits behind another read of the same file, which probably hangs.
+const TIMEOUT: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(500));
+
+pub async fn termination_message(status: &cri::ContainerStatus) -> String {
     let annotation = |key: &str| status.annotations.get(key).map_or("", String::as_str);
     let path = annotation(labels::MESSAGE_PATH);
     let file = status.mounts.iter().find(|mount| !path.is_empty() && mount.container_path == path);
-    let written = file.and_then(|mount| read_start(Path::new(&mount.host_path))).unwrap_or_default();
+    let written = match file {
+        Some(mount) => read(Path::new(&mount.host_path), read_start).await,
+        None => String::new(),
+    };
     let from_log = written.is_empty() && annotation(labels::MESSAGE_POLICY) == "FallbackToLogsOnError";
     let output = if from_log && status.exit_code != 0 && status.reason != "ContainerCannotRun" {
-        log_tail(Path::new(&status.log_path)).unwrap_or_default()
+        read(Path::new(&status.log_path), log_tail).await
     } else {
         written
     };
@@ -31,6 +39,15 @@ pub fn termination_message(status: &cri::ContainerStatus) -> String {
         (message, "") => message.to_owned(),
         ("", output) => output.to_owned(),
         (message, output) => format!("{message}: {output}"),
+    }
+}
+
+/// The file may be on a volume that hangs. The message is then empty, so that the container's exit is still reported.
+async fn read(path: &Path, read: fn(&Path) -> Option<String>) -> String {
+    let (own, limit) = (path.to_owned(), if blocking::is_busy(path) { TIMEOUT.1 } else { TIMEOUT.0 });
+    match tokio::time::timeout(limit, blocking::on_path(path, move || io::Result::Ok(read(&own)))).await {
+        Ok(Ok(Some(text))) => text,
+        _ => String::new(),
     }
 }
 
@@ -73,8 +90,8 @@ fn content(line: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_message_comes_from_the_file_or_the_log() {
+    #[tokio::test]
+    async fn the_message_comes_from_the_file_or_the_log() {
         let directory = tempfile::tempdir().unwrap();
         let (file, log) = (directory.path().join("message"), directory.path().join("0.log"));
         std::fs::write(&file, "bye").unwrap();
@@ -94,12 +111,12 @@ mod tests {
             .into(),
             ..Default::default()
         };
-        assert_eq!(termination_message(&status), "bye");
+        assert_eq!(termination_message(&status).await, "bye");
         std::fs::write(&file, "").unwrap();
-        assert_eq!(termination_message(&status), "no config\n");
+        assert_eq!(termination_message(&status).await, "no config\n");
         status.exit_code = 0;
-        assert_eq!(termination_message(&status), "");
+        assert_eq!(termination_message(&status).await, "");
         status.mounts[0].host_path = "/dev/zero".into();
-        assert_eq!(termination_message(&status), "");
+        assert_eq!(termination_message(&status).await, "");
     }
 }

@@ -1,16 +1,18 @@
-//! The usage of claims and CSI volumes, and the `kubelet_volume_stats_*` metrics.
+//! Measures volumes, and the `kubelet_volume_stats_*` metrics.
 
 use std::{
     collections::BTreeMap,
+    io,
     path::Path,
-    sync::mpsc,
     time::{Duration, Instant},
 };
 
 use api_types::ApiObject;
+use futures::future::join_all;
 
 use super::disk::disk_usage;
 use crate::{
+    blocking,
     host::Host,
     metrics::exposition::{Page, number},
     node::machine::{disk, saturate},
@@ -20,39 +22,45 @@ use crate::{
     },
 };
 
-/// How long a caller waits for a volume's first measurement.
-const FIRST_WAIT: Duration = Duration::from_millis(200);
-/// The pause after a measurement as a multiple of its duration, so that a huge directory does not keep the disk busy.
+/// How long after its start a caller waits for a measurement of a volume that may be on the network.
+pub const WAIT: Duration = Duration::from_secs(1);
+/// The pause after a claim's files were counted as a multiple of the time that took, so that a huge directory does not
+/// keep the disk busy.
 const PAUSE_FACTOR: u32 = 100;
 
-/// The last measurement. If the next is due, it starts in a thread of its own, since it may take long or hang.
-pub fn usage(volume: &MeteredVolume, interval: Duration) -> Option<Usage> {
-    let mut last = volume.measurement.lock();
+/// The latest measurement. If the next is due, it is started and awaited until `deadline`. One that takes longer or
+/// hangs continues, and no later call waits for it.
+pub async fn usage(volume: &MeteredVolume, interval: Duration, deadline: Instant) -> Option<Usage> {
     let (path, count_files) = match &volume.meter {
-        Meter::Driver => return last.usage,
+        Meter::Driver => return volume.measurement.lock().usage,
         Meter::FileSystem(path) => (path.clone(), false),
         Meter::Directory(path) => (path.clone(), true),
     };
-    if last.running || last.next.is_some_and(|next| next > Instant::now()) {
-        return last.usage;
+    {
+        let mut last = volume.measurement.lock();
+        if last.running || last.next.is_some_and(|next| next > Instant::now()) {
+            return last.usage;
+        }
+        last.running = true;
     }
-    let (measurement, (finished, wait)) = (volume.measurement.clone(), mpsc::channel());
-    let thread = std::thread::Builder::new().spawn(move || {
-        let start = Instant::now();
-        let usage = measure(&path, count_files);
-        let pause = if count_files { interval.max(start.elapsed() * PAUSE_FACTOR) } else { interval };
+    let (measurement, is_throttled) = (volume.measurement.clone(), count_files && volume.claim.is_some());
+    let task = tokio::spawn(async move {
+        let own = path.clone();
+        let timed = move || {
+            let start = Instant::now();
+            Ok((measure(&own, count_files)?, start.elapsed()))
+        };
+        let (usage, took) = blocking::measure(&path, timed).await.ok().unzip();
+        let pause = took.filter(|_| is_throttled).map_or(interval, |took| interval.max(took * PAUSE_FACTOR));
         let mut last = measurement.lock();
         (last.usage, last.running, last.next) = (usage, false, Instant::now().checked_add(pause));
-        let _ = finished.send(usage);
     });
-    last.running = thread.is_ok();
-    let known = last.usage;
-    drop(last);
-    known.or_else(|| wait.recv_timeout(FIRST_WAIT).ok()?)
+    let _ = tokio::time::timeout_at(deadline.into(), task).await;
+    volume.measurement.lock().usage
 }
 
-fn measure(path: &Path, count_files: bool) -> Option<Usage> {
-    let disk = disk(path).ok()?;
+fn measure(path: &Path, count_files: bool) -> io::Result<Usage> {
+    let disk = disk(path)?;
     let (used, inodes_used) = if count_files {
         let files = disk_usage(path);
         (saturate(files.bytes), saturate(files.files))
@@ -60,17 +68,21 @@ fn measure(path: &Path, count_files: bool) -> Option<Usage> {
         ((disk.capacity - disk.free).max(0), (disk.inodes - disk.inodes_free).max(0))
     };
     let (capacity, available, inodes, inodes_free) = (disk.capacity, disk.available, disk.inodes, disk.inodes_free);
-    Some(Usage { capacity, available, used, inodes, inodes_free, inodes_used })
+    Ok(Usage { capacity, available, used, inodes, inodes_free, inodes_used })
 }
 
-/// One series for each claim, however many pods use it. It may block.
-pub fn text(host: &Host) -> String {
-    let (pods, volumes) = (host.status_cache.list(), host.metered_volumes.list());
-    let claims = volumes.iter().filter_map(|volume| {
+/// One series for each claim, however many pods use it.
+pub async fn text(host: &Host) -> String {
+    let (pods, volumes) = (&host.status_cache.list(), host.metered_volumes.list());
+    let deadline = Instant::now() + WAIT;
+    let claims = volumes.iter().map(|volume| async move {
         let namespace = pods.iter().find(|pod| pod.metadata.uid == volume.pod)?.namespace();
-        Some(((namespace, volume.claim.as_deref()?), usage(volume, host.options.volume_stats_interval)?))
+        Some((
+            (namespace, volume.claim.as_deref()?),
+            usage(volume, host.options.volume_stats_interval, deadline).await?,
+        ))
     });
-    let claims: BTreeMap<_, _> = claims.collect();
+    let claims: BTreeMap<_, _> = join_all(claims).await.into_iter().flatten().collect();
     let families: [(&str, &str, fn(&Usage) -> i64); 6] = [
         ("capacity_bytes", "The volume's size", |usage| usage.capacity),
         ("available_bytes", "The volume's free space", |usage| usage.available),
@@ -96,16 +108,15 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_directory_reports_its_own_files() {
+    #[tokio::test]
+    async fn a_directory_reports_its_own_files() {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("file"), vec![1; 1 << 20]).unwrap();
         let meter = Meter::Directory(directory.path().into());
         let volume =
             MeteredVolume { pod: "u".into(), name: "v".into(), claim: None, meter, measurement: Arc::default() };
         let deadline = Instant::now() + Duration::from_secs(60);
-        let mut attempts = std::iter::repeat_with(|| usage(&volume, Duration::from_secs(3600)));
-        let found = attempts.find(|usage| usage.is_some() || Instant::now() > deadline).flatten().unwrap();
+        let found = usage(&volume, Duration::from_secs(3600), deadline).await.unwrap();
         assert!(found.inodes_used == 2 && (1 << 20..2 << 20).contains(&found.used), "{found:?}");
         assert!(found.capacity > found.used);
     }

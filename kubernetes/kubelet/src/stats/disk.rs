@@ -1,54 +1,13 @@
 //! Measures disk usage.
 
-use std::{
-    collections::HashSet,
-    fs, io,
-    os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-    sync::{Arc, mpsc},
-    time::Duration,
-};
+use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
-use parking_lot::Mutex;
 use rustix::fs::{AtFlags, StatxFlags};
 
 use crate::{
-    node::machine::{Disk, disk},
     runtime::cri,
     tree::{self, Kind},
 };
-
-/// How long a file system that may be on the network gets to report its size.
-const REMOTE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Queries file systems that may hang, so that a dead NFS server blocks neither eviction nor statistics.
-#[derive(Default)]
-pub struct RemoteDisks {
-    /// The paths whose last query has not returned. Each blocks one thread.
-    pending: Arc<Mutex<HashSet<PathBuf>>>,
-}
-
-impl RemoteDisks {
-    pub fn get(&self, path: &Path) -> Option<Disk> {
-        self.query_with(path, disk)
-    }
-
-    fn query_with(&self, path: &Path, query: fn(&Path) -> io::Result<Disk>) -> Option<Disk> {
-        if !self.pending.lock().insert(path.to_owned()) {
-            return None;
-        }
-        let (pending, own, (sender, receiver)) = (self.pending.clone(), path.to_owned(), mpsc::channel());
-        let thread = std::thread::Builder::new().spawn(move || {
-            let found = query(&own);
-            pending.lock().remove(&own);
-            let _ = sender.send(found);
-        });
-        if thread.is_err() {
-            self.pending.lock().remove(path);
-        }
-        receiver.recv_timeout(REMOTE_TIMEOUT).ok()?.ok()
-    }
-}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUsage {
@@ -123,15 +82,5 @@ mod tests {
         assert_eq!(full.files, empty.files + 1);
         assert!((10_000..20_000).contains(&(full.bytes - empty.bytes)));
         assert_eq!(disk_usage(Path::new("/nowhere")), DiskUsage::default());
-    }
-
-    #[test]
-    fn a_hanging_file_system_is_queried_once() {
-        let remote = RemoteDisks::default();
-        let hang = |_: &Path| loop {
-            std::thread::park();
-        };
-        assert!(remote.query_with(Path::new("/share"), hang).is_none());
-        assert!(remote.query_with(Path::new("/share"), |_| Ok(Disk::default())).is_none());
     }
 }

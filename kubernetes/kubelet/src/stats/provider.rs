@@ -2,33 +2,38 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    fs,
-    path::Path,
+    io,
+    path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use api_types::{
-    ApiObject, Str,
+    ApiObject,
     core::{Pod, StorageMedium, Volume},
 };
+use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::{
     claims,
-    disk::{DiskUsage, RemoteDisks, disk_usage},
+    disk::{DiskUsage, disk_usage},
     proc,
     snapshot::{ContainerUsage, Measured, PodUsage, Snapshot, VolumeUsage},
 };
 use crate::{
+    blocking,
     cgroup::Usage,
     host::Host,
-    node::machine::{Disk, disk},
+    node::machine::Disk,
     paths::{log_directory, pod_directory},
     spec,
     time::Time,
-    volume::{self, usage::MeteredVolume},
+    volume::{
+        self, directories,
+        usage::{Measurement, Meter, MeteredVolume},
+    },
 };
 
 /// The shortest time over which a CPU rate is computed.
@@ -37,6 +42,11 @@ const MIN_RATE_WINDOW: Duration = Duration::from_secs(5);
 const EPHEMERAL: [&str; 2] = ["kubernetes.io~empty-dir", "kubernetes.io~configmap"];
 /// The other local plugins. The volumes of any further plugin may be on the network.
 const LOCAL: [&str; 3] = ["kubernetes.io~secret", "kubernetes.io~projected", "kubernetes.io~downward-api"];
+/// How long a snapshot waits for the files of local volumes to be counted. Eviction needs current figures, but a
+/// container may have mounted a share over its emptyDir.
+const LOCAL_WAIT: Duration = Duration::from_secs(10);
+/// How many measurements a snapshot waits for at a time.
+const PARALLEL: usize = 8;
 /// The key of the CPU sample of all pods together.
 const ALL_PODS: &str = "pods";
 
@@ -44,9 +54,8 @@ pub struct StatsProvider {
     host: Arc<Host>,
     /// The last sample of each cgroup.
     cpu_samples: Mutex<HashMap<String, CpuSample>>,
-    /// The last measurement of each pod's volumes, by uid.
-    volumes: Mutex<HashMap<Str, (Time, Vec<VolumeUsage>)>>,
-    remote: RemoteDisks,
+    /// The measurements of the volumes that are neither claims nor CSI volumes, by path.
+    volumes: Mutex<HashMap<PathBuf, Arc<Mutex<Measurement>>>>,
     pause_image: OnceCell<Option<String>>,
 }
 
@@ -59,13 +68,7 @@ struct CpuSample {
 
 impl StatsProvider {
     pub fn new(host: Arc<Host>) -> Arc<Self> {
-        Arc::new(Self {
-            host,
-            cpu_samples: Mutex::default(),
-            volumes: Mutex::default(),
-            remote: RemoteDisks::default(),
-            pause_image: OnceCell::new(),
-        })
+        Arc::new(Self { host, cpu_samples: Mutex::default(), volumes: Mutex::default(), pause_image: OnceCell::new() })
     }
 
     /// A snapshot without disk usage. It needs neither the runtime nor the disk.
@@ -91,23 +94,13 @@ impl StatsProvider {
         let layers =
             stats.into_iter().flatten().filter_map(|stats| Some((stats.attributes?.id, stats.writable_layer?.into())));
         let layers: HashMap<String, DiskUsage> = layers.collect();
-        let provider = self.clone();
-        let measured = tokio::task::spawn_blocking(move || {
-            let metered = provider.host.metered_volumes.list();
-            for pod in &mut snapshot.pods {
-                let logs = log_directory(&provider.host.options, &pod.pod);
-                for container in &mut pod.containers {
-                    container.root = layers.get(&container.id).copied().unwrap_or_default();
-                    container.logs = disk_usage(&logs.join(container.name.as_str()));
-                }
-                pod.volumes = provider.volumes(&pod.pod, snapshot.time);
-                let own = metered.iter().filter(|volume| volume.pod == pod.pod.metadata.uid);
-                pod.volumes.extend(own.filter_map(|volume| provider.metered_usage(volume)));
-            }
-            provider.volumes.lock().retain(|uid, _| snapshot.pods.iter().any(|pod| pod.pod.metadata.uid == *uid));
-            snapshot
-        });
-        measured.await.expect("measuring does not panic")
+        let mut on_disk = self.read_directories(&snapshot).await.unwrap_or_default();
+        for container in snapshot.pods.iter_mut().flat_map(|pod| &mut pod.containers) {
+            container.root = layers.get(&container.id).copied().unwrap_or_default();
+            container.logs = on_disk.logs.remove(&container.id).unwrap_or_default();
+        }
+        self.add_volumes(&mut snapshot, on_disk.volumes).await;
+        snapshot
     }
 
     /// The image of the sandboxes. It is empty if the runtime does not report it.
@@ -124,7 +117,7 @@ impl StatsProvider {
 
     /// Makes the next snapshot measure the volumes again.
     pub fn invalidate_volumes(&self) {
-        self.volumes.lock().clear();
+        self.volumes.lock().values().for_each(|measurement| measurement.lock().next = None);
     }
 
     fn pod_usage(&self, pod: Arc<Pod>, time: Time) -> Option<PodUsage> {
@@ -171,51 +164,98 @@ impl StatsProvider {
         Measured { usage, nano_cores }
     }
 
-    fn metered_usage(&self, volume: &MeteredVolume) -> Option<VolumeUsage> {
-        let volume::Usage { capacity, available, used, inodes, inodes_free, inodes_used } =
-            claims::usage(volume, self.host.options.volume_stats_interval)?;
-        Some(VolumeUsage {
-            name: volume.name.clone(),
-            claim: volume.claim.clone(),
-            ephemeral: false,
-            used: DiskUsage { bytes: used.unsigned_abs(), files: inodes_used.unsigned_abs() },
-            disk: Disk { capacity, free: available, available, inodes, inodes_free },
-        })
+    async fn read_directories(&self, snapshot: &Snapshot) -> io::Result<OnDisk> {
+        let options = &self.host.options;
+        let (mut logs, mut volumes) = (Vec::new(), Vec::new());
+        for PodUsage { pod, containers, .. } in &snapshot.pods {
+            let directory = log_directory(options, pod);
+            logs.extend(containers.iter().map(|one| (one.id.clone(), directory.join(one.name.as_str()))));
+            volumes.push((pod.clone(), pod_directory(options, pod.uid()).join("volumes")));
+        }
+        let read = move || {
+            let mut found = OnDisk::default();
+            found.logs.extend(logs.into_iter().map(|(id, directory)| (id, disk_usage(&directory))));
+            for (pod, directory) in volumes {
+                let entries = directories::entries(&directory).flat_map(|plugin| directories::entries(&plugin.path()));
+                found.volumes.extend(entries.filter_map(|entry| PlainVolume::at(&pod, &entry.path())));
+            }
+            Ok(found)
+        };
+        blocking::measure(&options.root_dir, read).await
     }
 
-    /// The volumes that are neither claims nor CSI volumes.
-    fn volumes(&self, pod: &Pod, now: Time) -> Vec<VolumeUsage> {
-        let options = &self.host.options;
-        if let Some((at, volumes)) = self.volumes.lock().get(pod.uid())
-            && now.since(*at) < options.volume_stats_interval
+    async fn add_volumes(&self, snapshot: &mut Snapshot, plain: Vec<PlainVolume>) {
+        let (start, interval) = (Instant::now(), self.host.options.volume_stats_interval);
+        let mut wanted = Vec::new();
         {
-            return volumes.clone();
+            let mut measurements = self.volumes.lock();
+            let mut known = std::mem::take(&mut *measurements);
+            for PlainVolume { path, mut metered, ephemeral, wait } in plain {
+                metered.measurement = known.remove(&path).unwrap_or_default();
+                measurements.insert(path, metered.measurement.clone());
+                wanted.push((Arc::new(metered), ephemeral, wait));
+            }
         }
-        let plugins = fs::read_dir(pod_directory(options, pod.uid()).join("volumes")).into_iter().flatten().flatten();
-        let directories = plugins.flat_map(|plugin| fs::read_dir(plugin.path()).into_iter().flatten().flatten());
-        let volumes: Vec<_> = directories.filter_map(|entry| volume_usage(pod, &entry.path(), &self.remote)).collect();
-        self.volumes.lock().insert(pod.metadata.uid.clone(), (now, volumes.clone()));
-        volumes
+        wanted.extend(self.host.metered_volumes.list().into_iter().map(|volume| (volume, false, claims::WAIT)));
+        // The shortest deadlines come first, or they would pass in the queue.
+        wanted.sort_by_key(|(_, _, wait)| *wait);
+        let measure = wanted.into_iter().map(|(volume, ephemeral, wait)| async move {
+            let volume::Usage { capacity, available, used, inodes, inodes_free, inodes_used } =
+                claims::usage(&volume, interval, start + wait).await?;
+            let usage = VolumeUsage {
+                name: volume.name.clone(),
+                claim: volume.claim.clone(),
+                ephemeral,
+                used: DiskUsage { bytes: used.unsigned_abs(), files: inodes_used.unsigned_abs() },
+                disk: Disk { capacity, free: available, available, inodes, inodes_free },
+            };
+            Some((volume.pod.clone(), usage))
+        });
+        let measured: Vec<_> = stream::iter(measure.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
+        for (uid, usage) in measured.into_iter().flatten() {
+            if let Some(pod) = snapshot.pods.iter_mut().find(|pod| pod.pod.metadata.uid == uid) {
+                pod.volumes.push(usage);
+            }
+        }
+        snapshot.pods.iter_mut().for_each(|pod| pod.volumes.sort_by(|one, other| one.name.cmp(&other.name)));
     }
 }
 
-fn volume_usage(pod: &Pod, path: &Path, remote: &RemoteDisks) -> Option<VolumeUsage> {
-    let plugin = path.parent()?.file_name()?.to_str()?;
-    let directory = path.file_name()?.to_str()?;
-    let is_metered = |volume: &Volume| volume.csi.is_some() || volume::claim::name(pod, volume).is_some();
-    let volume = pod.spec.volumes.iter().find(|volume| volume.name == directory && !is_metered(volume))?;
-    let is_local = EPHEMERAL.contains(&plugin) || LOCAL.contains(&plugin);
-    let found = if is_local { disk(path).ok()? } else { remote.get(path)? };
-    let in_memory = volume.empty_dir.as_ref().is_some_and(|source| source.medium != StorageMedium::Unset);
-    let ephemeral = EPHEMERAL.contains(&plugin) && !in_memory;
-    // A volume that is a file system of its own needs no walk.
-    let used = if !is_local || in_memory {
-        let bytes = u64::try_from(found.capacity - found.free).unwrap_or(0);
-        DiskUsage { bytes, files: u64::try_from(found.inodes - found.inodes_free).unwrap_or(0) }
-    } else {
-        disk_usage(path)
-    };
-    Some(VolumeUsage { name: volume.name.clone(), claim: None, ephemeral, used, disk: found })
+/// What the pods have in the kubelet's own directories.
+#[derive(Default)]
+struct OnDisk {
+    /// By container id.
+    logs: HashMap<String, DiskUsage>,
+    volumes: Vec<PlainVolume>,
+}
+
+/// A volume that is neither a claim nor a CSI volume. It is found on disk, since a pod that is terminating when the
+/// kubelet starts does not mount its volumes again.
+struct PlainVolume {
+    path: PathBuf,
+    metered: MeteredVolume,
+    ephemeral: bool,
+    wait: Duration,
+}
+
+impl PlainVolume {
+    fn at(pod: &Pod, path: &Path) -> Option<Self> {
+        let plugin = path.parent()?.file_name()?.to_str()?;
+        let directory = path.file_name()?.to_str()?;
+        let is_metered = |volume: &Volume| volume.csi.is_some() || volume::claim::name(pod, volume).is_some();
+        let volume = pod.spec.volumes.iter().find(|volume| volume.name == directory && !is_metered(volume))?;
+        let is_local = EPHEMERAL.contains(&plugin) || LOCAL.contains(&plugin);
+        let in_memory = volume.empty_dir.as_ref().is_some_and(|source| source.medium != StorageMedium::Unset);
+        // A volume that is a file system of its own needs no walk.
+        let meter = if !is_local || in_memory { Meter::FileSystem(path.into()) } else { Meter::Directory(path.into()) };
+        let (pod, name) = (pod.metadata.uid.clone(), volume.name.clone());
+        Some(Self {
+            path: path.into(),
+            metered: MeteredVolume { pod, name, claim: None, meter, measurement: Arc::default() },
+            ephemeral: EPHEMERAL.contains(&plugin) && !in_memory,
+            wait: if is_local { LOCAL_WAIT } else { claims::WAIT },
+        })
+    }
 }
 
 #[cfg(test)]
@@ -227,7 +267,6 @@ mod tests {
 
     #[test]
     fn only_local_disk_volumes_are_ephemeral_storage() {
-        let root = tempfile::tempdir().unwrap();
         for (plugin, source, ephemeral) in [
             ("empty-dir", json!({"emptyDir": {}}), true),
             ("configmap", json!({"configMap": {}}), true),
@@ -236,12 +275,11 @@ mod tests {
             ("nfs", json!({"nfs": {}}), false),
             ("image", json!({"image": {}}), false),
         ] {
-            let path = root.path().join(format!("kubernetes.io~{plugin}/v"));
-            fs::create_dir_all(&path).unwrap();
+            let path = PathBuf::from(format!("kubernetes.io~{plugin}/v"));
             let mut entry = source.clone();
             entry["name"] = "v".into();
             let pod = Pod::from_json(&json!({"spec": {"volumes": [entry]}})).unwrap();
-            let found = volume_usage(&pod, &path, &RemoteDisks::default());
+            let found = PlainVolume::at(&pod, &path);
             assert_eq!(found.is_some_and(|volume| volume.ephemeral), ephemeral, "{source}");
         }
     }

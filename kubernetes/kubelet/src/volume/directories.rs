@@ -11,7 +11,7 @@ use std::{
 
 use tracing::warn;
 
-use super::{host_path, mounter};
+use super::mounter;
 use crate::{Options, paths::pod_directory, tree::at};
 
 pub const PRIVATE: u32 = 0o750;
@@ -49,7 +49,7 @@ pub fn prepare(options: &Options) -> io::Result<()> {
     {
         restrict(&entry.path(), PRIVATE)?;
     }
-    host_path::restrict_default_parent()
+    Ok(())
 }
 
 /// Creates a directory and its missing parents with exactly this mode, regardless of the umask. Returns false if it

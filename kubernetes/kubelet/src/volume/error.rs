@@ -31,10 +31,12 @@ pub enum Error {
     HostPathType { path: PathBuf, expected: &'static str },
     #[error(
         "the volume's directory is missing on the node, and is not created again: mount the disk that has it, or, if \
-         the data is lost, start empty with `mkdir -p -m 777 {}`",
+         the data is lost, start empty with `mkdir -p -m 777 '{}'`",
         .0.display()
     )]
     DirectoryLost(PathBuf),
+    #[error("volume \"{volume}\" is missing on the node: {source}")]
+    Missing { volume: Str, source: io::Error },
     #[error("the NFS server {0:?} is neither a host name nor an address")]
     InvalidNfsServer(String),
     #[error("{} is neither a directory nor a block device", .0.display())]

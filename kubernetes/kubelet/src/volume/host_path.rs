@@ -11,7 +11,7 @@ use api_types::core::{HostPathType, HostPathVolumeSource};
 use tracing::warn;
 
 use super::{Error, Mounted, Request, directories, in_use, mounter, plugin::VolumePlugin};
-use crate::tree::at;
+use crate::{blocking, tree::at};
 
 /// Where the default storage class keeps its volumes.
 const DEFAULT_PARENT: &str = "/var/lib/rudder/volumes";
@@ -32,7 +32,9 @@ impl VolumePlugin for HostPathVolumeSource {
         let Some(persistent) = local_path else {
             create(&path, kind)?;
             check_type(&path, kind)?;
-            return Ok(Mounted { path, ..Mounted::default() });
+            let may_be_missing =
+                matches!(kind, HostPathType::Unset | HostPathType::DirectoryOrCreate | HostPathType::FileOrCreate);
+            return Ok(Mounted { path, may_be_missing, ..Mounted::default() });
         };
 
         // Read first: the directory of a pod that starts at the same time exists before its marker does.
@@ -59,9 +61,12 @@ impl VolumePlugin for HostPathVolumeSource {
 }
 
 /// Restricts the default class's directory, even if no pod uses a volume in it now.
-pub fn restrict_default_parent() -> io::Result<()> {
+pub async fn restrict_default_parent() {
     let parent = Path::new(DEFAULT_PARENT);
-    if parent.is_dir() { restrict_parent(parent, true) } else { Ok(()) }
+    let restrict = || if parent.is_dir() { restrict_parent(parent, true) } else { Ok(()) };
+    if let Err(error) = blocking::on_path(parent, restrict).await {
+        warn!(%error, "cannot keep local users out of the default class's volumes");
+    }
 }
 
 /// Restricts a directory that holds nothing but volumes, and so belongs to the provisioner. Any other belongs to the

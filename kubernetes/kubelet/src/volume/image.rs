@@ -6,8 +6,11 @@ use std::{io, path::Path};
 use rustix::mount::MountFlags;
 
 use super::{
-    Error, Mounted, directories, mounter,
+    Error, Mounted, directories,
+    manager::for_pod,
+    mounter,
     plugin::{plugin_directory, volume_directory},
+    teardown::TEARDOWN,
 };
 use crate::{
     Options,
@@ -45,9 +48,10 @@ fn snapshot_key(uid: &str, name: &str) -> String {
 }
 
 /// The volume, if the kubelet has already mounted it for another container or an earlier run.
-pub fn existing(options: &Options, uid: &str, name: &str) -> Result<Option<Mounted>, Error> {
+pub async fn existing(options: &Options, uid: &str, name: &str) -> Result<Option<Mounted>, Error> {
     let path = volume_directory(options, uid, PLUGIN, name)?;
-    Ok(mounter::is_mounted(&path)?.then(|| Mounted { path, read_only: true, ..Mounted::default() }))
+    let find = move || Ok(mounter::is_mounted(&path)?.then(|| Mounted { path, read_only: true, ..Mounted::default() }));
+    for_pod(uid, name, find).await
 }
 
 /// Mounts an image that has been pulled as the volume `name` of a pod.
@@ -64,12 +68,14 @@ pub async fn mount(
     }
     // The directory comes first: it is the record that there may be a snapshot to release.
     let path = volume_directory(options, uid, PLUGIN, name)?;
-    directories::create(&path, directories::PRIVATE)?;
-    match runtime.view_image(&snapshot_key(uid, name), &image.id).await?.as_slice() {
-        [snapshot] => mount_snapshot(snapshot, &path)?,
-        _ => return Err(Error::Unsupported("image volumes with a snapshotter that needs several mounts".into())),
-    }
-    Ok(Mounted { path, read_only: true, ..Mounted::default() })
+    let directory = path.clone();
+    for_pod(uid, name, move || directories::create(&directory, directories::PRIVATE)).await?;
+    let mounts = runtime.view_image(&snapshot_key(uid, name), &image.id).await?;
+    let mount = move || match mounts.as_slice() {
+        [snapshot] => mount_snapshot(snapshot, &path).map(|()| Mounted { path, read_only: true, ..Mounted::default() }),
+        _ => Err(Error::Unsupported("image volumes with a snapshotter that needs several mounts".into())),
+    };
+    for_pod(uid, name, mount).await
 }
 
 fn mount_snapshot(snapshot: &snapshots::Mount, target: &Path) -> Result<(), Error> {
@@ -100,9 +106,9 @@ fn mount_snapshot(snapshot: &snapshots::Mount, target: &Path) -> Result<(), Erro
 
 /// Removes the snapshots of a pod's image volumes, which must be unmounted.
 pub async fn release(options: &Options, runtime: &Runtime, uid: &str) -> Result<(), Error> {
-    let volumes: Vec<_> = directories::entries(&plugin_directory(options, uid, PLUGIN)).collect();
-    for volume in volumes {
-        runtime.remove_view(&snapshot_key(uid, &volume.file_name().to_string_lossy())).await?;
+    let directory = plugin_directory(options, uid, PLUGIN);
+    for name in for_pod(uid, TEARDOWN, move || directories::names(&directory)).await? {
+        runtime.remove_view(&snapshot_key(uid, &name)).await?;
     }
     Ok(())
 }

@@ -2,16 +2,15 @@
 //! kubelet that has just started knows the users before their workers have run.
 
 use std::{
-    collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Weak},
+    sync::Arc,
 };
 
 use api_types::ApiObject;
 use parking_lot::Mutex;
 
 use super::{Error, Request, directories};
-use crate::paths::pod_directory;
+use crate::{blocking::Locks, paths::pod_directory};
 
 /// The directory of the markers. It is outside `volumes`, where a marker would be measured as a volume.
 pub const MARKERS: &str = "volumes-in-use";
@@ -44,10 +43,6 @@ fn marker(request: &Request, uid: &str) -> PathBuf {
 }
 
 pub fn lock_of(volume: &str) -> Arc<Mutex<()>> {
-    static LOCKS: Mutex<BTreeMap<String, Weak<Mutex<()>>>> = Mutex::new(BTreeMap::new());
-    let mut locks = LOCKS.lock();
-    locks.retain(|_, lock| lock.strong_count() > 0);
-    let lock = locks.get(volume).and_then(Weak::upgrade).unwrap_or_default();
-    locks.insert(volume.to_owned(), Arc::downgrade(&lock));
-    lock
+    static LOCKS: Locks<Mutex<()>> = Locks::new();
+    LOCKS.of(volume)
 }

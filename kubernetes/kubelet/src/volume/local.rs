@@ -46,7 +46,7 @@ impl VolumePlugin for LocalVolumeSource {
             in_use::register(request, &path, false)?;
         }
         // The runtime's bind mount would be writable again without this flag.
-        let read_only = mounter::is_read_only(&path)?;
+        let read_only = mounter::has_option(&path, "ro")?;
         Ok(Mounted { path, read_only, relabel: true, ..Mounted::default() })
     }
 }

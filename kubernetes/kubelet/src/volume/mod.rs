@@ -2,6 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `manager` | the threads that access volumes, and which pods have volumes mounted |
 //! | `plugin` | the trait for volume types, and the choice of one |
 //! | `config_map`, `secret`, `downward_api`, `projected` | the types that project API data into files |
 //! | `empty_dir`, `host_path`, `local`, `nfs` | the types that are a directory or a mount |
@@ -35,6 +36,7 @@ pub mod image;
 mod in_use;
 mod local;
 mod local_device;
+pub mod manager;
 mod mounter;
 mod nested;
 mod nfs;
@@ -49,17 +51,12 @@ mod teardown;
 mod tests;
 pub mod usage;
 
-use std::io;
-
 pub use directories::pod_uids_on_disk;
 pub use error::Error;
+pub use host_path::restrict_default_parent;
 pub use local_device::grow as grow_local;
 pub use plugin::{Mounted, Request, Volumes, check_source, set_up};
 #[cfg(test)]
 pub use projected::payload as projected_payload;
 pub use teardown::{remove_pod_directory, tear_down, tear_down_without_csi};
 pub use usage::Usage;
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
-}

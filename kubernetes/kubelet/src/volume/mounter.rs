@@ -220,9 +220,17 @@ fn mounts_below(path: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Whether `path` is the mount point of a file system whose files have SELinux labels of their own.
 pub fn has_selinux_labels(path: &Path) -> io::Result<bool> {
+    has_option(path, "seclabel")
+}
+
+/// Whether `path` is a mount point with this option. The path itself is not accessed.
+pub fn has_option(path: &Path, wanted: &str) -> io::Result<bool> {
     let (path, table) = (resolved(path)?, mount_table()?);
     let line = table.split(|byte| *byte == b'\n').rfind(|line| mount_point(line) == path);
-    Ok(line.is_some_and(|line| line.split(|byte| b" ,".contains(byte)).any(|option| option == b"seclabel")))
+    let fields = line.unwrap_or_default().split(|byte| *byte == b' ');
+    // These are the options of the mount and those of its file system.
+    let lists = fields.clone().nth(5).into_iter().chain(fields.clone().next_back());
+    Ok(lists.flat_map(|list| list.split(|byte| *byte == b',')).any(|option| option == wanted.as_bytes()))
 }
 
 fn mount_table() -> io::Result<Vec<u8>> {

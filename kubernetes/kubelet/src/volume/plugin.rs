@@ -20,7 +20,7 @@ use crate::{Options, paths::pod_directory, runtime::cri, spec};
 /// and removes whatever is in the pod's directory.
 pub trait VolumePlugin {
     /// Creates the volume or brings it up to date. It is called again after each failure, update and restart of the
-    /// kubelet, and may block.
+    /// kubelet, on a thread of the volume manager.
     fn set_up(&self, request: &Request) -> Result<Mounted, Error>;
 }
 
@@ -30,6 +30,8 @@ pub struct Mounted {
     /// The path on the node of a directory, file or raw device. It is empty for an image that the runtime mounts.
     pub path: PathBuf,
     pub read_only: bool,
+    /// Whether a container may start while the path is missing. The runtime then creates an empty directory.
+    pub may_be_missing: bool,
     /// Whether the runtime gives the files the container's SELinux label.
     pub relabel: bool,
     /// A supplemental group for the pod's containers.

@@ -18,9 +18,9 @@ use rustix::{
     io::Errno,
 };
 
-use super::{Error, Mounted, directories, mounter, plugin::propagates_to_host};
+use super::{Error, Mounted, directories, manager, mounter, plugin::propagates_to_host};
 use crate::{
-    Options,
+    Options, blocking,
     paths::pod_directory,
     spec::expansion::expand,
     tree::{open_beneath, open_child, open_directory, proc_path, remove_tree},
@@ -56,7 +56,7 @@ pub fn resolve(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Res
 
 /// Bind-mounts `path` of the volume in the pod's directory, where no pod can replace it with a link. Returns the mount
 /// point.
-pub fn mount(
+pub async fn mount(
     options: &Options,
     pod: &Pod,
     container: &str,
@@ -75,20 +75,27 @@ pub fn mount(
             Error::SubPathMount { action, volume: name.to_owned(), container: container.to_owned(), source }
         }
     };
-    let source = open_or_create(&volume.path, Path::new(path)).map_err(failed("create subPath directory"))?;
-    let bind = || {
-        // The container's last run may have found a file where there is now a directory.
-        mounter::unmount_below(&target)?;
-        remove_tree(&target)?;
-        directories::create(&parent, directories::PRIVATE)?;
-        if FileType::from_raw_mode(rustix::fs::fstat(&source)?.st_mode) == FileType::Directory {
-            directories::create(&target, directories::PRIVATE)?;
-        } else {
-            File::create_new(&target)?;
-        }
-        mounter::bind(&proc_path(&source), &target, propagates_to_host(pod))
+    let (root, relative) = (volume.path.clone(), PathBuf::from(path));
+    let open = move || {
+        let source = open_or_create(&root, &relative)?;
+        io::Result::Ok((FileType::from_raw_mode(rustix::fs::fstat(&source)?.st_mode), source))
     };
-    bind().map_err(failed("prepare subPath"))?;
+    let (kind, source) =
+        blocking::on_path(&volume.path.join(path), open).await.map_err(failed("create subPath directory"))?;
+    let (point, to_host) = (target.clone(), propagates_to_host(pod));
+    let bind = move || {
+        // The container's last run may have found a file where there is now a directory.
+        mounter::unmount_below(&point)?;
+        remove_tree(&point)?;
+        directories::create(&parent, directories::PRIVATE)?;
+        if kind == FileType::Directory {
+            directories::create(&point, directories::PRIVATE)?;
+        } else {
+            File::create_new(&point)?;
+        }
+        mounter::bind(&proc_path(&source), &point, to_host)
+    };
+    manager::for_pod(pod.uid(), "volume-subpaths", bind).await.map_err(failed("prepare subPath"))?;
     Ok(target)
 }
 

@@ -10,6 +10,7 @@ mod iscsi;
 mod pods;
 mod removal;
 mod share;
+mod stalls;
 
 use std::{
     fs,
@@ -76,6 +77,7 @@ async fn run() {
         pods::a_sub_path_needs_its_variable,
         pods::a_restarted_container_sees_a_changed_config_map,
         pods::what_cannot_be_mounted_is_refused,
+        stalls::a_container_does_not_restart_without_its_volume,
         pods::images_are_mounted_and_released,
     );
     // Alone, since the removal of any pod wakes all workers.
@@ -93,6 +95,8 @@ async fn run() {
         flex::what_a_driver_leaves_behind_is_not_deleted,
     );
     retried.await.unwrap();
+    stalls::a_stalled_share_holds_up_only_its_own_pods(&api, &mut kubelet).await;
+    stalls::a_shutdown_unmounts_before_it_stops_the_driver(&api, &mut kubelet).await;
     flex::a_restart_keeps_mounts_and_releases_orphans(&api, &mut kubelet).await;
     csi::a_restart_during_any_call_leaks_nothing(&api, &mut kubelet).await;
     iscsi::disks_are_connected_shared_and_released(&api, &mut kubelet).await;
@@ -139,8 +143,12 @@ struct Kubelet {
 
 impl Kubelet {
     fn start(api: &Api) -> Self {
+        Self::with_options(api, options())
+    }
+
+    fn with_options(api: &Api, options: Options) -> Self {
         let stop = CancellationToken::new();
-        Self { running: tokio::spawn(kubelet::run(api.client(), options(), stop.clone())), stop }
+        Self { running: tokio::spawn(kubelet::run(api.client(), options, stop.clone())), stop }
     }
 
     async fn stop(&mut self) {

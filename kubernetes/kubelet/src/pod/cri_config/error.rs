@@ -38,7 +38,7 @@ pub enum Error {
     #[error("volume \"{0}\" requested recursiveReadOnly, which the container runtime does not support")]
     RecursiveReadOnly(Str),
     #[error(transparent)]
-    SubPath(#[from] volume::Error),
+    Volume(#[from] volume::Error),
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
 }

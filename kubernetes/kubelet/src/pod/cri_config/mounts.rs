@@ -3,8 +3,9 @@
 use std::{
     collections::BTreeMap,
     fs::{self, Permissions},
+    io,
     os::unix::fs::PermissionsExt,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use api_types::{
@@ -14,48 +15,69 @@ use api_types::{
 
 use super::{Error, hosts};
 use crate::{
-    options::Options,
+    host::Host,
     paths,
     runtime::cri::{self, MountPropagation},
-    volume::{Volumes, subpath},
+    volume::{self, Mounted, Volumes, manager, subpath},
 };
 
 const ETC_HOSTS: &str = "/etc/hosts";
 
 /// Also creates the files and the `subPath` bind mounts that the result refers to.
-pub fn of_container(
-    options: &Options,
+pub async fn of_container(
+    host: &Host,
     pod: &Pod,
     container: &Container,
     volumes: &Volumes,
     variables: &BTreeMap<String, String>,
     addresses: &[String],
 ) -> Result<Vec<cri::Mount>, Error> {
-    let mut mounts = Vec::new();
+    let (options, mut mounts) = (&host.options, Vec::new());
     for (index, mount) in container.volume_mounts.iter().enumerate() {
         let missing = || Error::MissingVolume { volume: mount.name.clone(), container: container.name.clone() };
         let mounted = volumes.get(mount.name.as_str()).ok_or_else(missing)?;
         let sub_path = subpath::resolve(mount, variables)?;
-        let source = if sub_path.is_empty() || mounted.image.is_some() {
-            mounted.path.clone()
-        } else {
-            subpath::mount(options, pod, &container.name, index, (&mount.name, mounted), &sub_path)?
+        let prepare = async {
+            check(mount, mounted).await?;
+            if sub_path.is_empty() || mounted.image.is_some() {
+                return Ok(mounted.path.clone());
+            }
+            subpath::mount(options, pod, &container.name, index, (&mount.name, mounted), &sub_path).await
         };
+        let what = format!("Preparing volume \"{}\" for container \"{}\"", mount.name, container.name);
+        let source = manager::report_if_slow(&host.events, pod, "FailedMount", &what, prepare).await?;
         mounts.push(mounted.complete(of_volume_mount(mount, &source, mounted.read_only), sub_path));
     }
     let directory = paths::pod_directory(options, pod.uid());
     if mounts.iter().all(|mount| mount.container_path != ETC_HOSTS) {
-        let node_file = if pod.spec.host_network { fs::read_to_string(ETC_HOSTS) } else { Ok(String::new()) };
+        let node_file = match pod.spec.host_network {
+            true => manager::for_pod(pod.uid(), "", || fs::read_to_string(ETC_HOSTS)).await,
+            false => Ok(String::new()),
+        };
         let node_file = node_file.map_err(|source| Error::File { path: ETC_HOSTS.into(), source })?;
         let contents = hosts::file(pod, addresses, &options.cluster_domain, &node_file);
-        mounts.push(managed_file(ETC_HOSTS, &directory, "etc-hosts", &contents, 0o644)?);
+        mounts.push(managed_file(pod, ETC_HOSTS, directory.join("etc-hosts"), contents, 0o644).await?);
     }
-    if let Some(path) = container.termination_message_path.non_empty() {
-        let directory = directory.join("containers").join(&container.name);
+    if let Some(target) = container.termination_message_path.non_empty() {
+        let path = directory.join("containers").join(&container.name).join(format!("{:08x}", rand::random::<u32>()));
         // The container may run as any user, and must be able to write the file.
-        mounts.push(managed_file(path, &directory, &format!("{:08x}", rand::random::<u32>()), "", 0o666)?);
+        mounts.push(managed_file(pod, target, path, String::new(), 0o666).await?);
     }
     Ok(mounts)
+}
+
+/// Waits until the volume responds, and checks that it is still there. The runtime would hang on it with each attempt,
+/// or create an empty directory in its place.
+async fn check(mount: &VolumeMount, mounted: &Mounted) -> Result<(), volume::Error> {
+    if mounted.image.is_some() {
+        return Ok(());
+    }
+    match manager::reach(&mounted.path).await {
+        Err(source) if source.kind() == io::ErrorKind::NotFound && !mounted.may_be_missing => {
+            Err(volume::Error::Missing { volume: mount.name.clone(), source })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The container's raw block volumes.
@@ -73,13 +95,20 @@ pub fn devices(container: &Container, volumes: &Volumes) -> Result<Vec<cri::Devi
 }
 
 /// Writes a file on the node, and returns its mount.
-fn managed_file(target: &str, directory: &Path, name: &str, contents: &str, mode: u32) -> Result<cri::Mount, Error> {
-    let path = directory.join(name);
-    let host_path = path.to_string_lossy().into_owned();
-    fs::create_dir_all(directory)
-        .and_then(|()| fs::write(&path, contents))
-        .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(mode)))
-        .map_err(|source| Error::File { path, source })?;
+async fn managed_file(
+    pod: &Pod,
+    target: &str,
+    path: PathBuf,
+    contents: String,
+    mode: u32,
+) -> Result<cri::Mount, Error> {
+    let (host_path, file) = (path.to_string_lossy().into_owned(), path.clone());
+    let write = move || {
+        file.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::write(&file, contents)?;
+        fs::set_permissions(&file, Permissions::from_mode(mode))
+    };
+    manager::for_pod(pod.uid(), "", write).await.map_err(|source| Error::File { path, source })?;
     Ok(cri::Mount { container_path: target.to_owned(), host_path, selinux_relabel: true, ..Default::default() })
 }
 

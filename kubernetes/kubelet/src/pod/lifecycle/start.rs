@@ -1,6 +1,11 @@
 //! Creates a pod's sandbox, and pulls, creates and starts its containers.
 
-use std::{fmt::Display, fs, io, path::Path, time::Duration};
+use std::{
+    fmt::Display,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use api_client::Kind;
 use api_types::{
@@ -11,6 +16,7 @@ use tracing::warn;
 
 use super::{device_edits, hooks, plan::StopReason, runtime_features, stop};
 use crate::{
+    blocking,
     host::Host,
     node::resolver,
     pod::{
@@ -22,7 +28,7 @@ use crate::{
     runtime::{RpcError, cri, labels, observed::Observed},
     spec::{self, Role, references::References},
     time::Time,
-    volume::{Volumes, directories},
+    volume::{Volumes, directories, manager},
 };
 
 /// The wait after an error that may be temporary, such as a missing ConfigMap or a busy runtime.
@@ -45,9 +51,8 @@ enum Error {
     Api(#[from] api_client::Error),
     #[error(transparent)]
     Rpc(#[from] RpcError),
-    /// The cause names the path.
     #[error(transparent)]
-    LogDirectory(io::Error),
+    Io(#[from] io::Error),
     #[error("failed to ensure that the pod cgroup exists: {0}")]
     Cgroup(#[source] io::Error),
     #[error("target container {0} has not been created")]
@@ -89,7 +94,7 @@ pub async fn sandbox(host: &Host, pod: &Pod, attempt: u32) -> Result<(), SyncErr
 
 async fn run_sandbox(host: &Host, pod: &Pod, attempt: u32) -> Result<(), Error> {
     let config = sandbox_config(host, pod, attempt)?;
-    directories::create(Path::new(&config.log_directory), directories::PRIVATE).map_err(Error::LogDirectory)?;
+    create_log_directory(config.log_directory.clone().into()).await?;
     host.cgroups.set_pod(pod, host.options.max_pod_processes).map_err(Error::Cgroup)?;
     host.update_qos_cgroups();
     let handler = runtime_features::handler(host, pod).await?;
@@ -134,11 +139,10 @@ pub async fn container(
         gate.pass(pod, &sandbox.addresses).await.map_err(|error| failed("NetworkNotReady", &error))?;
     }
     let log_directory = Path::new(&sandbox_config.log_directory);
-    let restarts = last.map_or_else(|| restarts_from_logs(&log_directory.join(name)), |last| last.restarts + 1);
+    let logged = create_log_directory(log_directory.join(name)).await.map_err(|error| failed(CONFIG_ERROR, &error))?;
+    let restarts = last.map_or_else(|| restarts_from_logs(&logged), |last| last.restarts + 1);
     let config = container_config(host, pod, container, observed, &volumes, &image, restarts).await;
     let config = config.map_err(|error| failed(CONFIG_ERROR, &error))?;
-    directories::create(&log_directory.join(name), directories::PRIVATE)
-        .map_err(|error| failed(CONFIG_ERROR, &error))?;
     let (log, signal) = (log_directory.join(&config.log_path), config.stop_signal);
 
     // The runtime reports a start that is cancelled halfway as a failure of the container, with exit code 128.
@@ -150,7 +154,7 @@ pub async fn container(
     host.runtime.start_container(&id).await.map_err(|status| failed("RunContainerError", &status.message()))?;
     host.devices.container_started();
     host.container_event(pod, name, Kind::Normal, "Started", "Container started");
-    log_links::create(&host.options, pod, name, &id, &log);
+    log_links::create(&host.options, pod, name, &id, log).await;
     drop(uninterruptible);
     post_start(host, pod, container, &id, observed.pod_address()).await
 }
@@ -174,11 +178,17 @@ async fn post_start(
     Err(sync_error("PostStartHookError", error.to_string()))
 }
 
+/// Returns the names of the files that are already in it.
+async fn create_log_directory(directory: PathBuf) -> io::Result<Vec<String>> {
+    let own = directory.clone();
+    let create = move || directories::create(&own, directories::PRIVATE).and_then(|_| directories::names(&own));
+    blocking::on_path(&directory, create).await
+}
+
 /// If the runtime has lost its containers, the restart count continues after the existing logs, so that none of them is
 /// overwritten.
-fn restarts_from_logs(directory: &Path) -> u32 {
-    let logs = fs::read_dir(directory).into_iter().flatten().flatten();
-    let numbers = logs.filter_map(|log| log.file_name().to_str()?.split('.').next()?.parse::<u32>().ok());
+fn restarts_from_logs(logs: &[String]) -> u32 {
+    let numbers = logs.iter().filter_map(|log| log.split('.').next()?.parse::<u32>().ok());
     numbers.max().map_or(0, |last| last + 1)
 }
 
@@ -200,16 +210,21 @@ async fn container_config(
         host.services.synced().await;
     }
     let links = pod.spec.enable_service_links != Some(false);
-    let inputs = environment::Inputs {
-        services: &environment::of_services(&host.services.list(""), pod.namespace(), links),
-        sources: &sources,
-        volumes,
-        context: &host.downward_context(addresses.clone()),
+    let services = environment::of_services(&host.services.list(""), pod.namespace(), links);
+    let context = host.downward_context(addresses.clone());
+    let own = (pod.clone(), container.clone(), volumes.clone());
+    // A `fileKeyRef` is read from a volume.
+    let read = move || {
+        let (pod, container, volumes) = &own;
+        let inputs = environment::Inputs { services: &services, sources: &sources, volumes, context: &context };
+        environment::variables(pod, container, &inputs).map_err(Error::from)
     };
-    let mut variables = environment::variables(pod, container, &inputs)?;
+    let what = format!("Reading the environment of container \"{}\"", container.name);
+    let read = manager::for_pod(pod.uid(), "~environment", read);
+    let mut variables = manager::report_if_slow(&host.events, pod, "FailedMount", &what, read).await?;
     let edits = device_edits::of_container(host, pod, container).await?;
     edits.add_variables(&mut variables);
-    let mut mounts = mounts::of_container(&host.options, pod, container, volumes, &variables, addresses)?;
+    let mut mounts = mounts::of_container(host, pod, container, volumes, &variables, addresses).await?;
     if container.volume_mounts.iter().any(mounts::wants_recursive_read_only) {
         let features = runtime_features::of_handler(host, &runtime_features::handler(host, pod).await?).await?;
         mounts::set_recursive_read_only(container, &mut mounts, features.recursive_read_only_mounts)?;

@@ -30,7 +30,7 @@ use crate::{
         restart_all, source,
         state::{SyncError, VolumeState, WorkerState},
         status::{Monitor, StatusWriter, StepStart},
-        volumes::{MountError, VolumeManager},
+        volumes::{MountError, PodVolumes},
     },
     runtime::observed::Observed,
     spec,
@@ -61,7 +61,7 @@ pub struct Worker {
     host: Arc<Host>,
     signals: Signals,
     state: WorkerState,
-    volumes: VolumeManager,
+    volumes: PodVolumes,
     admission_done: bool,
     preemption: Preemption,
     /// The creation time of a pod that this kubelet admitted, until its start latency is recorded.
@@ -78,7 +78,7 @@ impl Worker {
             state: WorkerState { kubelet_start: host.start_time, ..WorkerState::default() },
             host,
             signals,
-            volumes: VolumeManager::default(),
+            volumes: PodVolumes::default(),
             admission_done: false,
             preemption: Preemption::default(),
             created: None,
@@ -94,7 +94,12 @@ impl Worker {
         let (wake, mirror_changed) = (self.signals.wake.clone(), self.signals.mirror_changed.clone());
         let mut monitor = Monitor::new(self.host.clone(), self.signals.desired.clone(), wake, mirror_changed);
         let first_seen = Instant::now();
+        let uid = self.signals.desired.borrow().metadata.uid.clone();
+        let volume_owner = self.host.volumes.own(&uid).await;
         loop {
+            if self.state.volumes == VolumeState::Unmounted {
+                volume_owner.set_unmounted();
+            }
             let began = Instant::now();
             let pod = monitor.with_status(self.desired());
             let observed = match monitor.observe().await {
@@ -252,6 +257,7 @@ impl Worker {
             () = monitor.changed(&mut self.signals.desired, pod) => {}
             Ok(()) = self.signals.termination.changed() => {}
             () = self.signals.wake.notified() => {}
+            () = self.volumes.slow_set_up_finished(), if !mounted => self.state.pod_error = None,
             () = tokio::time::sleep(delay), if until.is_some() || mounted => {}
         }
         // Downward API volumes may contain the labels and annotations.
@@ -292,7 +298,7 @@ impl Worker {
             }
             Step::StopPod { recreate } => back_off_on_error(pod, self.stop_pod(pod, observed, recreate).await).await,
             Step::Purge => {
-                gc::remove_logs(&self.host.options, pod);
+                gc::remove_logs(&self.host.options, pod).await;
                 if !gc::remove_from_runtime(&self.host, observed).await {
                     tokio::time::sleep(REMOVE_RETRY).await;
                 }
@@ -396,7 +402,7 @@ impl Worker {
         self.host.status_cache.remove(pod.uid());
         self.host.update_qos_cgroups();
         self.host.metrics.remove_pod(pod);
-        gc::remove_logs(&self.host.options, pod);
+        gc::remove_logs(&self.host.options, pod).await;
         info!(pod = pod.name(), namespace = pod.namespace(), "pod removed");
         true
     }

@@ -41,10 +41,8 @@ pub struct CsiMount {
 
 impl CsiMount {
     pub fn start(host: &Arc<Host>, pod: &Pod, volume: Volume, first_use: bool) -> Self {
-        // After a restart of the kubelet, containers can use a volume that is still mounted without its driver.
-        let found = if first_use { None } else { host.csi.find_published(&volume, pod.uid()) };
-        let (lease, set_group) = (host.csi.lease(&volume), found.is_none());
-        let ((sender, mounted), volume) = (watch::channel(found), watch::Sender::new(volume));
+        let lease = host.csi.lease(&volume);
+        let ((sender, mounted), volume) = (watch::channel(None), watch::Sender::new(volume));
         let (stop, measurement) = (CancellationToken::new(), Arc::<Mutex<Measurement>>::default());
         let task = Task {
             host: host.clone(),
@@ -59,7 +57,7 @@ impl CsiMount {
             first_use,
             requires_republish: false,
         };
-        let task = Some(AbortOnDropHandle::new(tokio::spawn(task.run(set_group))));
+        let task = Some(AbortOnDropHandle::new(tokio::spawn(task.run())));
         Self { volume, mounted, measurement, stop, task }
     }
 
@@ -97,7 +95,12 @@ struct Task {
 }
 
 impl Task {
-    async fn run(mut self, set_group: bool) {
+    async fn run(mut self) {
+        // After a restart of the kubelet, containers can use a volume that is still mounted without its driver.
+        let found =
+            if self.first_use { None } else { self.host.csi.find_published(&self.volume(), self.pod.uid()).await };
+        let set_group = found.is_none();
+        self.mounted.send_replace(found);
         let _ = self.maintain(set_group).await;
     }
 

@@ -9,6 +9,7 @@ use tracing::debug;
 
 use super::SetUpError;
 use crate::{
+    blocking,
     host::Host,
     volume::{
         self,
@@ -47,9 +48,13 @@ async fn expand(
 ) -> Result<(), SetUpError> {
     let Some(attempt) = expansion.begin(claim).await? else { return Ok(()) };
     // A raw device has no file system to grow.
-    let source = persistent.spec.local.clone().filter(|_| !persistent.is_block());
-    let grow = move || source.map_or(Ok(()), |source| volume::grow_local(&source, &path));
-    let result = tokio::task::spawn_blocking(grow).await?;
+    let result = match persistent.spec.local.clone().filter(|_| !persistent.is_block()) {
+        Some(source) => {
+            let device = PathBuf::from(source.path.as_str());
+            blocking::on_path(&device, move || volume::grow_local(&source, &path)).await
+        }
+        None => Ok(()),
+    };
     if let Err(error) = &result {
         let message = format!("NodeExpandVolume failed for volume {:?} : {error}", claim.volume);
         claim.events.record(claim.pod, Kind::Warning, "VolumeResizeFailed", message);

@@ -14,12 +14,16 @@ use crate::{
 pub struct VolumeMetrics(HashMap<Str, CountedVolume>);
 
 impl VolumeMetrics {
-    /// Records an attempt to set a volume up. `has_succeeded` is `None` if a CSI volume's task records it instead.
-    pub fn set_up(&mut self, volume: &Volume, claim: Option<&Persistent>, began: Instant, has_succeeded: Option<bool>) {
-        let Some(plugin) = plugin_name(volume, claim) else { return };
-        self.0.entry(volume.name.clone()).or_insert_with(|| CountedVolume::new(&plugin));
-        if let Some(has_succeeded) = has_succeeded {
-            OPERATIONS.storage("volume_mount", &plugin, began, has_succeeded);
+    /// Counts a volume that is being set up. The result records how the attempt has ended.
+    pub fn set_up(&mut self, volume: &Volume, claim: Option<&Persistent>, began: Instant) -> impl FnOnce(bool) + use<> {
+        let plugin = plugin_name(volume, claim);
+        if let Some(plugin) = &plugin {
+            self.0.entry(volume.name.clone()).or_insert_with(|| CountedVolume::new(plugin));
+        }
+        move |has_succeeded| {
+            if let Some(plugin) = plugin {
+                OPERATIONS.storage("volume_mount", &plugin, began, has_succeeded);
+            }
         }
     }
 

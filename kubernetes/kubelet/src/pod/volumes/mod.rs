@@ -5,10 +5,11 @@ mod csi;
 mod flex;
 mod local;
 mod metrics;
+mod operations;
 mod scsi;
 mod tokens;
 
-use std::{collections::HashMap, io, sync::Arc, time::Duration};
+use std::{collections::HashMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use api_client::Kind;
 use api_types::{
@@ -19,6 +20,7 @@ use api_types::{
     },
     rules::ParsedNodeSelector,
 };
+use futures::{FutureExt, future::BoxFuture};
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -41,11 +43,13 @@ use crate::{
         self, Mounted, Volumes,
         claim::{self, Persistent},
         directories, files,
+        manager::{self, SLOW, for_pod},
         usage::{Meter, MeteredVolume},
     },
 };
 use csi::CsiMount;
 use metrics::VolumeMetrics;
+use operations::{Operations, Outcome};
 use tokens::Tokens;
 
 /// How long one attempt waits for the pod's CSI volumes. Their tasks continue after that.
@@ -58,6 +62,8 @@ pub enum MountError {
     PodDirectory(#[source] io::Error),
     #[error("MountVolume.SetUp failed for volume \"{volume}\" : {source}")]
     SetUp { volume: Str, source: SetUpError },
+    #[error("MountVolume.SetUp for volume \"{0}\" {SLOW}")]
+    Slow(Str),
     /// This is no event: the volume's task reports its own failures.
     #[error("volume \"{0}\" is not mounted yet")]
     Pending(Str),
@@ -76,6 +82,8 @@ pub enum UnmountError {
 
 #[derive(Debug, thiserror::Error)]
 pub enum SetUpError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
     #[error(transparent)]
     Volume(#[from] volume::Error),
     #[error(transparent)]
@@ -103,14 +111,16 @@ pub enum SetUpError {
 }
 
 enum Progress {
-    Mounted(Mounted),
+    /// The volume is mounted, and needs no update.
+    Done,
+    Operation(BoxFuture<'static, Outcome>),
     /// A CSI volume's task sends the result.
     Started(watch::Receiver<Option<Mounted>>),
 }
 
 /// The volumes of one pod, and what is kept between their updates.
 #[derive(Default)]
-pub struct VolumeManager {
+pub struct PodVolumes {
     pub mounted: Volumes,
     /// By the volume's name in the pod. A claim's binding never changes.
     claims: HashMap<Str, Persistent>,
@@ -125,29 +135,55 @@ pub struct VolumeManager {
     objects: Vec<(Arc<Entry>, Option<Str>)>,
     /// Keeps other pods off the pod's ReadWriteOncePod volumes.
     exclusive: Vec<Arc<String>>,
-    /// Held during a mount, which continues in its thread when the worker's step is cancelled. Unmounting waits for it.
-    mounting: Arc<tokio::sync::Mutex<()>>,
+    operations: Operations,
     metrics: VolumeMetrics,
 }
 
-impl VolumeManager {
-    /// Sets up or updates all volumes. One that fails does not stop the others.
+impl PodVolumes {
+    /// Sets up or updates all volumes. One that fails or hangs does not stop the others.
     pub async fn mount(&mut self, host: &Arc<Host>, pod: &Pod) -> Result<(), Vec<MountError>> {
         self.objects = hold_objects(host, pod).iter().map(|entry| (entry.clone(), entry.version())).collect();
-        directories::create(&pod_directory(&host.options, pod.uid()), directories::PRIVATE)
-            .map_err(|error| vec![MountError::PodDirectory(error)])?;
-        let started = directories::has_started(&host.options, pod.uid());
-        let (mut errors, mut started_tasks) = (Vec::new(), Vec::new());
+        let (own, pod) = (host.clone(), &Arc::new(pod.clone()));
+        let uid = pod.metadata.uid.clone();
+        let prepare = move || {
+            directories::create(&pod_directory(&own.options, &uid), directories::PRIVATE)?;
+            Ok(directories::has_started(&own.options, &uid))
+        };
+        let started = for_pod(pod.uid(), "", prepare).await.map_err(|error| vec![MountError::PodDirectory(error)])?;
+        let (mut errors, mut started_tasks, mut running) = (Vec::new(), Vec::new(), Vec::new());
         for volume in wanted(pod) {
-            let first_use = !started && !self.mounted.contains_key(volume.name.as_str());
+            let is_mounted = self.mounted.contains_key(volume.name.as_str());
             let began = std::time::Instant::now();
-            let progress = self.set_up(host, pod, volume, first_use).await;
-            let has_succeeded = (!matches!(progress, Ok(Progress::Started(_)))).then_some(progress.is_ok());
-            self.metrics.set_up(volume, self.claims.get(&volume.name), began, has_succeeded);
+            let progress = self.set_up(host, pod, volume, !started && !is_mounted).await;
+            let record = self.metrics.set_up(volume, self.claims.get(&volume.name), began);
             match progress {
-                Ok(Progress::Mounted(mounted)) => self.insert(host, pod, volume, mounted),
+                Ok(Progress::Done) => {}
+                Ok(Progress::Operation(operation)) => {
+                    if is_mounted {
+                        // The result of an earlier update is outdated.
+                        self.operations.take(&volume.name);
+                    }
+                    self.operations.start(&volume.name, operation.inspect(|outcome| record(outcome.is_ok())));
+                    running.push((volume, is_mounted));
+                }
                 Ok(Progress::Started(result)) => started_tasks.push((volume, result)),
-                Err(source) => errors.push(MountError::SetUp { volume: volume.name.clone(), source }),
+                Err(source) => {
+                    record(false);
+                    errors.push(MountError::SetUp { volume: volume.name.clone(), source });
+                }
+            }
+        }
+        self.operations.wait().await;
+        for (volume, is_mounted) in running {
+            let name = volume.name.clone();
+            match self.operations.take(&name) {
+                Some(Ok(mounted)) => self.insert(host, pod, volume, mounted),
+                Some(Err(source)) => errors.push(MountError::SetUp { volume: name, source }),
+                // A slow update holds nothing up.
+                None if is_mounted => {
+                    host.events.record(&**pod, Kind::Warning, "FailedMount", MountError::Slow(name).to_string())
+                }
+                None => errors.push(MountError::Slow(name)),
             }
         }
         let deadline = Instant::now() + if errors.is_empty() { CSI_WAIT } else { Duration::ZERO };
@@ -193,7 +229,9 @@ impl VolumeManager {
     /// Unmounts all volumes, and releases the cached objects and the exclusive volumes.
     pub async fn unmount(&mut self, host: &Host, pod: &Pod) -> Result<(), UnmountError> {
         let (began, had_volumes) = (std::time::Instant::now(), !self.mounted.is_empty());
-        let result = self.tear_down(host, pod).await;
+        let tear_down = self.tear_down(host, pod.uid());
+        let result =
+            manager::report_if_slow(&host.events, pod, "FailedUnmount", "UnmountVolume.TearDown", tear_down).await;
         if had_volumes {
             // All of a pod's volumes are torn down together, so there is no time for a single plugin.
             OPERATIONS.storage("volume_unmount", "<n/a>", began, result.is_ok());
@@ -201,28 +239,35 @@ impl VolumeManager {
         result
     }
 
-    async fn tear_down(&mut self, host: &Host, pod: &Pod) -> Result<(), UnmountError> {
+    /// Works from what is on the node alone, so it also serves a pod whose spec is gone.
+    pub async fn tear_down(&mut self, host: &Host, uid: &str) -> Result<(), UnmountError> {
         self.metered.clear();
         self.local.clear();
-        drop(self.mounting.lock().await);
+        self.operations.cancel().await;
         if !self.csi.is_empty() {
             futures::future::join_all(self.csi.values_mut().map(CsiMount::stop)).await;
             self.csi.clear();
             host.csi.notify_released();
         }
-        let errors = host.csi.unpublish_all(pod.uid()).await.map_err(volume::Error::from)?;
+        manager::settle(uid).await;
+        let errors = host.csi.unpublish_all(uid).await.map_err(volume::Error::from)?;
         let csi = errors.into_iter().map(|(volume, source)| UnmountError::Csi { volume, source });
-        let errors = volume::flex::unmount_all(&host.options, pod.uid()).await.map_err(volume::Error::from)?;
+        let errors = volume::flex::unmount_all(&host.options, uid).await.map_err(volume::Error::from)?;
         let flex = errors.into_iter().map(|(volume, source)| UnmountError::Flex { volume, source });
         if let Some(error) = csi.chain(flex).next() {
-            volume::tear_down_without_csi(&host.options, pod.uid()).await.map_err(volume::Error::from)?;
+            volume::tear_down_without_csi(&host.options, uid).await.map_err(volume::Error::from)?;
             host.disks.released.notify_one();
             return Err(error);
         }
-        volume::tear_down(&host.options, &host.runtime, pod.uid()).await?;
+        volume::tear_down(&host.options, &host.runtime, uid).await?;
         host.disks.released.notify_one();
         *self = Self::default();
         Ok(())
+    }
+
+    /// Returns when a set-up that `mount` has left running has finished. It is cancel safe.
+    pub async fn slow_set_up_finished(&mut self) {
+        self.operations.next().await;
     }
 
     /// Whether a container needs a volume that is not mounted. An ephemeral one may be a volume's first user.
@@ -243,7 +288,7 @@ impl VolumeManager {
     async fn set_up(
         &mut self,
         host: &Arc<Host>,
-        pod: &Pod,
+        pod: &Arc<Pod>,
         volume: &Volume,
         first_use: bool,
     ) -> Result<Progress, SetUpError> {
@@ -261,20 +306,33 @@ impl VolumeManager {
                 .then(|| Progress::Started(task.mounted.clone()))
                 .ok_or(SetUpError::NameConflict(name));
         }
-        if let Some(flex) = volume::flex::Source::of(pod, volume, persistent.as_ref()) {
-            return self.mount_flex(host, pod, volume, flex, persistent, first_use).await.map(Progress::Mounted);
-        }
-        if let Some(disk) = volume::scsi::Volume::of(pod, volume, persistent.as_ref())? {
-            let mounted = scsi::set_up(host, pod, disk, first_use, &self.mounting).await?;
-            return Ok(Progress::Mounted(mounted.through(persistent.as_ref())));
-        }
-        // Tokens come first: one that is left overdue because something else failed would wake the worker at once.
-        let tokens = self.tokens.of_volume(&host.client, pod, volume).await.map_err(SetUpError::Token)?;
-        let sources = fetch(host, pod.namespace(), &References::of_volume(volume)).await?;
+        let is_mounted = self.mounted.contains_key(volume.name.as_str());
         let (host, pod, volume) = (host.clone(), pod.clone(), volume.clone());
-        let mounting = self.mounting.clone().lock_owned().await;
+        if let Some(flex) = volume::flex::Source::of(&pod, &volume, persistent.as_ref()) {
+            // The mount table cannot tell that a driver which only writes files has done so.
+            let operation = flex::set_up(host, pod, volume, flex, persistent, first_use);
+            return Ok(if is_mounted { Progress::Done } else { Progress::Operation(operation.boxed()) });
+        }
+        if let Some(disk) = volume::scsi::Volume::of(&pod, &volume, persistent.as_ref())? {
+            let operation =
+                async move { Ok(scsi::set_up(host, pod, disk, first_use).await?.through(persistent.as_ref())) };
+            return Ok(Progress::Operation(operation.boxed()));
+        }
+        let spec = persistent.as_ref().map(|persistent| &persistent.spec);
+        let host_path = spec.map_or(&volume.host_path, |spec| &spec.host_path).as_ref().map(|source| &source.path);
+        // A host path has nothing to update. It is checked again when a container starts.
+        if is_mounted && host_path.is_some() {
+            return Ok(Progress::Done);
+        }
+        let on_node = host_path.or(spec.and_then(|spec| Some(&spec.local.as_ref()?.path))).filter(|_| !is_mounted);
+        let on_node = on_node.map(|path| PathBuf::from(path.as_str()));
+        // Tokens come first: one that is left overdue because something else failed would wake the worker at once.
+        let tokens = self.tokens.of_volume(&host.client, &pod, &volume).await.map_err(SetUpError::Token)?;
+        let sources = fetch(&host, pod.namespace(), &References::of_volume(&volume)).await?;
+        // Entries with the same claim share a directory, so they take turns.
+        let directory = persistent.as_ref().map_or(volume.name.as_str(), |persistent| &persistent.name).to_owned();
+        let uid = pod.metadata.uid.clone();
         let mount = move || {
-            let _mounting = mounting;
             let content = &files::Content {
                 sources: &sources,
                 tokens: &tokens,
@@ -285,7 +343,14 @@ impl VolumeManager {
             let (options, persistent) = (&host.options, persistent.as_ref());
             volume::set_up(&volume::Request { options, pod: &pod, volume: &volume, persistent, content, first_use })
         };
-        Ok(Progress::Mounted(tokio::task::spawn_blocking(mount).await??))
+        let operation = async move {
+            if let Some(path) = on_node {
+                // The plugin decides what a path that cannot be accessed means.
+                let _ = manager::reach(&path).await;
+            }
+            Ok(for_pod(&uid, &directory, mount).await?)
+        };
+        Ok(Progress::Operation(operation.boxed()))
     }
 
     /// The PersistentVolume behind a claim. A pod that already ran with it keeps it, whatever has changed since.
@@ -392,7 +457,7 @@ pub async fn with_image_volumes(
             host.events.record(pod, Kind::Warning, "FailedMount", &message);
             SyncError { reason: "CreateContainerConfigError", message, retry_at: Time::now() + Backoff::INITIAL }
         };
-        let mounted = match volume::image::existing(&host.options, pod.uid(), name).map_err(failed)? {
+        let mounted = match volume::image::existing(&host.options, pod.uid(), name).await.map_err(failed)? {
             Some(mounted) => mounted,
             None => {
                 let request = image::Request {

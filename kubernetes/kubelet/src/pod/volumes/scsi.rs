@@ -6,43 +6,27 @@ use api_types::{
     ApiObject,
     core::{Pod, Secret},
 };
-use tokio::{sync::Mutex, task::spawn_blocking};
 
-use super::SetUpError;
+use super::operations::Outcome;
 use crate::{
     host::Host,
     volume::{
-        Mounted,
+        manager::for_pod,
         scsi::{Credentials, Volume},
     },
 };
 
-/// `mounting` is held by the steps that continue in their thread when the future is dropped.
-pub async fn set_up(
-    host: &Arc<Host>,
-    pod: &Pod,
-    volume: Volume,
-    first_use: bool,
-    mounting: &Arc<Mutex<()>>,
-) -> Result<Mounted, SetUpError> {
-    let shared = Arc::new((host.clone(), pod.clone(), volume, mounting.clone().lock_owned().await));
-    let own = shared.clone();
-    let add_user = move || {
-        let (host, pod, volume, _) = &*own;
-        host.disks.add_user(&host.options, pod.uid(), volume, first_use)
-    };
-    if let Some(mounted) = spawn_blocking(add_user).await?? {
+pub async fn set_up(host: Arc<Host>, pod: Arc<Pod>, volume: Volume, first_use: bool) -> Outcome {
+    let (own_host, own_pod, own) = (host.clone(), pod.clone(), volume.clone());
+    let add_user = move || own_host.disks.add_user(&own_host.options, own_pod.uid(), &own, first_use);
+    let (uid, name) = (pod.uid().to_owned(), volume.name.clone());
+    if let Some(mounted) = for_pod(&uid, &name, add_user).await? {
         return Ok(mounted);
     }
-    let (_, _, volume, _) = &*shared;
-    host.disks.wait_for_attachment(&host.client, &host.options.node_name, volume).await?;
+    host.disks.wait_for_attachment(&host.client, &host.options.node_name, &volume).await?;
     let credentials = match &volume.chap {
         Some(chap) => Credentials::new(chap, &host.client.api::<Secret>().get(&chap.namespace, &chap.secret).await?)?,
         None => Credentials::default(),
     };
-    let set_up = move || {
-        let (host, pod, volume, _) = &*shared;
-        volume.set_up(&host.options, pod, &credentials, first_use)
-    };
-    Ok(spawn_blocking(set_up).await??)
+    Ok(for_pod(&uid, &name, move || volume.set_up(&host.options, &pod, &credentials, first_use)).await?)
 }

@@ -35,7 +35,8 @@ mod api {
 use std::{
     collections::HashMap,
     hash::Hash,
-    path::PathBuf,
+    io,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock, Weak},
 };
 
@@ -53,8 +54,8 @@ pub use layout::{remove_all, remove_published};
 pub use publish::Lease;
 pub use source::Volume;
 
-use crate::Options;
-use layout::VolumeId;
+use crate::{Options, blocking::on_path};
+use layout::{Location, VolumeId};
 
 /// The node's CSI state.
 pub struct Csi {
@@ -74,14 +75,14 @@ pub struct Csi {
     /// The volumes that a pod has a [`Lease`] on, and those among them that are attached.
     leased: WeakMap<VolumeId, ()>,
     attached: WeakMap<VolumeId, ()>,
-    /// The uids of the pods that are torn down in the background.
-    orphans: WeakMap<String, ()>,
     /// The names that `status.volumesInUse` is known to have.
     reported: watch::Sender<Vec<Str>>,
     /// Notified when `status.volumesInUse` may have to change.
     pub in_use_changed: Notify,
     /// Notified when a staged volume may have lost its last user.
     released: Notify,
+    /// Changes when a volume has been unstaged, or has turned out to be in use again.
+    unstaged: watch::Sender<()>,
 }
 
 impl Csi {
@@ -98,16 +99,35 @@ impl Csi {
             locks: WeakMap::default(),
             leased: WeakMap::default(),
             attached: WeakMap::default(),
-            orphans: WeakMap::default(),
             reported: watch::Sender::default(),
             in_use_changed: Notify::new(),
             released: Notify::new(),
+            unstaged: watch::Sender::default(),
         }
     }
 
     /// Maintains the CSINode and unstages unused volumes, until the caller drops the future.
     pub async fn run(&self, node: watch::Receiver<Option<Arc<Node>>>) {
         tokio::join!(self.follow_node(node), self.refresh_limits(), self.unstage_unused());
+    }
+
+    /// Reads or changes the records and mount points of a volume, off the runtime.
+    async fn records<T: Send + 'static>(
+        &self,
+        location: &Location,
+        work: impl FnOnce(&Location) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let own = location.clone();
+        on_path(&location.staging_path(), move || work(&own)).await
+    }
+
+    /// Reads the records of many volumes below the kubelet's directory, off the runtime.
+    async fn scan<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let root = self.root.clone();
+        on_path(&self.root, move || read(&root)).await
     }
 
     /// The spec of a driver's CSIDriver object. Without one, every field has its default.

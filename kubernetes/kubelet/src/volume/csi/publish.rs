@@ -11,11 +11,15 @@ use api_types::{
 use super::{
     Csi, Error, Volume, api,
     driver::{Capability, Driver, Strings, text},
-    layout,
+    layout::{self, Location},
 };
 use crate::{
     objects::is_object_name,
-    volume::{Mounted, Usage, blocking, mounter, ownership},
+    volume::{
+        Mounted, Usage,
+        manager::{for_pod, report_if_slow},
+        mounter, ownership,
+    },
 };
 
 /// A pod's need for a volume. While it lasts, the volume is neither unstaged nor detached.
@@ -107,8 +111,8 @@ impl Csi {
         if let Some(path) = &staging
             && *staged != staging
         {
-            let (own, node) = (location.clone(), self.node_name.clone());
-            let is_new = blocking(move || own.record_staging(&node)).await?;
+            let node = self.node_name.clone();
+            let is_new = self.records(location, move |own| own.record_staging(&node)).await?;
             let request = api::NodeStageVolumeRequest {
                 volume_id: location.id.handle.to_string(),
                 publish_context: publish_context.clone(),
@@ -117,12 +121,12 @@ impl Csi {
                 secrets: stage_secrets,
                 volume_context: volume.attributes.clone(),
             };
-            driver.stage(request).await.inspect_err(|error| undo(is_new, error, || location.remove_staging()))?;
+            self.undo_if_refused(is_new, driver.stage(request).await, location, Location::remove_staging).await?;
             staged.clone_from(&staging);
         }
 
         let (own, own_uid, node) = (location.clone(), uid.to_owned(), self.node_name.clone());
-        let is_new = blocking(move || own.record_publication(&own_uid, &node, inline)).await?;
+        let is_new = for_pod(uid, volume.name(), move || own.record_publication(&own_uid, &node, inline)).await?;
         let path = location.target_path(uid);
         let request = api::NodePublishVolumeRequest {
             volume_id: location.id.handle.to_string(),
@@ -134,30 +138,56 @@ impl Csi {
             secrets: publish_secrets,
             volume_context: attributes,
         };
-        driver.publish(request).await.inspect_err(|error| undo(is_new, error, || location.remove_publication(uid)))?;
+        let own_uid = uid.to_owned();
+        let remove = move |own: &Location| own.remove_publication(&own_uid);
+        self.undo_if_refused(is_new, driver.publish(request).await, location, remove).await?;
 
         // The runtime would create a missing path, and the pod would write to the node's disk.
-        if !layout::exists(&path)? {
+        let target = path.clone();
+        if !self.records(location, move |_| layout::exists(&target)).await? {
             return Err(Error::NotPublished { driver: driver.name, path });
         }
         if location.block {
             let map = location.device_map(uid);
-            blocking(move || map.bind(&path)).await?;
+            for_pod(uid, volume.name(), move || map.bind(&path)).await?;
         } else if let Some(fs_group) = fs_group
             && set_group
             && !driver.can(Capability::VolumeMountGroup)
             && volume.takes_fs_group(spec.fs_group_policy.as_ref())
         {
-            blocking(move || fs_group.apply(&path)).await.map_err(Error::Ownership)?;
+            let what = format!("Setting the ownership of volume {:?}", volume.name());
+            let apply = for_pod(uid, volume.name(), move || fs_group.apply(&path));
+            let applied = report_if_slow(&self.events, pod, "VolumePermissionChangeInProgress", &what, apply).await;
+            applied.map_err(Error::Ownership)?;
         }
-        Ok(mounted(volume, uid)?)
+        let (uid, read_only) = (uid.to_owned(), volume.read_only);
+        Ok(self.records(location, move |own| mounted(own, &uid, read_only)).await?)
+    }
+
+    /// Removes the record of a first call that the driver has refused. If that fails, the call is reversed later.
+    async fn undo_if_refused(
+        &self,
+        is_first: bool,
+        result: Result<(), Error>,
+        location: &Location,
+        remove: impl FnOnce(&Location) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), Error> {
+        if is_first && result.as_ref().is_err_and(|error| error.final_code().is_some()) {
+            let _ = self.records(location, remove).await;
+        }
+        result
     }
 
     /// The volume, if it is still mounted from before the kubelet's start.
-    pub fn find_published(&self, volume: &Volume, uid: &str) -> Option<Mounted> {
-        let is_recorded = layout::published(&self.root, uid).ok()?.contains(&volume.location);
-        let is_mounted = is_recorded && mounter::is_mounted(&volume.location.target_path(uid)).ok()?;
-        mounted(volume, uid).ok().filter(|_| is_mounted)
+    pub async fn find_published(&self, volume: &Volume, uid: &str) -> Option<Mounted> {
+        let (uid, read_only) = (uid.to_owned(), volume.read_only);
+        let find = move |own: &Location| {
+            let is_recorded = layout::published(&own.root, &uid)?.contains(own);
+            (is_recorded && mounter::is_mounted(&own.target_path(&uid))?)
+                .then(|| mounted(own, &uid, read_only))
+                .transpose()
+        };
+        self.records(&volume.location, find).await.ok()?
     }
 
     /// `None` if the driver has no statistics.
@@ -170,15 +200,7 @@ impl Csi {
     }
 }
 
-/// Removes the record of a first call that the driver has refused. If that fails, the call is reversed later.
-fn undo(is_first: bool, error: &Error, remove: impl FnOnce() -> io::Result<()>) {
-    if is_first && error.final_code().is_some() {
-        let _ = remove();
-    }
-}
-
-fn mounted(volume: &Volume, uid: &str) -> io::Result<Mounted> {
-    let (location, read_only) = (&volume.location, volume.read_only);
+fn mounted(location: &Location, uid: &str, read_only: bool) -> io::Result<Mounted> {
     if location.block {
         return Ok(Mounted { path: location.device_map(uid).link, read_only, ..Mounted::default() });
     }

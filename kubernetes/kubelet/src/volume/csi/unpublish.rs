@@ -1,6 +1,6 @@
 //! Unpublishes a pod's volumes, and unstages those that no pod uses. Both work from the records on disk alone.
 
-use std::{collections::HashSet, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::HashSet, io, path::PathBuf, time::Duration};
 
 use api_client::Kind;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
@@ -11,7 +11,7 @@ use super::{
     driver::Capability,
     layout::{self, Location, VolumeId},
 };
-use crate::volume::{blocking, mounter};
+use crate::volume::{manager::for_pod, mounter, teardown::TEARDOWN};
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(122);
@@ -20,35 +20,16 @@ const RESCAN: Duration = Duration::from_secs(10);
 impl Csi {
     /// Unpublishes all volumes of a pod. Returns the errors with the names of their volumes.
     pub async fn unpublish_all(&self, uid: &str) -> io::Result<Vec<(String, Error)>> {
-        let locations = layout::published(&self.root, uid)?;
+        let own_uid = uid.to_owned();
+        let locations = self.scan(move |root| layout::published(root, &own_uid)).await?;
         if !locations.is_empty() {
             // A subPath is a mount of the volume that the driver does not know.
             let sub_paths = self.root.join("pods").join(uid).join("volume-subpaths");
-            blocking(move || mounter::unmount_below(&sub_paths)).await?;
+            for_pod(uid, TEARDOWN, move || mounter::unmount_below(&sub_paths)).await?;
         }
         let results = join_all(locations.iter().map(|location| self.unpublish(location, uid))).await;
         let results = locations.into_iter().zip(results);
         Ok(results.filter_map(|(location, result)| Some((location.name, result.err()?))).collect())
-    }
-
-    /// Unpublishes the volumes of a pod that has no worker, without waiting for their drivers. Returns whether the pod
-    /// had none left.
-    pub fn release_orphan(self: &Arc<Self>, uid: &str) -> bool {
-        if layout::published(&self.root, uid).is_ok_and(|locations| locations.is_empty()) {
-            return true;
-        }
-        let (csi, uid) = (self.clone(), uid.to_owned());
-        if !self.orphans.contains(&uid) {
-            let running = self.orphans.hold(&uid);
-            tokio::spawn(async move {
-                let errors = csi.unpublish_all(&uid).await.unwrap_or_else(|error| vec![(String::new(), error.into())]);
-                for (volume, error) in errors {
-                    warn!(%error, uid, volume, "cannot unpublish a volume of an orphaned pod");
-                }
-                drop(running);
-            });
-        }
-        false
     }
 
     /// To be called after a lease has ended, or a volume was unpublished.
@@ -63,15 +44,17 @@ impl Csi {
         let _locked = lock.lock().await;
         if location.block {
             let map = location.device_map(uid);
-            blocking(move || map.unbind()).await?;
+            for_pod(uid, &location.name, move || map.unbind()).await?;
         }
+        let own_uid = uid.to_owned();
+        let remove = self.records(location, move |own| own.remove_publication(&own_uid));
         if id.is_known() {
             self.driver(&id.driver).await?.unpublish(&id.handle, &path).await?;
-            location.remove_publication(uid).map_err(|cause| Error::LeftBehind { driver: id.driver.clone(), cause })?;
+            remove.await.map_err(|cause| Error::LeftBehind { driver: id.driver.clone(), cause })?;
         } else {
             // Without a record there is no driver to ask.
-            blocking(move || mounter::unmount_below(&path)).await?;
-            location.remove_publication(uid)?;
+            for_pod(uid, &location.name, move || mounter::unmount_below(&path)).await?;
+            remove.await?;
         }
         self.notify_released();
         Ok(())
@@ -81,7 +64,8 @@ impl Csi {
     pub(super) async fn unstage_unused(&self) {
         let (mut paths, mut tasks) = (HashSet::new(), FuturesUnordered::new());
         loop {
-            let unused = self.unused().inspect_err(|error| warn!(%error, "cannot read which CSI volumes are staged"));
+            let unused =
+                self.unused().await.inspect_err(|error| warn!(%error, "cannot read which CSI volumes are staged"));
             let failed = unused.is_err();
             for location in unused.unwrap_or_default() {
                 if paths.insert(location.staging_path()) {
@@ -90,18 +74,29 @@ impl Csi {
             }
             tokio::select! {
                 () = self.released.notified() => {}
-                Some(path) = tasks.next() => drop(paths.remove(&path)),
+                Some(path) = tasks.next() => {
+                    paths.remove(&path);
+                    self.unstaged.send_replace(());
+                }
                 () = tokio::time::sleep(RESCAN), if failed => {}
             }
         }
     }
 
-    fn unused(&self) -> io::Result<Vec<Location>> {
-        let mut staged = layout::staged(&self.root)?;
+    /// Waits until no volume is staged that no pod uses. Only then have the drivers written out their data.
+    pub async fn wait_until_unstaged(&self) {
+        let mut unstaged = self.unstaged.subscribe();
+        while self.unused().await.is_ok_and(|unused| !unused.is_empty()) {
+            let _ = unstaged.changed().await;
+        }
+    }
+
+    async fn unused(&self) -> io::Result<Vec<Location>> {
+        let mut staged = self.scan(layout::staged).await?;
         // A lease ends after its records are written, so the leases are read first.
         staged.retain(|location| !self.leased.contains(&location.id));
         if !staged.is_empty() {
-            let published = layout::all_published(&self.root)?;
+            let published = self.scan(layout::all_published).await?;
             staged.retain(|location| !may_contain(&published, &location.id));
         }
         Ok(staged)
@@ -124,11 +119,11 @@ impl Csi {
         let (id, path) = (&location.id, location.staging_path());
         let lock = self.locks.hold(id);
         let mut staged = lock.lock().await;
-        if self.leased.contains(id) || may_contain(&layout::all_published(&self.root)?, id) {
+        if self.leased.contains(id) || may_contain(&self.scan(layout::all_published).await?, id) {
             return Ok(());
         }
         // The scan may have seen the record of a call that the driver has refused since.
-        if !location.has_staging_record()? {
+        if !self.records(location, Location::has_staging_record).await? {
             return Ok(());
         }
         *staged = None;
@@ -137,7 +132,8 @@ impl Csi {
         if driver.can(Capability::StageUnstageVolume) {
             driver.unstage(&id.handle, &path).await?;
         }
-        location.remove_staging().map_err(|cause| Error::LeftBehind { driver: id.driver.clone(), cause })?;
+        let removed = self.records(location, Location::remove_staging).await;
+        removed.map_err(|cause| Error::LeftBehind { driver: id.driver.clone(), cause })?;
         self.in_use_changed.notify_one();
         Ok(())
     }

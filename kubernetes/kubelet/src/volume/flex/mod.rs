@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 
 pub use mount::mount;
 pub use source::Source;
-pub use unmount::{has_volumes, release_orphan, remove_directories, unmount_all};
+pub use unmount::{remove_directories, unmount_all};
 
 /// The messages appear in events.
 #[derive(Debug, thiserror::Error)]

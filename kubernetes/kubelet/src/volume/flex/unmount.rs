@@ -5,8 +5,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tracing::warn;
-
 use super::{
     Cause, Error,
     driver::{Driver, Response},
@@ -15,7 +13,7 @@ use super::{
 use crate::{
     Options,
     paths::pod_directory,
-    volume::{blocking, directories, mounter},
+    volume::{directories, manager::for_pod, mounter, teardown::TEARDOWN},
 };
 
 /// A volume's directory in a pod's.
@@ -35,41 +33,15 @@ fn list(options: &Options, uid: &str) -> io::Result<Vec<Directory>> {
     Ok(found)
 }
 
-/// A pod whose directory cannot be read may have volumes.
-pub fn has_volumes(options: &Options, uid: &str) -> bool {
-    !list(options, uid).is_ok_and(|found| found.is_empty())
-}
-
 /// Unmounts all volumes of a pod. Returns the errors with the names of their volumes.
 pub async fn unmount_all(options: &Options, uid: &str) -> io::Result<Vec<(String, Error)>> {
-    if !has_volumes(options, uid) {
-        return Ok(Vec::new());
-    }
-    let (options, uid) = (options.clone(), uid.to_owned());
-    blocking(move || {
-        let lock = lock_of_pod(&uid);
+    let (options, own_uid) = (options.clone(), uid.to_owned());
+    for_pod(uid, TEARDOWN, move || {
+        let lock = lock_of_pod(&own_uid);
         let _held = lock.lock();
-        unmount_each(&options, &uid)
+        if list(&options, &own_uid)?.is_empty() { Ok(Vec::new()) } else { unmount_each(&options, &own_uid) }
     })
     .await
-}
-
-/// Unmounts the volumes of a pod that has no worker, without waiting for their drivers.
-pub fn release_orphan(options: &Options, uid: &str) {
-    let (options, uid) = (options.clone(), uid.to_owned());
-    tokio::task::spawn_blocking(move || {
-        let lock = lock_of_pod(&uid);
-        // The call of an earlier round may still run.
-        let Some(_held) = lock.try_lock() else { return };
-        match unmount_each(&options, &uid) {
-            Ok(errors) => {
-                for (volume, error) in errors {
-                    warn!(%error, uid, volume, "cannot unmount a volume of an orphaned pod");
-                }
-            }
-            Err(error) => warn!(%error, uid, "cannot unmount the volumes of an orphaned pod"),
-        }
-    });
 }
 
 /// Removes the directories of a pod's volumes without their drivers. It fails at one that is mounted or has files.

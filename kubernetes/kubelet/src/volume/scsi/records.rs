@@ -66,7 +66,7 @@ impl Disk {
         }
     }
 
-    fn record(&self, root: &Path) -> PathBuf {
+    pub fn record(&self, root: &Path) -> PathBuf {
         root.join(RECORDS).join(format!("{}.json", self.id()))
     }
 

@@ -11,7 +11,7 @@ use super::{
     Disks, Error, device, fc,
     records::{self, Address, Disk},
 };
-use crate::volume::blocking;
+use crate::blocking::on_path;
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(122);
@@ -22,7 +22,9 @@ impl Disks {
     pub async fn release_unused(&self, events: &EventRecorder, node: ObjectReference) {
         let (mut ids, mut tasks) = (HashSet::new(), FuturesUnordered::new());
         loop {
-            let disks = records::used_and_unused(&self.root)
+            let root = self.root.clone();
+            let disks = on_path(&self.root, move || records::used_and_unused(&root))
+                .await
                 .inspect_err(|error| warn!(%error, "cannot read which iscsi and fc volumes are in use"));
             let failed = disks.is_err();
             for disk in disks.unwrap_or_default().1 {
@@ -43,7 +45,7 @@ impl Disks {
         let mut backoff = INITIAL_BACKOFF;
         loop {
             let (root, own) = (self.root.clone(), disk.clone());
-            let Err(error) = blocking(move || release(&root, &own).map_err(io::Error::other)).await else { break };
+            let Err(error) = on_path(&disk.record(&self.root), move || release(&root, &own)).await else { break };
             let message = format!("UnmountDevice failed for volume {:?} : {error}", disk.name);
             warn!("{message}");
             events.record_for(node.clone(), Kind::Warning, "FailedUnmountDevice", message);

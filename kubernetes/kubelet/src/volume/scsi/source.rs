@@ -25,7 +25,7 @@ const INLINE_FS_TYPES: [&str; 9] = ["", "ext2", "ext3", "ext4", "xfs", "btrfs", 
 pub struct Volume {
     pub(super) disk: Disk,
     /// The name of the volume's directory. For a claim it is the name of the PersistentVolume.
-    pub(super) name: String,
+    pub name: String,
     pub(super) fs_type: Str,
     pub(super) mount_options: Vec<String>,
     pub(super) read_only: bool,

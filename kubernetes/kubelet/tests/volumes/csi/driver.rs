@@ -58,6 +58,10 @@ impl Driver {
         self.faults.lock().insert(call.into(), fault);
     }
 
+    pub fn clear_fault(&self, call: &str) {
+        self.faults.lock().remove(call);
+    }
+
     pub fn repair(&self) {
         self.faults.lock().clear();
     }

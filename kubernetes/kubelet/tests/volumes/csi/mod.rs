@@ -1,6 +1,6 @@
 //! CSI volumes, with drivers that work and drivers that do not.
 
-mod driver;
+pub mod driver;
 
 use schema::{Object, ObjectExt};
 use serde_json::json;

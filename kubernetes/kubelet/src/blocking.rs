@@ -1,0 +1,118 @@
+//! Runs file system calls, which may never return, off the async runtime.
+//!
+//! A call cannot be cancelled, and tokio's blocking pool is finite, is shared with the rest of the process, and delays
+//! its exit. So each call gets a thread of its own, and the calls for one path take turns: a path that hangs costs one
+//! thread, however often it is tried. The callers that wait for their turn can be cancelled.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// They are static because the threads outlive a kubelet that is restarted within the process.
+static CALLS: Locks<tokio::sync::Mutex<()>> = Locks::new();
+static MEASUREMENTS: Locks<tokio::sync::Mutex<()>> = Locks::new();
+
+/// A lock for each path, which exists while someone refers to it.
+pub struct Locks<L>(Mutex<BTreeMap<PathBuf, Weak<L>>>);
+
+impl<L: Default> Locks<L> {
+    pub const fn new() -> Self {
+        Self(Mutex::new(BTreeMap::new()))
+    }
+
+    pub fn of(&self, path: impl AsRef<Path>) -> Arc<L> {
+        let mut locks = self.0.lock();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(path.as_ref()).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(path.as_ref().to_owned(), Arc::downgrade(&lock));
+        lock
+    }
+}
+
+/// A call that blocks.
+pub trait Work<T, E>: FnOnce() -> Result<T, E> + Send + 'static {}
+
+impl<T, E, F: FnOnce() -> Result<T, E> + Send + 'static> Work<T, E> for F {}
+
+/// Runs `work` after the earlier calls for `path`. Once it has begun, it continues when the future is dropped.
+pub async fn on_path<T, E>(path: &Path, work: impl Work<T, E>) -> Result<T, E>
+where
+    T: Send + 'static,
+    E: From<io::Error> + Send + 'static,
+{
+    in_turn(CALLS.of(path), work).await
+}
+
+/// Like [`on_path`], in a queue of its own: counting the files of a large volume must not delay its containers.
+pub async fn measure<T: Send + 'static>(path: &Path, work: impl Work<T, io::Error>) -> io::Result<T> {
+    in_turn(MEASUREMENTS.of(path), work).await
+}
+
+/// Whether a call of [`on_path`] is running.
+pub fn is_busy(path: &Path) -> bool {
+    CALLS.of(path).try_lock().is_err()
+}
+
+async fn in_turn<T, E>(lock: Arc<tokio::sync::Mutex<()>>, work: impl Work<T, E>) -> Result<T, E>
+where
+    T: Send + 'static,
+    E: From<io::Error> + Send + 'static,
+{
+    let (turn, (sender, result)) = (lock.lock_owned().await, oneshot::channel());
+    let runtime = tokio::runtime::Handle::current();
+    std::thread::Builder::new().name("kubelet-disk".into()).spawn(move || {
+        // The work may hold the last reference to something whose destructor needs the runtime.
+        let _context = runtime.enter();
+        let result = work();
+        drop(turn);
+        let _ = sender.send(result);
+    })?;
+    result.await.map_err(|_| io::Error::other("a file system call has panicked"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        atomic::{AtomicUsize, Ordering},
+        mpsc,
+    };
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_path_that_hangs_takes_one_thread_and_holds_up_no_other() {
+        static STARTED: AtomicUsize = AtomicUsize::new(0);
+        let (share, (resume, stalled)) = (Path::new("/share"), mpsc::channel::<()>());
+        let count = || io::Result::Ok(STARTED.fetch_add(1, Ordering::SeqCst));
+        assert!(on_path(share, move || stalled.recv().map_err(io::Error::other)).now_or_never().is_none());
+        for _ in 0..1000 {
+            assert!(on_path(share, count).now_or_never().is_none());
+        }
+        assert!(is_busy(share));
+        assert_eq!(on_path(Path::new("/disk"), count).await.unwrap(), 0);
+        assert_eq!(measure(share, count).await.unwrap(), 1);
+
+        resume.send(()).unwrap();
+        assert_eq!(on_path(share, count).await.unwrap(), 2);
+        assert!(!is_busy(share));
+    }
+
+    #[test]
+    fn a_call_that_hangs_does_not_delay_the_exit() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let (_resume, stalled) = mpsc::channel::<()>();
+        let hang = on_path(Path::new("/exit"), move || stalled.recv().map_err(io::Error::other));
+        assert!(runtime.block_on(async { hang.now_or_never() }).is_none());
+        // This would wait for a thread of the blocking pool.
+        drop(runtime);
+        assert!(is_busy(Path::new("/exit")));
+    }
+}
