@@ -1,9 +1,13 @@
 //! Opens and reads files below a directory without leaving it.
 
 use std::{
+    ffi::{OsStr, OsString},
     fs::File,
     io::{self, Read},
-    os::fd::{AsFd, AsRawFd, OwnedFd},
+    os::{
+        fd::{AsFd, AsRawFd, OwnedFd},
+        unix::ffi::OsStrExt,
+    },
     path::{Path, PathBuf},
 };
 
@@ -16,6 +20,8 @@ use super::at;
 
 /// The kernel gives up on a path with `..` in it when anything on the machine is renamed or mounted at the same time.
 const ATTEMPTS: usize = 64;
+/// How many links the kernel follows in one path.
+const MAX_LINKS: usize = 40;
 
 /// An `O_PATH` descriptor of a directory whose path is trusted: links in it are followed.
 pub fn open_directory(path: &Path) -> io::Result<OwnedFd> {
@@ -28,11 +34,46 @@ pub fn open_beneath(directory: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
     for _ in 0..ATTEMPTS {
         match rustix::fs::openat2(&directory, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve) {
             Err(Errno::AGAIN) => {}
-            Err(Errno::XDEV) => return Err(io::Error::new(io::ErrorKind::InvalidInput, "it leads out of the volume")),
+            Err(Errno::XDEV) => return Err(leads_out()),
+            Err(Errno::NOSYS) => return open_step_by_step(directory, path),
             opened => return Ok(opened?),
         }
     }
     Err(Errno::AGAIN.into())
+}
+
+/// [`open_beneath`] for Linux before 5.6, which has no `openat2`. The kernel is given one name at a time and follows no
+/// link, and `..` returns to a descriptor that is still open.
+fn open_step_by_step(directory: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
+    let reversed = |path: &Path| path.iter().rev().map(OsStr::to_owned).collect::<Vec<OsString>>();
+    let (mut names, mut links) = (reversed(path), 0);
+    let (mut current, mut parents) = (directory.as_fd().try_clone_to_owned()?, Vec::new());
+    while let Some(name) = names.pop() {
+        match name.as_bytes() {
+            b"/" => return Err(leads_out()),
+            b"." => {}
+            b".." => current = parents.pop().ok_or_else(leads_out)?,
+            _ => {
+                let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                let file = rustix::fs::openat(&current, &name, flags, Mode::empty())?;
+                match FileType::from_raw_mode(rustix::fs::fstat(&file)?.st_mode) {
+                    FileType::Symlink if links == MAX_LINKS => return Err(Errno::LOOP.into()),
+                    FileType::Symlink => {
+                        links += 1;
+                        let target = rustix::fs::readlinkat(&file, "", Vec::new())?;
+                        names.extend(reversed(Path::new(OsStr::from_bytes(target.as_bytes()))));
+                    }
+                    kind if kind != FileType::Directory && !names.is_empty() => return Err(Errno::NOTDIR.into()),
+                    _ => parents.push(std::mem::replace(&mut current, file)),
+                }
+            }
+        }
+    }
+    Ok(current)
+}
+
+fn leads_out() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, "it leads out of the volume")
 }
 
 /// A path that names exactly the file of this descriptor, for system calls that take no `O_PATH` descriptor.
@@ -66,6 +107,31 @@ mod tests {
     use std::{fs, os::unix::fs::symlink};
 
     use super::*;
+
+    #[test]
+    fn every_path_resolves_step_by_step_as_the_kernel_resolves_it() {
+        let temporary = tempfile::tempdir().unwrap();
+        let volume = temporary.path().join("volume");
+        fs::create_dir_all(volume.join("d/d")).unwrap();
+        let links =
+            [("up", ".."), ("in", "d/d"), ("root", "/"), ("loop", "loop"), ("back", "../volume"), ("to", "./file")];
+        for directory in [volume.clone(), volume.join("d")] {
+            fs::write(directory.join("file"), "").unwrap();
+            links.iter().for_each(|(name, target)| symlink(target, directory.join(name)).unwrap());
+        }
+        let names: Vec<&str> = links.iter().map(|(name, _)| *name).chain(["d", "file", "missing", ".."]).collect();
+        let root = open_directory(&volume).unwrap();
+        let outcome = |opened: io::Result<OwnedFd>| {
+            opened.map(|file| rustix::fs::fstat(file).unwrap().st_ino).map_err(|error| error.to_string())
+        };
+        let mut paths = vec![PathBuf::from("."), PathBuf::from("/")];
+        for _ in 0..3 {
+            paths = paths.iter().flat_map(|path| names.iter().map(|name| path.join(name))).collect();
+            for path in &paths {
+                assert_eq!(outcome(open_step_by_step(&root, path)), outcome(open_beneath(&root, path)), "{path:?}");
+            }
+        }
+    }
 
     #[test]
     fn only_regular_files_below_the_directory_are_read() {
