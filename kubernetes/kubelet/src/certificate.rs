@@ -1,6 +1,8 @@
 //! The node's client and serving certificates, which the cluster signs. The files have upstream's names, so either
 //! kubelet can continue with the other's.
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 use std::{
     collections::BTreeSet,
     fs, io,

@@ -32,8 +32,11 @@
 //! - The runtime holds the state. Its labels and annotations have upstream's names, so a restarted kubelet, or
 //!   upstream's, takes over the same containers.
 //! - A pure function decides a pod's next step (`pod/lifecycle/plan.rs`).
-//! - No volume's path is accessed on the async runtime (`volume/manager.rs`).
+//! - No volume's path is accessed on the async runtime (`volume/manager.rs`). `clippy.toml` lists the calls that
+//!   can hang, and a module that makes one says why it may.
 //! - The API server may be unavailable for any length of time: containers run, restart and are probed without it.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may block"))]
 
 mod blocking;
 mod certificate;

@@ -1,5 +1,7 @@
 //! Removes everything that a kubelet has put on the node, and nothing else.
 
+#![allow(clippy::disallowed_methods, reason = "nothing else runs during a reset")]
+
 use std::{collections::HashSet, fs, io, path::Path, time::Duration};
 
 use futures::future::BoxFuture;

@@ -88,6 +88,7 @@ fn parse_signal(line: &str) -> Option<bool> {
 }
 
 /// Raises logind's `InhibitDelayMaxSec` to `time` if it is lower.
+#[allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
 async fn raise_inhibit_delay(time: Duration) -> io::Result<()> {
     let logind = ["org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"];
     let output = Command::new("busctl").arg("get-property").args(logind).arg("InhibitDelayMaxUSec").output().await?;

@@ -1,5 +1,7 @@
 //! A kubelet in a process of its own, which gets its credentials through TLS bootstrapping.
 
+#![allow(clippy::disallowed_methods, reason = "runs when the kubelet starts")]
+
 use std::{path::Path, sync::atomic::AtomicBool};
 
 use api_client::{Client, Kubeconfig};

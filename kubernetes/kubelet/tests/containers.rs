@@ -1,5 +1,7 @@
 //! A kubelet with a real containerd: first with a static pod and no API server, then with the cases in [`pods`].
 
+#![allow(clippy::disallowed_methods, reason = "tests may block")]
+
 mod pods;
 
 use std::{

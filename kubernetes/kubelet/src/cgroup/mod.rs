@@ -8,6 +8,8 @@
 //! ```
 //! The systemd driver has the same tree with other names. The runtime creates the containers' cgroups below a pod's.
 
+#![allow(clippy::disallowed_methods, reason = "procfs, sysfs and cgroupfs do not hang")]
+
 pub mod activity;
 mod dbus;
 mod huge_pages;

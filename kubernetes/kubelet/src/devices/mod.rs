@@ -8,6 +8,8 @@
 //! | `cpu`, `memory`, `topology` | the static CPU and memory managers, and the topology manager that aligns them |
 //! | `state`, `edits`, `cdi` | who holds what; what a container's configuration gets; CDI for runtimes without it |
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 mod allocate;
 pub mod cdi;
 mod checkpoint;

@@ -1,5 +1,7 @@
 //! The file `dra_manager_state`, in upstream's format, so that either kubelet can take over from the other.
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 use std::{collections::BTreeMap, fs, io, path::Path};
 
 use api_types::{

@@ -1,5 +1,7 @@
 //! The machine's CPUs, NUMA nodes and huge pages, from sysfs.
 
+#![allow(clippy::disallowed_methods, reason = "procfs, sysfs and cgroupfs do not hang")]
+
 pub mod huge_pages;
 mod sets;
 

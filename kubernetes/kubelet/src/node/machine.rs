@@ -1,5 +1,7 @@
 //! Facts about the machine: its identity, memory and file systems.
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 use std::{fs, io, path::Path};
 
 use procfs::{Current, Meminfo};

@@ -1,5 +1,7 @@
 //! Checks at startup that the machine meets the kubelet's settings.
 
+#![allow(clippy::disallowed_methods, reason = "runs when the kubelet starts")]
+
 use std::{fs, path::Path};
 
 use tracing::warn;

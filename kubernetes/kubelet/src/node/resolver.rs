@@ -1,5 +1,7 @@
 //! The resolv.conf that pods inherit.
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 use std::{
     fs, io,
     net::IpAddr,

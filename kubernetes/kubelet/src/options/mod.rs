@@ -1,6 +1,8 @@
 //! The kubelet's options, and their validation. `table` declares every flag and field of `KubeletConfiguration`,
 //! `settings` reads them, and `support` rejects those that are not implemented.
 
+#![allow(clippy::disallowed_methods, reason = "runs when the kubelet starts")]
+
 mod accessors;
 pub mod credential_providers;
 pub mod eviction;

@@ -1,5 +1,7 @@
 //! Watches `plugins_registry` and its subdirectories for sockets.
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 use std::{
     collections::HashMap,
     fs,

@@ -135,6 +135,7 @@ pub async fn remove_orphaned_logs(options: &Options, known: HashSet<String>) {
     warn_if_logs_stay(blocking::on_path(&options.pod_logs_dir, remove).await);
 }
 
+#[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
 fn remove_unknown_logs(options: &Options, known: &HashSet<String>) {
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
     for entry in entries(&options.pod_logs_dir) {

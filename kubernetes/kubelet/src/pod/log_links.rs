@@ -1,5 +1,7 @@
 //! The symbolic links in `/var/log/containers`, through which log collectors find the logs of all containers.
 
+#![allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+
 use std::{fs, io, os::unix::fs::symlink, path::PathBuf};
 
 use api_types::{ApiObject, core::Pod};

@@ -1,5 +1,7 @@
 //! A container's termination message: the content of its `terminationMessagePath`, or the tail of its log.
 
+#![allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+
 use std::{
     fs::File,
     io::{self, Read, Seek, SeekFrom},

@@ -158,9 +158,9 @@ async fn metrics(Server { host, stats, .. }: &Server, page: &str) -> Result<Stri
     Ok(match page {
         "" => {
             let own = host.clone();
-            let read = move || certificate::metrics_text(&own.options);
-            let read =
-                tokio::task::spawn_blocking(read).await.map_err(|error| HttpError::internal(error.to_string()))?;
+            let read = move || std::io::Result::Ok(certificate::metrics_text(&own.options));
+            let read = crate::blocking::on_path(&host.options.cert_dir, read).await;
+            let read = read.map_err(|error| HttpError::internal(error.to_string()))?;
             let read = stats::claims::text(host).await + &read;
             let requests = encode(host.client.request_metrics());
             host.metrics.text(&host.options.node_name, node::VERSION, &host.status_cache.list()) + &read + &requests

@@ -1,5 +1,7 @@
 //! The server's TLS configuration: its serving certificate, and the CA for client certificates.
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 use std::{fs, io, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, SanType};

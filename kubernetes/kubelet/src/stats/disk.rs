@@ -1,5 +1,7 @@
 //! Measures disk usage.
 
+#![allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
 use rustix::fs::{AtFlags, StatxFlags};

@@ -1,5 +1,7 @@
 //! The counters that come from `/proc`: those of the whole machine, and of network interfaces.
 
+#![allow(clippy::disallowed_methods, reason = "procfs, sysfs and cgroupfs do not hang")]
+
 use std::{fs, path::Path};
 
 use procfs::{Current, CurrentSI, KernelStats, LoadAverage, Meminfo};

@@ -1,6 +1,8 @@
 //! Directory trees that a pod can change while root works on them. Every step goes from descriptor to descriptor, so
 //! that a directory replaced by a symbolic link cannot lead out of the tree.
 
+#![allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+
 mod open;
 mod remove;
 mod walk;

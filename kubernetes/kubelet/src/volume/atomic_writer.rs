@@ -2,6 +2,8 @@
 //! again, and each visible name links to a path below `..data`. The layout is that of upstream's AtomicWriter, so
 //! programs that watch `..data` work.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,

@@ -1,6 +1,8 @@
 //! Raw block volumes. As upstream, a pod's device is a link in the pod's directory, which its containers get, and a bind
 //! mount in the plugin's directory, from which upstream's kubelet learns who uses the device.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     fs::{self, File},
     io,

@@ -1,6 +1,8 @@
 //! The kubelet's own directories and their modes. Volumes are open to every user, because containers run as any user.
 //! Only the restricted directories above them keep the machine's users away from Secrets and data.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     collections::HashSet,
     fs::{self, DirBuilder, DirEntry, Permissions},

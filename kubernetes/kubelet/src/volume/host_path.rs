@@ -1,5 +1,7 @@
 //! hostPath volumes, and the volumes of the local-path provisioner, which are hostPaths that the kubelet manages.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     fs::{self, File, FileType, Permissions},
     io,

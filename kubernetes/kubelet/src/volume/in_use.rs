@@ -1,6 +1,8 @@
 //! Tracks which pods use a PersistentVolume that `fsGroup` applies to. Each pod has a marker in its directory, so a
 //! kubelet that has just started knows the users before their workers have run.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     path::{Path, PathBuf},
     sync::Arc,

@@ -1,5 +1,7 @@
 //! local PersistentVolumes: a directory of the node that is bind-mounted into the pod's directory, or a block device.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{fs, path::Path};
 
 use api_types::core::LocalVolumeSource;

@@ -1,5 +1,7 @@
 //! local PersistentVolumes on a block device: raw, or with a file system that is created if the device is blank.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     fs::{self, File},
     io::{self, Seek, SeekFrom},

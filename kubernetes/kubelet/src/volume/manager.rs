@@ -72,6 +72,7 @@ impl Drop for Owner {
 }
 
 /// Waits until the file system of `path` responds. It fails if the path cannot be accessed.
+#[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
 pub async fn reach(path: &Path) -> io::Result<()> {
     let own = path.to_owned();
     blocking::on_path(path, move || fs::metadata(&own).map(drop).map_err(at(&own))).await

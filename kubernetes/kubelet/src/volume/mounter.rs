@@ -1,5 +1,7 @@
 //! Mount system calls and the mount table.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     ffi::{CString, OsString},
     fs, io,

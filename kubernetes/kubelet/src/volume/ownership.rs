@@ -1,5 +1,7 @@
 //! Applies `fsGroup` to the files of a volume. Other pods may be changing the volume at the same time.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{io, os::fd::OwnedFd, path::Path};
 
 use api_types::core::{Pod, PodFSGroupChangePolicy};

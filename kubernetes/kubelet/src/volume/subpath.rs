@@ -83,6 +83,7 @@ pub async fn mount(
     let (kind, source) =
         blocking::on_path(&volume.path.join(path), open).await.map_err(failed("create subPath directory"))?;
     let (point, to_host) = (target.clone(), propagates_to_host(pod));
+    #[allow(clippy::disallowed_methods, reason = "runs on a thread of the volume manager")]
     let bind = move || {
         // The container's last run may have found a file where there is now a directory.
         mounter::unmount_below(&point)?;

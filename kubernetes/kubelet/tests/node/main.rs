@@ -1,5 +1,7 @@
 //! The kubelet as a node: with a real containerd, and a mock API server that knows only Nodes and certificate requests.
 
+#![allow(clippy::disallowed_methods, reason = "tests may block")]
+
 mod checkpoint;
 mod pages;
 

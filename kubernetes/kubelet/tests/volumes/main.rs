@@ -3,6 +3,8 @@
 //! The machine has what makes volumes hard: a kubelet directory that is a symbolic link, shared mounts as under
 //! systemd, a strict umask, and what an earlier release has left.
 
+#![allow(clippy::disallowed_methods, reason = "tests may block")]
+
 mod api;
 mod csi;
 mod flex;

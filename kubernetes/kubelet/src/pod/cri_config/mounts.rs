@@ -50,6 +50,7 @@ pub async fn of_container(
     }
     let directory = paths::pod_directory(options, pod.uid());
     if mounts.iter().all(|mount| mount.container_path != ETC_HOSTS) {
+        #[allow(clippy::disallowed_methods, reason = "runs on a thread of the volume manager")]
         let node_file = match pod.spec.host_network {
             true => manager::for_pod(pod.uid(), "", || fs::read_to_string(ETC_HOSTS)).await,
             false => Ok(String::new()),
@@ -103,6 +104,7 @@ async fn managed_file(
     mode: u32,
 ) -> Result<cri::Mount, Error> {
     let (host_path, file) = (path.to_string_lossy().into_owned(), path.clone());
+    #[allow(clippy::disallowed_methods, reason = "runs on a thread of the volume manager")]
     let write = move || {
         file.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::write(&file, contents)?;

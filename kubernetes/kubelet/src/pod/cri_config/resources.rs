@@ -1,5 +1,7 @@
 //! The cgroup settings and the OOM score that the runtime applies to containers.
 
+#![allow(clippy::disallowed_methods, reason = "procfs, sysfs and cgroupfs do not hang")]
+
 use std::{collections::HashMap, path::Path};
 
 use api_types::{

@@ -1,5 +1,7 @@
 //! The security contexts of sandboxes and containers: users, capabilities, namespaces, seccomp, AppArmor and SELinux.
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 use std::{fs, sync::LazyLock};
 
 use api_types::{

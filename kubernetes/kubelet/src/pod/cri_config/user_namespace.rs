@@ -1,6 +1,8 @@
 //! User namespaces. A pod with `hostUsers: false` gets its own range of uids and gids, which have no privileges on the
 //! node. The range is stored in the pod's directory, in upstream's format.
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 use std::{collections::BTreeSet, fs, path::Path};
 
 use api_types::{ApiObject, core::Pod};

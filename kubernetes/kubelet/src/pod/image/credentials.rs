@@ -1,5 +1,7 @@
 //! Registry credentials for an image: from the pod's `imagePullSecrets` and from the node's Docker configuration.
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 use std::{
     fs, io,
     path::{Path, PathBuf},

@@ -4,6 +4,8 @@
 //! An image without a record is public, was imported, or was pulled with the node's credentials. By default it is open to
 //! all. Under [`Verification::Always`] it is open to none, and every pull is recorded.
 
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,

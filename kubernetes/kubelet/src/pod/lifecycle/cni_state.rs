@@ -3,6 +3,8 @@
 //! With an empty cached result, containerd 1.x can never stop the sandbox, and its pod never starts again. An empty
 //! lease names no sandbox, so nothing would ever release its address.
 
+#![allow(clippy::disallowed_methods, reason = "runs when the kubelet starts")]
+
 use std::{fs, net::IpAddr, path::Path};
 
 use tracing::{info, warn};

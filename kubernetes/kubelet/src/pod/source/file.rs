@@ -1,5 +1,7 @@
 //! The file source: it reads static pods from the manifest directory, and watches it with inotify.
 
+#![allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+
 use std::{
     collections::HashMap,
     fs,
@@ -12,6 +14,7 @@ use std::{
 use api_types::{ApiObject, core::Pod};
 use futures::StreamExt;
 use inotify::{Inotify, WatchMask};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -26,11 +29,16 @@ const MAX_SIZE: u64 = 10 << 20;
 
 /// Sends all pods in the directory or file, at the start and after each change. Runs until the caller drops the future.
 pub async fn watch(path: PathBuf, node: String, pods: watch::Sender<Option<Vec<Arc<Pod>>>>) {
-    let (mut manifests, mut reported) = (Manifests::default(), Vec::new());
+    let (manifests, mut reported) = (Arc::<Mutex<Manifests>>::default(), Vec::new());
     loop {
-        // The watch starts before the read, so that no change is missed.
-        let events = inotify_events(&path);
-        match manifests.read(&path, &node, Instant::now()) {
+        let (manifests, own, node) = (manifests.clone(), path.clone(), node.clone());
+        // The watch starts before the read, so that no change is missed. The manifests may be on a share that hangs.
+        let read = move || Ok((inotify_events(&own), manifests.lock().read(&own, &node, Instant::now())));
+        let (events, found) = match crate::blocking::on_path(&path, read).await {
+            Ok(results) => results,
+            Err(error) => (Err(io::ErrorKind::Interrupted.into()), Err(error)),
+        };
+        match found {
             Ok((found, problems)) => {
                 for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
                     warn!("static pod manifest {problem}");

@@ -1,5 +1,7 @@
 //! Serves log files and lists their directories.
 
+#![allow(clippy::disallowed_methods, reason = "the node's logs, never a volume")]
+
 use std::{fs, io, path::Path};
 
 use api_client::{Body, body};

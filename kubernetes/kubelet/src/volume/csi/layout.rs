@@ -9,6 +9,8 @@
 //!
 //! `PLUGIN` is `plugins/kubernetes.io/csi`, and `DEVICES` is `PLUGIN/volumeDevices`.
 
+#![allow(clippy::disallowed_methods, reason = "records in the kubelet's directory, never a mounted volume")]
+
 use std::{
     fs::{self, File},
     io::{self, Write},

@@ -1,5 +1,7 @@
 //! Finds a driver in `volumePluginDir`, and reads its capabilities and responses.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     cmp::Reverse,
     collections::BTreeMap,

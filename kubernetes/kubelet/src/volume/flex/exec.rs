@@ -1,5 +1,7 @@
 //! Runs a driver with limits on its time and output.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     io::{self, Read},
     os::unix::process::CommandExt,

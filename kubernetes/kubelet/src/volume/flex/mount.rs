@@ -1,5 +1,7 @@
 //! Mounts a pod's volume through its driver.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     fs,
     path::{Path, PathBuf},

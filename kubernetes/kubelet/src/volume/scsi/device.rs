@@ -1,5 +1,7 @@
 //! The kernel's block devices, by their names in `/sys/block`. A path is one of the devices that lead to a disk.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     fs, io,
     path::{Path, PathBuf},

@@ -1,5 +1,7 @@
 //! Finds a Fibre Channel disk through udev's links.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{fs, io, path::Path};
 
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,8 @@
 //! iSCSI sessions, as sysfs shows them. A session that exists is used, whoever made it. The kubelet logs in through an
 //! iface record of its own, so it knows its sessions by their iface, and ends no others.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     fs, io,
     net::SocketAddr,

@@ -1,5 +1,7 @@
 //! The commands of open-iscsi, whose database the kubelet shares with the machine's other users of iSCSI.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{io, net::SocketAddr, process::Stdio};
 
 use api_types::core::Secret;

@@ -1,6 +1,8 @@
 //! The disks that the node may be connected to: a file for each in the kubelet's `plugins`, and a marker in the
 //! directory of each pod that uses it. A pod's teardown removes its markers after it has unmounted its volumes.
 
+#![allow(clippy::disallowed_methods, reason = "records in the kubelet's directory, never a mounted volume")]
+
 use std::{
     fs, io,
     path::{Path, PathBuf},

@@ -1,5 +1,7 @@
 //! Gives a disk to a pod: a mount of its file system, or a link to its device. All of it may block.
 
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
 use std::{
     fs, io,
     path::{Path, PathBuf},
