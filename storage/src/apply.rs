@@ -227,7 +227,11 @@ impl Batch<'_> {
             change.events.sort_by_key(|event| (event.revision.main, -event.revision.sub));
         }
         let (revision, compacted) = (self.state.revision, self.state.compacted);
-        self.inner.options.observer.applied(Change { revision, compacted, ..change });
+        let change = Change { revision, compacted, ..change };
+        if let Some(ledger) = &mut *self.inner.ledger.lock() {
+            ledger.follow(&change);
+        }
+        self.inner.options.observer.applied(change);
         Ok(())
     }
 

@@ -10,6 +10,7 @@
 //!    users, roles, and who may do what                        auth/
 //!    what is counted and timed                             stats.rs
 //! beside: compaction in small steps                           compact.rs
+//!         the sizes of live data and of history               usage.rs
 //!         the versions of a key                               history.rs
 //!         bugs planted to try the tests                       planted.rs
 //!         the whole state, for backups                        export.rs
@@ -55,6 +56,7 @@ mod store;
 mod stream;
 mod table;
 mod txn;
+mod usage;
 
 pub use apply::{Applier, LogEntry, Payload, Prepared};
 pub use auth::{AuthChange, AuthState, ROOT, Right};
@@ -74,3 +76,4 @@ pub use snapshot::Checkpoint;
 pub use stats::{Engine, Stats, Work, name_of};
 pub use store::{Applied, Options, Size, Store, Versions};
 pub use stream::RangeCursor;
+pub use usage::Usage;

@@ -21,6 +21,7 @@ use crate::{
     host, planted,
     stats::Going,
     store::{Applied, Loaded, Meta, Store},
+    usage::Ledger,
 };
 
 const POINTER: &str = "generation";
@@ -64,8 +65,10 @@ impl Store {
             db.clear(LEASE)?;
         }
         let loaded = Loaded::from(db)?;
+        let ledger = self.usage().map(|_| Ledger::read(&loaded.state)).transpose()?;
         point_to(&inner.dir, generation)?;
 
+        *inner.ledger.lock() = ledger;
         *state = loaded.state;
         inner.compactor.replace(&state.db, loaded.compaction_finished, state.compacted);
         *inner.leases.write() = loaded.leases;

@@ -32,6 +32,7 @@ use crate::{
     snapshot,
     stats::{Counters, Going, Work},
     txn,
+    usage::Ledger,
 };
 
 pub(crate) const FORMAT_VERSION: u32 = 1;
@@ -89,7 +90,8 @@ pub struct Versions {
 pub struct Size {
     /// Files and memory not yet written to files.
     pub on_disk: i64,
-    /// An estimate of what would be left if everything deleted were gone from the files.
+    /// An estimate of what would be left if everything deleted were gone from the files. Where the usage is
+    /// tracked, [`Usage::live`](crate::Usage::live).
     pub in_use: i64,
 }
 
@@ -112,6 +114,8 @@ pub(crate) struct Inner {
     pub applied: RwLock<Applied>,
     pub compactor: Compactor,
     pub counters: Arc<Counters>,
+    /// None unless the usage is tracked.
+    pub ledger: Mutex<Option<Ledger>>,
     /// Last: who waits for the end of the observer finds the files closed.
     pub options: Options,
 }
@@ -165,6 +169,7 @@ impl Store {
             applied: RwLock::new(applied),
             compactor,
             counters,
+            ledger: Mutex::default(),
             options,
         };
         Ok(Store { inner: Arc::new(inner) })
@@ -287,7 +292,8 @@ impl Store {
         let db = &self.inner.view().db;
         let live = db.property("rocksdb.live-sst-files-size")?.min(db.property("rocksdb.estimate-live-data-size")?);
         let memory = db.property(MEMORY_BYTES)?;
-        Ok(Size { on_disk: self.size_on_disk()?, in_use: (live + memory) as i64 })
+        let in_use = self.usage().map_or(live + memory, |usage| usage.live);
+        Ok(Size { on_disk: self.size_on_disk()?, in_use: in_use as i64 })
     }
 
     /// [`Size::on_disk`] alone.

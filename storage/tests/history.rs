@@ -48,3 +48,37 @@ fn what_is_compacted_is_forgotten_whether_it_is_removed_yet_or_not() {
         futures::executor::block_on(bench.store.wait_compacted(5)).unwrap();
     }
 }
+
+/// The figures must not depend on whether they were read from the files or followed the writes.
+#[test]
+fn the_usage_tells_live_data_from_history() {
+    const VALUE: u64 = 100_000;
+    let large = |key: &'static str| {
+        Op::Put(PutRequest { key: key.into(), value: vec![7; VALUE as usize].into(), ..Default::default() })
+    };
+    let in_values = |bench: &Bench| bench.store.usage().map(|usage| (usage.live / VALUE, usage.history / VALUE));
+    let mut bench = Bench::new();
+    bench.apply(large("a"));
+    assert_eq!(in_values(&bench), None);
+    bench.store.track_usage().unwrap();
+    // Revisions 3 to 8.
+    bench.apply_all([large("a"), large("b"), large("a"), delete("b"), large("c"), put("c", "small")]);
+    assert_eq!(in_values(&bench), Some((1, 4)));
+    let revisions = [5 * VALUE, 7 * VALUE / 2, 5 * VALUE / 2, 0].map(|left| bench.store.revision_leaving(left));
+    assert_eq!(revisions, [None, Some(3), Some(5), Some(8)]);
+
+    bench.apply(Op::Compact(CompactionRequest { revision: 5, physical: false }));
+    let followed = bench.store.usage().unwrap();
+    assert_eq!((in_values(&bench), followed.compacted / VALUE), (Some((1, 2)), 2));
+    bench.reopen();
+    bench.store.track_usage().unwrap();
+    let read = bench.store.usage().unwrap();
+    assert_eq!((read.live, read.history), (followed.live, followed.history));
+
+    let dir = tempfile::TempDir::new().unwrap();
+    bench.store.checkpoint(&dir.path().join("checkpoint")).unwrap();
+    bench.apply_all([delete("a"), delete("c")]);
+    assert_eq!(bench.store.usage().unwrap().live, 0);
+    bench.store.install_checkpoint(&dir.path().join("checkpoint")).unwrap();
+    assert_eq!(bench.store.usage(), Some(read));
+}
