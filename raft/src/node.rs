@@ -286,6 +286,15 @@ impl Node {
         read.await.ok().flatten()
     }
 
+    /// Lets go of the log but for its last `bytes`, however few entries those are. Only what the store has flushed goes,
+    /// so this asks for a flush too, and is meant to be called periodically.
+    pub async fn trim_log(&self, bytes: u64) {
+        let Some(index) = self.inner.log.upgrade().and_then(|log| log.last_beyond(bytes)) else { return };
+        // These fail only if Raft has stopped, which the status tells.
+        let _ = self.inner.raft.trigger().snapshot().await;
+        let _ = self.inner.raft.trigger().purge_log(index).await;
+    }
+
     /// Sends a request to the leader's [`LeaderHandler`], which may be this member's own.
     pub async fn ask_leader(&self, request: Bytes) -> Result<Bytes, tonic::Status> {
         let inner = &self.inner;

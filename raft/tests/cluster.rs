@@ -162,6 +162,30 @@ async fn one_far_behind() -> (Cluster, usize, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_log_of_few_large_entries_is_trimmed_by_size() {
+    let mut cluster = Cluster::start(1).await;
+    let node = cluster.node(cluster.leader().await).clone();
+    // More than a segment, since nothing is flushed for less.
+    for number in 0..70 {
+        node.propose(put("large", vec![number; 1 << 20])).await.unwrap();
+    }
+    let last = cluster.store(0).applied().index;
+    let trimmed = async {
+        while node.logged(last - 4..=last - 4).await.is_some() {
+            node.trim_log(9 << 19).await;
+        }
+    };
+    timeout(60 * ELECTION, trimmed).await.unwrap();
+    assert_eq!(node.logged(last - 3..=last).await.unwrap().len(), 4);
+    drop(node);
+    cluster.crash(0).await;
+    cluster.start_node(0).await;
+    cluster.leader().await;
+    cluster.node(0).read_index().await.unwrap();
+    assert_eq!(value(cluster.store(0), "large").unwrap()[0], 69);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_far_behind_gets_a_snapshot() {
     let (mut cluster, late, leader) = one_far_behind().await;
     cluster.start_node(late).await;

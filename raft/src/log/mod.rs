@@ -257,6 +257,17 @@ impl Log {
         self.shared.segment_bytes
     }
 
+    /// The newest entry that is not among the last `bytes` of the log, if there is one.
+    pub fn last_beyond(&self, bytes: u64) -> Option<u64> {
+        let state = self.shared.state.lock();
+        let mut newer = 0;
+        let kept = state.log.positions.iter().rev().position(|position| {
+            newer += u64::from(position.len);
+            newer > bytes
+        })?;
+        Some(state.log.next() - 1 - kept as u64)
+    }
+
     /// Bytes of entries appended since the log was opened.
     pub fn appended_bytes(&self) -> u64 {
         self.shared.appended_bytes.load(Ordering::Relaxed)
