@@ -3,7 +3,7 @@
 //! ```text
 //! a member ─> archive.rs: the log: one write, one sync
 //!          ─> base.rs: checkpoint ─> files not there yet, manifest; retention.rs: removes what is too old
-//!          ─> room.rs: the size limit
+//!          ─> room.rs: the size limit; burst.rs: what goes first when the log grows fast
 //! pintlectl ─> catalog.rs: what is there, and what it covers ─> verify.rs, restore.rs, history.rs ─> file.rs, segment.rs
 //! ```
 //!
@@ -16,6 +16,7 @@
 
 pub mod archive;
 pub mod base;
+pub mod burst;
 pub mod catalog;
 mod error;
 mod file;

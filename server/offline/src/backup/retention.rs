@@ -30,6 +30,13 @@ pub fn prune(member_dir: &Path, keep: usize, current: u64) -> Result<(), BackupE
     plan(member_dir, keep, current)?.iter().try_for_each(Step::run)
 }
 
+/// Removes a whole chain. The files that its full backups share go with the next [`prune`].
+pub(super) fn remove_chain(chain_dir: &Path) -> Result<(), BackupError> {
+    let mut steps = Vec::new();
+    hide_and_remove(chain_dir, &mut steps);
+    steps.iter().try_for_each(Step::run)
+}
+
 /// A crash may come between any two.
 #[derive(Debug)]
 enum Step {
@@ -132,7 +139,7 @@ fn remove_unnamed(member_dir: &Path, kept: &[&BaseManifest], steps: &mut Vec<Ste
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::{sync::Arc, time::Duration};
 
     use prost::Message as _;
     use proto::{
@@ -150,9 +157,11 @@ mod tests {
             Owner, Time,
             archive::{Archive, chain_name},
             base::{self, Place},
+            burst,
             catalog::{Catalog, Goal},
             manifest::{ChainManifest, FORMAT},
             restore::{Nobody, Request, restore},
+            room,
             segment::{ChainId, Entry},
             verify::verify,
         },
@@ -201,6 +210,10 @@ mod tests {
         }
 
         fn chain(&mut self) {
+            self.chain_for("a test");
+        }
+
+        fn chain_for(&mut self, reason: &str) {
             let manifest = ChainManifest {
                 format: FORMAT,
                 chain: ChainId(rand::random()),
@@ -209,7 +222,7 @@ mod tests {
                 name: "m".into(),
                 after_index: self.store.applied().index,
                 began: Time { unix_ms: self.store.applied().index as i64 },
-                reason: "a test".into(),
+                reason: reason.into(),
             };
             self.archive = Some(Archive::begin(&self.backups().join("1/2"), manifest).unwrap());
         }
@@ -288,6 +301,36 @@ mod tests {
     fn files(dir: &Path) -> Vec<PathBuf> {
         let entries = WalkDir::new(dir).sort_by_file_name().into_iter().map(Result::unwrap);
         entries.filter(|entry| entry.file_type().is_file()).map(DirEntry::into_path).collect()
+    }
+
+    /// Goes through a long burst in a directory that has room for a small part of it, and returns what is covered then.
+    fn covered_after_a_burst(interval: Duration) -> Vec<(i64, i64)> {
+        let mut member = member();
+        let (backups, member_dir) = (member.backups(), member.backups().join("1/2"));
+        let limit = 4 * room::size(&member_dir);
+        room::set_limit(&backups, limit).unwrap();
+        for current in 3..30 {
+            member.chain_for(burst::REASON);
+            member.base();
+            member.segment(100);
+            burst::prune(&backups, &member_dir, 6, current, interval).unwrap();
+            assert!(room::size(&member_dir) < limit);
+        }
+        assert_whole(&backups);
+        covered(&backups)
+    }
+
+    #[test]
+    fn a_burst_displaces_its_own_start_and_not_the_backups_before_it() {
+        let covered = covered_after_a_burst(Duration::from_secs(86_400));
+        assert_eq!(covered[..2], [(1, 26), (26, 51)]);
+        assert!(covered[2].0 > 51 && covered.last() == Some(&(2651, 2751)), "{covered:?}");
+    }
+
+    #[test]
+    fn backups_beyond_their_retention_are_not_protected_from_a_burst() {
+        let covered = covered_after_a_burst(Duration::ZERO);
+        assert!(covered[0].0 > 51 && covered.windows(2).all(|pair| pair[0].1 == pair[1].0), "{covered:?}");
     }
 
     #[test]

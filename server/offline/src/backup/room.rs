@@ -71,13 +71,18 @@ impl Room {
     }
 
     /// Old backups are removed from here on, so that the log finds room meanwhile.
-    fn is_tight(&self) -> bool {
+    pub(super) fn is_tight(&self) -> bool {
         self.used > self.budget() / 4 * 3
     }
 
     /// Whether a full backup is due before its time. Only a full backup lets the log before it be removed.
     pub fn needs_base(&self) -> bool {
         self.new_log > self.budget() / 4 || (self.is_tight() && self.new_log > 0)
+    }
+
+    /// Whether the log since the newest full backup is large enough to end its chain ([`super::burst`]).
+    pub fn has_burst(&self) -> bool {
+        self.new_log > self.budget() / 8
     }
 
     pub fn needs_attention(&self) -> bool {
