@@ -7,12 +7,15 @@ use std::{sync::Arc, time::Instant};
 use proto::{
     EtcdError,
     command::command::Op,
-    etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
+    etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, alarm_request::AlarmAction},
 };
 use raft::Standing;
 use tonic::{Request, Status, metadata::MetadataMap, service::Interceptor};
 
 use crate::context::Context;
+
+/// A managed member that is full still takes writes up to this size on its sockets: its host keeps its records that way.
+const MANAGED_SMALL_BYTES: u64 = 256 << 10;
 
 /// What a learner does with a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +47,12 @@ fn decide(member: Standing, needs_leader: bool, learner: Learner) -> Result<(), 
 
 /// Refuses a request that asks for more room than there is, and lets the cluster know.
 pub async fn admit_cost(ctx: &Context, cost: u64) -> Result<(), Status> {
+    if ctx.store.usage().is_some() {
+        if cost > MANAGED_SMALL_BYTES && ctx.space().is_some_and(|space| space.is_full()) {
+            return Err(EtcdError::NoSpace.into());
+        }
+        return disarm_for(ctx, cost).await;
+    }
     if ctx
         .quota
         .has_room(cost, Instant::now(), || ctx.store.size_on_disk())
@@ -59,6 +68,23 @@ pub async fn admit_cost(ctx: &Context, cost: u64) -> Result<(), Status> {
         }
     }
     Err(EtcdError::NoSpace.into())
+}
+
+/// Like [`admit_cost`], for the program that the member is a part of, which enforces a managed member's quota itself.
+pub async fn admit_embedded_cost(ctx: &Context, cost: u64) -> Result<(), Status> {
+    if ctx.store.usage().is_some() { disarm_for(ctx, cost).await } else { admit_cost(ctx, cost).await }
+}
+
+/// Disarms NOSPACE before a managed member's write. An earlier release may have raised it, here or on another member.
+/// Every member refuses puts while it is raised, so it cannot be ignored by one of them.
+async fn disarm_for(ctx: &Context, cost: u64) -> Result<(), Status> {
+    for AlarmMember { member_id, alarm } in ctx.store.alarms() {
+        if cost > 0 && alarm == AlarmType::Nospace as i32 {
+            let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
+            Box::pin(ctx.propose(Op::Alarm(request))).await?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

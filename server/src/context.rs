@@ -11,7 +11,7 @@ use prost::Message;
 use proto::{
     ClusterId, EtcdError, MemberId,
     command::{AuthInfo, Command, command::Op, outcome::Result as Outcome},
-    etcdserverpb::ResponseHeader,
+    etcdserverpb::{AlarmMember, AlarmType, ResponseHeader},
 };
 use raft::RaftError;
 use storage::{AuthState, ReadError, StorageError, host};
@@ -21,6 +21,7 @@ use tonic::Status;
 
 use crate::{
     auth::{Auth, Caller},
+    embedded::Space,
     gates::Gates,
     metrics::{Metrics, Timed},
     peer_http::PeerHttp,
@@ -87,6 +88,22 @@ impl Context {
             revision,
             raft_term: self.node.standing().term,
         }
+    }
+
+    /// None unless this member is managed and has a quota.
+    pub(crate) fn space(&self) -> Option<Space> {
+        Some(Space { live_bytes: self.store.usage()?.live, quota_bytes: self.quota.limit()? })
+    }
+
+    /// The NOSPACE that a managed member shows while it is full. It is not replicated, and ends by itself.
+    pub(crate) fn own_alarm(&self) -> Option<AlarmMember> {
+        let alarm = AlarmMember { member_id: self.member.0, alarm: AlarmType::Nospace as i32 };
+        (self.space()?.is_full() && !self.store.alarms().contains(&alarm)).then_some(alarm)
+    }
+
+    /// The cluster's alarms, and [`Context::own_alarm`].
+    pub(crate) fn shown_alarms(&self) -> Vec<AlarmMember> {
+        self.store.alarms().into_iter().chain(self.own_alarm()).collect()
     }
 
     /// Adds to a header that holds a revision who answers. Without a revision it takes the current one, as in etcd.

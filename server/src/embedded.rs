@@ -21,6 +21,25 @@ use crate::{
     watch::WatchService,
 };
 
+/// How full a managed member is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Space {
+    /// The current versions of all keys, before compression. It is equal on all members at the same revision.
+    pub live_bytes: u64,
+    pub quota_bytes: u64,
+}
+
+impl Space {
+    pub fn is_full(&self) -> bool {
+        self.live_bytes >= self.quota_bytes
+    }
+}
+
+/// The request extension that marks a transaction of [`EmbeddedKv`].
+#[derive(Clone, Copy)]
+pub(crate) struct Embedded;
+
 /// The KV and Watch services of a member in this process. Calls are counted in the gRPC metrics, and carry no credentials.
 #[derive(Clone)]
 pub struct EmbeddedKv {
@@ -62,7 +81,14 @@ impl EmbeddedKv {
     /// `KV.Txn`.
     pub async fn txn(&self, request: TxnRequest) -> Result<Response<TxnResponse>, Status> {
         let service = self.service.upgrade().ok_or(EtcdError::Stopped)?;
-        counted(self.txn.clone(), request.encoded_len(), service.txn(self.request(request))).await
+        let (bytes, mut request) = (request.encoded_len(), self.request(request));
+        request.extensions_mut().insert(Embedded);
+        counted(self.txn.clone(), bytes, service.txn(request)).await
+    }
+
+    /// None unless the member runs, is [managed](crate::start::run_managed) and has a quota.
+    pub fn space(&self) -> Option<Space> {
+        self.service.upgrade()?.space()
     }
 
     /// `Watch.Watch`.

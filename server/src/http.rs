@@ -202,8 +202,7 @@ async fn metrics(State(ctx): Ctx) -> Response {
         engine,
         auth_revision: ctx.store.auth().revision(),
         alarms: ctx
-            .store
-            .alarms()
+            .shown_alarms()
             .iter()
             .map(|alarm| (proto::MemberId(alarm.member_id), alarm.alarm().as_str_name().into()))
             .collect(),

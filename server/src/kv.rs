@@ -25,10 +25,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    admit::{Learner, admit, admit_cost},
+    admit::{Learner, admit, admit_cost, admit_embedded_cost},
     auth::Caller,
     checks,
     context::Context,
+    embedded::{Embedded, Space},
     guard::answers::{self, Answers},
     origin, unary,
 };
@@ -155,6 +156,10 @@ impl KvService {
         self.ctx.read_by(caller, check, self.read_txn(request, answers)).await
     }
 
+    pub fn space(&self) -> Option<Space> {
+        self.ctx.space()
+    }
+
     fn admit_range(&self, request: &Request<RangeRequest>) -> Result<(), Status> {
         let learner = if request.get_ref().serializable { Learner::Serves } else { Learner::Refuses };
         admit(&self.ctx, request.metadata(), learner)
@@ -208,8 +213,12 @@ impl Kv for KvService {
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         admit(&self.ctx, request.metadata(), Learner::Refuses)?;
         let answers = origin::answers(&request);
+        let is_embedded = request.extensions().get::<Embedded>().is_some();
         let (caller, request) = (self.ctx.auth.caller(&request), request.into_inner());
-        admit_cost(&self.ctx, cost::txn(&request)).await?;
+        match is_embedded {
+            true => admit_embedded_cost(&self.ctx, cost::txn(&request)).await?,
+            false => admit_cost(&self.ctx, cost::txn(&request)).await?,
+        }
         checks::txn(&request, self.ctx.limits.max_txn_ops)?;
         let mut response = if checks::is_read_only(&request) {
             let timed = self.ctx.metrics.request("ReadonlyTxn");

@@ -27,6 +27,7 @@
 //! observer.rs                                  what the store tells watch, lease and auth
 //! peer_http.rs                                 questions to other members outside Raft
 //! compactor.rs                                 compaction that goes by itself
+//! upkeep.rs                                    a managed member bounds its history, log and files by size
 //! version/                                     the cluster's version, downgrades
 //! corruption/                                  whether all members hold the same data
 //! ```
@@ -92,6 +93,7 @@ mod tracing_export;
 mod tuning;
 mod turned_away;
 mod unary;
+mod upkeep;
 mod version;
 mod watch;
 pub mod workers;

@@ -6,7 +6,7 @@ use proto::{
     EtcdError, MemberId,
     command::{command::Op, outcome::Result as Outcome},
     etcdserverpb::{
-        AlarmMember, AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest,
+        AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeRequest,
         DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
         MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse, alarm_request::AlarmAction,
         maintenance_server::Maintenance,
@@ -73,13 +73,17 @@ impl Maintenance for MaintenanceService {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         admit(&self.ctx, request.metadata(), Learner::Refuses)?;
         let caller = self.ctx.auth.caller(&request);
-        if request.get_ref().action == AlarmAction::Get as i32 {
+        let AlarmRequest { action, alarm: kind, .. } = *request.get_ref();
+        let is_get = action == AlarmAction::Get as i32;
+        if is_get {
             self.ctx.auth.require_user(&caller).await?;
         } else {
             self.ctx.auth.require_admin(&caller).await?;
         }
         match self.ctx.propose_by(&caller, Op::Alarm(request.into_inner())).await? {
             Outcome::Alarm(mut response) => {
+                let is_asked_for = |own: &AlarmMember| is_get && [AlarmType::None as i32, own.alarm].contains(&kind);
+                response.alarms.extend(self.ctx.own_alarm().filter(is_asked_for));
                 self.ctx.stamp(&mut response.header);
                 Ok(Response::new(response))
             }
@@ -100,7 +104,7 @@ impl Maintenance for MaintenanceService {
             raft_index: status.committed_index,
             raft_term: status.term,
             raft_applied_index: status.applied_index,
-            errors: problems(&status, &self.ctx.store.alarms()),
+            errors: problems(&status, &self.ctx.shown_alarms()),
             db_size_in_use: size.in_use,
             is_learner: status.is_learner,
             storage_version: version::storage_text(&self.ctx.store),

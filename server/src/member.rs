@@ -63,6 +63,15 @@ impl Machine {
     }
 }
 
+/// Who looks after the store's size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// The operator does, as with etcd.
+    Standalone,
+    /// The member and the program that it is a part of do: see [`crate::start::run_managed`].
+    Managed,
+}
+
 /// A member that takes part in the cluster.
 pub struct Member {
     pub ctx: Arc<Context>,
@@ -80,6 +89,15 @@ impl Member {
     /// # Errors
     /// When the store or the log is damaged, cannot be read, or they do not fit to each other.
     pub async fn start(config: &Config, dir: &DataDir, machine: Machine) -> anyhow::Result<Member> {
+        Member::start_as(Mode::Standalone, config, dir, machine).await
+    }
+
+    pub(crate) async fn start_as(
+        mode: Mode,
+        config: &Config,
+        dir: &DataDir,
+        machine: Machine,
+    ) -> anyhow::Result<Member> {
         let (fatal, failures) = Fatal::new();
         let (hub, clock) = (watch::Hub::new(), lease::Clock::new());
         let tokens = Arc::new(Tokens::new(&config.auth.tokens)?);
@@ -88,9 +106,9 @@ impl Member {
         let tap = config.backup.is_some().then(Arc::<Tap>::default);
         let observer = Observer::new(&hub, &clock, &tokens, &metrics);
         let observer = observer.with_writes(writes.clone()).with_tap(tap.clone());
-        let store = open_store(dir, observer, config.tuning, machine.cache_bytes).await?;
+        let store = open_store(dir, observer, config.tuning, mode, machine.cache_bytes).await?;
         dir.prepare_log(&machine.disk, machine.segment_bytes, store.applied().index).await?;
-        let backups = start_backups(config, dir, &store, tap, &metrics)?;
+        let backups = start_backups(config, mode, dir, &store, tap, &metrics)?;
         hub.attach(store.clone());
         metrics.attach(hub.clone(), clock.clone());
         let peer_http = PeerHttp::new(machine.dialer.clone());
@@ -138,12 +156,21 @@ impl Member {
     }
 }
 
-async fn open_store(dir: &DataDir, observer: Observer, tuning: Tuning, cache_bytes: usize) -> anyhow::Result<Store> {
+async fn open_store(
+    dir: &DataDir,
+    observer: Observer,
+    tuning: Tuning,
+    mode: Mode,
+    cache_bytes: usize,
+) -> anyhow::Result<Store> {
     let options = storage::Options { observer: Arc::new(observer), cache_bytes };
     let path = dir.store.clone();
     let open = move || {
         let store = Store::open(&path, options)?;
         tuning.apply_to_store(&store)?;
+        if mode == Mode::Managed {
+            store.track_usage()?;
+        }
         Ok::<_, storage::StorageError>(store)
     };
     let store = host::blocking(open).await.context("opening the store")??;
@@ -159,6 +186,7 @@ async fn open_store(dir: &DataDir, observer: Observer, tuning: Tuning, cache_byt
 
 fn start_backups(
     config: &Config,
+    mode: Mode,
     dir: &DataDir,
     store: &Store,
     tap: Option<Arc<Tap>>,
@@ -167,7 +195,7 @@ fn start_backups(
     let (Some(settings), Some(tap)) = (&config.backup, tap) else { return Ok(None) };
     let Identity { member, cluster, name, .. } = dir.identity.clone();
     let owner = backup::Owner { cluster: cluster.0, member: member.0, name };
-    let backups = Backups::start(settings, owner, &config.data_dir, store.clone(), tap, metrics.backup.clone());
+    let backups = Backups::start(settings, mode, owner, &config.data_dir, store.clone(), tap, metrics.backup.clone());
     Ok(Some(backups.context("making member/backup in the data directory")?))
 }
 

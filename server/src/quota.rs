@@ -4,6 +4,8 @@
 //! The size is that of RocksDB, files and memory ([`storage::Size::on_disk`]). Asking for it takes a lock in RocksDB,
 //! so it is not asked for with every put: the last measurement, and what was let through since, stand for it, until it
 //! is old or would refuse.
+//!
+//! A managed member holds the quota against its live data instead, and raises no alarm ([`crate::start::run_managed`]).
 
 use std::time::{Duration, Instant};
 
@@ -33,6 +35,15 @@ impl Quota {
     /// `bytes` as `--quota-backend-bytes` gives them, with the default put in; negative for none.
     pub fn new(bytes: i64) -> Quota {
         Quota { limit: (bytes >= 0).then_some(bytes), measured: Mutex::new(None) }
+    }
+
+    pub(crate) fn limit(&self) -> Option<u64> {
+        self.limit.map(|bytes| bytes as u64)
+    }
+
+    /// What other bounds are fractions of: the quota, or without one its default.
+    pub(crate) fn scale(&self) -> u64 {
+        self.limit.unwrap_or(DEFAULT_BYTES) as u64
     }
 
     /// Tells what is enforced.

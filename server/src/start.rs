@@ -39,14 +39,14 @@ use crate::{
     grpc::GRPC_OVERHEAD_BYTES,
     http,
     listen::{self, Listen, Listener},
-    member::{Machine, Member},
+    member::{Machine, Member, Mode},
     metrics,
     peer_http::PeerHttp,
     serve::Server,
     systemd, takeover,
     tls::Tls,
     tracing_export::Tracing,
-    urls, version,
+    upkeep, urls, version,
 };
 
 /// What open requests get to end in after the signal.
@@ -81,12 +81,12 @@ impl Listeners {
 
 /// Runs until a signal (then all is well) or a failure of this node. `ready` is called before clients are served.
 pub async fn run(config: Config, ready: impl FnOnce()) -> anyhow::Result<()> {
-    live(config, None, Box::new(|_| ready()), Stop::Signals(Signals::new()?)).await
+    live(config, Mode::Standalone, None, Box::new(|_| ready()), Stop::Signals(Signals::new()?)).await
 }
 
 /// The same as a part of another program, which says when to stop and keeps the process's signals.
 pub async fn run_until(config: Config, ready: impl FnOnce(), stop: CancellationToken) -> anyhow::Result<()> {
-    live(config, None, Box::new(|_| ready()), Stop::Asked(stop)).await
+    live(config, Mode::Standalone, None, Box::new(|_| ready()), Stop::Asked(stop)).await
 }
 
 /// The block cache of an embedded member. Its host caches what it reads often, and the page cache holds the files.
@@ -98,7 +98,18 @@ pub async fn run_embedded(
     ready: impl FnOnce(EmbeddedKv),
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    live(config, Some(EMBEDDED_CACHE_BYTES), Box::new(ready), Stop::Asked(stop)).await
+    live(config, Mode::Standalone, Some(EMBEDDED_CACHE_BYTES), Box::new(ready), Stop::Asked(stop)).await
+}
+
+/// Like [`run_embedded`], but the member needs no operator. It bounds its history, its Raft log and its backups by size,
+/// and never raises NOSPACE for the cluster. The quota applies to live data, and the caller enforces it with
+/// [`EmbeddedKv::space`], because only the caller knows which writes must go on when the store is full.
+pub async fn run_managed(
+    config: Config,
+    ready: impl FnOnce(EmbeddedKv),
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    live(config, Mode::Managed, Some(EMBEDDED_CACHE_BYTES), Box::new(ready), Stop::Asked(stop)).await
 }
 
 type Ready<'a> = Box<dyn FnOnce(EmbeddedKv) + 'a>;
@@ -106,14 +117,21 @@ type Ready<'a> = Box<dyn FnOnce(EmbeddedKv) + 'a>;
 /// Boxed, so that all of it is compiled with this crate, not with each program that runs a member.
 fn live(
     config: Config,
+    mode: Mode,
     cache_bytes: Option<usize>,
     ready: Ready<'_>,
     signals: Stop,
 ) -> LocalBoxFuture<'_, anyhow::Result<()>> {
-    Box::pin(serve(config, cache_bytes, ready, signals))
+    Box::pin(serve(config, mode, cache_bytes, ready, signals))
 }
 
-async fn serve(config: Config, cache_bytes: Option<usize>, ready: Ready<'_>, mut signals: Stop) -> anyhow::Result<()> {
+async fn serve(
+    config: Config,
+    mode: Mode,
+    cache_bytes: Option<usize>,
+    ready: Ready<'_>,
+    mut signals: Stop,
+) -> anyhow::Result<()> {
     config.tuning.apply_to_process()?;
     tracing::info!(
         etcd_version = crate::ETCD_VERSION,
@@ -156,7 +174,7 @@ async fn serve(config: Config, cache_bytes: Option<usize>, ready: Ready<'_>, mut
     );
     let mut machine = Machine::this(tls.dialer.clone(), config.election_timeout);
     machine.cache_bytes = cache_bytes.unwrap_or(machine.cache_bytes);
-    let member = Member::start(&config, &dir, machine).await?;
+    let member = Member::start_as(mode, &config, &dir, machine).await?;
     let services = member.grpc(&config).await?;
     drop((member.hub, member.clock));
     let (ctx, mut failures, backups) = (member.ctx.clone(), member.failures, member.backups);
@@ -199,6 +217,9 @@ async fn serve(config: Config, cache_bytes: Option<usize>, ready: Ready<'_>, mut
     host::spawn(metrics::count_leaders(ctx.metrics.clone(), node.watch_status()));
     if let Some(retention) = config.retention {
         host::spawn(compactor::run(ctx.clone(), retention));
+    }
+    if mode == Mode::Managed {
+        upkeep::start(&ctx);
     }
     corruption::start(&ctx, config.corruption_checks);
     version::start(&ctx, config.downgrade_check);

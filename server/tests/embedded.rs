@@ -1,34 +1,47 @@
 //! The calls of a member that runs as a part of another program.
 
-use std::time::Duration;
+use std::{path::Path, process::Command, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op, watch_request,
 };
 use server::{config::Config, embedded::EmbeddedKv, flags::Flags, start};
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{self, timeout},
+};
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Request};
+use tonic::{Code, Request, Status};
+
+const QUOTA: u64 = 4_000_000;
+
+fn config(dir: &Path, state: &str) -> Config {
+    let path = dir.display();
+    let arguments = format!(
+        "--name=a --data-dir={path}/data --listen-client-urls=unix://{path}/c --advertise-client-urls=unix://{path}/c \
+         --listen-peer-urls=unix://{path}/p --initial-advertise-peer-urls=unix://{path}/p \
+         --initial-cluster=a=unix://{path}/p --initial-cluster-state={state} --quota-backend-bytes={QUOTA}"
+    );
+    let flags = Flags::read(arguments.split(' ').map(str::to_owned), std::iter::empty()).unwrap();
+    Config::from_flags(&flags).unwrap()
+}
 
 async fn put(member: &EmbeddedKv, value: &'static str) -> i64 {
-    let put = PutRequest { key: "key".into(), value: value.into(), ..PutRequest::default() };
+    try_put(member, "key", value.into()).await.unwrap()
+}
+
+async fn try_put(member: &EmbeddedKv, key: &'static str, value: Vec<u8>) -> Result<i64, Status> {
+    let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
     let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
-    member.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap().into_inner().header.unwrap().revision
+    Ok(member.txn(TxnRequest { success, ..TxnRequest::default() }).await?.into_inner().header.unwrap().revision)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_has_past_and_new_events_and_ends_with_the_member() {
     let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().display();
-    let arguments = format!(
-        "--name=a --data-dir={path}/data --listen-client-urls=unix://{path}/c --advertise-client-urls=unix://{path}/c \
-         --listen-peer-urls=unix://{path}/p --initial-advertise-peer-urls=unix://{path}/p \
-         --initial-cluster=a=unix://{path}/p"
-    );
-    let flags = Flags::read(arguments.split(' ').map(str::to_owned), std::iter::empty()).unwrap();
     let ((ready, is_ready), stop) = (oneshot::channel(), CancellationToken::new());
-    let run = start::run_embedded(Config::from_flags(&flags).unwrap(), |member| drop(ready.send(member)), stop.clone());
+    let run = start::run_embedded(config(dir.path(), "new"), |member| drop(ready.send(member)), stop.clone());
     let calls = async {
         let member: EmbeddedKv = is_ready.await.unwrap();
         let start_revision = put(&member, "old").await;
@@ -50,4 +63,54 @@ async fn a_watch_has_past_and_new_events_and_ends_with_the_member() {
     };
     let (ended, ()) = timeout(Duration::from_secs(60), async { tokio::join!(run, calls) }).await.unwrap();
     ended.unwrap();
+}
+
+#[tokio::test]
+async fn a_managed_member_clears_an_old_alarm_and_compacts_by_size() {
+    let dir = tempfile::tempdir().unwrap();
+    let large = || vec![7; 900_000];
+    let ((ready, is_ready), stop) = (oneshot::channel(), CancellationToken::new());
+    let run = start::run_embedded(config(dir.path(), "new"), |member| drop(ready.send(member)), stop.clone());
+    let fill = async {
+        let member: EmbeddedKv = is_ready.await.unwrap();
+        while try_put(&member, "busy", large()).await.is_ok() {}
+        assert_eq!(try_put(&member, "key", vec![]).await.unwrap_err().code(), Code::ResourceExhausted);
+        assert_eq!(member.space(), None);
+        stop.cancel();
+    };
+    timeout(Duration::from_secs(60), async { tokio::join!(run, fill) }).await.unwrap().0.unwrap();
+
+    // The first member's tasks may still hold its files.
+    let copy = tempfile::tempdir().unwrap();
+    assert!(Command::new("cp").arg("-a").arg(dir.path().join("data")).arg(copy.path()).status().unwrap().success());
+    let ((ready, is_ready), stop) = (oneshot::channel(), CancellationToken::new());
+    let run = start::run_managed(config(copy.path(), "existing"), |member| drop(ready.send(member)), stop.clone());
+    let calls = async {
+        let member: EmbeddedKv = is_ready.await.unwrap();
+        let mut revisions = Vec::new();
+        for _ in 0..3 * QUOTA / 900_000 {
+            revisions.push(try_put(&member, "busy", large()).await.unwrap());
+        }
+        assert_eq!(member.space().unwrap().live_bytes / 100_000, 9);
+        let read =
+            async |revision| member.range(RangeRequest { key: "busy".into(), revision, ..Default::default() }).await;
+        while read(revisions[revisions.len() - 2]).await.is_ok() {
+            // History is kept for some time, however large it is.
+            time::pause();
+            time::advance(Duration::from_secs(2)).await;
+            time::resume();
+            time::sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(read(revisions[0]).await.unwrap_err().code(), Code::OutOfRange);
+        assert_eq!(read(0).await.unwrap().into_inner().kvs[0].value, large());
+        for key in ["a", "b", "c", "d"] {
+            assert!(!member.space().unwrap().is_full());
+            try_put(&member, key, large()).await.unwrap();
+        }
+        assert!(member.space().unwrap().is_full());
+        try_put(&member, "a", vec![]).await.unwrap();
+        assert!(!member.space().unwrap().is_full());
+        stop.cancel();
+    };
+    timeout(Duration::from_secs(3600), async { tokio::join!(run, calls) }).await.unwrap().0.unwrap();
 }

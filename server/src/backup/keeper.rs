@@ -22,6 +22,7 @@ use offline::backup::{
     At as _, BackupError, Owner, Time,
     archive::{Archive, CHAIN_MANIFEST, bases, chains},
     base::{self, MANIFEST, Place, Taken},
+    burst,
     manifest::{BaseManifest, ChainManifest, FORMAT, read_json, write_file},
     room::{self, Room},
     segment::{ChainId, Entry},
@@ -36,7 +37,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{Settings, Tap};
-use crate::metrics::BackupMetrics;
+use crate::{member::Mode, metrics::BackupMetrics};
 
 /// Until what has failed is tried again, unless it is due before.
 const RETRY: Duration = Duration::from_secs(10);
@@ -52,6 +53,7 @@ pub struct Backups {
 #[derive(Clone)]
 struct Member {
     settings: Settings,
+    mode: Mode,
     owner: Owner,
     /// In the backup directory.
     dir: PathBuf,
@@ -86,12 +88,28 @@ impl Member {
     fn room(&self) -> Result<Option<Room>, BackupError> {
         Room::measure(&self.settings.dir, &self.dir)
     }
+
+    /// Whether the chain is to end for the size of its log. The next one is of no use without room for a full backup.
+    fn ends_chain(&self, room: &Room) -> bool {
+        self.mode == Mode::Managed
+            && room.has_burst()
+            && self.store.size_on_disk().is_ok_and(|size| room.admit_base(size as u64).is_ok())
+    }
+
+    fn prune(&self, current: u64) -> Result<Option<Room>, BackupError> {
+        let Settings { dir, keep, interval, .. } = &self.settings;
+        match interval.filter(|_| self.mode == Mode::Managed) {
+            Some(interval) => burst::prune(dir, &self.dir, *keep, current, interval),
+            None => room::prune(dir, &self.dir, *keep, current),
+        }
+    }
 }
 
 impl Backups {
     /// Begins before the store is applied to, which `tap` is told of.
     pub fn start(
         settings: &Settings,
+        mode: Mode,
         owner: Owner,
         data_dir: &Path,
         store: Store,
@@ -107,6 +125,7 @@ impl Backups {
         let opened_at = (store.applied().index, store.revision());
         let member = Member {
             settings: settings.clone(),
+            mode,
             owner,
             dir,
             local,
@@ -302,6 +321,10 @@ impl Archiver {
                 metrics.archived_bytes.inc_by(bytes);
                 metrics.archived_index.set(archive.last_index() as i64);
                 metrics.archive_time.set(Time::now().unix_ms / 1000);
+                if room.is_some_and(|room| self.member.ends_chain(&room)) {
+                    self.break_off(burst::REASON.into());
+                    return self.archive(&[]);
+                }
                 Ok(())
             }
             Err(missing) => {
@@ -474,8 +497,7 @@ impl Bases {
     /// Removes old backups, and returns the room that is left if there is a limit.
     async fn prune(&self, current: &Current) -> Option<Room> {
         let (member, number) = (self.member.clone(), current.number);
-        let prune = move || room::prune(&member.settings.dir, &member.dir, member.settings.keep, number);
-        host::blocking(prune).await.ok()?.unwrap_or_else(|error| {
+        host::blocking(move || member.prune(number)).await.ok()?.unwrap_or_else(|error| {
             self.member.metrics.base_failures.inc();
             tracing::error!(%error, "old backups could not be removed");
             None

@@ -75,7 +75,7 @@ pub async fn overview(ctx: &Arc<Context>) -> Overview {
         member: ctx.member.to_string(),
         etcd: ETCD_VERSION,
         members,
-        alarms: ctx.store.alarms().into_iter().map(alarm).collect(),
+        alarms: ctx.shown_alarms().into_iter().map(alarm).collect(),
     }
 }
 
@@ -127,6 +127,6 @@ fn own(ctx: &Context) -> Result<MemberState, storage::StorageError> {
         size_bytes: size.on_disk,
         size_in_use_bytes: size.in_use,
         quota_bytes: ctx.limits.quota_backend_bytes,
-        problems: maintenance::problems(&status, &ctx.store.alarms()),
+        problems: maintenance::problems(&status, &ctx.shown_alarms()),
     })
 }
