@@ -60,7 +60,7 @@ pub use config::{
     AuthorizationMode, AuthorizationWebhook, Config, FrontProxy, Limits, Origins, Route, ServiceAccounts, TokenWebhook,
 };
 pub use loopback::{Change, Served, View};
-pub use registry::servers::Servers;
-pub use server::{Error, Handle, Service, start, start_with_store};
+pub use registry::{servers::Servers, space::StoreSpace};
+pub use server::{Error, Handle, Service, start, start_with_quota, start_with_store};
 pub use storage::Fence;
 pub use transport::{Egress, Identity, Network, Peer};

@@ -97,6 +97,7 @@ async fn store(
             found => found,
         }
     } else {
+        call.admit_size(None, value.len()).await?;
         match call
             .store_within_size_limit(value, |value| allocation.create(&storage, &key, value, call.ttl_seconds()))
             .await?

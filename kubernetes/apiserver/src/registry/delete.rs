@@ -114,6 +114,10 @@ pub async fn delete(call: &WriteContext<'_>, options: &DeleteOptions) -> Result<
                 let outcome = if is_same {
                     Outcome::Done(stored.revision)
                 } else {
+                    // The first mark is always written. Each shorter grace period rewrites the object again.
+                    if old.is_deleted() {
+                        call.admit_size(Some(value.len()), value.len()).await?;
+                    }
                     storage.replace(&stored, value.clone(), call.ttl_seconds()).await?
                 };
                 if let Outcome::Done(revision) = outcome {

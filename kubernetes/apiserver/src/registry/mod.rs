@@ -23,6 +23,7 @@ pub mod patch;
 pub mod selection;
 mod sent;
 pub mod servers;
+pub mod space;
 pub mod strategies;
 mod update;
 pub mod watch;
@@ -81,6 +82,8 @@ pub struct Registry {
     /// Built on first use.
     pub node_index: OnceLock<NodeIndex>,
     pub presence: servers::Presence,
+    /// Set if the store is embedded.
+    pub space: OnceLock<space::Guard>,
     /// Cancelled when shutdown begins: the server reports that it is not ready, so that clients move elsewhere.
     pub shutting_down: CancellationToken,
     /// Cancelled when the server stops. It ends watches and background tasks.
@@ -118,6 +121,7 @@ impl Registry {
             is_progress_reliable: Arc::default(),
             node_index: OnceLock::new(),
             presence: servers::Presence::default(),
+            space: OnceLock::new(),
             shutting_down: CancellationToken::new(),
             stopping: CancellationToken::new(),
         }

@@ -218,6 +218,7 @@ async fn store(
     let is_terminating = new.is_deleted();
     // Free the objects while they are in the CPU cache, so that the next request can reuse the memory.
     drop((owned, new));
+    call.admit_size(Some(stored.value.len()), value.len()).await?;
     let (outcome, value) = call
         .store_within_size_limit(value, |value| allocation.replace(&storage, stored, value, call.ttl_seconds()))
         .await?;

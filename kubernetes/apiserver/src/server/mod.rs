@@ -37,7 +37,12 @@ use crate::{
     },
     metrics::Metrics,
     post_start,
-    registry::{AccessControl, Registry, loopback::LoopbackClient, servers::Servers},
+    registry::{
+        AccessControl, Registry,
+        loopback::LoopbackClient,
+        servers::Servers,
+        space::{self, StoreSpace},
+    },
     storage::{Fence, Storage, encryption::Encryption},
     transport::dial,
 };
@@ -95,6 +100,15 @@ pub fn start_with_store(
     config: Config,
     connect: Box<dyn FnOnce(Options) -> client::Result<Client> + Send>,
 ) -> BoxFuture<'static, Result<Handle, Error>> {
+    start_with_quota(config, connect, None)
+}
+
+/// Like [`start_with_store`]. With `space` the server enforces the store's quota, and slows the clients that write most.
+pub fn start_with_quota(
+    config: Config,
+    connect: Box<dyn FnOnce(Options) -> client::Result<Client> + Send>,
+    space: Option<Arc<dyn StoreSpace>>,
+) -> BoxFuture<'static, Result<Handle, Error>> {
     Box::pin(async move {
         let options = Options { tls: config.store_tls.clone(), request_timeout: STORE_TIMEOUT, ..Options::default() };
         let client = connect(options.clone())?;
@@ -110,6 +124,9 @@ pub fn start_with_store(
             storage = storage.with_encryption(rules);
         }
         let registry = Arc::new(Registry::new(config, storage));
+        if let Some(space) = space {
+            registry.space.get_or_init(|| space::Guard::new(space));
+        }
         let config = &registry.config;
         let view: Arc<dyn crate::loopback::View> = Arc::new(LoopbackClient(registry.clone()));
         let authorizer = Authorizer::new(view.clone());

@@ -3,6 +3,7 @@
 use std::{fmt, fs::DirBuilder, os::unix::fs::DirBuilderExt as _, sync::Arc};
 
 use anyhow::Context as _;
+use apiserver::StoreSpace;
 use client::{LocalCall, LocalKv, LocalStream, LocalWatch, pb};
 use proto::{ClusterId, MemberId};
 use server::{config::Config, embedded::EmbeddedKv, flags::Flags, identity::Identity, start};
@@ -87,6 +88,12 @@ impl LocalWatch for Direct {
     }
 }
 
+impl StoreSpace for Direct {
+    fn live_and_quota_bytes(&self) -> Option<(u64, u64)> {
+        self.0.space().map(|space| (space.live_bytes, space.quota_bytes))
+    }
+}
+
 /// Runs until `stop` or the member's removal, and signals `ready` once requests are served.
 pub async fn run(
     arguments: Vec<String>,
@@ -99,5 +106,5 @@ pub async fn run(
         // The receiver is gone if the start was cancelled.
         let _ = ready.send(Arc::new(Direct(kv)));
     };
-    start::run_embedded(config, ready, stop).await
+    start::run_managed(config, ready, stop).await
 }

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use apiserver::StoreSpace;
 use client::{Client, LocalKv, LocalWatch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -16,9 +17,9 @@ use crate::{
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The calls of a store in this process.
-pub trait LocalStore: LocalKv + LocalWatch {}
+pub trait LocalStore: LocalKv + LocalWatch + StoreSpace {}
 
-impl<T: LocalKv + LocalWatch> LocalStore for T {}
+impl<T: LocalKv + LocalWatch + StoreSpace> LocalStore for T {}
 
 /// The embedded store. With `--etcd-servers` it has no task and does nothing.
 pub struct Store {
@@ -86,6 +87,7 @@ impl Store {
         config: apiserver::Config,
     ) -> impl Future<Output = Result<apiserver::Handle, apiserver::Error>> + use<> {
         let (endpoints, direct) = (config.store.clone(), self.direct.clone());
+        let space = direct.clone().map(|store| store as Arc<dyn StoreSpace>);
         let connect = move |options: client::Options| {
             let client = Client::with_options(endpoints, options)?;
             Ok(match direct {
@@ -93,7 +95,7 @@ impl Store {
                 None => client,
             })
         };
-        apiserver::start_with_store(config, Box::new(connect))
+        apiserver::start_with_quota(config, Box::new(connect), space)
     }
 
     /// Waits until the store exits, and returns the cause: a failure, or its member's removal.

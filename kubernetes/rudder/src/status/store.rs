@@ -27,6 +27,7 @@ pub struct Store {
     pub leader: Option<String>,
     pub voters: Option<usize>,
     pub revision: Option<i64>,
+    /// What counts towards the quota: the live data of the embedded store, the files of an external one.
     pub size_bytes: Option<i64>,
     /// etcd reports it from 3.6 on.
     pub quota_bytes: Option<i64>,
@@ -87,6 +88,7 @@ impl Embedded {
         Store {
             has_quorum: self.status.leader != 0 && self.client.health(&self.endpoint).await.is_ok(),
             voters: Some(self.roster.members.iter().filter(|member| !member.is_learner).count()),
+            size_bytes: Some(self.status.db_size_in_use),
             ..Store::of(&self.status, |id| self.roster.name_of(id))
         }
     }
@@ -157,6 +159,15 @@ impl Store {
             false => "delete objects, or restart each server with a higher --store-arg quota-backend-bytes=BYTES",
         };
         for Alarm { name, member } in &self.alarms {
+            if name == "NOSPACE" && !self.is_external {
+                findings.push(Finding::error(
+                    format!(
+                        "the store is full, and refuses new and larger objects: {member} has raised the alarm {name}"
+                    ),
+                    format!("{more_room}. The alarm then ends by itself"),
+                ));
+                continue;
+            }
             let first = if name == "NOSPACE" { more_room } else { "replace the member whose data differs" };
             let endpoint = if self.is_external { "" } else { " --endpoints unix://<data-dir>/store.sock" };
             findings.push(Finding::error(

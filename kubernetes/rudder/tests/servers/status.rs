@@ -1,12 +1,15 @@
 //! `rudder status` and `rudder doctor` in a cluster of two servers and a worker.
 
-use api_client::resource::{CONFIG_MAPS, NODES};
+use api_client::{
+    Client, DeleteOptions, Patch,
+    resource::{CONFIG_MAPS, LEASES, NAMESPACES, NODES, PODS, SERVICE_ACCOUNTS},
+};
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
 
 use crate::{
     doctor::{ERROR, SHIFTED, WARNING, add_name_server, finds, is_healthy, run},
-    harness::{Lab, Machine, within},
+    harness::{Lab, Machine, pod, until, within},
 };
 
 /// Waits until `rudder status` exits with this code and shows these texts. Each screen is in the machine's logs.
@@ -61,9 +64,58 @@ pub async fn status_shows_failing_backups_and_a_full_store(lab: Lab) {
     status_until(&server, WARNING, &["s3 none since the start", "backups to S3 fail", "of 7.6 MiB"]).await;
 
     let client = server.client();
-    let large = json!({"metadata": {"generateName": "a", "namespace": "default"}, "data": {"a": "a".repeat(900_000)}});
-    within("the store is full", async || client.create(&CONFIG_MAPS, &large).await.err()).await;
-    status_until(&server, ERROR, &["m1 has raised the alarm NOSPACE"]).await;
+    let name = |name: &str| json!({"metadata": {"name": name, "namespace": "tenant"}});
+    client.create(&NAMESPACES, &json!({"metadata": {"name": "tenant"}})).await.unwrap();
+    within("the namespace has its account", async || client.get(&SERVICE_ACCOUNTS, "tenant", "default").await.ok())
+        .await;
+    let mut running = pod("running", "sleep 1000");
+    running["metadata"]["namespace"] = "tenant".into();
+    client.create(&PODS, &running).await.unwrap();
+    until("the pod is Ready", async || {
+        client.get(&PODS, "tenant", "running").await.unwrap().is_condition_true("Ready")
+    })
+    .await;
+    let mut held = name("held");
+    held["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    client.create(&CONFIG_MAPS, &held).await.unwrap();
+
+    let refusal = fill(&client, "default").await;
+    assert!(refusal.contains("database space exceeded") && refusal.contains("quota-backend-bytes"), "{refusal}");
+    let advice =
+        ["m1 has raised the alarm NOSPACE", "delete objects, or restart", "higher --store-arg quota-backend-bytes"];
+    status_until(&server, ERROR, &advice).await;
+
+    // The server starts with a store that is far beyond its quota, and a namespace can be deleted in it.
+    server.stop().await;
+    server.start("--store-arg quota-backend-bytes=4000000").await;
+    client.create(&LEASES, &name("lease")).await.unwrap();
+    client.delete(&NAMESPACES, "", "tenant", &DeleteOptions::default()).await.unwrap();
+    until("the deletion has begun", async || client.get(&CONFIG_MAPS, "tenant", "held").await.unwrap().is_deleted())
+        .await;
+    client
+        .patch(&CONFIG_MAPS, "tenant", "held", &Patch::Merge(json!({"metadata": {"finalizers": null}})))
+        .await
+        .unwrap();
+    until("the namespace is gone", async || {
+        client.get(&NAMESPACES, "", "tenant").await.is_err_and(|error| error.is_not_found())
+    })
+    .await;
+    status_until(&server, ERROR, &["NOSPACE", "1 of 1 Ready"]).await;
+
+    // Each of the two cures is enough.
+    server.stop().await;
+    server.start("--store-arg quota-backend-bytes=14000000").await;
+    client.create(&NAMESPACES, &json!({"metadata": {"name": "more"}})).await.unwrap();
+    fill(&client, "more").await;
+    client.delete(&NAMESPACES, "", "more", &DeleteOptions::default()).await.unwrap();
+    status_until(&server, 0, &["no alarms"]).await;
+    client.create(&NAMESPACES, &json!({"metadata": {"name": "after"}})).await.unwrap();
+}
+
+/// Creates large objects until one is refused, and returns the error.
+async fn fill(client: &Client, namespace: &str) -> String {
+    let large = json!({"metadata": {"generateName": "a", "namespace": namespace}, "data": {"a": "a".repeat(900_000)}});
+    within("the store is full", async || client.create(&CONFIG_MAPS, &large).await.err()).await.to_string()
 }
 
 fn before_the_join(server: &Machine, worker: &Machine) {

@@ -1,0 +1,126 @@
+//! Guards the embedded store's space: the quota on live data ([`reserve`]), and the rate of writes ([`throttle`]).
+//!
+//! Both are decided here and not in the store, which does not know who writes, or why. Nothing of it is replicated: a
+//! write that is let through is an ordinary transaction for every member.
+
+mod reserve;
+mod throttle;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use self::{reserve::Reserve, throttle::Throttle};
+use super::WriteContext;
+use crate::{
+    api::{Status, User},
+    authorization::node::node_name,
+};
+
+/// A store that leaves it to the API server to enforce its quota.
+pub trait StoreSpace: Send + Sync {
+    /// The size of the live data, and its limit. `None` if there is no limit. It is called for each write.
+    fn live_and_quota_bytes(&self) -> Option<(u64, u64)>;
+}
+
+pub struct Guard {
+    store: Arc<dyn StoreSpace>,
+    reserve: Mutex<Reserve>,
+    throttle: Mutex<Throttle>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum Writer {
+    /// The API server itself, and the program that it is a part of.
+    Server,
+    /// The nodes, the scheduler and the controllers. They write on behalf of whoever owns the namespace.
+    Component,
+    /// The service accounts of a namespace count as one, because a tenant can create more.
+    ServiceAccounts(String),
+    User(String),
+}
+
+impl Writer {
+    fn of(user: &User) -> Writer {
+        let account = user.name.strip_prefix("system:serviceaccount:").and_then(|name| name.split_once(':'));
+        match (user.name.as_str(), account) {
+            ("system:apiserver", _) => Writer::Server,
+            ("system:kube-controller-manager" | "system:kube-scheduler", _) | (_, Some(("kube-system", _))) => {
+                Writer::Component
+            }
+            _ if node_name(user).is_some() => Writer::Component,
+            (_, Some((namespace, _))) => Writer::ServiceAccounts(namespace.to_owned()),
+            (name, None) => Writer::User(name.to_owned()),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Target {
+    Lease,
+    Node,
+    /// A status, a binding, or another subresource.
+    Subresource,
+    Other,
+}
+
+#[derive(Debug, Clone)]
+struct Write<'a> {
+    writer: Writer,
+    target: Target,
+    /// Empty for a cluster-scoped object.
+    namespace: &'a str,
+    /// `None` for a create.
+    old_bytes: Option<u64>,
+    bytes: u64,
+}
+
+impl Write<'_> {
+    /// Whether the servers' start, their election or the nodes' heartbeats may depend on it.
+    fn is_vital(&self) -> bool {
+        matches!((&self.writer, self.target), (Writer::Server, _) | (Writer::Component, Target::Lease | Target::Node))
+    }
+}
+
+impl Guard {
+    pub fn new(store: Arc<dyn StoreSpace>) -> Guard {
+        Guard { store, reserve: Mutex::default(), throttle: Mutex::default() }
+    }
+
+    async fn admit(&self, write: Write<'_>) -> Result<(), Status> {
+        let Some((live, quota)) = self.store.live_and_quota_bytes().filter(|_| !write.is_vital()) else {
+            return Ok(());
+        };
+        self.reserve.lock().admit(&write, live, quota)?;
+        let delay = self.throttle.lock().admit(&write, quota, Instant::now())?;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        Ok(())
+    }
+}
+
+impl WriteContext<'_> {
+    /// Delays or refuses the write of `bytes` over an object of `old_bytes`, if the store's space requires it.
+    pub(super) async fn admit_size(&self, old_bytes: Option<usize>, bytes: usize) -> Result<(), Status> {
+        let Some(guard) = self.registry.space.get() else { return Ok(()) };
+        let target = match (&*self.resource.group, &*self.resource.plural, self.subresource) {
+            ("coordination.k8s.io", "leases", _) => Target::Lease,
+            ("", "nodes", _) => Target::Node,
+            (_, _, "") => Target::Other,
+            _ => Target::Subresource,
+        };
+        let write = Write {
+            writer: Writer::of(self.user),
+            target,
+            namespace: if self.resource.namespaced { self.namespace } else { "" },
+            old_bytes: old_bytes.map(|bytes| bytes as u64),
+            bytes: bytes as u64,
+        };
+        guard.admit(write).await
+    }
+}
+
+#[cfg(test)]
+mod tests;

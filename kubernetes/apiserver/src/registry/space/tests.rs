@@ -1,0 +1,121 @@
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+use futures::future::join_all;
+
+use super::*;
+
+const QUOTA: u64 = 2 << 30;
+const LARGE: u64 = 900_000;
+const TENANT: &str = "system:serviceaccount:tenant:default";
+const CONTROLLER: &str = "system:serviceaccount:kube-system:replicaset-controller";
+
+impl StoreSpace for AtomicU64 {
+    fn live_and_quota_bytes(&self) -> Option<(u64, u64)> {
+        Some((self.load(Relaxed), QUOTA))
+    }
+}
+
+fn guard(live: u64) -> (Guard, Arc<AtomicU64>) {
+    let live = Arc::new(AtomicU64::new(live));
+    (Guard::new(live.clone()), live)
+}
+
+fn write<'a>(user: &str, target: Target, namespace: &'a str, old_bytes: Option<u64>, bytes: u64) -> Write<'a> {
+    let groups = user.starts_with("system:node:").then(|| "system:nodes".to_owned()).into_iter().collect();
+    let writer = Writer::of(&User { name: user.to_owned(), groups, ..User::default() });
+    Write { writer, target, namespace, old_bytes, bytes }
+}
+
+fn rewrite<'a>(user: &str, namespace: &'a str, bytes: u64) -> Write<'a> {
+    write(user, Target::Other, namespace, Some(bytes), bytes)
+}
+
+async fn passes_at_once(guard: &Guard, write: Write<'_>) -> bool {
+    let began = Instant::now();
+    guard.admit(write).await.is_ok() && began.elapsed().is_zero()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_is_slowed_to_the_rate_and_nobody_else_is() {
+    let ((guard, _), began, mut written) = (guard(0), Instant::now(), 0);
+    while began.elapsed() < Duration::from_secs(600) {
+        // Further service accounts bring no further bytes.
+        guard.admit(rewrite(&format!("{TENANT}{written}"), "tenant", LARGE)).await.unwrap();
+        written += LARGE;
+        assert!(written > 240 << 20 || began.elapsed().is_zero(), "a bulk install is not delayed");
+        assert!(written < (256 + 600) << 20);
+    }
+    assert!(written > (240 + 600) << 20);
+    assert!(passes_at_once(&guard, rewrite(TENANT, "tenant", 5000)).await);
+    for (user, namespace) in [("alice", "tenant"), (CONTROLLER, "tenant"), ("system:serviceaccount:a:b", "a")] {
+        assert!(passes_at_once(&guard, rewrite(user, namespace, LARGE)).await, "{user}");
+    }
+
+    let results = join_all((0..50).map(|_| guard.admit(rewrite(TENANT, "tenant", LARGE)))).await;
+    let refused: Vec<Status> = results.into_iter().filter_map(Result::err).collect();
+    assert_eq!((refused.len(), refused[0].code), (48, 429));
+    tokio::time::sleep(Duration::from_secs(refused[0].details["retryAfterSeconds"].as_u64().unwrap())).await;
+    assert!(passes_at_once(&guard, rewrite(TENANT, "tenant", LARGE)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_controller_is_refused_in_the_busy_namespace_only_and_never_waits() {
+    let ((guard, _), began) = (guard(0), Instant::now());
+    let results = join_all((0..400).map(|_| guard.admit(rewrite(CONTROLLER, "tenant", LARGE)))).await;
+    assert_eq!(results[399].as_ref().unwrap_err().code, 429);
+    assert!(began.elapsed().is_zero());
+    assert!(passes_at_once(&guard, rewrite(CONTROLLER, "shop", LARGE)).await);
+    assert!(passes_at_once(&guard, write("system:node:a", Target::Subresource, "tenant", Some(3000), 4000)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_store_takes_what_deletion_and_the_nodes_need() {
+    // As after the quota was lowered.
+    let (guard, live) = guard(5 * QUOTA);
+    let refused = [
+        write("alice", Target::Other, "shop", None, 300),
+        write("alice", Target::Other, "shop", Some(300), LARGE),
+        write(TENANT, Target::Lease, "tenant", None, LARGE),
+        write(TENANT, Target::Subresource, "tenant", Some(300), LARGE),
+        write(CONTROLLER, Target::Other, "tenant", None, 3000),
+    ];
+    for write in refused.clone() {
+        let status = guard.admit(write.clone()).await.expect_err(&format!("{write:?}"));
+        assert!(status.message.starts_with("etcdserver: mvcc: database space exceeded: "), "{status}");
+    }
+    let lease = write(TENANT, Target::Lease, "tenant", None, 8192);
+    let taken = join_all((0..5000).map(|_| guard.admit(lease.clone()))).await.iter().flatten().count();
+    assert_eq!(taken * 8192, 16 << 20);
+    for write in [
+        write(TENANT, Target::Lease, "tenant", Some(500), 500),
+        write(TENANT, Target::Other, "tenant", Some(LARGE), LARGE - 20),
+        write("system:node:a", Target::Subresource, "tenant", Some(3000), 30_000),
+        write("system:node:a", Target::Lease, "kube-node-lease", None, 500),
+        write("system:node:a", Target::Node, "", Some(3000), 30_000),
+        write("system:node:a", Target::Other, "", None, 2000),
+        write("system:apiserver", Target::Other, "kube-system", None, 30_000),
+        write("alice", Target::Lease, "shop", None, 500),
+        write("alice", Target::Other, "shop", Some(3000), 3200),
+    ] {
+        assert!(passes_at_once(&guard, write.clone()).await, "{write:?}");
+    }
+    live.store(QUOTA - 1, Relaxed);
+    for write in refused {
+        guard.admit(write).await.unwrap();
+    }
+    live.store(QUOTA, Relaxed);
+    guard.admit(lease).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_namespaces_share_one_reserve() {
+    let ((guard, _), mut taken) = (guard(QUOTA), 0);
+    for number in 0..20_000 {
+        let namespace = number.to_string();
+        taken += u64::from(guard.admit(write("alice", Target::Lease, &namespace, None, 16 << 10)).await.is_ok());
+    }
+    assert_eq!(taken * (16 << 10), QUOTA / 8);
+}
