@@ -210,6 +210,8 @@ struct Work {
 struct Directory {
     saved: Option<Keys>,
     has_store: bool,
+    /// The last write that was seen. A new chain has none until its full backup is complete.
+    written: Option<SystemTime>,
     expired: Option<Instant>,
 }
 
@@ -257,12 +259,13 @@ impl Work {
         if !std::mem::replace(&mut state.has_store, written.is_some()) && written.is_some() {
             self.changed.notify_one();
         }
+        state.written = written.or(state.written);
         if state.expired.is_none_or(|time| time.elapsed() > EXPIRY_INTERVAL) {
             state.expired = Some(Instant::now());
             SIZE.set(room::size(series) as i64);
             series::expire(series, &self.info, self.retention(), backup.backup_max_size)?;
         }
-        let age = written.unwrap_or(began).max(began).elapsed().unwrap_or_default();
+        let age = state.written.unwrap_or(began).max(began).elapsed().unwrap_or_default();
         ensure!(age < STALE, "the store adds nothing to {}; its own messages say why", series.display());
         Ok(written)
     }
