@@ -45,13 +45,15 @@ await_node() {
 
 # The first SERVERS hosts (by default one) are servers, and the others are workers. Each pulls its images from the test
 # bed's, or, with --seed after HOSTS, has them all from the start. Arguments after --seed are the first server's flags.
-# Sets `first_start` to the time at which that server is started.
+# Sets `first_start` to the time at which that server is started. The caller's function `after_boot`, if there is one,
+# runs before anything is started in the hosts.
 start_cluster() {
   local i join role
   TESTBED=$(mktemp -d -p /var/tmp cluster.XXXXXX)
   export TESTBED
   trap 'save_logs || true; hosts down' EXIT
   hosts up "$1"
+  ! declare -F after_boot >/dev/null || after_boot
   for i in $(seq "$1"); do
     hosts run "$i" mkdir -p /etc/containerd/certs.d/{_default,localhost:5000}
     hosts run "$i" tee /etc/containerd/certs.d/_default/hosts.toml >/dev/null <<'END'
