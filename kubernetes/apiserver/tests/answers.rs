@@ -7,6 +7,7 @@
 
 #[path = "common/mod.rs"]
 mod common;
+mod custom;
 #[path = "common/server.rs"]
 mod server;
 
@@ -195,6 +196,19 @@ fn string_formats_match_kube_apiserver() {
 #[test]
 fn server_side_apply_matches_kube_apiserver() {
     replay("applied");
+}
+
+/// Covers random schemas, and writes of every kind by several managers. `examples/custom-resources` made the recording.
+#[tokio::test]
+async fn custom_resources_match_kube_apiserver() {
+    let server = Server::start(|_| {}).await;
+    let mut summary = custom::recording::Summary::default();
+    for case in custom::recording::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/custom/recorded.jsonl.gz")) {
+        summary.replay(&async |request| server.send(request).await, &case).await;
+    }
+    assert!(summary.unexpected.is_empty(), "{summary}{:#}", json!(summary.unexpected.values().flatten().next()));
+    // A known difference ends the comparison of its object, so a change must not hide behind more of them.
+    assert!(summary.skipped <= 150 && summary.writes.values().sum::<usize>() >= 1800, "{summary}");
 }
 
 fn replay(name: &str) {
