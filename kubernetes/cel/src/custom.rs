@@ -162,8 +162,9 @@ impl Validator<'_> {
             }
             Value::Array(items) => {
                 let (Some(rules), Some(inner)) = (&rules.items, &schema.items) else { return Ok(()) };
+                let old_items = schema.old_items(old);
                 for (at, item) in items.iter().enumerate() {
-                    let old = old.and_then(|old| schema.same_item(item, old));
+                    let old = old_items.get(item);
                     self.value(rules, inner, &format!("{path}[{at}]"), item, old, is_unchanged)?;
                 }
             }

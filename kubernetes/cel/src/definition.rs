@@ -74,7 +74,7 @@ fn too_costly(field: &str, what: &str, cost: u64, limit: u64) -> Cause {
 /// Checks the rules of `schema` and its children, and returns the CEL type of its values.
 fn visit(schema: &Rules, place: &str, context: Context<'_>, found: &mut Findings) -> Type {
     let Context { is_root, uncorrelatable, count } = context;
-    let entries = match (&schema.items, &schema.additional) {
+    let entries = match (&schema.items, schema.values()) {
         (Some(_), _) => schema.max_items,
         (_, Some(_)) => schema.max_properties,
         _ => Some(1),
@@ -83,7 +83,7 @@ fn visit(schema: &Rules, place: &str, context: Context<'_>, found: &mut Findings
     let mut below = |schema: &Rules, step: &str, uncorrelatable| {
         visit(schema, &format!("{place}.{step}"), Context { is_root: false, uncorrelatable, count: inner }, found)
     };
-    let own = match (schema.types.as_slice(), &schema.items, &schema.additional) {
+    let own = match (schema.types.as_slice(), &schema.items, schema.values()) {
         (["array"], Some(items), _) => {
             let uncorrelatable = uncorrelatable.or((schema.list_type != "map").then_some(place));
             Type::with("list", vec![below(items, "items", uncorrelatable)])

@@ -15,6 +15,7 @@ mod conflict;
 mod field_set;
 mod managers;
 mod merge;
+mod node;
 mod prune;
 mod set;
 mod topology;
@@ -113,7 +114,8 @@ impl Write<'_> {
 /// Updates `managedFields` in `new` after a create (`live` is `None`), an update or a patch.
 ///
 /// An existing object without `managedFields` stays untracked until its first apply. `managedFields: []` in `new`
-/// clears the entries. Nothing is recorded while an associative list has an item without its key fields.
+/// clears the entries. Nothing is recorded while an associative list has an item without its key fields, or a custom
+/// resource has a value that apply would refuse.
 pub fn record(write: &Write<'_>, live: Option<&Object>, new: &mut Object) {
     let sent = new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|fields| fields.remove("managedFields"));
     let stored = live.and_then(|live| live["metadata"].get("managedFields"));
@@ -132,7 +134,9 @@ pub fn record(write: &Write<'_>, live: Option<&Object>, new: &mut Object) {
     }
     let nothing = Value::Object(Map::new());
     let live = live.unwrap_or(&nothing);
-    if !verify::has_keys(write.schema, live) || !verify::has_keys(write.schema, new) {
+    let is_trackable =
+        |object: &Object| verify::has_keys(write.schema, object) && verify::verify_live(write, object).is_ok();
+    if !is_trackable(live) || !is_trackable(new) {
         return;
     }
     let mut managers = update(write, live, new, managers, write.manager_id(false));
@@ -145,7 +149,8 @@ fn update(write: &Write<'_>, live: &Object, new: &Object, mut managers: Managers
     let resets = write.resets();
     let mut changes = compare(write.topology(), live, new);
     changes.exclude(&resets);
-    if changes.is_empty() {
+    // The schema of a custom resource may have changed since the last write.
+    if changes.is_empty() && write.schema.structural.is_none() {
         return managers;
     }
     managers.reconcile_with_schema(write, live);
@@ -193,7 +198,10 @@ impl Versions<'_, '_> {
         let changes = (self.write.convert)(self.old, version).and_then(|(old, schema)| {
             let (new, _) = (self.write.convert)(self.new, version)?;
             let mut changes = compare(Topology::of_type(&schema), &old, &new);
-            changes.exclude(self.resets);
+            // Upstream knows a custom resource's reset fields only in the version of the request.
+            if schema.structural.is_none() {
+                changes.exclude(self.resets);
+            }
             Some(changes)
         });
         self.seen.push((version.to_owned(), changes));
@@ -218,6 +226,7 @@ pub fn apply(write: &Write<'_>, live: Option<&Object>, config: &Object, force: b
     if let Some(metadata) = base.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
     }
+    verify::verify_live(write, &base)?;
     if managers.is_empty() && live.is_some() {
         let nothing = Value::Object(Map::new());
         managers = update(write, &nothing, &base, managers, write.named("before-first-apply", false));
@@ -319,6 +328,34 @@ fn update_last_applied(object: &mut Object, config: &Object) {
     if size > 256 << 10 {
         annotations.remove(LAST_APPLIED);
     }
+}
+
+/// Returns the paths of the atomic lists and objects in an apply configuration for a custom resource. Applying one would
+/// drop the entries that it omits.
+pub fn custom_atomic_paths(of: &TypeRef, config: &Value) -> Vec<String> {
+    fn collect(topology: Topology<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
+        match (topology.items(), value) {
+            (_, Value::Object(fields)) if topology.is_granular() => {
+                for (name, value) in fields {
+                    if let Some(topology) = topology.field(name) {
+                        collect(topology, value, &format!("{path}.{name}"), found);
+                    }
+                }
+            }
+            (Some(list), Value::Array(items)) => {
+                for (at, item) in items.iter().enumerate() {
+                    collect(list.topology(), item, &format!("{path}[{at}]"), found);
+                }
+            }
+            (_, Value::Object(_) | Value::Array(_)) => found.push(path.to_owned()),
+            _ => {}
+        }
+    }
+    let mut found = Vec::new();
+    if of.structural.is_some() {
+        collect(Topology::of_type(of), config, "", &mut found);
+    }
+    found
 }
 
 /// Restores the old `managedFields` timestamps if nothing else changed, which makes the write a no-op.

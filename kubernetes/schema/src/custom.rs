@@ -1,138 +1,69 @@
-//! Custom resources. The schema of a CRD becomes a [`Type`], so that apply, patches and tables treat custom resources
-//! like built-in ones. The same type drives pruning and defaulting.
+//! Custom resources. Each version of a CRD is compiled into one structural schema, a tree of [`Rules`]. Pruning,
+//! defaulting, server-side apply, validation and CEL all walk that tree.
 //!
 //! ```text
-//! body ─ decode_untyped ─> object ─ coerce_metadata ─> ─ prune ─> ─ default ─> validation
+//! body ─ decode_untyped ─> coerce_metadata ─> prune ─> default ─> validation ─> prepare_for_storage
 //! ```
-//! Objects read from storage go through the same steps, because the CRD may have changed since they were written.
+//! As in upstream, an apply skips the first pruning. Objects read from storage are pruned and defaulted again, because
+//! the CRD may have changed since they were written.
 
-mod structural;
+mod defaulting;
+mod metadata;
+mod numbers;
+mod pruning;
 
 use std::sync::Arc;
 
-use serde_json::{Map as Fields, Value};
+use serde_json::{Value, json};
 
 use crate::object::ObjectExt;
-use crate::types::{Field, List, ListKind, Map, Shape, Text, Type, TypeRef, builtin};
+use crate::types::{Field, Shape, Text, Type, TypeRef, builtin};
+use crate::validate::Rules;
 
-pub use structural::{CoerceError, coerce_embedded_metadata, coerce_metadata, default, prune};
+pub use defaulting::{default, fill_defaults};
+pub use metadata::{CoerceError, coerce_embedded_metadata, coerce_metadata};
 #[allow(deprecated)]
-pub use structural::{coerce, coerce_embedded};
+pub use metadata::{coerce, coerce_embedded};
+pub use numbers::{may_have_whole_floats, normalize_numbers};
+pub use pruning::prune;
+pub(crate) use pruning::prune_value;
 
 /// The fields that every resource has in addition to those of its schema.
-const OBJECT_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
+pub(crate) const OBJECT_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
+
+/// The structural schema of one version of a CRD.
+#[derive(Debug)]
+pub(crate) struct Structural {
+    pub rules: Arc<Rules>,
+    /// Disables pruning at every depth: the CRD's `spec.preserveUnknownFields`, or a version without a schema.
+    pub keeps_all: bool,
+}
 
 /// Builds the type of one version of a custom resource from its entry in the CRD's `spec.versions`.
 pub fn type_of(version: &Value, group: &str, kind: &str, keeps_unknown: bool) -> TypeRef {
-    let name = format!("{group}/{}.{kind}", version.text("/name"));
-    let nothing = Value::Object(Fields::new());
     let schema = version.pointer("/schema/openAPIV3Schema");
-    let mut of = object(schema.unwrap_or(&nothing), &name, true, keeps_unknown || schema.is_none());
-    of.is_kind = true;
+    let mut rules = Rules::new(schema.unwrap_or(&json!({})));
+    defaulting::prune_defaults(&mut rules);
+    let metadata = Shape::Struct(builtin("meta/v1.ObjectMeta").expect("all objects have metadata"));
+    let fields = OBJECT_FIELDS.into_iter().zip([Shape::String, Shape::String, metadata]);
+    let of = Type {
+        name: Text::Owned(format!("{group}/{}.{kind}", version.text("/name"))),
+        fields: fields.map(|(name, shape)| Field { is_pointer: true, ..Field::new(name, shape) }).collect(),
+        is_kind: true,
+        keeps_unknown: true,
+        embeds: metadata::embeds(&rules),
+        structural: Some(Structural { rules: Arc::new(rules), keeps_all: keeps_unknown || schema.is_none() }),
+        ..Type::default()
+    };
     TypeRef::Custom(Arc::new(of.indexed()))
 }
 
-fn is_set(schema: &Value, name: &str) -> bool {
-    schema.get(name) == Some(&Value::Bool(true))
-}
-
-/// Builds the type of an object schema, without its index. `keeps_all` disables pruning at every depth.
-fn object(schema: &Value, name: &str, is_resource: bool, keeps_all: bool) -> Type {
-    let mut of = Type {
-        name: Text::Owned(name.to_owned()),
-        is_atomic: schema["x-kubernetes-map-type"] == "atomic",
-        // An object that preserves unknown fields still has its declared properties.
-        keeps_unknown: keeps_all
-            || is_set(schema, "x-kubernetes-preserve-unknown-fields")
-            || is_set(schema, "additionalProperties"),
-        ..Type::default()
-    };
-    let required = schema.items("/required");
-    if is_resource {
-        for name in OBJECT_FIELDS {
-            let shape = match name {
-                "metadata" => Shape::Struct(builtin("meta/v1.ObjectMeta").expect("all objects have metadata")),
-                _ => Shape::String,
-            };
-            let default = schema["properties"][name].get("default").map(|value| Text::Owned(value.to_string()));
-            of.fields.push(Field { is_pointer: true, default, ..Field::new(name, shape) });
-        }
-    }
-    for (name, property) in schema.map("/properties").into_iter().flatten() {
-        if is_resource && OBJECT_FIELDS.contains(&name.as_str()) {
-            continue;
-        }
-        of.fields.push(Field {
-            // Custom resources have no `omitempty`, so empty values are kept.
-            is_pointer: true,
-            is_required: required.iter().any(|required| required == name),
-            is_nullable: is_set(property, "nullable"),
-            default: property.get("default").filter(|value| !value.is_null()).map(|value| default_of(value, property)),
-            allowed: property
-                .items("/enum")
-                .iter()
-                .filter_map(Value::as_str)
-                .map(|text| Text::Owned(text.to_owned()))
-                .collect(),
-            ..Field::new(name.clone(), shape(property, &format!("{}.{name}", of.name), keeps_all))
-        });
-    }
-    of.embeds = is_resource || of.fields.iter().any(|field| structural::embeds(&field.shape));
-    of
-}
-
-/// Serializes a default value after pruning it against its own schema.
-fn default_of(value: &Value, schema: &Value) -> Text {
-    Text::Owned(pruned(value, schema).to_string())
-}
-
-/// Returns a copy of the value without the fields that its schema does not declare.
-pub(crate) fn pruned(value: &Value, schema: &Value) -> Value {
-    let mut value = value.clone();
-    structural::prune_value(&mut value, &shape(schema, "", false));
-    value
-}
-
-fn shape(schema: &Value, name: &str, keeps_all: bool) -> Shape {
-    if is_set(schema, "x-kubernetes-int-or-string") {
-        return Shape::IntOrString;
-    }
-    let keeps_unknown = is_set(schema, "x-kubernetes-preserve-unknown-fields");
-    match schema.text("/type") {
-        "string" => Shape::String,
-        "boolean" => Shape::Bool,
-        "number" => Shape::Double,
-        "integer" if schema["format"] == "int32" => Shape::Int32,
-        "integer" => Shape::Int64,
-        "array" => {
-            let items = &schema["items"];
-            let kind = match schema.text("/x-kubernetes-list-type") {
-                "set" => ListKind::Set,
-                "map" => {
-                    let keys = schema.items("/x-kubernetes-list-map-keys").iter().filter_map(Value::as_str);
-                    ListKind::Map(keys.map(|key| Text::Owned(key.to_owned())).collect())
-                }
-                _ => ListKind::Atomic,
-            };
-            Shape::List(Arc::new(List {
-                items: shape(items, name, keeps_all),
-                kind,
-                is_nullable: is_set(items, "nullable"),
-            }))
-        }
-        "" if keeps_unknown && schema.get("properties").is_none() => Shape::Any,
-        _ => match schema.get("additionalProperties").filter(|_| schema.get("properties").is_none()) {
-            Some(values) if *values != Value::Bool(false) => Shape::Map(Arc::new(Map {
-                values: shape(values, name, keeps_all),
-                is_atomic: schema["x-kubernetes-map-type"] == "atomic",
-                is_nullable: is_set(values, "nullable"),
-            })),
-            _ => {
-                let is_resource = is_set(schema, "x-kubernetes-embedded-resource");
-                Shape::Struct(TypeRef::Custom(Arc::new(object(schema, name, is_resource, keeps_all).indexed())))
-            }
-        },
-    }
+/// Gives a validated object the form in which it is stored, whatever an apply, a default or admission has added.
+pub fn prepare_for_storage(object: &mut Value, of: &Type) {
+    prune(object, of);
+    // Validation has rejected invalid metadata.
+    drop(coerce_embedded_metadata(object, of));
+    normalize_numbers(object);
 }
 
 #[cfg(test)]
@@ -163,9 +94,6 @@ mod tests {
     fn a_schema_becomes_a_type() {
         let of = type_of(&version(), "b.io", "A", false);
         assert_eq!((of.api_version(), of.short_name()), ("b.io/v1", "A"));
-        let spec = of.field("spec").unwrap().shape.object().unwrap().clone();
-        let Shape::List(parts) = &spec.field("parts").unwrap().shape else { panic!("{spec:?}") };
-        assert_eq!(parts.kind, ListKind::Map(vec!["name".into()]));
         assert!(of.field("metadata").unwrap().shape.object().unwrap().field("ownerReferences").is_some());
     }
 
@@ -193,6 +121,39 @@ mod tests {
                 "status": {"free": true},
             })
         );
+    }
+
+    fn with_spec(spec: &Value) -> TypeRef {
+        let schema = json!({"type": "object", "properties": {"spec": spec}});
+        type_of(&json!({"name": "v1", "schema": {"openAPIV3Schema": schema}}), "b.io", "A", false)
+    }
+
+    #[test]
+    fn a_list_that_preserves_unknown_fields_keeps_those_of_its_items() {
+        let items = json!({"type": "object", "properties": {"known": {"type": "object"}}});
+        let of = with_spec(&json!({"type": "array", "x-kubernetes-preserve-unknown-fields": true, "items": items}));
+        let mut object = json!({"spec": [{"id": {"a": 1}, "known": {"b": 2}}]});
+        assert_eq!(prune(&mut object, &of), ["spec[0].known.b"]);
+        assert_eq!(object, json!({"spec": [{"id": {"a": 1}, "known": {}}]}));
+    }
+
+    #[test]
+    fn a_long_key_does_not_multiply_the_report_of_unknown_fields() {
+        let of = with_spec(&json!({"type": "object", "additionalProperties": {"type": "object"}}));
+        let unknown: serde_json::Map<String, Value> = (0..1000).map(|at| (at.to_string(), json!(1))).collect();
+        let key = "k".repeat(100_000);
+        let mut object = json!({"spec": {&key: unknown}});
+        assert_eq!(prune(&mut object, &of).len(), 1);
+        assert_eq!(object["spec"][&key], json!({}));
+    }
+
+    #[test]
+    fn defaults_add_a_bounded_amount() {
+        let text = json!({"type": "string", "default": "x".repeat(1 << 20)});
+        let of = with_spec(&json!({"type": "array", "items": {"type": "object", "properties": {"text": text}}}));
+        let mut object = json!({"spec": vec![json!({}); 100]});
+        default(&mut object, &of);
+        assert_eq!(object.items("/spec").iter().filter(|item| item.get("text").is_some()).count(), 8);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Type descriptions, which drive the codecs, defaulting, patches, apply, pruning and OpenAPI.
 //!
-//! Built-in types come from `tables/types.txt`. The schema of a custom resource becomes the same [`Type`] at run time,
-//! so each algorithm is written once.
+//! Built-in types come from `tables/types.txt`. The [`Type`] of a custom resource declares only `apiVersion`, `kind` and
+//! `metadata`, and carries the CRD's structural schema for the rest: see [`crate::custom`].
 
 mod table;
 
@@ -9,6 +9,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
+
+use crate::custom::Structural;
 
 pub use table::{builtin, types};
 
@@ -35,7 +37,7 @@ pub struct Type {
     pub is_atomic: bool,
     /// Whether unknown fields are preserved.
     pub keeps_unknown: bool,
-    /// For custom resources: whether this type is a resource or can contain an embedded resource.
+    /// For custom resources: whether an object can contain an embedded resource.
     pub embeds: bool,
     /// `discriminator:member,member`, as in the table.
     pub unions: Vec<Text>,
@@ -45,6 +47,8 @@ pub struct Type {
     pub(crate) shown: Vec<u16>,
     /// The members of the protobuf message, sorted by field number.
     pub(crate) by_number: Vec<(u32, Member)>,
+    /// The schema of a custom resource.
+    pub(crate) structural: Option<Structural>,
 }
 
 /// The member that a protobuf field number refers to.

@@ -47,7 +47,9 @@ pub use crd::{api_approval_condition, non_structural_message, schema_field_path}
 pub use crd::{approval_of, schema_place, violations_of_structure};
 #[allow(deprecated)]
 pub use custom::loose_duration;
-pub use custom::{CustomType, Rule, Rules, TextFormat, blocks_expressions, finalizer_warnings, parse_duration_format};
+pub use custom::{
+    CustomType, OldItems, Rule, Rules, TextFormat, blocks_expressions, finalizer_warnings, parse_duration_format,
+};
 pub use ip::{parse as parse_ip, parse_cidr};
 
 pub use crate::cause::Cause;

@@ -118,7 +118,11 @@ impl Encoder {
 
     /// Whether a stored value can be copied to the response without decoding.
     fn can_copy(&self, value: &[u8]) -> bool {
-        let is_stored_as_served = self.resource.custom.as_ref().is_none_or(|custom| custom.is_stored_as_served);
+        let is_stored_as_served = self
+            .resource
+            .custom
+            .as_ref()
+            .is_none_or(|custom| custom.is_stored_as_served && !schema::custom::may_have_whole_floats(value));
         !self.is_reduced
             && is_stored_as_served
             && self.accepted == Negotiated::json()

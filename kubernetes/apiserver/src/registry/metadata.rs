@@ -140,7 +140,7 @@ pub fn next_generation(resource: &Resource, old: &Object, new: &mut Object) {
             let fields = fields.filter(|(key, value)| {
                 !matches!(key.as_str(), "metadata" | "kind" | "apiVersion")
                     && !resource.resets.iter().any(|reset| reset.as_ref() == key.as_str())
-                    && !is_empty(value)
+                    && (resource.custom.is_some() || !is_empty(value))
             });
             fields.map(|(key, value)| (key.clone(), value.clone())).collect::<Vec<_>>()
         };

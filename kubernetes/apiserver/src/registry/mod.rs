@@ -222,6 +222,9 @@ impl Resource {
             Some(_) if !value.starts_with(&self.head) => object["apiVersion"] = self.api_version().into(),
             _ => {}
         }
+        if self.custom.is_some() && schema::custom::may_have_whole_floats(value) {
+            schema::custom::normalize_numbers(&mut object);
+        }
         Ok(object)
     }
 
@@ -242,6 +245,7 @@ impl Resource {
     /// Converts an object from this resource's version to the storage version and encodes it.
     pub fn encode(&self, object: &mut Object) -> Bytes {
         if let (Some(custom), Some(stored)) = (&self.custom, &self.stored) {
+            schema::custom::prepare_for_storage(object, &self.schema);
             if object["apiVersion"] == *stored.api_version {
                 return value::encode(object);
             }

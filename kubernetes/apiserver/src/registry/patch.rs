@@ -119,8 +119,8 @@ impl WriteContext<'_> {
             if self.resource.built_in.is_some() {
                 object = self.decode_applied(&object)?;
             } else {
-                // Apply has already rejected unknown fields.
-                custom::fit(&mut object, self.resource).map_err(Status::bad_request)?;
+                // As in upstream, the rest is pruned only when it is stored.
+                schema::custom::coerce_metadata(&mut object).map_err(|error| Status::bad_request(error.to_string()))?;
             }
             self.resource.complete(&mut object);
             return Ok(object);

@@ -187,12 +187,6 @@ impl WriteContext<'_> {
             metadata::restore_invalid_managed_fields(&mut attributes.object, before, self.notes);
         }
         metadata::dedup_owners(&mut attributes.object, self.notes, " after mutating admission happens");
-        if self.resource.custom.is_some() && attributes.object["kind"] == *self.resource.kind {
-            // A webhook may have added fields that the CRD's schema does not have.
-            schema::custom::prune(&mut attributes.object, &self.resource.schema);
-            schema::custom::coerce_embedded_metadata(&mut attributes.object, &self.resource.schema)
-                .map_err(|error| Status::internal(&error.to_string()))?;
-        }
         Ok(attributes.object)
     }
 

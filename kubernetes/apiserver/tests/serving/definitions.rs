@@ -54,6 +54,58 @@ async fn defaults_reach_the_status_and_fields_called_metadata() {
     }
 }
 
+async fn apply(server: &Server, manager: &str, fields: Value) -> (u16, Value) {
+    let path = format!("{THINGS}/a?fieldManager={manager}&force=true");
+    server.ask(Method::PATCH, &path, "application/apply-patch+yaml", &thing("v1", fields).to_string()).await
+}
+
+#[tokio::test]
+async fn apply_keeps_and_merges_free_form_values() {
+    const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+    let properties = json!({
+        "list": {"type": "array", "items": {"type": "object"}, PRESERVE: true},
+        "map": {"type": "object", "additionalProperties": {PRESERVE: true}},
+        "open": {"type": "object", "additionalProperties": true},
+        "either": {PRESERVE: true, "properties": {"b": {"type": "string"}}},
+    });
+    let server = serving(&[version("v1", properties)]).await;
+    let first =
+        json!({"list": [{"id": "main"}], "map": {"db": {"host": "h"}}, "open": {"a": "text"}, "either": "text"});
+    assert_eq!(apply(&server, "one", first.clone()).await.0, 201);
+    assert_eq!(apply(&server, "two", json!({"map": {"db": {"port": 1}}})).await.0, 200);
+    let stored = server.merge(&format!("{THINGS}/a"), &json!({"metadata": {"labels": {"a": "b"}}})).await.1;
+    assert_eq!(
+        ["list", "open", "either"].map(|name| &stored[name]),
+        ["list", "open", "either"].map(|name| &first[name])
+    );
+    assert_eq!(stored["map"], json!({"db": {"host": "h", "port": 1}}));
+}
+
+#[tokio::test]
+async fn whole_floats_that_an_earlier_release_stored_are_served_as_integers() {
+    let mut urls = Vec::new();
+    let server = Server::start(|config| urls.clone_from(&config.store)).await;
+    let integer = json!({"type": "integer"});
+    server.create(DEFINITIONS, &definition(&[version("v1", json!({"count": integer, "huge": integer}))])).await;
+    soon(async || server.get(THINGS).await.0 == 200).await;
+    let stored = r#"{"kind":"Thing","apiVersion":"a.example/v1","metadata":{"generation":1,"name":"a","uid":"1"},"count":3.0,"huge":9223372036854775808}"#;
+    let store = client::Client::connect(urls).unwrap();
+    store.put(client::Put::new("/registry/a.example/things/a", stored)).await.unwrap();
+    let path = format!("{THINGS}/a");
+    let labeled = json!({"metadata": {"labels": {"a": "b"}}});
+    for shown in [
+        server.get(&path).await.1,
+        server.get(THINGS).await.1["items"][0].take(),
+        server.merge(&path, &labeled).await.1,
+    ] {
+        let found = json!([shown["count"], shown["huge"], shown["metadata"]["generation"]]);
+        assert_eq!(found, json!([3, 1_u64 << 63, 1]), "{shown}");
+    }
+    assert_eq!(apply(&server, "one", json!({"count": 4.0})).await.1["count"], json!(4));
+    assert_eq!(server.merge(&path, &json!({"count": 5.0})).await.1["count"], json!(5));
+    assert_eq!(server.ask(Method::DELETE, &path, "", "").await.0, 200);
+}
+
 #[tokio::test]
 async fn a_read_has_the_defaults_of_the_stored_version_only() {
     let (number, with) = (json!({"type": "integer"}), |n: i64| json!({"type": "integer", "default": n}));

@@ -28,7 +28,7 @@ pub fn field<'a>(schema: &'a Rules, name: &str) -> Option<&'a Rules> {
 }
 
 pub fn key(schema: &Rules) -> Option<&Rules> {
-    schema.additional.as_ref().map(|_| &*KEY)
+    schema.values().map(|_| &*KEY)
 }
 
 pub fn at(origin: Origin<'_>) -> Option<u64> {
@@ -37,7 +37,7 @@ pub fn at(origin: Origin<'_>) -> Option<u64> {
 
 /// The schema of a list's items or a map's values.
 pub fn entry(schema: &Rules) -> Option<&Rules> {
-    schema.items.as_deref().or(schema.additional.as_deref())
+    schema.items.as_deref().or(schema.values())
 }
 
 /// The maximum bytes of a string or entries of a list or map. It is 0 for other types.

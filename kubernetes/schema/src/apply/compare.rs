@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::set::{self, Set};
-use super::topology::{Topology, path_element, zero_value};
-use crate::types::List;
+use super::topology::{Items, Topology, zero_value};
 
 #[derive(Debug, Default)]
 pub struct Comparison {
@@ -64,25 +63,42 @@ fn compare_value(topology: Topology<'_>, old: Option<&Value>, new: Option<&Value
         _ => None,
     };
     let mut below = Comparison::default();
-    let is_by_parts = match topology {
-        Topology::Leaf => false,
-        Topology::Struct(_) | Topology::Map(_) | Topology::Deduced => match (as_map(old), as_map(new)) {
-            (Some(old_fields), Some(new_fields)) => {
-                compare_fields(topology, old_fields, new_fields, &mut below);
-                true
-            }
-            _ => false,
-        },
-        Topology::Items(list) => match (as_list(old), as_list(new)) {
+    let is_built_in = matches!(topology, Topology::Struct(_) | Topology::Map(_));
+    let is_by_parts = if let Some(list) = topology.items() {
+        match (as_list(old), as_list(new)) {
             (Some(old), Some(new)) if !old.is_empty() || !new.is_empty() => {
                 compare_items(list, old, new, &mut below);
                 true
             }
             _ => false,
-        },
+        }
+    } else if topology.is_granular() {
+        // Without a type, an object can replace a scalar. Then the value is modified, and the fields are added too.
+        let sides = [as_map(old), as_map(new)];
+        let [old_fields, new_fields] = sides.map(Option::flatten);
+        compare_fields(topology, old_fields, new_fields, &mut below);
+        let has_fields = old_fields.into_iter().chain(new_fields).any(|fields| !fields.is_empty());
+        sides.iter().all(Option::is_some) && (is_built_in || has_fields)
+    } else {
+        false
     };
+    if !is_by_parts && old.zip(new).is_some_and(|(old, new)| is_equal(old, new)) {
+        return None;
+    }
     let change = if is_by_parts { itself } else { itself.or(Some(Change::Modified)) };
     (change.is_some() || !below.is_empty()).then_some(Found { change, below })
+}
+
+/// Compares like `==`, except that numbers compare as in Go, where 3.0 equals 3.
+fn is_equal(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Number(a), Value::Number(b)) if !a.is_i64() || !b.is_i64() => a.as_f64() == b.as_f64(),
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_equal(a, b)),
+        (Value::Object(a), Value::Object(b)) => {
+            a.len() == b.len() && a.iter().all(|(name, a)| b.get(name).is_some_and(|b| is_equal(a, b)))
+        }
+        _ => a == b,
+    }
 }
 
 /// Returns the fields of an object, `Some(None)` for an absent or null value, and `None` for any other type.
@@ -141,19 +157,19 @@ fn compare_fields(topology: Topology<'_>, old: Side<'_>, new: Side<'_>, found: &
     }
 }
 
-fn compare_items(list: &List, old: &[Value], new: &[Value], found: &mut Comparison) {
+fn compare_items(list: Items<'_>, old: &[Value], new: &[Value], found: &mut Comparison) {
     let mut items: BTreeMap<String, (Vec<&Value>, Vec<&Value>)> = BTreeMap::new();
     for item in old {
-        if let Ok(element) = path_element(list, item) {
+        if let Ok(element) = list.element(item) {
             items.entry(element).or_default().0.push(item);
         }
     }
     for item in new {
-        if let Ok(element) = path_element(list, item) {
+        if let Ok(element) = list.element(item) {
             items.entry(element).or_default().1.push(item);
         }
     }
-    let topology = Topology::of_shape(&list.items);
+    let topology = list.topology();
     for (element, (old, new)) in items {
         let element = || element.clone();
         let mut item = |old: Option<&Value>, new: Option<&Value>| {

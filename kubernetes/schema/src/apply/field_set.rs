@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use serde_json::Value;
 
 use super::set::{self, Set};
-use super::topology::{Topology, path_element};
+use super::topology::Topology;
 
 /// Returns the fields that a manager owns by applying this document.
 pub fn fields_of(topology: Topology<'_>, value: &Value) -> Set {
@@ -15,8 +15,8 @@ pub fn fields_of(topology: Topology<'_>, value: &Value) -> Set {
 /// Returns whether the value itself is a member of the set, and the set of its descendants.
 fn collect(topology: Topology<'_>, value: &Value) -> (bool, Set) {
     let mut found = Set::new();
-    match (topology, value) {
-        (Topology::Struct(_) | Topology::Map(_) | Topology::Deduced, Value::Object(fields)) => {
+    match (topology.items(), value) {
+        (_, Value::Object(fields)) if topology.is_granular() => {
             for (name, value) in fields {
                 let Some(inner) = topology.field(name) else { continue };
                 let (is_owned, below) = collect(inner, value);
@@ -25,8 +25,8 @@ fn collect(topology: Topology<'_>, value: &Value) -> (bool, Set) {
                 set::attach(&mut found, || format!("f:{name}"), is_owned, below);
             }
         }
-        (Topology::Items(list), Value::Array(items)) => {
-            let elements: Vec<Option<String>> = items.iter().map(|item| path_element(list, item).ok()).collect();
+        (Some(list), Value::Array(items)) => {
+            let elements: Vec<Option<String>> = items.iter().map(|item| list.element(item).ok()).collect();
             let mut count: HashMap<&str, usize> = HashMap::new();
             for element in elements.iter().flatten() {
                 *count.entry(element).or_default() += 1;
@@ -34,11 +34,11 @@ fn collect(topology: Topology<'_>, value: &Value) -> (bool, Set) {
             for (item, element) in items.iter().zip(&elements) {
                 let Some(element) = element else { continue };
                 let is_single = count.get(element.as_str()) == Some(&1);
-                let below = if is_single { collect(Topology::of_shape(&list.items), item).1 } else { Set::new() };
+                let below = if is_single { collect(list.topology(), item).1 } else { Set::new() };
                 set::attach(&mut found, || element.clone(), true, below);
             }
         }
-        (Topology::Struct(_) | Topology::Map(_) | Topology::Items(_), Value::Null) => {}
+        (_, Value::Null) if !topology.is_atomic() => {}
         _ => return (true, found),
     }
     (false, found)

@@ -188,7 +188,9 @@ impl Managers {
 fn reconcile(topology: Topology<'_>, fields: &mut Set) {
     for (element, node) in fields.iter_mut().filter(|(element, _)| *element != ".") {
         match (topology.below(element), &mut *node) {
-            (Some(Topology::Leaf), node) if set::has_children(node) => *node = Value::Object(Map::new()),
+            // Upstream leaves the ownership of a free-form object as it is.
+            (Some(Topology::Custom(below)), _) if below.is_free_form() => {}
+            (Some(below), node) if below.is_atomic() && set::has_children(node) => *node = Value::Object(Map::new()),
             (Some(below), Value::Object(children)) => reconcile(below, children),
             _ => {}
         }

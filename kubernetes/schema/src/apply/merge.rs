@@ -4,8 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use super::topology::{ItemError, Topology, display_element, path_element};
-use crate::types::List;
+use super::topology::{ItemError, Items, Topology, display_element};
 
 /// Why a merge failed. The message starts with the path to the offending list.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -20,8 +19,8 @@ pub enum MergeError {
 
 /// Sets every field of `config` in `live`. Nothing is removed.
 pub fn merge(topology: Topology<'_>, live: &mut Value, config: &Value) -> Result<(), MergeError> {
-    match (topology, &mut *live, config) {
-        (Topology::Struct(_) | Topology::Map(_) | Topology::Deduced, Value::Object(fields), Value::Object(config)) => {
+    match (topology.items(), &mut *live, config) {
+        (_, Value::Object(fields), Value::Object(config)) if topology.is_granular() => {
             for (name, config) in config {
                 match (fields.get_mut(name), topology.field(name)) {
                     (Some(field), Some(topology)) => merge(topology, field, config)
@@ -34,11 +33,9 @@ pub fn merge(topology: Topology<'_>, live: &mut Value, config: &Value) -> Result
             Ok(())
         }
         // A null in the configuration leaves a non-empty granular value unchanged.
-        (Topology::Struct(_) | Topology::Map(_), Value::Object(fields), Value::Null) if !fields.is_empty() => Ok(()),
-        (Topology::Items(_), Value::Array(items), Value::Null) if !items.is_empty() => Ok(()),
-        (Topology::Items(list), Value::Array(items), Value::Array(config))
-            if !items.is_empty() || !config.is_empty() =>
-        {
+        (_, Value::Object(fields), Value::Null) if topology.is_granular() && !fields.is_empty() => Ok(()),
+        (Some(_), Value::Array(items), Value::Null) if !items.is_empty() => Ok(()),
+        (Some(list), Value::Array(items), Value::Array(config)) if !items.is_empty() || !config.is_empty() => {
             *items = merge_items(list, std::mem::take(items), config)?;
             Ok(())
         }
@@ -50,11 +47,10 @@ pub fn merge(topology: Topology<'_>, live: &mut Value, config: &Value) -> Result
 }
 
 /// Merges an associative list. Shared items take the order of `config`, and other items stay near their position.
-fn merge_items(list: &List, live: Vec<Value>, config: &[Value]) -> Result<Vec<Value>, MergeError> {
-    let topology = Topology::of_shape(&list.items);
+fn merge_items(list: Items<'_>, live: Vec<Value>, config: &[Value]) -> Result<Vec<Value>, MergeError> {
+    let topology = list.topology();
     let elements = |items: &[Value]| -> Result<Vec<String>, MergeError> {
-        let element =
-            |(at, item)| path_element(list, item).map_err(|source| MergeError::InvalidItem { index: at, source });
+        let element = |(at, item)| list.element(item).map_err(|source| MergeError::InvalidItem { index: at, source });
         items.iter().enumerate().map(element).collect()
     };
     let (old, new) = (elements(&live)?, elements(config)?);

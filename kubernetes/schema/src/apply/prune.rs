@@ -6,7 +6,7 @@ use super::Write;
 use super::field_set::fields_of;
 use super::managers::{Entry, Managers};
 use super::set::{self, Set};
-use super::topology::{Topology, path_element};
+use super::topology::Topology;
 use crate::Object;
 
 /// Removes from `merged` the fields of the previous apply, except those in this apply (`fields`) and those that another
@@ -99,8 +99,8 @@ fn name(topology: Topology<'_>, fields: &mut Set) {
 
 /// Removes the members of a set from a value.
 fn remove(topology: Topology<'_>, value: &mut Value, fields: &Set) {
-    match (topology, value) {
-        (Topology::Struct(_) | Topology::Map(_) | Topology::Deduced, Value::Object(values)) => {
+    match (topology.items(), value) {
+        (_, Value::Object(values)) if topology.is_granular() => {
             for (element, node) in fields {
                 let Some(name) = element.strip_prefix("f:") else { continue };
                 if set::is_member(node) {
@@ -112,10 +112,10 @@ fn remove(topology: Topology<'_>, value: &mut Value, fields: &Set) {
                 }
             }
         }
-        (Topology::Items(list), Value::Array(items)) => {
-            let topology = Topology::of_shape(&list.items);
+        (Some(list), Value::Array(items)) => {
+            let topology = list.topology();
             items.retain_mut(|item| {
-                let Some(node) = path_element(list, item).ok().and_then(|element| fields.get(&element)) else {
+                let Some(node) = list.element(item).ok().and_then(|element| fields.get(&element)) else {
                     return true;
                 };
                 if set::is_member(node) {

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
+use super::node::Node;
 use crate::go_format::{go_json, quote};
 use crate::types::{Field, List, ListKind, Map as MapShape, Shape, Type, TypeRef};
 
@@ -16,11 +17,24 @@ pub enum Topology<'a> {
     Items(&'a List),
     /// A value without a schema: objects are granular and lists are atomic.
     Deduced,
+    /// A value of a custom resource. Without a type, it can be granular as an object and atomic otherwise.
+    Custom(Node<'a>),
+}
+
+/// An associative list: a set, or a list with keys.
+#[derive(Clone, Copy)]
+pub enum Items<'a> {
+    BuiltIn(&'a List),
+    Custom(Node<'a>),
 }
 
 impl<'a> Topology<'a> {
     pub fn of_type(of: &'a TypeRef) -> Topology<'a> {
-        if of.is_atomic { Topology::Leaf } else { Topology::Struct(of) }
+        match &of.structural {
+            Some(structural) => Topology::Custom(Node::root(&structural.rules, structural.keeps_all)),
+            None if of.is_atomic => Topology::Leaf,
+            None => Topology::Struct(of),
+        }
     }
 
     pub fn of_shape(shape: &'a Shape) -> Topology<'a> {
@@ -41,6 +55,29 @@ impl<'a> Topology<'a> {
         }
     }
 
+    /// Whether an object here is owned field by field.
+    pub fn is_granular(self) -> bool {
+        match self {
+            Topology::Struct(_) | Topology::Map(_) | Topology::Deduced => true,
+            Topology::Custom(node) => node.is_granular(),
+            Topology::Leaf | Topology::Items(_) => false,
+        }
+    }
+
+    /// Returns the list if an array here is owned item by item.
+    pub fn items(self) -> Option<Items<'a>> {
+        match self {
+            Topology::Items(list) => Some(Items::BuiltIn(list)),
+            Topology::Custom(node) if node.is_associative() => Some(Items::Custom(node)),
+            _ => None,
+        }
+    }
+
+    /// Whether every value here is owned as a whole.
+    pub fn is_atomic(self) -> bool {
+        !self.is_granular() && self.items().is_none()
+    }
+
     /// Returns the topology of a field, or `None` if there is no such field.
     pub fn field(self, name: &str) -> Option<Topology<'a>> {
         match self {
@@ -51,21 +88,55 @@ impl<'a> Topology<'a> {
             },
             Topology::Map(map) => Some(Topology::of_shape(&map.values)),
             Topology::Deduced => Some(Topology::Deduced),
-            Topology::Leaf | Topology::Items(_) => None,
+            Topology::Custom(node) if node.is_granular() => node.child(name).map(Topology::from),
+            Topology::Custom(_) | Topology::Leaf | Topology::Items(_) => None,
         }
     }
 
     /// Whether the type declares this field. Map keys are not declared.
     pub fn declares(self, field: &str) -> bool {
-        matches!(self, Topology::Struct(of) if of.field(field).is_some())
+        match self {
+            Topology::Struct(of) => of.field(field).is_some(),
+            Topology::Custom(node) => node.declares(field),
+            _ => false,
+        }
     }
 
     /// Returns the topology of the child that a path element refers to.
     pub fn below(self, element: &str) -> Option<Topology<'a>> {
-        match (self, element.split_at_checked(2)) {
-            (Topology::Items(list), _) => Some(Topology::of_shape(&list.items)),
+        match (self.items(), element.split_at_checked(2)) {
+            (Some(items), _) => Some(items.topology()),
             (_, Some(("f:", name))) => self.field(name),
             _ => None,
+        }
+    }
+}
+
+impl<'a> Items<'a> {
+    /// Returns the topology of each item.
+    pub fn topology(self) -> Topology<'a> {
+        match self {
+            Items::BuiltIn(list) => Topology::of_shape(&list.items),
+            Items::Custom(node) => node.items().map_or(Topology::Leaf, Topology::Custom),
+        }
+    }
+
+    /// Returns the path element of an item: `k:{"name":"a"}` or `v:"a"`.
+    pub fn element(self, item: &Value) -> Result<String, ItemError> {
+        match self {
+            Items::BuiltIn(list @ List { kind: ListKind::Map(keys), .. }) => {
+                keyed_element(keys, item, |key| Some(list.items.object()?.field(key)?.default.as_deref()?.to_owned()))
+            }
+            Items::Custom(Node { rules, .. }) if rules.list_type == "map" => {
+                let default = |key: &str| rules.items.as_ref()?.properties.get(key)?.default.as_ref().map(key_text);
+                keyed_element(&rules.list_keys, item, default)
+            }
+            _ => match item {
+                Value::Object(_) => Err(ItemError::MapInSet),
+                Value::Array(_) => Err(ItemError::NestedList),
+                Value::Null => Err(ItemError::NullInSet),
+                _ => Ok(format!("v:{}", key_text(item))),
+            },
         }
     }
 }
@@ -111,35 +182,38 @@ pub enum ItemError {
     MissingKeys(Vec<String>),
 }
 
-/// Returns the path element of a list item: `k:{"name":"a"}` or `v:"a"`.
-pub fn path_element(list: &List, item: &Value) -> Result<String, ItemError> {
-    let ListKind::Map(keys) = &list.kind else {
-        return match item {
-            Value::Object(_) => Err(ItemError::MapInSet),
-            Value::Array(_) => Err(ItemError::NestedList),
-            Value::Null => Err(ItemError::NullInSet),
-            _ => Ok(format!("v:{}", go_json(item))),
-        };
-    };
+fn keyed_element(
+    keys: &[impl AsRef<str>],
+    item: &Value,
+    default: impl Fn(&str) -> Option<String>,
+) -> Result<String, ItemError> {
     let fields = match item {
         Value::Object(fields) => fields,
         Value::Null => return Err(ItemError::NullInMapList),
         _ => return Err(ItemError::NotAMap),
     };
-    let default = |key: &str| {
-        let text = list.items.object()?.field(key)?.default.as_deref()?;
-        Some(text.to_owned())
-    };
-    let mut found: Vec<(&str, String)> = keys
-        .iter()
-        .filter_map(|key| Some((&**key, fields.get(&**key).map(go_json).or_else(|| default(key))?)))
-        .collect();
+    let keys = keys.iter().map(AsRef::as_ref);
+    let mut found: Vec<(&str, String)> =
+        keys.clone().filter_map(|key| Some((key, fields.get(key).map(key_text).or_else(|| default(key))?))).collect();
     if found.is_empty() {
-        return Err(ItemError::MissingKeys(keys.iter().map(|key| quote(key)).collect()));
+        return Err(ItemError::MissingKeys(keys.map(quote).collect()));
     }
     found.sort_unstable_by_key(|(key, _)| *key);
-    let parts: Vec<String> = found.into_iter().map(|(key, value)| format!("\"{key}\":{value}")).collect();
+    let parts: Vec<String> = found.into_iter().map(|(key, value)| format!("{}:{value}", Value::from(key))).collect();
     Ok(format!("k:{{{}}}", parts.join(",")))
+}
+
+/// Formats a key or a set's member as upstream writes it into `fieldsV1`, so that 3.0 and 3 are the same item.
+fn key_text(value: &Value) -> String {
+    match value.as_f64().filter(|_| !value.is_i64()) {
+        None => go_json(value),
+        Some(float) if float == 0.0 || (1e-6..1e21).contains(&float.abs()) => (float + 0.0).to_string(),
+        Some(float) => {
+            let text = format!("{float:e}");
+            let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+            format!("{digits}e{:+03}", exponent.parse::<i32>().unwrap_or(0))
+        }
+    }
 }
 
 /// Formats a path element for messages: `.name`, `[name="a"]` or `[="a"]`.

@@ -109,7 +109,8 @@ fn finish(object: Object, strict_errors: Vec<String>, strictness: Strictness) ->
 
 /// Converts a float, dropping the fraction of a whole number. The result must equal what is later read back, or every
 /// update would look like a change.
-fn double(number: f64) -> Option<serde_json::Number> {
+pub(crate) fn double(number: f64) -> Option<serde_json::Number> {
     let is_whole = number.fract() == 0.0 && number.abs() < 1e21;
-    if is_whole { number.to_string().parse().ok() } else { serde_json::Number::from_f64(number) }
+    // Adding zero turns -0.0, which would be read back as a float, into 0.0.
+    if is_whole { (number + 0.0).to_string().parse().ok() } else { serde_json::Number::from_f64(number) }
 }

@@ -127,8 +127,8 @@ pub fn write_value(value: &Value, out: &mut Vec<u8>) {
 
 fn number_to(number: &Number, out: &mut Vec<u8>) {
     let written = match number.as_f64() {
-        // Go writes whole numbers below 1e21 without a decimal point or an exponent.
-        Some(float) if number.is_f64() && float.fract() == 0.0 && float.abs() < 1e21 => write!(out, "{float:.0}"),
+        // Go writes whole numbers below 1e21 as their shortest digits, without a decimal point or an exponent.
+        Some(float) if number.is_f64() && float.fract() == 0.0 && float.abs() < 1e21 => write!(out, "{float}"),
         _ => write!(out, "{number}"),
     };
     written.expect("writing to a Vec cannot fail");

@@ -1,16 +1,22 @@
 //! Validation of custom resources against the schema of their CustomResourceDefinition (CRD).
 
 mod check;
+mod correlation;
 mod invariants;
+mod numbers;
 mod rules;
 mod strfmt;
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
 
 use serde_json::Value;
 
 use super::at::{At, Report};
 use super::{Cause, formats, meta, quote};
-use crate::Object;
+use crate::{Object, Type};
 use check::SchemaError;
+pub use correlation::OldItems;
 pub use rules::{Rule, Rules};
 #[allow(deprecated)]
 pub use strfmt::loose_duration;
@@ -22,8 +28,7 @@ pub struct CustomType {
     api_version: String,
     kind: String,
     is_namespaced: bool,
-    rules: Rules,
-    has_rules: bool,
+    rules: Arc<Rules>,
     scale: Option<Scale>,
 }
 
@@ -40,10 +45,18 @@ const ROOT_PATH: &str = "<nil>";
 impl CustomType {
     /// Compiles `version` of a `CustomResourceDefinition`. Returns `None` if there is no such version.
     pub fn new(definition: &Object, version: &str) -> Option<CustomType> {
+        CustomType::of_type(definition, version, &Type::default())
+    }
+
+    /// Like [`CustomType::new`], but shares the schema of `of`, which [`crate::custom::type_of`] built for that version.
+    pub fn of_type(definition: &Object, version: &str, of: &Type) -> Option<CustomType> {
         let spec = definition.get("spec")?;
         let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap_or("").to_owned();
         let row = spec.get("versions")?.as_array()?.iter().find(|row| row["name"] == version)?;
-        let schema = row.pointer("/schema/openAPIV3Schema");
+        let rules = match &of.structural {
+            Some(structural) => structural.rules.clone(),
+            None => Arc::new(Rules::new(&row["schema"]["openAPIV3Schema"])),
+        };
         let scale = row.pointer("/subresources/scale").map(|scale| {
             let path = |name: &str| scale.get(name).and_then(Value::as_str).map(str::to_owned);
             Scale {
@@ -56,8 +69,7 @@ impl CustomType {
             api_version: format!("{}/{version}", text("/group")),
             kind: text("/names/kind"),
             is_namespaced: text("/scope") == "Namespaced",
-            rules: schema.map(Rules::new).unwrap_or_default(),
-            has_rules: schema.is_some(),
+            rules,
             scale,
         })
     }
@@ -84,7 +96,7 @@ impl CustomType {
             if subresource == "status" {
                 if let Some(status) = new.get("status") {
                     let rules = self.rules.properties.get("status");
-                    let errors = rules.map(|rules| rules.check(status, old.and_then(|old| old.get("status")), true));
+                    let errors = rules.map(|rules| rules.check(status, old.map(|old| &old["status"]), true));
                     record_errors(at, errors.unwrap_or_default(), "status");
                 }
             } else {
@@ -93,18 +105,18 @@ impl CustomType {
             }
             self.scale_status(at);
         }
-        if self.has_rules {
-            if subresource != "status" {
-                invariants::embedded(&self.rules, at);
-            }
-            let had_duplicates = old.is_some_and(|old| {
-                let report = Report::default();
-                invariants::lists(&self.rules, report.root(old));
-                !report.take().is_empty()
-            });
-            if !had_duplicates {
-                invariants::lists(&self.rules, at);
-            }
+        if subresource != "status" {
+            invariants::embedded(&self.rules, at);
+        }
+        let count = at.count();
+        invariants::lists(&self.rules, at);
+        let had_duplicates = |old: &Object| {
+            let report = Report::default();
+            invariants::lists(&self.rules, report.root(old));
+            !report.take().is_empty()
+        };
+        if at.count() > count && old.is_some_and(had_duplicates) {
+            at.truncate(count);
         }
         if old.is_none() && at.count() == 0 {
             common();
@@ -145,10 +157,9 @@ impl CustomType {
 }
 
 /// Validates a value that is not a whole object, such as a default, against a schema.
-pub fn value_against_schema(at: At<'_>, schema: &Value) {
-    let (rules, field_path) = (Rules::new(schema), at.path());
-    invariants::embedded(&rules, at);
-    record_errors(at, rules.check(at.value, None, true), &field_path);
+pub fn value_against_schema(at: At<'_>, rules: &Rules) {
+    invariants::embedded(rules, at);
+    record_errors(at, rules.check(at.value, None, true), &at.path());
 }
 
 /// Returns the error to add if `causes` prevent the evaluation of CEL rules (upstream's `hasBlockingErr`).
@@ -221,10 +232,8 @@ pub fn finalizer_warnings(new: &Object, old: Option<&Object>) -> Vec<String> {
         let list = object.pointer("/metadata/finalizers").and_then(Value::as_array);
         list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
     };
-    let before = old.map(finalizers).unwrap_or_default();
-    let mut added: Vec<String> = finalizers(new).into_iter().filter(|name| !before.contains(name)).collect();
-    added.sort_unstable();
-    added.dedup();
+    let before: HashSet<String> = old.map(finalizers).into_iter().flatten().collect();
+    let added: BTreeSet<String> = finalizers(new).into_iter().filter(|name| !before.contains(name)).collect();
     let mut warnings = Vec::new();
     for name in added {
         let field_path = format!("metadata.finalizers: {}", quote(&name));
@@ -330,6 +339,45 @@ mod tests {
             texts(&kind, &new, Some(&old)),
             ["spec.replicas: Invalid value: 8: spec.replicas in body should be less than or equal to 5"]
         );
+    }
+
+    fn with_spec(spec: &Value) -> CustomType {
+        widget(&json!({"type": "object", "properties": {"spec": spec}}))
+    }
+
+    #[test]
+    fn integer_fields_take_whole_floats_within_their_range() {
+        let is_valid = |format: &str, number: Value| {
+            let kind = with_spec(&json!({"type": "integer", "format": format}));
+            texts(&kind, &object(&number), None).is_empty()
+        };
+        assert!(is_valid("int32", json!(3.0)) && is_valid("", json!(i64::MAX)) && is_valid("", json!(i64::MIN)));
+        assert!(!is_valid("int32", json!(1_i64 << 31)) && !is_valid("int32", json!(3.5)));
+        assert!(!is_valid("", json!(1_u64 << 63)) && !is_valid("int64", json!(1e18)));
+    }
+
+    /// With a quadratic step, this would take hours.
+    #[test]
+    fn a_long_map_list_is_correlated_and_its_errors_are_capped() {
+        let items = json!({"type": "object", "properties": {"id": {"type": "integer"}, "n": {"type": "string"}}});
+        let kind = with_spec(&json!({
+            "type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["id"], "items": items,
+        }));
+        let mut rows: Vec<Value> = (0..30_000).map(|id| json!({"id": id, "n": 1})).collect();
+        let old = object(&json!(rows));
+        assert_eq!(texts(&kind, &old, None).len(), 1000);
+        rows.reverse();
+        rows[7]["n"] = json!(2);
+        let errors = texts(&kind, &object(&json!(rows)), Some(&old));
+        assert!(matches!(&errors[..], [error] if error.starts_with("spec[7].n: ")), "{errors:?}");
+    }
+
+    #[test]
+    fn validation_that_multiplies_schema_and_object_runs_out_of_budget() {
+        let alternatives = vec![json!({"maxLength": 1 << 30}); 2000];
+        let kind = with_spec(&json!({"type": "string", "allOf": alternatives}));
+        let errors = texts(&kind, &object(&json!("x".repeat(1 << 20))), None);
+        assert!(matches!(&errors[..], [error] if error.contains("too expensive")), "{errors:?}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use cel_rules::Mutation;
 use schema::{
     DecodeError, Encoding, Object, ObjectExt, Shape, Strictness, TypeRef,
-    apply::{ApplyError, Write, apply},
+    apply::{ApplyError, Write, apply, custom_atomic_paths},
     patch::{JsonPatchOutcome, PatchError, try_json_patch},
     time,
 };
@@ -62,9 +62,10 @@ fn decode_patched(object: Object, of: &TypeRef) -> Result<Object, MergeError> {
 
 /// Merges like server-side apply, but leaves `managedFields` unchanged.
 fn merge(object: &Object, mut applied: Value, of: &TypeRef) -> Result<Object, MergeError> {
-    let mut atomic_paths = Vec::new();
-    let shape = Shape::Struct(of.clone());
-    find_atomic_paths(String::new(), &shape, of.is_atomic, &applied, &mut atomic_paths);
+    let mut atomic_paths = custom_atomic_paths(of, &applied);
+    if !of.openapi.is_empty() {
+        find_atomic_paths(String::new(), &Shape::Struct(of.clone()), of.is_atomic, &applied, &mut atomic_paths);
+    }
     if !atomic_paths.is_empty() {
         return Err(MergeError::Atomic(atomic_paths));
     }

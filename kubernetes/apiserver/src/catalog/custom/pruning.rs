@@ -23,9 +23,7 @@ impl Resource {
         if self.built_in.is_some() {
             schema::defaults::apply(object, &self.schema, time::now());
         } else {
-            custom::default(object, &self.schema);
-            // Defaults may have added embedded metadata. The client's own metadata was validated earlier.
-            drop(custom::coerce_embedded_metadata(object, &self.schema));
+            custom::fill_defaults(object, &self.schema);
         }
     }
 }
@@ -60,7 +58,7 @@ impl Schemas {
     pub fn read(&self, object: &mut Object) {
         if let Some(of) = self.get(object.text("/apiVersion")) {
             custom::prune(object, of);
-            custom::default(object, of);
+            custom::fill_defaults(object, of);
         }
     }
 

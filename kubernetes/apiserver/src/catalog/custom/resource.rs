@@ -125,7 +125,7 @@ fn resource(
         subresources.push(part("scale", "autoscaling", "v1", "Scale", &[]));
     }
     let of = schemas.get(&api_version(group, name))?.clone();
-    let checks = CustomType::new(definition, name)?;
+    let checks = CustomType::of_type(definition, name, &of)?;
     let conversion = Conversion::new(definition, name, stored, schemas, view);
     // With a conversion webhook, the storage layer converts the object.
     let written = if conversion.is_some() { name } else { stored };

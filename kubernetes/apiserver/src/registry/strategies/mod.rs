@@ -101,10 +101,9 @@ fn template_generation(set: &Object) -> Option<i64> {
 pub async fn update(call: &WriteContext<'_>, old: &Object, new: &mut Object) -> Result<Allocations, Status> {
     if call.resource.custom.is_some() && call.subresource == "status" {
         // Only the status may change, whatever other top-level fields the custom resource has.
-        let (status, managers) = (new["status"].take(), new["metadata"]["managedFields"].take());
-        new.clone_from(old);
-        for (path, value) in [("status", status), ("metadata.managedFields", managers)] {
-            if value.is_null() { paths::remove(new, path) } else { paths::put(new, path, value) }
+        let sent = std::mem::replace(new, old.clone());
+        for path in ["status", "metadata.managedFields"] {
+            paths::copy(&sent, new, path);
         }
         return Ok(Allocations::default());
     }

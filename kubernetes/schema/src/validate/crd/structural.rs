@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::validate::at::At;
-use crate::validate::internal;
+use crate::validate::{Rules, internal};
 use crate::{custom, validate};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
@@ -140,10 +140,12 @@ fn root_with_status(schema: At<'_>) {
 fn default_values(at: At<'_>, is_metadata: bool) {
     let default = at.at("default");
     if default.is_set() {
-        if !is_metadata && custom::pruned(default.value, at.value) != *default.value {
+        let (rules, mut pruned) = (Rules::new(at.value), default.value.clone());
+        custom::prune_value(&mut pruned, &rules);
+        if !is_metadata && pruned != *default.value {
             default.invalid("must not have unknown fields");
         }
-        validate::custom::value_against_schema(default, at.value);
+        validate::custom::value_against_schema(default, &rules);
     }
     if at.at("items").value.is_object() {
         default_values(at.at("items"), is_metadata);

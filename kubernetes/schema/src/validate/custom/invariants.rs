@@ -2,18 +2,23 @@
 
 use std::collections::HashMap;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::rules::Rules;
-use crate::validate::at::At;
+use crate::ObjectExt;
+use crate::custom::coerce_metadata;
+use crate::validate::at::{At, Report};
 use crate::validate::{formats, go_json, meta};
+
+/// No further errors are recorded beyond this many, because each repeats the path of its list or resource.
+const ERRORS_MAX: usize = 100;
 
 /// Rejects duplicates in lists whose `x-kubernetes-list-type` is `set` or `map`.
 pub fn lists(rules: &Rules, at: At<'_>) {
     match at.value {
         Value::Array(items) => {
             match rules.list_type.as_str() {
-                "set" => repeated(items.iter()).into_iter().for_each(|position| at.item(position).duplicate()),
+                "set" => repeated(at, items.iter()).into_iter().for_each(|position| at.item(position).duplicate()),
                 "map" => keys(rules, at, items),
                 _ => {}
             }
@@ -36,7 +41,9 @@ pub fn lists(rules: &Rules, at: At<'_>) {
 
 fn keys(rules: &Rules, at: At<'_>, items: &[Value]) {
     if let Some(position) = items.iter().position(|item| !item.is_object() && !item.is_null()) {
-        at.item(position).invalid("must be an object for an array of list-type map");
+        if at.count() < ERRORS_MAX {
+            at.item(position).invalid("must be an object for an array of list-type map");
+        }
         return;
     }
     let key = |item: &Value| -> Value {
@@ -44,19 +51,19 @@ fn keys(rules: &Rules, at: At<'_>, items: &[Value]) {
         Value::Object(parts.collect::<Map<String, Value>>())
     };
     let keys: Vec<Value> = items.iter().map(key).collect();
-    for position in repeated(keys.iter()) {
+    for position in repeated(at, keys.iter()) {
         at.item(position).duplicate_text(&go_json(&keys[position]));
     }
 }
 
 /// Returns the index of the second occurrence of each repeated value.
-fn repeated<'a>(values: impl Iterator<Item = &'a Value>) -> Vec<usize> {
+fn repeated<'a>(at: At<'_>, values: impl Iterator<Item = &'a Value>) -> Vec<usize> {
     let mut seen: HashMap<String, usize> = HashMap::new();
     let mut found = Vec::new();
     for (position, value) in values.enumerate() {
         let times = seen.entry(value.to_string()).or_default();
         *times += 1;
-        if *times == 2 {
+        if *times == 2 && at.count() + found.len() < ERRORS_MAX {
             found.push(position);
         }
     }
@@ -72,7 +79,7 @@ pub fn embedded(rules: &Rules, at: At<'_>) {
             }
         }
         Value::Object(fields) => {
-            if rules.is_embedded {
+            if rules.is_embedded && at.count() < ERRORS_MAX {
                 resource(at);
             }
             for name in fields.keys() {
@@ -105,10 +112,23 @@ fn resource(at: At<'_>) {
     if !kind.is_empty() && !errors.is_empty() {
         kind.invalid(&format!("may have mixed case, but should otherwise match: {}", errors.join(",")));
     }
+    if at.at("metadata").is_set() {
+        metadata(at);
+    }
+}
+
+fn metadata(resource: At<'_>) {
+    let mut copy = json!({"metadata": resource.value["metadata"]});
+    if let Err(error) = coerce_metadata(&mut copy) {
+        return resource.at("metadata").invalid(&error.to_string());
+    }
     // An embedded resource needs neither a name nor a namespace.
-    let metadata = at.at("metadata");
-    metadata.at("name").check_format_if_set(formats::path_segment);
-    metadata.at("namespace").check_format_if_set(formats::dns_label);
-    meta::labels(metadata.at("labels"));
-    meta::annotations(metadata.at("annotations"));
+    if copy.name().is_empty() {
+        copy["metadata"]["name"] = "unnamed".into();
+    }
+    let report = Report::default();
+    meta::generic_create(report.root(&copy).at("metadata"), !copy.namespace().is_empty(), formats::path_segment);
+    for cause in report.take().into_iter().take(ERRORS_MAX) {
+        resource.adopt(cause);
+    }
 }

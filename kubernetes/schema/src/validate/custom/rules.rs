@@ -1,4 +1,4 @@
-//! The compiled form of a CRD's OpenAPI schema.
+//! The structural schema: the compiled form of a CRD's OpenAPI schema.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::strfmt::Format;
 pub struct Rules {
     pub types: Vec<&'static str>,
     pub is_nullable: bool,
-    /// The format if it is a known one, for messages and numeric range checks.
+    /// The format of a string, or of a number if it is a known one.
     pub format: String,
     pub text_format: Option<Format>,
     pub allowed: Vec<Value>,
@@ -30,13 +30,15 @@ pub struct Rules {
     pub min_properties: Option<u64>,
     pub required: Vec<String>,
     pub properties: BTreeMap<String, Rules>,
-    /// The schema of `additionalProperties`.
+    /// The schema of `additionalProperties`. As in JSON Schema, `true` is the schema that accepts everything, and
+    /// `false` its negation. [`Rules::values`] leaves those two out.
     pub additional: Option<Box<Rules>>,
     pub items: Option<Box<Rules>>,
     pub all_of: Vec<Rules>,
     pub any_of: Vec<Rules>,
     pub one_of: Vec<Rules>,
     pub not: Option<Box<Rules>>,
+    /// The `x-kubernetes-list-type` of an array, or the `x-kubernetes-map-type` of an object.
     pub list_type: String,
     pub list_keys: Vec<String>,
     pub is_embedded: bool,
@@ -85,10 +87,7 @@ impl Rules {
         };
         let plain = text("format").replace('-', "");
         let (format, text_format) = match types.as_slice() {
-            [] | ["string"] => match Format::named(&plain) {
-                Some(format) => (text("format").to_owned(), Some(format)),
-                None => (String::new(), None),
-            },
+            [] | ["string"] => (text("format").to_owned(), Format::named(&plain)),
             ["integer"] if ["int32", "int64"].contains(&plain.as_str()) => (plain, None),
             ["number"] if ["float", "double"].contains(&plain.as_str()) => (plain, None),
             _ => (String::new(), None),
@@ -101,7 +100,7 @@ impl Rules {
             format,
             text_format,
             allowed: list("enum").to_vec(),
-            default: schema.get("default").cloned(),
+            default: schema.get("default").filter(|value| !value.is_null()).cloned(),
             maximum: bound("maximum", "exclusiveMaximum"),
             minimum: bound("minimum", "exclusiveMinimum"),
             multiple_of: number("multipleOf"),
@@ -120,13 +119,17 @@ impl Rules {
                 .flatten()
                 .map(|(name, rules)| (name.clone(), Rules::new(rules)))
                 .collect(),
-            additional: inner("additionalProperties"),
+            additional: match schema.get("additionalProperties") {
+                Some(Value::Bool(allows)) => Some(Box::new(Rules::boolean(*allows))),
+                _ => inner("additionalProperties"),
+            },
             items: inner("items"),
             all_of: rules("allOf"),
             any_of: rules("anyOf"),
             one_of: rules("oneOf"),
             not: inner("not"),
-            list_type: text("x-kubernetes-list-type").to_owned(),
+            list_type: text(if text("type") == "object" { "x-kubernetes-map-type" } else { "x-kubernetes-list-type" })
+                .to_owned(),
             list_keys: texts("x-kubernetes-list-map-keys"),
             is_embedded: flag("x-kubernetes-embedded-resource"),
             keeps_unknown: flag("x-kubernetes-preserve-unknown-fields"),
@@ -134,36 +137,33 @@ impl Rules {
         }
     }
 
+    fn boolean(allows: bool) -> Rules {
+        Rules { is_nullable: true, not: (!allows).then(Box::default), ..Rules::default() }
+    }
+
+    /// Whether this stands for `true` or `false`. Every other structural schema has a type or preserves unknown fields.
+    pub(crate) fn is_boolean(&self) -> bool {
+        self.types.is_empty() && !self.keeps_unknown && self.is_nullable
+    }
+
+    /// Whether `additionalProperties` is `false`.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.additional.as_ref().is_some_and(|rules| rules.is_boolean() && rules.not.is_some())
+    }
+
+    /// Returns the schema of a map's values: `additionalProperties`, unless that is a boolean.
+    pub fn values(&self) -> Option<&Rules> {
+        self.additional.as_deref().filter(|rules| !rules.is_boolean())
+    }
+
     /// Returns the schema of a property or map entry.
     pub fn of(&self, name: &str) -> Option<&Rules> {
+        self.properties.get(name).or(self.values())
+    }
+
+    /// Like [`Rules::of`], but a boolean `additionalProperties` counts as a schema, as it does for pruning.
+    pub(crate) fn child(&self, name: &str) -> Option<&Rules> {
         self.properties.get(name).or(self.additional.as_deref())
-    }
-
-    /// Finds the item of the old list that has the same `x-kubernetes-list-map-keys` as `item`.
-    pub fn same_item<'a>(&self, item: &Value, old: &'a Value) -> Option<&'a Value> {
-        if self.list_type != "map" {
-            return None;
-        }
-        let is_same = |old: &&Value| self.list_keys.iter().all(|key| old.get(key) == item.get(key));
-        old.as_array()?.iter().find(is_same)
-    }
-
-    /// Whether a value is unchanged, ignoring the order of lists of type `map`.
-    pub fn is_same(&self, value: &Value, old: &Value) -> bool {
-        match (value, old) {
-            _ if value == old => true,
-            (Value::Array(items), Value::Array(before)) if items.len() == before.len() => items.iter().all(|item| {
-                let known = self.items.as_ref().zip(self.same_item(item, old));
-                known.is_some_and(|(rules, old)| rules.is_same(item, old))
-            }),
-            (Value::Object(fields), Value::Object(before)) if fields.len() == before.len() => {
-                fields.iter().all(|(name, value)| {
-                    let rules = self.properties.get(name).or(self.additional.as_deref());
-                    before.get(name).is_some_and(|old| rules.map_or(value == old, |rules| rules.is_same(value, old)))
-                })
-            }
-            _ => false,
-        }
     }
 }
 
