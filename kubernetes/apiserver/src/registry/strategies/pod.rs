@@ -140,8 +140,8 @@ fn merge_label_keys(pod: &mut Object) {
         let keys: Vec<String> =
             term[keys].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect();
         let expression = |key: &String| {
-            // Validation rejects a longer label.
-            let value = labels[key].as_str().filter(|value| value.len() <= 63)?;
+            // Validation rejects such a label, and copies of it could exhaust the memory.
+            let value = labels[key].as_str().filter(|value| value.len() <= 512)?;
             Some(json!({"key": key, "operator": operator, "values": [value]}))
         };
         let mut added: Vec<Value> = keys.iter().filter_map(expression).take(room.get()).collect();
