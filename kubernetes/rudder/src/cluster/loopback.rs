@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use api_client::{Client, Service};
+use futures::FutureExt as _;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt as _;
 
 use crate::{
@@ -27,6 +30,7 @@ pub struct Loopback {
 
 impl Loopback {
     pub fn new(service: Service, credentials: Credentials) -> Result<Self, certificates::Error> {
+        let service = on_this_runtime(service);
         let reader =
             authenticated(&service, &credentials, CONTROLLER_MANAGER, &[])?.with_user_agent("rudder-informers");
         Ok(Self { service, credentials, reader })
@@ -41,6 +45,22 @@ impl Loopback {
         let groups = ["system:serviceaccounts", "system:serviceaccounts:kube-system"];
         self.client(&format!("system:serviceaccount:kube-system:{name}"), &groups)
     }
+}
+
+/// Serves the requests that come from another runtime, the kubelet's, on this one. The API server's locks and shared
+/// watches must not depend on threads that a hung disk can block.
+fn on_this_runtime(service: Service) -> Service {
+    let home = Handle::current();
+    Service::new(tower::service_fn(move |request: http::Request<api_client::Body>| {
+        let (home, response) = (home.clone(), service.clone().oneshot(request).boxed());
+        async move {
+            if Handle::current().id() == home.id() {
+                response.await
+            } else {
+                AbortOnDropHandle::new(home.spawn(response)).await?
+            }
+        }
+    }))
 }
 
 fn authenticated(

@@ -1,6 +1,7 @@
 //! The components of every node: containerd, kubelet, pod network, service proxy, network policies, DNS and Ingress.
 
 pub mod dns;
+mod isolation;
 pub mod readiness;
 mod runtime;
 
@@ -182,7 +183,7 @@ impl Node {
         supervisor.spawn("kubelet", move |stop| {
             let (client, extension, images) = (node.clone(), extension.clone(), images.clone());
             run_kubelet(credentials.clone(), kubelet.clone(), stop, move |options, stop| {
-                kubelet::run_extended(client.clone(), options, extension.clone(), images.clone(), stop)
+                isolation::run(kubelet::run_extended(client.clone(), options, extension.clone(), images.clone(), stop))
             })
         });
         Ok(())
