@@ -69,7 +69,8 @@ impl Row {
         cells.retain(|(heading, _)| !OMITTED_COLUMNS.contains(heading));
         let times = ["/series/lastObservedTime", "/lastTimestamp", "/eventTime", "/metadata/creationTimestamp"];
         let time = times.into_iter().find_map(|pointer| schema::time::parse(object.text(pointer)));
-        let about = object.get("involvedObject").or(object.get("regarding")).filter(|_| resource.kind == "Event");
+        let is_event = resource.kind == "Event" && matches!(&*resource.group, "" | "events.k8s.io");
+        let about = object.get("involvedObject").or(object.get("regarding")).filter(|_| is_event);
         let allocatable = object.pointer("/status/allocatable").filter(|_| kinds::name(resource) == "Node");
         Self {
             id: Reference {

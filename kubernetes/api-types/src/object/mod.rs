@@ -107,6 +107,15 @@ impl ObjectMeta {
     }
 }
 
+impl OwnerReference {
+    /// Whether the owner is a `K`, in any version. A custom resource may have the same kind in another group.
+    pub fn is<K: BuiltIn>(&self) -> bool {
+        let group = self.api_version.split_once('/').map_or("", |(group, _)| group);
+        // Old references name the group in which the kinds of `apps` began.
+        self.kind == K::KIND && (group == K::GROUP || (group, K::GROUP) == ("extensions", "apps"))
+    }
+}
+
 /// An entry of `status.conditions`.
 pub trait Condition: Clone + 'static {
     fn type_(&self) -> &str;

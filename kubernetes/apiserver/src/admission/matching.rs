@@ -108,7 +108,8 @@ impl Matching {
             return Ok(None);
         }
         let namespaces = self.namespaces.as_ref().map_err(internal_error)?;
-        if namespaces.is_everything() || attributes.namespace.is_empty() && attributes.resource != "namespaces" {
+        let is_namespace = attributes.group.is_empty() && attributes.resource == "namespaces";
+        if namespaces.is_everything() || attributes.namespace.is_empty() && !is_namespace {
             return Ok(matched);
         }
         if attributes.is("", "namespaces") && (attributes.is_create() || attributes.is_update()) {

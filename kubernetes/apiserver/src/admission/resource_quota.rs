@@ -60,7 +60,7 @@ fn is_ignored(attributes: &Attributes) -> bool {
     let (group, resource) = (attributes.group.as_str(), attributes.resource.as_str());
     resource == "events" && ["", "events.k8s.io"].contains(&group)
         || group.is_empty() && ["bindings", "namespaces"].contains(&resource)
-        || resource == "localsubjectaccessreviews"
+        || attributes.is("authorization.k8s.io", "localsubjectaccessreviews")
 }
 
 /// `None` if the request does not affect quota usage.

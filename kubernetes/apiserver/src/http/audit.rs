@@ -109,7 +109,7 @@ impl Drop for CompletionGuard {
 /// The event's `responseStatus`. If the body is a Status, its fields are copied.
 fn status(code: u16, content: &Value) -> Value {
     let mut status = json!({"metadata": {}, "code": code});
-    if content["kind"] == "Status" {
+    if content["kind"] == "Status" && content["apiVersion"] == "v1" {
         for field in ["status", "message", "reason", "details"] {
             if let Some(value) = content.get(field) {
                 status[field] = value.clone();

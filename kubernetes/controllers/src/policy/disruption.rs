@@ -189,14 +189,16 @@ fn controller_scale(
     }
     let with_uid = |owner: &OwnerReference, replicas: Option<i32>| (owner.uid.clone(), replicas.unwrap_or(1));
     Ok(Ok(match owner.kind.as_str() {
-        ReplicaSet::KIND => get::<ReplicaSet>(owner, namespace, view).and_then(|set| {
-            match set.controller().filter(|owner| owner.kind == Deployment::KIND) {
+        _ if owner.is::<ReplicaSet>() => get::<ReplicaSet>(owner, namespace, view).and_then(|set| {
+            match set.controller().filter(|owner| owner.is::<Deployment>()) {
                 Some(owner) => get::<Deployment>(owner, namespace, view).map(|one| with_uid(owner, one.spec.replicas)),
                 None => Some(with_uid(owner, set.spec.replicas)),
             }
         }),
-        StatefulSet::KIND => get::<StatefulSet>(owner, namespace, view).map(|set| with_uid(owner, set.spec.replicas)),
-        ReplicationController::KIND => {
+        _ if owner.is::<StatefulSet>() => {
+            get::<StatefulSet>(owner, namespace, view).map(|set| with_uid(owner, set.spec.replicas))
+        }
+        _ if owner.is::<ReplicationController>() => {
             get::<ReplicationController>(owner, namespace, view).map(|one| with_uid(owner, one.spec.replicas))
         }
         kind => {
@@ -293,6 +295,15 @@ mod tests {
         let expected = "&LabelSelector{MatchLabels:map[string]string{app: alone,},MatchExpressions:\
                         []LabelSelectorRequirement{LabelSelectorRequirement{Key:a,Operator:In,Values:[x y],},},}";
         assert_eq!(go_string(&LabelSelector::from_json(&selector).unwrap()), expected);
+    }
+
+    #[test]
+    fn a_custom_controller_with_the_kind_of_a_built_in_one_is_looked_up_by_discovery() {
+        let set = StatefulSet::from_json(&json!({"metadata": {"name": "a", "uid": "1"}})).unwrap();
+        let (owner, view) = (set.controller_reference(), View::fixed().with(set));
+        assert!(matches!(controller_scale(&owner, "", &view), Ok(Ok(Some(_)))));
+        let custom = OwnerReference { api_version: "apps.example.com/v1".into(), uid: "2".into(), ..owner };
+        assert!(matches!(controller_scale(&custom, "", &view), Err(Stop::Read(_))));
     }
 
     #[test]

@@ -48,6 +48,8 @@ impl Workloads {
             requirements.extend_from_slice(selector.to_selector().requirements());
         }
         if let Some(owner) = pod.controller()
+            // A custom resource may have the kind of a built-in controller.
+            && matches!(owner.api_version.as_str(), "v1" | "apps/v1")
             && let Some(controllers) = self.controllers.get(owner.kind.as_str())
             && let Some(selector) =
                 controllers.get(&ObjectKey { namespace: namespace.clone(), name: owner.name.clone() })

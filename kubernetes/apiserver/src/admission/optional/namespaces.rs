@@ -17,7 +17,7 @@ const ALLOWED: &str = "scheduler.alpha.kubernetes.io/tolerationsWhitelist";
 /// Creates the request's namespace if it does not exist.
 pub async fn provision(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
     let name = &attributes.namespace;
-    if !attributes.is_create() || attributes.dry_run || name.is_empty() || attributes.resource == "namespaces" {
+    if !attributes.is_create() || attributes.dry_run || name.is_empty() || attributes.is("", "namespaces") {
         return Ok(());
     }
     if cluster.namespace(name).await?.is_some() {
