@@ -37,6 +37,7 @@ pub use self::keys::resource as resource_at;
 pub(crate) use self::{
     converter::Converter,
     errors::{is_leader_change, is_too_large},
+    lease::detach_leases,
 };
 pub use self::{
     cursor::Cursor,

@@ -1,10 +1,15 @@
-//! Events through `events.k8s.io`, which are stored with the core group's field names.
+//! Events through `events.k8s.io`, which are stored with the core group's field names, and the Events' TTL.
 
+use client::{Client, Get, LeaseId, Op, Put, Txn};
 use http::Method;
 use schema::ObjectExt;
 use serde_json::{Value, json};
 
-use crate::{Server, first_event};
+use crate::{
+    Server, first_event,
+    restarts::{DEFINITIONS, definition},
+    soon,
+};
 
 const EVENTS: &str = "/apis/events.k8s.io/v1/namespaces/default/events";
 
@@ -50,4 +55,31 @@ async fn an_event_is_selected_patched_and_replaced_by_its_new_field_names() {
     assert_eq!(server.ask(Method::PUT, &path, "application/json", &expected.to_string()).await.0, 200);
     assert_eq!(bare(server.get(&path).await.1), expected);
     assert_eq!(server.ask(Method::DELETE, &path, "", "").await.0, 200);
+}
+
+#[tokio::test]
+async fn only_built_in_events_expire() {
+    const CUSTOM: &str = "/apis/a.example/v1/events";
+    let mut urls = Vec::new();
+    let first = Server::start(|config| urls.clone_from(&config.store)).await;
+    let store = Client::connect(urls.clone()).unwrap();
+    let stored = async |key: &'static str| store.get(Get::key(key)).await.unwrap().kvs.remove(0);
+    let event = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}});
+    first.create("/api/v1/namespaces/default/events", &event).await;
+    let lease = stored("/registry/events/default/a").await.lease;
+    assert_ne!(lease, 0);
+
+    first.create(DEFINITIONS, &definition("events")).await;
+    let thing = json!({"apiVersion": "a.example/v1", "kind": "Thing", "metadata": {"name": "a"}});
+    soon(async || first.post(CUSTOM, &thing).await.0 == 201).await;
+    let custom = stored("/registry/a.example/events/a").await;
+    assert_eq!(custom.lease, 0);
+
+    // This is how earlier releases stored it.
+    let expiring = Put::new(custom.key, custom.value.clone()).lease(LeaseId(lease));
+    store.txn(Txn::new().then(Op::put(expiring))).await.unwrap();
+    let _second = Server::start(|config| config.store = urls).await;
+    soon(async || stored("/registry/a.example/events/a").await.lease == 0).await;
+    assert_eq!(stored("/registry/a.example/events/a").await.value, custom.value);
+    assert_eq!(stored("/registry/events/default/a").await.lease, lease);
 }

@@ -18,7 +18,7 @@ use crate::{
     catalog::{Resource, custom::resource},
     loopback::{Change, View},
     registry::{Registry, loopback::LoopbackClient, strategies::custom_resource_definition::FINALIZER},
-    storage::{At, is_leader_change},
+    storage::{At, detach_leases, is_leader_change},
 };
 
 const GROUP: &str = "apiextensions.k8s.io";
@@ -53,6 +53,10 @@ async fn run_controller(loopback: LoopbackClient, ready: oneshot::Sender<()>) {
                     if is_new {
                         tokio::spawn(finalize(loopback.clone(), definition.clone()));
                     }
+                }
+                if definition.text("/spec/names/plural") == "events" && !known.contains_key(&name) {
+                    let repair = stop_expiry(loopback.0.clone(), definition.clone());
+                    tokio::spawn(loopback.0.stopping.clone().run_until_cancelled_owned(repair));
                 }
                 known.insert(name.clone(), definition);
                 // With a partial list, names that another CRD holds would appear to be free.
@@ -142,6 +146,16 @@ async fn sync_status(loopback: &LoopbackClient, name: &str, known: &mut BTreeMap
         Err(status) => warn!(%status, definition = definition.name(), "failed to update the CRD's status"),
         // The next CRD may be synced before this write's event arrives.
         Ok(updated) => drop(known.insert(name.to_owned(), updated)),
+    }
+}
+
+/// Earlier releases stored the objects of a custom resource named `events` with the TTL of the built-in Events.
+async fn stop_expiry(registry: Arc<Registry>, definition: Arc<Object>) {
+    let prefix = registry.storage.key(&format!("{}/events/", definition.text("/spec/group")));
+    while let Err(error) = detach_leases(registry.storage.client(), &prefix).await {
+        warn!(%error, definition = definition.name(), "failed to remove the TTL of custom resources; retrying");
+        // There is no event for the store's recovery, so retry after a delay.
+        tokio::time::sleep(CLEANUP_POLL_INTERVAL).await;
     }
 }
 
