@@ -21,5 +21,5 @@ pub(crate) fn transport(error: impl Into<BoxError>) -> Error {
 }
 
 pub(crate) fn parse(json: &[u8]) -> Result<Value, Error> {
-    serde_json::from_slice(json).map_err(transport)
+    schema::codec::parse_json(json).ok_or_else(|| transport("the response is not JSON, or is nested too deeply"))
 }

@@ -163,7 +163,7 @@ pub(crate) fn decode_body(headers: &HeaderMap, body: &[u8], omits_managed_fields
     } else {
         is_yaml.then(|| codec::decode_untyped(body, Encoding::Yaml, Strictness::Ignore).ok()).flatten()
     };
-    let mut object = read.map_or_else(|| serde_json::from_slice(body).unwrap_or_default(), |read| read.object);
+    let mut object = read.map_or_else(|| codec::parse_or_cut_json(body).unwrap_or_default(), |read| read.object);
     if omits_managed_fields {
         let omit = |object: &mut Value| paths::remove(object, "metadata.managedFields");
         object.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(omit);

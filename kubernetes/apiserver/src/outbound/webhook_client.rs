@@ -182,7 +182,10 @@ impl WebhookClient {
         timeout: Duration,
     ) -> Result<Value, WebhookError> {
         let result = self.send(method, url, self.authorization.as_ref(), body, timeout).await?;
-        serde_json::from_slice(&result).map_err(WebhookError::Decode)
+        // serde_json only supplies the message for a response that does not parse.
+        schema::codec::parse_json(&result)
+            .map_or_else(|| serde_json::from_slice(&result), Ok)
+            .map_err(WebhookError::Decode)
     }
 
     async fn send(

@@ -42,8 +42,9 @@ impl Patch {
         let bad_request = |error: &dyn std::fmt::Display| Status::bad_request(format!("error decoding patch: {error}"));
         let encoding = if kind == APPLY { Encoding::Yaml } else { Encoding::Json };
         if kind == JSON {
-            let patch: Value = serde_json::from_slice(body).map_err(|error| bad_request(&error))?;
-            return Ok(Patch::Json(patch));
+            // serde_json only supplies the message for a patch that does not parse.
+            let patch = codec::parse_json(body).map_or_else(|| serde_json::from_slice(body), Ok);
+            return Ok(Patch::Json(patch.map_err(|error| bad_request(&error))?));
         }
         // Duplicate fields are reported later, together with unknown fields.
         let validation = call.options.field_validation;
@@ -193,7 +194,7 @@ impl WriteContext<'_> {
     pub fn record(&self, old: Option<&Object>, new: &mut Object) {
         let body = self.notes.body.lock().clone();
         let has_empty_list = body.windows(2).any(|pair| pair == b"[]");
-        let Some(body) = has_empty_list.then(|| serde_json::from_slice::<Value>(&body).ok()).flatten() else {
+        let Some(body) = has_empty_list.then(|| codec::parse_json(&body)).flatten() else {
             return self.with_field_manager(|write| apply::record(write, old, new));
         };
         let mut as_sent = new.clone();

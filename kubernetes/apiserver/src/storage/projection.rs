@@ -32,7 +32,7 @@ impl Projection {
     pub fn read(&self, value: &[u8]) -> Option<Value> {
         let part = self.deserialize(&mut serde_json::Deserializer::from_slice(value));
         // A custom resource may have a scalar where the projection expects an object.
-        part.or_else(|_| serde_json::from_slice(value)).ok()
+        part.ok().or_else(|| schema::codec::parse_or_cut_json(value))
     }
 }
 

@@ -58,9 +58,9 @@ fn field(out: &mut Vec<u8>, key: &str, value: &Value) {
     serde_json::to_writer(out, value).expect("a JSON value can be written to memory");
 }
 
-/// Decodes a value and sets its resource version. `None` if it is not a JSON object.
+/// Decodes a value and sets its resource version. `None` if it is not a JSON object, or is nested too deeply.
 pub fn decode(value: &[u8], revision: i64) -> Option<Object> {
-    let mut object: Object = serde_json::from_slice(value).ok()?;
+    let mut object: Object = schema::codec::parse_json(value)?;
     object.as_object_mut()?.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
     object["metadata"].as_object_mut()?.insert("resourceVersion".to_owned(), revision.to_string().into());
     Some(object)
@@ -142,6 +142,24 @@ mod tests {
         let mut out = Vec::new();
         assert!(copy_out(&mut out, value, 7, form));
         serde_json::from_slice(&out).unwrap()
+    }
+
+    /// Other crates can turn on features of serde_json that change how it reads. Patches and projections still use it.
+    #[test]
+    fn odd_keys_and_floats_read_back_the_same_in_every_parser() {
+        let mut random: rand::rngs::StdRng = rand::SeedableRng::seed_from_u64(1);
+        let bits = std::iter::repeat_with(|| f64::from_bits(rand::Rng::random(&mut random)));
+        let floats = Vec::from_iter(bits.filter(|float| float.is_finite()).take(2000));
+        let keys = ["$serde_json::private::RawValue", "$serde_json::private::Number", "\"]\\", "\0"];
+        let maps = keys.map(|key| json!([{key: "5"}, {key: "x", "~": 1}]));
+        let spec =
+            json!({"maps": maps, "floats": floats, "limits": [i64::MIN, u64::MAX, 94.527_069_555_392_23, 5e-324]});
+        let value = encode(&json!({"kind": "A", "spec": spec}));
+        let request = schema::codec::decode_untyped(&value, schema::Encoding::Json, schema::Strictness::Strict);
+        assert_eq!(request.unwrap().object["spec"], spec);
+        assert_eq!(decode(&value, 1).unwrap()["spec"], spec);
+        assert_eq!(crate::storage::Projection::of(["/spec"]).read(&value).unwrap()["spec"], spec);
+        assert_eq!(schema::codec::json_depth(&value), 5);
     }
 
     #[test]

@@ -46,7 +46,11 @@ pub(super) fn read_untyped(bytes: &[u8], is_strict: bool) -> Result<(Value, Vec<
 
 /// Parses any JSON value. Returns `None` if the input is invalid.
 pub(super) fn parse(bytes: &[u8]) -> Option<Value> {
-    Reader::new(bytes, false).whole(|reader| reader.any(&Path::Top)).ok()
+    parse_within(bytes, super::MAX_DEPTH)
+}
+
+pub(super) fn parse_within(bytes: &[u8], max_depth: usize) -> Option<Value> {
+    Reader { max_depth, ..Reader::new(bytes, false) }.whole(|reader| reader.any(&Path::Top)).ok()
 }
 
 /// An error that aborts decoding.
@@ -61,6 +65,7 @@ struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
     depth: usize,
+    max_depth: usize,
     is_strict: bool,
     /// The whole document has no type, so duplicate fields are reported at any depth.
     is_untyped: bool,
@@ -71,7 +76,16 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(bytes: &'a [u8], is_strict: bool) -> Reader<'a> {
-        Reader { bytes, at: 0, depth: 0, is_strict, is_untyped: false, type_error: None, strict_errors: Vec::new() }
+        Reader {
+            bytes,
+            at: 0,
+            depth: 0,
+            max_depth: super::MAX_DEPTH,
+            is_strict,
+            is_untyped: false,
+            type_error: None,
+            strict_errors: Vec::new(),
+        }
     }
 
     fn whole(&mut self, read: impl FnOnce(&mut Self) -> Result<Value, Stop>) -> Result<Value, Stop> {

@@ -4,6 +4,7 @@
 //! times are canonical, and unknown fields are dropped. [`encode_json`] writes fields in upstream's order, so every
 //! object starts with `{"kind":…,"apiVersion":…,`.
 
+mod document;
 mod empty;
 mod error;
 pub mod footprint;
@@ -17,6 +18,7 @@ mod yaml;
 use crate::object::Object;
 use crate::types::Type;
 
+pub use document::{cut_json, json_depth, parse_json, parse_or_cut_json};
 pub use empty::{is_empty, normalize};
 pub use error::{DecodeError, joined};
 pub use protobuf::transcode::{transcode, transcode_item};
@@ -27,8 +29,7 @@ pub use protobuf::{
 pub use write::{encode_json, write_json, write_value};
 pub use yaml::encode_yaml;
 
-/// The maximum nesting depth of arrays and objects. Readers that use `serde_json` stop at 127 levels, and lists and
-/// watch events add levels around an object.
+/// The maximum nesting depth of arrays and objects in a request, and in an object that is stored.
 pub const MAX_DEPTH: usize = 120;
 
 /// The encoding of a body.

@@ -108,7 +108,8 @@ pub fn parse_response(review: &Value, uid: &str, version: &str, is_mutating: boo
         "" => None,
         text => {
             let bytes = BASE64_STANDARD.decode(text)?;
-            Some(serde_json::from_slice(&bytes)?)
+            // serde_json only supplies the message for a patch that does not parse.
+            Some(schema::codec::parse_json(&bytes).map_or_else(|| serde_json::from_slice(&bytes), Ok)?)
         }
     };
     let texts = |value: &Value| value.as_str().map(str::to_owned);

@@ -125,7 +125,7 @@ impl Conversion {
 }
 
 fn parsed(value: &[u8]) -> Result<Object, Status> {
-    serde_json::from_slice(value).map_err(|error| Status::internal(&format!("a stored object cannot be read: {error}")))
+    schema::codec::parse_or_cut_json(value).ok_or_else(|| Status::internal("a stored object is not JSON"))
 }
 
 /// Verifies that the `ConversionReview` response matches the request and reports success.

@@ -126,7 +126,7 @@ fn as_sent(call: &WriteContext<'_>, change: &Change<'_>, faults: Vec<schema::Cau
     if faults.is_empty() || body.len() > AS_SENT_BYTES_MAX {
         return faults;
     }
-    let Ok(body) = serde_json::from_slice(&body) else { return faults };
+    let Some(body) = schema::codec::parse_json(&body) else { return faults };
     let mut new = change.new.clone();
     sent::restore(&body, &mut new, &change.resource.schema, |_| true);
     let shown = Change { new: &new, ..*change }.validate();

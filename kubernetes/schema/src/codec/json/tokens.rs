@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
 
-use super::super::MAX_DEPTH;
 use super::{Reader, Stop};
 
 impl<'a> Reader<'a> {
@@ -39,7 +38,7 @@ impl<'a> Reader<'a> {
     /// Consumes the opening bracket of an object or array. Returns whether it has any items.
     pub(super) fn open(&mut self, end: u8) -> Result<bool, Stop> {
         self.depth += 1;
-        if self.depth > MAX_DEPTH {
+        if self.depth > self.max_depth {
             return Err(Stop::Syntax);
         }
         self.at += 1;
