@@ -38,6 +38,7 @@ pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), 
     if !applies(attributes) {
         return Ok(());
     }
+    cluster.limit_ranges.check_readable(&attributes.namespace).await?;
     for range in cluster.limit_ranges.list(&attributes.namespace).await {
         let errors = match attributes.resource.as_str() {
             "pods" => pod_violations(&attributes.object, &range),

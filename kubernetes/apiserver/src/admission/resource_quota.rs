@@ -92,7 +92,11 @@ impl Quotas {
         if namespace.is_empty() || is_ignored(attributes) {
             return Ok(());
         }
-        cluster.quotas.synced().await;
+        if let Err(status) = cluster.quotas.check_readable(namespace).await
+            && charge(attributes).is_some()
+        {
+            return Err(status);
+        }
         if !cluster.settings.limited.is_empty()
             && let Some(charge) = charge(attributes)
         {

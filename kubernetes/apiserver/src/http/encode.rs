@@ -29,6 +29,7 @@ use crate::{
     registry::{
         Item,
         list::ListMeta,
+        unreadable::at_key,
         watch::{Event, Kind},
     },
     storage::{
@@ -90,7 +91,7 @@ impl Encoder {
     /// Decodes a stored value, or only its network fields for `podnetworks`.
     fn decode(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
         if !self.is_reduced {
-            return self.resource.decode(value, revision);
+            return self.resource.decode_or_cut(value, revision);
         }
         let mut pod = pod_networks::read(value).ok_or_else(|| Status::internal("a stored Pod cannot be read"))?;
         pod["metadata"]["resourceVersion"] = revision.to_string().into();
@@ -201,7 +202,8 @@ impl Encoder {
 
     /// Encodes list items of type `of`: as protobuf, or as JSON with a comma before each item.
     pub fn items(&self, mut items: Vec<Stored>, of: Option<&TypeRef>) -> Result<Bytes, Status> {
-        let decode = |item: &Stored| self.decode(&item.value, item.revision);
+        let decode =
+            |item: &Stored| self.decode(&item.value, item.revision).map_err(|status| at_key(status, &item.key));
         if self.accepted.form == Form::Table && self.resource.is(flow_control::GROUP, "flowschemas") {
             items.sort_by_cached_key(|item| decode(item).ok()?.int("/spec/matchingPrecedence"));
         }
@@ -266,8 +268,11 @@ impl Encoder {
         if let Some(body) = self.transcoded(value, revision) {
             return Some(protobuf_frame(kind.as_str(), &body));
         }
-        let object = self.decode(value, revision).ok()?;
-        self.object_frame(kind.as_str(), object)
+        match self.decode(value, revision) {
+            Ok(object) => self.object_frame(kind.as_str(), object),
+            // The client must not keep an older state. It lists again, and that error names the key.
+            Err(status) => Some(self.status("ERROR", &status.to_object())),
+        }
     }
 
     /// Encodes a watch frame for a decoded object, such as a bookmark.

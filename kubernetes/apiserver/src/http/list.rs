@@ -125,8 +125,8 @@ async fn yaml(accepted: Negotiated, empty: Bytes, field: &'static str, mut items
     let mut list: Object = serde_json::from_slice(&empty).map_err(|error| Status::internal(&error.to_string()))?;
     let Some(first) = items.try_next().await? else { return Ok(stream::iter([document(&accepted, &list)]).boxed()) };
     let mut parts = move |chunk: Bytes| {
-        let items = serde_json::from_slice(&[b"[", &chunk[1..], b"]"].concat());
-        list[field] = items.map_err(|error| Status::internal(&error.to_string()))?;
+        let items = codec::parse_or_cut_json(&[b"[", &chunk[1..], b"]"].concat());
+        list[field] = items.ok_or_else(|| Status::internal("a stored object is not JSON"))?;
         let text = document(&accepted, &list)?;
         list[field].take();
         around_items(text, field).ok_or_else(|| Status::internal("a list has no place for its items"))

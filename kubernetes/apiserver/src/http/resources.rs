@@ -352,10 +352,15 @@ impl<'a> Request<'a> {
     }
 }
 
-async fn delete_listed(call: WriteContext<'_>, options: &DeleteOptions, item: Stored) -> Result<Stored, Status> {
+async fn delete_listed(call: WriteContext<'_>, options: &DeleteOptions, mut item: Stored) -> Result<Stored, Status> {
     budget::offload_for(item.value.len()).await;
-    let names = |object: Object| (object.namespace().to_owned(), object.name().to_owned());
-    let (namespace, name) = names(call.resource.decode(&item.value, item.revision)?);
+    let (namespace, name) = {
+        let (mut object, salvaged): (Object, _) = call.resource.salvage(&item)?;
+        if salvaged != registry::unreadable::Salvaged::All {
+            item = Stored::new(item.key, call.resource.encode(&mut object), item.revision);
+        }
+        (object.namespace().to_owned(), object.name().to_owned())
+    };
     match registry::delete(&WriteContext { namespace: &namespace, name: &name, ..call }, options).await {
         Err(status) if !status.is_not_found() => Err(status),
         _ => Ok(item.detached()),

@@ -6,11 +6,12 @@ use std::{
 };
 
 use futures::StreamExt;
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use schema::{Object, ObjectExt};
 use tokio::{sync::watch, task::AbortHandle};
 
-use super::{Change, View};
+use super::{Change, UNREADABLE, View};
+use crate::api::Status;
 
 /// The data structure in which an informer cache stores objects.
 pub trait Indexer: Default + Send + Sync + 'static {
@@ -22,9 +23,37 @@ pub trait Indexer: Default + Send + Sync + 'static {
     fn remove(&mut self, namespace: &str, name: &str);
 }
 
+#[derive(Default)]
+struct Contents<K> {
+    indexer: K,
+    /// The errors of the objects that exist but cannot be decoded, by namespace and name. The indexer lacks them.
+    unreadable: BTreeMap<(String, String), String>,
+}
+
+impl<K: Indexer> Contents<K> {
+    fn insert(&mut self, object: &Arc<Object>) {
+        self.indexer.insert(object);
+        self.note_error(object);
+    }
+
+    fn remove(&mut self, object: &Object) {
+        self.indexer.remove(object.namespace(), object.name());
+        self.note_error(object);
+    }
+
+    fn note_error(&mut self, object: &Object) {
+        let key = || (object.namespace().to_owned(), object.name().to_owned());
+        if let Some(error) = object[UNREADABLE].as_str() {
+            self.unreadable.insert(key(), error.to_owned());
+        } else if !self.unreadable.is_empty() {
+            self.unreadable.remove(&key());
+        }
+    }
+}
+
 /// An informer cache of one resource, stored in a `K`. A watch keeps it current until it is dropped.
 pub struct InformerCache<K> {
-    store: Arc<RwLock<K>>,
+    store: Arc<RwLock<Contents<K>>>,
     synced: watch::Receiver<bool>,
     changes: watch::Receiver<()>,
     task: AbortHandle,
@@ -33,17 +62,17 @@ pub struct InformerCache<K> {
 impl<K: Indexer> InformerCache<K> {
     /// Must be called in a Tokio runtime.
     pub fn new(view: &dyn View, group: &str, resource: &str) -> Self {
-        let store: Arc<RwLock<K>> = Arc::default();
+        let store: Arc<RwLock<Contents<K>>> = Arc::default();
         let (sender, synced) = watch::channel(false);
         let (notifier, seen) = watch::channel(());
         let mut changes = view.watch_fields(group, resource, K::FIELDS);
         let current = store.clone();
         let task = tokio::spawn(async move {
             // During a relist, readers see the old state until the new one is complete.
-            let mut relisted: Option<K> = None;
+            let mut relisted: Option<Contents<K>> = None;
             while let Some(change) = changes.next().await {
                 match change {
-                    Change::Reset => relisted = Some(K::default()),
+                    Change::Reset => relisted = Some(Contents::default()),
                     Change::Synced => {
                         if let Some(relisted) = relisted.take() {
                             *current.write() = relisted;
@@ -55,8 +84,8 @@ impl<K: Indexer> InformerCache<K> {
                         None => current.write().insert(&object),
                     },
                     Change::Deleted(object) => match &mut relisted {
-                        Some(relisted) => relisted.remove(object.namespace(), object.name()),
-                        None => current.write().remove(object.namespace(), object.name()),
+                        Some(relisted) => relisted.remove(&object),
+                        None => current.write().remove(&object),
                     },
                 }
                 notifier.send_replace(());
@@ -83,8 +112,16 @@ impl<K: Indexer> InformerCache<K> {
     }
 
     /// Locks the cache for reading. Do not hold the guard across an await.
-    pub fn read(&self) -> RwLockReadGuard<'_, K> {
-        self.store.read()
+    pub fn read(&self) -> MappedRwLockReadGuard<'_, K> {
+        RwLockReadGuard::map(self.store.read(), |contents| &contents.indexer)
+    }
+
+    /// Fails if an object of this namespace cannot be decoded. Objects that restrict requests must not be skipped.
+    pub async fn check_readable(&self, namespace: &str) -> Result<(), Status> {
+        self.synced().await;
+        let contents = self.store.read();
+        let found = contents.unreadable.iter().find(|((own, _), _)| own == namespace);
+        found.map_or(Ok(()), |(_, error)| Err(Status::new(500, "InternalError", error.clone())))
     }
 }
 

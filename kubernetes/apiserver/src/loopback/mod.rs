@@ -16,10 +16,21 @@ pub enum Change {
     Reset,
     /// An object was created or updated.
     Applied(Arc<Object>),
-    /// An object was deleted. This is its last state.
+    /// An object was deleted. This is its last state. An object that cannot be decoded is reported in the same way, with
+    /// only its name, so that no older state of it stays in force.
     Deleted(Arc<Object>),
     /// The list that began with `Reset` is complete.
     Synced,
+}
+
+/// The field of a [`Change::Deleted`] that says why an object that still exists cannot be decoded.
+const UNREADABLE: &str = "unreadable";
+
+impl Change {
+    pub(crate) fn unreadable(mut named: Object, status: &Status) -> Change {
+        named[UNREADABLE] = status.message.as_str().into();
+        Change::Deleted(Arc::new(named))
+    }
 }
 
 /// A version of a resource.

@@ -21,6 +21,7 @@ struct Steps {
     transformation_seconds: HistogramVec,
     cached_lists: IntCounterVec,
     history_reads: IntCounterVec,
+    decode_errors: IntCounterVec,
     admission_seconds: HistogramVec,
     webhook_seconds: HistogramVec,
     webhook_rejections: IntCounterVec,
@@ -57,6 +58,11 @@ static STEPS: LazyLock<Steps> = LazyLock::new(|| {
             &exponential_buckets(5e-6, 2.0, 25).expect("the buckets increase"),
         ),
         cached_lists: counter("apiserver_cache_list_total", "Lists that were answered from memory.", &store[1..]),
+        decode_errors: counter(
+            "apiserver_storage_decode_errors_total",
+            "Stored objects that the server's own informers could not decode.",
+            &store[1..],
+        ),
         history_reads: counter(
             "apiserver_watch_history_reads_total",
             "Reads of past events from the store, for watches that are behind.",
@@ -130,6 +136,10 @@ pub fn transformation(
 
 pub fn cached_list(group: &str, resource: &str) {
     STEPS.cached_lists.with_label_values(&[group, resource]).inc();
+}
+
+pub fn decode_error((group, resource): (&str, &str)) {
+    STEPS.decode_errors.with_label_values(&[group, resource]).inc();
 }
 
 pub fn history_read((group, resource): (&str, &str)) {

@@ -2,7 +2,7 @@
 
 use schema::{Object, ObjectExt};
 
-use super::{Item, WriteContext, Written, metadata, strategies};
+use super::{Item, WriteContext, Written, metadata, strategies, unreadable::check_depth};
 use crate::{
     api::{Operation, Status, paths},
     catalog::Resource,
@@ -88,6 +88,7 @@ async fn store(
     }
     let key = resource.key(object.namespace(), call.name);
     let value = resource.encode(&mut object);
+    check_depth(&value, &[])?;
     // Free the object while it is in the CPU cache, so that the next request can reuse the memory.
     drop(object);
     let storage = call.registry.storage_for(resource);

@@ -3,13 +3,16 @@
 //! Finalizers keep an object until controllers have cleaned up, and a pod stays until its kubelet has stopped it. Until
 //! then the object only has a `deletionTimestamp`. The update that removes the last finalizer, or a delete with a grace
 //! period of zero, removes it.
+//!
+//! A terminating object is stored without its [unreadable](super::unreadable) parts, so that the kubelet and the
+//! controllers can decode it and finish the deletion.
 
 use std::sync::Arc;
 
 use schema::{Deletion, Object, ObjectExt, time};
 use serde_json::{Value, json};
 
-use super::{Item, WriteContext, strategies::custom_resource_definition::mark_terminating};
+use super::{Item, WriteContext, strategies::custom_resource_definition::mark_terminating, unreadable::Salvaged};
 use crate::{
     api::{Cause, Operation, Status, paths},
     catalog::Resource,
@@ -99,9 +102,14 @@ pub async fn delete(call: &WriteContext<'_>, options: &DeleteOptions) -> Result<
     loop {
         let stored = current.ok_or_else(|| call.not_found())?;
         let _memory = call.reserve_for(&stored.value).await;
-        let old = Arc::new(resource.decode(&stored.value, stored.revision)?);
+        let (old, salvaged) = resource.salvage(&stored)?;
+        let old = Arc::new(old);
         check_preconditions(resource, &old, options)?;
-        let planned = plan(resource, &old, options, time::now());
+        let planned = match (plan(resource, &old, options, time::now()), salvaged) {
+            (_, Salvaged::Name) => Plan::Remove(Object::clone(&old)),
+            (Plan::Nothing, Salvaged::Part) => Plan::Mark(Object::clone(&old)),
+            (planned, _) => planned,
+        };
         if planned != Plan::Nothing {
             let unchanged = call.mutate(Operation::Delete, Value::Null, Some(&old)).await?;
             call.validate(Operation::Delete, unchanged, Some(&old)).await?;

@@ -5,14 +5,14 @@ use std::sync::{Arc, LazyLock};
 use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
 use schema::{Object, ObjectExt, TypeRef};
 
-use super::{Item, Registry, RequestState, WriteContext, options::WriteOptions, watch};
+use super::{Item, Registry, RequestState, WriteContext, options::WriteOptions, unreadable::at_key, watch};
 use crate::{
     api::{Status, User},
     bootstrap::flow_control,
     catalog::{Resource, custom::Custom},
     loopback::{Change, Served, View},
     registry,
-    storage::{At, Projection},
+    storage::{At, Projection, Stored},
 };
 
 /// The user of the server's own writes.
@@ -40,7 +40,9 @@ impl LoopbackClient {
     }
 
     fn object(resource: &Resource, item: &Item) -> Result<Arc<Object>, Status> {
-        resource.decode(&item.value, item.revision).map(Arc::new)
+        // A pod with a field of the wrong type can still be evicted. Any other such object decides nothing.
+        let decode = if resource.is("", "pods") { Resource::decode } else { Resource::decode_checked };
+        decode(resource, &item.value, item.revision).map(Arc::new)
     }
 
     fn call<'a>(
@@ -150,7 +152,10 @@ impl View for LoopbackClient {
         Box::pin(async move {
             let resource = self.resource(group, resource)?;
             let page = self.0.storage_for(&resource).list(&resource.prefix(namespace), &[], 0, At::Newest).await?;
-            page.items.into_iter().map(|stored| Self::object(&resource, &stored.into())).collect()
+            let object = |stored: &Stored| {
+                Self::object(&resource, &stored.clone().into()).map_err(|status| at_key(status, &stored.key))
+            };
+            page.items.iter().map(object).collect()
         })
     }
 

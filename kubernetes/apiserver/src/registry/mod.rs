@@ -25,6 +25,7 @@ mod sent;
 pub mod servers;
 pub mod space;
 pub mod strategies;
+pub mod unreadable;
 mod update;
 pub mod watch;
 mod write_context;
@@ -210,8 +211,7 @@ impl Registry {
 impl Resource {
     /// Decodes a stored value and converts it to this resource's version.
     pub fn decode(&self, value: &[u8], revision: i64) -> Result<Object, Status> {
-        let unreadable = || Status::internal(&format!("a stored {} cannot be read", self.kind));
-        let mut object = value::decode(value, revision).ok_or_else(unreadable)?;
+        let mut object = value::decode(value, revision).ok_or_else(|| self.undecodable(value))?;
         match &self.custom {
             None if !value.starts_with(&self.head) => schema::convert(&mut object, &self.api_version()),
             // With a conversion webhook, the storage layer has already done this.

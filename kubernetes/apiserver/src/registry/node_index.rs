@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::{
     Registry,
-    watch::{Topic, node_of, reached},
+    watch::{Topic, UNKNOWN_NODE, node_of, reached},
 };
 use crate::{
     api::Status,
@@ -74,8 +74,9 @@ impl NodeIndex {
         let mut seen = self.0.clone();
         seen.wait_for(|state| state.revision > 0).await.ok()?;
         let of_node = |state: &State| {
-            let keys = state.keys.get(node).into_iter().flatten();
-            (keys.map(|key| Bytes::copy_from_slice(key)).collect(), state.revision)
+            let keys: BTreeSet<_> =
+                [node, UNKNOWN_NODE].iter().filter_map(|node| state.keys.get(*node)).flatten().collect();
+            (keys.into_iter().map(|key| Bytes::copy_from_slice(key)).collect(), state.revision)
         };
         reached(&mut seen, |state| state.revision, least, PATIENCE, request_progress, of_node).await
     }

@@ -61,11 +61,12 @@ impl SelectionPredicate {
         self.labels.matches(object) && self.fields.matches(object)
     }
 
-    /// Whether an item from this selection's cursor matches.
+    /// Whether an item from this selection's cursor matches. One that cannot be read does, so that it does not look
+    /// deleted.
     pub fn matches_stored(&self, stored: &Stored) -> bool {
         self.is_everything()
             || self.is_prefiltered
-            || self.projection.read(&stored.value).is_some_and(|part| self.matches(&part))
+            || self.projection.read(&stored.value).is_none_or(|part| self.matches(&part))
     }
 
     /// The filter of a watch of the selected objects under `prefix`.

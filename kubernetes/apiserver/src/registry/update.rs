@@ -9,6 +9,7 @@ use super::{
     create::put,
     metadata,
     strategies::{self, custom_resource_definition::TERMINATING_MESSAGE},
+    unreadable::check_depth,
 };
 use crate::{
     api::{Operation, Status, paths},
@@ -194,6 +195,7 @@ async fn store(
     let mut new = call.validate(Operation::Update, new, Some(old)).await?;
 
     let value = resource.encode(&mut new);
+    check_depth(&value, &stored.value)?;
     if should_delete_during_update(old, &new) && strategies::may_remove(call, &new) {
         // The last finalizer is gone, so this update deletes the object.
         if !call.options.dry_run

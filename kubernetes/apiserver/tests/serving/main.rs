@@ -25,6 +25,7 @@ mod rights;
 #[path = "../common/server.rs"]
 mod server;
 mod several;
+mod unreadable;
 mod watches;
 
 use api_client::Body;

@@ -89,6 +89,10 @@ impl Policies {
         attributes: &Attributes,
     ) -> Result<(Vec<Invocation>, Vec<BindingError>), Status> {
         let (mut invocations, mut binding_errors) = (Vec::new(), Vec::new());
+        if !is_exempt(attributes) {
+            self.policies.check_readable("").await?;
+            self.bindings.check_readable("").await?;
+        }
         self.policies.synced().await;
         if is_exempt(attributes) || self.policies.read().list("").next().is_none() {
             return Ok((invocations, binding_errors));

@@ -63,9 +63,9 @@ fn is_exempt(attributes: &Attributes) -> bool {
 }
 
 /// All webhooks, ordered by configuration name.
-async fn hooks(of: &Objects<Hooks>) -> Vec<Arc<Hook>> {
-    of.synced().await;
-    of.read().list("").flat_map(|hooks| hooks.iter().cloned()).collect()
+async fn hooks(of: &Objects<Hooks>) -> Result<Vec<Arc<Hook>>, Status> {
+    of.check_readable("").await?;
+    Ok(of.read().list("").flat_map(|hooks| hooks.iter().cloned()).collect())
 }
 
 impl Webhooks {
@@ -87,7 +87,7 @@ impl Webhooks {
         if is_exempt(attributes) {
             return Ok(());
         }
-        let hooks = hooks(&self.mutating).await;
+        let hooks = hooks(&self.mutating).await?;
         if hooks.is_empty() {
             return Ok(());
         }
@@ -143,7 +143,7 @@ impl Webhooks {
             return Ok(());
         }
         let mut matching_hooks: Vec<(Arc<Hook>, MatchedVersion)> = Vec::new();
-        for hook in hooks(&self.validating).await {
+        for hook in hooks(&self.validating).await? {
             if let Some(matched) = match_hook(&hook, cluster, attributes).await? {
                 matching_hooks.push((hook, matched));
             }

@@ -67,7 +67,7 @@ async fn run_controller(loopback: LoopbackClient, ready: oneshot::Sender<()>) {
             Change::Deleted(definition) => {
                 known.remove(definition.name());
                 // The deleted CRD's names may resolve conflicts.
-                let waiting = known.iter().filter(|(_, other)| !other.is_condition_true("NamesAccepted"));
+                let waiting = known.iter().filter(|(_, other)| is_synced && !other.is_condition_true("NamesAccepted"));
                 for name in waiting.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
                     sync_status(&loopback, &name, &mut known).await;
                 }
@@ -189,7 +189,7 @@ async fn try_finalize(
     if let Some(resource) = resource {
         let page = loopback.0.storage_for(resource).list(&resource.prefix(""), &[], 0, At::Newest).await?;
         for item in &page.items {
-            let object = resource.decode(&item.value, item.revision)?;
+            let (object, _) = resource.salvage(item)?;
             if !object.is_deleted() {
                 loopback.delete(resource, object.namespace(), object.name()).await?;
             }

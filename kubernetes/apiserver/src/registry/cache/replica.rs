@@ -22,7 +22,7 @@ use crate::{
     catalog::Resource,
     registry::{
         Registry,
-        watch::{Topic, node_of, reached},
+        watch::{Topic, UNKNOWN_NODE, node_of, reached},
     },
     storage::{At, Cursor, Packed, Packer, Stored, after},
 };
@@ -207,11 +207,12 @@ impl State {
     fn below(&self, prefix: &str, node: Option<&str>) -> Vec<Arc<Packed>> {
         let end = after(prefix);
         let keys = (Bound::Included(prefix.as_bytes()), Bound::Excluded(&*end));
-        match node.map(|node| self.nodes.get(node)) {
-            None => self.objects.range::<[u8], _>(keys).map(|(_, entry)| entry.packed.clone()).collect(),
-            Some(Some(pods)) => pods.range::<[u8], _>(keys).map(|(_, packed)| packed.clone()).collect(),
-            Some(None) => Vec::new(),
-        }
+        let Some(node) = node else {
+            return self.objects.range::<[u8], _>(keys).map(|(_, entry)| entry.packed.clone()).collect();
+        };
+        let indexes = [node, UNKNOWN_NODE].into_iter().filter_map(|node| self.nodes.get(node));
+        let pods: BTreeMap<_, _> = indexes.flat_map(|pods| pods.range::<[u8], _>(keys)).collect();
+        pods.into_values().cloned().collect()
     }
 
     /// The key must not be present.

@@ -2,36 +2,39 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures::{
     StreamExt,
     stream::{BoxStream, unfold},
 };
-use schema::Object;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::{Topic, WatchReader};
 use crate::{
     api::Status,
     catalog::Resource,
     loopback::Change,
-    registry::Registry,
-    storage::{At, Cursor, Projection},
+    metrics::steps,
+    registry::{Registry, unreadable::at_key},
+    storage::{At, Cursor, Projection, Stored},
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// An election in the store causes fewer failures than this. A value that cannot be decrypted causes more.
+const FAILURES_UNTIL_WARNING: u32 = 25;
 /// Tokio gives a task 128 units for each turn. One informer must keep up with hundreds of writing tasks, each of which
 /// gets a turn of its own; the Node authorizer refuses a kubelet's requests for pods that it has not seen yet.
 const OBJECTS_PER_BUDGET_UNIT: usize = 16;
 
-/// Lists and watches a resource until the server stops. `fields` selects fields of the storage version.
+/// Lists and watches a resource until the server stops. Of pods only `fields` are read. Other objects are read whole,
+/// so that one with any unreadable part grants nothing.
 pub fn changes(
     registry: Arc<Registry>,
     resource: Arc<Resource>,
     fields: Option<Projection>,
 ) -> BoxStream<'static, Change> {
     let stopping = registry.stopping.child_token().cancelled_owned();
-    let state = Changes { registry, resource, fields, source: Source::Unstarted, ready: VecDeque::new() };
+    let fields = fields.filter(|_| resource.is("", "pods"));
+    let state = Changes { registry, resource, fields, source: Source::Unstarted, ready: VecDeque::new(), failures: 0 };
     unfold(state, |mut state| async move { Some((state.next().await, state)) }).take_until(stopping).boxed()
 }
 
@@ -41,6 +44,8 @@ struct Changes {
     fields: Option<Projection>,
     source: Source,
     ready: VecDeque<Undecoded>,
+    /// The failures since the last complete list.
+    failures: u32,
 }
 
 enum Source {
@@ -50,37 +55,53 @@ enum Source {
 }
 
 struct Undecoded {
-    change: fn(Arc<Object>) -> Change,
-    value: Bytes,
-    revision: i64,
+    is_deleted: bool,
+    stored: Stored,
 }
 
 impl Changes {
     async fn next(&mut self) -> Change {
         loop {
-            while let Some(Undecoded { change, value, revision }) = self.ready.pop_front() {
+            if let Some(undecoded) = self.ready.pop_front() {
                 if self.ready.len().is_multiple_of(OBJECTS_PER_BUDGET_UNIT) {
                     tokio::task::consume_budget().await;
                 }
-                let object = match &self.fields {
-                    Some(fields) => fields.read(&value),
-                    None => self.resource.decode(&value, revision).ok(),
-                };
-                if let Some(object) = object {
-                    return change(Arc::new(object));
-                }
+                return self.decode(undecoded);
             }
             match self.read().await {
                 Ok(Some(change)) => return change,
                 Ok(None) => {}
                 Err(status) => {
                     debug!(%status, resource = %self.resource.plural, "the watch failed; relisting");
+                    self.failures = self.failures.saturating_add(1);
+                    if self.failures == FAILURES_UNTIL_WARNING {
+                        warn!(%status, resource = %self.resource.plural, "cannot list and watch, retrying");
+                    }
                     self.source = Source::Unstarted;
                     if status.code != 410 {
                         // There is no event for the store's recovery, so retry after a delay.
                         tokio::time::sleep(RETRY_DELAY).await;
                     }
                 }
+            }
+        }
+    }
+
+    fn decode(&self, Undecoded { is_deleted, stored }: Undecoded) -> Change {
+        let resource = &self.resource;
+        let object = match self.fields.as_ref().and_then(|fields| fields.read(&stored.value)) {
+            Some(part) => resource.checked(part),
+            None => resource.decode_checked(&stored.value, stored.revision),
+        };
+        match (object, is_deleted) {
+            (Ok(object), false) => Change::Applied(Arc::new(object)),
+            (Ok(object), true) => Change::Deleted(Arc::new(object)),
+            (Err(_), true) => Change::Deleted(Arc::new(resource.named_by(&stored.key))),
+            (Err(status), false) => {
+                let status = at_key(status, &stored.key);
+                warn!(%status, "an object cannot be decoded; delete it or replace it");
+                steps::decode_error((&resource.group, &resource.plural));
+                Change::unreadable(resource.named_by(&stored.key), &status)
             }
         }
     }
@@ -97,21 +118,20 @@ impl Changes {
             }
             Source::List(cursor) if cursor.is_over() => {
                 self.source = Source::Watch(registry.follow(resource, Topic::ALL, cursor.revision()));
+                self.failures = 0;
                 return Ok(Some(Change::Synced));
             }
             Source::List(cursor) => (cursor.next().await?, None),
             Source::Watch(follower) => {
                 for event in follower.next().await? {
-                    let change = if event.new.is_some() { Change::Applied } else { Change::Deleted };
-                    let value = event.new.clone().or_else(|| event.old.clone());
-                    self.ready.extend(value.map(|value| Undecoded { change, value, revision: event.revision }));
+                    let Some(value) = event.new.clone().or_else(|| event.old.clone()) else { continue };
+                    let stored = Stored::new(event.key.clone(), value, event.revision);
+                    self.ready.push_back(Undecoded { is_deleted: event.new.is_none(), stored });
                 }
                 return Ok(None);
             }
         };
-        for item in page {
-            self.ready.push_back(Undecoded { change: Change::Applied, value: item.value, revision: item.revision });
-        }
+        self.ready.extend(page.into_iter().map(|stored| Undecoded { is_deleted: false, stored }));
         Ok(marker)
     }
 }

@@ -82,8 +82,9 @@ impl Event {
             selected.push((fields.clone(), [&self.new, &self.old].map(|value| fields.read(value.as_ref()?))));
             selected.len() - 1
         });
-        let [is_in, was_in] = selected[at].1.each_ref().map(|object| object.as_ref().is_some_and(&matches));
-        kind(is_in, was_in)
+        // A value that cannot be read matches, so that it does not look deleted.
+        let [is_in, was_in] = selected[at].1.each_ref().map(|object| object.as_ref().is_none_or(&matches));
+        kind(is_in && self.new.is_some(), was_in && self.old.is_some())
     }
 
     /// The event type for a watcher without a filter.

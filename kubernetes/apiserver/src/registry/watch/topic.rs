@@ -53,13 +53,16 @@ pub fn is_indexed_by_node(resource: &Resource) -> bool {
         || resource.is("certificates.k8s.io", "podcertificaterequests")
 }
 
+/// The node of a value that cannot be read. It is in the list of every node, so that it does not look deleted.
+pub const UNKNOWN_NODE: &str = "?";
+
 /// The `spec.nodeName` of a stored value; empty if it has none.
 pub fn node_of(value: &[u8]) -> Box<str> {
     const NODE: &str = "/spec/nodeName";
     static PROJECTION: LazyLock<Projection> = LazyLock::new(|| Projection::of([NODE]));
     // A search is much faster than parsing, and decides for all pods that are not scheduled yet.
-    if str::from_utf8(value).is_ok_and(|text| !text.contains("nodeName")) {
+    if value.starts_with(b"{\"") && str::from_utf8(value).is_ok_and(|text| !text.contains("nodeName")) {
         return Box::default();
     }
-    PROJECTION.read(value).unwrap_or_default().text(NODE).into()
+    PROJECTION.read(value).as_ref().map_or(UNKNOWN_NODE, |part| part.text(NODE)).into()
 }
