@@ -25,6 +25,9 @@ use crate::{Client, Error, Patch, resource::EVENTS};
 
 /// The number of events that can wait to be written; further ones are dropped.
 const QUEUE_LENGTH: usize = 1000;
+/// As upstream, an event is sent this many times while the API server does not answer, with this delay between them.
+const ATTEMPTS_MAX: usize = 12;
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// After this many different messages, similar events are aggregated into one.
 const SIMILAR: usize = 10;
 const SIMILAR_WITHIN: Duration = Duration::from_secs(600);
@@ -151,7 +154,7 @@ impl Writer {
         });
         if let Some((name, count)) = equal {
             let patch = Patch::Strategic(json!({"count": count, "lastTimestamp": at.to_string(), "message": message}));
-            match self.client.patch_bytes(EVENTS.path(namespace, &name), &patch).await {
+            match with_retries(|| self.client.patch_bytes(EVENTS.path(namespace, &name), &patch)).await {
                 // The stored Event has expired, so a new one is created.
                 Err(error) if error.is_not_found() => {}
                 other => return other.map(drop),
@@ -174,14 +177,15 @@ impl Writer {
             ..core::Event::default()
         };
         let path = EVENTS.path(namespace, "");
-        let written = self.client.request_bytes(Method::POST, &path, Some(object.to_json_bytes())).await;
+        let written =
+            with_retries(|| self.client.request_bytes(Method::POST, &path, Some(object.to_json_bytes()))).await;
         if self.written.len() >= CACHE_SIZE {
             self.written.clear();
         }
         self.written.insert(key, (name, 1));
         match written {
-            // A terminating namespace accepts no new events.
-            Err(error) if error.is_namespace_terminating() => Ok(()),
+            // A terminating namespace accepts no new events. An existing one is from an attempt without a response.
+            Err(error) if error.is_namespace_terminating() || error.is_already_exists() => Ok(()),
             other => other.map(drop),
         }
     }
@@ -219,6 +223,22 @@ impl Writer {
     }
 }
 
+/// Repeats a request that got no response, or that the server asks to repeat. Later events wait in the queue meanwhile.
+async fn with_retries<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F) -> Result<T, Error> {
+    // The first delay is random, so that the nodes of a restarted server do not all retry at once.
+    let mut delay = None;
+    for _ in 1..ATTEMPTS_MAX {
+        match request().await {
+            Err(error) if matches!(error, Error::Transport(_)) || error.retry_after().is_some() => {
+                debug!(%error, "event not written yet, retrying");
+            }
+            done => return done,
+        }
+        tokio::time::sleep(delay.replace(RETRY_DELAY).unwrap_or_else(|| RETRY_DELAY.mul_f64(rand::random()))).await;
+    }
+    request().await
+}
+
 /// Drops the half of a full cache that was used longest ago.
 fn make_room<T>(cache: &mut HashMap<String, (T, Instant)>) {
     if cache.len() >= CACHE_SIZE {
@@ -240,6 +260,42 @@ mod tests {
             make_room(&mut cache);
             cache.insert(number.to_string(), ((), start + Duration::from_micros(number as u64)));
             assert!(cache.len() <= CACHE_SIZE && cache.contains_key(&number.saturating_sub(1000).to_string()));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_event_is_sent_again_until_the_server_answers_or_the_attempts_are_used_up() {
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        let service = tower::service_fn(move |request: http::Request<crate::Body>| {
+            let sender = sender.clone();
+            async move {
+                let sent = http_body_util::BodyExt::collect(request.into_body()).await?.to_bytes();
+                let (respond, code) = tokio::sync::oneshot::channel::<u16>();
+                sender.send((serde_json::from_slice::<Object>(&sent)?, respond))?;
+                Ok::<_, crate::BoxError>(http::Response::builder().status(code.await?).body(crate::body("{}"))?)
+            }
+        });
+        let recorder = EventRecorder::new(Client::over(crate::Service::new(service)), "kubelet", "n1");
+        let cases = [
+            ("Delayed", 3, Some(201)),
+            ("Refused", 0, Some(403)),
+            ("Lost", ATTEMPTS_MAX, None),
+            ("Next", 0, Some(201)),
+        ];
+        for (reason, ..) in cases {
+            recorder.event(&json!({"metadata": {"name": "web"}}), Kind::Normal, reason, "");
+        }
+        for (reason, unanswered, code) in cases {
+            let mut names = HashSet::new();
+            for code in std::iter::repeat_n(None, unanswered).chain(code.map(Some)) {
+                let (event, respond) = requests.recv().await.unwrap();
+                assert_eq!(event["reason"], reason);
+                names.insert(event.name().to_owned());
+                if let Some(code) = code {
+                    respond.send(code).unwrap();
+                }
+            }
+            assert_eq!(names.len(), 1, "a repeated create must not store a second Event");
         }
     }
 
