@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use api_types::{BuiltIn, Decoder, Json, meta::PartialObjectMetadata};
+use api_types::{BuiltIn, Decoder, Json, meta::PartialObjectMetadata, salvage};
 use http::Method;
 
 use crate::{Client, DeleteOptions, Error, Patch, Resource, Selection};
@@ -26,7 +26,7 @@ impl Client {
         selection: &Selection,
     ) -> Result<Vec<PartialObjectMetadata>, Error> {
         let mut decoder = Decoder::default();
-        let mut decode = |json: &[u8]| Ok(decoder.decode(json)?);
+        let mut decode = |json: &[u8]| Ok(decoder.decode(json).or_else(|_| salvage(json))?);
         Ok(self.clone().metadata_only().list_with(resource, selection, &mut decode).await?.0)
     }
 }

@@ -189,6 +189,13 @@ impl Store for JsonStore {
         Ok(object)
     }
 
+    /// Only an object that is nested too deeply does not parse. It is cached without its deepest levels.
+    fn stand_in(&mut self, json: &[u8]) -> Option<(Object, String)> {
+        let object = self.decode(&schema::codec::cut_json(json)).ok()?;
+        let version = object.resource_version().to_owned();
+        Some((object, version))
+    }
+
     fn resource_version(item: &Object) -> &str {
         item.resource_version()
     }

@@ -1,10 +1,14 @@
 //! Finds the objects in a list page or a watch event without decoding them.
 
-use api_types::{Json, meta::ListMeta};
+use api_types::{
+    Json,
+    meta::{ListMeta, PartialObjectMetadata},
+    salvage, skip_json,
+};
 use jiter::{Jiter, JiterError, Peek};
 
 use crate::{
-    Error,
+    Error, Key,
     transport::{parse, transport},
 };
 
@@ -79,8 +83,14 @@ fn members<'a>(
 }
 
 fn raw<'a>(reader: &mut Jiter<'a>) -> Result<&'a [u8], JiterError> {
-    let peek = reader.peek()?;
+    reader.peek()?;
     let start = reader.current_index();
-    reader.known_skip(peek)?;
+    skip_json(reader)?;
     Ok(reader.slice_to_current(start))
+}
+
+/// The `namespace/name` of an object that cannot be decoded, for a message.
+pub fn name_of(object: &[u8]) -> String {
+    let named = salvage::<PartialObjectMetadata>(object);
+    named.map_or_else(|_| "(without a name)".to_owned(), |named| Key::from_object(&named).to_string())
 }

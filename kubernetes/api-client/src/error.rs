@@ -40,6 +40,11 @@ impl Error {
         Self::Status { code, reason, message, status: Box::new(status) }
     }
 
+    /// The cause alone, without the claim that the API server did not answer.
+    pub(crate) fn cause(&self) -> String {
+        if let Self::Transport(cause) = self { cause.to_string() } else { self.to_string() }
+    }
+
     pub fn code(&self) -> Option<u16> {
         if let Self::Status { code, .. } = self { Some(*code) } else { None }
     }

@@ -31,8 +31,8 @@ pub mod rules;
 mod value;
 
 pub use object::generated::types::*;
-pub use object::{ApiObject, BuiltIn, Condition};
-pub use value::json::{DecodeError, Decoder, Json};
+pub use object::{ApiObject, BuiltIn, Condition, salvage};
+pub use value::json::{DecodeError, Decoder, Json, skip_json};
 pub use value::{Bytes, Cidr, IntOrString, Ip, List, Map, MicroTime, Quantity, RawJson, Shared, Str, Time};
 
 /// Labels, annotations and node selectors.

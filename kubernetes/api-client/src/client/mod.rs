@@ -246,7 +246,11 @@ impl Client {
             };
             let page = envelope::page(&response)?;
             for item in page.items {
-                items.push(decode(item)?);
+                items.push(decode(item).map_err(|error| {
+                    let message =
+                        format!("cannot decode {} {}: {}", resource.kind, envelope::name_of(item), error.cause());
+                    Error::from_status(500, json!({"kind": "Status", "reason": "InternalError", "message": message}))
+                })?);
             }
             next = page.metadata.continue_.into();
             if next.is_empty() {

@@ -2,6 +2,8 @@
 //!
 //! Only a watch that ran until its timeout is continued. After any other end the server may have been restarted on a
 //! restored store, where the old revision means something else, so the cache lists again.
+//!
+//! An object that cannot be decoded is logged, and the cache gets a stand-in for it, so that it does not look deleted.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,6 +18,7 @@ use tracing::{info, warn};
 use crate::{
     Client, Error, Resource, Selection,
     envelope::{self, EventType},
+    metrics::DECODE_ERRORS,
     resource::{POD_NETWORKS, PODS},
 };
 
@@ -35,6 +38,9 @@ pub(crate) trait Store: Send + 'static {
     fn decode_listed(&mut self, json: &[u8]) -> Result<Self::Item, Error> {
         self.decode(json)
     }
+    /// The item that stands for an object that cannot be decoded, and the object's resource version. `None` if not even
+    /// its name can be read.
+    fn stand_in(&mut self, json: &[u8]) -> Option<(Self::Item, String)>;
     fn resource_version(item: &Self::Item) -> &str;
     /// Loads a whole list: objects that it lacks are deleted.
     fn replace(&mut self, items: Vec<Self::Item>);
@@ -141,7 +147,12 @@ impl<S: Store> Reflector<S> {
     async fn list_and_watch(&mut self) -> Result<std::convert::Infallible, Error> {
         self.progress.send_modify(|progress| progress.lists_begun += 1);
         let mut resource = self.resource.clone();
-        let mut decode = |json: &[u8]| self.store.decode_listed(json);
+        let mut decode = |json: &[u8]| {
+            Ok(self.store.decode_listed(json).map(Some).unwrap_or_else(|error| {
+                report(&self.resource, json, &error);
+                self.store.stand_in(json).map(|(item, _)| item)
+            }))
+        };
         let (items, mut revision) = match self.client.list_with(&resource, &self.selection, &mut decode).await {
             // An older API server lacks the reduced form, and older roles lack its permission. Each list tries it again.
             Err(error) if resource == POD_NETWORKS && matches!(error.code(), Some(403 | 404)) => {
@@ -150,7 +161,7 @@ impl<S: Store> Reflector<S> {
             }
             list => list?,
         };
-        self.store.replace(items);
+        self.store.replace(items.into_iter().flatten().collect());
         self.progress.send_modify(|progress| {
             progress.revision = Some(revision.parse().unwrap_or(0));
             progress.list_loaded = progress.lists_begun;
@@ -180,9 +191,7 @@ impl<S: Store> Reflector<S> {
             let (event_type, json) = envelope::event(&line)?;
             if event_type == EventType::Bookmark {
                 PartialObjectMetadata::from_slice(json)?.resource_version().clone_into(revision);
-            } else {
-                let item = self.store.decode(json)?;
-                S::resource_version(&item).clone_into(revision);
+            } else if let Some(item) = self.decode_event(json, revision) {
                 if event_type == EventType::Deleted { self.store.delete(item) } else { self.store.upsert(item) }
             }
             let reached = Some(revision.parse().unwrap_or(0));
@@ -192,6 +201,22 @@ impl<S: Store> Reflector<S> {
             }
         }
         if watcher.reached_timeout() { Ok(()) } else { Err(Error::Transport("the watch was closed early".into())) }
+    }
+
+    /// Returns the event's object or its stand-in, and advances `revision`.
+    fn decode_event(&mut self, json: &[u8], revision: &mut String) -> Option<S::Item> {
+        match self.store.decode(json) {
+            Ok(item) => {
+                S::resource_version(&item).clone_into(revision);
+                Some(item)
+            }
+            Err(error) => {
+                report(&self.resource, json, &error);
+                let (item, version) = self.store.stand_in(json)?;
+                *revision = version;
+                Some(item)
+            }
+        }
     }
 
     async fn back_off(&mut self, error: &Error) {
@@ -207,4 +232,10 @@ impl<S: Store> Reflector<S> {
         let jitter = rand::rng().random_range(1.0..1.5);
         tokio::time::sleep(backoff.mul_f64(jitter).max(retry_after)).await;
     }
+}
+
+fn report(resource: &Resource, json: &[u8], error: &Error) {
+    let (object, error) = (envelope::name_of(json), error.cause());
+    warn!(resource = %resource.plural, %object, %error, "an object cannot be decoded; delete it or replace it");
+    DECODE_ERRORS.with_label_values(&[&*resource.group, &*resource.plural]).inc();
 }

@@ -6,7 +6,10 @@ mod requests;
 
 use std::sync::LazyLock;
 
-use prometheus::{Registry, TextEncoder, core::Collector, process_collector::ProcessCollector, proto::MetricFamily};
+use prometheus::{
+    IntCounterVec, Registry, TextEncoder, core::Collector, opts, process_collector::ProcessCollector,
+    proto::MetricFamily,
+};
 
 pub use self::pages::{Pages, Registration};
 pub(crate) use self::requests::Requests;
@@ -21,10 +24,16 @@ pub fn register<C: Collector + Clone + 'static>(registry: &Registry, collector: 
     collector
 }
 
-/// The `process_*` series. Components in one process report the same values.
+/// It is in the default registry too, which the API server serves: a server's components share their informers.
+pub(crate) static DECODE_ERRORS: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    let options = opts!("rudder_informer_decode_errors_total", "Objects that an informer could not decode.");
+    register(prometheus::default_registry(), IntCounterVec::new(options, &["group", "resource"]))
+});
+
+/// The `process_*` series, and the informers' decoding errors. Components in one process report the same values.
 pub fn process() -> Vec<MetricFamily> {
     static PROCESS: LazyLock<ProcessCollector> = LazyLock::new(ProcessCollector::for_self);
-    PROCESS.collect()
+    [PROCESS.collect(), DECODE_ERRORS.collect()].concat()
 }
 
 /// Writes Prometheus's text format. Families without samples are left out, because the encoder rejects them.

@@ -337,3 +337,46 @@ async fn a_list_that_never_succeeds_does_not_block_a_refresh() {
     let _watch = server.watch().await.stream();
     refresh(3600).await.expect("the wait for typed informers is bounded");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_cannot_be_decoded_is_neither_lost_nor_in_the_way() {
+    let odd = |name: &str, revision: u64| {
+        let mut pod = pod(name, name, revision);
+        pod["spec"] = json!({"nodeName": "n", "volumes": [{"name": "v", "csi": {"volumeAttributes": 5}}]});
+        pod
+    };
+    let mut deep = pod("deep", "deep", 3);
+    deep["metadata"]["managedFields"] = (0..250).fold(json!(1), |inner, _| Value::Array(vec![inner]));
+    let (mut server, client) = Server::start();
+    let informer = api_client::Informer::<Pod>::start(client, Selection::all());
+    server.list().await.respond(list(10, &[deep, odd("odd", 1), json!({"metadata": 5}), pod("good", "good", 2)]));
+    let stream = server.watch().await.stream();
+    let state =
+        || Vec::from_iter(informer.list("").iter().map(|pod| format!("{} {}", pod.name(), pod.is_unreadable())));
+    assert_eq!(state(), ["deep false", "good false", "odd true"]);
+    assert_eq!(informer.get("a", "odd").unwrap().spec.node_name, "n");
+
+    stream.unbounded_send(Ok(event("MODIFIED", &odd("good", 11)))).unwrap();
+    stream.unbounded_send(Ok(event("ADDED", &odd("new", 12)))).unwrap();
+    stream.unbounded_send(Ok(event("DELETED", &odd("odd", 13)))).unwrap();
+    informer.reached("13").await;
+    assert_eq!(state(), ["deep false", "good false", "new true"]);
+
+    drop(stream);
+    server.list().await.respond(list(20, &[odd("good", 11), pod("new", "new", 14)]));
+    informer.reached("20").await;
+    assert_eq!(state(), ["good false", "new false"]);
+    assert_eq!(informer.get("a", "good").unwrap().resource_version(), "2");
+    let metrics = api_client::metrics::encode(api_client::metrics::process());
+    assert!(metrics.contains(r#"decode_errors_total{group="",resource="pods"} 6"#), "{metrics}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_list_names_the_object_that_cannot_be_decoded() {
+    let mut odd = pod("odd", "1", 1);
+    odd["spec"] = json!({"containers": 5});
+    let ((mut server, client), all) = (Server::start(), Selection::all());
+    let respond = async { server.list().await.respond(list(20, &[odd])) };
+    let error = tokio::join!(client.api::<Pod>().list(&all), respond).0.unwrap_err().to_string();
+    assert!(error.starts_with("cannot decode Pod a/odd: spec.containers: "), "{error}");
+}

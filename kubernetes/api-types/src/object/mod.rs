@@ -5,10 +5,26 @@ pub(crate) mod generated;
 use std::{any::Any, fmt::Debug};
 
 use crate::{
-    Json, Labels, List,
+    DecodeError, Json, Labels, List, RawJson,
     core::ObjectReference,
     meta::{ConditionStatus, ObjectMeta, OwnerReference},
+    value::json::Reader,
 };
+
+/// The unknown field of the metadata that marks a [salvaged](salvage) object.
+const UNREADABLE: &str = "(unreadable)";
+
+/// Decodes an object that does not fit its type, and marks it as [unreadable](ApiObject::is_unreadable). A field of the
+/// wrong type has its default, and is written back as it came, so the API server refuses a write that contains it.
+pub fn salvage<K: ApiObject + Default>(json: &[u8]) -> Result<K, DecodeError> {
+    let mut object = K::default();
+    Reader::lenient_document(json, &mut object)?;
+    if object.name().is_empty() {
+        return Err(DecodeError::invalid("object with a name"));
+    }
+    object.metadata_mut().unknown_fields.insert(UNREADABLE, RawJson::from_text("true".into()));
+    Ok(object)
+}
 
 /// A typed object with metadata.
 pub trait ApiObject: Json + Any + Debug + Send + Sync {
@@ -36,6 +52,11 @@ pub trait ApiObject: Json + Any + Debug + Send + Sync {
     /// Whether the object has a deletion timestamp.
     fn is_deleted(&self) -> bool {
         self.metadata().deletion_timestamp.is_some()
+    }
+
+    /// Whether some fields could not be decoded. The object exists, but nothing may be done as its fields say.
+    fn is_unreadable(&self) -> bool {
+        self.metadata().unknown_fields.contains_key(UNREADABLE)
     }
 
     fn labels(&self) -> &Labels {

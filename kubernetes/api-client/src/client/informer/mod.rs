@@ -38,6 +38,9 @@ impl Cached for dyn ApiObject {
 
 /// A handle to a cache, which runs until the last handle and subscription are dropped. Get one from
 /// [`Client::informer`]. The objects lack `metadata.managedFields`: an update without them keeps the stored ones.
+///
+/// An object that cannot be decoded keeps its last readable state. If the cache has none, it holds the fields that can be
+/// read, and [`ApiObject::is_unreadable`] is true.
 pub struct Informer<K: ?Sized> {
     running: Arc<Running>,
     kind: PhantomData<fn() -> Arc<K>>,
@@ -76,14 +79,19 @@ impl<K: ?Sized> Informer<K> {
 impl<K: BuiltIn> Informer<K> {
     /// Starts an informer that is not shared, for a selection such as the pods of one node.
     pub fn start(client: Client, selection: Selection) -> Self {
-        Self::over(Running::start(client.whole_objects(), Resource::of::<K>(), selection, store::decode::<K>))
+        Self::over(Running::start(client.whole_objects(), Resource::of::<K>(), selection, store::decode::<K>()))
     }
 }
 
 impl Informer<dyn ApiObject> {
     /// Starts an informer that is not shared, for the metadata of any resource.
     pub fn start_metadata(client: Client, resource: Resource, selection: Selection) -> Self {
-        Self::over(Running::start(client.metadata_only(), resource, selection, store::decode::<PartialObjectMetadata>))
+        Self::over(Running::start(
+            client.metadata_only(),
+            resource,
+            selection,
+            store::decode::<PartialObjectMetadata>(),
+        ))
     }
 }
 

@@ -34,7 +34,7 @@ impl Client {
     /// Like [`Client::informer`], for another resource that serves objects of this kind.
     pub fn informer_of<K: BuiltIn>(&self, resource: &Resource) -> Informer<K> {
         Informer::over(self.shared((resource.clone(), Some(std::any::TypeId::of::<K>())), |reader| {
-            Running::start(reader.whole_objects(), resource.clone(), Selection::all(), store::decode::<K>)
+            Running::start(reader.whole_objects(), resource.clone(), Selection::all(), store::decode::<K>())
         }))
     }
 

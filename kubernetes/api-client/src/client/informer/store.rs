@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, LazyLock, Weak},
 };
 
-use api_types::{ApiObject, DecodeError, Decoder, Str};
+use api_types::{ApiObject, DecodeError, Decoder, Str, salvage};
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
@@ -16,14 +16,23 @@ use super::{
 use crate::{Error, client::reflector::Store};
 
 pub type Object = Arc<dyn ApiObject>;
-pub type Decode = fn(&[u8]) -> Result<Object, DecodeError>;
+
+/// The decoding functions of one kind.
+#[derive(Clone, Copy)]
+pub struct Decode {
+    whole: fn(&[u8]) -> Result<Object, DecodeError>,
+    salvage: fn(&[u8]) -> Result<Object, DecodeError>,
+}
 
 /// All informers share one decoder, because kinds repeat each other's values: EndpointSlices have the pods' names, uids
 /// and addresses.
 static DECODER: LazyLock<Mutex<Decoder>> = LazyLock::new(Mutex::default);
 
-pub fn decode<K: ApiObject + Default>(json: &[u8]) -> Result<Object, DecodeError> {
-    Ok(Arc::new(DECODER.lock().decode::<K>(json)?))
+pub fn decode<K: ApiObject + Default>() -> Decode {
+    Decode {
+        whole: |json| Ok(Arc::new(DECODER.lock().decode::<K>(json)?)),
+        salvage: |json| Ok(Arc::new(salvage::<K>(json)?)),
+    }
 }
 
 #[derive(Default)]
@@ -147,7 +156,15 @@ impl Store for TypedStore {
     type Item = Object;
 
     fn decode(&mut self, json: &[u8]) -> Result<Object, Error> {
-        Ok((self.decode)(json)?)
+        Ok((self.decode.whole)(json)?)
+    }
+
+    /// The last readable state, so that what runs by it keeps running. Without one, the fields that can be read.
+    fn stand_in(&mut self, json: &[u8]) -> Option<(Object, String)> {
+        let part = (self.decode.salvage)(json).ok()?;
+        let version = part.resource_version().to_owned();
+        let cached = self.state.lock().get(part.namespace(), part.name()).cloned();
+        Some((cached.filter(|old| old.uid() == part.uid() && !old.is_unreadable()).unwrap_or(part), version))
     }
 
     /// Returns the cached object if it is unchanged, so that a relist does not hold all objects twice.

@@ -10,7 +10,7 @@ use std::fmt;
 use serde_json::Value;
 
 use crate::{Map, RawJson};
-pub use reader::{DecodeError, Decoder, Reader};
+pub use reader::{DecodeError, Decoder, Reader, skip_json};
 pub use writer::Writer;
 
 /// A value with a JSON form. A kind is encoded with its `apiVersion` and `kind`.
@@ -34,8 +34,8 @@ pub trait Json {
 
     /// For patches and for code that is generic over JSON. Much slower than [`Json::to_json_bytes`].
     fn to_json(&self) -> Value {
-        // Only an unknown field beyond serde_json's limits of depth and number range can fail.
-        serde_json::from_slice(&self.to_json_bytes()).expect("the writer produces valid JSON")
+        // Only a number beyond the range of floats can fail, and no API server stores one.
+        schema::codec::parse_or_cut_json(&self.to_json_bytes()).expect("the writer produces valid JSON")
     }
 
     fn from_slice(json: &[u8]) -> Result<Self, DecodeError>
@@ -115,7 +115,8 @@ impl Json for i32 {
 
 impl<T: Json + Default> Json for Option<T> {
     fn read(&mut self, reader: &mut Reader<'_, '_>) -> Result<(), DecodeError> {
-        self.insert(T::default()).read(reader)
+        let mut value = T::default();
+        value.read(reader).map(|()| *self = Some(value))
     }
 
     fn write(&self, writer: &mut Writer) {

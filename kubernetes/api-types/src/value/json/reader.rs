@@ -2,7 +2,7 @@
 
 use std::{any::TypeId, sync::Arc};
 
-use jiter::{Jiter, JiterError, JiterErrorType, Peek};
+use jiter::{Jiter, JiterError, JiterErrorType, JsonErrorType, Peek};
 
 use super::{Json, Struct, interner::Interner};
 use crate::{RawJson, Str};
@@ -62,6 +62,8 @@ pub struct Reader<'j, 'i> {
     interner: Option<&'i mut Interner>,
     /// The number of structs that are open.
     depth: usize,
+    /// Whether a field that does not fit its type is kept among the unknown fields, instead of being an error.
+    is_lenient: bool,
 }
 
 impl<'j, 'i> Reader<'j, 'i> {
@@ -70,9 +72,16 @@ impl<'j, 'i> Reader<'j, 'i> {
         interner: Option<&'i mut Interner>,
         value: &mut dyn Json,
     ) -> Result<(), DecodeError> {
-        let mut reader = Self { json: Jiter::new(json), interner, depth: 0 };
-        reader.value(value)?;
-        Ok(reader.json.finish()?)
+        Self { json: Jiter::new(json), interner, depth: 0, is_lenient: false }.whole(value)
+    }
+
+    pub(crate) fn lenient_document(json: &'j [u8], value: &mut dyn Json) -> Result<(), DecodeError> {
+        Self { json: Jiter::new(json), interner: None, depth: 0, is_lenient: true }.whole(value)
+    }
+
+    fn whole(mut self, value: &mut dyn Json) -> Result<(), DecodeError> {
+        self.value(value)?;
+        Ok(self.json.finish()?)
     }
 
     /// As in Go, `null` leaves any value at its default.
@@ -105,7 +114,7 @@ impl<'j, 'i> Reader<'j, 'i> {
     /// The next value as JSON text.
     pub(crate) fn raw(&mut self) -> Result<Str, DecodeError> {
         let start = self.start()?;
-        self.json.next_skip()?;
+        skip_json(&mut self.json)?;
         let text = str::from_utf8(self.json.slice_to_current(start)).map_err(|_| DecodeError::invalid("UTF-8 text"))?;
         Ok(intern(&mut self.interner, text))
     }
@@ -143,9 +152,13 @@ impl<'j, 'i> Reader<'j, 'i> {
         let mut next = self.json.next_object()?;
         while let Some(name) = next {
             if let Some((name, field)) = target.field_mut(name) {
-                self.value(field).map_err(|error| error.below(&format!(".{name}")))?;
+                let before = self.is_lenient.then(|| (self.json.clone(), self.depth));
+                if let Err(error) = self.value(field) {
+                    (self.json, self.depth) = before.ok_or_else(|| error.below(&format!(".{name}")))?;
+                    target.unknown_fields_mut().insert(name, RawJson::from_text(self.raw()?));
+                }
             } else if is_dropped(name, root_kind, self.depth) {
-                self.json.next_skip()?;
+                skip_json(&mut self.json)?;
             } else {
                 let name = intern(&mut self.interner, name);
                 target.unknown_fields_mut().insert(name, RawJson::from_text(self.raw()?));
@@ -172,6 +185,42 @@ impl<'j, 'i> Reader<'j, 'i> {
             interner.insert(hash, Arc::<T>::downgrade(&new));
             new
         })
+    }
+}
+
+/// Skips the next value, however deep it is. jiter's own method fails beyond 200 levels.
+#[doc(hidden)]
+pub fn skip_json(json: &mut Jiter<'_>) -> Result<(), JiterError> {
+    let start = json.clone();
+    match json.next_skip() {
+        Err(error) if error.error_type == JiterErrorType::JsonError(JsonErrorType::RecursionLimitExceeded) => {
+            *json = start
+        }
+        skipped => return skipped,
+    }
+    let mut open = Vec::new();
+    loop {
+        let peek = json.peek()?;
+        let has_items = match peek {
+            Peek::Array => json.known_array()?.is_some(),
+            Peek::Object => json.next_object_bytes()?.is_some(),
+            _ => json.known_skip(peek).map(|()| false)?,
+        };
+        if has_items {
+            open.push(peek);
+            continue;
+        }
+        loop {
+            let has_next = match open.last() {
+                None => return Ok(()),
+                Some(&Peek::Array) => json.array_step()?.is_some(),
+                Some(_) => json.next_key_bytes()?.is_some(),
+            };
+            if has_next {
+                break;
+            }
+            open.pop();
+        }
     }
 }
 
