@@ -81,6 +81,10 @@ impl ObjectCache {
             && tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await.is_ok()
         {
             let cached = informer.get(namespace, name).map(K::downcast);
+            if cached.as_ref().is_some_and(|object| object.is_unreadable()) {
+                // Its data would look empty. The request fails with the field that cannot be decoded.
+                return fetch.await;
+            }
             // A restarted server may delay the watch for minutes, and a container keeps the environment that it gets.
             if !informer.is_interrupted() {
                 *entry.fetched.lock() = None;

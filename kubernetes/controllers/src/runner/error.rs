@@ -8,6 +8,8 @@ use api_client::{BoxError, Error, Key};
 pub enum SyncError {
     #[error(transparent)]
     Plan(BoxError),
+    #[error("{0} cannot be decoded")]
+    Unreadable(String),
     #[error("the plan panicked")]
     Panic,
     #[error("the plan needs too many rounds of live reads")]

@@ -1,6 +1,10 @@
 //! What a plan reads: the informer caches, the responses to its live reads, and the state of its last run.
 
-use std::{cell::Cell, collections::HashMap, sync::Arc};
+use std::{
+    cell::{Cell, OnceCell},
+    collections::HashMap,
+    sync::Arc,
+};
 
 use api_client::{Informer, Key, Resource};
 use api_types::{ApiObject, BuiltIn, Str};
@@ -22,6 +26,8 @@ pub struct View {
     state: Option<State>,
     /// How many objects were listed so far. It throttles the next syncs of the key.
     cost: Cell<usize>,
+    /// The first object that the plan got by name although it could not be decoded. The plan is then discarded.
+    pub(super) unreadable: OnceCell<String>,
 }
 
 enum Source {
@@ -32,7 +38,13 @@ enum Source {
 
 impl View {
     pub(super) fn new(informers: Arc<Informers>, state: Option<State>) -> Self {
-        Self { source: Source::Informers(informers), responses: HashMap::new(), state, cost: Cell::new(0) }
+        Self {
+            source: Source::Informers(informers),
+            responses: HashMap::new(),
+            state,
+            cost: Cell::new(0),
+            unreadable: OnceCell::new(),
+        }
     }
 
     pub fn cost(&self) -> usize {
@@ -51,11 +63,15 @@ impl View {
 
     /// The namespace is empty for a cluster-scoped kind.
     pub fn get<K: BuiltIn>(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
-        match &self.source {
+        let object: Arc<K> = match &self.source {
             Source::Informers(informers) => typed(informers).get(namespace, name),
             #[cfg(test)]
             Source::Fixed(_) => self.fixed_list::<K>(namespace).into_iter().find(|object| object.name() == name),
+        }?;
+        if object.is_unreadable() {
+            self.unreadable.get_or_init(|| format!("{} {}", K::KIND, Key::from_object(&*object)));
         }
+        Some(object)
     }
 
     /// False while the kind of an optional watch has not been listed.
@@ -180,7 +196,13 @@ impl View {
 impl View {
     /// An empty view for unit tests of plans.
     pub fn fixed() -> Self {
-        Self { source: Source::Fixed(Vec::new()), responses: HashMap::new(), state: None, cost: Cell::new(0) }
+        Self {
+            source: Source::Fixed(Vec::new()),
+            responses: HashMap::new(),
+            state: None,
+            cost: Cell::new(0),
+            unreadable: OnceCell::new(),
+        }
     }
 
     fn fixed_list<K: BuiltIn>(&self, namespace: &str) -> Vec<Arc<K>> {

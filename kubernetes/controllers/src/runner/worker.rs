@@ -163,7 +163,12 @@ impl Worker {
             let now = (self.clock)();
             // A panic over one object must not end the work on all others.
             let requests = match catch_unwind(AssertUnwindSafe(|| self.controller.plan(key, &view, now))) {
-                Ok(Ok(plan)) => return Ok((plan, view.cost())),
+                Ok(Ok(plan)) => {
+                    return view
+                        .unreadable
+                        .take()
+                        .map_or(Ok((plan, view.cost())), |object| Err(SyncError::Unreadable(object)));
+                }
                 Ok(Err(Stop::Retry(error))) => {
                     self.throttle.take(key, period_for(view.cost()));
                     return Err(SyncError::Plan(error));

@@ -63,6 +63,8 @@ impl Direction {
     pub(super) fn rules(self, policy: &NetworkPolicy) -> Vec<Rule<'_>> {
         let spec = &policy.spec;
         match self {
+            // A rule whose peers or ports could not be decoded would allow all.
+            _ if policy.is_unreadable() => Vec::new(),
             Self::Ingress => spec.ingress.iter().map(|rule| Rule { peers: &rule.from, ports: &rule.ports }).collect(),
             Self::Egress => spec.egress.iter().map(|rule| Rule { peers: &rule.to, ports: &rule.ports }).collect(),
         }

@@ -33,7 +33,7 @@ pub fn uid(stored: &[u8]) -> Option<String> {
 /// Decodes a value of the store that is not encrypted. kube-apiserver writes protobuf.
 fn decode(stored: &[u8]) -> anyhow::Result<Object> {
     let Some(head) = schema::codec::protobuf_kind(stored) else {
-        return serde_json::from_slice(stored).ok().filter(Object::is_object).context("the value is not an object");
+        return schema::codec::parse_json(stored).filter(Object::is_object).context("the value is not an object");
     };
     let info = kinds::built_in(&head).context("the value is of an unknown kind")?;
     Ok(schema::decode(stored, &info.schema, Encoding::Protobuf, Strictness::Ignore)?.object)

@@ -51,8 +51,14 @@ async fn scenarios() {
     })
     .await;
 
-    // After SIGKILL, the cluster continues with the same containers.
+    // After SIGKILL, the cluster continues with the same containers, also if their objects cannot be decoded.
     let before = containers(&client).await;
+    let spec = json!({"schedulingGates": [{"name": "a"}], "containers": [{"name": "c", "image": image::NAME}]});
+    client.create(&PODS, &json!({"metadata": {"namespace": "default", "name": "gated"}, "spec": spec})).await.unwrap();
+    damage("pods/default/gated", r#""schedulingGates":[{"name":"a"}]"#, r#""schedulingGates":5"#).await;
+    damage("deployments/default/web", r#""spec":{"replicas":2"#, r#""spec":{"replicas":"2""#).await;
+    // With another command, the kubelet would restart the container.
+    damage("pods/default/web-", r#""command":["busybox""#, r#""command":[5"#).await;
     rudder.kill();
     rudder = Rudder::start();
     let client = rudder.client();
@@ -60,6 +66,8 @@ async fn scenarios() {
     until(&client, &JOBS, "again", |job| job.is_condition_true("Complete")).await;
     assert_eq!(logs(&client, "job-name=again").await, "two\n");
     assert_eq!(containers(&client).await, before);
+    assert_eq!(client.get(&PODS, "default", "gated").await.unwrap().text("/spec/nodeName"), "");
+    client.delete(&PODS, "default", "gated", &DeleteOptions::default()).await.unwrap();
 
     // A claim gets a volume, and the data is deleted with the claim.
     client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("data")).await.unwrap();
@@ -88,6 +96,25 @@ async fn with_page(client: &Client, name: &str, page: &str) -> Object {
     object["spec"]["template"]["spec"]["containers"][0]["command"] =
         deployment(name, page)["spec"]["template"]["spec"]["containers"][0]["command"].clone();
     object
+}
+
+/// Replaces a text in the stored values whose keys start with `prefix`.
+async fn damage(prefix: &str, from: &str, to: &str) {
+    #[cfg(feature = "embedded-store")]
+    let url = "unix:///var/lib/rudder/store.sock";
+    #[cfg(not(feature = "embedded-store"))]
+    let url = store::URL;
+    let store = client::Client::connect([url]).unwrap();
+    let found = store.get(client::Get::prefix(format!("/registry/{prefix}"))).await.unwrap().kvs;
+    assert!(!found.is_empty(), "{prefix}");
+    for kv in found {
+        let value = String::from_utf8(kv.value.into()).unwrap();
+        assert!(value.contains(from), "{value}");
+        // The pods of the old ReplicaSet may still be terminating.
+        if !value.contains("\"deletionTimestamp\"") {
+            store.put(client::Put::new(kv.key, value.replace(from, to))).await.unwrap();
+        }
+    }
 }
 
 fn claim(name: &str) -> Object {

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use api_types::Str;
+use api_types::{ApiObject, Str};
 pub use backoff::Backoff;
 use tokio::time::Instant;
 
@@ -91,7 +91,7 @@ impl SchedulingQueue {
     /// Adds or updates a pod. An unschedulable pod is retried if its spec, labels or generated claims changed, or
     /// if it has lost its nomination.
     pub fn add(&mut self, pod: Arc<PodInfo>, now: Instant) {
-        let is_gated = !pod.object.spec.scheduling_gates.is_empty();
+        let is_gated = !pod.object.spec.scheduling_gates.is_empty() || pod.object.is_unreadable();
         let Some((mut queued, state)) = self.take(&pod.key()).filter(|(queued, _)| queued.pod.uid() == pod.uid())
         else {
             self.last_sequence += 1;

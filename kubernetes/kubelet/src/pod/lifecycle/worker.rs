@@ -93,6 +93,9 @@ impl Worker {
     pub async fn run(mut self) {
         let (wake, mirror_changed) = (self.signals.wake.clone(), self.signals.mirror_changed.clone());
         let mut monitor = Monitor::new(self.host.clone(), self.signals.desired.clone(), wake, mirror_changed);
+        // A pod that cannot be decoded is neither started nor stopped until it is replaced or deleted.
+        let is_actionable = |pod: &Arc<Pod>| !pod.is_unreadable() || pod.is_deleted();
+        drop(self.signals.desired.wait_for(is_actionable).await);
         let first_seen = Instant::now();
         let uid = self.signals.desired.borrow().metadata.uid.clone();
         let volume_owner = self.host.volumes.own(&uid).await;
