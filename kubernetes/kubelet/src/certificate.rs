@@ -222,12 +222,22 @@ fn store(options: &Options, purpose: Purpose, chain: &str, key: &str) -> io::Res
     let stamp = format_description!("[year]-[month]-[day]-[hour]-[minute]-[second]");
     let stamp = OffsetDateTime::now_utc().format(&stamp).map_err(io::Error::other)?;
     let file = options.cert_dir.join(format!("{}-{stamp}.pem", purpose.name()));
-    write_private(&file, format!("{chain}{key}").as_bytes())?;
+    write_private(&file, format!("{chain}{}", pki::with_sec1_key(key).as_deref().unwrap_or(key)).as_bytes())?;
     let next = options.cert_dir.join(format!("{}-next.pem", purpose.name()));
     let _ = fs::remove_file(&next);
     symlink(&file, &next)?;
     fs::rename(next, purpose.file(options))?;
     fs::File::open(&options.cert_dir)?.sync_all()
+}
+
+/// Rewrites the PKCS #8 client key of an earlier release in the form that every client library reads.
+pub fn convert_client_key(options: &Options) {
+    let Ok(file) = Purpose::Client.file(options).canonicalize() else { return };
+    if let Some(pem) = fs::read_to_string(&file).ok().and_then(|pem| pki::with_sec1_key(&pem))
+        && let Err(error) = write_private(&file, pem.as_bytes())
+    {
+        warn!(%error, file = %file.display(), "cannot rewrite the key in a form that Java clients read");
+    }
 }
 
 /// After a power failure the file is complete or unchanged. That matters because the bootstrap token may have expired
@@ -277,6 +287,12 @@ mod tests {
         store(&options, Purpose::Client, &certificate.pem(), &key.serialize_pem()).unwrap();
         store(&options, Purpose::Client, &certificate.pem(), &key.serialize_pem()).unwrap();
         assert!(is_valid(&file));
+        let stored = fs::read_to_string(&file).unwrap();
+        assert!(stored.contains("BEGIN EC PRIVATE KEY"));
+        // This is how earlier releases stored it.
+        fs::write(&file, certificate.pem() + &key.serialize_pem()).unwrap();
+        convert_client_key(&options);
+        assert_eq!((fs::read_to_string(&file).unwrap(), file.is_symlink()), (stored, true));
 
         let (first, own) = (directory.path().join("bootstrap"), directory.path().join("kubeconfig"));
         let text = "current-context: c\ncontexts: [{name: c, context: {cluster: k, user: t}}]\n\

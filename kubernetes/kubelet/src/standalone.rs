@@ -41,6 +41,7 @@ pub fn run_alone(options: Options, stop: CancellationToken) -> BoxFuture<'static
 /// is requested with the bootstrap kubeconfig first.
 pub async fn connect(options: &Options) -> Result<Client, Error> {
     let kubeconfig = options.kubeconfig.as_deref().ok_or(Error::Kubeconfig)?;
+    certificate::convert_client_key(options);
     if let Some(bootstrap) = &options.bootstrap_kubeconfig
         && !is_usable(options, kubeconfig)
     {

@@ -5,10 +5,12 @@
 //! two parsers could read differently is refused.
 
 mod issuer;
+mod key;
 mod request;
 mod subject;
 
 pub use issuer::{Issuer, Template};
+pub use key::with_sec1_key;
 pub use request::{AltNames, Request};
 pub use subject::Subject;
 

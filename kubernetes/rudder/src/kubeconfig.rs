@@ -1,12 +1,16 @@
 //! The kubeconfig files that Rudder writes.
 
-use std::path::Path;
+use std::{
+    os::unix::fs::{MetadataExt as _, chown},
+    path::Path,
+};
 
 use apiserver::Identity;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
 use time::{Duration, OffsetDateTime};
+use tracing::warn;
 
 use crate::{
     certificates::{self, Authority, Error, Subject},
@@ -17,12 +21,16 @@ pub const ADMIN_USER: &str = "kubernetes-admin";
 /// The group of `admin.conf`, under kubeadm's name. Unlike `system:masters` it has only what RBAC grants.
 pub const ADMIN_GROUP: &str = "kubeadm:cluster-admins";
 const ADMIN_LIFETIME: Duration = Duration::days(365);
+const KEY: &str = "/users/0/user/client-key-data";
 
 /// Writes `admin.conf`, unless the existing one is current.
 pub fn ensure_admin(path: &Path, server: &str, authority: &Authority) -> Result<(), Error> {
     if let Some(text) = files::read_if_exists(path)?
         && is_current(&text, server, authority)
     {
+        if let Err(error) = convert_key(path, &text) {
+            warn!(%error, path = %path.display(), "cannot rewrite the key in a form that Java clients read");
+        }
         return Ok(());
     }
     let admin = Subject { user: ADMIN_USER, groups: &[ADMIN_GROUP], hosts: &[] };
@@ -30,8 +38,19 @@ pub fn ensure_admin(path: &Path, server: &str, authority: &Authority) -> Result<
     Ok(files::write(path, &with_certificate(server, authority.certificate(), "rudder", "admin", &admin), 0o600)?)
 }
 
+/// Earlier releases wrote the key as PKCS #8. All else in the file stays, as do its owner and mode.
+fn convert_key(path: &Path, text: &str) -> anyhow::Result<()> {
+    let config = parse(text).unwrap_or_default();
+    let Some(key) = decoded(&config, KEY).and_then(|key| pki::with_sec1_key(&key)) else { return Ok(()) };
+    let (path, before) = (path.canonicalize()?, path.metadata()?);
+    files::write(&path, &text.replace(config.text(KEY), &BASE64_STANDARD.encode(key)), 0o600)?;
+    chown(&path, Some(before.uid()), Some(before.gid()))?;
+    Ok(std::fs::set_permissions(&path, before.permissions())?)
+}
+
 /// Returns a kubeconfig with a client certificate. `context` and `name` are the names of its entries.
 pub fn with_certificate(server: &str, authority: &str, context: &str, name: &str, user: &Identity) -> String {
+    let key = String::from_utf8_lossy(&user.key);
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -41,7 +60,7 @@ pub fn with_certificate(server: &str, authority: &str, context: &str, name: &str
         }}],
         "users": [{"name": name, "user": {
             "client-certificate-data": BASE64_STANDARD.encode(&user.certificates),
-            "client-key-data": BASE64_STANDARD.encode(&user.key),
+            "client-key-data": BASE64_STANDARD.encode(pki::with_sec1_key(&key).as_deref().unwrap_or(&key)),
         }}],
         "contexts": [{"name": context, "context": {"cluster": "rudder", "user": name}}],
         "current-context": context,
@@ -108,6 +127,27 @@ fn is_current(text: &str, server: &str, ours: &Authority) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pkcs8_key_is_rewritten_as_sec1_and_nothing_else_changes() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let directory = tempfile::tempdir().unwrap();
+        let authority = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
+        let (path, server) = (directory.path().join("admin.conf"), "https://10.0.0.1:6443");
+        let admin = authority.issue(&Subject { user: ADMIN_USER, groups: &[ADMIN_GROUP], hosts: &[] }).unwrap();
+        let new = with_certificate(server, authority.certificate(), "rudder", "admin", &admin);
+        let config = parse(&new).unwrap();
+        assert!(decoded(&config, KEY).unwrap().starts_with("-----BEGIN EC PRIVATE KEY-----"));
+        for new in [new, serde_saphyr::to_string(&config).unwrap()] {
+            let old = new.replace(config.text(KEY), &BASE64_STANDARD.encode(&admin.key));
+            assert_ne!(old, new);
+            std::fs::write(&path, old).unwrap();
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
+            ensure_admin(&path, server, &authority).unwrap();
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), new);
+            assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o640);
+        }
+    }
 
     #[test]
     fn a_file_for_system_masters_is_replaced_and_a_current_one_is_kept() {
