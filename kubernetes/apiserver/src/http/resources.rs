@@ -338,7 +338,8 @@ impl<'a> Request<'a> {
         let write_options = WriteOptions { is_for_collection: true, ..write_options };
         let (selection, prefix) = self.selection(&list_options).await?;
         let registry = &self.server.registry;
-        let mut listing = registry::list::list(registry, self.resource, &prefix, selection, &list_options).await?;
+        let listing = registry::list::list(registry, self.resource, &prefix, selection, &list_options);
+        let mut listing = self.read_list(Box::pin(listing), ListResult::buffered_bytes).await?;
         let (call, mut deleted) = (self.call(&write_options), Vec::new());
         while let Some(mut items) = listing.next().await? {
             items.retain(|item| {

@@ -28,7 +28,7 @@ fn term(holder: &str, second: u8) -> Value {
     json!({"metadata": {"name": "l"}, "spec": {"holderIdentity": holder, "acquireTime": acquired}})
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_leader_writes_only_during_its_term() {
     let server = Server::start(|_| {}).await;
     let (lease, map) = (format!("{LEASES}/l"), format!("{MAPS}/a"));
@@ -51,6 +51,8 @@ async fn a_leader_writes_only_during_its_term() {
         let services = "/api/v1/namespaces/default/services";
         for (method, path, body) in [
             (Method::POST, MAPS, named("b")),
+            // This one is large enough to move to another thread.
+            (Method::POST, MAPS, json!({"metadata": {"name": "b"}, "data": {"a": "x".repeat(100_000)}})),
             (Method::POST, services, json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}})),
             (Method::PATCH, &map, json!({"data": {"a": "2"}})),
             (Method::DELETE, &map, json!({})),
