@@ -1,4 +1,5 @@
-//! Imports between the top-level modules point down the table in `src/lib.rs`, so they form no cycle.
+//! Imports between the top-level modules point down the table in `src/lib.rs`, so they form no cycle. And the
+//! field names in the source of validation, strategies and admission exist.
 
 use std::{
     fs,
@@ -6,6 +7,7 @@ use std::{
 };
 
 use regex::Regex;
+use schema::{Shape, Type};
 
 fn source_files(path: &Path) -> Vec<PathBuf> {
     if path.is_dir() {
@@ -57,4 +59,52 @@ fn modules_import_only_from_lower_layers() {
         violations.extend(upward.map(|name| format!("{} imports crate::{name}", file.display())));
     }
     assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// Whether a type has this chain of fields. A list on the way may have its index or not.
+fn has_path(of: &Type, path: &[&str]) -> bool {
+    fn below(shape: &Shape, path: &[&str]) -> bool {
+        match (shape, path) {
+            (_, []) | (Shape::Any, _) => true,
+            (Shape::List(list), [index, rest @ ..]) => {
+                below(&list.items, if index.parse::<usize>().is_ok() { rest } else { path })
+            }
+            (Shape::Map(map), [_, rest @ ..]) => below(&map.values, rest),
+            (Shape::Struct(of), _) => has_path(of, path),
+            _ => false,
+        }
+    }
+    of.field(path[0]).is_some_and(|field| below(&field.shape, &path[1..]))
+}
+
+/// A misspelt name reads as an absent field, which turns a check off. This also covers lines that no test reaches.
+#[test]
+fn looked_up_fields_are_in_the_type_table() {
+    let lookups = [
+        r#""((?:/[a-zA-Z]\w*)+)""#,
+        r#"[\w)\]]\["(\w+)"\]"#,
+        r#"\.(?:get|get_mut|at|texts_of)\("(\w+)"\)"#,
+        r#"\b(?:put|copy|remove|at)\([^"()]*, "(\w+(?:\.\w+)*)""#,
+    ];
+    let lookups = lookups.map(|pattern| Regex::new(pattern).unwrap());
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let directories = ["src/admission", "src/authorization/node", "src/registry/strategies", "../schema/src/validate"];
+    let (mut unknown, mut count) = (Vec::new(), 0);
+    for file in directories.iter().flat_map(|directory| source_files(&root.join(directory))) {
+        let name = file.strip_prefix(root).unwrap().to_str().unwrap();
+        // The image policy plugin reads a configuration file.
+        if name.ends_with("tests.rs") || name.ends_with("optional/images.rs") {
+            continue;
+        }
+        let source = fs::read_to_string(&file).unwrap();
+        let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        for found in lookups.iter().flat_map(|lookup| lookup.captures_iter(code)) {
+            let path: Vec<&str> = found[1].trim_start_matches('/').split(['/', '.']).collect();
+            count += 1;
+            if !schema::types().iter().any(|of| has_path(of, &path)) {
+                unknown.push(format!("{name}: {}", &found[1]));
+            }
+        }
+    }
+    assert!(count > 1000 && unknown.is_empty(), "{unknown:#?}");
 }

@@ -38,6 +38,8 @@ mod service;
 mod signer;
 mod storage;
 mod storage_migration;
+#[cfg(test)]
+mod tests;
 mod warnings;
 mod workloads;
 
@@ -54,7 +56,7 @@ pub use ip::{parse as parse_ip, parse_cidr};
 
 pub use crate::cause::Cause;
 pub use crate::go_format::{go_json, go_text, quote};
-use crate::{Object, ResourceInfo};
+use crate::{Object, ResourceInfo, Shape};
 
 /// An object that is about to be stored, after defaulting and with all server-generated metadata.
 #[derive(Clone, Copy)]
@@ -85,9 +87,9 @@ fn create_then_update<'a>(new: At<'a>, old: Option<At<'a>>, check: fn(At<'a>, Op
 impl Change<'_> {
     /// Returns all validation errors. The write is rejected if there are any.
     pub fn validate(&self) -> Vec<Cause> {
-        let report = Report::default();
-        let new = report.root(self.new);
-        let old = self.old.map(|old| report.root(old));
+        let (shape, report) = (self.shape(), Report::default());
+        let new = report.typed_root(self.new, shape.as_ref());
+        let old = self.old.map(|old| report.typed_root(old, shape.as_ref()));
         match old {
             // On update, the generic metadata validation runs before that of the resource.
             Some(old) if !self.is_other_kind() => {
@@ -109,6 +111,12 @@ impl Change<'_> {
     #[deprecated(note = "use `Change::validate`")]
     pub fn faults(&self) -> Vec<Cause> {
         self.validate()
+    }
+
+    /// The type of the objects, if it is that of the resource. Errors of CRDs have the paths of another version.
+    fn shape(&self) -> Option<Shape> {
+        (!self.is_other_kind() && self.resource.plural != "customresourcedefinitions")
+            .then(|| Shape::Struct(self.resource.schema.clone()))
     }
 
     fn generic_metadata(&self, new: At<'_>) {

@@ -138,7 +138,7 @@ fn source(at: At<'_>, kind: &str) {
         reference(at.at("describedObject"));
     }
     if kind.ends_with("esource") {
-        let (name, container) = (at.at("name"), at.at("container"));
+        let (name, container) = (at.at("name"), at.at_unchecked("container"));
         if name.is_empty() {
             name.required("must specify a resource name");
         } else if kind == "containerResource" {

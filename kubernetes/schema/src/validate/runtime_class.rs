@@ -16,7 +16,7 @@ pub fn runtime_class(class: At<'_>, old: Option<At<'_>>) {
         handler.check_format(formats::dns_label);
     }
     for (name, amount) in class.at("overhead").at("podFixed").entries() {
-        let amount = amount.under(class.at("overhead").at("limits"), name).as_key(name);
+        let amount = amount.under(class.at("overhead").at_unchecked("limits"), name).as_key(name);
         resources::container_resource_name(amount, name);
         resources::quantity_value(amount, name);
     }

@@ -129,8 +129,9 @@ impl Warnings {
 impl Change<'_> {
     /// Returns the warnings for the response. The object must have passed validation.
     pub fn warnings(&self) -> Vec<String> {
-        let report = Report::default();
-        let (new, old) = (report.root(self.new), self.old.map(|old| report.root(old)));
+        let (shape, report) = (self.shape(), Report::default());
+        let new = report.typed_root(self.new, shape.as_ref());
+        let old = self.old.map(|old| report.typed_root(old, shape.as_ref()));
         let mut warnings = Warnings::default();
         let spec = new.at_unchecked("spec");
         match (self.resource.plural, self.subresource) {
@@ -271,7 +272,7 @@ impl Change<'_> {
 /// Warns about a pod template unless the update leaves the spec and the template unchanged.
 fn template<'a>(warnings: &mut Warnings, new: At<'a>, template: At<'a>, old: Option<At<'a>>) {
     if old.is_none_or(|old| {
-        old.at("spec").value != new.at("spec").value || old.at("template").value != new.at("template").value
+        ["spec", "template"].into_iter().any(|name| old.at_unchecked(name).value != new.at_unchecked(name).value)
     }) {
         pod::pod(warnings, template, true);
     }

@@ -55,7 +55,7 @@ fn not_decremented(new: At<'_>, old: At<'_>) {
 }
 
 fn not_negative(at: At<'_>, names: &[&'static str]) {
-    names.iter().for_each(|name| at.at(name).not_negative());
+    names.iter().for_each(|name| at.at_unchecked(name).not_negative());
 }
 
 /// Checks that none of the counters in `parts` exceeds the counter `total`.

@@ -29,7 +29,7 @@ const DEPRECATED_VOLUMES: [(&str, &str); 9] = [
 
 pub fn deprecated_volumes(warnings: &mut Warnings, volume: At<'_>) {
     for (kind, text) in DEPRECATED_VOLUMES {
-        if volume.at(kind).is_set() {
+        if volume.at_unchecked(kind).is_set() {
             warnings.at(volume.at(kind).renamed(if kind == "storageos" { "storageOS" } else { kind }), text);
         }
     }
