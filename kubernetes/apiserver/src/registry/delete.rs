@@ -268,7 +268,7 @@ fn graceful(pod: &Object, options: &DeleteOptions, now: time::Time) -> Option<Gr
 
 fn bump_generation(object: &mut Object) {
     if let Some(generation) = object.int("/metadata/generation").filter(|generation| *generation > 0) {
-        paths::put(object, "metadata.generation", (generation + 1).into());
+        paths::put(object, "metadata.generation", generation.saturating_add(1).into());
     }
 }
 

@@ -147,7 +147,7 @@ pub fn next_generation(resource: &Resource, old: &Object, new: &mut Object) {
         content(old) != content(new)
     };
     if fields.iter().any(|field| if *field == "*" { content_differs() } else { differs(field) }) {
-        let next = old.int("/metadata/generation").unwrap_or(0) + 1;
+        let next = old.int("/metadata/generation").unwrap_or(0).saturating_add(1);
         put(new, "metadata.generation", next.into());
     }
 }

@@ -39,7 +39,7 @@ pub fn update(subresource: &str, old: &Object, new: &mut Object) {
         _ => return,
     }
     if old["spec"] != new["spec"] {
-        put(new, "metadata.generation", (old.int("/metadata/generation").unwrap_or(0) + 1).into());
+        put(new, "metadata.generation", old.int("/metadata/generation").unwrap_or(0).saturating_add(1).into());
     }
 }
 
