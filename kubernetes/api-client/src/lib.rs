@@ -8,7 +8,7 @@
 //!
 //! Both caches are filled by `client/reflector.rs`. [`Queue`] is the work queue with backoff, [`LeaderLease`] the
 //! leader election, and [`Kubeconfig`] and [`ClientConfig`] make connections. [`metrics`] has what the components'
-//! metrics pages share.
+//! metrics pages share, and [`progress`] what their health checks share.
 
 mod api;
 mod cache;
@@ -22,6 +22,7 @@ mod key;
 mod kubeconfig;
 mod leader;
 pub mod metrics;
+pub mod progress;
 mod queue;
 pub mod resource;
 mod text_file;

@@ -11,6 +11,8 @@ use tokio::{sync::Notify, time::Instant};
 
 const BASE_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_secs(1000);
+/// A delay may come from a user's object, and a longer one could overflow the clock.
+const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The token bucket that limits the retries of all keys together.
 const RETRY_BURST: u32 = 100;
 const RETRY_EVERY: Duration = Duration::from_millis(100);
@@ -71,7 +73,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         if delay.is_zero() {
             return self.add(key);
         }
-        self.state.lock().at(key, Instant::now() + delay);
+        self.state.lock().at(key, Instant::now() + delay.min(DELAY_MAX));
         self.changed.notify_one();
     }
 
@@ -260,5 +262,12 @@ mod tests {
             queue.done(&key);
         }
         assert_eq!(start.elapsed(), Duration::from_secs(10));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_endless_delay_is_shortened() {
+        let (queue, start) = (Queue::default(), Instant::now());
+        queue.add_after("a", Duration::MAX);
+        assert_eq!((queue.next().await, start.elapsed()), (Some("a"), DELAY_MAX));
     }
 }
