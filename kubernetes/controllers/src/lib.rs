@@ -25,6 +25,7 @@
 //!
 //! Invariants:
 //! - `Controller::plan` is a pure function. It requests live reads through its `View`, and the runner performs them.
+//! - A plan's size is bounded whatever an object asks for. It runs off the runtime's threads.
 //! - The process may end between any two writes: the next plan continues from the stored objects.
 //! - A key is synced again only when the informers show its last writes, so nothing is created twice.
 //!

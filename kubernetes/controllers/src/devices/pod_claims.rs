@@ -16,10 +16,20 @@ use crate::runner::{Event, Plan, Planned, Step, Stop, View, Write};
 const ENTRY_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 /// With its random suffix, a generated name has at most 63 characters.
 const NAME_PREFIX_MAX: usize = 57;
+/// The scheduler has the same limit.
+const CLAIMS_MAX: usize = 256;
+/// How many claims one plan creates. Each new claim queues its pod again.
+const BURST: usize = 16;
 
 pub fn plan(pod: &Pod, view: &View) -> Planned {
     let mut plan = Plan::none();
     if pod.is_deleted() || pod.is_terminal() {
+        return Ok(plan);
+    }
+    let count = pod.spec.resource_claims.len();
+    if count > CLAIMS_MAX {
+        let message = format!("the pod has {count} resource claims, and the limit is {CLAIMS_MAX}");
+        plan.events.push(Event::warning(pod, "FailedResourceClaimCreation", message));
         return Ok(plan);
     }
     let owned = view.by_index(super::claims_by_pod, pod.uid());
@@ -38,6 +48,8 @@ pub fn plan(pod: &Pod, view: &View) -> Planned {
         };
         if let Some(claim) = owned.iter().find(|claim| is_for_entry(claim)) {
             statuses.push(json!({"name": entry.name.as_str(), "resourceClaimName": claim.name()}));
+        } else if plan.steps.len() == BURST {
+            continue;
         } else if let Some(template) = view.get::<ResourceClaimTemplate>(pod.namespace(), template) {
             let create = Write::create(new_claim(pod, entry, &template));
             plan.attempt(Step::One(create.on_failure(failure("create ResourceClaim: "))));
@@ -121,5 +133,19 @@ mod tests {
         );
         assert!(!name_prefix(&"a.".repeat(41), "gpu").contains(".-"));
         assert!(name_prefix("p", &"c".repeat(63)).starts_with('c'));
+    }
+
+    #[test]
+    fn many_claims_are_created_in_bursts_up_to_a_limit() {
+        let template = ResourceClaimTemplate { metadata: ObjectMeta::named("n", "t"), ..Default::default() };
+        let view = View::fixed().with(template);
+        let planned = |count: usize| {
+            let entry = |number| json!({"name": format!("c{number}"), "resourceClaimTemplateName": "t"});
+            let spec = json!({"resourceClaims": (0..count).map(entry).collect::<Vec<_>>()});
+            let pod: Pod = api_types::Json::from_json(&json!({"metadata": {"namespace": "n"}, "spec": spec})).unwrap();
+            let plan = plan(&pod, &view).unwrap();
+            (plan.steps.len(), plan.events.len())
+        };
+        assert_eq!([2, 256, 257].map(planned), [(2, 0), (16, 0), (0, 1)]);
     }
 }

@@ -18,6 +18,8 @@ use crate::runner::View;
 
 /// Follows a whole path, to tell it from the start of a longer one. No label has this character.
 const END: char = '$';
+/// A path has at most this many labels. The index holds all its beginnings, which is quadratic in its length.
+const PATH_LABELS_MAX: usize = 8;
 
 /// A kind that selects other objects of its namespace.
 pub trait Selecting: BuiltIn {
@@ -100,6 +102,7 @@ pub fn index_values(namespace: &str, selector: &LabelSelector) -> Vec<Str> {
     let mut required: Vec<_> = with_values(selector).filter(|one| one.values().len() == 1).collect();
     // An object has each key once, so a path must not repeat one.
     required.dedup_by_key(|one| one.key().to_owned());
+    required.truncate(PATH_LABELS_MAX);
     let (mut path, mut values) = (root(namespace), Vec::new());
     for requirement in &required {
         values.push(Str::from(&path));
@@ -205,5 +208,16 @@ mod tests {
         assert_eq!(select::<Pod>(&view, "n", &labels("7").to_selector())[0].name(), "7");
         assert_eq!(selecting::<ConfigMap>(&view, "n", &labels("7")), [Key::new("n", "7")]);
         assert_eq!(view.cost(), 2);
+    }
+
+    #[test]
+    fn a_long_selector_takes_little_of_the_index() {
+        let mut labels: Labels = (0..40).map(|number| (format!("a{number:02}"), "a")).collect();
+        let selector = labels.to_selector();
+        assert!(index_values("n", &selector).iter().map(|value| value.len()).sum::<usize>() < 1000);
+        let view = View::fixed().with(selecting_map("long", &selector.to_string()));
+        assert_eq!(selecting::<ConfigMap>(&view, "n", &labels), [Key::new("n", "long")]);
+        labels.remove("a39");
+        assert_eq!(selecting::<ConfigMap>(&view, "n", &labels), []);
     }
 }

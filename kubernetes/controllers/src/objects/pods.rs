@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api_types::{
-    ApiObject, Str,
+    ApiObject, Json, Str,
     core::{Pod, PodConditionType, PodTemplateSpec},
     meta::ObjectMeta,
 };
@@ -13,6 +13,8 @@ use super::status::until;
 use crate::runner::{Event, Plan, Write};
 
 const NAME_LENGTH_MAX: usize = 253;
+/// A burst has fewer pods in proportion as their JSON is longer than this.
+const USUAL_POD_BYTES: usize = 8 << 10;
 
 /// Whether the pod is neither terminal nor being deleted.
 pub fn is_active(pod: &Pod) -> bool {
@@ -62,6 +64,17 @@ pub fn burst_size(pods: usize) -> usize {
     (pods / 16).max(500)
 }
 
+/// How many of a burst's pods one plan creates if each has this many bytes. It bounds the memory of the plan and of
+/// its requests, and how long the owner keeps a worker from other owners.
+pub fn limit_by_size(burst: usize, pod_bytes: usize) -> usize {
+    (burst * USUAL_POD_BYTES / pod_bytes.max(USUAL_POD_BYTES)).max(1)
+}
+
+/// Like [`limit_by_size`], for at most `missing` pods from a template.
+pub fn creations(missing: usize, burst: usize, template: &PodTemplateSpec) -> usize {
+    if missing <= 1 { missing } else { missing.min(limit_by_size(burst, template.to_json_bytes().len())) }
+}
+
 /// Indexes the pods that are bound to a node by its name.
 #[inline(never)]
 pub fn by_node(pod: &Pod) -> Vec<Str> {
@@ -104,7 +117,6 @@ pub fn delete(owner: &dyn ApiObject, pod: &Pod) -> Write {
 
 #[cfg(test)]
 mod tests {
-    use api_types::Json;
     use serde_json::json;
 
     use super::*;

@@ -10,7 +10,7 @@ pub enum SyncError {
     Plan(BoxError),
     #[error("{0} cannot be decoded")]
     Unreadable(String),
-    #[error("the plan panicked")]
+    #[error("the sync panicked")]
     Panic,
     #[error("the plan needs too many rounds of live reads")]
     TooManyReads,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_client::{Client, Error, EventRecorder, Key};
+use api_client::{Client, Error, EventRecorder, Key, progress::Work};
 use api_types::{Json, meta::Status};
 use futures::{StreamExt, stream};
 
@@ -24,6 +24,7 @@ pub struct Executor<'a> {
     pub events: &'a EventRecorder,
     pub informers: &'a Informers,
     pub expectations: &'a Expectations,
+    pub work: &'a Work<'a>,
 }
 
 impl Executor<'_> {
@@ -102,6 +103,7 @@ impl Executor<'_> {
 
     async fn write(&self, write: &Write, outcome: &mut Outcome) -> Result<(), SyncError> {
         let is_create = matches!(write.action, Action::Create(_));
+        self.work.advance();
         let error = match write.send(self.client).await {
             Ok(stored) => {
                 self.succeeded(write, stored, outcome);

@@ -7,8 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api_client::{Client, EventRecorder, Key, Queue, Subscription};
+use api_client::{
+    Client, EventRecorder, Key, Queue, Subscription,
+    progress::{Progress, Work, compute},
+};
 use api_types::ApiObject;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
@@ -46,6 +50,7 @@ pub struct Worker {
     informers: Arc<Informers>,
     queue: Queue<Key>,
     metrics: Metrics,
+    progress: Arc<Progress>,
     expectations: Expectations,
     throttle: Throttle<Key>,
     /// When each waiting key was queued, for the metrics.
@@ -64,6 +69,7 @@ impl Worker {
             informers: Arc::new(watches.iter().map(|watch| watch.start(reader)).collect()),
             queue: Queue::with_max_backoff(instance.controller.max_backoff()),
             metrics: Metrics::of(instance.queue_name),
+            progress: Progress::register(instance.name),
             controller: instance.controller,
             expectations: Expectations::default(),
             throttle: Throttle::default(),
@@ -75,6 +81,9 @@ impl Worker {
 
     /// `watches` are those that the worker was made with.
     pub async fn run(self: Arc<Self>, watches: Vec<Watch>, stop: CancellationToken) {
+        for (watch, informer) in watches.iter().zip(self.informers.iter()).filter(|(watch, _)| !watch.is_optional) {
+            self.progress.needs(informer.clone(), &watch.resource.plural);
+        }
         for (index, informer) in self.informers.iter().enumerate() {
             let waited = if watches[index].is_optional {
                 stop.run_until_cancelled(informer.synced_or_refused()).await
@@ -129,7 +138,7 @@ impl Worker {
     }
 
     async fn process_keys(self: Arc<Self>, stop: CancellationToken) {
-        while let Some(key) = self.queue.next().await {
+        while let Some(key) = self.queue.next().await.filter(|_| !stop.is_cancelled()) {
             if let Some(delay) = self.throttle.delay(&key) {
                 self.queue.add_after(key.clone(), delay);
                 self.queue.done(&key);
@@ -140,20 +149,29 @@ impl Worker {
                 self.metrics.queue_duration.observe(since.elapsed().as_secs_f64());
             }
             let timer = self.metrics.work_duration.start_timer();
-            // A stop lets started writes finish, but does not wait for informers or live reads.
-            let Some(planned) = stop.run_until_cancelled(self.plan(&key)).await else { return };
-            let (requeue_after, result) = match planned {
-                Ok((plan, cost)) => (plan.requeue_after, self.execute(&key, plan, cost).await),
-                Err(error) => (None, Err(error)),
-            };
-            self.requeue(&key, requeue_after, result);
+            // A panic over one object must not end the work on all others.
+            if AssertUnwindSafe(self.sync(&key, &stop)).catch_unwind().await.is_err() {
+                error!(controller = self.name, %key, "the sync panicked");
+                self.requeue(&key, None, Err(SyncError::Panic));
+            }
             timer.observe_duration();
             self.queue.done(&key);
         }
     }
 
+    async fn sync(&self, key: &Key, stop: &CancellationToken) {
+        let work = self.progress.begin(format!("the sync of {key}"));
+        // A stop lets started writes finish, but does not wait for informers or live reads.
+        let Some(planned) = stop.run_until_cancelled(self.plan(key, &work)).await else { return };
+        let (requeue_after, result) = match planned {
+            Ok((plan, cost)) => (plan.requeue_after, self.execute(key, plan, cost, &work).await),
+            Err(error) => (None, Err(error)),
+        };
+        self.requeue(key, requeue_after, result);
+    }
+
     /// Returns the plan with its cost in read objects.
-    async fn plan(&self, key: &Key) -> Result<(Plan, usize), SyncError> {
+    async fn plan(&self, key: &Key, work: &Work<'_>) -> Result<(Plan, usize), SyncError> {
         if let Waited::TimedOut = self.expectations.wait(key, &self.reader).await.map_err(SyncError::Expectations)? {
             warn!(controller = self.name, %key, "expectations expired: the informers do not show the last writes");
         }
@@ -161,30 +179,26 @@ impl Worker {
         let mut view = View::new(self.informers.clone(), state);
         for _ in 0..READ_ROUNDS_MAX {
             let now = (self.clock)();
-            // A panic over one object must not end the work on all others.
-            let requests = match catch_unwind(AssertUnwindSafe(|| self.controller.plan(key, &view, now))) {
-                Ok(Ok(plan)) => {
+            work.advance();
+            let requests = match compute(|| self.controller.plan(key, &view, now)) {
+                Ok(plan) => {
                     return view
                         .unreadable
                         .take()
                         .map_or(Ok((plan, view.cost())), |object| Err(SyncError::Unreadable(object)));
                 }
-                Ok(Err(Stop::Retry(error))) => {
+                Err(Stop::Retry(error)) => {
                     self.throttle.take(key, period_for(view.cost()));
                     return Err(SyncError::Plan(error));
                 }
-                Ok(Err(Stop::Read(requests))) => requests,
-                Err(_) => {
-                    error!(controller = self.name, %key, "the plan panicked");
-                    return Err(SyncError::Panic);
-                }
+                Err(Stop::Read(requests)) => requests,
             };
             view.responses.extend(send_requests(&self.client, requests).await);
         }
         Err(SyncError::TooManyReads)
     }
 
-    async fn execute(&self, key: &Key, mut plan: Plan, cost: usize) -> Result<(), SyncError> {
+    async fn execute(&self, key: &Key, mut plan: Plan, cost: usize, work: &Work<'_>) -> Result<(), SyncError> {
         match plan.state.take() {
             Some(state) => self.states.lock().insert(key.clone(), state),
             None => self.states.lock().remove(key),
@@ -192,7 +206,7 @@ impl Worker {
         let cost = cost + plan.enqueue.len() * ENQUEUE_COST;
         plan.enqueue.drain(..).for_each(|other| self.enqueue(other));
         let Self { client, events, informers, expectations, .. } = self;
-        let result = Executor { key, client, events, informers, expectations }.execute(plan).await;
+        let result = Executor { key, client, events, informers, expectations, work }.execute(plan).await;
         let credit = result.as_ref().map_or(0, |outcome| (outcome.created + outcome.deleted) * WRITE_CREDIT);
         let period = period_for(cost.saturating_sub(credit));
         if self.controller.batches_updates() && expectations.is_pending(key) {

@@ -106,7 +106,7 @@ impl History {
 
     /// Finds the newest revision with the owner's template and gives it the highest number, or creates one.
     pub fn update_revision(&self, owner: &impl Revisioned, view: &View) -> UpdateRevision {
-        let next = self.revisions.last().map_or(0, |last| last.revision) + 1;
+        let next = self.revisions.last().map_or(0, |last| last.revision).saturating_add(1);
         let Some(at) = self.revisions.iter().rposition(|revision| has_template(revision, owner.template())) else {
             return new_revision(owner, next, view);
         };

@@ -12,3 +12,6 @@ pub mod replica_set;
 pub mod stateful_set;
 mod template;
 pub mod ttl_after_finished;
+
+#[cfg(test)]
+mod large;

@@ -97,7 +97,8 @@ fn manage_replicas<K: AsReplicaSet>(
         None
     } else if active.len() < desired {
         let pod = pods::from_template(set.template()?, set);
-        Some(Step::SlowStart((0..difference).map(|_| pods::create(set, pod.clone())).collect()))
+        let count = pods::creations(difference, pods::burst_size(active.len()), set.template()?);
+        Some(Step::SlowStart((0..count).map(|_| pods::create(set, pod.clone())).collect()))
     } else {
         let surplus = pods_to_delete(set, active.to_vec(), difference, view, now);
         Some(Step::Parallel(surplus.iter().map(|pod| pods::delete(set, pod)).collect()))

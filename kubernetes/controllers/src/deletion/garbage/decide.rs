@@ -1,5 +1,7 @@
 //! Chooses what happens to an object, given the states of its owners.
 
+use std::collections::HashSet;
+
 use api_types::{
     ApiObject, Json, List,
     meta::{OwnerReference, PartialObjectMetadata},
@@ -59,10 +61,9 @@ pub fn decide(object: &PartialObjectMetadata, states: &[OwnerState], dependents:
         return Decision::Keep;
     }
     if states.contains(&OwnerState::Solid) {
-        let is_solid = |owner: &OwnerReference| {
-            owners.iter().zip(states).any(|(other, state)| *state == OwnerState::Solid && other.uid == owner.uid)
-        };
-        return Decision::Patch(keep_owners(object, is_solid));
+        let solid = owners.iter().zip(states).filter(|(_, state)| **state == OwnerState::Solid);
+        let solid: HashSet<_> = solid.map(|(owner, _)| &owner.uid).collect();
+        return Decision::Patch(keep_owners(object, |owner| solid.contains(&owner.uid)));
     }
     if states.contains(&OwnerState::Waiting) && dependents != Dependents::None {
         // The waiting owner and the waiting dependent may form a cycle, which would never finish.

@@ -141,13 +141,16 @@ impl Graph {
         if old_owners == *owners {
             return affected;
         }
+        // Several references may name one owner.
+        let mut blocked = HashMap::<&Str, bool>::new();
+        owners.iter().for_each(|owner| *blocked.entry(&owner.uid).or_default() |= blocks_owner(owner));
         for old in &old_owners {
-            if owners.iter().all(|new| new.uid != old.uid) {
+            if !blocked.contains_key(&old.uid) {
                 self.remove_edge(&old.uid, uid);
             }
         }
         for owner in owners {
-            let blocks = owners.iter().any(|same| same.uid == owner.uid && blocks_owner(same));
+            let blocks = blocked[&owner.uid];
             let owner = self.nodes.entry(owner.uid.clone()).or_default();
             owner.dependents.insert(uid, blocks);
             if owner.identity.is_none() || owner.is_being_deleted {
@@ -194,6 +197,10 @@ impl Graph {
 
     pub fn identity(&self, uid: &str) -> Option<&Identity> {
         self.nodes.get(uid)?.identity.as_ref()
+    }
+
+    pub fn owner_count(&self, uid: &str) -> usize {
+        self.nodes.get(uid).map_or(0, |node| node.owners.len())
     }
 
     pub fn was_deleted(&self, uid: &str) -> bool {

@@ -27,13 +27,18 @@ use std::{
 
 use api_client::{
     Client, EventRecorder, Key, Queue, Resource,
+    progress::Progress,
     resource::{CUSTOM_RESOURCE_DEFINITIONS, PODS},
 };
 use api_types::Str;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use time::OffsetDateTime;
-use tokio::{sync::Notify, task::JoinSet, time::Instant};
+use tokio::{
+    sync::{Notify, Semaphore},
+    task::JoinSet,
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -45,6 +50,8 @@ use graph::Graph;
 use monitors::{Monitors, RestMapper};
 
 const WORKERS: usize = 20;
+/// A check reads each owner from the API server. Only one worker at a time takes an object with more owners than this.
+const MANY_OWNERS: usize = 64;
 /// How often discovery is repeated while no CustomResourceDefinition changes.
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 /// How long the start waits for all informers together. A resource that cannot be listed must not stop collection.
@@ -87,6 +94,9 @@ struct Collector {
     /// The terminating owners that wait for those lists.
     deferred: Mutex<HashSet<Str>>,
     has_synced: Notify,
+    /// The permit for an object with [`MANY_OWNERS`].
+    long_check: Semaphore,
+    progress: Arc<Progress>,
 }
 
 async fn run(client: Client, stop: CancellationToken) {
@@ -100,6 +110,8 @@ async fn run(client: Client, stop: CancellationToken) {
         unsynced: Mutex::default(),
         deferred: Mutex::default(),
         has_synced: Notify::new(),
+        long_check: Semaphore::new(1),
+        progress: Progress::register("garbage-collector-controller"),
     });
     let mut workers = JoinSet::new();
     stop.run_until_cancelled(collector.follow_discovery(&client, &mut workers)).await;
@@ -113,6 +125,7 @@ impl Collector {
         let mut definitions = client.metadata_informer(&CUSTOM_RESOURCE_DEFINITIONS).subscribe();
         let mut monitors = Monitors::default();
         let mut delay = FIRST_BACKOFF;
+        let mut starting = Some(self.progress.begin("its first discovery"));
         loop {
             match Discovery::fetch(client).await {
                 Ok(discovery) => {
@@ -124,6 +137,7 @@ impl Collector {
                             let _ = tokio::time::timeout(left, self.has_synced.notified()).await;
                         }
                         (0..WORKERS).for_each(|_| drop(workers.spawn(self.clone().work())));
+                        starting.take();
                     }
                     let is_complete = discovery.failures.is_empty();
                     delay = if is_complete { DISCOVERY_PERIOD } else { (delay * 2).min(DISCOVERY_PERIOD) };
@@ -186,6 +200,12 @@ impl Collector {
 
     async fn work(self: Arc<Self>) {
         while let Some(uid) = self.queue.next().await {
+            let is_long = self.graph.lock().owner_count(&uid) > MANY_OWNERS;
+            let Ok(_permit) = is_long.then(|| self.long_check.try_acquire()).transpose() else {
+                self.queue.add_after(uid.clone(), Duration::from_secs(1));
+                self.queue.done(&uid);
+                continue;
+            };
             self.unresolved.lock().remove(&uid);
             match self.sync(&uid).await {
                 Ok(()) => self.queue.forget(&uid),

@@ -191,6 +191,7 @@ impl Collector {
     /// The object's metadata from the API server, or `None` if it certainly does not exist.
     async fn get(&self, identity: &Identity) -> Result<Option<PartialObjectMetadata>, Error> {
         let Identity { resource, namespace, name } = identity;
+        let _work = self.progress.begin(format!("reading {identity}"));
         match self.client.request_bytes(Method::GET, &resource.path(namespace, name), None).await {
             Ok(object) => Ok(Some(PartialObjectMetadata::from_slice(&object)?)),
             Err(error) if !error.is_not_found() => Err(error),

@@ -1,7 +1,8 @@
 //! The pods that a Service selects, and the ports that it reaches them on.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    cell::LazyCell,
+    collections::{BTreeMap, HashMap, HashSet},
     net::IpAddr,
     sync::{Arc, LazyLock},
 };
@@ -137,7 +138,12 @@ pub fn group_by_ports<'a>(service: &'a Service, pods: &'a [Arc<Pod>]) -> Vec<Por
     let mut targets = Vec::new();
     for pod in pods {
         targets.clear();
-        targets.extend(ports.iter().map(|port| find_port(pod, port)));
+        let named = LazyCell::new(|| named_ports(pod));
+        targets.extend(ports.iter().map(|port| match &port.target_port {
+            IntOrString::Int(0) => Some(port.port),
+            IntOrString::Int(number) => Some(*number),
+            IntOrString::String(name) => named.get(&(name, or_tcp(&port.protocol))).copied(),
+        }));
         match groups.get_mut(&targets) {
             Some(group) => group.push(pod),
             None => drop(groups.insert(targets.clone(), vec![pod])),
@@ -150,17 +156,13 @@ pub fn group_by_ports<'a>(service: &'a Service, pods: &'a [Arc<Pod>]) -> Vec<Por
     groups.into_iter().map(group).collect()
 }
 
-/// Resolves a Service port's target, which may be the name of a container port.
-fn find_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
-    match &port.target_port {
-        IntOrString::Int(0) => Some(port.port),
-        IntOrString::Int(number) => Some(*number),
-        IntOrString::String(name) => {
-            let containers = pod.spec.containers.iter().chain(pod.spec.sidecars());
-            let mut named = containers.flat_map(|container| &container.ports).filter(|own| own.name == *name);
-            named.find(|own| or_tcp(&own.protocol) == or_tcp(&port.protocol)).map(|own| own.container_port)
-        }
+/// The numbers of the pod's ports by name and protocol. The first of equal names counts.
+fn named_ports(pod: &Pod) -> HashMap<(&Str, Protocol), i32> {
+    let mut named = HashMap::new();
+    for port in pod.spec.containers.iter().chain(pod.spec.sidecars()).flat_map(|container| &container.ports) {
+        named.entry((&port.name, or_tcp(&port.protocol))).or_insert(port.container_port);
     }
+    named
 }
 
 pub fn or_tcp(protocol: &Protocol) -> Protocol {

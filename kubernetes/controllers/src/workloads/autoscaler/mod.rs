@@ -43,6 +43,8 @@ use replicas::ReplicaCalculator;
 use selectors::Selectors;
 
 const SYNC_PERIOD: Duration = Duration::from_secs(15);
+/// Each metric costs a request in every sync.
+const METRICS_MAX: usize = 100;
 
 #[derive(Default)]
 pub struct Autoscaler {
@@ -203,6 +205,13 @@ impl AutoscalerSync<'_> {
 
     /// The highest proposal of all metrics. While any metric fails, the target may scale up but not down.
     fn compute_replicas_for_metrics(&mut self, scale: &Scale) -> Result<Option<Proposal>, Stop> {
+        let count = self.hpa.spec.metrics.len();
+        if count > METRICS_MAX {
+            let message = format!("the HPA has {count} metrics, and the limit is {METRICS_MAX}");
+            self.set_condition(ScalingActive, false, "TooManyMetrics", &message);
+            self.warn("FailedComputeMetricsReplicas", &message);
+            return Ok(None);
+        }
         let pods = match self.select_pods(&scale.status.selector) {
             Ok(pods) => pods,
             Err(error) => {

@@ -154,7 +154,8 @@ impl Sync<'_> {
 
     fn finish(self) -> Plan {
         let Self { set, hash, mut plan, create, delete, .. } = self;
-        let create = create.iter().take(BURST_REPLICAS).map(|node| pods::create(set, nodes::new_pod(set, node, hash)));
+        let count = pods::creations(create.len(), BURST_REPLICAS, &set.spec.template);
+        let create = create.iter().take(count).map(|node| pods::create(set, nodes::new_pod(set, node, hash)));
         // A quota may reject the new pods until the old ones are gone, so the deletes run in any case.
         plan.attempt(Step::SlowStart(create.collect()));
         plan.steps.push(Step::Parallel(delete.iter().take(BURST_REPLICAS).map(|pod| pods::delete(set, pod)).collect()));

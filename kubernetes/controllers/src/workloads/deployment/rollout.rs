@@ -123,7 +123,7 @@ impl Rollout {
 
     fn next_revision(&self) -> i64 {
         let revisions = self.old().into_iter().filter_map(|at| annotations::revision(&self.sets[at].object));
-        revisions.max().unwrap_or(0).max(0) + 1
+        revisions.max().unwrap_or(0).max(0).saturating_add(1)
     }
 
     /// Gives an existing new ReplicaSet the highest revision, and the Deployment the same.

@@ -35,7 +35,8 @@ impl JobSync<'_> {
             return (excess, Vec::new());
         }
         let awaited = if pod::only_replaces_failed_pods(job) { terminating } else { 0 };
-        let missing = wanted.saturating_sub(active + awaited).min(pods::burst_size(self.pods.len()));
+        let missing = wanted.saturating_sub(active + awaited);
+        let missing = pods::creations(missing, pods::burst_size(self.pods.len()), &job.spec.template);
         (Vec::new(), self.pods_to_create(missing).into_iter().map(|pod| pods::create(job, pod)).collect())
     }
 

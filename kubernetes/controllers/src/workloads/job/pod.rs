@@ -47,7 +47,7 @@ pub fn only_replaces_failed_pods(job: &Job) -> bool {
 }
 
 fn annotated_count(pod: &Pod, annotation: &str) -> i64 {
-    pod.annotation(annotation).and_then(|text| text.parse().ok()).filter(|count| *count >= 0).unwrap_or(0)
+    pod.annotation(annotation).and_then(|text| text.parse::<i32>().ok()).map_or(0, |count| count.max(0).into())
 }
 
 /// How many earlier pods of this index failed, without the failures that the pod failure policy ignores.

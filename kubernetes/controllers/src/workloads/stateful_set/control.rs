@@ -3,10 +3,10 @@
 //! A sync goes through the ordinals and handles the first pod that needs something, or with parallel pod management all
 //! of them. Only when nothing is left to do, one pod is deleted for an update.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cell::LazyCell, collections::BTreeMap, sync::Arc, time::Duration};
 
 use api_types::{
-    ApiObject, DecodeError, Str,
+    ApiObject, DecodeError, Json, Str,
     apps::{ControllerRevision, PodManagementPolicyType, StatefulSet, StatefulSetUpdateStrategyType},
     core::{Pod, PodPhase},
 };
@@ -61,25 +61,45 @@ impl<'a> Control<'a> {
 
     /// Creates and deletes pods for the desired ordinals. Returns whether an update may proceed.
     pub fn scale(&self, plan: &mut Plan) -> bool {
+        if let Err(error) = storage::check_size(self.set) {
+            plan.events.push(Event::warning(self.set, "FailedCreate", error.to_string()));
+            return false;
+        }
+        self.view.add_cost(self.pods.len() * self.set.spec.volume_claim_templates.len());
         self.process_replicas(plan) && self.process_condemned(plan)
     }
 
     /// Returns false if a pod holds up the later ones.
     fn process_replicas(&self, plan: &mut Plan) -> bool {
         // Each pod waits only for its own claims: a quota that rejects the last claim must not block all pods.
-        let (mut chains, mut may_proceed, mut creations) = (Vec::new(), true, 0);
+        let (mut chains, mut may_proceed, mut creates_pod) = (Vec::new(), true, false);
+        let burst = LazyCell::new(|| {
+            let bytes = self.set.spec.template.to_json_bytes().len() + storage::claim_bytes(self.set);
+            pods::limit_by_size(pods::burst_size(self.pods.len()), bytes)
+        });
         for ordinal in ordinals(self.set) {
-            // Only creations are limited: a new pod queues the set again, but an updated claim does not.
-            if creations == pods::burst_size(self.pods.len()) {
+            if !chains.is_empty() && chains.len() == *burst {
+                // A new pod queues the set again, but a written claim does not.
+                if !creates_pod {
+                    plan.requeue_after(Duration::ZERO);
+                }
                 may_proceed = false;
                 break;
             }
             let pod = self.pods.get(&ordinal);
             let chain = match pod {
                 Some(pod) => self.process_replica(pod, plan),
-                None => self.create_replica(ordinal, plan),
+                None => match self.new_pod(ordinal) {
+                    Ok(new) => self.create_replica(new, plan),
+                    // The later ordinals would fail too, and there may be billions.
+                    Err(error) => {
+                        plan.fail(error);
+                        may_proceed = false;
+                        break;
+                    }
+                },
             };
-            creations += usize::from(pod.is_none() && !chain.is_empty());
+            creates_pod |= pod.is_none() && !chain.is_empty();
             chains.extend(Some(chain).filter(|chain| !chain.is_empty()));
             may_proceed = self.is_parallel || pod.is_some_and(|pod| !pod.is_terminal() && self.is_available(pod));
             if !may_proceed {
@@ -90,14 +110,7 @@ impl<'a> Control<'a> {
         may_proceed
     }
 
-    fn create_replica(&self, ordinal: i64, plan: &mut Plan) -> Vec<Write> {
-        let pod = match self.new_pod(ordinal) {
-            Ok(pod) => pod,
-            Err(error) => {
-                plan.fail(error);
-                return Vec::new();
-            }
-        };
+    fn create_replica(&self, pod: Pod, plan: &mut Plan) -> Vec<Write> {
         // The claims of the previous pod with this name are being deleted with it, and the new pod must not get them.
         if storage::has_stale_claim(self.set, &pod, self.view) {
             return Vec::new();

@@ -1,11 +1,14 @@
 //! The PersistentVolumeClaims of a StatefulSet's pods. By default they outlive the pod and the set. A retention policy
 //! of `Delete` gives them an owner, so that the garbage collector deletes them.
 
-use std::sync::Arc;
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use api_client::{Delta, Key};
 use api_types::{
-    ApiObject,
+    ApiObject, Json,
     apps::{PersistentVolumeClaimRetentionPolicyType::Delete, StatefulSet},
     core::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, Volume},
     meta::OwnerReference,
@@ -13,6 +16,34 @@ use api_types::{
 
 use super::identity::{ordinal, ordinals, parent_name_and_ordinal};
 use crate::runner::{Event, View, Write};
+
+/// No node attaches more volumes.
+const CLAIMS_MAX: usize = 256;
+const CLAIM_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum TooLarge {
+    #[error("no pods are managed: the set has {0} volumeClaimTemplates, and the limit is {CLAIMS_MAX}")]
+    Count(usize),
+    #[error("no pods are managed: the claims of one pod have {0} bytes, and the limit is {CLAIM_BYTES_MAX}")]
+    Bytes(usize),
+}
+
+/// A plan has all claims of a pod together, so their size is limited.
+pub fn check_size(set: &StatefulSet) -> Result<(), TooLarge> {
+    let count = set.spec.volume_claim_templates.len();
+    if count > CLAIMS_MAX {
+        return Err(TooLarge::Count(count));
+    }
+    let bytes = claim_bytes(set);
+    if bytes > CLAIM_BYTES_MAX { Err(TooLarge::Bytes(bytes)) } else { Ok(()) }
+}
+
+/// The size of one pod's claims as JSON. Each gets the labels of the selector.
+pub fn claim_bytes(set: &StatefulSet) -> usize {
+    let labels = set.spec.selector.as_ref().map_or(0, |selector| selector.match_labels.to_json_bytes().len());
+    set.spec.volume_claim_templates.iter().map(|template| template.to_json_bytes().len() + labels).sum()
+}
 
 #[derive(Debug, thiserror::Error)]
 #[error("pvc {0} is being deleted")]
@@ -57,14 +88,16 @@ pub fn update_volumes(set: &StatefulSet, pod: &mut Pod) {
         let source = PersistentVolumeClaimVolumeSource { claim_name, ..Default::default() };
         Volume { name: template.name().into(), persistent_volume_claim: Some(source.into()), ..Volume::default() }
     });
-    let others = pod.spec.volumes.iter().filter(|volume| templates.iter().all(|one| volume.name != one.name()));
+    let names: HashSet<_> = templates.iter().map(ApiObject::name).collect();
+    let others = pod.spec.volumes.iter().filter(|volume| !names.contains(volume.name.as_str()));
     pod.spec.volumes = claims.chain(others.cloned()).collect();
 }
 
 /// Whether the pod has the volume for each claim template.
 pub fn matches(set: &StatefulSet, pod: &Pod) -> bool {
+    let volumes: HashMap<_, _> = pod.spec.volumes.iter().map(|volume| (volume.name.as_str(), volume)).collect();
     set.spec.volume_claim_templates.iter().all(|template| {
-        let volume = pod.spec.volumes.iter().find(|volume| volume.name == template.name());
+        let volume = volumes.get(template.name());
         let source = volume.and_then(|volume| volume.persistent_volume_claim.as_deref());
         source.is_some_and(|source| *source.claim_name == claim_name(template, set, pod))
     })
@@ -78,8 +111,9 @@ pub fn has_stale_claim(set: &StatefulSet, pod: &Pod, view: &View) -> bool {
 /// Queues the set of a pod that no longer owns a claim, because the pod's successor may have waited for that.
 pub fn sets_waiting_for(delta: &Delta<PersistentVolumeClaim>, _: &View) -> Vec<Key> {
     let Some(old) = &delta.old else { return Vec::new() };
-    let is_kept = |owner| delta.new.as_ref().is_some_and(|new| new.metadata.owner_references.contains(owner));
-    let pods = old.metadata.owner_references.iter().filter(|&owner| owner.kind == "Pod" && !is_kept(owner));
+    let kept: HashSet<_> =
+        delta.new.iter().flat_map(|new| &new.metadata.owner_references).map(|one| &one.uid).collect();
+    let pods = old.metadata.owner_references.iter().filter(|owner| owner.kind == "Pod" && !kept.contains(&owner.uid));
     pods.filter_map(|pod| parent_name_and_ordinal(&pod.name)).map(|(set, _)| Key::new(old.namespace(), set)).collect()
 }
 
