@@ -25,7 +25,8 @@
 //! | `framework` | shared types: `PodInfo`, `NodeInfo`, the pod signature, [`Profile`], [`FitError`] |
 //!
 //! Invariants:
-//! - Scheduling cycles run one at a time, and do no I/O except for calls to extenders.
+//! - Scheduling cycles run one at a time, and do no I/O except for calls to extenders. They run off the runtime's
+//!   threads, and `framework/limits.rs` bounds what one pod may ask for.
 //! - A pod is assumed on its node from the end of its cycle, before the binding is written.
 //! - Pods and nodes are the informers' objects. Pods of one template share what is parsed from them.
 

@@ -49,6 +49,11 @@ pub fn class_names(claim: &ResourceClaim) -> impl Iterator<Item = (Str, Str)> {
     claim.spec.devices.requests.iter().flat_map(alternatives).map(|own| (own.name, own.device_class_name))
 }
 
+/// The number of a claim's exact requests and subrequests.
+pub fn count(claim: &ResourceClaim) -> usize {
+    claim.spec.devices.requests.iter().map(|request| request.first_available.len().max(1)).sum()
+}
+
 /// An exact request is treated as the only subrequest. All get their full names.
 fn alternatives(request: &DeviceRequest) -> Vec<DeviceSubRequest> {
     let exact = request.exactly.iter().map(|exact| DeviceSubRequest {

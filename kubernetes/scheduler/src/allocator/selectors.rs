@@ -1,6 +1,10 @@
 //! Evaluates CEL selectors for devices.
 
-use std::{cell::RefCell, collections::HashMap, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    rc::Rc,
+};
 
 use api_types::{
     Map, Str,
@@ -10,10 +14,13 @@ use cel_rules::{Budget, Failure, Host, Program, Val};
 
 /// The CEL cost of all evaluations in one scheduling cycle. A typical selector costs about 10 for each device.
 const COST_MAX: u64 = 20_000_000;
+/// The length of all distinct expressions in one scheduling cycle, each of which is compiled.
+const SOURCE_BYTES_MAX: usize = 1 << 20;
 
 /// The selectors of one scheduling cycle, by their expressions.
 pub struct Selectors {
     compiled: RefCell<HashMap<Str, Selector>>,
+    source_bytes: Cell<usize>,
     budget: Budget,
 }
 
@@ -25,7 +32,7 @@ struct Selector {
 
 impl Default for Selectors {
     fn default() -> Self {
-        Self { compiled: RefCell::default(), budget: Budget::new(COST_MAX) }
+        Self { compiled: RefCell::default(), source_bytes: Cell::new(0), budget: Budget::new(COST_MAX) }
     }
 }
 
@@ -47,6 +54,12 @@ impl Selectors {
 
     fn matches(&self, expression: Str, slice: &ResourceSlice, device: &Device) -> Result<bool, String> {
         let mut compiled = self.compiled.borrow_mut();
+        if !compiled.contains_key(&expression) {
+            self.source_bytes.set(self.source_bytes.get() + expression.len());
+            if self.source_bytes.get() > SOURCE_BYTES_MAX {
+                return Err(format!("the selectors of the pod's claims exceed the limit of {SOURCE_BYTES_MAX} bytes"));
+            }
+        }
         let Selector { program, results } = compiled.entry(expression).or_insert_with_key(|expression| {
             // The API server has checked the types.
             let program = Program::compile_untyped(expression, &["device", "cel"]);

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use api_types::{Labels, Str};
 use foldhash::fast::RandomState;
-use schema::LabelSelector;
+use schema::{LabelSelector, selector::Operator};
 
 /// The namespace and a label that a pod must have. `None` stands for any.
 type Bucket = (Option<Str>, Option<(Str, Str)>);
@@ -48,7 +48,10 @@ impl<T> SelectorIndex<T> {
 
 /// The labels for which the selector allows only one value.
 pub fn required_labels(selector: &LabelSelector) -> impl Iterator<Item = (&str, &str)> {
-    selector.requirements().iter().filter_map(|own| Some((own.key(), selector.exact(own.key())?)))
+    selector.requirements().iter().filter_map(|own| match (own.operator(), own.values()) {
+        (Operator::Equals | Operator::In, [value]) => Some((own.key(), value.as_str())),
+        _ => None,
+    })
 }
 
 fn buckets(namespace: Option<&Str>, selector: &LabelSelector) -> impl Iterator<Item = Bucket> {

@@ -1,8 +1,11 @@
 //! Applies the informers' changes to the cache and the queue (upstream's `eventhandlers.go`).
 
-use std::sync::Arc;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
 
-use api_client::{Client, Delta, Informer, Subscription};
+use api_client::{Client, Delta, Informer, Subscription, progress::Progress};
 use api_types::{
     ApiObject, BuiltIn, Str,
     apps::{ReplicaSet, StatefulSet},
@@ -13,6 +16,7 @@ use api_types::{
 };
 use futures::future::select_all;
 use tokio::time::Instant;
+use tracing::error;
 
 use super::Scheduler;
 use crate::{
@@ -23,23 +27,25 @@ use crate::{
 
 type AnyDelta = Delta<dyn ApiObject>;
 type Handler = Arc<dyn Fn(&mut Scheduler, AnyDelta) + Send + Sync>;
+/// An informer with its handler and the name of its resource.
+type Source = (Informer<dyn ApiObject>, Handler, &'static str);
 
 /// One subscription for each kind. Changes wait in the subscriptions' own bounded queues.
 pub(super) struct Subscriptions {
     all: Vec<(Subscription<dyn ApiObject>, Handler)>,
     /// The kinds of `resource.k8s.io`, until all of them are listed. The cluster may not serve them, and slices without
     /// the claims would show allocated devices as free.
-    devices: Vec<(Informer<dyn ApiObject>, Handler)>,
+    devices: Vec<Source>,
     has_pod_groups: bool,
 }
 
-fn on<K: BuiltIn>(client: &Client, handler: fn(&mut Scheduler, &Delta<K>)) -> (Informer<dyn ApiObject>, Handler) {
-    (client.informer::<K>().erase(), Arc::new(move |scheduler, delta| handler(scheduler, &delta.downcast())))
+fn on<K: BuiltIn>(client: &Client, handler: fn(&mut Scheduler, &Delta<K>)) -> Source {
+    (client.informer::<K>().erase(), Arc::new(move |scheduler, delta| handler(scheduler, &delta.downcast())), K::PLURAL)
 }
 
 impl Subscriptions {
     /// Starts the informers and waits for their first lists.
-    pub(super) async fn synced(client: &Client) -> Self {
+    pub(super) async fn synced(client: &Client, progress: &Progress) -> Self {
         let informers = [
             on(client, Scheduler::on_node),
             on(client, Scheduler::on_namespace),
@@ -76,19 +82,20 @@ impl Subscriptions {
             on(client, Scheduler::on_resource_slice),
             on(client, Scheduler::on_resource_claim),
         ];
-        for (informer, _) in &devices {
+        informers.iter().for_each(|(informer, _, resource)| progress.needs(informer.clone(), resource));
+        for (informer, ..) in &devices {
             informer.synced_or_refused().await;
         }
-        for (informer, _) in &informers {
+        for (informer, ..) in &informers {
             informer.synced().await;
         }
-        let all = informers.into_iter().map(|(informer, handler)| (informer.subscribe(), handler)).collect();
+        let all = informers.into_iter().map(|(informer, handler, _)| (informer.subscribe(), handler)).collect();
         Self { all, devices, has_pod_groups: false }
     }
 
     fn add_devices_if_listed(&mut self) {
-        if self.devices.iter().all(|(informer, _)| informer.has_synced()) {
-            for (informer, handler) in std::mem::take(&mut self.devices) {
+        if self.devices.iter().all(|(informer, ..)| informer.has_synced()) {
+            for (informer, handler, _) in std::mem::take(&mut self.devices) {
                 self.all.push((informer.subscribe(), handler));
             }
         }
@@ -107,7 +114,7 @@ impl Subscriptions {
         self.add_devices_if_listed();
         for (subscription, handler) in &mut self.all {
             while let Some(delta) = subscription.try_recv() {
-                handler(scheduler, delta);
+                scheduler.handle(handler, delta);
             }
         }
     }
@@ -125,8 +132,8 @@ impl Subscriptions {
     }
 }
 
-async fn all_synced(informers: &[(Informer<dyn ApiObject>, Handler)]) {
-    for (informer, _) in informers {
+async fn all_synced(informers: &[Source]) {
+    for (informer, ..) in informers {
         informer.synced().await;
     }
 }
@@ -137,6 +144,15 @@ async fn next_change(all: &mut [(Subscription<dyn ApiObject>, Handler)]) -> (Han
 }
 
 impl Scheduler {
+    /// A panic over one object must not end the scheduler, which would meet the object again after each restart.
+    pub(super) fn handle(&mut self, handler: &Handler, delta: AnyDelta) {
+        let object = delta.object().clone();
+        if catch_unwind(AssertUnwindSafe(|| handler(self, delta))).is_err() {
+            let (kind, namespace, name) = (object.kind(), object.namespace(), object.name());
+            error!(kind, namespace, name, "the event handler panicked");
+        }
+    }
+
     fn on_node(&mut self, delta: &Delta<Node>) {
         let Some(new) = &delta.new else {
             self.cache.remove_node(delta.object().name());

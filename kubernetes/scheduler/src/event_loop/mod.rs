@@ -6,9 +6,12 @@ mod failure;
 mod gang;
 mod schedule_one;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, future::poll_fn, pin::pin, sync::Arc, time::Duration};
 
-use api_client::{Client, EventRecorder, Informer};
+use api_client::{
+    Client, EventRecorder, Informer,
+    progress::{Progress, compute},
+};
 use api_types::{core::PersistentVolumeClaim, resource::ResourceClaim, scheduling_v1alpha2::PodGroup};
 use event_handlers::Subscriptions;
 use schedule_one::FinishedBinding;
@@ -67,8 +70,16 @@ struct Scheduler {
     pod_groups: Option<Informer<PodGroup>>,
 }
 
+/// Each turn of the loop runs off the runtime's threads.
 pub async fn run(client: Client, options: Options, stop: CancellationToken) {
-    let Some(mut subscriptions) = stop.run_until_cancelled(Subscriptions::synced(&client)).await else { return };
+    let mut turns = pin!(take_turns(client, options, stop));
+    poll_fn(|context| compute(|| turns.as_mut().poll(context))).await;
+}
+
+async fn take_turns(client: Client, options: Options, stop: CancellationToken) {
+    let progress = Progress::register("scheduler");
+    let synced = Subscriptions::synced(&client, &progress);
+    let Some(mut subscriptions) = stop.run_until_cancelled(synced).await else { return };
     let mut scheduler = Scheduler {
         recorders: options
             .profiles
@@ -92,14 +103,20 @@ pub async fn run(client: Client, options: Options, stop: CancellationToken) {
 
     let (mut cycles, mut turn_began) = (0, Instant::now());
     while !stop.is_cancelled() {
+        let work = progress.begin("applying the informers' changes");
         while let Some(result) = scheduler.writes.try_join_next() {
             scheduler.finish_write(result);
         }
         // This order matters: a finished binding's devices are no longer assumed, and its claims are among the changes.
         subscriptions.drain(&mut scheduler);
+        drop(work);
         let can_write = scheduler.write_permits.available_permits() > 0;
         if can_write && let Some(queued) = scheduler.queue.pop(Instant::now()) {
+            let (pod, began) = (queued.pod.key(), Instant::now());
+            let work = progress.begin(format!("the cycle of pod {pod}"));
             scheduler.schedule_one(queued).await;
+            drop(work);
+            scheduler.queue.record_cycle(pod.namespace, began.elapsed(), Instant::now());
             if let Some(informer) = &scheduler.pod_groups {
                 subscriptions.add_pod_groups(informer);
             }
@@ -114,7 +131,10 @@ pub async fn run(client: Client, options: Options, stop: CancellationToken) {
         scheduler.update_gauges();
         let deadline = scheduler.queue.next_deadline().filter(|_| can_write);
         tokio::select! {
-            (handler, delta) = subscriptions.recv() => handler(&mut scheduler, delta),
+            (handler, delta) = subscriptions.recv() => {
+                let _work = progress.begin("applying an informer's change");
+                scheduler.handle(&handler, delta);
+            }
             // A write holds its permit until it ends, so this also signals that a permit is free.
             Some(result) = scheduler.writes.join_next() => scheduler.finish_write(result),
             () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}

@@ -1,9 +1,10 @@
 //! One pod's way from the queue to its binding (upstream's `schedule_one.go`).
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, panic::AssertUnwindSafe, sync::Arc};
 
 use api_client::Kind;
 use api_types::{ApiObject, Str, core::ObjectReference};
+use futures::FutureExt;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -17,7 +18,7 @@ use crate::{
     metrics::{METRICS, Outcome},
     plugins::{ClusterEvent, PodClaims, find_volume_bindings},
     queue::QueuedPod,
-    schedule::{ScoredNodes, Unschedulable},
+    schedule::{Algorithm, ScoredNodes, Unschedulable},
 };
 
 /// What is assumed in the cache for a pod.
@@ -43,6 +44,8 @@ pub(super) enum ScheduleError {
     Extender(ExtenderError),
     #[error(transparent)]
     Allocation(#[from] AllocationError),
+    #[error("the scheduling cycle panicked")]
+    Panic,
 }
 
 impl Scheduler {
@@ -72,12 +75,19 @@ impl Scheduler {
 
     pub(super) async fn select_node(&mut self, pod: &PodInfo, profile: usize) -> Result<NodeIndex, ScheduleError> {
         let start = Instant::now();
-        let result = if self.options.extenders.is_empty() {
-            let profile = (profile, &self.options.profiles[profile]);
-            self.algorithm.schedule_pod(pod, profile, &self.cache).map_err(ScheduleError::Unschedulable)
-        } else {
-            self.schedule_with_extenders(pod, profile).await
+        let select = async {
+            if self.options.extenders.is_empty() {
+                let profile = (profile, &self.options.profiles[profile]);
+                self.algorithm.schedule_pod(pod, profile, &self.cache).map_err(ScheduleError::Unschedulable)
+            } else {
+                self.schedule_with_extenders(pod, profile).await
+            }
         };
+        // A panic fails only this pod. The selection changes nothing but the algorithm's own tables.
+        let result = AssertUnwindSafe(select).catch_unwind().await.unwrap_or_else(|_| {
+            self.algorithm = Algorithm::default();
+            Err(ScheduleError::Panic)
+        });
         METRICS.algorithm_seconds.observe(start.elapsed().as_secs_f64());
         result
     }

@@ -2,6 +2,7 @@
 
 mod affinity_terms;
 mod fit_error;
+mod limits;
 mod node_info;
 mod plugin;
 mod pod_info;
@@ -12,6 +13,7 @@ mod spread_constraint;
 
 pub use affinity_terms::{AffinityTerm, AffinityTerms, PodSelector};
 pub use fit_error::{FitError, Rejection};
+pub use limits::check_limits;
 pub use node_info::{NodeIndex, NodeInfo, NodeUsage, PodDelta};
 pub use plugin::{Plugin, PluginSet};
 pub use pod_info::{ObjectKey, PodClaim, PodInfo, PodParser};

@@ -1,6 +1,6 @@
 //! A node with its pods, and hypothetical changes to those pods.
 
-use std::sync::Arc;
+use std::{collections::HashMap, hash::Hash, sync::Arc};
 
 use api_types::{Str, core::Node};
 use resource_claims::ExtendedResources;
@@ -85,12 +85,13 @@ impl NodeUsage {
     }
 }
 
-fn remove_each_once<T: PartialEq>(list: &mut Vec<T>, removed: &[T]) {
-    for item in removed {
-        if let Some(at) = list.iter().position(|own| own == item) {
-            list.swap_remove(at);
-        }
+fn remove_each_once<T: Eq + Hash>(list: &mut Vec<T>, removed: &[T]) {
+    if removed.is_empty() {
+        return;
     }
+    let mut left = HashMap::<&T, usize>::new();
+    removed.iter().for_each(|item| *left.entry(item).or_default() += 1);
+    list.retain(|item| left.get_mut(item).filter(|count| **count > 0).map(|count| *count -= 1).is_none());
 }
 
 /// Changes to one node's pods that a Filter plugin must assume. It replaces upstream's `AddPod` and `RemovePod`.

@@ -7,7 +7,7 @@ use api_types::{
     core::{Pod, Volume},
 };
 
-use super::{AffinityTerms, DEFAULT_SCHEDULER_NAME, Signature, SpreadConstraint};
+use super::{AffinityTerms, DEFAULT_SCHEDULER_NAME, Signature, SpreadConstraint, check_limits};
 
 /// A namespace and a name. Unlike `api_client::Key`, it shares its strings with the object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -117,9 +117,11 @@ impl PodParser {
             let parsed = constraints.iter().map(|constraint| SpreadConstraint::new(constraint, pod.labels()));
             self.spread_constraints.intern(parsed.collect())
         });
+        // A pod that names its node is never checked by a cycle, and its terms would slow down those of all other pods.
+        let affinity = AffinityTerms::of(&pod).filter(|_| check_limits(&pod).is_ok());
         Arc::new(PodInfo {
             signature: self.signatures.intern(Signature::new(&pod)),
-            affinity: AffinityTerms::of(&pod).map(|terms| self.affinities.intern(terms)),
+            affinity: affinity.map(|terms| self.affinities.intern(terms)),
             spread_constraints,
             claims: pod.spec.volumes.iter().filter_map(|volume| claim_of(&pod, volume)).collect(),
             object: pod,

@@ -86,7 +86,7 @@ impl Resource {
     }
 
     pub fn scalar(&self, name: &str) -> i64 {
-        self.scalars.iter().find(|(own, _)| own == name).map_or(0, |(_, amount)| *amount)
+        self.scalars.binary_search_by(|(own, _)| own.as_str().cmp(name)).map_or(0, |at| self.scalars[at].1)
     }
 
     /// Whether a sum has reached the limit of its type, so that it may be less than the true sum.

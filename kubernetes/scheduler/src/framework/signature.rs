@@ -16,6 +16,7 @@ pub struct Signature {
     pub requests: Resource,
     /// Only for a pod with pod-level resources: what NodeResourcesFit scores in place of `requests`.
     pub container_requests: Option<Resource>,
+    /// Sorted by number.
     pub host_ports: Vec<HostPort>,
     pub disks: Vec<Disk>,
     /// The features that the node must have in `status.declaredFeatures`.
@@ -35,12 +36,10 @@ impl Signature {
     pub fn new(pod: &Pod) -> Self {
         let spec = &pod.spec;
         let ports = spec.sidecars().chain(&spec.containers).flat_map(|container| &container.ports);
-        let usage = Self {
-            requests: Resource::requested_by(pod),
-            host_ports: ports.filter(|port| port.host_port > 0).map(HostPort::new).collect(),
-            disks: Disk::used_by(spec),
-            ..Self::default()
-        };
+        let mut host_ports: Vec<_> = ports.filter(|port| port.host_port > 0).map(HostPort::new).collect();
+        host_ports.sort_by_key(|own| own.port);
+        let usage =
+            Self { requests: Resource::requested_by(pod), host_ports, disks: Disk::used_by(spec), ..Self::default() };
         if !spec.node_name.is_empty() {
             return usage;
         }
@@ -55,6 +54,11 @@ impl Signature {
             priority: pod.priority(),
             ..usage
         }
+    }
+
+    pub fn conflicts_with_port(&self, used: &HostPort) -> bool {
+        let from = &self.host_ports[self.host_ports.partition_point(|own| own.port < used.port)..];
+        from.iter().take_while(|own| own.port == used.port).any(|own| own.conflicts_with(used))
     }
 }
 

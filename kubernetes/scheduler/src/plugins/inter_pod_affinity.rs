@@ -7,7 +7,7 @@ use api_types::ApiObject;
 use super::{ClusterEvent, Cycle, Filter};
 use crate::{
     cache::{Cache, NO_DOMAIN, Query, TermKind, Topology},
-    framework::{AffinityTerm, MAX_NODE_SCORE, NodeIndex, Plugin, PodDelta, PodInfo, Rejection},
+    framework::{AffinityTerm, MAX_NODE_SCORE, NodeIndex, NodeInfo, Plugin, PodDelta, PodInfo, Rejection},
 };
 
 /// A number for each domain of one topology key.
@@ -18,12 +18,13 @@ struct DomainCounts<'a> {
 }
 
 impl<'a> DomainCounts<'a> {
-    /// Counts the pods that match all of `terms`.
-    fn of_matching_pods(topology_key: &'a str, terms: &[AffinityTerm], cache: &Cache) -> Self {
-        let selectors = terms.iter().map(|term| term.selector.clone()).collect();
-        let by_node = cache.count_pods(&Query { selectors, includes_terminating: true });
+    fn new(topology_key: &'a str, by_node: &[u32], cache: &Cache) -> Self {
         let topology = cache.topology(topology_key);
-        Self { topology_key, counts: topology.sum_by_domain(&by_node), topology }
+        Self { topology_key, counts: topology.sum_by_domain(by_node), topology }
+    }
+
+    fn of_matching_pods(term: &'a AffinityTerm, cache: &Cache) -> Self {
+        Self::new(&term.topology_key, &count_matching_pods(std::slice::from_ref(term), cache), cache)
     }
 
     /// Sums the weights of the existing pods' terms that select the incoming pod, for each topology key.
@@ -31,7 +32,12 @@ impl<'a> DomainCounts<'a> {
         let mut all: Vec<Self> = Vec::new();
         for (kind, term, pods_by_node) in cycle.cache.affinity_index().candidates(cycle.pod) {
             let weight = weight(kind);
-            if weight != 0 && cycle.cache.selects(&term.selector, cycle.pod) {
+            // A topology costs a pass over all nodes, and a term may name any key.
+            let has_key = |(node, _)| {
+                let node: &NodeInfo = &cycle.cache.nodes()[node];
+                node.object.as_ref().is_some_and(|node| node.label(&term.topology_key).is_some())
+            };
+            if weight != 0 && cycle.cache.selects(&term.selector, cycle.pod) && pods_by_node.iter().any(has_key) {
                 let own = Self::entry(&mut all, &term.topology_key, cycle.cache);
                 pods_by_node.iter().for_each(|(node, pods)| own.counts[own.topology.domain(node)] += weight * pods);
             }
@@ -57,6 +63,12 @@ impl<'a> DomainCounts<'a> {
     fn values(&self) -> &[i64] {
         &self.counts[NO_DOMAIN + 1..]
     }
+}
+
+/// The number of pods on each node that match all of `terms`. There is at least one term.
+fn count_matching_pods(terms: &[AffinityTerm], cache: &Cache) -> Vec<u32> {
+    let selectors = terms.iter().map(|term| term.selector.clone()).collect();
+    cache.count_pods(&Query { selectors, includes_terminating: true })
 }
 
 fn required_affinity(pod: &PodInfo) -> &[AffinityTerm] {
@@ -96,17 +108,16 @@ pub(super) fn pre_filter<'a>(cycle: Cycle<'a>) -> Option<Box<dyn Filter + 'a>> {
     if existing_anti_affinity_counts.is_empty() && affinity.is_empty() && anti_affinity.is_empty() {
         return None;
     }
-    let count = |term: &'a AffinityTerm, terms: &[AffinityTerm]| {
-        DomainCounts::of_matching_pods(&term.topology_key, terms, cache)
-    };
-    let affinity_counts: Vec<_> = affinity.iter().map(|term| count(term, affinity)).collect();
+    let by_node = if affinity.is_empty() { Vec::new() } else { count_matching_pods(affinity, cache) };
+    let affinity_counts: Vec<_> =
+        affinity.iter().map(|term| DomainCounts::new(&term.topology_key, &by_node, cache)).collect();
     Some(Box::new(PreFilterState {
         pod,
         cache,
         affinity_total: affinity_counts.iter().flat_map(DomainCounts::values).sum(),
         affinity_counts,
         matches_own_affinity: matches_all(affinity, pod, cache),
-        anti_affinity_counts: anti_affinity.iter().map(|term| count(term, std::slice::from_ref(term))).collect(),
+        anti_affinity_counts: anti_affinity.iter().map(|term| DomainCounts::of_matching_pods(term, cache)).collect(),
         existing_anti_affinity_counts,
     }))
 }
@@ -178,7 +189,7 @@ pub(super) fn score(cycle: Cycle<'_>, feasible: &[NodeIndex]) -> Option<Vec<i64>
         TermKind::Preferred(weight) => weight,
     });
     for (weight, term) in preferred {
-        let matching = DomainCounts::of_matching_pods(&term.topology_key, std::slice::from_ref(term), cache);
+        let matching = DomainCounts::of_matching_pods(term, cache);
         let sums = DomainCounts::entry(&mut by_key, &term.topology_key, cache);
         sums.counts.iter_mut().zip(matching.counts).for_each(|(sum, pods)| *sum += weight * pods);
     }

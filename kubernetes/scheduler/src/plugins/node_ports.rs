@@ -6,7 +6,7 @@ use crate::framework::{Plugin, Rejection};
 const REASON: &str = "node(s) didn't have free ports for the requested pod ports";
 
 pub(super) fn filter(context: &NodeContext<'_>) -> Option<Rejection> {
-    let used = &context.usage.host_ports;
-    let has_conflict = context.pod.host_ports.iter().any(|port| used.iter().any(|used| used.conflicts_with(port)));
+    let (pod, used) = (context.pod, &context.usage.host_ports);
+    let has_conflict = !pod.host_ports.is_empty() && used.iter().any(|used| pod.conflicts_with_port(used));
     has_conflict.then(|| Rejection::unschedulable(Plugin::NodePorts, REASON))
 }

@@ -3,11 +3,17 @@
 use super::{CYCLE_SCORES, Cycle, Filter, NodeContext, POD_CHECKS, PRE_FILTERS};
 use crate::{
     cache::Cache,
-    framework::{FitError, NodeIndex, PodDelta, PodInfo, Rejection},
+    framework::{FitError, NodeIndex, Plugin, PodDelta, PodInfo, Rejection, check_limits},
 };
 
 /// Fails if the pod cannot run on any node, whatever pods are there.
 pub fn check_pod(pod: &PodInfo, cache: &Cache) -> Result<(), FitError> {
+    check_limits(&pod.object).map_err(|too_large| {
+        // Like a scheduling gate, it is not lifted by any event in the cluster.
+        let mut error = FitError::pre_filter(cache.node_count(), Plugin::SchedulingGates, too_large);
+        error.post_filter_message = Box::default();
+        error
+    })?;
     POD_CHECKS.iter().try_for_each(|check| check(pod, cache))
 }
 

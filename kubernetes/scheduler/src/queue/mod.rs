@@ -20,13 +20,15 @@ use crate::framework::{ObjectKey, PluginSet, PodInfo};
 
 /// An unschedulable pod is retried after this time even without an event.
 const MAX_UNSCHEDULABLE_DURATION: Duration = Duration::from_secs(300);
+/// Ordinary cycles take far less, also in a large cluster.
+const SLOW_CYCLE: Duration = Duration::from_millis(50);
 /// The table of pods is not shrunk below this capacity.
 const CAPACITY_MIN: usize = 256;
 
 /// The keys of the ordered maps end with the pod's sequence number, which makes them unique.
 pub struct SchedulingQueue {
     pods: HashMap<ObjectKey, (QueuedPod, State)>,
-    /// Ordered by priority, then by arrival.
+    /// Ordered by priority, then by the arrival or the last failure, so that retries do not stay ahead of new pods.
     active: BTreeMap<(Reverse<i32>, Instant, u64), ObjectKey>,
     /// Ordered by the end of the backoff.
     in_backoff: BTreeMap<(Instant, u64), ObjectKey>,
@@ -34,6 +36,8 @@ pub struct SchedulingQueue {
     unschedulable: BTreeMap<(Instant, u64), ObjectKey>,
     /// The unschedulable pods again, by group and sequence number.
     groups: BTreeMap<Group, BTreeMap<u64, ObjectKey>>,
+    /// The namespaces that let others go first after a slow cycle, and until when.
+    yielding: HashMap<Str, Instant>,
     backoff: Backoff,
     last_sequence: u64,
 }
@@ -83,6 +87,7 @@ impl SchedulingQueue {
             in_backoff: BTreeMap::new(),
             unschedulable: BTreeMap::new(),
             groups: BTreeMap::new(),
+            yielding: HashMap::new(),
             backoff,
             last_sequence: 0,
         }
@@ -132,11 +137,27 @@ impl SchedulingQueue {
     /// `SchedulerPopFromBackoffQ`).
     pub fn pop(&mut self, now: Instant) -> Option<QueuedPod> {
         self.flush_expired(now);
+        self.yielding.retain(|_, until| *until > now);
         let was_rejected = |key: &&ObjectKey| !self.pods[*key].0.unschedulable_plugins.is_empty();
-        let key = self.active.values().next().or_else(|| self.in_backoff.values().find(was_rejected))?.clone();
+        let key = self.next_active().or_else(|| self.in_backoff.values().find(was_rejected))?.clone();
         let mut queued = self.remove(&key)?;
         queued.attempts += 1;
         Some(queued)
+    }
+
+    /// The first active pod, unless its namespace yields to another pod of the same priority.
+    fn next_active(&self) -> Option<&ObjectKey> {
+        let ((highest, ..), first) = self.active.first_key_value()?;
+        let peers = self.active.iter().take_while(|((priority, ..), _)| priority == highest);
+        peers.map(|(_, key)| key).find(|key| !self.yielding.contains_key(&key.namespace)).or(Some(first))
+    }
+
+    /// After a slow cycle, other namespaces go first for as long again. So one namespace's pods, however many, take at
+    /// most half of the time while others wait.
+    pub fn record_cycle(&mut self, namespace: Str, duration: Duration, now: Instant) {
+        if duration >= SLOW_CYCLE {
+            self.yielding.insert(namespace, now + duration);
+        }
     }
 
     /// The number of pods that match and are not gated.
@@ -245,7 +266,9 @@ impl SchedulingQueue {
     fn take(&mut self, key: &ObjectKey) -> Option<(QueuedPod, State)> {
         let (queued, state) = self.pods.remove(key)?;
         match state {
-            State::Active => self.active.remove(&(Reverse(queued.pod.priority()), queued.arrival, queued.sequence)),
+            State::Active => {
+                self.active.remove(&(Reverse(queued.pod.priority()), queued.last_failure, queued.sequence))
+            }
             State::Backoff => self.in_backoff.remove(&(self.backoff_end(&queued), queued.sequence)),
             State::Unschedulable => {
                 if let Entry::Occupied(mut group) = self.groups.entry(queued.group()) {
@@ -265,7 +288,7 @@ impl SchedulingQueue {
         let (key, sequence) = (queued.pod.key(), queued.sequence);
         match state {
             State::Active => {
-                self.active.insert((Reverse(queued.pod.priority()), queued.arrival, sequence), key.clone())
+                self.active.insert((Reverse(queued.pod.priority()), queued.last_failure, sequence), key.clone())
             }
             State::Backoff => self.in_backoff.insert((self.backoff_end(&queued), sequence), key.clone()),
             State::Unschedulable => {
@@ -369,5 +392,26 @@ mod tests {
         assert!(queue.pop(now).is_none());
         assert_eq!(queue.next_deadline(), Some(now + Duration::from_secs(1)));
         assert!(queue.pop(now + Duration::from_secs(1)).is_some());
+    }
+
+    #[test]
+    fn a_retried_pod_goes_behind_those_that_arrived_before_its_failure() {
+        let (mut queue, start) = (SchedulingQueue::new(BACKOFF), Instant::now());
+        add(&mut queue, "old", json!({}), start);
+        add(&mut queue, "new", json!({}), start + Duration::from_secs(1));
+        let old = queue.pop(start).unwrap();
+        queue.add_failed(old, PluginSet::default(), start + Duration::from_secs(2));
+        assert_eq!(next(&mut queue, start + Duration::from_secs(60)), Some("new".into()));
+    }
+
+    #[test]
+    fn a_namespace_with_slow_cycles_yields_to_others_of_its_priority() {
+        let (mut queue, now) = (SchedulingQueue::new(BACKOFF), Instant::now());
+        for (namespace, name, priority) in [("slow", "a", 1), ("slow", "b", 0), ("slow", "c", 0), ("other", "d", 0)] {
+            let metadata = json!({"namespace": namespace, "name": name});
+            queue.add(pod_info(&json!({"metadata": metadata, "spec": {"priority": priority}})), now);
+        }
+        queue.record_cycle("slow".into(), Duration::from_secs(1), now);
+        assert_eq!(std::iter::from_fn(|| next(&mut queue, now)).collect::<String>(), "adbc");
     }
 }
