@@ -69,6 +69,11 @@ async fn scenarios() {
     assert_eq!(client.get(&PODS, "default", "gated").await.unwrap().text("/spec/nodeName"), "");
     client.delete(&PODS, "default", "gated", &DeleteOptions::default()).await.unwrap();
 
+    // Deleting a Deployment deletes its pods.
+    client.delete(&DEPLOYMENTS, "default", "web", &DeleteOptions::default()).await.unwrap();
+    let selection = Selection::all().namespace("default").labels("app=web");
+    gone(&client, &PODS, &selection).await;
+
     // A claim gets a volume, and the data is deleted with the claim.
     client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("data")).await.unwrap();
     let mut keep = job("keep", "echo kept >/data/file; chmod 700 /data; cat /data/file");
@@ -83,11 +88,6 @@ async fn scenarios() {
     client.delete(&PERSISTENT_VOLUME_CLAIMS, "default", "data", &DeleteOptions::default()).await.unwrap();
     gone(&client, &PERSISTENT_VOLUMES, &Selection::all()).await;
     assert_eq!(fs::read_dir("/var/lib/rudder/volumes").unwrap().count(), 0);
-
-    // Deleting a Deployment deletes its pods.
-    client.delete(&DEPLOYMENTS, "default", "web", &DeleteOptions::default()).await.unwrap();
-    let selection = Selection::all().namespace("default").labels("app=web");
-    gone(&client, &PODS, &selection).await;
     rudder.stop();
 }
 
