@@ -106,7 +106,29 @@ pub async fn text(host: &Host) -> String {
 mod tests {
     use std::{fs, sync::Arc};
 
+    use futures::FutureExt;
+
     use super::*;
+
+    #[tokio::test]
+    async fn only_the_first_caller_waits_for_a_volume_that_hangs() {
+        let directory = tempfile::tempdir().unwrap();
+        let (resume, stalled) = std::sync::mpsc::channel::<()>();
+        let hang = blocking::measure(directory.path(), move || stalled.recv().map_err(io::Error::other));
+        assert!(hang.now_or_never().is_none());
+        let meter = Meter::FileSystem(directory.path().into());
+        let volume =
+            MeteredVolume { pod: "u".into(), name: "v".into(), claim: None, meter, measurement: Arc::default() };
+        let hour = Duration::from_secs(3600);
+        assert_eq!(usage(&volume, hour, Instant::now()).await, None);
+        assert_eq!(usage(&volume, hour, Instant::now() + hour).now_or_never(), Some(None));
+
+        resume.send(()).unwrap();
+        while volume.measurement.lock().running {
+            tokio::task::yield_now().await;
+        }
+        assert!(usage(&volume, hour, Instant::now()).await.is_some());
+    }
 
     #[tokio::test]
     async fn a_directory_reports_its_own_files() {
