@@ -88,8 +88,8 @@ pub fn select_victim<'a>(
     pods: &'a [PodUsage],
     exited: &HashMap<String, DiskUsage>,
 ) -> Option<&'a PodUsage> {
-    let is_evictable =
-        |usage: &&PodUsage| !spec::is_critical(&usage.pod) && !usage.pod.is_terminal() && !usage.pod.is_deleted();
+    // A terminating pod counts: it may use anything for the whole of a long grace period.
+    let is_evictable = |usage: &&PodUsage| !spec::is_critical(&usage.pod) && !usage.pod.is_terminal();
     pods.iter().filter(is_evictable).min_by_key(|usage| {
         let (used, request) =
             usage_and_request(signal, usage, exited.get(usage.pod.uid()).copied().unwrap_or_default());
@@ -235,5 +235,12 @@ mod tests {
         pods[0].containers[0].root.bytes = 4096;
         let exited = HashMap::from([("crashed".to_owned(), DiskUsage { bytes: 1 << 30, files: 1 })]);
         assert_eq!(select_victim(Signal::NodeFsAvailable, &pods, &exited).unwrap().pod.name(), "crashed");
+    }
+
+    #[test]
+    fn a_terminating_pod_is_ranked_like_any_other() {
+        let mut pods = [pod("idle", 0, "0", 1 << 20), pod("leaving", 0, "0", 1 << 30)];
+        Arc::make_mut(&mut pods[1].pod).metadata.deletion_timestamp = Some(Time(1).api());
+        assert_eq!(select_victim(Signal::MemoryAvailable, &pods, &HashMap::new()).unwrap().pod.name(), "leaving");
     }
 }

@@ -102,7 +102,7 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
                 }
                 Some((uid, termination)) = terminations.recv() => {
                     if let Some(worker) = manager.workers.get(&uid) {
-                        worker.termination.send_replace(Some(termination));
+                        worker.termination.send_if_modified(|current| termination.merge_into(current));
                     }
                 }
                 Some(event) = pleg_events.recv() => match event {

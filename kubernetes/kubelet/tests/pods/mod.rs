@@ -57,6 +57,7 @@ pub async fn run() {
         a_private_image_needs_credentials(&api),
         a_pod_follows_a_new_node_label(&api),
         an_evicted_pod_fails_last_and_leaves_nothing(&api),
+        an_eviction_shortens_a_running_grace_period(&api),
         readiness_is_reported_during_a_hook(&api),
         readiness_follows_the_condition_of_a_gate(&api),
         a_rule_restarts_all_containers_with_a_new_env_file(&api),
@@ -251,6 +252,19 @@ async fn an_evicted_pod_fails_last_and_leaves_nothing(api: &Api) {
     assert!(in_runtime("writer", "container").is_empty());
     assert!(!Path::new(ROOT).join(format!("logs/default_writer_{}", uid("writer"))).exists());
     assert_eq!(exit_code(&api.get("pods", "writer").unwrap()), Some(137));
+}
+
+/// The container goes over its limit only after it has been told to stop.
+async fn an_eviction_shortens_a_running_grace_period(api: &Api) {
+    let lifecycle = json!({"preStop": {"exec": {"command": ["sh", "-c", "cat /bin/busybox >/big"]}}});
+    let container =
+        json!({"name": "c", "lifecycle": lifecycle, "resources": {"limits": {"ephemeral-storage": "100Ki"}}});
+    create(api, "overdue", json!({"containers": [container], "terminationGracePeriodSeconds": i64::MAX}));
+    assert_eq!(outcome(api, "overdue").await, "Running");
+    api.change("pods", "overdue", |pod| pod["spec"]["activeDeadlineSeconds"] = 1.into());
+    let failed = pod(api, "overdue", |pod| pod["status"]["phase"] == "Failed").await;
+    assert_eq!(failed.text("/status/reason"), "DeadlineExceeded");
+    until("the eviction is recorded", || api.get("events", "overdue.Evicted").is_some()).await;
 }
 
 async fn readiness_is_reported_during_a_hook(api: &Api) {

@@ -170,7 +170,9 @@ impl Worker {
                 step => {
                     let (mut desired, mut termination) =
                         (self.signals.desired.clone(), self.signals.termination.clone());
-                    let terminating = self.state.termination.is_some();
+                    let earlier = self.state.termination.clone();
+                    let hastens =
+                        |new: &Option<Termination>| new.as_ref().is_some_and(|new| new.hastens(earlier.as_ref()));
                     let start = StepStart {
                         pod: &pod,
                         observed: &observed,
@@ -185,7 +187,7 @@ impl Worker {
                     let interrupted = async {
                         tokio::select! {
                             () = deleted_or_grace_shortened(&mut desired, &pod) => {}
-                            Ok(_) = termination.wait_for(Option::is_some), if !terminating => {}
+                            Ok(_) = termination.wait_for(hastens) => {}
                         }
                         drop(uninterruptible.lock().await);
                     };
@@ -202,8 +204,8 @@ impl Worker {
 
     /// Picks up a termination request, and runs admission once, before anything of the pod is created.
     async fn admit(&mut self, pod: &Pod, observed: &Observed) -> Result<(), admission::Undecided> {
-        if self.state.termination.is_none() {
-            self.state.termination.clone_from(&self.signals.termination.borrow_and_update());
+        if let Some(requested) = &*self.signals.termination.borrow_and_update() {
+            requested.merge_into(&mut self.state.termination);
         }
         if pod.is_terminal() || self.state.termination.as_ref().is_some_and(|termination| termination.rejected) {
             self.host.admitted.remove(pod.uid());
@@ -317,7 +319,7 @@ impl Worker {
             host.events.record(pod, Kind::Normal, "SandboxChanged", message);
         }
         let grace_override = state.termination.as_ref().and_then(|termination| termination.grace_period);
-        let grace = grace_override.unwrap_or_else(|| spec::grace_period(pod));
+        let grace = grace_override.unwrap_or(i64::MAX).min(spec::grace_period(pod));
         let stopped = stop::pod(host, pod, observed, grace, &mut self.stop_times, &mut state.stopped_sandboxes).await;
         stopped.inspect_err(|status| {
             host.events.record(pod, Kind::Warning, "FailedKillPod", format!("error killing pod: {}", status.message()));
