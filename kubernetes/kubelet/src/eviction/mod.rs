@@ -3,14 +3,16 @@
 //! Every ten seconds, and at once when memory is nearly exhausted, it observes the signals and compares them with the
 //! thresholds. Under pressure it first reclaims unused containers and images, and then evicts one pod.
 
+mod file_systems;
 mod image_gc;
 mod observe;
 mod plan;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use api_client::Kind;
-use api_types::{ApiObject, core::NodeConditionType};
+use api_types::{ApiObject, Str, core::NodeConditionType};
+use futures::future::join_all;
 use procfs::{Current, Meminfo};
 use tokio::{sync::watch, time::Instant};
 use tracing::{info, warn};
@@ -24,9 +26,10 @@ use crate::{
     termination::Termination,
     time::Time,
 };
+use file_systems::Directories;
 use image_gc::ImageGc;
 use observe::{allocatable_memory, exited_containers, observe};
-use plan::State;
+use plan::{FullDisk, State};
 
 const MONITORING_PERIOD: Duration = Duration::from_secs(10);
 /// Memory can run out within one monitoring period, so it is polled more often.
@@ -37,10 +40,10 @@ const POD_CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Publishes the pressure conditions and evicts pods, until the caller drops the future.
 pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::Sender<Vec<NodeConditionType>>) {
-    let thresholds = &host.options.pressure;
+    let split_thresholds = host.options.pressure.for_split_image_fs();
     let (mut state, mut images) = (State::default(), ImageGc::default());
     let mut next_image_gc = Instant::now() + IMAGE_GC_PERIOD;
-    let mut disk_pressure_since = None;
+    let (mut disk_pressure_since, mut over_limit) = (None, HashSet::new());
     loop {
         wait_for_next_round(&host).await;
         if Instant::now() >= next_image_gc {
@@ -49,13 +52,14 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
         }
         let measured = Instant::now();
         let snapshot = stats.snapshot().await;
-        let observations = observe(&host, &snapshot).await;
+        let directories = Directories::of(&host).await;
+        let thresholds = if directories.is_split() { &split_thresholds } else { &host.options.pressure };
+        let observations = observe(&host, &directories, &snapshot);
         let (current, met) = state.next(thresholds, &observations, snapshot.time);
         conditions.send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
-        for usage in snapshot.pods.iter().filter(|usage| !usage.pod.is_terminal()) {
-            if let Some((signal, termination)) = plan::local_storage_eviction(usage) {
-                evict(&host, usage, termination, signal).await;
-            }
+        if enforce_storage_limits(&host, &snapshot.pods, &mut over_limit).await {
+            // What those pods have freed may end the pressure.
+            continue;
         }
         let on_disk = met.is_some_and(|threshold| threshold.signal.condition() == NodeConditionType::DiskPressure);
         if !on_disk {
@@ -71,10 +75,14 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
             "EvictionThresholdMet",
             message,
         );
-        let mut exited = HashMap::new();
+        let mut disk = FullDisk { contents: directories.contents(threshold.signal), ..FullDisk::default() };
         if on_disk {
-            gc::reclaim(&host).await;
-            if let Err(status) = images.free_space(&host, i64::MAX).await {
+            if disk.contents.layers || disk.contents.logs {
+                gc::reclaim(&host).await;
+            }
+            if disk.contents.images
+                && let Err(status) = images.free_space(&host, i64::MAX).await
+            {
                 warn!(error = status.message(), "failed to remove unused images");
             }
             // The runtime frees space in the background and measures containers every ten seconds. Figures from before
@@ -83,13 +91,13 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
             if measured < *disk_pressure_since.get_or_insert_with(Instant::now) + MONITORING_PERIOD {
                 continue;
             }
-            let observations = observe(&host, &snapshot).await;
-            if state.next(thresholds, &observations, Time::now()).1.is_none() {
+            let (_, still_met) = state.next(thresholds, &observe(&host, &directories, &snapshot), Time::now());
+            if still_met != Some(threshold) {
                 continue;
             }
-            exited = exited_containers(&host, &snapshot).await;
+            disk.exited = exited_containers(&host, &snapshot).await;
         }
-        match plan::select_victim(threshold.signal, &snapshot.pods, &exited) {
+        match plan::select_victim(threshold.signal, &snapshot.pods, &disk) {
             Some(usage) => {
                 let observation = observations[&threshold.signal];
                 let termination = plan::pressure_eviction(&threshold, observation, usage, thresholds.pod_grace);
@@ -98,6 +106,17 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
             None => warn!(resource, "no pod can be evicted"),
         }
     }
+}
+
+/// Evicts the pods that exceed their own limits, and returns whether there were any. `evicted` has the uids of those
+/// that are still stopping, so that one that hangs does not hold up evictions for pressure.
+async fn enforce_storage_limits(host: &Host, pods: &[PodUsage], evicted: &mut HashSet<Str>) -> bool {
+    evicted.retain(|uid| pods.iter().any(|usage| usage.pod.metadata.uid == *uid));
+    let evictions = pods.iter().filter(|usage| !usage.pod.is_terminal()).filter_map(|usage| {
+        let (signal, termination) = plan::local_storage_eviction(usage)?;
+        evicted.insert(usage.pod.metadata.uid.clone()).then(|| evict(host, usage, termination, signal))
+    });
+    !join_all(evictions).await.is_empty()
 }
 
 /// Waits for one monitoring period, or until a hard memory threshold is met.

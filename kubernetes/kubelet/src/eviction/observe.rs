@@ -4,7 +4,10 @@ use std::collections::HashMap;
 
 use procfs::sys::kernel::{pid_max, threads_max};
 
-use super::plan::{Observation, Observations};
+use super::{
+    file_systems::Directories,
+    plan::{Observation, Observations},
+};
 use crate::{
     host::Host,
     node::machine::{disk, saturate},
@@ -13,19 +16,22 @@ use crate::{
     stats::{DiskUsage, Snapshot},
 };
 
-pub async fn observe(host: &Host, snapshot: &Snapshot) -> Observations {
+pub fn observe(host: &Host, directories: &Directories, snapshot: &Snapshot) -> Observations {
     let (usage, memory) = (&snapshot.node.usage, host.machine.memory);
-    let node_fs = disk(&host.options.root_dir).unwrap_or_default();
-    let image_fs = host.image_disk().await;
     let mut observations = Observations::new();
     let mut add = |signal, available, capacity| observations.insert(signal, Observation { available, capacity });
     add(Signal::MemoryAvailable, memory - saturate(usage.working_set), memory);
-    add(Signal::NodeFsAvailable, node_fs.available, node_fs.capacity);
-    add(Signal::ImageFsAvailable, image_fs.available, image_fs.capacity);
-    for (signal, file_system) in [(Signal::NodeFsInodesFree, node_fs), (Signal::ImageFsInodesFree, image_fs)] {
+    for (bytes, inodes) in [
+        (Signal::NodeFsAvailable, Signal::NodeFsInodesFree),
+        (Signal::ImageFsAvailable, Signal::ImageFsInodesFree),
+        (Signal::ContainerFsAvailable, Signal::ContainerFsInodesFree),
+    ] {
+        // A file system that cannot be measured is not full.
+        let Some(file_system) = directories.of_signal(bytes).and_then(|path| disk(path).ok()) else { continue };
+        add(bytes, file_system.available, file_system.capacity);
         // Some file systems have no inode limit.
         if file_system.inodes > 0 {
-            add(signal, file_system.inodes_free, file_system.inodes);
+            add(inodes, file_system.inodes_free, file_system.inodes);
         }
     }
     if let Some(limit) = pid_max().map(i64::from).into_iter().chain(threads_max().map(i64::from)).min() {

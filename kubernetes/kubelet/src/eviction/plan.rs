@@ -9,6 +9,7 @@ use std::{
 use api_types::{ApiObject, core::NodeConditionType};
 use schema::{Format, Quantity};
 
+use super::file_systems::Contents;
 use crate::{
     node::machine::saturate,
     options::eviction::{Signal, Threshold, Thresholds},
@@ -49,7 +50,7 @@ impl State {
             let Some(observed) = observed.get(&threshold.signal) else { continue };
             // A threshold that is met stays so until the minimum reclaim is reached.
             let reclaim = if known.contains_key(&index) { threshold.reclaim.of(observed.capacity) } else { 0 };
-            if observed.available < threshold.least.of(observed.capacity) + reclaim {
+            if observed.available < threshold.least.of(observed.capacity).saturating_add(reclaim) {
                 self.first_observed.insert(index, known.get(&index).copied().unwrap_or(now));
                 self.last_observed.insert(threshold.signal, now);
             }
@@ -67,32 +68,49 @@ impl State {
     }
 }
 
+/// What counts towards a pod's usage of a full file system.
+#[derive(Default)]
+pub struct FullDisk {
+    pub contents: Contents,
+    /// The writable layers of exited containers, by pod uid.
+    pub exited: HashMap<String, DiskUsage>,
+}
+
+impl FullDisk {
+    fn usage(&self, pod: &PodUsage) -> DiskUsage {
+        let exited = self.exited.get(pod.pod.uid()).copied();
+        let layers = pod.containers.iter().map(|container| container.root).chain(exited);
+        let logs = pod.containers.iter().map(|container| container.logs);
+        let volumes = pod.volumes.iter().filter(|volume| volume.ephemeral).map(|volume| volume.used);
+        let holds = self.contents;
+        let layers = layers.filter(|_| holds.layers);
+        layers.chain(logs.filter(|_| holds.logs)).chain(volumes.filter(|_| holds.volumes)).sum()
+    }
+}
+
 /// Returns a pod's usage and request of the signal's resource.
-fn usage_and_request(signal: Signal, usage: &PodUsage, exited: DiskUsage) -> (i64, i64) {
+fn usage_and_request(signal: Signal, usage: &PodUsage, disk: &FullDisk) -> (i64, i64) {
     let request = |resource| resources::pod_request(&usage.pod, resource);
     match signal {
         Signal::MemoryAvailable | Signal::AllocatableMemoryAvailable => {
             (saturate(usage.measured.usage.working_set), request("memory"))
         }
-        Signal::NodeFsAvailable | Signal::ImageFsAvailable => {
-            (saturate(usage.storage().bytes + exited.bytes), request("ephemeral-storage"))
+        Signal::NodeFsAvailable | Signal::ImageFsAvailable | Signal::ContainerFsAvailable => {
+            (saturate(disk.usage(usage).bytes), request("ephemeral-storage"))
         }
-        Signal::NodeFsInodesFree | Signal::ImageFsInodesFree => (saturate(usage.storage().files + exited.files), 0),
+        Signal::NodeFsInodesFree | Signal::ImageFsInodesFree | Signal::ContainerFsInodesFree => {
+            (saturate(disk.usage(usage).files), 0)
+        }
         Signal::PidAvailable => (saturate(usage.measured.usage.processes), 0),
     }
 }
 
 /// Ranks the pods: first those that exceed their requests, then by lower priority, then by larger excess.
-pub fn select_victim<'a>(
-    signal: Signal,
-    pods: &'a [PodUsage],
-    exited: &HashMap<String, DiskUsage>,
-) -> Option<&'a PodUsage> {
+pub fn select_victim<'a>(signal: Signal, pods: &'a [PodUsage], disk: &FullDisk) -> Option<&'a PodUsage> {
     // A terminating pod counts: it may use anything for the whole of a long grace period.
     let is_evictable = |usage: &&PodUsage| !spec::is_critical(&usage.pod) && !usage.pod.is_terminal();
     pods.iter().filter(is_evictable).min_by_key(|usage| {
-        let (used, request) =
-            usage_and_request(signal, usage, exited.get(usage.pod.uid()).copied().unwrap_or_default());
+        let (used, request) = usage_and_request(signal, usage, disk);
         (used <= request, usage.pod.priority(), Reverse(used - request))
     })
 }
@@ -210,7 +228,7 @@ mod tests {
     #[test]
     fn the_largest_excess_at_the_lowest_priority_is_evicted() {
         let first = |pods: &[PodUsage]| {
-            select_victim(Signal::MemoryAvailable, pods, &HashMap::new()).map(|usage| usage.pod.name().to_owned())
+            select_victim(Signal::MemoryAvailable, pods, &FullDisk::default()).map(|usage| usage.pod.name().to_owned())
         };
         let modest = pod("modest", 0, "1Gi", 1 << 29);
         let (small, large) = (pod("small", 0, "0", 1 << 20), pod("large", 0, "0", 1 << 25));
@@ -234,13 +252,29 @@ mod tests {
         let mut pods = [pod("idle", 0, "0", 0), pod("crashed", 0, "0", 0)];
         pods[0].containers[0].root.bytes = 4096;
         let exited = HashMap::from([("crashed".to_owned(), DiskUsage { bytes: 1 << 30, files: 1 })]);
-        assert_eq!(select_victim(Signal::NodeFsAvailable, &pods, &exited).unwrap().pod.name(), "crashed");
+        let disk = FullDisk { contents: Contents { layers: true, ..Contents::default() }, exited };
+        assert_eq!(select_victim(Signal::NodeFsAvailable, &pods, &disk).unwrap().pod.name(), "crashed");
     }
 
     #[test]
     fn a_terminating_pod_is_ranked_like_any_other() {
         let mut pods = [pod("idle", 0, "0", 1 << 20), pod("leaving", 0, "0", 1 << 30)];
         Arc::make_mut(&mut pods[1].pod).metadata.deletion_timestamp = Some(Time(1).api());
-        assert_eq!(select_victim(Signal::MemoryAvailable, &pods, &HashMap::new()).unwrap().pod.name(), "leaving");
+        assert_eq!(select_victim(Signal::MemoryAvailable, &pods, &FullDisk::default()).unwrap().pod.name(), "leaving");
+    }
+
+    #[test]
+    fn only_what_is_on_the_full_file_system_counts() {
+        let mut pods = [pod("layer", 0, "0", 0), pod("large-log", 0, "0", 0), pod("many-logs", 0, "0", 0)];
+        pods[0].containers[0].root = DiskUsage { bytes: 1 << 30, files: 1000 };
+        pods[1].containers[0].logs = DiskUsage { bytes: 1 << 20, files: 1 };
+        pods[2].containers[0].logs = DiskUsage { bytes: 1 << 10, files: 5 };
+        let victims = |layers| {
+            let contents = Contents { volumes: true, logs: true, images: layers, layers };
+            let disk = FullDisk { contents, ..FullDisk::default() };
+            [Signal::NodeFsAvailable, Signal::NodeFsInodesFree]
+                .map(|signal| select_victim(signal, &pods, &disk).unwrap().pod.name())
+        };
+        assert_eq!([victims(true), victims(false)], [["layer", "layer"], ["large-log", "many-logs"]]);
     }
 }

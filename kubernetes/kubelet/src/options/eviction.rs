@@ -19,12 +19,15 @@ pub enum Signal {
     NodeFsInodesFree,
     ImageFsAvailable,
     ImageFsInodesFree,
+    /// The file system of the writable layers. Most runtimes keep them with the images.
+    ContainerFsAvailable,
+    ContainerFsInodesFree,
     PidAvailable,
 }
 
 use Signal::{
-    AllocatableMemoryAvailable, ImageFsAvailable, ImageFsInodesFree, MemoryAvailable, NodeFsAvailable,
-    NodeFsInodesFree, PidAvailable,
+    AllocatableMemoryAvailable, ContainerFsAvailable, ContainerFsInodesFree, ImageFsAvailable, ImageFsInodesFree,
+    MemoryAvailable, NodeFsAvailable, NodeFsInodesFree, PidAvailable,
 };
 
 const NAMES: [(&str, Signal); 9] = [
@@ -34,9 +37,8 @@ const NAMES: [(&str, Signal); 9] = [
     ("nodefs.inodesFree", NodeFsInodesFree),
     ("imagefs.available", ImageFsAvailable),
     ("imagefs.inodesFree", ImageFsInodesFree),
-    // Containers write to the file system that holds the images.
-    ("containerfs.available", ImageFsAvailable),
-    ("containerfs.inodesFree", ImageFsInodesFree),
+    ("containerfs.available", ContainerFsAvailable),
+    ("containerfs.inodesFree", ContainerFsInodesFree),
     ("pid.available", PidAvailable),
 ];
 
@@ -63,8 +65,8 @@ impl Signal {
     pub fn resource(self) -> &'static str {
         match self {
             MemoryAvailable | AllocatableMemoryAvailable => "memory",
-            NodeFsAvailable | ImageFsAvailable => "ephemeral-storage",
-            NodeFsInodesFree | ImageFsInodesFree => "inodes",
+            NodeFsAvailable | ImageFsAvailable | ContainerFsAvailable => "ephemeral-storage",
+            NodeFsInodesFree | ImageFsInodesFree | ContainerFsInodesFree => "inodes",
             PidAvailable => "pids",
         }
     }
@@ -161,6 +163,19 @@ impl Thresholds {
         })
     }
 
+    /// The thresholds for a runtime that keeps writable layers apart from images. As upstream, those of `nodefs` apply
+    /// to `containerfs` too. They come last, so the others keep their positions.
+    pub(crate) fn for_split_image_fs(&self) -> Self {
+        let mut all = self.clone();
+        for (from, signal) in [(NodeFsAvailable, ContainerFsAvailable), (NodeFsInodesFree, ContainerFsInodesFree)] {
+            if self.list.iter().all(|threshold| threshold.signal != signal) {
+                let inherited = self.list.iter().filter(|threshold| threshold.signal == from);
+                all.list.extend(inherited.map(|threshold| Threshold { signal, ..*threshold }));
+            }
+        }
+        all
+    }
+
     /// The amount of the hard threshold, which is not allocatable to pods.
     pub fn hard(&self, signal: Signal, capacity: i64) -> i64 {
         let hard = self.list.iter().find(|threshold| threshold.signal == signal && threshold.grace.is_none());
@@ -181,6 +196,8 @@ mod tests {
         assert_eq!(thresholds.hard(MemoryAvailable, 1 << 30), 100 << 20);
         assert_eq!(thresholds.hard(AllocatableMemoryAvailable, 1 << 30), 100 << 20);
         assert_eq!(thresholds.hard(NodeFsAvailable, 1000), 100);
+        assert_eq!(thresholds.hard(ContainerFsAvailable, 1000), 0);
+        assert_eq!(thresholds.for_split_image_fs().hard(ContainerFsAvailable, 1000), 100);
         settings.document["evictionSoft"] = json!({"memory.available": "1Gi"});
         assert!(Thresholds::of(&settings).is_err());
         settings.document["evictionSoftGracePeriod"] = json!({"memory.available": "1m"});

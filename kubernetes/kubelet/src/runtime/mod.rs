@@ -348,12 +348,17 @@ impl Runtime {
     }
 
     pub async fn image_filesystems(&self) -> Result<Vec<cri::FilesystemUsage>, Status> {
+        Ok(self.filesystems().await?.image_filesystems)
+    }
+
+    /// Where the runtime keeps images and writable layers.
+    pub async fn filesystems(&self) -> Result<cri::ImageFsInfoResponse, Status> {
         let response = runtime_call(
             "image_fs_info",
             self.images.clone().image_fs_info(with_default_timeout(cri::ImageFsInfoRequest {})),
         )
         .await?;
-        Ok(response.into_inner().image_filesystems)
+        Ok(response.into_inner())
     }
 }
 
