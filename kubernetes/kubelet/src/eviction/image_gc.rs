@@ -12,7 +12,13 @@ use api_client::Kind;
 use tonic::Status;
 use tracing::{info, warn};
 
-use crate::{host::Host, node, pod::image::pull_records::Records, runtime::cri, time::Time};
+use crate::{
+    host::Host,
+    node,
+    pod::image::pull_records::Records,
+    runtime::{Runtime, cri},
+    time::Time,
+};
 
 #[derive(Clone, Copy, Debug)]
 struct ImageRecord {
@@ -32,13 +38,25 @@ impl ImageRecord {
 pub struct ImageGc(HashMap<String, ImageRecord>);
 
 impl ImageGc {
+    /// Records the images that are new. Their minimum age counts from here, so it cannot wait for a full disk.
+    pub async fn detect(&mut self, runtime: &Runtime) {
+        if let Ok(images) = runtime.images().await {
+            self.record(&images, Time::now());
+        }
+    }
+
+    fn record(&mut self, images: &[cri::Image], now: Time) {
+        let new = ImageRecord { first_detected: now, last_used: Time(0) };
+        self.0 = images.iter().map(|image| (image.id.clone(), self.0.get(&image.id).copied().unwrap_or(new))).collect();
+    }
+
     /// Records which images are in use, and frees space if the disk usage is above the high threshold.
     pub async fn garbage_collect(&mut self, host: &Arc<Host>) {
         let disk = host.image_disk().await;
         let (high, low) = host.options.image_removal;
         let (capacity, available) = (disk.capacity, disk.available);
-        let full = capacity > 0 && (capacity - available) * 100 / capacity >= i64::from(high);
-        // New images are recorded even if nothing has to be freed.
+        let full = capacity > 0 && i128::from(capacity - available) * 100 / i128::from(capacity) >= i128::from(high);
+        // Uses are recorded, and expired images removed, even if nothing has to be freed.
         let wanted = if full { capacity / 100 * (100 - i64::from(low)) - available } else { 0 };
         match self.free_space(host, wanted).await {
             Ok(freed) if freed < wanted => {
@@ -82,14 +100,9 @@ impl ImageGc {
                 used.extend(host.runtime.image(&source.reference).await.ok().flatten().map(|image| image.id));
             }
         }
-        let records = std::mem::take(&mut self.0);
-        for image in &images {
-            let mut record =
-                records.get(&image.id).copied().unwrap_or(ImageRecord { first_detected: now, last_used: Time(0) });
-            if image.pinned || names(image).any(|name| used.contains(name)) {
-                record.last_used = now;
-            }
-            self.0.insert(image.id.clone(), record);
+        self.record(&images, now);
+        for image in images.iter().filter(|image| image.pinned || names(image).any(|name| used.contains(name))) {
+            self.0.entry(image.id.clone()).and_modify(|record| record.last_used = now);
         }
         let record = |image: &cri::Image| self.0[&image.id];
         let mut free: Vec<&cri::Image> = images.iter().filter(|image| record(image).last_used != now).collect();
@@ -129,5 +142,15 @@ mod tests {
             record.is_expired(Some(Duration::from_nanos(50)), Time(100))
         };
         assert_eq!([expired(10, 0), expired(10, 40), expired(10, 60), expired(60, 0)], [true, true, false, false]);
+    }
+
+    #[test]
+    fn an_image_is_as_old_as_its_first_detection() {
+        let mut known = ImageGc::default();
+        for (now, ids) in [(1, ["kept", "removed"]), (2, ["kept", "new"])] {
+            known.record(&ids.map(|id| cri::Image { id: id.into(), ..Default::default() }), Time(now));
+        }
+        let detected = ["kept", "new", "removed"].map(|id| known.0.get(id).map(|record| record.first_detected));
+        assert_eq!(detected, [Some(Time(1)), Some(Time(2)), None]);
     }
 }

@@ -45,7 +45,7 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
     let mut next_image_gc = Instant::now() + IMAGE_GC_PERIOD;
     let (mut disk_pressure_since, mut over_limit) = (None, HashSet::new());
     loop {
-        wait_for_next_round(&host).await;
+        tokio::join!(images.detect(&host.runtime), wait_for_next_round(&host));
         if Instant::now() >= next_image_gc {
             images.garbage_collect(&host).await;
             next_image_gc = Instant::now() + IMAGE_GC_PERIOD;
