@@ -14,13 +14,15 @@ use crate::runner::{Controller, Plan, Planned, View, Watch};
 
 /// The namespace of the keys that queue the unbound claims of the class in their name. No namespace has a slash.
 const CLASS_KEYS: &str = "/class";
+/// The namespace of the keys that queue the next volumes to remove on the node in their name.
+const REMOVAL_KEYS: &str = "/removal";
 /// The class of all claims in [`unbound_claims_by_class`]. No class has this name.
 const ANY_CLASS: &str = "*";
 
 pub struct VolumeBinder;
 
 impl Controller for VolumeBinder {
-    /// A key without a namespace is a volume, and any other but a [`class_key`] is a claim.
+    /// A key without a namespace is a volume, and one whose namespace has no slash is a claim.
     fn watches(&self) -> Vec<Watch> {
         vec![
             Watch::new(claim_changed),
@@ -35,6 +37,10 @@ impl Controller for VolumeBinder {
         if key.namespace == CLASS_KEYS {
             let claims = view.by_index(unbound_claims_by_class, &key.name);
             return Ok(Plan::enqueuing(claims.iter().map(|claim| Key::from_object(&**claim)).collect()));
+        }
+        if key.namespace == REMOVAL_KEYS {
+            let next = view.get::<Node>("", &key.name).map(|node| remover::queue_head(&node, view)).unwrap_or_default();
+            return Ok(Plan::enqueuing(next.iter().map(|volume| Key::new("", volume)).collect()));
         }
         if !key.namespace.is_empty() {
             let claim = view.by_key::<PersistentVolumeClaim>(key);
@@ -64,6 +70,7 @@ fn volume_changed(delta: &Delta<PersistentVolume>, _: &View) -> Vec<Key> {
     let mut keys = vec![delta.key()];
     // This volume may share the directory of a local-path volume, which then must not be removed.
     keys.extend(local_path::by_directory(volume).into_iter().map(|name| Key::new("", name)));
+    keys.extend(delta.states().flat_map(remover::queued_by_node).map(|node| Key::new(REMOVAL_KEYS, node)));
     if let Some(claim) = &volume.spec.claim_ref {
         keys.push(Key::new(&claim.namespace, &claim.name));
     } else if delta.new.is_some() {
@@ -94,7 +101,7 @@ fn pod_changed(delta: &Delta<Pod>, view: &View) -> Vec<Key> {
     };
     // A claim is not bound to a volume until its remover is gone.
     let mut keys = if delta.new.is_none() { vec![class_key(ANY_CLASS)] } else { Vec::new() };
-    keys.push(Key::new("", volume));
+    keys.extend([Key::new("", volume), Key::new(REMOVAL_KEYS, &delta.object().spec.node_name)]);
     keys
 }
 

@@ -117,6 +117,9 @@ fn start_remover(volume: &PersistentVolume, node: &Node, view: &View) -> Planned
         if !plan.steps.is_empty() {
             return Ok(plan);
         }
+        if !remover::queue_head(node, view).contains(&volume.metadata.name) {
+            return Ok(Plan::none());
+        }
     }
     // The cache may not show yet that the policy was changed to Retain. A newer version is planned when it arrives.
     let live = view.get_live::<PersistentVolume>("", volume.name())?;

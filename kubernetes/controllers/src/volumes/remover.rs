@@ -7,18 +7,26 @@ use api_client::DeleteOptions;
 use api_types::{
     ApiObject, BuiltIn, Str,
     core::{
-        Capabilities, Container, HostPathType, HostPathVolumeSource, Node, PersistentVolume, Pod, PodPhase, PodSpec,
-        PullPolicy, RestartPolicy, SecurityContext, TerminationMessagePolicy, Toleration, TolerationOperator, Volume,
-        VolumeMount,
+        Capabilities, Container, HostPathType, HostPathVolumeSource, Node, PersistentVolume, PersistentVolumePhase,
+        Pod, PodPhase, PodSpec, PullPolicy, RestartPolicy, SecurityContext, TerminationMessagePolicy, Toleration,
+        TolerationOperator, Volume, VolumeMount,
     },
     meta::ObjectMeta,
 };
 
 use super::local_path;
-use crate::runner::{View, Write};
+use crate::{
+    objects::pods,
+    runner::{View, Write},
+};
 
 const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "remove-";
+
+/// The most removers that are started on one node at a time.
+const MAX_PER_NODE: usize = 4;
+/// Tells Rudder's kubelet not to count the pod towards `maxPods`. On a full node it would otherwise preempt another.
+const EXEMPT_FROM_MAX_PODS: &str = "rudder.io/exempt-from-max-pods";
 
 /// The node annotation in which the kubelet names its runtime's sandbox image.
 const SANDBOX_IMAGE: &str = "rudder.io/sandbox-image";
@@ -42,6 +50,33 @@ pub fn volume_of(pod: &Pod) -> Option<&str> {
 /// The remover of the volume with this name, or of an earlier one that had the name.
 pub fn find(volume: &str, view: &View) -> Option<Arc<Pod>> {
     view.get::<Pod>(NAMESPACE, &format!("{PREFIX}{volume}")).filter(|pod| volume_of(pod).is_some())
+}
+
+/// The volumes whose removers may exist now: first those that have one, then the others by name. Concurrent syncs agree
+/// on the order, which a count of the cached removers alone would not ensure.
+pub fn queue_head(node: &Node, view: &View) -> Vec<Str> {
+    let volumes = view.by_index(queued_by_node, node.name());
+    if volumes.is_empty() {
+        return Vec::new();
+    }
+    let mut names: Vec<Str> = volumes.iter().map(|volume| volume.metadata.name.clone()).collect();
+    names.sort_by_cached_key(|name| (find(name, view).is_none(), name.clone()));
+    // Other kubelets know no exemption from `maxPods`.
+    let others = view.by_index(pods::by_node, node.name());
+    let others = others.iter().filter(|pod| !pod.is_terminal() && volume_of(pod).is_none()).count();
+    let slots = usize::try_from(node.status.allocatable.amount("pods").value()).unwrap_or(0);
+    names.truncate(slots.saturating_sub(others).clamp(1, MAX_PER_NODE));
+    names
+}
+
+/// Indexes the volumes that have a remover or wait only for their turn. One with an obstacle has a message.
+#[inline(never)]
+pub fn queued_by_node(volume: &PersistentVolume) -> Vec<Str> {
+    let is_queued = volume.status.phase == PersistentVolumePhase::Released
+        && volume.status.message.is_empty()
+        && volume.has_finalizer(local_path::FINALIZER)
+        && local_path::deletes_data(volume);
+    if is_queued { vec![local_path::node_name(volume).into()] } else { Vec::new() }
 }
 
 pub fn is_for(pod: &Pod, volume: &PersistentVolume) -> bool {
@@ -123,6 +158,7 @@ pub fn pod(volume: &PersistentVolume, root: &str, node: &Node) -> Pod {
     };
     let mut metadata = ObjectMeta::named(NAMESPACE, &format!("{PREFIX}{}", volume.name()));
     metadata.owner_references.push(volume.owner_reference());
+    metadata.annotations.insert(EXEMPT_FROM_MAX_PODS, "true");
     Pod { metadata, spec, ..Pod::default() }
 }
 

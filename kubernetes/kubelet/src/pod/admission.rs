@@ -209,7 +209,7 @@ pub fn check_resources(pod: &Pod, node: &Node, others: &[Arc<Pod>]) -> Result<()
     };
     let allocatable = &node.status.allocatable;
     if let Some(capacity) = amount(allocatable, "pods") {
-        check("pods", 1, i64::try_from(others.len()).unwrap_or(i64::MAX), capacity)?;
+        check("pods", spec::pod_slots(pod), others.iter().map(|other| spec::pod_slots(other)).sum(), capacity)?;
     }
     let requests = |pod: &Pod| pod.requests(&PodResourcesOptions::default());
     let (requested, used) = (requests(pod), others.iter().map(|other| requests(other)).collect::<Vec<_>>());
@@ -313,5 +313,20 @@ mod tests {
     fn huge_pages_of_an_unlisted_size_do_not_fit() {
         let pod = fixture(json!({"spec": {"containers": [{"resources": {"requests": {"hugepages-32Mi": "32Mi"}}}]}}));
         assert_eq!(check_resources(&pod, &Node::default(), &[]).unwrap_err().reason, "OutOfhugepages-32Mi");
+    }
+
+    #[test]
+    fn a_remover_needs_no_pod_slot_and_takes_none() {
+        let node = fixture(json!({"status": {"allocatable": {"pods": "1"}}}));
+        let exempt = |namespace: &str, priority: i64| -> Pod {
+            let metadata = json!({"namespace": namespace, "annotations": {"rudder.io/exempt-from-max-pods": "true"}});
+            fixture(json!({"metadata": metadata, "spec": {"priority": priority}}))
+        };
+        let fits = |pod: Pod, other: Pod| check_resources(&pod, &node, &[Arc::new(other)]).is_ok();
+        let remover = exempt("kube-system", 2_000_000_000);
+        assert!(fits(remover.clone(), Pod::default()) && fits(Pod::default(), remover));
+        assert!(
+            !fits(exempt("tenant", 2_000_000_000), Pod::default()) && !fits(exempt("kube-system", 0), Pod::default())
+        );
     }
 }

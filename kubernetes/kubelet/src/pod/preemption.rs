@@ -76,7 +76,7 @@ impl Preemption {
 }
 
 fn request(pod: &Pod, resource: &str) -> i64 {
-    if resource == "pods" { 1 } else { pod_request(pod, resource) }
+    if resource == "pods" { spec::pod_slots(pod) } else { pod_request(pod, resource) }
 }
 
 fn shortage(pod: &Pod, node: &Node, others: &[Arc<Pod>]) -> Shortage {

@@ -21,6 +21,9 @@ pub const CONFIG_HASH: &str = "kubernetes.io/config.hash";
 /// The annotation of a mirror pod. Its value is the [`CONFIG_HASH`] of the static pod.
 pub const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
+/// The annotation of the pods that remove local-path volumes.
+const EXEMPT_FROM_MAX_PODS: &str = "rudder.io/exempt-from-max-pods";
+
 const SYSTEM_CRITICAL_PRIORITY: i32 = 2_000_000_000;
 const DEFAULT_GRACE_PERIOD_SECONDS: i64 = 30;
 
@@ -77,6 +80,13 @@ pub fn is_mirror(pod: &Pod) -> bool {
 /// Upstream's `IsCriticalPod`. Such a pod is never evicted, and is admitted under node pressure.
 pub fn is_critical(pod: &Pod) -> bool {
     is_static(pod) || is_mirror(pod) || pod.priority() >= SYSTEM_CRITICAL_PRIORITY
+}
+
+/// What the pod counts towards `maxPods`. A volume's remover counts nothing, so that it neither preempts a pod on a
+/// full node nor takes a place that the scheduler has just given away.
+pub fn pod_slots(pod: &Pod) -> i64 {
+    let is_trusted = pod.namespace() == "kube-system" && is_critical(pod);
+    i64::from(!(is_trusted && pod.annotation(EXEMPT_FROM_MAX_PODS) == Some("true")))
 }
 
 pub fn is_evicted(pod: &Pod) -> bool {

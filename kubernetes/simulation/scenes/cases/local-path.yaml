@@ -86,6 +86,22 @@ cases:
     - expect: {of: pods@kube-system, has: {metadata: {uid: "!${first}"}}, within: 30}
     - *is-removed
 
+  removers-take-turns:
+    controllers: *controllers
+    steps:
+    - patch: {of: nodes/node-1, with: {metadata: {annotations: {simulation/seconds: "20"}}}}
+    - repeat:
+        times: 10
+        steps:
+        - create:
+          - *released
+          - metadata: {name: "pvc-0123456${n}-89ab-cdef-0123-456789abcdef"}
+            spec: {hostPath: {path: "/volumes/pvc-0123456${n}-89ab-cdef-0123-456789abcdef"}}
+        - expect: {of: persistentvolumes, where: {status: {phase: "!Released"}}, count: 0}
+    - expect: &four {of: pods@kube-system, count: 4, has: {metadata: {annotations: {rudder.io/exempt-from-max-pods: "true"}}}}
+    - keep: {seconds: 5, expect: *four}
+    - expect: {of: persistentvolumes, count: 0, within: 200}
+
   retain-cancels-the-removal:
     controllers: *controllers
     steps: [*start-removal, {patch: *retain}, *is-cancelled]
