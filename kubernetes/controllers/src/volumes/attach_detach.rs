@@ -10,7 +10,7 @@ use std::{
 use api_client::{Delta, Key, Patch};
 use api_types::{
     ApiObject, Json, List, Str,
-    core::{AttachedVolume, Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::{AttachedVolume, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase, Pod},
     meta::ObjectMeta,
     storage::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec},
 };
@@ -19,7 +19,10 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 
-use super::{claim_names, matching::allows_many_nodes, multi_attach::KnownAttachments, pods_of_claim, scsi_disks};
+use super::{
+    claim_names, claim_uid, matching::allows_many_nodes, multi_attach::KnownAttachments, pods_of_claim,
+    references_claim, scsi_disks,
+};
 use crate::{
     nodes::{self, is_out_of_service},
     objects::pods,
@@ -169,9 +172,7 @@ impl DesiredVolume {
 fn desired_volumes(node: &str, view: &View) -> BTreeMap<String, DesiredVolume> {
     let mut desired = BTreeMap::new();
     for pod in view.by_index(pods::by_node, node).iter().filter(|pod| !is_terminated(pod)) {
-        for claim in claim_names(pod) {
-            let Some(claim) = view.get::<PersistentVolumeClaim>(pod.namespace(), &claim) else { continue };
-            let Some(volume) = view.get::<PersistentVolume>("", &claim.spec.volume_name) else { continue };
+        for volume in claim_names(pod).filter_map(|claim| bound_volume(pod, &claim, view)) {
             let Some(csi) = volume.spec.csi.as_ref().filter(|csi| !csi.driver.is_empty()) else { continue };
             let (driver, handle) = (&csi.driver, &csi.volume_handle);
             if view.get::<CSIDriver>("", driver).is_some_and(|driver| driver.spec.attach_required == Some(false)) {
@@ -189,6 +190,16 @@ fn desired_volumes(node: &str, view: &View) -> BTreeMap<String, DesiredVolume> {
         }
     }
     desired
+}
+
+/// The PersistentVolume that the pod may use through one of its claims. A claim can name any volume, so the binding
+/// must hold in both directions. The claim of an ephemeral volume must be the pod's own.
+pub(super) fn bound_volume(pod: &Pod, claim: &str, view: &View) -> Option<Arc<PersistentVolume>> {
+    let claim = view.get::<PersistentVolumeClaim>(pod.namespace(), claim)?;
+    let volume = view.get::<PersistentVolume>("", &claim.spec.volume_name)?;
+    let is_bound = claim.status.phase == PersistentVolumeClaimPhase::Bound && claim_uid(&volume) == claim.uid();
+    let is_own = claim.controller().is_some_and(|owner| owner.uid == pod.uid());
+    (is_bound && (is_own || references_claim(pod, claim.name()))).then_some(volume)
 }
 
 /// Whether the pod has ended, or is deleted and runs no container (upstream's `IsPodTerminated`).

@@ -14,7 +14,9 @@ use api_types::{
 };
 
 use super::{
-    attach_detach::{MAX_WAIT_FOR_UNMOUNT_SECONDS, RECHECK_INTERVAL, is_terminated, multi_attach_cause, set_attached},
+    attach_detach::{
+        MAX_WAIT_FOR_UNMOUNT_SECONDS, RECHECK_INTERVAL, bound_volume, is_terminated, multi_attach_cause, set_attached,
+    },
     claim_names,
     matching::allows_many_nodes,
     pods_of_claim,
@@ -194,9 +196,8 @@ fn desired_disks(view: &View) -> BTreeMap<(Str, Str), Desired> {
     }
     for volume in view.by_index(volumes_with_disks, WITH_DISK) {
         let (Some(name), Some(reference)) = (persistent_name(&volume), &volume.spec.claim_ref) else { continue };
-        let claim = view.get::<PersistentVolumeClaim>(&reference.namespace, &reference.name);
-        if claim.is_some_and(|claim| claim.spec.volume_name == volume.metadata.name) {
-            for pod in pods_of_claim(&reference.namespace, &reference.name, view) {
+        for pod in pods_of_claim(&reference.namespace, &reference.name, view) {
+            if bound_volume(&pod, &reference.name, view).is_some_and(|bound| bound.name() == volume.name()) {
                 add(&pod, name.clone(), &volume.metadata.name, !allows_many_nodes(&volume.spec.access_modes));
             }
         }

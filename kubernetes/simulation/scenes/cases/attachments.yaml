@@ -16,7 +16,13 @@ shared:
   iscsi-source: &iscsi-source {spec: {iscsi: {targetPortal: 192.0.2.9, iqn: "iqn.2026-01.a:b", lun: 1}}}
   iscsi: &iscsi {create: [*volume, *iscsi-source]}
   set-up: &set-up [{create: *node}, {create: [*node, {metadata: {name: b}}]}, {create: *claim}]
-  bind: &bind {patch: {of: persistentvolumeclaims/data, with: {spec: {volumeName: disk}}}}
+  bind: &bind
+  - remember: {name: claim, value: data}
+  - remember: {name: volume, value: disk}
+  - &bind-named
+    - patch: {of: "persistentvolumes/${volume}", with: {spec: {claimRef: {uid: "${persistentvolumeclaims/${claim}#/metadata/uid}"}}}}
+    - patch: {of: "persistentvolumeclaims/${claim}", with: {spec: {volumeName: "${volume}"}}}
+    - patch: {of: "persistentvolumeclaims/${claim}", subresource: status, with: {status: {phase: Bound}}}
   pod: &pod
     apiVersion: v1
     kind: Pod
@@ -53,6 +59,35 @@ cases:
     - *release
     - expect: {of: volumeattachments, count: 0, within: 5}
     - check: {of: nodes/a, has: {status: {volumesAttached: []}}}
+
+  claim-that-only-names-a-volume-attaches-nothing:
+    controllers: *controllers
+    steps:
+    - [*set-up, *csi, *bind]
+    - always: {of: volumeattachments, count: 0}
+    - create: [*claim, {metadata: {name: copy}, spec: {volumeName: disk}}]
+    - create: [*pod, {spec: {volumes: [{name: data, persistentVolumeClaim: {claimName: copy}}]}}]
+    - wait: 5
+
+  ephemeral-volume-does-not-attach-the-claim-of-another:
+    controllers: *controllers
+    steps:
+    - [*set-up, {create: [*volume, *csi-source, {spec: {claimRef: {name: first-data}}}]}]
+    - always: {of: volumeattachments, count: 0}
+    - create: [*claim, {metadata: {name: first-data}}]
+    - [{remember: {name: claim, value: first-data}}, {remember: {name: volume, value: disk}}, *bind-named]
+    - create:
+      - *pod
+      - spec: {volumes: [{name: data, ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}}}]}
+    - wait: 5
+
+  disk-of-an-earlier-claim-with-the-same-name-is-not-attached:
+    controllers: *controllers
+    steps:
+    - [*set-up, {create: [*volume, *iscsi-source, {spec: {claimRef: {uid: earlier}}}]}]
+    - always: {of: nodes, where: *has-disk, count: 0}
+    - patch: {of: persistentvolumeclaims/data, with: {spec: {volumeName: disk}}}
+    - [*first, {wait: 5}]
 
   volume-that-is-bound-late-is-attached-once:
     controllers: *controllers
@@ -115,6 +150,7 @@ cases:
         steps: &used-volume
         - create: [*volume, {metadata: {name: "disk-${n}"}, spec: {claimRef: {name: "data-${n}"}, csi: {driver: example.com, volumeHandle: "handle-${n}"}}}]
         - create: [*claim, {metadata: {name: "data-${n}"}, spec: {volumeName: "disk-${n}"}}]
+        - [{remember: {name: claim, value: "data-${n}"}}, {remember: {name: volume, value: "disk-${n}"}}, *bind-named]
         - create: [*pod, {metadata: {name: "pod-${n}"}, spec: {volumes: [{name: data, persistentVolumeClaim: {claimName: "data-${n}"}}]}}]
     - expect: {of: volumeattachments, count: 40}
     - requests: {matching: "attachdetach-controller GET */volumeattachments?*", at-least: 1, at-most: 25}
@@ -130,6 +166,7 @@ cases:
     - &same-handle
       - create: [*volume, {metadata: {name: "also-${n}"}, spec: {claimRef: {name: "also-${n}"}, csi: {driver: example.com, volumeHandle: "handle-${n}"}}}]
       - create: [*claim, {metadata: {name: "also-${n}"}, spec: {volumeName: "also-${n}"}}]
+      - [{remember: {name: claim, value: "also-${n}"}}, {remember: {name: volume, value: "also-${n}"}}, *bind-named]
       - create: [*pod, {metadata: {name: "also-${n}"}, spec: {nodeName: b, volumes: [{name: data, persistentVolumeClaim: {claimName: "also-${n}"}}]}}]
     - repeat: {times: 2, steps: *same-handle}
     - expect: {of: events, where: {message: "~Multi-Attach error"}, at-least: 3}
