@@ -115,9 +115,13 @@ impl Controller for AttachDetach {
             let since = since.unwrap_or(now);
             let is_forced =
                 !is_ready && now - since > MAX_WAIT_FOR_UNMOUNT_SECONDS || node.is_some_and(is_out_of_service);
-            if !is_forced && state.volumes_in_use.as_ref().is_none_or(|names| is_in_use(attachment, names)) {
+            let is_in_use = |names: &List<Str>| names.iter().any(|name| is_attachment_of(attachment, name));
+            if !is_forced && state.volumes_in_use.as_ref().is_none_or(is_in_use) {
                 state.detach_requested_at.insert(attachment.metadata.name.clone(), since);
                 plan.requeue_after(RECHECK_INTERVAL);
+                // Tools such as Cluster API take an empty list to mean that the machine can be deleted.
+                let mut listed = node.iter().flat_map(|node| &node.status.volumes_attached);
+                attached.extend(listed.find(|listed| is_attachment_of(attachment, &listed.name)).cloned());
             } else {
                 detaches.push(Write::delete(&**attachment));
             }
@@ -339,7 +343,9 @@ fn is_managed(attachment: &VolumeAttachment, view: &View) -> bool {
 }
 
 /// Compares attachment names, because the PersistentVolume may already be deleted.
-fn is_in_use(attachment: &VolumeAttachment, volumes_in_use: &[Str]) -> bool {
-    let mut volumes = volumes_in_use.iter().filter_map(|name| name.strip_prefix(UNIQUE_NAME_PREFIX)?.split_once('^'));
-    volumes.any(|(driver, handle)| attachment.name() == attachment_name(driver, handle, &attachment.spec.node_name))
+fn is_attachment_of(attachment: &VolumeAttachment, unique_name: &str) -> bool {
+    let volume = unique_name.strip_prefix(UNIQUE_NAME_PREFIX).and_then(|name| name.split_once('^'));
+    volume.is_some_and(|(driver, handle)| {
+        attachment.name() == attachment_name(driver, handle, &attachment.spec.node_name)
+    })
 }

@@ -56,6 +56,7 @@ cases:
     - stall: {resource: nodes, seconds: 5}
     - [*in-use, *first-ends]
     - keep: {seconds: 15, expect: *attached-to-a}
+    - check: {of: nodes/a, has: {status: {volumesAttached: [{name: *csi-name}]}}}
     - *release
     - expect: {of: volumeattachments, count: 0, within: 5}
     - check: {of: nodes/a, has: {status: {volumesAttached: []}}}
