@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tonic::Status;
 use tracing::{info, warn};
 
 use crate::runtime::Runtime;
@@ -10,6 +11,8 @@ use crate::runtime::Runtime;
 /// The runtime has no event for a network that has become ready, and the first pods wait for it.
 const NOT_READY_INTERVAL: Duration = Duration::from_millis(100);
 const READY_INTERVAL: Duration = Duration::from_secs(5);
+/// A runtime that has not answered for this long is down (upstream's `maxWaitForContainerRuntime`).
+const MAX_WAIT: Duration = Duration::from_secs(30);
 
 /// Upstream's error message for each part that is not ready.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,7 +23,8 @@ pub struct RuntimeState {
 
 impl RuntimeState {
     pub async fn of(runtime: &Runtime) -> Self {
-        let status = match runtime.status().await {
+        let response = tokio::time::timeout(MAX_WAIT, runtime.status()).await;
+        let status = match response.unwrap_or_else(|late| Err(Status::deadline_exceeded(late.to_string()))) {
             Ok(response) => response.status.unwrap_or_default(),
             Err(status) => {
                 tracing::debug!(error = %status.message(), "the runtime does not respond");

@@ -1,6 +1,6 @@
 //! Computes the Node for registration, and the kubelet's part of its status.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use api_client::{EventRecorder, Kind};
 use api_types::{
@@ -34,6 +34,31 @@ const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 const PROVIDED_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 pub(super) const CONTROLLER_MANAGED_ATTACH: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const MAX_NAMES_PER_IMAGE: usize = 5;
+/// The longest that a status update waits for the runtime. The update may be the one that reports that it hangs.
+pub(super) const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What the runtime says about itself. A field is `None` if it has not answered in time.
+pub(super) struct RuntimeInfo {
+    version: Option<cri::VersionResponse>,
+    images: Option<Vec<cri::Image>>,
+    status: Option<cri::StatusResponse>,
+    pub sandbox_image: Option<String>,
+}
+
+impl RuntimeInfo {
+    pub async fn of(runtime: &Runtime) -> Self {
+        async fn in_time<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Option<T> {
+            tokio::time::timeout(RUNTIME_TIMEOUT, call).await.ok()?.ok()
+        }
+        let (version, images, status, sandbox_image) = tokio::join!(
+            in_time(runtime.version()),
+            in_time(runtime.images()),
+            in_time(runtime.status()),
+            in_time(runtime.sandbox_image()),
+        );
+        Self { version, images, status, sandbox_image: sandbox_image.flatten() }
+    }
+}
 
 /// The inputs of the Node object.
 pub struct StatusSources {
@@ -84,7 +109,7 @@ pub fn default_labels(options: &Options) -> Vec<(&'static str, &str)> {
 
 impl StatusSources {
     /// The Node that the kubelet registers. It fails if an entry of `registerWithTaints` is not a taint.
-    pub(super) async fn initial_node(&self) -> Result<Node, DecodeError> {
+    pub(super) fn initial_node(&self, runtime: RuntimeInfo) -> Result<Node, DecodeError> {
         let options = &self.options;
         let mut node = Node::default();
         node.metadata.name = options.node_name.as_str().into();
@@ -98,7 +123,7 @@ impl StatusSources {
             node.spec.taints.push(Taint { key, value, effect: TaintEffect::NoSchedule, ..Taint::default() });
         }
         self.set_provided_ip(&mut node);
-        self.update_status(&mut node.status).await;
+        self.update_status(&mut node.status, runtime);
         Ok(node)
     }
 
@@ -113,7 +138,7 @@ impl StatusSources {
     }
 
     /// Sets the fields that the kubelet owns and keeps all others. It records an event for each condition's transition.
-    pub(super) async fn update_status(&self, status: &mut NodeStatus) {
+    pub(super) fn update_status(&self, status: &mut NodeStatus, runtime: RuntimeInfo) {
         set_resources(&self.options, &self.machine, status);
         self.devices.set_capacity(status);
         // A cloud controller manager maintains the addresses once there are any.
@@ -125,12 +150,15 @@ impl StatusSources {
         }
         status.declared_features = DECLARED_FEATURES.iter().map(|&feature| feature.into()).collect();
         // The runtime may have been upgraded since the start.
-        let version = self.runtime.version().await.unwrap_or_else(|_| self.runtime_version.clone());
-        set_system_info(&mut status.node_info, &self.machine, &version);
-        if let Ok(images) = self.runtime.images().await {
+        set_system_info(
+            &mut status.node_info,
+            &self.machine,
+            runtime.version.as_ref().unwrap_or(&self.runtime_version),
+        );
+        if let Some(images) = runtime.images {
             status.images = largest_images(images, self.options.status_images);
         }
-        if let Ok(runtime) = self.runtime.status().await {
+        if let Some(runtime) = runtime.status {
             set_runtime_features(status, runtime);
         }
         let runtime_state = self.runtime_state.borrow().clone();
@@ -243,5 +271,16 @@ mod tests {
         set_resources(&Options::default(), &Machine::default(), &mut status);
         let amounts = ["x.io/added", "x.io/changed", "x.io/removed"].map(|name| amount(&status.allocatable, name));
         assert_eq!(amounts, [Some(4), Some(2), None]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_runtime_that_hangs_is_down_and_holds_up_no_status() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("cri");
+        let _never_accepts = tokio::net::UnixListener::bind(&socket).unwrap();
+        let (runtime, began) = (Runtime::new(socket.to_str().unwrap()).unwrap(), tokio::time::Instant::now());
+        assert_eq!(RuntimeState::of(&runtime).await.runtime.as_deref(), Some("container runtime is down"));
+        assert!(RuntimeInfo::of(&runtime).await.images.is_none());
+        assert_eq!(began.elapsed().as_secs(), 35);
     }
 }

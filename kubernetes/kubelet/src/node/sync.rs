@@ -16,7 +16,12 @@ use api_types::{
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::{StatusSources, default_labels, pod_cidr::PodCidr, reference, status::CONTROLLER_MANAGED_ATTACH};
+use super::{
+    StatusSources, default_labels,
+    pod_cidr::PodCidr,
+    reference,
+    status::{CONTROLLER_MANAGED_ATTACH, RUNTIME_TIMEOUT, RuntimeInfo},
+};
 use crate::{
     time::Time,
     volume::{csi::Csi, scsi::Disks},
@@ -77,7 +82,7 @@ pub async fn sync_status(
                     *known = Some(node.clone());
                     is_new
                 });
-                pod_cidr.update(&sources.runtime, &node).await;
+                let _ = tokio::time::timeout(RUNTIME_TIMEOUT, pod_cidr.update(&sources.runtime, &node)).await;
                 (logged_missing, failures, last_report) = (false, 0, Some(reported));
                 tokio::select! {
                     _ = runtime_state.changed() => {}
@@ -109,18 +114,20 @@ async fn sync_once(
     last_report: Option<Time>,
     may_create: bool,
 ) -> Result<Option<(Node, Time)>, Error> {
+    // Before the Node is read, so that it cannot change during a wait for the runtime.
+    let runtime = RuntimeInfo::of(&sources.runtime).await;
     let (now, name) = (Time::now(), &sources.options.node_name);
     let node = match client.api::<Node>().get("", name).await {
         Ok(node) => node,
         Err(error) if error.is_not_found() && !may_create => return Ok(None),
         Err(error) if error.is_not_found() => {
-            return Ok(Some((client.api().create(&sources.initial_node().await?).await?, now)));
+            return Ok(Some((client.api().create(&sources.initial_node(runtime)?).await?, now)));
         }
         Err(error) => return Err(error),
     };
-    let mut node = reconcile_metadata(client, sources, node).await?;
+    let mut node = reconcile_metadata(client, sources, &runtime, node).await?;
     let old = node.status.clone();
-    sources.update_status(&mut node.status).await;
+    sources.update_status(&mut node.status, runtime);
     node.status.volumes_in_use = disks.volumes_in_use(&old, &csi.volumes_in_use(&old));
     if let Some(last_report) = last_report
         && now.since(last_report) < sources.options.status_report_interval
@@ -137,12 +144,17 @@ async fn sync_once(
 }
 
 /// Restores the labels and annotations that the kubelet owns.
-async fn reconcile_metadata(client: &Client, sources: &StatusSources, node: Node) -> Result<Node, Error> {
+async fn reconcile_metadata(
+    client: &Client,
+    sources: &StatusSources,
+    runtime: &RuntimeInfo,
+    node: Node,
+) -> Result<Node, Error> {
     let mut wanted = node.clone();
     wanted.metadata.labels.extend(default_labels(&sources.options));
     wanted.metadata.annotations.insert(CONTROLLER_MANAGED_ATTACH, "true");
     sources.set_provided_ip(&mut wanted);
-    if let Ok(Some(image)) = sources.runtime.sandbox_image().await {
+    if let Some(image) = runtime.sandbox_image.as_deref() {
         wanted.metadata.annotations.insert(SANDBOX_IMAGE, image);
     }
     if wanted == node { Ok(node) } else { client.api().update(&wanted).await }
